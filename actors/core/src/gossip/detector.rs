@@ -14,6 +14,7 @@
 
 mod awaited;
 mod config;
+mod suspicions;
 
 pub use config::DetectorConfig;
 
@@ -116,8 +117,10 @@ pub struct FailureDetector {
     epoch: TimerToken,
     /// The target of the last probe. It may become suspect when the next probe begins.
     probed: Option<NodeId>,
-    /// Members for which requests wait.
+    /// Members for which requests wait, and the time for them. It advances by half of `clock_step_ms_max` in a tick at
+    /// most, because these members have only a short time to answer.
     awaited: Awaited,
+    awaited_ms: u64,
     /// For each suspect the member that said so, until the suspect objects.
     told_by: BTreeMap<NodeId, NodeId>,
     left: bool,
@@ -170,6 +173,7 @@ impl FailureDetector {
             epoch: TimerToken::default(),
             probed: None,
             awaited: Awaited::default(),
+            awaited_ms: 0,
             told_by: BTreeMap::new(),
             left: false,
             irregularities: 0,
@@ -308,37 +312,6 @@ impl FailureDetector {
         Ok(effects)
     }
 
-    /// A member that does not reach another one suspects it, and has only a short time for the objection if requests
-    /// wait. So this node tells the suspect at once, and passes the objection on to the member that it heard of it
-    /// from.
-    fn pass_on(&mut self, from: NodeId, effects: &mut Vec<DetectorEffect>) {
-        let mut further = Vec::new();
-        for effect in effects.iter() {
-            let DetectorEffect::Changed { node, availability, .. } = effect else { continue };
-            match availability {
-                Availability::Suspect if *node != from => {
-                    self.told_by.insert(*node, from);
-                    further.extend(self.accusation(*node));
-                }
-                Availability::Suspect => {}
-                Availability::Up => {
-                    let teller = self.told_by.remove(node).filter(|teller| *teller != *node);
-                    further.extend(teller.and_then(|teller| self.objection(*node, teller)));
-                }
-                Availability::Down => drop(self.told_by.remove(node)),
-            }
-        }
-        effects.extend(further);
-    }
-
-    /// A message that tells `to` that `node` is up.
-    fn objection(&self, node: NodeId, to: NodeId) -> Option<DetectorEffect> {
-        let found = self.foca.iter_members().find(|member| member.id().node == node)?.clone();
-        let generation = self.members.get(&to)?.generation;
-        let dst = Identity { node: to, generation };
-        Some(self.news(dst, found))
-    }
-
     fn renew_above(&mut self, generation: u64, outbox: &mut Outbox) {
         let above = Identity { node: self.foca.identity().node, generation };
         let Some(identity) = foca::Identity::renew(&above) else {
@@ -366,42 +339,28 @@ impl FailureDetector {
         }
     }
 
-    /// foca's entry for `node` if it is suspect.
-    fn suspicion(&self, node: NodeId) -> Option<Member<Identity>> {
-        let held = |member: &&Member<Identity>| member.id().node == node && member.state() == State::Suspect;
-        self.foca.iter_members().find(held).cloned()
-    }
-
-    /// A message that tells a node that it is suspect. If the node is alive, it objects at once.
-    fn accusation(&self, node: NodeId) -> Option<DetectorEffect> {
-        let suspect = self.suspicion(node)?;
-        Some(self.news(*suspect.id(), suspect))
-    }
-
-    /// A message with one entry.
-    fn news(&self, dst: Identity, member: Member<Identity>) -> DetectorEffect {
-        let header = Header {
-            src: *self.foca.identity(),
-            src_incarnation: 0, // ignored, because a lower incarnation changes nothing
-            dst,
-            message: Message::Gossip,
-        };
-        DetectorEffect::Send { to: dst.node, datagram: datagram::gossip(&header, &[member]) }
-    }
-
     /// Requests wait for answers of `node` and cannot end without them. To be called several times a second as long as
     /// that is so. If nothing is heard from the node for `awaited_silence_ms`, it becomes suspect, and down
     /// `awaited_suspicion_ms` later unless it objects: sooner than by regular probes, so that a fallback can take its
     /// place.
     pub fn awaited(&mut self, node: NodeId) -> Vec<DetectorEffect> {
         let Some(known) = self.members.get(&node) else { return Vec::new() };
-        if self.left || known.availability == Availability::Down || !self.awaited.note(node, self.time_ms) {
+        if self.left || known.availability == Availability::Down || !self.awaited.note(node, self.awaited_ms) {
             return Vec::new();
         }
+        self.ask_for_sign(node)
+    }
+
+    fn ask_for_sign(&mut self, node: NodeId) -> Vec<DetectorEffect> {
         // Any member replies to an announcement.
         let mut outbox = Outbox::default();
         self.announce(vec![node], &mut outbox);
         self.absorb(outbox, &[])
+    }
+
+    /// Something else than a datagram has arrived from `node`, so its silence, if there was any, has ended.
+    pub fn heard(&mut self, node: NodeId) {
+        self.awaited.heard(node);
     }
 
     /// Members that are up because others hear them, although this node does not, and requests wait for them.
@@ -412,29 +371,17 @@ impl FailureDetector {
     fn look_after_awaited(&mut self, effects: &mut Vec<DetectorEffect>) {
         let members = &self.members;
         let availability = |node| members.get(&node).map_or(Availability::Down, |known| known.availability);
-        for (node, suggestion) in self.awaited.due(self.time_ms, &self.config, availability) {
+        for (node, suggestion) in self.awaited.due(self.awaited_ms, &self.config, availability) {
             effects.extend(match suggestion {
                 Suggestion::AskOthers => {
                     let up = self.members.iter().filter(|(_, known)| known.availability == Availability::Up);
                     let some = up.map(|(node, _)| *node).sample(&mut self.random, OTHERS_ASKED_MAX);
                     some.into_iter().flat_map(|other| self.awaited(other)).collect()
                 }
+                Suggestion::AskAgain => self.ask_for_sign(node),
                 Suggestion::Suspect => self.connection_lost(node),
                 Suggestion::Down => self.process_ended(node),
             });
-        }
-    }
-
-    /// foca drops the timers of a former life, which would make suspicions last forever. So each suspicion is started
-    /// again.
-    fn suspect_anew(&mut self, effects: &mut Vec<DetectorEffect>) {
-        let suspects: Vec<Member<Identity>> =
-            self.foca.iter_members().filter(|member| member.state() == State::Suspect).cloned().collect();
-        for suspect in suspects {
-            effects.extend(self.accusation(suspect.id().node));
-            let (member_id, incarnation) = (*suspect.id(), suspect.incarnation());
-            let timer = Timer::ChangeSuspectToDown { member_id, incarnation, token: self.epoch };
-            self.set_timer(timer, self.config.suspicion_ms);
         }
     }
 
@@ -490,6 +437,7 @@ impl FailureDetector {
             effects.extend(self.fire(timer));
         }
         self.time_ms = until_ms;
+        self.awaited_ms += step_ms.min(self.config.clock_step_ms_max / 2);
         self.look_after_awaited(&mut effects);
         if self.announce_at_ms <= until_ms {
             self.announce_at_ms = until_ms + self.config.announce_interval_ms.max(1);

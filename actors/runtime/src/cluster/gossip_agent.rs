@@ -311,6 +311,12 @@ impl GossipAgent {
         self.node.pulse.beat(self.node.clock.moment(), self.node.cluster_clock.machine_ms());
         let now_ms = now_ms(&self.node);
         for node in self.node.awaited.take() {
+            // A node that is only slow still sends something: replies to other requests, for instance.
+            let heard = self.network.last_heard(node);
+            if heard.is_some_and(|heard| heard + TICK > self.node.clock.moment()) {
+                self.detector.heard(node);
+                continue;
+            }
             let effects = self.detector.awaited(node);
             self.carry_out(effects);
         }

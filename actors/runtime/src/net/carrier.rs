@@ -367,10 +367,11 @@ impl Carrier {
         let now = self.carriage.clock.moment();
         let silence_noticed = limits.silence_noticed();
         if std::mem::take(&mut self.heard) {
-            if now.saturating_sub(self.last_heard) >= silence_noticed
-                && let Some(peer) = &self.peer
-            {
-                peer.heard_again(self.link.from.channel, now);
+            if let Some(peer) = &self.peer {
+                peer.heard(now);
+                if now.saturating_sub(self.last_heard) >= silence_noticed {
+                    peer.heard_again(self.link.from.channel, now);
+                }
             }
             self.last_heard = now;
             self.doubted = None;

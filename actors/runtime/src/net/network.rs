@@ -419,6 +419,11 @@ impl Network {
             .is_some_and(|entry| entry.slot.link(channel).load().as_ref().is_some_and(|link| link.is_open()))
     }
 
+    /// When anything was last received from a peer.
+    pub fn last_heard(&self, node: NodeId) -> Option<Moment> {
+        find(&self.0.peers.load(), node).and_then(|entry| entry.slot.last_heard())
+    }
+
     /// Whether a peer accepts messages larger than one frame. False without a connection to it.
     pub fn takes_parts(&self, node: NodeId, channel: Channel) -> bool {
         self.has_feature(node, channel, FEATURE_PARTS)

@@ -37,7 +37,9 @@ const STOP_WITHIN: Duration = Duration::from_secs(1);
 /// each of the two connections needs to know about the other.
 pub(super) struct PeerSlot {
     links: [ArcSwapOption<Link>; 2],
-    /// When each connection last received data after a silence, in microseconds of the clock; 0 for never.
+    /// When any data was last received, in microseconds of the clock; 0 for never.
+    heard_us: AtomicU64,
+    /// When each connection last received data after a silence; likewise.
     heard_again_us: [AtomicU64; 2],
     /// For each connection the version of this node's certificate that it uses; 0 for none.
     certificates: [AtomicU64; 2],
@@ -47,8 +49,8 @@ pub(super) struct PeerSlot {
 impl PeerSlot {
     /// A peer without connections.
     pub(super) fn new() -> Arc<Self> {
-        let (links, heard_again_us, certificates) = Default::default();
-        Arc::new(Self { links, heard_again_us, certificates, failures: Mutex::default() })
+        let (links, heard_us, heard_again_us, certificates) = Default::default();
+        Arc::new(Self { links, heard_us, heard_again_us, certificates, failures: Mutex::default() })
     }
 
     /// The connection of this kind, if there is one.
@@ -61,10 +63,19 @@ impl PeerSlot {
         self.certificates[channel as usize].load(Ordering::Acquire)
     }
 
+    /// Data has arrived on either connection.
+    pub(super) fn heard(&self, now: Moment) {
+        self.heard_us.store(microseconds(now), Ordering::Relaxed);
+    }
+
+    /// When data last arrived on either connection.
+    pub(super) fn last_heard(&self) -> Option<Moment> {
+        moment(self.heard_us.load(Ordering::Relaxed))
+    }
+
     /// Data has arrived on `channel` after a silence. The other connection has to receive data soon, or it is closed.
     pub(super) fn heard_again(&self, channel: Channel, now: Moment) {
-        let now_us = u64::try_from(now.as_micros()).unwrap_or(u64::MAX);
-        self.heard_again_us[channel as usize].store(now_us, Ordering::Release);
+        self.heard_again_us[channel as usize].store(microseconds(now), Ordering::Release);
         if let Some(other) = self.link(channel.other()).load_full() {
             other.rouse();
         }
@@ -72,8 +83,7 @@ impl PeerSlot {
 
     /// When the connection other than `channel` last received data after a silence.
     pub(super) fn other_heard_again(&self, channel: Channel) -> Option<Moment> {
-        let us = self.heard_again_us[channel.other() as usize].load(Ordering::Acquire);
-        (us > 0).then(|| Moment::from_micros(us))
+        moment(self.heard_again_us[channel.other() as usize].load(Ordering::Acquire))
     }
 
     /// The last failure, while there is no connection.
@@ -89,6 +99,14 @@ impl PeerSlot {
         failures[channel as usize] = failure;
         news
     }
+}
+
+fn microseconds(moment: Moment) -> u64 {
+    u64::try_from(moment.as_micros()).unwrap_or(u64::MAX)
+}
+
+fn moment(microseconds: u64) -> Option<Moment> {
+    (microseconds > 0).then(|| Moment::from_micros(microseconds))
 }
 
 /// A connection after its handshake.

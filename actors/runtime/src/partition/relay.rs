@@ -16,6 +16,9 @@ use ringwork_core::wire::{WireError, codec};
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
+/// The longest time for which this node waits for the reply to a request that it has passed on.
+const PASSED_ON_WITHIN: Duration = Duration::from_secs(600);
+
 /// What precedes the reply of the other node.
 #[derive(Serialize, Deserialize)]
 enum Passed {
@@ -91,6 +94,11 @@ pub(crate) fn serve(node: &NodeCore, body: &Bytes, remaining: Duration, respond:
         node.telemetry.requests_unreadable.increment();
         return;
     };
+    if node.pulse.has_stood_still(node.clock.moment(), node.cluster_clock.machine_ms()) {
+        // The request may have waited here for longer than its sender does.
+        let why = format!("node {} stood still for a while", node.name);
+        return tell(respond, Passed::Unsent(why), Bytes::new());
+    }
     let connected = |network: &Network| network.is_connected(to, Channel::Request);
     let Some(network) = node.network().filter(connected) else {
         let why = format!("node {} is not connected to it either", node.name);
@@ -108,5 +116,6 @@ pub(crate) fn serve(node: &NodeCore, body: &Bytes, remaining: Duration, respond:
         Err(error) => tell(respond, Passed::Sent(error.to_string()), Bytes::new()),
     };
     // If it is not sent, the responder is dropped, and the other node is told that no reply will come.
+    let remaining = remaining.min(PASSED_ON_WITHIN);
     let _ = network.request(to, Channel::Request, families::VNODE, VERSION, remaining, encode, answer);
 }

@@ -218,7 +218,7 @@ impl<V: Vnode> ServiceCore<V> {
     /// Whether requests can be sent to a node.
     pub(crate) fn reaches(&self, node: NodeId) -> bool {
         let reaches = |network: &Network| {
-            self.reaches_directly(network, node) || relay_to(&self.node, network, node).is_some()
+            network.is_connected(node, Channel::Request) || relay_to(&self.node, network, node).is_some()
         };
         node == self.node.id || self.node.network().is_some_and(|network| reaches(&network))
     }
@@ -227,28 +227,9 @@ impl<V: Vnode> ServiceCore<V> {
         network.is_connected(node, Channel::Request) && !self.node.detours.contains(node)
     }
 
-    /// Asks a node that this one does not reach, through another one.
     #[cold]
-    fn ask_by_detour(
-        &self,
-        entry: &PreflistEntry,
-        asked: Asked,
-        ask: &Ask<'_, V>,
-        reply: ReplyTo<V>,
-        deadline: Moment,
-        sync: bool,
-    ) {
-        let found = self.node.network().and_then(|network| {
-            let relay = relay_to(&self.node, &network, entry.node)?;
-            Some((network, relay))
-        });
-        let Some((network, relay)) = found else {
-            let name = self.node.name_of(entry.node);
-            return reply.lost(Lost::Unsent(format!("there is no connection to node {name}")));
-        };
-        let remaining = deadline.saturating_sub(self.node.clock.moment());
-        let encode = |out: &mut Vec<u8>| encode_request::<V>(entry.partition, asked, ask, sync, out);
-        relay::ask(&network, (relay, entry.node), remaining, encode, reply);
+    fn no_connection(&self, node: NodeId) -> Lost {
+        Lost::Unsent(format!("there is no connection to node {}", self.node.name_of(node)))
     }
 
     /// Asks a replica, on this node or on another one. A reply is always given.
@@ -265,10 +246,19 @@ impl<V: Vnode> ServiceCore<V> {
             let request = Request { asked, task: ask.to_task(), reply, deadline, sync };
             return self.post(entry.partition, request);
         }
-        let network = self.node.network();
-        let Some(network) = network.filter(|network| self.reaches_directly(network, entry.node)) else {
-            return self.ask_by_detour(entry, asked, ask, reply, deadline, sync);
+        let Some(network) = self.node.network() else {
+            return reply.lost(self.no_connection(entry.node));
         };
+        if !self.reaches_directly(&network, entry.node) {
+            if let Some(relay) = relay_to(&self.node, &network, entry.node) {
+                let remaining = deadline.saturating_sub(self.node.clock.moment());
+                let encode = |out: &mut Vec<u8>| encode_request::<V>(entry.partition, asked, ask, sync, out);
+                return relay::ask(&network, (relay, entry.node), remaining, encode, reply);
+            }
+            if !network.is_connected(entry.node, Channel::Request) {
+                return reply.lost(self.no_connection(entry.node));
+            }
+        }
         if !network.takes_parts(entry.node, Channel::Request)
             && let Some(bytes) =
                 too_large_for_one_frame(|out| encode_request::<V>(entry.partition, asked, ask, sync, out))

@@ -60,11 +60,22 @@ struct Place<V: Vnode> {
     followed: u8,
     /// It was asked again because only others reach its node.
     by_detour: bool,
+    /// How often it was asked. Replies to earlier questions do not count.
+    attempt: u32,
 }
 
 impl<V: Vnode> Place<V> {
     fn new(entry: PreflistEntry) -> Self {
-        Self { entry, reply: None, asked: false, whole: false, refused: false, followed: 0, by_detour: false }
+        Self {
+            entry,
+            reply: None,
+            asked: false,
+            whole: false,
+            refused: false,
+            followed: 0,
+            by_detour: false,
+            attempt: 0,
+        }
     }
 }
 
@@ -118,13 +129,14 @@ impl<V: Vnode> ReadGather<V> {
     }
 
     fn ask(self: &Arc<Self>, replica: usize) {
-        let (entry, whole) = {
+        let (entry, whole, attempt) = {
             let mut state = self.state();
             let Some(place) = state.places.get_mut(replica) else { return };
             place.asked = true;
-            (place.entry, place.whole)
+            place.attempt += 1;
+            (place.entry, place.whole, place.attempt)
         };
-        let sink: Arc<dyn Sink<V>> = Arc::new(Told(self.clone()));
+        let sink: Arc<dyn Sink<V>> = Arc::new(Told { gather: self.clone(), attempt });
         let reply = ReplyTo::new(sink, replica);
         let command = self.digest.as_ref().filter(|_| !whole).unwrap_or(&self.command);
         let ask = Ask::Read(command);
@@ -333,7 +345,10 @@ impl<V: Vnode> ReadGather<V> {
         Ok(Answered { reply: resolution.reply, degraded })
     }
 
-    fn told(self: &Arc<Self>, replica: usize, answer: VnodeAnswer<V>) {
+    fn told(self: &Arc<Self>, replica: usize, attempt: u32, answer: VnodeAnswer<V>) {
+        if self.state().places.get(replica).is_none_or(|place| place.attempt != attempt) {
+            return;
+        }
         let answer = match answer {
             VnodeAnswer::Moved(ownership) => {
                 let again = {
@@ -386,15 +401,19 @@ impl<V: Vnode> ReadGather<V> {
     }
 }
 
-struct Told<V: Vnode>(Arc<ReadGather<V>>);
+/// Receives the reply to one question.
+struct Told<V: Vnode> {
+    gather: Arc<ReadGather<V>>,
+    attempt: u32,
+}
 
 impl<V: Vnode> Sink<V> for Told<V> {
     fn answer(&self, replica: usize, answer: VnodeAnswer<V>) {
-        self.0.told(replica, answer);
+        self.gather.told(replica, self.attempt, answer);
     }
 
     fn lost(&self, replica: usize, lost: Lost) {
-        self.0.lost.store(true, Ordering::Relaxed);
-        self.0.told(replica, lost.into());
+        self.gather.lost.store(true, Ordering::Relaxed);
+        self.gather.told(replica, self.attempt, lost.into());
     }
 }

@@ -2,7 +2,7 @@
 //! and then continues while replies arrive: if a partition has moved, the write is sent to its new holder even if no
 //! request waits any more, because that replica is needed, too.
 //!
-//! If a replica's node is lost while the request waits, the items go to the node that replaces it, as soon as the lost
+//! If a replica's node is lost while the request waits, the items go to the node that replaces it, soon after the lost
 //! one is seen as down. A replica that gets an item twice keeps it once.
 
 use super::{MOVES_FOLLOWED_MAX, Service, Written};
@@ -39,6 +39,9 @@ pub(super) struct Sending {
     pub(super) replaced_from: Option<(KeyHash, usize)>,
 }
 
+/// Items are sent to the same node again after one look of a request, then after two, four and so on up to this many.
+const LOOKS_PAUSED_MAX: u32 = 16;
+
 /// See the module's head.
 pub(super) struct WriteGather<V: Vnode> {
     service: Service<V>,
@@ -70,6 +73,9 @@ struct Place {
     may_be_done: bool,
     /// The items were sent again because only others reach the node.
     by_detour: bool,
+    /// How many looks have to pass before the items are sent to the same node again, now and the next time.
+    looks_left: u32,
+    looks_paused: u32,
 }
 
 impl Place {
@@ -84,7 +90,42 @@ impl Place {
             lost: None,
             may_be_done: false,
             by_detour: false,
+            looks_left: 0,
+            looks_paused: 1,
         }
+    }
+
+    /// Whether a reply to this attempt counts.
+    fn expects(&self, attempt: u32) -> bool {
+        self.attempt == attempt && self.lost.is_none() && !self.answered
+    }
+
+    /// Whether the items may be sent to the same node again now.
+    fn may_repeat(&mut self) -> bool {
+        if self.looks_left > 0 {
+            self.looks_left -= 1;
+            return false;
+        }
+        self.looks_left = self.looks_paused;
+        self.looks_paused = (self.looks_paused * 2).min(LOOKS_PAUSED_MAX);
+        true
+    }
+}
+
+impl WriteState {
+    /// Records the reply of a replica for all items. Returns whom to wake, after the lock is released.
+    fn take(&mut self, replica: usize, mut answer: Answer, declined: Option<Merged>) -> Option<Waker> {
+        if self.declined.is_none() {
+            self.declined = declined;
+        }
+        if let Some(place) = self.places.get_mut(replica) {
+            place.answered = true;
+            if place.may_be_done && matches!(answer, Answer::Refused(_)) {
+                answer = Answer::Failed;
+            }
+        }
+        self.verdict = Some(self.quorum.answer(replica, answer)?);
+        self.waker.take()
     }
 }
 
@@ -126,34 +167,32 @@ impl<V: Vnode> WriteGather<V> {
         self.service.0.ask(entry, entry.into(), &Ask::Merge(item), reply, deadline, sync);
     }
 
-    /// Whether the reply belongs to the last attempt at this replica.
-    fn is_current(&self, replica: usize, attempt: u32) -> bool {
-        self.state().places.get(replica).is_some_and(|place| place.attempt == attempt && place.lost.is_none())
-    }
-
     /// The node of a replica cannot be reached. The answer counts only if no other node replaces it before the
-    /// deadline.
-    fn lost(self: &Arc<Self>, replica: usize, lost: Lost) {
+    /// deadline. [`Self::look_after`] looks for one: this function may run where many requests are released at once.
+    fn lost(&self, replica: usize, attempt: u32, lost: Lost) {
         let answer = match lost {
             Lost::Unsent(why) => Answer::Refused(Refusal::Unavailable(why)),
             Lost::Sent(_) => Answer::Failed,
         };
-        let waits = {
+        let waker = {
             let mut state = self.state();
             let waits = self.sending.replaced_from.is_some() && state.verdict.is_none();
-            let Some(place) = state.places.get_mut(replica) else { return };
+            let Some(place) = state.places.get_mut(replica).filter(|place| place.expects(attempt)) else {
+                return;
+            };
             place.may_be_done |= answer == Answer::Failed;
             if waits {
-                place.lost = Some(answer.clone());
+                place.lost = Some(answer);
+                return;
             }
-            waits
+            state.take(replica, answer, None)
         };
-        if waits { self.replace(replica, false) } else { self.take(replica, answer, None) }
+        waker.into_iter().for_each(Waker::wake);
     }
 
-    /// Sends the items to another node if that of the replica is down. With `again` also once more to the same node, if
-    /// that was lost and is connected again.
-    fn replace(self: &Arc<Self>, replica: usize, again: bool) {
+    /// Sends the items to another node if that of the replica is down; or again to the same one, if that was lost and
+    /// is connected again, or can only be reached by a detour.
+    fn replace(self: &Arc<Self>, replica: usize) {
         let Some((hash, n)) = self.sending.replaced_from else { return };
         let node = &self.service.0.node;
         let view = node.ring.load();
@@ -163,13 +202,16 @@ impl<V: Vnode> WriteGather<V> {
                 .filter(|(place, _)| *place != replica)
                 .map(|(_, place)| place.entry.node)
                 .collect();
-            let Some(place) = state.places.get_mut(replica) else { return };
+            let Some(place) = state.places.get_mut(replica).filter(|place| !place.answered) else { return };
             let next = match view.replacement(V::SERVICE, &hash, n, &place.entry, &others) {
                 Some(next) => next,
-                None if again && place.lost.is_some() && self.service.0.reaches(place.entry.node) => {
+                None if place.lost.is_some() && self.service.0.reaches(place.entry.node) => {
+                    if !place.may_repeat() {
+                        return;
+                    }
                     place.entry
                 }
-                None if again && !place.by_detour && node.detours.contains(place.entry.node) => {
+                None if !place.by_detour && node.detours.contains(place.entry.node) => {
                     place.by_detour = true;
                     place.entry
                 }
@@ -191,15 +233,17 @@ impl<V: Vnode> WriteGather<V> {
             .collect();
         let node = &self.service.0.node;
         node.awaited.note(waiting.iter().map(|(_, of)| *of).filter(|of| *of != node.id));
-        waiting.into_iter().for_each(|(replica, _)| self.replace(replica, true));
+        waiting.into_iter().for_each(|(replica, _)| self.replace(replica));
     }
 
-    fn moved(self: &Arc<Self>, replica: usize, number: usize, ownership: Ownership) {
+    fn moved(self: &Arc<Self>, replica: usize, number: usize, attempt: u32, ownership: Ownership) {
         let next = {
             let view = self.service.0.node.ring.load();
             let mut state = self.state();
             let waits = self.sending.replaced_from.is_some() && state.verdict.is_none();
-            let Some(place) = state.places.get_mut(replica) else { return };
+            let Some(place) = state.places.get_mut(replica).filter(|place| place.expects(attempt)) else {
+                return;
+            };
             let is_same = place.entry.role == Role::Fallback && place.entry.ownership == ownership;
             if waits && is_same && !view.can_be_asked(V::SERVICE, ownership.holder) {
                 // The fallback has not heard yet that the holder is down. It is asked again at the next look.
@@ -209,10 +253,10 @@ impl<V: Vnode> WriteGather<V> {
             }
             place.followed += 1;
             let limit = MOVES_FOLLOWED_MAX.saturating_mul(u8::try_from(self.items.len()).unwrap_or(u8::MAX));
-            (place.followed <= limit).then_some((place.entry, place.attempt))
+            (place.followed <= limit).then_some(place.entry)
         };
         match next {
-            Some((entry, attempt)) => {
+            Some(entry) => {
                 let entry = self.service.follow(&entry, ownership);
                 {
                     let mut state = self.state();
@@ -231,9 +275,9 @@ impl<V: Vnode> WriteGather<V> {
         }
     }
 
-    fn item_answered(self: &Arc<Self>, replica: usize, number: usize, answer: VnodeAnswer<V>) {
+    fn item_answered(self: &Arc<Self>, replica: usize, number: usize, attempt: u32, answer: VnodeAnswer<V>) {
         let (answer, declined) = match answer {
-            VnodeAnswer::Moved(ownership) => return self.moved(replica, number, ownership),
+            VnodeAnswer::Moved(ownership) => return self.moved(replica, number, attempt, ownership),
             VnodeAnswer::Merged { merged: merged @ (Merged::Absorbed | Merged::Conflicting), .. } => {
                 match self.sending.declining {
                     Declining::Ends => (Answer::Declined, Some(merged)),
@@ -247,47 +291,31 @@ impl<V: Vnode> WriteGather<V> {
             VnodeAnswer::Refused(refusal) => (Answer::Refused(refusal), None),
             VnodeAnswer::Failed(_) | VnodeAnswer::Page(_) => (Answer::Failed, None),
         };
-        let answer = match answer {
-            Answer::Done { durable } => {
-                let mut state = self.state();
-                let Some(place) = state.places.get_mut(replica) else { return };
-                place.left = place.left.saturating_sub(1);
-                place.durable &= durable;
-                if place.left > 0 {
-                    return;
+        let waker = {
+            let mut state = self.state();
+            let Some(place) = state.places.get_mut(replica).filter(|place| place.expects(attempt)) else {
+                return;
+            };
+            let answer = match answer {
+                Answer::Done { durable } => {
+                    place.left = place.left.saturating_sub(1);
+                    place.durable &= durable;
+                    if place.left > 0 {
+                        return;
+                    }
+                    Answer::Done { durable: place.durable }
                 }
-                Answer::Done { durable: place.durable }
-            }
-            other => other,
+                other => other,
+            };
+            state.take(replica, answer, declined)
         };
-        self.take(replica, answer, declined);
+        waker.into_iter().for_each(Waker::wake);
     }
 
     /// Records the reply of a replica for all items.
     pub(super) fn take(&self, replica: usize, answer: Answer, declined: Option<Merged>) {
-        let waker = {
-            let mut state = self.state();
-            if state.declined.is_none() {
-                state.declined = declined;
-            }
-            let mut answer = answer;
-            if let Some(place) = state.places.get_mut(replica) {
-                place.answered = true;
-                if place.may_be_done && matches!(answer, Answer::Refused(_)) {
-                    answer = Answer::Failed;
-                }
-            }
-            match state.quorum.answer(replica, answer) {
-                Some(verdict) => {
-                    state.verdict = Some(verdict);
-                    state.waker.take()
-                }
-                None => None,
-            }
-        };
-        if let Some(waker) = waker {
-            waker.wake();
-        }
+        let waker = self.state().take(replica, answer, declined);
+        waker.into_iter().for_each(Waker::wake);
     }
 
     pub(super) async fn verdict(&self) -> Verdict {
@@ -339,15 +367,10 @@ struct Confirmation<V: Vnode> {
 impl<V: Vnode> Sink<V> for Confirmation<V> {
     fn answer(&self, place: usize, answer: VnodeAnswer<V>) {
         let items = self.gather.items.len().max(1);
-        if self.gather.is_current(place / items, self.attempt) {
-            self.gather.item_answered(place / items, place % items, answer);
-        }
+        self.gather.item_answered(place / items, place % items, self.attempt, answer);
     }
 
     fn lost(&self, place: usize, lost: Lost) {
-        let items = self.gather.items.len().max(1);
-        if self.gather.is_current(place / items, self.attempt) {
-            self.gather.lost(place / items, lost);
-        }
+        self.gather.lost(place / self.gather.items.len().max(1), self.attempt, lost);
     }
 }

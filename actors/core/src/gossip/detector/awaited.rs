@@ -13,6 +13,8 @@ use std::collections::BTreeMap;
 const FORGOTTEN_AFTER_MS: u64 = 1000;
 /// How long a member that has objected is left alone.
 const LEFT_ALONE_MS: u64 = 500;
+/// A member that is silent here and answers others is asked for a sign this often, to notice when the path is whole.
+const ASKED_AGAIN_AFTER_MS: u64 = 1000;
 
 /// What the detector should do about a member.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -20,6 +22,8 @@ pub(super) enum Suggestion {
     /// It is late with its sign. Ask other members, too: if the network is split, several are silent, and those that
     /// would replace the first one must not be waited for in turn.
     AskOthers,
+    /// Others hear it, and this node has not heard it for a while. Ask it for a sign again.
+    AskAgain,
     /// See it as suspect.
     Suspect,
     /// See it as down.
@@ -93,6 +97,12 @@ impl Awaited {
         let alone = Stage::LeftAlone { since_ms: now_ms };
         for (node, wait) in &mut self.0 {
             wait.stage = match (wait.stage, availability(*node)) {
+                (Stage::LeftAlone { since_ms }, Availability::Up)
+                    if wait.is_silent && now_ms >= since_ms + ASKED_AGAIN_AFTER_MS =>
+                {
+                    due.push((*node, Suggestion::AskAgain));
+                    alone
+                }
                 (stage @ Stage::LeftAlone { .. }, _) => stage,
                 (_, Availability::Down) => alone,
                 (Stage::Asked { since_ms }, _) if now_ms >= since_ms + config.awaited_silence_ms / 2 => {

@@ -214,15 +214,32 @@ fn a_node_that_answers_others_is_not_down_however_long_requests_wait_for_it() {
 
 #[test]
 fn who_stood_still_blames_nobody_for_the_requests_that_wait() {
-    let mut cluster = Cluster::new(3);
-    for _ in 0..20 {
-        cluster.detectors[0].awaited(node(1)); // the question is lost in the pause that follows
+    // The pause begins while the node was asked, while it is late, and while it is suspected and its objection is on
+    // the way.
+    for before_ms in (0..=500).step_by(50) {
+        let mut cluster = Cluster::new(3);
+        cluster.broken = vec![(0, 1), (0, 2)];
+        cluster.run_awaiting(0, &[1], before_ms / 100 * 100);
+        cluster.run(before_ms % 100);
+        cluster.broken.clear();
         let effects = cluster.detectors[0].tick(cluster.now_ms + 5000);
-        assert!(!effects.iter().any(|effect| matches!(effect, DetectorEffect::Changed { .. })));
         cluster.now_ms += 5000;
-        cluster.run(200);
+        cluster.carry_out(0, effects);
+        cluster.run_awaiting(0, &[1], 1000);
+        assert!(!cluster.changes(0, 1).contains(&Down), "{before_ms} ms");
+        assert_eq!(cluster.views(1), [Up; 3]);
     }
-    assert_eq!(cluster.views(1), [Up; 3]);
+}
+
+#[test]
+fn a_path_that_is_whole_again_is_noticed_within_seconds_without_a_request() {
+    let mut cluster = Cluster::new(20);
+    cluster.broken = vec![(0, 1)];
+    cluster.run_awaiting(0, &[1], 3000);
+    assert_eq!(cluster.detectors[0].heard_by_others().collect::<Vec<_>>(), [node(1)]);
+    cluster.broken.clear();
+    cluster.run(1200);
+    assert_eq!(cluster.detectors[0].heard_by_others().count(), 0);
 }
 
 #[test]
