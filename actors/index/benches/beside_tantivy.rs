@@ -168,7 +168,7 @@ fn main() {
         one.sort();
         other.sort();
         let (one, other) = (one[ROUNDS / 2].as_secs_f64() * 1e3, other[ROUNDS / 2].as_secs_f64() * 1e3);
-        println!("{name}: tantivy {one:.2} ms, ours {other:.2} ms: {:.2} times", other / one);
+        println!("{name}: tantivy {one:.3} ms, ours {other:.3} ms: {:.2} times", other / one);
     }
     println!("memory: {} MiB", resident_mib());
 }

@@ -3,6 +3,7 @@
 //! turned into values that other parts and other nodes understand.
 
 use crate::columns::{Columns, PartColumns, Values, digits_of};
+use crate::deadline::{Deadline, LOOK_EVERY};
 use crate::slots::Slot;
 use ringwork_search::limits::FACET_VALUES_MAX;
 use ringwork_search::order::{SortBy, SortValue, compare};
@@ -10,7 +11,6 @@ use ringwork_search::schema::Kind;
 use ringwork_search::value::date_text;
 use smallvec::SmallVec;
 use std::collections::{BTreeMap, BinaryHeap};
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use tantivy::collector::{Collector, SegmentCollector};
 use tantivy::columnar::{Column, ColumnValues, StrColumn};
@@ -20,20 +20,8 @@ use tantivy::{
     i64_to_u64, u64_to_f64, u64_to_i64,
 };
 
-/// How many documents are collected between two looks at the clock.
-const LOOK_EVERY: u64 = 4096;
-/// The same for blocks of documents: this many documents at most are one.
+/// How many documents a block has at most.
 const BLOCKS_EVERY: u64 = COLLECT_BLOCK_BUFFER_LEN as u64;
-
-/// Says whether the time for a search is over.
-pub type TimeIsOver = Arc<dyn Fn() -> bool + Send + Sync>;
-
-/// The end of the time for a search.
-#[derive(Clone)]
-pub(crate) struct Deadline {
-    pub(crate) time_is_over: TimeIsOver,
-    pub(crate) is_over: Arc<AtomicBool>,
-}
 
 /// Collects the results of one search.
 pub(crate) struct Best {
@@ -190,7 +178,7 @@ impl WordCounts {
     }
 
     /// The words, from the dictionary read once: a look-up of each takes a hundred times as long.
-    fn harvest(self, column: &StrColumn) -> BTreeMap<String, u64> {
+    fn harvest(self, column: &StrColumn, deadline: &Deadline) -> BTreeMap<String, u64> {
         let counted: Vec<(u64, u32)> = match self {
             Self::All(counts) => (0..).zip(counts).filter(|(_, count)| *count > 0).collect(),
             Self::Some(counts) => counts.into_iter().collect(),
@@ -200,7 +188,9 @@ impl WordCounts {
         // The places come from the column itself, so all are in its dictionary.
         let _ = column.dictionary().sorted_ords_to_term_cb(&places, |word| {
             let count = counts.next().map_or(0, |(_, count)| u64::from(count));
-            found.push((String::from_utf8_lossy(word).into_owned(), count));
+            if deadline.allows(found.len() as u64) {
+                found.push((String::from_utf8_lossy(word).into_owned(), count));
+            }
         });
         found.into_iter().collect()
     }
@@ -241,9 +231,9 @@ impl Counter {
         }
     }
 
-    fn harvest(self) -> BTreeMap<String, u64> {
+    fn harvest(self, deadline: &Deadline) -> BTreeMap<String, u64> {
         match self {
-            Self::Word(column, counts) => counts.harvest(&column),
+            Self::Word(column, counts) => counts.harvest(&column, deadline),
             Self::Long(_, counts, kind) => {
                 let shown = |value: i64| match kind {
                     Kind::Date => date_text(value),
@@ -311,14 +301,6 @@ impl PartBest {
         self.partitions.as_ref().is_none_or(of)
     }
 
-    /// Whether there is time left.
-    fn goes_on(&self, total: u64) -> bool {
-        if total.is_multiple_of(LOOK_EVERY) && (self.deadline.time_is_over)() {
-            self.deadline.is_over.store(true, Ordering::Relaxed);
-        }
-        !self.deadline.is_over.load(Ordering::Relaxed)
-    }
-
     /// Adds a document to the results, if it is among the best.
     fn rank(&mut self, doc: DocId, score: Score) {
         let first = self.keys[0].0.of(doc, score, self.keys[0].1);
@@ -373,7 +355,7 @@ impl PartBest {
         let (mut worst, mut total, mut blocks) = (last_digits(first), 0, 0_u64);
         weight.for_each_no_score(part, &mut |docs| {
             blocks += 1;
-            if !self.goes_on(blocks * BLOCKS_EVERY) {
+            if !self.deadline.allows(blocks * BLOCKS_EVERY) {
                 return;
             }
             for doc in docs.iter().copied() {
@@ -416,7 +398,7 @@ impl PartBest {
                 return;
             }
             total += 1;
-            if score < worst || !self.goes_on(total) {
+            if (total % LOOK_EVERY == 0 && self.deadline.is_over()) || score < worst {
                 return;
             }
             best = best.max(score);
@@ -534,6 +516,9 @@ impl Collector for Best {
         number: SegmentOrdinal,
         part: &SegmentReader,
     ) -> tantivy::Result<Collected> {
+        if self.deadline.is_over() {
+            return Ok(Collected::default());
+        }
         let mut best = self.for_segment(number, part)?;
         let after = self.after.as_deref();
         let by_score = matches!(self.sort[..], [SortBy { field: None, descending: true }])
@@ -578,7 +563,10 @@ impl Collector for Best {
             all.results.extend(part.results);
             all.failure = all.failure.or(part.failure);
             for (counts, others) in all.facets.iter_mut().zip(part.facets) {
-                others.into_iter().for_each(|(value, count)| *counts.entry(value).or_default() += count);
+                (1..)
+                    .zip(others)
+                    .take_while(|(step, _)| self.deadline.allows(*step))
+                    .for_each(|(_, (value, count))| *counts.entry(value).or_default() += count);
             }
         }
         if all.facets.iter().any(|counts| counts.len() > FACET_VALUES_MAX) {
@@ -600,7 +588,7 @@ impl SegmentCollector for PartBest {
             return;
         }
         self.total += 1;
-        if self.has_too_many || !self.goes_on(self.total) {
+        if self.has_too_many || !self.deadline.allows(self.total) {
             return;
         }
         if self.total.is_multiple_of(LOOK_EVERY) {
@@ -622,9 +610,12 @@ impl SegmentCollector for PartBest {
             score,
             at: DocAddress::new(self.part, doc),
         };
-        let results = self.heap.into_iter().map(result).collect();
-        let facets =
-            if too_many { Vec::new() } else { self.counters.into_iter().map(Counter::harvest).collect() };
+        let results = self.heap.into_iter().take_while(|_| !self.deadline.is_over()).map(result).collect();
+        let facets = if too_many {
+            Vec::new()
+        } else {
+            self.counters.into_iter().map(|counter| counter.harvest(&self.deadline)).collect()
+        };
         Collected { total: self.total, best_score: self.best_score, results, facets, failure }
     }
 }

@@ -2,14 +2,16 @@
 //! words of text are found as the field splits text. What has no score of its own, such as ranges, counts 1.
 
 use crate::analysis::{analyzer, normalised};
-use crate::collect::TimeIsOver;
+use crate::deadline::{Deadline, Timed};
 use crate::excluded::Excluded;
 use crate::slots::{Slot, SlotKind, Slots};
-use ringwork_search::limits::EXPANDED_TERMS_MAX;
+use ringwork_search::limits::{CLAUSES_MAX, EXPANDED_TERMS_MAX, PHRASE_LOOKUPS_MAX, SHORT_PHRASE_WORDS_MAX};
 use ringwork_search::query::{Clause, Edge, Occurs, Piece, Query as Asked, parse};
 use ringwork_search::request::SearchFailure;
 use ringwork_search::schema::{Analysis, Definition, Kind, Schema};
 use ringwork_search::value;
+use std::cell::Cell;
+use std::collections::BTreeSet;
 use std::ops::Bound;
 use tantivy::query::{
     AllQuery, BooleanQuery, BoostQuery, ConstScoreQuery, EmptyQuery, FuzzyTermQuery, Occur, PhraseQuery,
@@ -29,9 +31,16 @@ pub(crate) struct Compiler<'a> {
     /// Whether all words must be found.
     pub(crate) needs_all: bool,
     pub(crate) now_ms: u64,
-    pub(crate) time_is_over: TimeIsOver,
+    pub(crate) deadline: Deadline,
+    /// False if only the words that have a score are wanted. Patterns have none.
+    pub(crate) expands_patterns: bool,
+    /// The number of clauses so far, of all queries of the search.
+    pub(crate) clauses: Cell<usize>,
 }
 
+/// The first clauses of a search do not look at the clock: tantivy has faster ways for clauses that it knows, and a few
+/// of them cannot take long.
+const UNTIMED_CLAUSES_MAX: usize = 4;
 /// Words that a pattern is compared with before the time is checked.
 const WORDS_AT_A_TIME: usize = 100_000;
 
@@ -84,6 +93,7 @@ impl Compiler<'_> {
 
     /// `None` if nothing is left to search for, such as in a query that consists of stop words.
     fn query(&self, query: &Asked) -> Result<Option<Compiled>, SearchFailure> {
+        self.deadline.check()?;
         // The parser has bounded how deep this goes.
         Ok(Some(match query {
             Asked::All => all(),
@@ -103,7 +113,7 @@ impl Compiler<'_> {
             Asked::Term(field, text) => {
                 let (name, definition, slot) = self.named(field)?;
                 match &definition.kind {
-                    Kind::Text(analysis) => return Ok(self.words(analysis, slot.as_ref(), text, None)),
+                    Kind::Text(analysis) => return self.words(analysis, slot.as_ref(), text, None),
                     kind => {
                         let Some(slot) = slot else { return self.checked(kind, &name, text) };
                         let term = self.exact(&slot, kind, &name, text)?;
@@ -115,7 +125,7 @@ impl Compiler<'_> {
                 let (name, definition, slot) = self.named(field)?;
                 match &definition.kind {
                     Kind::Text(analysis) => {
-                        return Ok(self.words(analysis, slot.as_ref(), text, Some(*others)));
+                        return self.words(analysis, slot.as_ref(), text, Some(*others));
                     }
                     _ => return self.query(&Asked::Term(Some(name), text.clone())),
                 }
@@ -154,29 +164,61 @@ impl Compiler<'_> {
         slot: Option<&Slot>,
         text: &str,
         phrase: Option<u32>,
-    ) -> Option<Compiled> {
+    ) -> Result<Option<Compiled>, SearchFailure> {
         let mut analyzer = analyzer(analysis);
         let mut stream = analyzer.token_stream(text);
         let mut words = Vec::new();
         while stream.advance() {
             words.push((stream.token().position, stream.token().text.clone()));
         }
+        if words.len() > CLAUSES_MAX {
+            return wrong(format!("a term or a phrase has more than {CLAUSES_MAX} words"));
+        }
         let Some(slot) = slot else {
-            return (!words.is_empty()).then(|| -> Compiled { Box::new(EmptyQuery) });
+            return Ok((!words.is_empty()).then(|| -> Compiled { Box::new(EmptyQuery) }));
         };
         let mut terms: Vec<(usize, Term)> = words
             .into_iter()
             .map(|(place, word)| (place, Term::from_field_text(slot.field, &word)))
             .collect();
-        match (terms.len(), phrase) {
+        Ok(match (terms.len(), phrase) {
             (0, _) => None,
             (1, _) => terms.pop().map(|(_, term)| self.term(term)),
-            (_, Some(others)) => Some(Box::new(PhraseQuery::new_with_offset_and_slop(terms, others))),
+            (_, Some(others)) => {
+                self.check_phrase(&terms)?;
+                Some(Box::new(PhraseQuery::new_with_offset_and_slop(terms, others)))
+            }
             (_, None) => {
                 let occur = if self.needs_all { Occur::Must } else { Occur::Should };
-                let words = terms.into_iter().map(|(_, term)| (occur, self.term(term)));
+                let words = terms.into_iter().map(|(_, term)| (occur, self.clause(self.term(term))));
                 Some(Box::new(BooleanQuery::new(words.collect())))
             }
+        })
+    }
+
+    /// Refuses a long phrase of frequent words. It could not be ended while it looks for its next document.
+    fn check_phrase(&self, terms: &[(usize, Term)]) -> Result<(), SearchFailure> {
+        if terms.len() <= SHORT_PHRASE_WORDS_MAX {
+            return Ok(());
+        }
+        for (_, term) in terms {
+            if self.searcher.doc_freq(term).map_err(failed)? * terms.len() as u64 <= PHRASE_LOOKUPS_MAX {
+                return Ok(());
+            }
+        }
+        wrong(format!(
+            "a phrase of {} frequent words takes too long; shorten it to {SHORT_PHRASE_WORDS_MAX} words",
+            terms.len()
+        ))
+    }
+
+    /// A query as one of several.
+    pub(crate) fn clause(&self, query: Compiled) -> Compiled {
+        self.clauses.set(self.clauses.get() + 1);
+        if self.clauses.get() <= UNTIMED_CLAUSES_MAX {
+            query
+        } else {
+            Box::new(Timed(query, self.deadline.clone()))
         }
     }
 
@@ -192,7 +234,7 @@ impl Compiler<'_> {
                 let is_safe = occur != Occur::MustNot || query.is::<TermQuery>();
                 if is_safe { query } else { Box::new(Excluded(query)) }
             });
-            parts.extend(query.map(|query| (occur, query)));
+            parts.extend(query.map(|query| (occur, self.clause(query))));
         }
         if parts.is_empty() {
             return Ok(None);
@@ -255,9 +297,11 @@ impl Compiler<'_> {
             if !literal.is_empty() {
                 for letter in self.pattern_word(definition, name, literal)?.chars() {
                     if !letter.is_alphanumeric() && letter.is_ascii() {
-                        expression.push('\\');
+                        // By its number: a backslash before it would give `<` and `>` a meaning.
+                        expression.push_str(&format!("\\x{:02x}", u32::from(letter)));
+                    } else {
+                        expression.push(letter);
                     }
-                    expression.push(letter);
                 }
                 literal.clear();
             }
@@ -280,11 +324,14 @@ impl Compiler<'_> {
 
     /// All words of a field that match an expression.
     fn expanded(&self, slot: Option<&Slot>, expression: &str) -> Result<Compiled, SearchFailure> {
+        if !self.expands_patterns {
+            return Ok(Box::new(EmptyQuery));
+        }
         let regex = Regex::new(expression).map_err(|error| {
             SearchFailure::Wrong(format!("the pattern {expression:?} cannot be used: {error}"))
         })?;
         let Some(slot) = slot else { return Ok(Box::new(EmptyQuery)) };
-        let mut terms = Vec::new();
+        let mut terms = BTreeSet::new();
         for segment in self.searcher.segment_readers() {
             let words = segment.inverted_index(slot.field).map_err(failed)?;
             let words = words.terms();
@@ -300,24 +347,20 @@ impl Compiler<'_> {
                 }
                 let mut stream = matching.into_stream().map_err(failed)?;
                 while stream.advance() {
-                    if terms.len() == EXPANDED_TERMS_MAX {
+                    terms.insert(Term::from_field_text(slot.field, &String::from_utf8_lossy(stream.key())));
+                    if terms.len() > EXPANDED_TERMS_MAX {
                         let why = format!(
                             "a pattern stands for more than {EXPANDED_TERMS_MAX} words; write more of the word"
                         );
                         return wrong(why);
                     }
-                    terms.push(Term::from_field_text(slot.field, &String::from_utf8_lossy(stream.key())));
                 }
-                if parts > 1 && (self.time_is_over)() {
-                    return Err(SearchFailure::TooSlow);
-                }
+                self.deadline.check()?;
             }
         }
         if terms.is_empty() {
             return Ok(Box::new(EmptyQuery));
         }
-        terms.sort_unstable();
-        terms.dedup();
         Ok(constant(Box::new(TermSetQuery::new(terms))))
     }
 

@@ -5,12 +5,13 @@
 //! Read the modules in this order: [`node_index`] (one index: documents in, commits), `slots` (fields of documents as
 //! fields of tantivy), `analysis` (text as words), `compile` (a query as one of tantivy's), `excluded`, `columns`
 //! (values of fields), `collect` (the best results and counts), `search` (a whole search), `highlight`, `words` (the
-//! words of a field).
+//! words of a field), `deadline` (the time limit).
 
 mod analysis;
 mod collect;
 mod columns;
 mod compile;
+mod deadline;
 mod excluded;
 mod highlight;
 mod known;
@@ -19,7 +20,7 @@ mod search;
 mod slots;
 mod words;
 
-pub use collect::TimeIsOver;
+pub use deadline::TimeIsOver;
 pub use node_index::{IndexError, NodeIndex};
 pub use search::Reading;
 pub use words::words_of;

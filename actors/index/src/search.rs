@@ -1,9 +1,10 @@
 //! A whole search in one index of this node: query and filters, order, counts, documents, marked words. For scores that
 //! are the same on all nodes, the frequencies of terms can come from outside.
 
-use crate::collect::{Best, Collected, Deadline, TimeIsOver};
+use crate::collect::{Best, Collected};
 use crate::columns::Columns;
 use crate::compile::{Compiler, failed};
+use crate::deadline::{Deadline, TimeIsOver};
 use crate::highlight::Marker;
 use crate::node_index::NodeIndex;
 use crate::slots::{Slot, SlotKind, Slots};
@@ -16,7 +17,6 @@ use ringwork_search::request::{Found, Hit, Search, SearchFailure, Statistics, Wo
 use ringwork_search::schema::{Definition, Kind};
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use tantivy::query::{Bm25StatisticsProvider, BooleanQuery, ConstScoreQuery, Occur, Query};
 use tantivy::schema::{Field, Value};
 use tantivy::{Searcher, TantivyDocument, Term};
@@ -89,6 +89,7 @@ impl Reading {
             search.highlight.as_ref().map(|highlight| Marker::new(highlight, index, &slots, &*query));
         let mut bytes = 0;
         for (place, result) in collected.results.into_iter().enumerate() {
+            run.compiler.deadline.check()?;
             let mut text = String::new();
             if place >= search.without_text {
                 let document: TantivyDocument = searcher.doc(result.at).map_err(failed)?;
@@ -115,7 +116,8 @@ impl Reading {
     /// How often the terms of a search occur here. `share` is the part of these documents that nobody else counts.
     pub fn count(&self, search: &Search, share: f64) -> Result<Statistics, SearchFailure> {
         let (searcher, slots) = (&self.searcher, self.index.slots());
-        let run = Run::new(&self.index, &slots, searcher, search, endless());
+        let mut run = Run::new(&self.index, &slots, searcher, search, endless());
+        run.compiler.expands_patterns = false;
         let part = |count: u64| (count as f64 * share).ceil() as u64;
         let local = Frequencies::local(searcher, &slots);
         let mut statistics = Statistics { documents: part(local.documents), ..Statistics::default() };
@@ -145,7 +147,9 @@ fn most(counts: BTreeMap<String, u64>, values_max: usize) -> BTreeMap<String, u6
         return counts;
     }
     let mut all: Vec<(String, u64)> = counts.into_iter().collect();
-    all.sort_by(|one, other| other.1.cmp(&one.1).then_with(|| one.0.cmp(&other.0)));
+    all.select_nth_unstable_by(values_max, |one, other| {
+        other.1.cmp(&one.1).then_with(|| one.0.cmp(&other.0))
+    });
     all.truncate(values_max);
     all.into_iter().collect()
 }
@@ -158,7 +162,6 @@ struct Run<'a> {
     /// `None` if all documents of the index count.
     partitions: Option<Arc<Vec<bool>>>,
     columns: Arc<Columns>,
-    deadline: Deadline,
 }
 
 impl<'a> Run<'a> {
@@ -183,12 +186,13 @@ impl<'a> Run<'a> {
                 default_field: search.default_field.as_deref(),
                 needs_all: search.needs_all.unwrap_or(index.schema.needs_all),
                 now_ms: search.now_ms,
-                time_is_over: time_is_over.clone(),
+                deadline: Deadline::new(time_is_over),
+                expands_patterns: true,
+                clauses: Default::default(),
             },
             frequencies,
             partitions: Some(Arc::new(partitions)),
             columns: index.columns.clone(),
-            deadline: Deadline { time_is_over, is_over: Arc::new(AtomicBool::new(false)) },
         }
     }
 
@@ -200,7 +204,7 @@ impl<'a> Run<'a> {
         let mut all = vec![(Occur::Must, query)];
         for filter in &self.search.filters {
             let filter = ConstScoreQuery::new(self.compiler.compile(filter)?, 0.0);
-            all.push((Occur::Must, Box::new(filter)));
+            all.push((Occur::Must, self.compiler.clause(Box::new(filter))));
         }
         Ok(Box::new(BooleanQuery::new(all)))
     }
@@ -241,7 +245,14 @@ impl<'a> Run<'a> {
         }
         let Some(slot) = self.compiler.slots.get(name) else { return Ok(BTreeMap::new()) };
         let partitions = self.partitions.as_ref().map(|all| all.as_slice());
-        words::count(self.compiler.searcher, &self.columns, &slot, wanted, partitions, &self.deadline)
+        words::count(
+            self.compiler.searcher,
+            &self.columns,
+            &slot,
+            wanted,
+            partitions,
+            &self.compiler.deadline,
+        )
     }
 
     /// Only counts the documents.
@@ -256,7 +267,7 @@ impl<'a> Run<'a> {
             with_scores: false,
             is_constant: false,
             facets: Vec::new(),
-            deadline: self.deadline.clone(),
+            deadline: self.compiler.deadline.clone(),
             first: Default::default(),
         }
     }
@@ -264,9 +275,7 @@ impl<'a> Run<'a> {
     fn collect(&self, query: &dyn Query, best: &Best) -> Result<Collected, SearchFailure> {
         let searcher = self.compiler.searcher;
         let collected = searcher.search_with_statistics_provider(query, best, &self.frequencies);
-        if self.deadline.is_over.load(Ordering::Relaxed) || (self.deadline.time_is_over)() {
-            return Err(SearchFailure::TooSlow);
-        }
+        self.compiler.deadline.check()?;
         let mut collected = collected.map_err(failed)?;
         collected.failure.take().map_or(Ok(collected), |why| Err(SearchFailure::Wrong(why)))
     }

@@ -1,16 +1,15 @@
 //! The words of a field: which there are in an index, and which a text has.
 
 use crate::analysis::analyzer;
-use crate::collect::Deadline;
 use crate::columns::Columns;
 use crate::compile::failed;
+use crate::deadline::Deadline;
 use crate::slots::Slot;
 use ringwork_search::limits::FACET_VALUES_MAX;
 use ringwork_search::request::{SearchFailure, Words};
 use ringwork_search::schema::{Kind, Schema};
 use ringwork_search::similar::{DocumentWord, DocumentWords};
 use std::collections::BTreeMap;
-use std::sync::atomic::Ordering;
 use tantivy::schema::IndexRecordOption;
 use tantivy::{DocSet, Searcher, TERMINATED};
 
@@ -53,10 +52,7 @@ pub(crate) fn count(
         let mut words = index.terms().range().ge(&wanted.prefix).into_stream().map_err(failed)?;
         let mut found = 0;
         while found < most && words.advance() && words.key().starts_with(wanted.prefix.as_bytes()) {
-            if (deadline.time_is_over)() {
-                deadline.is_over.store(true, Ordering::Relaxed);
-                return Err(SearchFailure::TooSlow);
-            }
+            deadline.check()?;
             let mut documents =
                 index.read_postings_from_terminfo(words.value(), IndexRecordOption::Basic).map_err(failed)?;
             let mut count = 0;

@@ -10,3 +10,4 @@ pub mod spawner;
 pub mod telemetry;
 pub(crate) mod ticker;
 pub mod time;
+pub mod yielding;

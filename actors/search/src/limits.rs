@@ -14,6 +14,10 @@ pub const SCHEMA_BYTES_MAX: usize = 60 * 1024;
 pub const QUERY_BYTES_MAX: usize = 64 * 1024;
 /// Maximum number of clauses in a query.
 pub const CLAUSES_MAX: usize = 1024;
+/// A phrase with up to this many words is never refused for its cost.
+pub const SHORT_PHRASE_WORDS_MAX: usize = 16;
+/// For longer phrases: the maximum of their words times the documents of a node that have the rarest of them.
+pub const PHRASE_LOOKUPS_MAX: u64 = 10_000_000;
 /// How deep parentheses can be nested.
 pub const DEPTH_MAX: usize = 32;
 /// Maximum number of terms that a wildcard or a regular expression can stand for.

@@ -11,11 +11,12 @@ use ringwork_core::module::vnode::Vnode;
 use ringwork_core::ring::RingSize;
 use ringwork_core::wire::codec;
 use ringwork_index::node_index::{IndexError, Notes};
-use ringwork_index::{NodeIndex, Reading};
+use ringwork_index::{NodeIndex, Reading, TimeIsOver};
 use ringwork_runtime::context::node_calls::Answer as NodeAnswer;
 use ringwork_runtime::node::Node;
 use ringwork_runtime::platform::telemetry::Counter;
 use ringwork_runtime::platform::time::Clock;
+use ringwork_runtime::platform::yielding::Yielding;
 use ringwork_search::request::{
     Answer, Found, IndexStatus, Question, SERVICE, Search, SearchFailure, Statistics,
 };
@@ -23,7 +24,7 @@ use siphasher::sip::SipHasher13;
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::Hasher;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
+use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard};
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
 
@@ -130,8 +131,7 @@ impl Indexes {
             return Ok(Found { unready: asked, ..Found::default() });
         };
         search.partitions = able;
-        let (clock, ends) = (clock.clone(), clock.moment() + Duration::from_millis(search.within_ms));
-        let is_over = Arc::new(move || clock.moment() >= ends);
+        let is_over = time_limit(&search, clock);
         let mut found = index.find(&search, search.partitions.len() < all, is_over)?;
         found.unready = asked.into_iter().filter(|of| !search.partitions.contains(of)).collect();
         Ok(found)
@@ -153,6 +153,14 @@ impl Indexes {
         };
         self.all().iter().filter(|(_, open)| open.is_current).map(status).collect()
     }
+}
+
+/// Says when the time of a search that begins now is over. Whenever the search asks, other threads may go first, for a
+/// quarter of its time at most.
+fn time_limit(search: &Search, clock: &Clock) -> TimeIsOver {
+    let within = Duration::from_millis(search.within_ms);
+    let (ends, yielding) = (clock.moment() + within, Mutex::new(Yielding::new(clock.clone(), within / 4)));
+    Arc::new(move || yielding.lock().unwrap_or_else(PoisonError::into_inner).look() >= ends)
 }
 
 /// The indexes of all sources of this node.

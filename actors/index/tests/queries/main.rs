@@ -15,6 +15,7 @@ use ringwork_search::schema::{DEFAULT_XML, default_schema};
 use serde_json::json;
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 fn partition(number: usize) -> Partition {
     Partition(number as u16 % 3)
@@ -280,4 +281,86 @@ fn what_cannot_be_answered_is_refused() {
     assert_eq!(find(&index, &search("word_s:w10*")).unwrap().total, 611);
     let hurried = Search { within_ms: 0, ..search("*:*") };
     assert_eq!(find(&index, &hurried), Err(SearchFailure::TooSlow));
+}
+
+#[test]
+fn a_word_counts_once_for_the_limit_of_a_pattern_however_often_it_was_committed() {
+    let (index, _) = open(None, DEFAULT_XML);
+    let words: Vec<String> = (0..4000).map(|number| format!("w{number}")).collect();
+    for id in ["a", "b", "c"] {
+        index.put(id, Partition(0), &[&json!({"id": id, "words_ss": words}).to_string()]).unwrap();
+        index.commit(&Notes::new()).unwrap();
+    }
+    assert_eq!(find(&index, &search("words_ss:w*")).unwrap().total, 3);
+}
+
+#[test]
+fn every_escaped_character_of_a_pattern_stands_for_itself() {
+    let (index, _) = open(None, DEFAULT_XML);
+    let marks = || (' '..='~').filter(|mark| !mark.is_alphanumeric()).chain(['€']);
+    for mark in marks() {
+        let id = mark.to_string();
+        index
+            .put(&id, Partition(0), &[&json!({"id": id, "word_s": format!("a{mark}b")}).to_string()])
+            .unwrap();
+    }
+    index.commit(&Notes::new()).unwrap();
+    for mark in marks() {
+        let found = find(&index, &search(&format!("word_s:a\\{mark}*")));
+        assert_eq!(found.map(|found| found.total), Ok(1), "{mark}");
+    }
+}
+
+/// Ten thousand documents in one part: all have the word `all`, and each either `w0` or `w1`.
+fn of_frequent_words() -> Arc<NodeIndex> {
+    let (index, _) = open(None, DEFAULT_XML);
+    for number in 0..10_000 {
+        let text = json!({"id": number.to_string(), "body": format!("all w{}", number % 2)}).to_string();
+        index.put(&number.to_string(), Partition(0), &[&text]).unwrap();
+    }
+    index.commit(&Notes::new()).unwrap();
+    index
+}
+
+#[test]
+fn a_search_with_many_clauses_ends_at_its_time_limit_although_it_finds_nothing() {
+    let index = of_frequent_words();
+    let filters = ["w0", "w1"].repeat(25).into_iter().map(str::to_owned).collect();
+    for search in [
+        search(&format!("+({}) -all", "w0 w1 ".repeat(25))),
+        search(&format!("+({}) -all", r#""all w0" "all w1"~2 "#.repeat(25))),
+        search(&format!("+{}all -all", "w0-w1-".repeat(25))),
+        Search { filters, ..search("all") },
+    ] {
+        // Each look at the clock takes one unit of time.
+        let within = |looks_max: u64| {
+            let looks = Arc::new(AtomicU64::new(0));
+            let clock = looks.clone();
+            let is_over = Arc::new(move || clock.fetch_add(1, Ordering::Relaxed) >= looks_max);
+            let found = Reading::of(&index).find(&search, false, is_over);
+            (found.map(|found| found.total), looks.load(Ordering::Relaxed))
+        };
+        let (found, looks) = within(u64::MAX);
+        assert_eq!(found, Ok(0));
+        assert!(looks > 100, "{}: {looks}", search.query);
+        for looks_max in (0..looks).step_by(17) {
+            assert_eq!(within(looks_max).0, Err(SearchFailure::TooSlow), "{}", search.query);
+        }
+    }
+}
+
+#[test]
+fn a_long_phrase_is_refused_only_if_all_its_words_are_frequent() {
+    let index = of_frequent_words();
+    let phrase =
+        |words: usize, last: &str| find(&index, &search(&format!("\"{}{last}\"", "all ".repeat(words))));
+    assert!(matches!(phrase(1010, "all"), Err(SearchFailure::Wrong(why)) if why.contains("frequent words")));
+    assert_eq!(phrase(1010, "17").unwrap().total, 0);
+    assert!(matches!(phrase(1024, "17"), Err(SearchFailure::Wrong(why)) if why.contains("more than 1024")));
+}
+
+#[test]
+fn frequencies_are_counted_of_all_words_that_have_a_score_and_not_of_patterns() {
+    let counted = Reading::of(&of_frequent_words()).count(&search("1* /2.*/ 3? 4* 5* w0"), 1.0).unwrap();
+    assert_eq!(counted.terms.into_values().collect::<Vec<_>>(), [5000]);
 }
