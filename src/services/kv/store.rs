@@ -395,8 +395,11 @@ impl KvStore {
 
     /// Deletes an object: writes a tombstone over what `seen` has seen, or, without one, over what a read finds; in a
     /// bucket that keeps one value, over both. Conditions are judged as those of a write, where there is anything to
-    /// delete. Refused where too few complete replicas can be asked to know that there is nothing, or, without `seen`,
-    /// that there is nothing else.
+    /// delete.
+    ///
+    /// If too few complete replicas can be asked, there may be values that the read has not found. Where the latest
+    /// value counts, the tombstone is written anyway: it hides them by its time. In other buckets the delete is
+    /// refused if it finds nothing or has no `seen`.
     pub async fn delete(
         &self,
         request: &Request<'_>,
@@ -423,10 +426,11 @@ impl KvStore {
             return Ok(Deleted::Done { alone: false });
         }
         let Outlined { outline, degraded } = self.look(request, read, ends).await?;
-        if degraded && (outline.is_dead() || seen.is_none()) {
+        let hides_older = matches!(request.props.conflicts(), Conflicts::Latest | Conflicts::Overwrite);
+        if degraded && (outline.is_dead() || seen.is_none()) && (!hides_older || conditions.any()) {
             return Err(uncertain());
         }
-        if outline.is_dead() {
+        if outline.is_dead() && !degraded {
             return Ok(Deleted::NotFound);
         }
         let mut covers = seen.unwrap_or_else(|| outline.context());

@@ -9,7 +9,7 @@
 //! apart.
 
 use super::own::{Attempt, LOOK, Ledger, Shown, Told};
-use ringwork::kv::{BucketProps, Content, KvFailure, KvStore, ObjectName, PutRequest, Request};
+use ringwork::kv::{BucketProps, Content, Deleted, KvFailure, KvStore, ObjectName, PutRequest, Request};
 use ringwork_sim::history::History;
 use ringwork_sim::service::OwnRequest;
 use std::collections::{BTreeMap, VecDeque};
@@ -17,6 +17,8 @@ use std::time::Duration;
 
 /// Writes a value without having seen anything, where the latest one counts.
 const OVERWRITE: &str = "put where the latest value counts";
+/// Deletes without having seen anything, there. It is never the first write of a key.
+const ERASE: &str = "erase";
 /// Adds one to a counter.
 const ADD: &str = "add one";
 /// How keys of these begin.
@@ -49,6 +51,7 @@ impl Keys {
         };
         let once = self.once.entry(what).or_default();
         if let Some((key, _)) = once.pop_front_if(|(_, at)| *at + WRITTEN_AGAIN_AFTER <= now) {
+            let what = if what == OVERWRITE && (dice >> 32).is_multiple_of(3) { ERASE } else { what };
             return Some(OwnRequest { key, what, dice });
         }
         self.count += 1;
@@ -82,6 +85,13 @@ pub async fn ask(
         };
     }
     ledger.writes_under(number, &Shown::default(), w);
+    if asked.request.what == ERASE {
+        return match store.delete(&request, None, Default::default()).await {
+            Ok(Deleted::NotFound) => Told::NotFound,
+            Ok(_) => Told::Done(Vec::new()),
+            Err(failure) => failed(failure),
+        };
+    }
     let done = if is_sum {
         store.count(&request, 1).await
     } else {
@@ -128,7 +138,12 @@ pub fn check(
     if answers.iter().any(|(_, other)| other != shown) {
         return Err(format!("the nodes show different things of {key}: {answers:?}"));
     }
-    let sure = || writers.iter().filter(|(_, one)| one.is_done() && !history.copies_lost(&one.facts()));
+    let may_be_lost = |one: &Attempt| match one.beginning.request.what {
+        // The answer to a delete does not name the nodes that have it.
+        ERASE => history.wipes.iter().chain(&history.power_losses).any(|loss| loss.at >= one.beginning.at),
+        _ => history.copies_lost(&one.facts()),
+    };
+    let sure = || writers.iter().filter(|(_, one)| one.is_done() && !may_be_lost(one));
     if key.starts_with(SUM) {
         let (least, most) = (sure().count(), writers.iter().filter(|(_, one)| one.may_be_done()).count());
         let stands_at = shown.unwrap_or(0);
@@ -140,7 +155,9 @@ pub fn check(
     let began =
         |number: i64| writers.iter().find(|(one, _)| *one as i64 == number).map(|(_, one)| one.beginning.at);
     let Some(shown_began) = shown.and_then(began) else {
-        return match sure().next() {
+        let may_be_erased =
+            writers.iter().any(|(_, one)| one.beginning.request.what == ERASE && one.may_be_done());
+        return match sure().next().filter(|_| !may_be_erased) {
             Some((number, _)) => Err(format!("{key} shows nothing, and #{number} was acknowledged")),
             None => Ok(()),
         };

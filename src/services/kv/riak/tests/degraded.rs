@@ -71,9 +71,14 @@ async fn what_is_not_certain_is_marked_or_refused() {
         assert_eq!((answer.status, answer.header("x-ringwork-degraded")), (status, Some("true")), "{path}");
     }
 
+    let props = json!({"props": {"allow_mult": true}}).to_string();
+    assert_eq!(ask(&client, Method::PUT, "/buckets/many/props", &[JSON], &props).await.status, 204);
+    assert_eq!(put(&client, "/buckets/many/keys/there", &[], "v").await.status, 204);
     for (method, path, headers) in [
-        (Method::DELETE, none, &[][..]),
-        (Method::DELETE, there, &[]),
+        (Method::DELETE, "/buckets/many/keys/none?r=all", &[][..]),
+        (Method::DELETE, "/buckets/many/keys/there?r=all", &[]),
+        (Method::DELETE, "/types/once/buckets/b/keys/k?r=all", &[]),
+        (Method::DELETE, none, &[("if-match", "*")]),
         (Method::DELETE, there, &[seen, ("if-match", "*")]),
         (Method::PUT, there, &[TEXT, ("if-match", "*")]),
         (Method::PUT, there, &[TEXT, ("if-none-match", "*")]),
@@ -112,12 +117,16 @@ async fn what_is_not_certain_is_marked_or_refused() {
     );
     let one = put(&client, "/buckets/b/keys/one?w=1&dw=0", &[], "w").await;
     assert_eq!((one.status, one.header("x-ringwork-alone")), (204, None), "one copy was wanted");
-    let props = json!({"props": {"allow_mult": true}}).to_string();
     assert_eq!(ask(&client, Method::PUT, "/buckets/counts/props", &[JSON], &props).await.status, 204);
     let counted = ask(&client, Method::POST, "/buckets/counts/counters/c", &[], "1").await;
     assert_eq!((counted.status, counted.header("x-ringwork-alone")), (204, Some("true")));
     let seen = context(&get(&client, there, &[]).await);
     let deleted = ask(&client, Method::DELETE, there, &[(seen.0, &seen.1)], "").await;
     assert_eq!(deleted.status, 204, "what was seen can be deleted");
+    for path in ["/buckets/b/keys/one?r=all", none] {
+        let deleted = ask(&client, Method::DELETE, path, &[], "").await;
+        assert_eq!(deleted.status, 204, "where the latest value counts, a delete needs no certainty");
+        assert_eq!(get(&client, path, &[]).await.status, 404);
+    }
     first.stop().await.unwrap();
 }
