@@ -6,8 +6,8 @@
 
 Each client repeats one kind of request, always at the same node, and remembers what was acknowledged. The table says how
 requests were served at the nodes without trouble; then every node is asked for everything. Ends with 1 if more than one
-request of 1000 failed, if a second passed in which a kind of request was never served, or if anything was lost, doubled
-or overtaken. Needs root and `ip`: the nodes have network namespaces of their own.
+request of 1000 failed (in a rolling restart: any), if a second passed in which a kind of request was never served, or if
+anything was lost, doubled or overtaken. Needs root and `ip`: the nodes have network namespaces of their own.
 """
 
 import collections
@@ -22,19 +22,25 @@ import threading
 import time
 
 NODES, CLIENTS_PER_KIND, CLIENT_TIMEOUT_SECONDS, TROUBLE_SECONDS = 5, 3, 5, 10
-PAUSE_SECONDS = 0.02
 TAG = f"av{os.getpid()}"
 SUBNET = os.getpid() % 120 * 2
 
 
 def ip(arguments):
-    subprocess.run(["ip", *arguments.split()], check=True, stderr=subprocess.DEVNULL)
+    subprocess.run(["ip", *arguments.split()], check=True)
 
 
 class Network:
     """One bridge for clients, which stays whole, and two for the nodes: a split moves some nodes to the second."""
 
     def __enter__(self):
+        try:
+            return self.create()
+        except BaseException:
+            self.__exit__()
+            raise
+
+    def create(self):
         for bridge in ("mg", "c1", "c2"):
             ip(f"link add {TAG}{bridge} type bridge")
             ip(f"link set {TAG}{bridge} up")
@@ -55,6 +61,9 @@ class Network:
 
     def __exit__(self, *_):
         for number in range(1, NODES + 1):
+            # A namespace takes its links along, but only later, and the next trial needs their names.
+            for link in ("cl", "mg"):
+                subprocess.run(["ip", "link", "del", f"{TAG}{link}{number}"], check=False)
             subprocess.run(["ip", "netns", "del", f"{TAG}-{number}"], check=False)
         for bridge in ("mg", "c1", "c2"):
             subprocess.run(["ip", "link", "del", f"{TAG}{bridge}"], check=False)
@@ -134,7 +143,6 @@ class Load:
                 client = Client(next(node for node in self.nodes if not node.in_trouble))
             kind(client, f"{kind.__name__}{position}", turn)
             turn += 1
-            time.sleep(PAUSE_SECONDS)
 
     def ask(self, kind, good, client, *request):
         """Whether it was done, and the answer. Not done means that it may have been, unless it was refused."""
@@ -188,9 +196,11 @@ class Load:
         self.ask("get", (200, 404), client, "GET", f"/buckets/trial/keys/put4-{turn // 5}")
 
     def delete(self, client, name, turn):
-        key = f"{name}-{turn // 4}"
+        key = f"{name}-{turn // 6}"
         if turn % 2 == 0:
             self.write("put", client, key, f"{turn}")
+        elif turn % 4 == 1:
+            self.write("delete, no context", client, key, None)
         else:
             _, headers, _ = self.ask("get", (200, 404), client, "GET", f"/buckets/trial/keys/{key}")
             self.write("delete", client, key, None, headers.get("x-riak-vclock"))
@@ -205,7 +215,7 @@ class Load:
         for thread in self.threads:
             thread.join()
 
-    def report(self, since, until):
+    def report(self, since, until, failed_share_max):
         """The rows of the table, and whether the promises were kept."""
         good = True
         for kind in sorted({request[0] for request in self.requests}):
@@ -214,7 +224,7 @@ class Load:
             served = {int(row[2] + row[3]) for row in rows if row[4]}
             idle = [second for second in range(int(since) + 1, int(until)) if second not in served]
             worst = max(row[3] for row in rows)
-            print(f"   {kind:17} {len(rows):6} requests  {len(failed):3} failed  slowest {worst:5.2f} s", end="")
+            print(f"   {kind:18} {len(rows):6} requests  {len(failed):3} failed  slowest {worst:5.2f} s", end="")
             print(f"  seconds without one served: {len(idle)}")
             for wrong, count in collections.Counter(row[5] for row in failed).most_common(3):
                 print(f"      {count} times {wrong}")
@@ -222,7 +232,7 @@ class Load:
         rows = [request for request in self.requests if since <= request[2] < until]
         failed = sum(not row[4] for row in rows)
         print(f"   all: {len(rows)} requests, {100 * (1 - failed / len(rows)):.3f} % served")
-        return good and failed <= len(rows) / 1000
+        return good and failed <= len(rows) * failed_share_max
 
     def wrong_at(self, node):
         """What a node answers otherwise than it must, after everything."""
@@ -235,9 +245,9 @@ class Load:
                 if not page.get("next"):
                     break
                 after = f"&after={page['next']}"
-            texts = [text for _, text in found]
+            texts = {text for _, text in found}
             wrong["messages lost"] += sum(done and text not in texts for text, done in sent.items())
-            wrong["messages doubled"] += len(texts) - len(set(texts))
+            wrong["messages doubled"] += len(found) - len(texts)
             wrong["logs out of order"] += found != sorted(found)
         for key, writes in self.objects.items():
             last = max((at for at, (_, done) in enumerate(writes) if done), default=0)
@@ -318,7 +328,10 @@ def trial(program, name):
                 if node.number == 1:
                     node.wait_ready()
             first = Client(nodes[0])
+            until = time.monotonic() + 60
             while len(json.loads(first.ask("GET", "/admin/members")[2])["members"]) < NODES:
+                if time.monotonic() > until:
+                    raise RuntimeError("the nodes have not joined after 60 s")
                 time.sleep(0.05)
             nodes[0].command("cluster", "plan")
             nodes[0].command("cluster", "commit")
@@ -337,7 +350,7 @@ def trial(program, name):
                 until = time.monotonic() - load.begun
             finally:
                 load.stop()
-            good = load.report(since, until)
+            good = load.report(since, until, 0 if trouble is restart else 0.001)
             for node in nodes:
                 node.in_trouble = False
             for node in nodes:
