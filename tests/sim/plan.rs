@@ -35,13 +35,28 @@ pub fn run(plan: Plan, readable: bool) -> Report {
     world::run(plan, service, readable)
 }
 
+/// Three nodes, and nothing is wrong but the clock of one: it is an hour ahead, or behind for odd seeds.
+pub fn with_one_wrong_clock(seed: u64) -> Plan {
+    let wrong_ms = if seed.is_multiple_of(2) { 3_600_000 } else { -3_600_000 };
+    Plan {
+        service: "chat",
+        founders: 3,
+        spares: 0,
+        faults: Vec::new(),
+        churn: false,
+        skews_ms: vec![0, 0, wrong_ms],
+        ..plan_of(seed)
+    }
+}
+
 /// What that seed stands for where a planted fault is looked for. Some show under one kind of fault only.
 #[cfg(feature = "mutants")]
 pub fn plan_for(mutant: ringwork_core::mutant::Mutant, seed: u64) -> Plan {
     let plan = plan_of(seed);
     match mutant.shows_under() {
+        Some("wrong-clock") => with_one_wrong_clock(seed),
         // Cuts last for seconds, and with more of them at once nobody would be left to write something newer.
-        Some(fault @ "isolate") => {
+        Some(fault @ ("isolate" | "set-back")) => {
             Plan { faults: vec![fault], fault_pause_max: PAUSE_BETWEEN_CUTS, spares: 0, ..plan }
         }
         // With few requests, because a node that hangs is found down as soon as requests wait for it.

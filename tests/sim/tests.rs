@@ -2,7 +2,7 @@
 //! what was once found stays away.
 
 use crate::library::documents_are_found_once;
-use crate::plan::{plan_of, run};
+use crate::plan::{plan_of, run, with_one_wrong_clock};
 use libtest_mimic::{Arguments, Failed, Trial};
 use ringwork_sim::faults;
 use ringwork_sim::plan::Plan;
@@ -87,17 +87,8 @@ fn what_was_found_once_stays_away() -> Result<(), Failed> {
 }
 
 fn one_clock_of_three_may_be_an_hour_wrong() -> Result<(), Failed> {
-    for (seed, wrong_ms) in [(1, -3_600_000), (2, 3_600_000)] {
-        let plan = Plan {
-            service: "chat",
-            founders: 3,
-            spares: 0,
-            faults: Vec::new(),
-            churn: false,
-            skews_ms: vec![0, 0, wrong_ms],
-            ..plan_of(seed)
-        };
-        let report = run(plan, false);
+    for seed in [1, 2] {
+        let report = run(with_one_wrong_clock(seed), false);
         if !report.violations.is_empty() || report.completed == 0 {
             return Err(summary(&report).into());
         }

@@ -68,11 +68,17 @@ pub enum Mutant {
     CountTwice,
     /// A write that two replicas have carried out remains as two values.
     KeepRepeated,
+    /// A node does not look for another process with its identity.
+    IgnoreClone,
+    /// A node takes an old copy of its data directory for the present one.
+    IgnoreOldCopy,
+    /// A node uses its machine's clock although a majority disagrees.
+    TrustOwnClock,
 }
 
 impl Mutant {
     /// All faults.
-    pub const ALL: [Self; 31] = [
+    pub const ALL: [Self; 34] = [
         Self::LastWriteWins,
         Self::SkipSync,
         Self::AcknowledgeOneLess,
@@ -104,6 +110,9 @@ impl Mutant {
         Self::ForgetRequestTime,
         Self::CountTwice,
         Self::KeepRepeated,
+        Self::IgnoreClone,
+        Self::IgnoreOldCopy,
+        Self::TrustOwnClock,
     ];
 }
 
@@ -125,6 +134,8 @@ impl Mutant {
         match self {
             Self::IgnoreHeirsOffer => Some("to-and-fro"),
             Self::ForgetRequestTime => Some("isolate"),
+            Self::IgnoreOldCopy => Some("set-back"),
+            Self::TrustOwnClock => Some("wrong-clock"),
             _ => None,
         }
     }

@@ -32,6 +32,8 @@ use tokio::sync::oneshot;
 const PATIENCE: Duration = Duration::from_secs(2);
 /// How long an operator or a supervisor takes to start a node again that ended by itself.
 const SUPERVISED_AFTER: Duration = Duration::from_secs(2);
+/// A clone's number is its original's plus this.
+const CLONES_FROM: u8 = 100;
 
 /// See the module's head.
 pub struct Machine {
@@ -111,7 +113,14 @@ impl Machine {
 
     /// Its node's name.
     pub fn name(&self) -> String {
-        format!("n{}", self.number)
+        format!("n{}", self.number % CLONES_FROM)
+    }
+
+    /// A machine at another address with a copy of this one's disk and settings, without a process.
+    pub fn cloned(&self) -> Self {
+        let clone = Self { clock: self.clock.clone(), ..Self::new(CLONES_FROM + self.number, 0) };
+        clone.disk.put_back(&self.disk.copy(), false);
+        clone
     }
 
     fn options(&self, around: &Surroundings, seeds: Vec<String>) -> NodeOptions {
@@ -358,10 +367,14 @@ impl Machine {
         }
     }
 
+    /// Why the process has ended by itself, if it has.
+    pub fn ended(&self) -> Option<String> {
+        self.process.borrow().as_ref()?.shown.borrow().ended.clone()
+    }
+
     /// If the process has ended by itself: takes it away, and says why.
     pub async fn reap(&self, around: &Surroundings) -> Option<String> {
-        let ended =
-            self.process.borrow().as_ref().and_then(|process| process.shown.borrow().ended.clone())?;
+        let ended = self.ended()?;
         around.trace.note(&format!("{} has ended: {ended}", self.name()));
         self.endings.borrow_mut().push(ended.clone());
         self.kill(around).await;

@@ -265,6 +265,11 @@ impl SimulatedNetwork {
         Arc::new(Place { network: self.clone(), node })
     }
 
+    /// Whether a process listens at the address of that node.
+    pub fn listens(&self, node: u8) -> bool {
+        self.inner().listeners.contains_key(&address_of(node))
+    }
+
     /// How all links behave that nothing else was said of.
     pub fn set_weather(&self, weather: Weather) {
         self.inner().weather = weather;

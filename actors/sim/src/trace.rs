@@ -66,7 +66,7 @@ impl Trace {
                 4 => "join",
                 5 => "administration",
                 6 => "strays",
-                7 => "bequest",
+                7 => "ownership notice",
                 _ => "",
             };
             let (kind, request, length) = (header.kind, header.request, frame.body.len());

@@ -4,6 +4,7 @@
 
 use crate::context::node_core::{Ending, NodeCore};
 use crate::net::{Answering, Network};
+use ringwork_core::mutant::{Mutant, planted};
 use std::time::Duration;
 
 /// Time limit for the answer.
@@ -20,7 +21,8 @@ pub(crate) fn twin_text(address: &str) -> String {
 
 /// Whether another process with this node's identity answers at that address.
 pub(crate) async fn is_twin(network: &Network, address: &str) -> bool {
-    matches!(network.who_answers(address, ANSWER_WITHIN).await, Ok(Answering::Twin))
+    !planted(Mutant::IgnoreClone)
+        && matches!(network.who_answers(address, ANSWER_WITHIN).await, Ok(Answering::Twin))
 }
 
 /// Ends the node if there is such a process. Returns whether there is one.

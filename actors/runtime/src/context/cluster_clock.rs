@@ -8,6 +8,7 @@ use crate::platform::time::{Clock, HybridClock, Moment, TimeSource};
 use ringwork_core::clock::agreement::{Bounds, ClockReadings};
 use ringwork_core::ids::NodeId;
 use ringwork_core::limits::CLOCK_DIFFERENCE_MS_MAX;
+use ringwork_core::mutant::{Mutant, planted};
 use ringwork_core::wire::codec;
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicI64, Ordering};
@@ -48,7 +49,7 @@ impl TimeSource for ClusterClock {
     fn wall_ms(&self) -> u64 {
         let (least, most) = (self.least_ms.load(Ordering::Relaxed), self.most_ms.load(Ordering::Relaxed));
         let wall_ms = self.machine.wall_ms();
-        if (least, most) == (NO_LEAST, NO_MOST) {
+        if (least, most) == (NO_LEAST, NO_MOST) || planted(Mutant::TrustOwnClock) {
             return wall_ms;
         }
         let bounds = Bounds {

@@ -1,9 +1,11 @@
-//! A wall clock is set, up to ten minutes forward or back.
+//! A wall clock is set forward or back: by up to ten minutes, or by an hour, as with a wrong time zone.
 
 use super::{Evidence, Fault, Happening, Kind, between};
 use crate::world::World;
 use ringwork_core::module::testing::Draw;
 use std::rc::Rc;
+
+const HOUR_MS: i64 = 3_600_000;
 
 struct ClockJump;
 
@@ -22,7 +24,11 @@ impl Fault for ClockJump {
         Box::pin(async move {
             let number = 1 + draw.below(u64::from(world.plan().nodes())) as u8;
             let clock = &world.machine(number).clock;
-            let skew_ms = draw.below(1_200_001) as i64 - 600_000;
+            let skew_ms = match draw.below(8) {
+                0 => HOUR_MS,
+                1 => -HOUR_MS,
+                _ => draw.below(1_200_001) as i64 - 600_000,
+            };
             world.note(&format!("the clock of n{number} is set {skew_ms} ms wrong"));
             clock.set_skew_ms(skew_ms);
             world.count("clocks set");

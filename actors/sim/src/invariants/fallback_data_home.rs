@@ -26,7 +26,7 @@ impl Invariant for FallbackDataHome {
                 ("has sealed generations", generations.with_sealed()),
                 ("collects for an inheritance", generations.with_inbound()),
                 ("lacks data", generations.lacking(core.ring.load().state(), core.id)),
-                ("records a transfer of possession", generations.outbound().into_keys().collect()),
+                ("records a transfer of ownership", generations.outbound().into_keys().collect()),
             ] {
                 if !found.is_empty() {
                     return Err(format!("n{number} {what} of {found:?}"));

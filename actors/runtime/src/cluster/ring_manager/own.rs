@@ -11,6 +11,7 @@ use actix::Context;
 use ringwork_core::cluster::membership::{ClusterState, Report, Status};
 use ringwork_core::ids::{Boot, Partition};
 use ringwork_core::module::store::KeyspaceId;
+use ringwork_core::mutant::{Mutant, planted};
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
 use tokio::sync::oneshot;
@@ -121,7 +122,7 @@ impl RingManager {
     /// writes are missing here, and other nodes have seen more of the vnodes' version vectors than the vnodes have
     /// counted.
     fn was_set_back(&mut self, later: Boot) {
-        if self.node.set_back.swap(true, Ordering::SeqCst) {
+        if planted(Mutant::IgnoreOldCopy) || self.node.set_back.swap(true, Ordering::SeqCst) {
             return;
         }
         tracing::warn!(
