@@ -261,7 +261,7 @@ impl World {
             self.note(|| format!("n{b} learns from n{a} that it was taken for down"));
             let renewed = &mut self.nodes[b];
             renewed.life = life + 1;
-            renewed.doubt();
+            renewed.begin_completeness_epoch();
             self.unaware.retain(|unaware| unaware.who != b);
             self.settle(b);
         }
@@ -336,7 +336,7 @@ impl World {
             let state = self.nodes[at].state.clone();
             let node = &mut self.nodes[n];
             (node.up, node.outside, node.ring_lost, node.state) = (true, false, false, state);
-            node.doubt();
+            node.begin_completeness_epoch();
             self.note(|| format!("n{n} asks n{at} to join"));
             self.settle(at);
             self.settle(n);

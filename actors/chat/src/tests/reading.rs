@@ -174,12 +174,12 @@ fn sums_of_pages_lead_to_what_the_pages_would() {
         for _ in 0..6 {
             let query = any_query(&mut draw);
             let command = ChatCommand::Page(query.clone());
-            let glance = Chat::digest(&command).unwrap();
+            let digest = Chat::digest(&command).unwrap();
             let mut ask = |place: usize, command: &ChatCommand| harnesses[place].run(command.clone());
             let pages: Vec<ChatReply> = (0..3).map(|place| ask(place, &command)).collect();
             let first = draw.below(4) as usize;
             let mut replies: Vec<ChatReply> =
-                (0..3).map(|place| ask(place, if place == first { &command } else { &glance })).collect();
+                (0..3).map(|place| ask(place, if place == first { &command } else { &digest })).collect();
             for round in 0.. {
                 let unseen = Chat::needs_full_read(&command, &replies);
                 alike += usize::from(round == 0 && unseen.is_empty());

@@ -22,7 +22,7 @@ use awaited::{Awaited, Suggestion};
 
 use super::datagram::{self, Codec, Datagram, DatagramError, Identity};
 use crate::ids::NodeId;
-use foca::{Foca, Header, Member, Message, NoCustomBroadcast, Notification, State, Timer, TimerToken};
+use foca::{Foca, Member, Message, NoCustomBroadcast, Notification, State, Timer, TimerToken};
 use rand::SeedableRng;
 use rand::rngs::Xoshiro256PlusPlus;
 use rand::seq::IteratorRandom;
@@ -345,7 +345,8 @@ impl FailureDetector {
     /// place.
     pub fn awaited(&mut self, node: NodeId) -> Vec<DetectorEffect> {
         let Some(known) = self.members.get(&node) else { return Vec::new() };
-        if self.left || known.availability == Availability::Down || !self.awaited.note(node, self.awaited_ms) {
+        if self.left || known.availability == Availability::Down || !self.awaited.note(node, self.awaited_ms)
+        {
             return Vec::new();
         }
         self.ask_for_sign(node)

@@ -50,7 +50,7 @@ fn without_faults_a_plan_is_followed_under_a_load_that_never_pauses() {
         while world.flips == 0 {
             world.step(false);
             steps += 1;
-            assert!(steps < 20_000, "seed {seed}: possession does not pass");
+            assert!(steps < 20_000, "seed {seed}: ownership does not pass");
         }
         let broken = world.run(CALM_STEPS);
         assert!(broken.is_empty(), "seed {seed}: {broken:#?}");

@@ -192,7 +192,7 @@ impl Node {
         self.report();
     }
 
-    pub(super) fn doubt(&mut self) {
+    pub(super) fn begin_completeness_epoch(&mut self) {
         self.completeness.doubt_everything();
     }
 

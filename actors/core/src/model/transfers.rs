@@ -99,7 +99,7 @@ impl World {
         let node = &mut self.nodes[n];
         let me = node.id;
         if node.state.return_from_down(me) {
-            node.doubt();
+            node.begin_completeness_epoch();
         }
         let has_hinted = !node.hints().is_empty();
         node.state.exit_when_empty(me, has_hinted);

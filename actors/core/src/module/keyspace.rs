@@ -14,7 +14,7 @@ use crate::module::store::{Direction, Flow, KeyRange, OpenTree, StoreError, Tree
 use crate::module::vnode::Item;
 use crate::mutant::{Mutant, planted};
 use bytes::Bytes;
-use changes::{Changes, Told};
+use changes::{ChangeRecorder, Changes};
 use rows::Rows;
 use std::collections::VecDeque;
 use std::collections::btree_map::{BTreeMap, Entry};
@@ -58,7 +58,7 @@ struct State {
     /// Cache of rows that were recently read from the store.
     rows: Rows,
     /// The item changes that the current turn has reported; `None` if the host does not need them.
-    told: Option<Told>,
+    recorder: Option<ChangeRecorder>,
 }
 
 struct Pending {
@@ -189,10 +189,10 @@ impl Keyspace {
     /// Reports that the turn has changed what a fold returns for an item: its state before and after. A module must
     /// report every such item, or a range that includes it. If the turn fails, its reports are dropped.
     pub fn changed<I: Item>(&self, was: Option<&I>, is: Option<&I>) {
-        if let Some(told) = &mut self.0.state().told
+        if let Some(recorder) = &mut self.0.state().recorder
             && !planted(Mutant::TellNothing)
         {
-            told.item(was, is);
+            recorder.item(was, is);
         }
     }
 
@@ -200,9 +200,9 @@ impl Keyspace {
     /// that are too many to report one by one. The range is later scanned twice, on another thread.
     pub fn changed_within(&self, range: &KeyRange) {
         let mut state = self.0.state();
-        if let Some(mut told) = state.told.take() {
-            told.range(range, || before_turn(&state, &*self.0.tree));
-            state.told = Some(told);
+        if let Some(mut recorder) = state.recorder.take() {
+            recorder.range(range, || before_turn(&state, &*self.0.tree));
+            state.recorder = Some(recorder);
         }
     }
 
@@ -234,7 +234,7 @@ impl KeyspaceHost {
     /// Starts collecting the item changes that turns report, for hash trees of these groups. To be called between
     /// turns.
     pub fn listen(&self, groups: GroupOf) {
-        self.0.state().told = Some(Told::new(groups));
+        self.0.state().recorder = Some(ChangeRecorder::new(groups));
     }
 
     /// Clears the row cache, so that the next reads see what is on disk. To be called before damaged rows are repaired:
@@ -247,10 +247,12 @@ impl KeyspaceHost {
     pub fn seal(&self) -> Sealed {
         let mut state = self.0.state();
         let observed = std::mem::take(&mut state.observed);
-        let mut told = state.told.take();
-        let changes =
-            told.as_mut().map(|told| told.finish(|| now(&state, &*self.0.tree))).unwrap_or_default();
-        state.told = told;
+        let mut recorder = state.recorder.take();
+        let changes = recorder
+            .as_mut()
+            .map(|recorder| recorder.finish(|| now(&state, &*self.0.tree)))
+            .unwrap_or_default();
+        state.recorder = recorder;
         if state.staged.is_empty() {
             return Sealed { writes: Vec::new(), sequence: Sequence(0), wait_for: observed, changes };
         }
@@ -276,8 +278,8 @@ impl KeyspaceHost {
     pub fn discard(&self) {
         let mut state = self.0.state();
         state.observed = Sequence(0);
-        if let Some(told) = &mut state.told {
-            told.forget();
+        if let Some(recorder) = &mut state.recorder {
+            recorder.forget();
         }
         state.replaced.clear();
         for (key, _) in std::mem::take(&mut state.staged) {

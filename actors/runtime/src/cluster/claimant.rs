@@ -67,7 +67,7 @@ struct Asked {
 }
 
 #[derive(Serialize, Deserialize)]
-struct Told {
+struct ClaimantReply {
     state: ClusterState,
     outcome: Outcome,
 }
@@ -161,23 +161,23 @@ pub(crate) async fn administer(
         }
         Err(error) => return Err(unreachable(error.to_string())),
     };
-    let told: Told = codec::decode(&body).map_err(|error| unreachable(error.to_string()))?;
+    let response: ClaimantReply = codec::decode(&body).map_err(|error| unreachable(error.to_string()))?;
     // Merge the claimant's state, so that the result of the request is visible at this node.
-    let theirs = told.state;
+    let theirs = response.state;
     let _ = change(ring_manager, move |ours| {
         ours.merge(&theirs)
             .map(drop)
             .map_err(|error| ChangeRefusal { code: "other-cluster".to_owned(), detail: error.to_string() })
     })
     .await;
-    told.outcome
+    response.outcome
 }
 
 /// Refuses a request that this node cannot read.
 pub(crate) fn refuse(node: &NodeCore, respond: Responder, code: &str, why: String) {
     let state = ClusterState::clone(node.ring.load().state());
-    let told = Told { state, outcome: Err(AdministrationRefusal::new(code, why)) };
-    let _ = respond.reply(families::VERSION, |out| codec::encode_into(&told, out));
+    let response = ClaimantReply { state, outcome: Err(AdministrationRefusal::new(code, why)) };
+    let _ = respond.reply(families::VERSION, |out| codec::encode_into(&response, out));
 }
 
 /// Serves a request that another node has forwarded.
@@ -213,8 +213,8 @@ pub(crate) async fn serve(
         }
     };
     let state = ClusterState::clone(node.ring.load().state());
-    let told = Told { state, outcome };
-    let _ = respond.reply(families::VERSION, |out| codec::encode_into(&told, out));
+    let response = ClaimantReply { state, outcome };
+    let _ = respond.reply(families::VERSION, |out| codec::encode_into(&response, out));
 }
 
 async fn carry_out(node: &Arc<NodeCore>, ring_manager: &Postbox<RingManager>, command: Command) -> Outcome {

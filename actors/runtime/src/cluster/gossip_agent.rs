@@ -308,7 +308,7 @@ impl GossipAgent {
     }
 
     fn tick(&mut self) {
-        self.node.pulse.beat(self.node.clock.moment(), self.node.cluster_clock.machine_ms());
+        self.node.pulse.tick(self.node.clock.moment(), self.node.cluster_clock.machine_ms());
         let now_ms = now_ms(&self.node);
         for node in self.node.awaited.take() {
             // A node that is only slow still sends something: replies to other requests, for instance.

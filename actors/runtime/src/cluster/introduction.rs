@@ -22,7 +22,7 @@ const WITHIN: Duration = Duration::from_secs(5);
 /// Minimum time between two introductions to the same node. It is as long as the time limit, so that two never overlap.
 pub(crate) const INTRODUCTION_INTERVAL_MS: u64 = 5_000;
 
-type Told = Result<ClusterState, AdministrationRefusal>;
+type IntroductionReply = Result<ClusterState, AdministrationRefusal>;
 
 /// Sends this node's state to `to`, which has refused this node as unknown. If that fails, the next refusal leads to
 /// another introduction.
@@ -38,11 +38,13 @@ pub(crate) async fn introduce(
     let (name, address) = (member.name.value(), member.address.value());
     let Ok(body) = codec::encode(&*state).map(Bytes::from) else { return };
     let (family, version) = (families::INTRODUCTION, families::VERSION);
-    let told = match network.call_address(address, family, version, WITHIN, body).await {
-        Ok((_, incoming)) => codec::decode::<Told>(&incoming.body).map_err(|error| error.to_string()),
+    let response = match network.call_address(address, family, version, WITHIN, body).await {
+        Ok((_, incoming)) => {
+            codec::decode::<IntroductionReply>(&incoming.body).map_err(|error| error.to_string())
+        }
         Err(error) => Err(error.to_string()),
     };
-    match told {
+    match response {
         Ok(Ok(theirs)) => {
             tracing::info!(peer = name, "introduced this node to a member that did not know it");
             let _ = ring_manager.post(RingMessage::MergeState(Box::new(theirs)));
@@ -60,7 +62,7 @@ pub(crate) async fn serve(
     body: &[u8],
     respond: Responder,
 ) {
-    let told: Told = match codec::decode::<ClusterState>(body) {
+    let response: IntroductionReply = match codec::decode::<ClusterState>(body) {
         Err(error) => Err(AdministrationRefusal::new("bad-request", error.to_string())),
         Ok(theirs) => {
             let (me, name) = (node.id, theirs.name_of(by));
@@ -71,5 +73,5 @@ pub(crate) async fn serve(
             })
         }
     };
-    let _ = respond.reply(families::VERSION, |out| codec::encode_into(&told, out));
+    let _ = respond.reply(families::VERSION, |out| codec::encode_into(&response, out));
 }

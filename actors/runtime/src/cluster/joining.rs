@@ -38,7 +38,7 @@ const ANNOUNCEMENTS_MAX: usize = 120;
 /// How many names a node with data tries if its own name is taken.
 const NAMES_MAX: usize = 9;
 
-type Told = Result<ClusterState, AdministrationRefusal>;
+type JoinReply = Result<ClusterState, AdministrationRefusal>;
 
 /// Which data a node may bring into the cluster that it joins.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -198,11 +198,11 @@ async fn ask_and_take_over(
         let (family, version) = (families::JOIN, families::VERSION);
         let answer = network.call_address(seed, family, version, SEED_WITHIN, Bytes::from(body)).await;
         let (welcome, incoming) = answer.map_err(|error| refused_by(seed, &error))?;
-        let told: Told = codec::decode(&incoming.body).map_err(|error| {
+        let response: JoinReply = codec::decode(&incoming.body).map_err(|error| {
             let refusal = AdministrationRefusal::new("not-a-cluster-port", format!("{seed}: {error}"));
             NotJoined { why: Why::Silence, refusal }
         })?;
-        match told {
+        match response {
             Ok(theirs) => break (welcome, theirs),
             // The name may belong to this node itself before it lost its disk. A node with data must be able to join
             // nevertheless.
@@ -329,8 +329,8 @@ pub(crate) async fn refuse_if_it_holds_data(node: &Arc<NodeCore>) -> Result<(), 
 
 /// Refuses a node that asks to join or introduces itself with a message that this node cannot read.
 pub(crate) fn refuse(respond: Responder, code: &str, why: String) {
-    let told: Told = Err(AdministrationRefusal::new(code, why));
-    let _ = respond.reply(families::VERSION, |out| codec::encode_into(&told, out));
+    let response: JoinReply = Err(AdministrationRefusal::new(code, why));
+    let _ = respond.reply(families::VERSION, |out| codec::encode_into(&response, out));
 }
 
 /// Answers a node that asks to join.
@@ -340,7 +340,7 @@ pub(crate) async fn serve(
     body: &[u8],
     respond: Responder,
 ) {
-    let told: Told = match codec::decode::<Joiner>(body) {
+    let response: JoinReply = match codec::decode::<Joiner>(body) {
         Err(error) => Err(AdministrationRefusal::new("bad-request", error.to_string())),
         Ok(_) if node.is_outside() => Err(AdministrationRefusal::new(
             "seed-unreachable",
@@ -361,7 +361,7 @@ pub(crate) async fn serve(
             })
         }
     };
-    let _ = respond.reply(families::VERSION, |out| codec::encode_into(&told, out));
+    let _ = respond.reply(families::VERSION, |out| codec::encode_into(&response, out));
 }
 
 /// Announces the address of this member to any one member; gossip spreads it. A member that has `moved` does so at
@@ -400,7 +400,7 @@ pub(crate) async fn announce_address(
             let (family, version) = (families::JOIN, families::VERSION);
             let call = network.call_address(&address, family, version, SEED_WITHIN, body.clone());
             let Ok((_, incoming)) = call.await else { continue };
-            if let Ok(Ok(theirs)) = codec::decode::<Told>(&incoming.body) {
+            if let Ok(Ok(theirs)) = codec::decode::<JoinReply>(&incoming.body) {
                 tracing::info!(address, "announced the address of this node to a member");
                 ring_manager.post_control(RingMessage::MergeState(Box::new(theirs)));
                 return;

@@ -289,7 +289,7 @@ impl RingManager {
         let me = self.node.id;
         if self.state.return_from_down(me) {
             tracing::info!("this node was marked down and is back");
-            self.doubt();
+            self.begin_completeness_epoch();
         }
         let sealed = !self.node.generations.with_sealed().is_empty();
         // A partition that was passed on counts as hinted until the new owner has confirmed it.
@@ -323,7 +323,7 @@ impl RingManager {
         self.availability.get(&node).is_some_and(|(_, seen)| *seen == Availability::Up)
     }
 
-    fn doubt(&mut self) {
+    fn begin_completeness_epoch(&mut self) {
         self.node.completeness_epoch.fetch_add(1, Ordering::SeqCst);
         self.doubt_everything();
     }
@@ -570,7 +570,7 @@ impl Handler<Posted<RingMessage>> for RingManager {
                 if self.report.services != services {
                     if !services.is_subset(&self.report.services) {
                         // While a service was not healthy, other nodes acted as fallbacks for this one.
-                        self.doubt();
+                        self.begin_completeness_epoch();
                     }
                     self.report.services = services;
                     self.report.seen = Report::UNSAID; // so that a report is due whatever else has changed

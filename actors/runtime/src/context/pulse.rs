@@ -14,7 +14,7 @@ const CATCHES_UP: Duration = Duration::from_millis(500);
 /// See the module's head.
 #[derive(Default)]
 pub(crate) struct Pulse {
-    /// The last call of `beat`, in microseconds of the clock; 0 before the first.
+    /// The last call of `tick`, in microseconds of the clock; 0 before the first.
     last_us: AtomicU64,
     /// The wall clock at that call.
     last_wall_ms: AtomicU64,
@@ -29,7 +29,7 @@ fn us(moment: Moment) -> u64 {
 impl Pulse {
     /// To be called several times a second. `wall_ms` is the wall clock of the machine: it goes on while the machine is
     /// suspended, when the monotonic clock may stand still.
-    pub(crate) fn beat(&self, now: Moment, wall_ms: u64) {
+    pub(crate) fn tick(&self, now: Moment, wall_ms: u64) {
         if self.stands_still(now, wall_ms) {
             self.catches_up_until_us.store(us(now + CATCHES_UP), Ordering::Relaxed);
             tracing::warn!("this process was suspended; refusing writes until it has read old requests");
@@ -38,7 +38,7 @@ impl Pulse {
         self.last_wall_ms.store(wall_ms, Ordering::Relaxed);
     }
 
-    /// Whether the next call of `beat` is long overdue: the process was stopped, and `beat` has not been called since.
+    /// Whether the next call of `tick` is long overdue: the process was stopped, and `tick` has not been called since.
     fn stands_still(&self, now: Moment, wall_ms: u64) -> bool {
         let last = self.last_us.load(Ordering::Relaxed);
         let last_wall_ms = self.last_wall_ms.load(Ordering::Relaxed);
@@ -66,20 +66,20 @@ mod tests {
         let pulse = Pulse::default();
         assert!(!pulse.has_stood_still(at(60_000), 60_000), "it has not begun");
         for ms in [100, 200, 1900] {
-            pulse.beat(at(ms), ms);
+            pulse.tick(at(ms), ms);
             assert!(!pulse.has_stood_still(at(ms + 1), ms + 1), "a busy machine");
         }
-        assert!(pulse.has_stood_still(at(9000), 9000), "a request is read before the first beat");
-        pulse.beat(at(9000), 9000);
+        assert!(pulse.has_stood_still(at(9000), 9000), "a request is read before the first tick");
+        pulse.tick(at(9000), 9000);
         assert!(pulse.has_stood_still(at(9499), 9499));
-        pulse.beat(at(9100), 9100);
+        pulse.tick(at(9100), 9100);
         assert!(!pulse.has_stood_still(at(9500), 9500));
     }
 
     #[test]
     fn a_machine_that_was_suspended_is_known_by_the_time_of_day() {
         let pulse = Pulse::default();
-        pulse.beat(at(100), 50_000);
+        pulse.tick(at(100), 50_000);
         assert!(!pulse.has_stood_still(at(200), 50_100));
         assert!(!pulse.has_stood_still(at(200), 40_000), "a clock that is set back stops nobody");
         assert!(pulse.has_stood_still(at(200), 3_600_000));

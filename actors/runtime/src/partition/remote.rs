@@ -113,7 +113,7 @@ pub(crate) fn decode_head(bytes: &[u8]) -> Result<(RequestHead, &[u8]), WireErro
 
 /// The encoded form of a [`VnodeAnswer`].
 #[derive(Serialize, Deserialize)]
-enum Told<R, I> {
+enum WireReply<R, I> {
     Reply { reply: R, complete: bool },
     Ran { reply: R, touched: Vec<I>, durable: bool },
     Merged { merged: Merged, durable: bool },
@@ -124,13 +124,13 @@ enum Told<R, I> {
 
 /// Decodes a reply. If that fails, the request may have been done.
 pub(crate) fn decode_answer<V: Vnode>(bytes: &[u8]) -> VnodeAnswer<V> {
-    match codec::decode::<Told<V::Reply, V::Item>>(bytes) {
-        Ok(Told::Reply { reply, complete }) => VnodeAnswer::Reply { reply, complete },
-        Ok(Told::Ran { reply, touched, durable }) => VnodeAnswer::Ran { reply, touched, durable },
-        Ok(Told::Merged { merged, durable }) => VnodeAnswer::Merged { merged, durable },
-        Ok(Told::Moved(ownership)) => VnodeAnswer::Moved(ownership),
-        Ok(Told::Refused(refusal)) => VnodeAnswer::Refused(refusal),
-        Ok(Told::Failed(why)) => VnodeAnswer::Failed(why),
+    match codec::decode::<WireReply<V::Reply, V::Item>>(bytes) {
+        Ok(WireReply::Reply { reply, complete }) => VnodeAnswer::Reply { reply, complete },
+        Ok(WireReply::Ran { reply, touched, durable }) => VnodeAnswer::Ran { reply, touched, durable },
+        Ok(WireReply::Merged { merged, durable }) => VnodeAnswer::Merged { merged, durable },
+        Ok(WireReply::Moved(ownership)) => VnodeAnswer::Moved(ownership),
+        Ok(WireReply::Refused(refusal)) => VnodeAnswer::Refused(refusal),
+        Ok(WireReply::Failed(why)) => VnodeAnswer::Failed(why),
         Err(error) => VnodeAnswer::Failed(format!("its answer cannot be read: {error}")),
     }
 }
@@ -141,18 +141,20 @@ struct RemoteSink(Mutex<Option<Responder>>);
 impl<V: Vnode> Sink<V> for RemoteSink {
     fn answer(&self, _: usize, answer: VnodeAnswer<V>) {
         let Some(respond) = self.0.lock().unwrap_or_else(PoisonError::into_inner).take() else { return };
-        let told = match answer {
-            VnodeAnswer::Reply { reply, complete } => Told::Reply { reply, complete },
-            VnodeAnswer::Ran { reply, touched, durable } => Told::Ran { reply, touched, durable },
-            VnodeAnswer::Merged { merged, durable } => Told::<V::Reply, V::Item>::Merged { merged, durable },
-            VnodeAnswer::Moved(ownership) => Told::Moved(ownership),
-            VnodeAnswer::Refused(refusal) => Told::Refused(refusal),
-            VnodeAnswer::Failed(why) => Told::Failed(why),
-            VnodeAnswer::Page(_) => Told::Failed("the vnode answered something else".to_owned()),
+        let response = match answer {
+            VnodeAnswer::Reply { reply, complete } => WireReply::Reply { reply, complete },
+            VnodeAnswer::Ran { reply, touched, durable } => WireReply::Ran { reply, touched, durable },
+            VnodeAnswer::Merged { merged, durable } => {
+                WireReply::<V::Reply, V::Item>::Merged { merged, durable }
+            }
+            VnodeAnswer::Moved(ownership) => WireReply::Moved(ownership),
+            VnodeAnswer::Refused(refusal) => WireReply::Refused(refusal),
+            VnodeAnswer::Failed(why) => WireReply::Failed(why),
+            VnodeAnswer::Page(_) => WireReply::Failed("the vnode answered something else".to_owned()),
         };
         // If the connection is full or closed, no reply is sent. The wait at the other end ends with the deadline, and
         // the outcome there is unknown.
-        let _ = respond.reply(VERSION, |out| codec::encode_into(&told, out));
+        let _ = respond.reply(VERSION, |out| codec::encode_into(&response, out));
     }
 }
 
@@ -178,8 +180,8 @@ pub(crate) struct RootsAsked {
 
 /// Replies that nothing was done.
 pub(crate) fn refuse(respond: Responder, why: impl Into<String>) {
-    let told: Told<(), ()> = Told::Refused(Refusal::Unavailable(why.into()));
-    let _ = respond.reply(VERSION, |out| codec::encode_into(&told, out));
+    let response: WireReply<(), ()> = WireReply::Refused(Refusal::Unavailable(why.into()));
+    let _ = respond.reply(VERSION, |out| codec::encode_into(&response, out));
 }
 
 impl<V: Vnode> ServiceCore<V> {
@@ -232,12 +234,12 @@ impl<V: Vnode> ServiceCore<V> {
         }
         let service = self.clone();
         actix_rt::spawn(async move {
-            let told: Result<Vec<TreeTold>, String> = if layout == answering::layout::<V>() {
+            let response: Result<Vec<TreeTold>, String> = if layout == answering::layout::<V>() {
                 Ok(answering::roots(service, trees).await)
             } else {
                 Err(laid_out_differently::<V>())
             };
-            let _ = respond.reply(VERSION, |out| codec::encode_into(&told, out));
+            let _ = respond.reply(VERSION, |out| codec::encode_into(&response, out));
         });
     }
 }

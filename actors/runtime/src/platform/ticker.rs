@@ -66,18 +66,18 @@ mod tests {
     #[test]
     fn a_pause_ends_at_the_next_multiple_since_the_node_began() {
         let time = Arc::new(Milliseconds(AtomicU64::new(12_345)));
-        let beat = Ticker::new(Clock::of(time.clone()));
+        let ticker = Ticker::new(Clock::of(time.clone()));
         let period = Duration::from_millis(100);
         for (passed_ms, pause_ms) in [(0, 100), (1, 99), (99, 1), (100, 100), (1030, 70)] {
             time.0.store(12_345 + passed_ms, Ordering::SeqCst);
-            assert_eq!(beat.until_next(period), Duration::from_millis(pause_ms), "{passed_ms}");
+            assert_eq!(ticker.until_next(period), Duration::from_millis(pause_ms), "{passed_ms}");
         }
         time.0.store(0, Ordering::SeqCst);
-        assert_eq!(beat.until_next(period), period, "a clock that went back asks for no long pause");
+        assert_eq!(ticker.until_next(period), period, "a clock that went back asks for no long pause");
     }
 
     struct Looker {
-        beat: Ticker,
+        ticker: Ticker,
         looks: Rc<RefCell<Vec<u128>>>,
     }
 
@@ -87,8 +87,8 @@ mod tests {
         type Context = Context<Self>;
 
         fn started(&mut self, ctx: &mut Self::Context) {
-            self.beat.clone().each(PERIOD, ctx, |looker, ctx| {
-                let since = looker.beat.clock.moment() - looker.beat.began;
+            self.ticker.clone().each(PERIOD, ctx, |looker, ctx| {
+                let since = looker.ticker.clock.moment() - looker.ticker.began;
                 looker.looks.borrow_mut().push(since.as_nanos() / PERIOD.as_nanos());
                 if looker.looks.borrow().len() == 5 {
                     ctx.stop();
@@ -101,8 +101,8 @@ mod tests {
     fn an_actor_looks_once_in_each_period_at_the_most_until_it_ends() {
         actix_rt::System::new().block_on(async {
             let looks = Rc::default();
-            let beat = Ticker::new(Clock::system());
-            let looker = Looker { beat, looks: Rc::clone(&looks) }.start();
+            let ticker = Ticker::new(Clock::system());
+            let looker = Looker { ticker, looks: Rc::clone(&looks) }.start();
             while looker.connected() {
                 tokio::time::sleep(PERIOD).await;
             }

@@ -120,9 +120,9 @@ impl<V: Vnode> ReadGather<V> {
         {
             let mut state = self.state();
             let tells = |place: &Place<V>| place.reply.is_some() || (place.asked && !place.refused && !hurry);
-            let told = state.places.iter().any(|place| place.whole && tells(place));
+            let replied = state.places.iter().any(|place| place.whole && tells(place));
             if let Some(place) = state.places.get_mut(replica) {
-                place.whole = !told || replica >= self.listed;
+                place.whole = !replied || replica >= self.listed;
             }
         }
         self.ask(replica);
@@ -136,7 +136,7 @@ impl<V: Vnode> ReadGather<V> {
             place.attempt += 1;
             (place.entry, place.whole, place.attempt)
         };
-        let sink: Arc<dyn Sink<V>> = Arc::new(Told { gather: self.clone(), attempt });
+        let sink: Arc<dyn Sink<V>> = Arc::new(ReplySink { gather: self.clone(), attempt });
         let reply = ReplyTo::new(sink, replica);
         let command = self.digest.as_ref().filter(|_| !whole).unwrap_or(&self.command);
         let ask = Ask::Read(command);
@@ -288,16 +288,16 @@ impl<V: Vnode> ReadGather<V> {
     fn settle(self: &Arc<Self>, degraded: bool) -> Option<Result<Answered<V::Reply>, ReadFailure>> {
         let mut state = self.state();
         let (mut at, mut entries, mut replies) = (Vec::new(), Vec::new(), Vec::new());
-        for (place, told) in state.places.iter_mut().enumerate() {
-            if let Some(reply) = told.reply.take() {
+        for (place, replied) in state.places.iter_mut().enumerate() {
+            if let Some(reply) = replied.reply.take() {
                 at.push(place);
-                entries.push(told.entry);
+                entries.push(replied.entry);
                 replies.push(reply);
             }
         }
         let unseen =
             if self.digest.is_some() { V::needs_full_read(&self.command, &replies) } else { Vec::new() };
-        let unseen: Vec<usize> = unseen.into_iter().filter_map(|told| at.get(told).copied()).collect();
+        let unseen: Vec<usize> = unseen.into_iter().filter_map(|replied| at.get(replied).copied()).collect();
         if unseen.is_empty() {
             drop(state);
             return Some(self.resolve(degraded, &entries, &replies));
@@ -345,7 +345,7 @@ impl<V: Vnode> ReadGather<V> {
         Ok(Answered { reply: resolution.reply, degraded })
     }
 
-    fn told(self: &Arc<Self>, replica: usize, attempt: u32, answer: VnodeAnswer<V>) {
+    fn replied(self: &Arc<Self>, replica: usize, attempt: u32, answer: VnodeAnswer<V>) {
         if self.state().places.get(replica).is_none_or(|place| place.attempt != attempt) {
             return;
         }
@@ -402,18 +402,18 @@ impl<V: Vnode> ReadGather<V> {
 }
 
 /// Receives the reply to one question.
-struct Told<V: Vnode> {
+struct ReplySink<V: Vnode> {
     gather: Arc<ReadGather<V>>,
     attempt: u32,
 }
 
-impl<V: Vnode> Sink<V> for Told<V> {
+impl<V: Vnode> Sink<V> for ReplySink<V> {
     fn answer(&self, replica: usize, answer: VnodeAnswer<V>) {
-        self.gather.told(replica, self.attempt, answer);
+        self.gather.replied(replica, self.attempt, answer);
     }
 
     fn lost(&self, replica: usize, lost: Lost) {
         self.gather.lost.store(true, Ordering::Relaxed);
-        self.gather.told(replica, self.attempt, lost.into());
+        self.gather.replied(replica, self.attempt, lost.into());
     }
 }

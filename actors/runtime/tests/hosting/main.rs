@@ -37,7 +37,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use stores::{FailingStore, SlowStore};
-use summit::{Ask, Highest, Summit, Told};
+use summit::{Ask, Highest, Summit, SummitReply};
 
 fn options(placement: Placement, store: Arc<dyn Store>) -> NodeOptions {
     NodeOptions {
@@ -85,12 +85,12 @@ fn item(name: &str, number: u64) -> Highest {
     Highest { name: name.into(), number }
 }
 
-async fn get(summit: &Service<Summit>, name: &str) -> Result<Answered<Told>, ReadFailure> {
+async fn get(summit: &Service<Summit>, name: &str) -> Result<Answered<SummitReply>, ReadFailure> {
     summit.key(name.as_bytes()).read(Ask::Get(name.into())).await.unwrap()
 }
 
 /// A node alone is complete, so no read of these tests is degraded.
-fn complete(reply: Told) -> Answered<Told> {
+fn complete(reply: SummitReply) -> Answered<SummitReply> {
     Answered { reply, degraded: false }
 }
 
@@ -118,10 +118,10 @@ fn a_write_is_on_all_three_vnodes_and_survives_the_loss_of_everything_unsynced()
         let written = summit.key(b"everest").quorum(all).merge(item("everest", 8848)).await.unwrap();
         assert_eq!((written.verdict, written.acks), (Verdict::Done, 3));
         assert_eq!(written.nodes, [node.core().id], "three vnodes, one machine");
-        assert_eq!(get(&summit, "everest").await, Ok(complete(Told::Number(8848))));
+        assert_eq!(get(&summit, "everest").await, Ok(complete(SummitReply::Number(8848))));
         store.lose_unsynced(); // the machine dies here; the acknowledgement was durable
         let (again, summit) = start(options(placement, Arc::new(store.clone()))).await;
-        assert_eq!(get(&summit, "everest").await, Ok(complete(Told::Number(8848))));
+        assert_eq!(get(&summit, "everest").await, Ok(complete(SummitReply::Number(8848))));
         stop(again).await;
         drop(node);
     });
@@ -162,8 +162,12 @@ fn what_is_not_synced_may_be_lost_and_dw_says_it_must_not() {
         summit.key(b"lost").merge(item("lost", 1)).await.unwrap();
         store.lose_unsynced();
         let (node, summit) = start(lazy()).await;
-        assert_eq!(get(&summit, "kept").await, Ok(complete(Told::Number(1))));
-        assert_eq!(get(&summit, "lost").await, Ok(complete(Told::Number(0))), "this test can see a loss");
+        assert_eq!(get(&summit, "kept").await, Ok(complete(SummitReply::Number(1))));
+        assert_eq!(
+            get(&summit, "lost").await,
+            Ok(complete(SummitReply::Number(0))),
+            "this test can see a loss"
+        );
         stop(node).await;
     });
 }
@@ -179,7 +183,7 @@ fn the_interval_sync_comes_by_itself() {
         summit.key(b"k2").merge(item("k2", 1)).await.unwrap();
         eventually("a sync", async || node.core().telemetry.storage_syncs.value() > 0).await;
         store.lose_unsynced();
-        assert_eq!(get(&summit, "k2").await, Ok(complete(Told::Number(1))));
+        assert_eq!(get(&summit, "k2").await, Ok(complete(SummitReply::Number(1))));
         stop(node).await;
     });
 }
@@ -210,12 +214,12 @@ fn a_panic_costs_one_vnode_and_the_next_request_is_served_from_the_store() {
             if round == 0 {
                 assert_eq!(
                     read().await.unwrap(),
-                    Ok(complete(Told::Number(8611))),
+                    Ok(complete(SummitReply::Number(8611))),
                     "at once, from the store"
                 );
             }
             eventually("the vnode is back", async || {
-                read().await.unwrap() == Ok(complete(Told::Number(8611)))
+                read().await.unwrap() == Ok(complete(SummitReply::Number(8611)))
             })
             .await;
             assert_eq!(node.census()()[0].vnodes_running, before, "only that vnode had ended");
@@ -245,7 +249,7 @@ fn a_restarted_vnode_sees_the_writes_that_were_under_way_when_it_died() {
         eventually("a write waits", async || node.core().storage.waiting().0 > 0).await;
         let _ = summit.key(b"k2").quorum(one).run(Ask::Panic).await.unwrap();
         let read = summit.key(b"k2").quorum(one).read(Ask::Get("k2".into())).await.unwrap();
-        assert_eq!(read, Ok(complete(Told::Number(7))));
+        assert_eq!(read, Ok(complete(SummitReply::Number(7))));
         assert_eq!(writing.await.unwrap(), Verdict::Done);
         commit_ms.store(0, Ordering::Relaxed);
         stop(node).await;
@@ -288,7 +292,11 @@ fn a_vnode_that_panics_again_and_again_rests_in_between_and_the_others_answer() 
         assert!(
             matches!(&lone, Err(ReadFailure::Refused(Refusal::Unavailable(why))) if why.contains("started again in"))
         );
-        assert_eq!(get(&summit, "k2").await, Ok(complete(Told::Number(1))), "r = 2 of 3 asks the other two");
+        assert_eq!(
+            get(&summit, "k2").await,
+            Ok(complete(SummitReply::Number(1))),
+            "r = 2 of 3 asks the other two"
+        );
         stop(node).await;
     });
 }
@@ -303,7 +311,7 @@ fn a_panic_on_the_pool_is_an_answer_and_the_pool_goes_on() {
             assert!(matches!(read, Err(ReadFailure::Refused(_))), "{read:?}");
         }
         let read = summit.key(b"k2").read(Ask::GetOnThePool("k2".into())).await.unwrap();
-        assert_eq!(read, Ok(complete(Told::Number(5))));
+        assert_eq!(read, Ok(complete(SummitReply::Number(5))));
         stop(node).await;
     });
 }
@@ -316,13 +324,14 @@ fn a_coordinated_write_runs_once_and_reaches_the_other_replicas() {
         let first = summit.key(b"k2").quorum(all).run(Ask::Raise("k2".into())).await.unwrap();
         let second = summit.key(b"k2").quorum(all).run(Ask::Raise("k2".into())).await.unwrap();
         assert_eq!((first.verdict, first.acks, second.acks), (Verdict::Done, 3, 3));
-        let (Some(Told::Dot(one, 1)), Some(Told::Dot(two, 2))) = (first.reply, second.reply) else {
+        let (Some(SummitReply::Dot(one, 1)), Some(SummitReply::Dot(two, 2))) = (first.reply, second.reply)
+        else {
             panic!("dots count from one")
         };
         assert_eq!(one, two, "one actor");
         let three = QuorumOptions { r: Some(Count::All), ..QuorumOptions::default() };
         let read = summit.key(b"k2").quorum(three).read(Ask::Get("k2".into())).await.unwrap();
-        assert_eq!(read, Ok(complete(Told::Number(2))));
+        assert_eq!(read, Ok(complete(SummitReply::Number(2))));
         assert_eq!(node.core().telemetry.read_repairs.value(), 0, "all three had it");
         stop(node).await;
     });
@@ -339,7 +348,9 @@ fn dots_go_on_counting_after_a_restart_under_the_same_actor() {
             dots.push(written.reply);
             stop(node).await;
         }
-        let [Some(Told::Dot(a, 1)), Some(Told::Dot(b, 2)), Some(Told::Dot(c, 3))] = dots[..] else {
+        let [Some(SummitReply::Dot(a, 1)), Some(SummitReply::Dot(b, 2)), Some(SummitReply::Dot(c, 3))] =
+            dots[..]
+        else {
             panic!("{dots:?}")
         };
         assert!(a == b && b == c);
@@ -353,7 +364,7 @@ fn a_read_mends_the_replica_that_lacks_something() {
         let (node, summit) = start(options(Placement::Here, Arc::new(store.clone()))).await;
         let one = QuorumOptions { n_val: Some(1), ..QuorumOptions::default() };
         summit.key(b"k2").quorum(one).merge(item("k2", 9)).await.unwrap();
-        assert_eq!(get(&summit, "k2").await, Ok(complete(Told::Number(9))));
+        assert_eq!(get(&summit, "k2").await, Ok(complete(SummitReply::Number(9))));
         assert_eq!(node.core().telemetry.read_repairs.value(), 1);
         eventually("the second replica has it", async || {
             get(&summit, "k2").await.unwrap();
@@ -373,7 +384,7 @@ fn what_a_vnode_does_by_itself_reaches_its_replicas_and_those_who_watch() {
         eventually("five at all replicas", async || {
             let three = QuorumOptions { r: Some(Count::All), ..QuorumOptions::default() };
             summit.key(b"k2").quorum(three).read(Ask::Get("k2".into())).await.unwrap()
-                == Ok(complete(Told::Number(5)))
+                == Ok(complete(SummitReply::Number(5)))
         })
         .await;
         let mut heard = Vec::new();
@@ -429,7 +440,7 @@ fn a_slow_store_gives_refusals_not_a_growing_queue_and_all_is_well_afterwards() 
         assert!(most <= 64 + 8, "the queue kept its bound, {most} writes waited");
         commit_ms.store(0, Ordering::Relaxed);
         for (name, number) in done {
-            let Ok(Answered { reply: Told::Number(found), .. }) = get(&summit, &name).await else {
+            let Ok(Answered { reply: SummitReply::Number(found), .. }) = get(&summit, &name).await else {
                 panic!("no answer")
             };
             assert!(found >= number, "{name}: an acknowledged write is there");
@@ -451,7 +462,8 @@ fn a_deadline_that_passes_is_unknown_and_the_write_may_still_appear() {
         let hurried = summit.key(b"k2").within(Duration::from_millis(30));
         assert_eq!(hurried.merge(item("k2", 2)).await.unwrap().verdict, Verdict::Unknown);
         commit_ms.store(0, Ordering::Relaxed);
-        eventually("it appears", async || get(&summit, "k2").await == Ok(complete(Told::Number(2)))).await;
+        eventually("it appears", async || get(&summit, "k2").await == Ok(complete(SummitReply::Number(2))))
+            .await;
         stop(node).await;
     });
 }
@@ -490,7 +502,10 @@ fn a_stopping_node_finishes_what_it_has_and_refuses_what_comes() {
         let (node, summit) = start(options(placement, Arc::new(store))).await;
         let three = QuorumOptions { r: Some(Count::All), ..QuorumOptions::default() };
         let read = summit.key(b"k2").quorum(three).read(Ask::Get("k2".into())).await.unwrap();
-        assert_eq!((read, node.core().telemetry.read_repairs.value()), (Ok(complete(Told::Number(7))), 0));
+        assert_eq!(
+            (read, node.core().telemetry.read_repairs.value()),
+            (Ok(complete(SummitReply::Number(7))), 0)
+        );
         stop(node).await;
     });
 }
@@ -555,7 +570,7 @@ fn a_data_directory_belongs_to_one_node_and_remembers_its_ring() {
         let (node, summit) = start(on_disk()).await;
         assert_eq!(node.core().id, id);
         assert!(node.core().boot > boot, "no boot number is given twice");
-        assert_eq!(get(&summit, "k2").await, Ok(complete(Told::Number(3))));
+        assert_eq!(get(&summit, "k2").await, Ok(complete(SummitReply::Number(3))));
         stop(node).await;
     });
 }
@@ -572,7 +587,7 @@ fn a_start_creates_the_keyspaces_of_a_default_ring_and_no_more_of_a_larger_one()
             for n in 0..20 {
                 let name = format!("k{n}");
                 summit.key(name.as_bytes()).merge(item(&name, 3)).await.unwrap();
-                assert_eq!(get(&summit, &name).await, Ok(complete(Told::Number(3))), "Q = {q}");
+                assert_eq!(get(&summit, &name).await, Ok(complete(SummitReply::Number(3))), "Q = {q}");
             }
             stop(node).await;
         }

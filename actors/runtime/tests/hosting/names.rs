@@ -1,6 +1,6 @@
 //! Under which names vnodes count: when they go on under the one they had, and when they must not.
 
-use super::summit::{Ask, Summit, Told};
+use super::summit::{Ask, Summit, SummitReply};
 use super::{options, run, start, stop};
 use ringwork_core::module::store::memory::MemoryStore;
 use ringwork_core::module::store::{KeyspaceId, Store};
@@ -22,7 +22,7 @@ fn a_vnode_of_whose_dots_others_have_seen_more_than_it_has_counted_takes_a_new_n
             .unwrap()
             .reply
         {
-            Some(Told::Dot(actor, counter)) => (actor, counter),
+            Some(SummitReply::Dot(actor, counter)) => (actor, counter),
             other => panic!("{other:?}"),
         };
         let (before, _) = raise(&summit, Ask::Raise("k2".into())).await;
@@ -56,7 +56,7 @@ fn a_vnode_whose_rows_are_gone_takes_a_new_name() {
                 }
             }
         }
-        let [Some(Told::Dot(before, 1)), Some(Told::Dot(after, 1))] = actors[..] else {
+        let [Some(SummitReply::Dot(before, 1)), Some(SummitReply::Dot(after, 1))] = actors[..] else {
             panic!("{actors:?}")
         };
         assert_ne!(before, after);
@@ -86,7 +86,7 @@ fn a_directory_whose_parts_are_of_different_moments_has_vnodes_take_new_names() 
             let other = options(Placement::Here, Arc::new(MemoryStore::new()));
             let options = NodeOptions { keep: keep(), randomness, ..other };
             let (node, summit) = start(options).await;
-            let Some(Told::Dot(actor, _)) =
+            let Some(SummitReply::Dot(actor, _)) =
                 summit.key(b"k2").run(Ask::Raise("k2".into())).await.unwrap().reply
             else {
                 panic!()

@@ -2,7 +2,7 @@
 //! on after a crash: whatever another node had of a dot that was lost here would be given out a second time.
 
 use crate::sharing::two_that_are_equal;
-use crate::summit::{Ask, NOW, Summit, Told};
+use crate::summit::{Ask, NOW, Summit, SummitReply};
 use crate::{eventually, run, stop};
 use ringwork_core::module::vnode::Vnode;
 use ringwork_core::ring::KeyHash;
@@ -28,7 +28,7 @@ async fn own(node: &Node, names: &[String]) -> Vec<u64> {
     let mut found = Vec::new();
     for name in names {
         let read = summit.key(name.as_bytes()).quorum(one).read(Ask::Get(name.clone())).await.unwrap();
-        let Told::Number(height) = read.unwrap().reply else { panic!("no number") };
+        let SummitReply::Number(height) = read.unwrap().reply else { panic!("no number") };
         found.push(height);
     }
     found
@@ -61,7 +61,7 @@ fn a_comparison_gives_another_node_nothing_that_is_not_committed() {
         machines[0].gate.open();
         for raise in raises {
             let written = raise.await.unwrap();
-            assert!(matches!(written.reply, Some(Told::Dot(_, _))), "{written:?}");
+            assert!(matches!(written.reply, Some(SummitReply::Dot(_, _))), "{written:?}");
         }
         eventually("the other has it", async || own(&nodes[1], &names).await == [1; NAMES]).await;
         for node in nodes {

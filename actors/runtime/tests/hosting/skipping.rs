@@ -1,7 +1,7 @@
 //! Rows that cannot be read: a handoff takes the others, and says how many it left behind.
 
 use crate::sharing::{Machine, become_one};
-use crate::summit::{Ask, NOW, Summit, Told};
+use crate::summit::{Ask, NOW, Summit, SummitReply};
 use crate::{complete, eventually, get, run, stop};
 use ringwork_core::cluster::metadata::features;
 use ringwork_core::module::vnode::Vnode;
@@ -36,7 +36,7 @@ fn a_transfer_leaves_rows_that_cannot_be_read_behind_and_says_how_many() {
             assert_eq!(key().run(Ask::Raise(name.clone())).await.unwrap().verdict, Verdict::Done);
             if is_spoiled(number) {
                 let spoiled = key().run(Ask::Spoil(name.clone())).await.unwrap();
-                assert_eq!(spoiled.reply, Some(Told::Number(1)));
+                assert_eq!(spoiled.reply, Some(SummitReply::Number(1)));
             }
         }
         let second = two.start_with::<Summit>(Some(one.listen), features::own()).await;
@@ -60,7 +60,7 @@ fn a_transfer_leaves_rows_that_cannot_be_read_behind_and_says_how_many() {
         for number in (1..=NAMES).filter(|number| !is_spoiled(*number)) {
             let name = format!("peak {number}");
             eventually("it is found by both", async || {
-                get(&summit, &name).await.is_ok_and(|found| found == complete(Told::Number(1)))
+                get(&summit, &name).await.is_ok_and(|found| found == complete(SummitReply::Number(1)))
             })
             .await;
         }

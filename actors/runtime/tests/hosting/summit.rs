@@ -87,12 +87,12 @@ impl Wire for Ask {
 }
 
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
-pub(crate) enum Told {
+pub(crate) enum SummitReply {
     Number(u64),
     Dot(u64, u64),
 }
 
-impl Wire for Told {
+impl Wire for SummitReply {
     const VERSION: u16 = 1;
 }
 
@@ -123,7 +123,7 @@ impl<const RELEASE: u16> Vnode for Summit<RELEASE> {
     const SERVICE: &'static str = "summit";
     type Config = ();
     type Command = Ask;
-    type Reply = Told;
+    type Reply = SummitReply;
     type Item = Highest<RELEASE>;
     type Question = NoQuestion;
     type Error = StoreError;
@@ -138,21 +138,23 @@ impl<const RELEASE: u16> Vnode for Summit<RELEASE> {
         turn: &mut Turn<'_, Self>,
     ) -> Result<Outcome<Self>, StoreError> {
         match command {
-            Ask::Get(name) => Ok(Outcome::Reply(Told::Number(number(self.store.get(name.as_bytes())?)))),
+            Ask::Get(name) => {
+                Ok(Outcome::Reply(SummitReply::Number(number(self.store.get(name.as_bytes())?))))
+            }
             Ask::GetOnThePool(name) => Ok(Outcome::Offload(Box::new(move |snapshot| {
-                Ok(After::Reply(Told::Number(number(snapshot.get(name.as_bytes())?))))
+                Ok(After::Reply(SummitReply::Number(number(snapshot.get(name.as_bytes())?))))
             }))),
             Ask::Raise(name) => {
                 let item = self.raise(&name)?;
                 let dot = turn.dot();
                 assert!(turn.replicate(item));
-                Ok(Outcome::Reply(Told::Dot(dot.actor.0, dot.counter)))
+                Ok(Outcome::Reply(SummitReply::Dot(dot.actor.0, dot.counter)))
             }
             Ask::RaiseUnseen(name, actor, counter) => {
                 let item = self.raise(&name)?;
                 let dot = turn.dot_unseen_by(&[Dot { actor: ActorId(actor), counter }].into_iter().collect());
                 assert!(turn.replicate(item));
-                Ok(Outcome::Reply(Told::Dot(dot.actor.0, dot.counter)))
+                Ok(Outcome::Reply(SummitReply::Dot(dot.actor.0, dot.counter)))
             }
             Ask::RaiseTo(name, goal) => {
                 let item = self.raise(&name)?;
@@ -166,7 +168,7 @@ impl<const RELEASE: u16> Vnode for Summit<RELEASE> {
                 let number = number(self.store.get(name.as_bytes())?);
                 self.store.put(name.clone().into_bytes(), vec![0xff]);
                 self.store.changed(Some(&Highest::<RELEASE> { name, number }), None);
-                Ok(Outcome::Reply(Told::Number(number)))
+                Ok(Outcome::Reply(SummitReply::Number(number)))
             }
             Ask::Panic => panic!("planted"),
             Ask::PanicAfterWriting(name) => {
@@ -221,14 +223,14 @@ impl<const RELEASE: u16> Vnode for Summit<RELEASE> {
         Ok(())
     }
 
-    fn resolve(command: &Ask, replies: &[Told]) -> Option<Resolution<Self>> {
+    fn resolve(command: &Ask, replies: &[SummitReply]) -> Option<Resolution<Self>> {
         let (Ask::Get(name) | Ask::GetOnThePool(name)) = command else { return None };
-        let of = |told: &Told| if let Told::Number(number) = told { *number } else { 0 };
+        let of = |told: &SummitReply| if let SummitReply::Number(number) = told { *number } else { 0 };
         let best = replies.iter().map(of).max()?;
         let lacking = replies.iter().enumerate().filter(|(_, told)| of(told) < best);
         let item = || Highest { name: name.clone(), number: best };
         Some(Resolution {
-            reply: Told::Number(best),
+            reply: SummitReply::Number(best),
             repairs: lacking.map(|(place, _)| (place, item())).collect(),
         })
     }

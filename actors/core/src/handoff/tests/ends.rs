@@ -145,7 +145,7 @@ fn an_offer_that_is_not_for_this_node_is_refused_with_what_is_known_better() {
 
     let hint = offer(Kind::Hinted);
     assert_eq!(At::new(1, 3).refusal(&hint), None);
-    assert!(matches!(At::new(2, 3).refusal(&hint), Some(Refusal::NotHolder(_))), "an heir is no holder");
+    assert!(matches!(At::new(2, 3).refusal(&hint), Some(Refusal::NotHolder(_))), "a new owner is no holder");
 }
 
 #[test]
@@ -158,7 +158,7 @@ fn limits_pauses_and_crossed_offers_refuse() {
     let revocable = At { outgoing: Outgoing::Revocable, ..At::new(1, 2) };
     assert!(matches!(revocable.judge(&hint), Judgement::Accept { ends_outgoing: true, .. }));
     let bound = At { outgoing: Outgoing::Bound, ..At::new(1, 2) };
-    assert_eq!(bound.refusal(&hint), Some(Refusal::Crossed), "possession is passing to the one who offers");
+    assert_eq!(bound.refusal(&hint), Some(Refusal::Crossed), "ownership is passing to the one who offers");
 }
 
 #[test]
@@ -342,7 +342,7 @@ fn ownership_passes_only_when_nothing_is_unsent_dirty_or_unacknowledged() {
     let effects = sending.on(2, ack(2));
     assert!(
         matches!(effects[..], [SendingEffect::Clean { .. }, SendingEffect::Flip(_)]),
-        "the mark is gone, then possession: {effects:?}"
+        "the mark is gone, then ownership: {effects:?}"
     );
     assert!(!sending.is_revocable());
     assert_eq!(sending.on(3, SendingEvent::CutOff), [], "that comes to its end first");

@@ -156,7 +156,7 @@ fn a_transfer_to_the_wrong_place_is_ended_and_its_marks_forgotten() {
     assert_eq!(starts(&decisions), [(0, 4)]);
     table.running.push(Running { revocable: false, ..ended });
     let decisions = table.decide(&mut Schedule::default(), 0);
-    assert_eq!(decisions.cancel, [], "possession is being passed on: too late");
+    assert_eq!(decisions.cancel, [], "ownership is being passed on: too late");
 }
 
 #[test]

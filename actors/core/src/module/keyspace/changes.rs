@@ -72,15 +72,15 @@ impl fmt::Debug for ChangedRanges {
 type Place = Option<(Bytes, bool)>;
 
 /// Collects what the current turn reports.
-pub(super) struct Told {
+pub(super) struct ChangeRecorder {
     groups: GroupOf,
     /// A buffer for encoding, reused between turns so that most reports allocate only the item's key.
     scratch: Vec<u8>,
-    turn: TurnTold,
+    turn: TurnChanges,
 }
 
 #[derive(Default)]
-struct TurnTold {
+struct TurnChanges {
     items: SmallVec<[Change; 1]>,
     /// Disjoint ranges by their start.
     ranges: BTreeMap<Place, KeyRange>,
@@ -88,9 +88,9 @@ struct TurnTold {
     doubtful: bool,
 }
 
-impl Told {
+impl ChangeRecorder {
     pub(super) fn new(groups: GroupOf) -> Self {
-        Self { groups, scratch: Vec::new(), turn: TurnTold::default() }
+        Self { groups, scratch: Vec::new(), turn: TurnChanges::default() }
     }
 
     pub(super) fn item<I: Item>(&mut self, was: Option<&I>, is: Option<&I>) {
@@ -107,7 +107,7 @@ impl Told {
                 let (group, leaf) = (self.groups.of(some.routing_key()), prints.leaf_of(&key));
                 self.turn.items.push(Change { group, leaf, key, was, is });
             }
-            _ => self.turn = TurnTold { doubtful: true, ..TurnTold::default() },
+            _ => self.turn = TurnChanges { doubtful: true, ..TurnChanges::default() },
         }
     }
 
@@ -118,7 +118,7 @@ impl Told {
 
     /// Drops all reports, because the turn has failed.
     pub(super) fn forget(&mut self) {
-        self.turn = TurnTold::default();
+        self.turn = TurnChanges::default();
     }
 
     /// Returns the reported changes. `after` takes a snapshot of the keyspace as the turn leaves it.
@@ -127,7 +127,7 @@ impl Told {
     }
 }
 
-impl TurnTold {
+impl TurnChanges {
     fn range(&mut self, range: &KeyRange, before: impl FnOnce() -> Snapshot) {
         if self.doubtful || range.is_empty() {
             return;

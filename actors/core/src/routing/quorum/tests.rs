@@ -224,7 +224,7 @@ fn with_too_few_complete_replicas_everybody_is_asked_and_the_answer_is_marked() 
     read.hinted_asked(1);
     assert_eq!(read.step(), ReadStep::Wait);
     read.answer(2, ReadAnswer::Complete);
-    assert_eq!(read.step(), ReadStep::Wait, "the stray may have what none of them has");
+    assert_eq!(read.step(), ReadStep::Wait, "the node with hints may have what none of them has");
     assert!(read.give_up_on_the_rest(), "unless it is taken for unreachable");
     read.hinted_answered();
     assert_eq!(read.step(), DONE_DEGRADED);

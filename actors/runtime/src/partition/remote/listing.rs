@@ -33,7 +33,7 @@ pub(crate) struct PageHead {
 
 /// The encoded form of the reply.
 #[derive(Serialize, Deserialize)]
-enum Told<R> {
+enum PageReply<R> {
     Page(Page<R>),
     Moved(Ownership),
     Refused(Refusal),
@@ -48,16 +48,16 @@ pub(crate) fn decode_page_head(bytes: &[u8]) -> Result<(PageHead, &[u8]), WireEr
 
 /// Replies that there is no page.
 pub(crate) fn refuse_page(respond: Responder, why: impl Into<String>) {
-    let told: Told<()> = Told::Refused(Refusal::Unavailable(why.into()));
-    let _ = respond.reply(VERSION, |out| codec::encode_into(&told, out));
+    let response: PageReply<()> = PageReply::Refused(Refusal::Unavailable(why.into()));
+    let _ = respond.reply(VERSION, |out| codec::encode_into(&response, out));
 }
 
 fn decode_page<V: Vnode>(bytes: &[u8]) -> VnodeAnswer<V> {
-    match codec::decode::<Told<RowOf<V>>>(bytes) {
-        Ok(Told::Page(page)) => VnodeAnswer::Page(page),
-        Ok(Told::Moved(ownership)) => VnodeAnswer::Moved(ownership),
-        Ok(Told::Refused(refusal)) => VnodeAnswer::Refused(refusal),
-        Ok(Told::Failed(why)) => VnodeAnswer::Failed(why),
+    match codec::decode::<PageReply<RowOf<V>>>(bytes) {
+        Ok(PageReply::Page(page)) => VnodeAnswer::Page(page),
+        Ok(PageReply::Moved(ownership)) => VnodeAnswer::Moved(ownership),
+        Ok(PageReply::Refused(refusal)) => VnodeAnswer::Refused(refusal),
+        Ok(PageReply::Failed(why)) => VnodeAnswer::Failed(why),
         Err(error) => VnodeAnswer::Failed(format!("its page cannot be read: {error}")),
     }
 }
@@ -68,16 +68,16 @@ struct PageSink(Mutex<Option<Responder>>);
 impl<V: Vnode> Sink<V> for PageSink {
     fn answer(&self, _: usize, answer: VnodeAnswer<V>) {
         let Some(respond) = self.0.lock().unwrap_or_else(PoisonError::into_inner).take() else { return };
-        let told: Told<RowOf<V>> = match answer {
-            VnodeAnswer::Page(page) => Told::Page(page),
-            VnodeAnswer::Moved(ownership) => Told::Moved(ownership),
-            VnodeAnswer::Refused(refusal) => Told::Refused(refusal),
-            VnodeAnswer::Failed(why) => Told::Failed(why),
-            _ => Told::Failed("the vnode answered something else".to_owned()),
+        let response: PageReply<RowOf<V>> = match answer {
+            VnodeAnswer::Page(page) => PageReply::Page(page),
+            VnodeAnswer::Moved(ownership) => PageReply::Moved(ownership),
+            VnodeAnswer::Refused(refusal) => PageReply::Refused(refusal),
+            VnodeAnswer::Failed(why) => PageReply::Failed(why),
+            _ => PageReply::Failed("the vnode answered something else".to_owned()),
         };
         // If the connection is full or closed, no reply is sent. The other node waits no longer than a page may take,
         // and then asks another replica.
-        let _ = respond.reply(VERSION, |out| codec::encode_into(&told, out));
+        let _ = respond.reply(VERSION, |out| codec::encode_into(&response, out));
     }
 }
 

@@ -305,12 +305,12 @@ mod tests {
     }
 
     /// An engine that reports each flush, and completes it when told to.
-    struct Told {
+    struct RecordedFlushes {
         asked: Sender<usize>,
         goes_on: Mutex<Receiver<()>>,
     }
 
-    impl Flushes for Told {
+    impl Flushes for RecordedFlushes {
         fn flush(&self, slot: usize) {
             self.asked.send(slot).unwrap();
             // With a time limit, because a failing test drops the pacer first, and that waits for this call.
@@ -324,7 +324,7 @@ mod tests {
     #[test]
     fn one_is_flushed_after_the_other_and_only_above_the_bound() {
         let ((asked, hears), (tells, goes_on)) = (channel(), channel());
-        let pacer = Pacer::start(Told { asked, goes_on: Mutex::new(goes_on) }).unwrap();
+        let pacer = Pacer::start(RecordedFlushes { asked, goes_on: Mutex::new(goes_on) }).unwrap();
         let half = UNFLUSHED_BYTES_MAX / 2;
         let write = |slot| pacer.written([(slot, half, u64::MAX)].into_iter());
         write(7);
