@@ -11,14 +11,6 @@ use ringwork_sim::service::Service;
 use ringwork_sim::world::{self, Report};
 use std::rc::Rc;
 
-/// How long at most between two faults, where there is only one kind.
-#[cfg(feature = "mutants")]
-const PAUSE_OF_ONE_FAULT: std::time::Duration = std::time::Duration::from_secs(1);
-
-/// The same for cuts.
-#[cfg(feature = "mutants")]
-const PAUSE_BETWEEN_CUTS: std::time::Duration = std::time::Duration::from_secs(5);
-
 /// The service of that name.
 fn service_named(name: &str) -> Rc<dyn Service> {
     match name {
@@ -52,23 +44,33 @@ pub fn with_one_wrong_clock(seed: u64) -> Plan {
 /// What that seed stands for where a planted fault is looked for. Some show under one kind of fault only.
 #[cfg(feature = "mutants")]
 pub fn plan_for(mutant: ringwork_core::mutant::Mutant, seed: u64) -> Plan {
-    let plan = plan_of(seed);
-    match mutant.shows_under() {
-        Some("wrong-clock") => with_one_wrong_clock(seed),
-        // Cuts last for seconds, and with more of them at once nobody would be left to write something newer.
-        Some(fault @ ("isolate" | "set-back")) => {
-            Plan { faults: vec![fault], fault_pause_max: PAUSE_BETWEEN_CUTS, spares: 0, ..plan }
-        }
+    use ringwork_core::mutant::Mutant;
+    use std::time::Duration;
+    let only = |fault: &'static str, pause_seconds_max: u64| Plan {
+        faults: vec![fault],
+        fault_pause_max: Duration::from_secs(pause_seconds_max),
+        spares: 0,
+        ..plan_of(seed)
+    };
+    match mutant {
         // With few requests, because a node that hangs is found down as soon as requests wait for it.
-        Some(fault) => Plan {
-            faults: vec![fault],
-            fault_pause_max: PAUSE_OF_ONE_FAULT,
-            spares: 2,
+        Mutant::IgnoreHeirsOffer => {
+            Plan { spares: 2, clients: 1, pause_max: Duration::from_secs(1), ..only("to-and-fro", 1) }
+        }
+        // The order of writes is only promised while clocks are right.
+        Mutant::ForgetRequestTime => Plan {
+            skews_ms: Vec::new(),
             clients: 1,
-            pause_max: PAUSE_OF_ONE_FAULT,
-            ..plan
+            pause_max: Duration::from_millis(40),
+            ..only("late-packets", 8)
         },
-        None => plan,
+        // With slow rebuilds, so that lists meet them.
+        Mutant::ListIncomplete => {
+            Plan { service: "chat", forgets: 0, transfer_bytes_per_second: Some(4000), ..only("wipe", 5) }
+        }
+        Mutant::IgnoreOldCopy => only("set-back", 5),
+        Mutant::TrustOwnClock => with_one_wrong_clock(seed),
+        _ => plan_of(seed),
     }
 }
 

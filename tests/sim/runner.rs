@@ -188,7 +188,17 @@ fn mutants(from: u64, most: u64, only: Option<&str>, service: Option<&str>) -> E
                     let of = seeds(from, most, service.or(mutant.service()));
                     let caught = of.iter().zip(1..).find_map(|(seed, runs)| {
                         let report = run(plan_for(*mutant, *seed), false);
-                        report.violations.first().map(|violation| {
+                        // A run that also fails without the planted fault shows nothing about it.
+                        let is_its_cause = |_: &&String| {
+                            plant(None);
+                            let without = run(plan_for(*mutant, *seed), false);
+                            plant(Some(*mutant));
+                            if !without.violations.is_empty() {
+                                println!("fails without {mutant:?}, too: {}", summary(&without));
+                            }
+                            without.violations.is_empty()
+                        };
+                        report.violations.first().filter(is_its_cause).map(|violation| {
                             let violation: String = violation.chars().take(110).collect();
                             format!("seed {seed}, after {runs}: {violation}")
                         })

@@ -128,17 +128,6 @@ impl Mutant {
             _ => None,
         }
     }
-
-    /// The kind of fault without which the simulator hardly ever shows this one; `None` if it shows under any.
-    pub fn shows_under(self) -> Option<&'static str> {
-        match self {
-            Self::IgnoreHeirsOffer => Some("to-and-fro"),
-            Self::ForgetRequestTime => Some("isolate"),
-            Self::IgnoreOldCopy => Some("set-back"),
-            Self::TrustOwnClock => Some("wrong-clock"),
-            _ => None,
-        }
-    }
 }
 
 #[cfg(any(test, feature = "mutants"))]

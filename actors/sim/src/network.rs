@@ -203,7 +203,8 @@ impl Inner {
         }
     }
 
-    /// What was held on links that are whole again goes on its way. `mended` has since when these were cut.
+    /// What was held on links that are whole again goes on its way. `mended` has since when these were cut; what
+    /// was held on other links is not sent again but only let through, without a pause.
     fn release(&mut self, mended: &BTreeMap<(u8, u8), Instant>) {
         let numbers: Vec<u64> = self.connections.keys().copied().collect();
         for number in numbers {
@@ -214,10 +215,14 @@ impl Inner {
                 if !held || self.is_cut(from, to) {
                     continue;
                 }
-                let cut = mended.get(&(from, to)).map_or(Duration::ZERO, |since| now() - *since);
+                let cut = mended.get(&(from, to)).map(|since| now() - *since);
                 // Half of them soon, so that nodes meet in the moment after a cut as often as they stay apart.
                 let drawn = self.draw.below(1000);
-                let within = if drawn < 500 { RESENT_WITHIN_MIN } else { cut.max(RESENT_WITHIN_MIN) };
+                let within = match cut {
+                    None => Duration::ZERO,
+                    Some(_) if drawn < 500 => RESENT_WITHIN_MIN,
+                    Some(cut) => cut.max(RESENT_WITHIN_MIN),
+                };
                 let pause = within.mul_f64((drawn % 500) as f64 / 500.0);
                 let due = now() + self.travel(from, to) + pause;
                 let Some(connection) = self.connections.get_mut(&number) else { continue };
@@ -294,6 +299,13 @@ impl SimulatedNetwork {
         let mut inner = self.inner();
         let mended = inner.cut.remove_entry(&(from, to)).into_iter().collect();
         inner.release(&mended);
+    }
+
+    /// It does again, and what was held arrives without waiting to be sent again.
+    pub fn mend_at_once(&self, from: u8, to: u8) {
+        let mut inner = self.inner();
+        inner.cut.remove(&(from, to));
+        inner.release(&BTreeMap::new());
     }
 
     /// All links are whole and quick.
