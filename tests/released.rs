@@ -79,3 +79,24 @@ fn former_paths_and_names_lead_to_the_same() {
     ];
     assert!(names.iter().all(|name| name.contains("ringwork")));
 }
+
+/// Fields, methods and variants by their former names.
+#[test]
+fn a_preference_list_is_read_as_before() {
+    use ringwork::core::preflist::Role;
+    use ringwork::core::ring::KeyHash;
+
+    actix_rt::System::new().block_on(async {
+        let options = ringwork::server::trial_options(Placement::Here);
+        let node = Node::builder(options).service::<Chat>(ChatConfig::default()).start().await.unwrap();
+        let view = node.core().ring.load_full();
+        let entry = view.preflist("chat", &KeyHash::of("chat", b"ann"), 3)[0];
+        assert_eq!(view.possession(entry.partition), Some(entry.possession));
+        assert_eq!(view.state().strays().count(), 0);
+        match entry.role {
+            Role::Primary => {}
+            Role::Fallback | Role::Stray => panic!("a node alone holds everything"),
+        }
+        node.stop(std::time::Duration::from_secs(5)).await.unwrap();
+    });
+}

@@ -123,7 +123,7 @@ async fn status(node: &NodeArguments, output: &mut dyn Write) -> Result<(), CliE
         ("ring", ring_line(ring.ring_ready, &ring.waiting_for)),
         ("settled", if ring.settled { "yes" } else { "no" }.to_owned()),
         ("to move", if ring.pending.is_empty() { none() } else { ring.pending.len().to_string() }),
-        ("misplaced", if ring.hinted.is_empty() { none() } else { ring.hinted.len().to_string() }),
+        ("misplaced", if ring.strays.is_empty() { none() } else { ring.strays.len().to_string() }),
         ("complete", incomplete),
     ] {
         write_line(output, &format!("{name:<10}  {}", explanation(&value)))?;
@@ -153,17 +153,17 @@ async fn status(node: &NodeArguments, output: &mut dyn Write) -> Result<(), CliE
             )?;
         }
     }
-    if !ring.hinted.is_empty() {
+    if !ring.strays.is_empty() {
         write_line(output, "\ndata in the wrong place:")?;
-        for hinted in ring.hinted.iter().take(LISTED_MAX) {
+        for hinted in ring.strays.iter().take(LISTED_MAX) {
             let (node, holder) = (explanation(&hinted.node), explanation(&hinted.holder));
             write_line(
                 output,
                 &format!("  {node} has some of partition {}, which is {holder}'s", hinted.partition),
             )?;
         }
-        if more(ring.hinted.len()) > 0 {
-            write_line(output, &format!("  and {} more; see --json", more(ring.hinted.len())))?;
+        if more(ring.strays.len()) > 0 {
+            write_line(output, &format!("  and {} more; see --json", more(ring.strays.len())))?;
         }
     }
     Ok(())

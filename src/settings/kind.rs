@@ -68,6 +68,13 @@ pub enum Kind {
         /// The largest allowed.
         max: u64,
     },
+    /// A power of two.
+    PowerOfTwo {
+        /// The smallest allowed.
+        min: u64,
+        /// The largest allowed.
+        max: u64,
+    },
     /// A duration.
     Span {
         /// The shortest allowed.
@@ -211,6 +218,9 @@ impl Kind {
             Self::Choice(words) => given.text().filter(|word| words.contains(word)).map(ValueKind::from),
             Self::Flag => given.flag().map(ValueKind::Boolean),
             Self::Count { min, max } => in_range(given, *min, *max),
+            Self::PowerOfTwo { min, max } => {
+                in_range(given, *min, *max).filter(|_| given.integer().is_some_and(u64::is_power_of_two))
+            }
             Self::CountOrZero { min, max } => {
                 in_range(given, 0, *max).filter(|_| given.integer().is_some_and(|n| n == 0 || n >= *min))
             }
@@ -276,6 +286,7 @@ impl fmt::Display for Kind {
             },
             Self::Flag => f.write_str("true or false"),
             Self::Count { min, max } => write!(f, "a whole number from {min} to {max}"),
+Self::PowerOfTwo { min, max } => write!(f, "a power of two from {min} to {max}"),
             Self::CountOrZero { min, max } => write!(f, "0, or a whole number from {min} to {max}"),
             Self::Span { min, max } => write!(f, "a duration from {min} to {max}, written like 500ms or 1s"),
             Self::Age { min, max } => {

@@ -13,7 +13,6 @@ macro_rules! moved {
 
 moved! {
     coordinator => request;
-    families => net::families;
     files => platform::files;
     messages => partition::messages;
     node_core => context::node_core;
@@ -27,7 +26,6 @@ moved! {
     store => storage::engine;
     telemetry => platform::telemetry;
     time => platform::time;
-    vnode => partition::vnode;
     vnode_master => partition::vnode_master;
     watch => partition::watch;
 }
@@ -45,6 +43,7 @@ macro_rules! renamed {
 
 renamed! {
     administration => context::administration { HintedStatus as StrayStatus }
+    families => net::families { HINTED as STRAYS, OWNERSHIP_NOTICE as BEQUEST }
     metadata => context::metadata { PublishedMetadata as MetadataBoard }
     ring_manager => cluster::ring_manager { OwnershipNotice as Bequest }
     strays => context::hinted { HintedPartitions as StrayTable }
@@ -60,6 +59,13 @@ pub mod antientropy {
     pub mod board {
         pub use crate::context::repair_monitor::{RepairMonitor as RepairBoard, *};
     }
+}
+
+/// Likewise.
+#[deprecated(since = "0.2.0", note = "it is in ringwork_runtime::partition::vnode")]
+pub mod vnode {
+    pub use crate::context::incarnation::Incarnation;
+    pub use crate::partition::vnode::*;
 }
 
 pub(crate) use {moved, renamed};

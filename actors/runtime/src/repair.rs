@@ -187,7 +187,7 @@ impl<V: Vnode> AntiEntropy<V> {
             interval_ms: milliseconds(settings.interval),
             pressure: pressure(&self.service),
         };
-        let Decisions { root_comparisons, starts } = self.schedule.decide(self.now_ms(), &around);
+        let Decisions { surveys: root_comparisons, starts } = self.schedule.decide(self.now_ms(), &around);
         for root_comparison in root_comparisons {
             let look = comparing_roots::look(self.service.clone(), root_comparison);
             let looked = look

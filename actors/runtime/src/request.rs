@@ -188,7 +188,12 @@ impl<V: Vnode> Service<V> {
         self.0.node.learn(entry.partition, moved);
         let ours = self.0.node.ring.load().ownership(entry.partition);
         let ownership = ours.map_or(moved, |ours| ours.max(moved));
-        PreflistEntry { partition: entry.partition, node: ownership.holder, role: Role::Primary, ownership }
+        PreflistEntry {
+            partition: entry.partition,
+            node: ownership.holder,
+            role: Role::Primary,
+            possession: ownership,
+        }
     }
 }
 

@@ -104,7 +104,7 @@ impl Default for FakeCluster {
             waiting_for: Vec::new(),
             settled: true,
             pending: Vec::new(),
-            hinted: Vec::new(),
+            strays: Vec::new(),
             node_violations: vec![64, 64, 64],
             location_violations: Vec::new(),
             incomplete: Vec::new(),

@@ -39,7 +39,7 @@ async fn the_state_of_the_ring_fits_on_a_screen() {
             hop: 0,
         };
         ring.pending = (0..30).map(pending).collect();
-        ring.hinted = vec![hinted("n3", 5, "n1")];
+        ring.strays = vec![hinted("n3", 5, "n1")];
         (ring.settled, ring.incomplete, ring.node_violations) = (false, vec![4], vec![0, 0]);
     }
     assert_eq!(

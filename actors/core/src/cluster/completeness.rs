@@ -269,14 +269,14 @@ mod tests {
         let mut state = state();
         let mut ours = Completeness::new(id(1), &state);
         let mut report = Report::first(Boot(1));
-        report.hinted.insert(Partition(3));
+        report.strays.insert(Partition(3));
         state.report(id(2), report.clone());
         for n in [2, 3] {
             ours.answered(id(n), ours.round());
         }
         assert_eq!(ours.incomplete(&state), BTreeSet::from([Partition(3)]));
         report.sequence += 1;
-        report.hinted.clear();
+        report.strays.clear();
         state.report(id(2), report);
         assert!(ours.incomplete(&state).is_empty());
     }

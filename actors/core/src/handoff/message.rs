@@ -79,7 +79,7 @@ pub struct Offer {
     /// The partition that the data is for.
     pub partition: Partition,
     /// The partition's ownership as known to the sender.
-    pub ownership: Ownership,
+    pub possession: Ownership,
     /// The target that the sender follows. Without it the receiver could know an older target, and pass ownership back.
     pub target: TargetKey,
     /// The generation that is sent.
@@ -93,7 +93,7 @@ pub struct Offer {
     pub estimate: Amount,
     /// Set if ownership was already passed to the receiver for this generation of the *receiver*, and only its
     /// confirmation is missing. If the receiver has taken it, nothing needs to be sent.
-    pub passed_on: Option<GenerationId>,
+    pub bequeathed: Option<GenerationId>,
 }
 
 /// Items of one service.
@@ -139,7 +139,7 @@ pub enum Refusal {
     NotHolder(Ownership),
     /// The receiver is not the partition's target, or knows another target.
     #[error("the receiver is not its new owner by the target it knows")]
-    NotNewOwner(TargetKey),
+    NotHeir(TargetKey),
     /// The receiver has an older cluster state than the sender. The offer can be repeated later.
     #[error("the receiver has to learn the cluster's state first")]
     Behind,
@@ -183,7 +183,7 @@ pub enum SenderSays {
         /// The number of the last batch.
         batches: u64,
         /// The new ownership, which the sender has stored.
-        ownership: Ownership,
+        possession: Ownership,
         /// The receiver's generation that has all data.
         generation: GenerationId,
         /// Whether the sender's replica was complete.
@@ -380,7 +380,7 @@ impl ForReceiver {
                 Head::Batch { sequence, stream, lengths, position }
             }
             SenderSays::Done { batches } => Head::Done { batches },
-            SenderSays::Flip { batches, ownership, generation, complete } => {
+            SenderSays::Flip { batches, possession: ownership, generation, complete } => {
                 Head::Flip { batches, ownership, generation, complete }
             }
             SenderSays::Cancel(reason) => Head::Cancel(reason),
@@ -409,7 +409,7 @@ impl ForReceiver {
             }
             Head::Done { batches } => SenderSays::Done { batches },
             Head::Flip { batches, ownership, generation, complete } => {
-                SenderSays::Flip { batches, ownership, generation, complete }
+                SenderSays::Flip { batches, possession: ownership, generation, complete }
             }
             Head::Cancel(reason) => {
                 reason.check()?;

@@ -35,7 +35,7 @@ pub struct Inbound {
     /// See [`Offer::begun`].
     pub begun: Option<SessionId>,
     /// The ownership when the transfer began, which names a new owner's inbound generation.
-    pub ownership: Ownership,
+    pub possession: Ownership,
     /// The receiver's generation.
     pub generation: GenerationId,
     /// The position up to which all data is here.
@@ -138,14 +138,14 @@ fn refusal(offer: &Offer, at: &Situation<'_>) -> Option<Refusal> {
     match offer.kind {
         Kind::Ownership => {
             let (here, target) = (at.state.target().key(), at.state.target().owners().get(place));
-            if offer.ownership > ours || offer.target > here {
+            if offer.possession > ours || offer.target > here {
                 return Some(Refusal::Behind);
             }
-            if offer.ownership < ours || offer.ownership.holder != at.from {
+            if offer.possession < ours || offer.possession.holder != at.from {
                 return Some(Refusal::NotHolder(ours));
             }
             if offer.target < here || target != Some(&at.me) {
-                return Some(Refusal::NotNewOwner(here));
+                return Some(Refusal::NotHeir(here));
             }
             if offer.begun.is_none_or(|begun| begun.node != at.from) {
                 let text = "an offer of ownership has to name the session of the sender's in which it began";
@@ -157,7 +157,11 @@ fn refusal(offer: &Offer, at: &Situation<'_>) -> Option<Refusal> {
         }
         Kind::Hinted | Kind::Repair { .. } => {
             if ours.holder != at.me {
-                return Some(if offer.ownership > ours { Refusal::Behind } else { Refusal::NotHolder(ours) });
+                return Some(if offer.possession > ours {
+                    Refusal::Behind
+                } else {
+                    Refusal::NotHolder(ours)
+                });
             }
             if at.live.is_none() {
                 return Some(Refusal::Behind);
@@ -177,7 +181,7 @@ fn refusal(offer: &Offer, at: &Situation<'_>) -> Option<Refusal> {
 }
 
 fn accept(offer: &Offer, at: &Situation<'_>) -> Judgement {
-    let known = at.inbound.filter(|(ownership, _)| *ownership == offer.ownership);
+    let known = at.inbound.filter(|(ownership, _)| *ownership == offer.possession);
     let (into, generation) = match (offer.kind, known, at.live) {
         (Kind::Ownership, Some((_, generation)), _) => (Into::Inbound, generation),
         (Kind::Ownership, None, _) => (Into::NewInbound, at.fresh),
@@ -191,7 +195,7 @@ fn accept(offer: &Offer, at: &Situation<'_>) -> Judgement {
             && record.generation == generation
     });
     let taken = at.record.is_some_and(|record| {
-        record.inherited && record.source == offer.generation && Some(record.generation) == offer.passed_on
+        record.inherited && record.source == offer.generation && Some(record.generation) == offer.bequeathed
     });
     let position = match same {
         _ if taken && offer.kind == Kind::Hinted => Position::End,
@@ -204,7 +208,7 @@ fn accept(offer: &Offer, at: &Situation<'_>) -> Judgement {
         source: offer.generation,
         services: offer.services.clone(),
         begun: offer.begun,
-        ownership: offer.ownership,
+        possession: offer.possession,
         generation,
         position,
         inherited: false,
@@ -289,7 +293,7 @@ pub enum ReceivingEffect {
     /// the record, and sync. Answered by `Inherited`.
     Inherit {
         /// The ownership of the new owner.
-        ownership: Ownership,
+        possession: Ownership,
         /// The record, marked as taken over.
         record: Inbound,
         /// Whether the replica was complete at the sender.
@@ -461,7 +465,7 @@ impl Receiving {
                 self.phase = Phase::Done(batches);
                 self.ended_by_sender(batches)
             }
-            (SenderSays::Flip { batches, ownership, generation, complete }, Phase::Taking)
+            (SenderSays::Flip { batches, possession: ownership, generation, complete }, Phase::Taking)
                 if self.record.kind == Kind::Ownership =>
             {
                 if generation != self.record.generation {
@@ -534,7 +538,11 @@ impl Receiving {
             Phase::Flipped { batches, ownership, complete } if self.stored == batches => {
                 self.phase = Phase::Inheriting;
                 self.record.inherited = true;
-                vec![ReceivingEffect::Inherit { ownership, record: self.record.clone(), complete }]
+                vec![ReceivingEffect::Inherit {
+                    possession: ownership,
+                    record: self.record.clone(),
+                    complete,
+                }]
             }
             _ => Vec::new(),
         }

@@ -266,7 +266,7 @@ mod tests {
         assert!(may_be_asked(&state, &none, repair(4)));
         assert!(!may_be_asked(&state, &BTreeSet::from([Partition(3)]), repair(4)));
         let mut report = crate::cluster::membership::Report::first(crate::ids::Boot(1));
-        report.hinted.insert(Partition(4));
+        report.strays.insert(Partition(4));
         state.report(id(3), report);
         assert!(!may_be_asked(&state, &none, repair(4)));
         assert!(may_be_asked(&state, &none, repair(2)));

@@ -143,8 +143,7 @@ impl Schedule {
             // The other node's transfer goes first, or this one begins anew. That is not a failure.
             Outcome::Cancelled(CancelReason::Anew | CancelReason::Paused) => {}
             Outcome::Refused(refusal) => {
-                let known =
-                    matches!(refusal, Refusal::NotHolder(_) | Refusal::NotNewOwner(_) | Refusal::Behind);
+                let known = matches!(refusal, Refusal::NotHolder(_) | Refusal::NotHeir(_) | Refusal::Behind);
                 let pause = longer(self.pauses.get(&key).copied(), now_ms, spread, known);
                 self.pauses.insert(key, pause);
             }

@@ -182,8 +182,8 @@ impl Sending {
 
     fn record(&self) -> Option<Outbound> {
         Some(Outbound {
-            ownership: self.plan.ownership,
-            new_owner: self.plan.to,
+            possession: self.plan.possession,
+            heir: self.plan.to,
             source: self.plan.generation,
             receiver: self.receiver?,
             services: self.plan.services.clone(),
@@ -195,8 +195,8 @@ impl Sending {
     fn earlier(&self) -> Option<&Outbound> {
         let plan = &self.plan;
         plan.outbound.as_ref().filter(|outbound| {
-            outbound.ownership == plan.ownership
-                && outbound.new_owner == plan.to
+            outbound.possession == plan.possession
+                && outbound.heir == plan.to
                 && outbound.source == plan.generation
                 && outbound.services == plan.services
         })
@@ -214,13 +214,13 @@ impl Sending {
         vec![SendingEffect::Send(SenderSays::Offer(Offer {
             kind: plan.kind,
             partition: plan.partition,
-            ownership: plan.ownership,
+            possession: plan.possession,
             target: plan.target,
             generation: plan.generation,
             services: plan.services.clone(),
             begun,
             estimate: plan.estimate,
-            passed_on: plan.passed_on,
+            bequeathed: plan.bequeathed,
         }))]
     }
 
@@ -505,9 +505,14 @@ impl Sending {
         }
         self.phase = Phase::Telling;
         self.heard_ms = now_ms;
-        let Flip { ownership, complete } = flip;
+        let Flip { possession: ownership, complete } = flip;
         let batches = self.sequence;
-        effects.push(SendingEffect::Send(SenderSays::Flip { batches, ownership, generation, complete }));
+        effects.push(SendingEffect::Send(SenderSays::Flip {
+            batches,
+            possession: ownership,
+            generation,
+            complete,
+        }));
         effects
     }
 

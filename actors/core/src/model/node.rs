@@ -200,13 +200,13 @@ impl Node {
     pub(super) fn report(&mut self) {
         let known = self.state.reports().get(&self.id);
         let hinted = self.hints().into_iter().filter(|partition| !self.holds(*partition)).collect();
-        if known.is_some_and(|known| known.hinted == hinted && known.boot == Boot(self.boot)) {
+        if known.is_some_and(|known| known.strays == hinted && known.boot == Boot(self.boot)) {
             return;
         }
         let mut report = Report::first(Boot(self.boot));
         report.sequence = known.map_or(0, |known| known.sequence) + 1;
         report.services.insert(SERVICE.to_owned());
-        report.hinted = hinted;
+        report.strays = hinted;
         self.state.report(self.id, report);
     }
 

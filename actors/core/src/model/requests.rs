@@ -148,7 +148,7 @@ impl World {
             ended: false,
         });
         for (replica, entry) in list.into_iter().enumerate() {
-            let PreflistEntry { partition, node, role, ownership } = entry;
+            let PreflistEntry { partition, node, role, possession: ownership } = entry;
             self.send(via, number(node), Says::Write { write, replica, partition, role, ownership });
         }
     }
@@ -177,7 +177,8 @@ impl World {
             let via = read.via;
             match read.quorum.step() {
                 ReadStep::Ask(replica) => {
-                    let PreflistEntry { partition, node, role, ownership } = read.entries[replica];
+                    let PreflistEntry { partition, node, role, possession: ownership } =
+                        read.entries[replica];
                     let says = Says::Read { read: at, replica: Some(replica), partition, role, ownership };
                     self.send(via, number(node), says);
                 }
@@ -186,7 +187,7 @@ impl World {
                         read.entries.iter().map(|entry| entry.partition).collect();
                     let hinted = self.nodes[via].view().hinted_of(SERVICE, &partitions);
                     read.quorum.hinted_asked(hinted.len());
-                    for PreflistEntry { partition, node, role, ownership } in hinted {
+                    for PreflistEntry { partition, node, role, possession: ownership } in hinted {
                         let says = Says::Read { read: at, replica: None, partition, role, ownership };
                         self.send(via, number(node), says);
                     }
@@ -216,7 +217,7 @@ impl World {
         let Some(read) = self.reads.get_mut(&at) else { return };
         if let Some(replica) = read.quorum.hedge() {
             let via = read.via;
-            let PreflistEntry { partition, node, role, ownership } = read.entries[replica];
+            let PreflistEntry { partition, node, role, possession: ownership } = read.entries[replica];
             let says = Says::Read { read: at, replica: Some(replica), partition, role, ownership };
             self.send(via, number(node), says);
         } else if read.quorum.give_up_on_the_rest() {

@@ -42,7 +42,7 @@ impl World {
         let outbound: BTreeMap<Partition, NodeId> = node
             .disk
             .vaults()
-            .filter_map(|(partition, vault)| Some((partition, vault.outbound.as_ref()?.new_owner)))
+            .filter_map(|(partition, vault)| Some((partition, vault.outbound.as_ref()?.heir)))
             .collect();
         let has_something = |partition: &Partition| {
             let vault = node.disk.at(*partition);
@@ -247,14 +247,14 @@ impl World {
             to,
             kind,
             partition,
-            ownership: node.ownership(partition),
+            possession: node.ownership(partition),
             target: node.state.target().key(),
             generation: eldest.unwrap_or(from.live),
             sealed: eldest.is_some(),
             services: vec![SERVICE.to_owned()],
             estimate: Amount::default(),
             outbound: vault.outbound.clone().filter(|_| kind == Kind::Ownership),
-            passed_on: eldest.and_then(|generation| node.passed_on(partition, generation)),
+            bequeathed: eldest.and_then(|generation| node.passed_on(partition, generation)),
             bytes_per_second: None,
         };
         self.note(|| format!("n{n} begins {} {kind:?} of {partition:?} to n{}", session.number, number(to)));
@@ -439,7 +439,7 @@ impl World {
             }
             Judgement::Accept { record, into, ends_outgoing: false } => {
                 if into == Into::NewInbound {
-                    self.nodes[n].disk.begin_inbound(partition, record.ownership, record.generation);
+                    self.nodes[n].disk.begin_inbound(partition, record.possession, record.generation);
                 }
                 // The sender has opened a new connection, so the old one is broken, even if nobody has noticed.
                 for old in old {
@@ -519,15 +519,15 @@ impl World {
     }
 
     fn flip(&mut self, n: usize, partition: Partition, outbound: &Outbound) -> Option<Flip> {
-        let new_owner = number(outbound.new_owner);
+        let new_owner = number(outbound.heir);
         let node = &self.nodes[n];
         let wished = node
             .state
             .ownership_notices(node.id)
-            .any(|ownership_notice| ownership_notice == (partition, outbound.new_owner));
+            .any(|ownership_notice| ownership_notice == (partition, outbound.heir));
         let lacks = self.stays(n).contains(&partition);
-        let up = node.up().contains(&outbound.new_owner);
-        let same = node.ownership(partition) == outbound.ownership;
+        let up = node.up().contains(&outbound.heir);
+        let same = node.ownership(partition) == outbound.possession;
         if !same || !wished || lacks || !up || node.disk.at(partition).live != outbound.source {
             return None;
         }
@@ -536,10 +536,10 @@ impl World {
         self.counts.flips += 1;
         self.note(|| format!("n{n} passes {partition:?} on to n{new_owner}, complete: {complete}"));
         if complete {
-            self.tell_new_owner(n, partition, outbound.new_owner);
+            self.tell_new_owner(n, partition, outbound.heir);
         }
         self.settle(n);
-        Some(Flip { ownership, complete })
+        Some(Flip { possession: ownership, complete })
     }
 
     fn take_over(&mut self, n: usize, session: SessionId, effect: ReceivingEffect) {
@@ -563,12 +563,12 @@ impl World {
                     self.receive(n, session, ReceivingEvent::Failed("the generation is gone".into()));
                 }
             }
-            ReceivingEffect::Inherit { ownership, record, complete } => {
+            ReceivingEffect::Inherit { possession: ownership, record, complete } => {
                 if self.nodes[n].ownership(partition) < ownership {
                     self.gossip(number(record.sender), n);
                     let lives = self.nodes[n].receiving.iter().any(|i| i.machine.session() == session);
                     if self.nodes[n].ownership(partition) < ownership && lives {
-                        let again = ReceivingEffect::Inherit { ownership, record, complete };
+                        let again = ReceivingEffect::Inherit { possession: ownership, record, complete };
                         return self.nodes[n].jobs.push_back(Job::Receive(session, again));
                     }
                 }

@@ -83,7 +83,7 @@ pub struct RootComparison {
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Decisions {
     /// Root comparisons. The end of each is reported to [`Schedule::root_comparison_ended`].
-    pub root_comparisons: Vec<RootComparison>,
+    pub surveys: Vec<RootComparison>,
     /// Exchanges. The end of each is reported to [`Schedule::ended`].
     pub starts: Vec<Start>,
 }
@@ -247,7 +247,7 @@ impl Schedule {
             course.running = true;
             starts.push(Start { pair, partner, before: course.before.take() });
         }
-        Decisions { root_comparisons, starts }
+        Decisions { surveys: root_comparisons, starts }
     }
 
     /// For each node with a pair that is due: that pair and all that will be due soon.

@@ -181,7 +181,7 @@ mod tests {
         let entry = |(place, role): (usize, &Role)| {
             let node = NodeId([place as u8 + 1; 16]);
             let ownership = Ownership { fence: 0, hop: 1, holder: node };
-            PreflistEntry { partition: Partition(place as u16), node, role: *role, ownership }
+            PreflistEntry { partition: Partition(place as u16), node, role: *role, possession: ownership }
         };
         roles.iter().enumerate().map(entry).collect()
     }

@@ -38,7 +38,7 @@ pub struct PreflistEntry {
     /// The role in which it is asked.
     pub role: Role,
     /// The partition's ownership as known to the node that sends the request.
-    pub ownership: Ownership,
+    pub possession: Ownership,
 }
 
 /// The replicas that answer for one key, in ring order.
@@ -226,7 +226,7 @@ impl RingView {
             let can = able.get(usize::from(place)) == Some(&true);
             missing |= !can;
             let role = if can { Role::Primary } else { Role::Fallback };
-            list.push(PreflistEntry { partition, node: ownership.holder, role, ownership: *ownership });
+            list.push(PreflistEntry { partition, node: ownership.holder, role, possession: *ownership });
         }
         if missing {
             self.stand_in(able, first, list);
@@ -250,7 +250,12 @@ impl RingView {
         (0..n.min(self.size().count())).filter_map(move |step| {
             let partition = self.size().clockwise(first, step);
             let ownership = self.ownership(partition)?;
-            Some(PreflistEntry { partition, node: ownership.holder, role: Role::Primary, ownership })
+            Some(PreflistEntry {
+                partition,
+                node: ownership.holder,
+                role: Role::Primary,
+                possession: ownership,
+            })
         })
     }
 
@@ -342,14 +347,14 @@ impl RingView {
         let mut found = Vec::new();
         for (node, _) in self.nodes.iter().zip(able).filter(|(_, able)| **able) {
             let Some(report) = self.state.reports().get(&node.node) else { continue };
-            for partition in partitions.iter().filter(|partition| report.hinted.contains(partition)) {
+            for partition in partitions.iter().filter(|partition| report.strays.contains(partition)) {
                 let Some(ownership) = self.ownership(*partition) else { continue };
                 if ownership.holder != node.node {
                     let entry = PreflistEntry {
                         partition: *partition,
                         node: node.node,
                         role: Role::Hinted,
-                        ownership,
+                        possession: ownership,
                     };
                     found.push(entry);
                 }

@@ -455,7 +455,7 @@ fn plan_status(state: &ClusterState, plan: &Plan, n_val: usize) -> PlanStatus {
         moves: by_nodes(state, plan.moves.iter().copied()),
         forced: by_nodes(
             state,
-            plan.forced.iter().map(|forced| (forced.partition, forced.from, forced.ownership.holder)),
+            plan.forced.iter().map(|forced| (forced.partition, forced.from, forced.possession.holder)),
         ),
         moved: plan.moves.len(),
         moved_bound: plan.claim.moves_bound,

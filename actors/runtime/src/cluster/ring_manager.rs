@@ -163,7 +163,7 @@ impl RingManager {
         let report = Report {
             sequence: own::first_sequence(node.clock.wall_ms(), life),
             services: services.iter().map(|service| service.name().to_owned()).collect(),
-            hinted: node.hinted.marked(),
+            strays: node.strays.marked(),
             seen: Report::UNSAID,
             ..Report::first(node.boot)
         };
@@ -294,7 +294,7 @@ impl RingManager {
         let sealed = !self.node.generations.with_sealed().is_empty();
         // A partition that was passed on counts as hinted until the new owner has confirmed it.
         let hinted = sealed
-            || !self.node.hinted.marked().is_empty()
+            || !self.node.strays.marked().is_empty()
             || self.node.generations.has_passed_on(&self.state)
             || !self.node.generations.with_inbound().is_empty();
         if self.state.exit_when_empty(me, hinted) {
@@ -367,19 +367,19 @@ impl RingManager {
         self.completeness.inherit(&new_owner_of);
         self.inherited.retain(|partition, _| !new_owner_of.contains(partition));
         self.mark_what_was_taken(before.state());
-        for partition in self.node.hinted.marked() {
+        for partition in self.node.strays.marked() {
             if self.state.holder(partition) == Some(me) {
-                self.node.hinted.clear(partition);
+                self.node.strays.clear(partition);
             }
         }
-        let hinted = self.node.hinted.marked();
+        let hinted = self.node.strays.marked();
         let incomplete = self.incomplete();
         let is_behind = !self.completeness.incomplete(&self.state).is_empty();
         let stamp = self.state.stamp();
         let seen = if is_behind { Report::catching_up(stamp) } else { stamp };
-        if self.report.seen != seen || self.report.hinted != hinted {
+        if self.report.seen != seen || self.report.strays != hinted {
             self.report.seen = seen;
-            self.report.hinted = hinted;
+            self.report.strays = hinted;
             self.report.sequence = own::next_sequence(self.report.sequence, self.life);
             self.state.report(me, self.report.clone());
         }
@@ -475,7 +475,7 @@ impl Actor for RingManager {
     fn started(&mut self, ctx: &mut Self::Context) {
         self.settle(ctx);
         self.node.ticker.clone().each(LOOK_INTERVAL, ctx, |manager, ctx| {
-            let hinted_changed = manager.report.hinted != manager.node.hinted.marked();
+            let hinted_changed = manager.report.strays != manager.node.strays.marked();
             if hinted_changed {
                 manager.settle(ctx);
             } else {
@@ -585,7 +585,7 @@ impl Handler<Posted<RingMessage>> for RingManager {
                 let view = self.node.ring.load();
                 let services = self.report.services.iter();
                 let asked = services.clone().all(|service| view.can_be_asked(service, node));
-                let settled = published && !self.keeping && self.report.hinted == self.node.hinted.marked();
+                let settled = published && !self.keeping && self.report.strays == self.node.strays.marked();
                 let part = (settled && asked && seen && self.is_up(node)).then(|| {
                     let sections = Section::all().filter(|section| matches!(section, Section::Reports(_)));
                     self.node.ring.load().state().part(sections)

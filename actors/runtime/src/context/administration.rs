@@ -175,8 +175,7 @@ pub struct RingStatus {
     /// Partitions that are to move. Those with data wait for a transfer.
     pub pending: Vec<PartitionStatus>,
     /// Hinted partitions on all nodes.
-    #[serde(rename = "strays")]
-    pub hinted: Vec<HintedStatus>,
+    pub strays: Vec<HintedStatus>,
     /// For n = 2, 3, …: how many groups of n consecutive partitions have a node twice, as held now.
     pub node_violations: Vec<usize>,
     /// The same for locations; empty if there are fewer than two.

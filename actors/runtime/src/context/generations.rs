@@ -307,7 +307,7 @@ impl Generations {
         if table.census.outbound == 0 {
             return BTreeMap::new();
         }
-        table.held.touched().filter_map(|(of, held)| Some((of, held.outbound.as_ref()?.new_owner))).collect()
+        table.held.touched().filter_map(|(of, held)| Some((of, held.outbound.as_ref()?.heir))).collect()
     }
 
     /// Partitions with a generation that collects an ownership transfer.

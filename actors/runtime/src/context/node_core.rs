@@ -160,7 +160,7 @@ pub struct NodeCore {
     /// Status and settings of anti-entropy.
     pub repair: Arc<RepairMonitor>,
     /// Hinted partitions: those of which this node has data without holding them.
-    pub hinted: HintedPartitions,
+    pub strays: HintedPartitions,
     /// Who answers questions to this whole node.
     pub calls: NodeCalls,
     /// Vnodes that do not run after a panic or a failed start.
@@ -296,7 +296,7 @@ impl NodeCore {
 
     /// Records that this node has data of a partition that it does not hold.
     pub(crate) fn note_hinted(&self, partition: Partition) {
-        if self.hinted.mark(partition)
+        if self.strays.mark(partition)
             && let Some(started) = self.started.load().as_ref()
         {
             let _ = started.ring.post(RingNotice::HintedChanged);

@@ -200,7 +200,7 @@ impl HandoffManager {
         let mut hints = self.generations().with_sealed();
         // Partitions whose data has just been sent are first checked for remaining data.
         let may_be_left = |p: &Partition| state.holder(*p) != Some(node.id) && !self.emptied.contains(p);
-        hints.extend(node.hinted.marked().into_iter().filter(may_be_left));
+        hints.extend(node.strays.marked().into_iter().filter(may_be_left));
         hints
     }
 
@@ -362,14 +362,14 @@ impl HandoffManager {
             to,
             kind,
             partition,
-            ownership: *ownership,
+            possession: *ownership,
             target: state.target().key(),
             generation,
             sealed: eldest.is_some(),
             services: self.context.services.iter().map(|service| service.name().to_owned()).collect(),
             estimate: self.context.estimate(source, generation),
             outbound: held.outbound.as_deref().filter(|_| kind == Kind::Ownership).cloned(),
-            passed_on: intent.and_then(|intent| intent.passed_on(*ownership)),
+            bequeathed: intent.and_then(|intent| intent.passed_on(*ownership)),
             bytes_per_second: node.handoff.bytes_per_second(),
         };
         let filter = match kind {
@@ -403,7 +403,7 @@ impl HandoffManager {
             (Kind::Ownership, Outcome::Untold)
                 if node.ring.load().state().holder(out.partition) != Some(node.id) =>
             {
-                node.hinted.mark(out.partition);
+                node.strays.mark(out.partition);
             }
             _ => {}
         }
@@ -417,7 +417,7 @@ impl HandoffManager {
         let node = self.context.node.clone();
         let sealed = self.generations().with_sealed();
         for partition in self.emptied.clone() {
-            if state.holder(partition) == Some(node.id) || !node.hinted.marked().contains(&partition) {
+            if state.holder(partition) == Some(node.id) || !node.strays.marked().contains(&partition) {
                 self.emptied.remove(&partition);
                 continue;
             }
@@ -513,7 +513,7 @@ async fn clear_hinted(context: &Arc<HandoffContext>, partition: Partition) -> bo
     }
     let holds = node.ring.load().state().holder(partition) == Some(node.id);
     if empty && node.generations.sealed(partition).is_empty() && !holds {
-        node.hinted.clear(partition);
+        node.strays.clear(partition);
     }
     for service in context.services.iter() {
         service.thaw(vec![partition]);

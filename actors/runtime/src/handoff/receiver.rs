@@ -173,7 +173,7 @@ impl HandoffReceiver {
                     }
                 }));
             }
-            ReceivingEffect::Inherit { ownership, record, .. } => {
+            ReceivingEffect::Inherit { possession: ownership, record, .. } => {
                 // The vnode now serves this generation, so the open handles are no longer valid.
                 self.open.borrow_mut().clear();
                 self.busy = true;

@@ -555,14 +555,14 @@ async fn flip(
         return SendingEvent::Failed(why);
     }
     let (done, passed) = oneshot::channel();
-    let message = RingMessage::PassOn(partition, outbound.ownership, outbound.new_owner, done);
+    let message = RingMessage::PassOn(partition, outbound.possession, outbound.heir, done);
     context.ring_manager.post_control(message);
     // There is no time limit here. Writes that are merged after the new state was stored would be lost, so requests
     // stay held back until the result is known.
     match passed.await {
         Ok(Some((ownership, complete))) => {
             match switch::pass_on_held(&context.node, &context.services, partition, held).await {
-                Ok(()) => SendingEvent::Flipped(Some(Flip { ownership, complete })),
+                Ok(()) => SendingEvent::Flipped(Some(Flip { possession: ownership, complete })),
                 Err(why) => SendingEvent::Failed(why),
             }
         }

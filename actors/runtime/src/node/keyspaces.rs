@@ -25,7 +25,7 @@ pub(super) fn mark_hinted(core: &NodeCore) -> Result<(), StoreError> {
             && view.state().holder(*partition) != Some(core.id)
             && !has_no_rows(core, &keyspace)
         {
-            core.hinted.mark(*partition);
+            core.strays.mark(*partition);
         }
     }
     Ok(())

@@ -377,7 +377,7 @@ fn share(
         clock: options.clock.clone(),
         cluster_clock,
         randomness: options.randomness.clone(),
-        hinted: HintedPartitions::new(RING_SIZE_MAX as usize),
+        strays: HintedPartitions::new(RING_SIZE_MAX as usize),
         resting: Default::default(),
         ring: Arc::new(ArcSwap::from_pointee(view)),
         storage: begun.storage,

@@ -216,7 +216,7 @@ impl Administration for ClusterAdministration {
             waiting_for,
             settled: self.is_settled(&view),
             pending: state.pending().filter_map(|p| Self::partition_status(state, p)).collect(),
-            hinted: state
+            strays: state
                 .hinted()
                 .map(|(node, partition)| HintedStatus {
                     node: state.name_of(node),
@@ -280,7 +280,7 @@ impl Administration for ClusterAdministration {
                     Role::Fallback | Role::Hinted => "fallback",
                 }
                 .to_owned(),
-                stands_in_for: (entry.role != Role::Primary).then(|| state.name_of(entry.ownership.holder)),
+                stands_in_for: (entry.role != Role::Primary).then(|| state.name_of(entry.possession.holder)),
                 available: availability(&view, entry.node),
             })
             .collect();

@@ -90,7 +90,7 @@ pub(crate) async fn merge<V: Vnode>(
     while items.peek().is_some() {
         let some: Vec<V::Item> = items.by_ref().take(MERGED_AT_A_TIME).collect();
         loop {
-            let asked = Asked { role: Role::Primary, ownership, complete_only: false };
+            let asked = Asked { role: Role::Primary, possession: ownership, complete_only: false };
             let (sink, answer) = Answer::pair();
             let reply = ReplyTo::new(sink, 0);
             let task = Task::MergeMany(some.clone());

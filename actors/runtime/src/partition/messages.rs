@@ -16,14 +16,14 @@ pub struct Asked {
     /// The role.
     pub role: Role,
     /// The ownership of the partition, as the sender knows it.
-    pub ownership: Ownership,
+    pub possession: Ownership,
     /// Whether only a complete replica may serve the request.
     pub complete_only: bool,
 }
 
 impl From<&PreflistEntry> for Asked {
     fn from(entry: &PreflistEntry) -> Self {
-        Self { role: entry.role, ownership: entry.ownership, complete_only: false }
+        Self { role: entry.role, possession: entry.possession, complete_only: false }
     }
 }
 

@@ -87,7 +87,7 @@ pub(crate) fn encode_request<V: Vnode>(
         Ask::Run(_) => (TaskKind::Run, V::Command::VERSION),
         Ask::Merge(_) => (TaskKind::Merge, V::Item::VERSION),
     };
-    let Asked { role, ownership, complete_only } = asked;
+    let Asked { role, possession: ownership, complete_only } = asked;
     let head = HeadRef {
         service: V::SERVICE,
         payload_version,
@@ -202,7 +202,7 @@ impl<V: Vnode> ServiceCore<V> {
         };
         let RequestHead { partition, role, ownership, complete_only, sync, .. } = head;
         let reply = ReplyTo::new(Arc::new(RemoteSink(Mutex::new(Some(respond)))), 0);
-        let asked = Asked { role, ownership, complete_only };
+        let asked = Asked { role, possession: ownership, complete_only };
         self.post(partition, Request { asked, task, reply, deadline, sync });
     }
 

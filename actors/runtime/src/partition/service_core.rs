@@ -185,7 +185,7 @@ impl<V: Vnode> ServiceCore<V> {
                 V::SERVICE,
                 partition,
                 request.asked.role,
-                request.asked.ownership,
+                request.asked.possession,
             ) {
                 Judgement::Moved(ownership) => {
                     self.node.telemetry.requests_moved.increment();

@@ -113,7 +113,7 @@ pub(crate) async fn seal(
         return Err("the partition is held here now".to_owned());
     }
     // The partition is hinted until the data has been sent to the holder, so the mark must stay.
-    node.hinted.mark(partition);
+    node.strays.mark(partition);
     let sealed = node.generations.seal_live(partition).map_err(|error| error.to_string())?;
     held.reopen().await;
     node.storage.barrier(true).await.map_err(|error| error.to_string())?;

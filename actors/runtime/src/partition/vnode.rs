@@ -300,7 +300,7 @@ impl<V: Vnode> VnodeActor<V> {
         let node = &self.service.node;
         let look = || {
             let view = node.ring.load();
-            let judged = view.judge(V::SERVICE, self.partition, asked.role, asked.ownership);
+            let judged = view.judge(V::SERVICE, self.partition, asked.role, asked.possession);
             let holder = view.ownership(self.partition).map(|ownership| ownership.holder);
             (judged, holder, view.completeness_epoch())
         };
@@ -308,7 +308,7 @@ impl<V: Vnode> VnodeActor<V> {
             let why = "a node that only may have something of the partition is asked to read, not to write";
             return Err(VnodeAnswer::Refused(Refusal::Unavailable(why.to_owned())));
         }
-        node.learn(self.partition, asked.ownership);
+        node.learn(self.partition, asked.possession);
         let (mut judged, holder, completeness_epoch) = look();
         if asked.role == Role::Fallback && !reads && holder != Some(node.id) {
             // The partition is marked before anything is written, and the request is judged again after that. A member

@@ -167,7 +167,7 @@ impl<V: Vnode> Listing<V> {
         self.asked.insert(ask, partition);
         let reply = ReplyTo::new(self.inbox.clone(), ask as usize);
         let Some(ownership) = core.node.ring.load().ownership(partition) else { return };
-        let entry = PreflistEntry { partition, node, role: Role::Primary, ownership };
+        let entry = PreflistEntry { partition, node, role: Role::Primary, possession: ownership };
         core.ask_page(&entry, PageAsk { question: self.question.clone(), bounds }, reply, until);
     }
 

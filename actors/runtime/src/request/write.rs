@@ -244,7 +244,7 @@ impl<V: Vnode> WriteGather<V> {
             let Some(place) = state.places.get_mut(replica).filter(|place| place.expects(attempt)) else {
                 return;
             };
-            let is_same = place.entry.role == Role::Fallback && place.entry.ownership == ownership;
+            let is_same = place.entry.role == Role::Fallback && place.entry.possession == ownership;
             if waits && is_same && !view.can_be_asked(V::SERVICE, ownership.holder) {
                 // The fallback has not heard yet that the holder is down. It is asked again at the next look.
                 let why = "the fallback does not see the holder as down yet".to_owned();

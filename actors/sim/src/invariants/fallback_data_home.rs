@@ -22,7 +22,7 @@ impl Invariant for FallbackDataHome {
             let Some(core) = machine.core().filter(|core| !core.is_outside()) else { continue };
             let generations = &core.generations;
             for (what, found) in [
-                ("marks hints", core.hinted.marked()),
+                ("marks hints", core.strays.marked()),
                 ("has sealed generations", generations.with_sealed()),
                 ("collects for an inheritance", generations.with_inbound()),
                 ("lacks data", generations.lacking(core.ring.load().state(), core.id)),

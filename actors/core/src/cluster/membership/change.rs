@@ -347,7 +347,7 @@ impl ClusterState {
             .filter(|(_, member)| member.status() == Status::Exiting)
             .map(|(node, _)| node)
             .filter(|node| self.held_by(*node).next().is_none())
-            .filter(|node| self.reports.get(node).is_none_or(|report| report.hinted.is_empty()))
+            .filter(|node| self.reports.get(node).is_none_or(|report| report.strays.is_empty()))
             .collect();
         for node in exiting {
             if let Some(member) = self.members.get_mut(&node) {

@@ -210,7 +210,7 @@ impl ClusterState {
         for owner in owners {
             text(&owner.0);
         }
-        for Forced { partition, from, ownership } in forced {
+        for Forced { partition, from, possession: ownership } in forced {
             text(b"forced");
             text(&partition.0.to_be_bytes());
             text(&from.0);
@@ -247,7 +247,7 @@ impl ClusterState {
         for (node, member) in &mut self.members {
             set_status_and_location(*node, member, plan, me);
         }
-        for Forced { partition, from, ownership } in &plan.forced {
+        for Forced { partition, from, possession: ownership } in &plan.forced {
             let place = usize::from(partition.0);
             if self.ownership.get(place).is_some_and(|held| held.holder == *from) {
                 self.raise(place, *ownership);

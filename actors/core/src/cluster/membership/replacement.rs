@@ -19,7 +19,7 @@ pub struct Forced {
     /// The present holder according to the cluster state.
     pub from: NodeId,
     /// The new ownership. The new holder has none of the data.
-    pub ownership: Ownership,
+    pub possession: Ownership,
 }
 
 impl ClusterState {
@@ -210,7 +210,7 @@ impl ClusterState {
             .map(|(partition, (held, owner))| Forced {
                 partition,
                 from: held.holder,
-                ownership: held.forced_to(*owner),
+                possession: held.forced_to(*owner),
             })
             .collect()
     }
@@ -226,12 +226,12 @@ impl ClusterState {
         let statuses: BTreeMap<NodeId, Status> =
             self.members.iter().map(|(node, member)| (*node, member.status())).collect();
         let mut taken = self.forced_by(&statuses, self.target.owners());
-        taken.retain(|forced| statuses.get(&forced.ownership.holder).is_some_and(|status| status.claims()));
+        taken.retain(|forced| statuses.get(&forced.possession.holder).is_some_and(|status| status.claims()));
         if taken.is_empty() || !self.is_seen_by_all() {
             return Vec::new();
         }
         for forced in &taken {
-            self.set_ownership(usize::from(forced.partition.0), forced.ownership);
+            self.set_ownership(usize::from(forced.partition.0), forced.possession);
         }
         taken
     }

@@ -22,7 +22,7 @@ pub struct Report {
     /// Its services that are up.
     pub services: BTreeSet<String>,
     /// Partitions of which it has data without being the holder.
-    pub hinted: BTreeSet<Partition>,
+    pub strays: BTreeSet<Partition>,
 }
 
 impl Report {
@@ -37,13 +37,13 @@ impl Report {
 
     /// An empty report for this boot number.
     pub fn first(boot: Boot) -> Self {
-        Self { boot, sequence: 0, seen: 0, services: BTreeSet::new(), hinted: BTreeSet::new() }
+        Self { boot, sequence: 0, seen: 0, services: BTreeSet::new(), strays: BTreeSet::new() }
     }
 
     /// Whether its contents are possible in a ring with this number of partitions.
     pub fn is_sound(&self, partitions: usize) -> bool {
         let names = self.services.iter().all(|name| name.len() <= SERVICE_NAME_BYTES_MAX);
-        let known = self.hinted.last().is_none_or(|last| usize::from(last.0) < partitions);
+        let known = self.strays.last().is_none_or(|last| usize::from(last.0) < partitions);
         self.services.len() <= SERVICES_MAX && names && known
     }
 

@@ -29,7 +29,7 @@ pub enum Section {
     /// The members whose ids belong to this piece.
     Members(usize),
     /// The ownership of the partitions of this piece.
-    Ownership(usize),
+    Possession(usize),
     /// The reports of nodes whose ids belong to this piece.
     Reports(usize),
 }
@@ -49,7 +49,7 @@ impl Section {
                 let (kind, piece) = ((number - 2) / PIECES, (number - 2) % PIECES);
                 match kind {
                     0 => Some(Self::Members(piece)),
-                    1 => Some(Self::Ownership(piece)),
+                    1 => Some(Self::Possession(piece)),
                     2 => Some(Self::Reports(piece)),
                     _ => None,
                 }
@@ -73,8 +73,8 @@ pub enum SectionContent {
     Staging(Staging),
     /// See [`Section::Members`].
     Members(Vec<(NodeId, Member)>),
-    /// See [`Section::Ownership`]. Starts at the given partition.
-    Ownership(u16, Vec<Ownership>),
+    /// See [`Section::Possession`]. Starts at the given partition.
+    Possession(u16, Vec<Ownership>),
     /// See [`Section::Reports`].
     Reports(Vec<(NodeId, Report)>),
 }
@@ -85,7 +85,7 @@ enum Borrowed<'a> {
     Target(&'a Target),
     Staging(&'a Staging),
     Members(Vec<(&'a NodeId, &'a Member)>),
-    Ownership(u16, &'a [Ownership]),
+    Possession(u16, &'a [Ownership]),
     Reports(Vec<(&'a NodeId, &'a Report)>),
 }
 
@@ -123,7 +123,7 @@ impl ClusterState {
             Borrowed::Members(members) => SectionContent::Members(
                 members.into_iter().map(|(node, member)| (*node, member.clone())).collect(),
             ),
-            Borrowed::Ownership(first, ownership) => SectionContent::Ownership(first, ownership.to_vec()),
+            Borrowed::Possession(first, ownership) => SectionContent::Possession(first, ownership.to_vec()),
             Borrowed::Reports(reports) => SectionContent::Reports(
                 reports.into_iter().map(|(node, report)| (*node, report.clone())).collect(),
             ),
@@ -140,13 +140,13 @@ impl ClusterState {
             Section::Reports(piece) => {
                 Borrowed::Reports(self.reports.iter().filter(|(node, _)| piece_of(**node) == piece).collect())
             }
-            Section::Ownership(piece) => {
+            Section::Possession(piece) => {
                 let length = self.size.count().div_ceil(PIECES);
                 let first = (piece * length).min(self.size.count());
                 let end = (first + length).min(self.size.count());
                 // A ring has up to 65 536 partitions, so the start of an empty last piece may not fit into 16 bits.
                 let from = u16::try_from(first).unwrap_or(u16::MAX);
-                Borrowed::Ownership(from, self.ownership.get(first..end).unwrap_or_default())
+                Borrowed::Possession(from, self.ownership.get(first..end).unwrap_or_default())
             }
         }
     }
@@ -194,7 +194,7 @@ impl ClusterState {
                         grew |= self.merge_report(*node, report);
                     }
                 }
-                SectionContent::Ownership(first, theirs) => {
+                SectionContent::Possession(first, theirs) => {
                     for (place, theirs) in (usize::from(*first)..).zip(theirs) {
                         grew |= self.members.contains_key(&theirs.holder) && self.raise(place, *theirs);
                     }
@@ -235,7 +235,7 @@ impl ClusterState {
                 }
                 Err(StateError::Value("a report names services or partitions that cannot be".into()))
             }
-            SectionContent::Ownership(first, theirs) if usize::from(*first) + theirs.len() > count => {
+            SectionContent::Possession(first, theirs) if usize::from(*first) + theirs.len() > count => {
                 Err(StateError::Partitions { expected: count, found: usize::from(*first) + theirs.len() })
             }
             _ => Ok(()),

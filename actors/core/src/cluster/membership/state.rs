@@ -246,7 +246,7 @@ impl ClusterState {
         self.reports
             .iter()
             .filter(|(node, _)| self.members.get(node).is_some_and(Member::is_member))
-            .flat_map(|(node, report)| report.hinted.iter().map(|partition| (*node, *partition)))
+            .flat_map(|(node, report)| report.strays.iter().map(|partition| (*node, *partition)))
             .filter(|(node, partition)| self.holder(*partition) != Some(*node))
     }
 

@@ -170,7 +170,7 @@ impl World {
             Step::Report { at, hinted } => {
                 self.sequence += 1;
                 let mut report = Report { sequence: self.sequence, ..Report::first(Boot(1)) };
-                report.hinted.extend(hinted.map(Partition));
+                report.strays.extend(hinted.map(Partition));
                 self.at(at, |s| {
                     report.seen = s.stamp();
                     s.report(id(at), report);
@@ -471,7 +471,7 @@ fn what_a_peer_cannot_mean_is_refused_or_left_out() {
     let stranger = vec![(id(4), Report { sequence: 9, ..Report::first(Boot(9)) })];
     assert_eq!(state.merge_part(&part(SectionContent::Reports(stranger))), Ok(false));
     let foreign = Ownership { fence: 9, hop: 9, holder: id(4) };
-    assert_eq!(state.merge_part(&part(SectionContent::Ownership(0, vec![foreign]))), Ok(false));
+    assert_eq!(state.merge_part(&part(SectionContent::Possession(0, vec![foreign]))), Ok(false));
     assert!(!state.adopt(Partition(0), foreign));
     assert_eq!(state, before);
 }
@@ -617,7 +617,7 @@ fn states_that_cannot_be_are_refused() {
     let part = StatePart {
         cluster: state.cluster(),
         size: state.size(),
-        sections: vec![SectionContent::Ownership(7, vec![Ownership::first(id(1)); 2])],
+        sections: vec![SectionContent::Possession(7, vec![Ownership::first(id(1)); 2])],
     };
     assert!(state.merge_part(&part).is_err());
     let short = ClusterState { ownership: vec![Ownership::first(id(0)); 7].into(), ..first() };

@@ -18,9 +18,9 @@ use std::collections::BTreeMap;
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Outbound {
     /// The ownership of the source when the transfer began.
-    pub ownership: Ownership,
+    pub possession: Ownership,
     /// The new owner.
-    pub new_owner: NodeId,
+    pub heir: NodeId,
     /// The source's generation.
     pub source: GenerationId,
     /// The receiver's generation.
@@ -36,7 +36,7 @@ impl Outbound {
     /// ownership was passed on, according to the ownership `now`. After a start such a source generation must be sealed
     /// before anything is merged into it, because the seal of the flip may not have been synced.
     pub fn passed_on(&self, now: Ownership) -> Option<GenerationId> {
-        let then = self.ownership;
+        let then = self.possession;
         // Only the holder raises the hop. A forced change raises the fence, and says nothing about this record.
         (now.fence == then.fence && now.hop > then.hop).then_some(self.receiver)
     }
@@ -54,7 +54,7 @@ pub struct SendingPlan {
     /// The partition that the data is for.
     pub partition: Partition,
     /// The partition's ownership.
-    pub ownership: Ownership,
+    pub possession: Ownership,
     /// The target that the transfer follows.
     pub target: TargetKey,
     /// The generation. For hinted data the oldest one that is not sealed for another purpose.
@@ -68,7 +68,7 @@ pub struct SendingPlan {
     /// For ownership: the record on disk of an earlier session.
     pub outbound: Option<Outbound>,
     /// See [`crate::handoff::Offer::passed_on`].
-    pub passed_on: Option<GenerationId>,
+    pub bequeathed: Option<GenerationId>,
     /// The rate limit in bytes per second; `None` for no limit.
     pub bytes_per_second: Option<u64>,
 }
@@ -152,7 +152,7 @@ pub enum SendingEvent {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Flip {
     /// The ownership of the new owner.
-    pub ownership: Ownership,
+    pub possession: Ownership,
     /// Whether this node's replica was complete.
     pub complete: bool,
 }

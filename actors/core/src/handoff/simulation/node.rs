@@ -229,9 +229,9 @@ impl Node {
         let mut report = Report::first(Boot(self.boot));
         report.sequence = before + 1;
         if self.has_hints() {
-            report.hinted.insert(PARTITION);
+            report.strays.insert(PARTITION);
         }
-        let same = self.state.reports().get(&self.id).is_some_and(|old| old.hinted == report.hinted);
+        let same = self.state.reports().get(&self.id).is_some_and(|old| old.strays == report.strays);
         if !same || self.state.reports()[&self.id].boot != Boot(self.boot) {
             self.state.report(self.id, report);
         }
@@ -337,7 +337,7 @@ impl Node {
     }
 
     pub(crate) fn begin_inbound(&mut self, record: &Inbound) {
-        let (ownership, generation) = (record.ownership, record.generation);
+        let (ownership, generation) = (record.possession, record.generation);
         self.write(|disk| {
             disk.inbound = Some((ownership, generation));
             disk.generations.insert(generation, Items::new());

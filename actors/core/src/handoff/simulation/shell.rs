@@ -27,7 +27,7 @@ impl World {
         let node = &mut self.nodes[n];
         let hints: BTreeSet<Partition> = node.has_hints().then_some(PARTITION).into_iter().collect();
         let filled = BTreeSet::from([PARTITION]);
-        let outbound = node.disk.outbound.iter().map(|outbound| (PARTITION, outbound.new_owner)).collect();
+        let outbound = node.disk.outbound.iter().map(|outbound| (PARTITION, outbound.heir)).collect();
         let running = node.running();
         let around = Surroundings {
             me: node.id,
@@ -71,14 +71,14 @@ impl World {
             to: id(to),
             kind,
             partition: PARTITION,
-            ownership: node.ownership(),
+            possession: node.ownership(),
             target: node.state.target().key(),
             generation: eldest.unwrap_or(node.disk.live),
             sealed: eldest.is_some(),
             services: SERVICES.map(str::to_owned).to_vec(),
             estimate: Amount::default(),
             outbound: node.disk.outbound.clone(),
-            passed_on: eldest.and_then(|generation| node.passed_on(generation)),
+            bequeathed: eldest.and_then(|generation| node.passed_on(generation)),
             bytes_per_second: None,
         };
         let (machine, effects) = Sending::begin(plan, now_ms);
@@ -199,12 +199,12 @@ impl World {
     }
 
     fn flip(&mut self, n: usize, outbound: &Outbound) -> Option<Flip> {
-        let new_owner = number(outbound.new_owner);
-        if self.nodes[n].ownership() != outbound.ownership || !self.reach(n, new_owner) {
+        let new_owner = number(outbound.heir);
+        if self.nodes[n].ownership() != outbound.possession || !self.reach(n, new_owner) {
             return None;
         }
         let wished = self.nodes[n].state.target().owners()[usize::from(PARTITION.0)];
-        if wished != outbound.new_owner || self.nodes[n].disk.live != outbound.source {
+        if wished != outbound.heir || self.nodes[n].disk.live != outbound.source {
             return None;
         }
         // The new owner's generation must certainly have everything that is here, whether acknowledged or not.
@@ -223,7 +223,7 @@ impl World {
         self.flips += 1;
         let ownership = self.nodes[n].pass_on(outbound)?;
         self.settle(n);
-        Some(Flip { ownership, complete: true })
+        Some(Flip { possession: ownership, complete: true })
     }
 
     pub(super) fn take_in(&mut self, n: usize, session: SessionId, effect: ReceivingEffect) {
@@ -246,12 +246,12 @@ impl World {
                     self.receive(n, session, ReceivingEvent::Failed("the generation is gone".into()));
                 }
             }
-            ReceivingEffect::Inherit { ownership, record, complete } => {
+            ReceivingEffect::Inherit { possession: ownership, record, complete } => {
                 if self.nodes[n].ownership() < ownership {
                     self.gossip(number(record.sender), n);
                     let lives = self.nodes[n].receiving.iter().any(|i| i.machine.session() == session);
                     if self.nodes[n].ownership() < ownership && lives {
-                        let again = ReceivingEffect::Inherit { ownership, record, complete };
+                        let again = ReceivingEffect::Inherit { possession: ownership, record, complete };
                         self.nodes[n].jobs.push_back(Job::Receive(session, again));
                         return;
                     }

@@ -46,13 +46,13 @@ fn offer(kind: Kind) -> Offer {
     Offer {
         kind,
         partition: P,
-        ownership: Ownership::first(id(1)),
+        possession: Ownership::first(id(1)),
         target: state().target().key(),
         generation: generation(5),
         services: vec!["chat".into()],
         begun: (kind == Kind::Ownership).then(|| session(1)),
         estimate: Amount::default(),
-        passed_on: None,
+        bequeathed: None,
     }
 }
 
@@ -127,7 +127,7 @@ impl At {
 fn an_offer_that_is_not_for_this_node_is_refused_with_what_is_known_better() {
     let own = offer(Kind::Ownership);
     assert_eq!(At::new(2, 1).refusal(&own), None);
-    assert!(matches!(At::new(3, 1).refusal(&own), Some(Refusal::NotNewOwner(_))), "another's");
+    assert!(matches!(At::new(3, 1).refusal(&own), Some(Refusal::NotHeir(_))), "another's");
     assert!(matches!(At::new(2, 3).refusal(&own), Some(Refusal::NotHolder(_))), "from one who holds nothing");
     assert!(matches!(At::new(1, 1).refusal(&own), Some(Refusal::Impossible(_))), "from itself");
     let unknown = Offer { partition: Partition(8), ..own.clone() };
@@ -137,11 +137,11 @@ fn an_offer_that_is_not_for_this_node_is_refused_with_what_is_known_better() {
     let foreign = Offer { services: vec!["kv".into()], ..own.clone() };
     assert_eq!(At::new(2, 1).refusal(&foreign), Some(Refusal::NoService("kv".into())));
 
-    let later = Offer { ownership: Ownership::first(id(1)).passed_to(id(1)), ..own.clone() };
+    let later = Offer { possession: Ownership::first(id(1)).passed_to(id(1)), ..own.clone() };
     assert_eq!(At::new(2, 1).refusal(&later), Some(Refusal::Behind), "the receiver has to learn");
     let epoch = |epoch| Offer { target: TargetKey { epoch, ..own.target }, ..own.clone() };
     assert_eq!(At::new(2, 1).refusal(&epoch(2)), Some(Refusal::Behind));
-    assert!(matches!(At::new(2, 1).refusal(&epoch(0)), Some(Refusal::NotNewOwner(_))), "of an older target");
+    assert!(matches!(At::new(2, 1).refusal(&epoch(0)), Some(Refusal::NotHeir(_))), "of an older target");
 
     let hint = offer(Kind::Hinted);
     assert_eq!(At::new(1, 3).refusal(&hint), None);
@@ -171,13 +171,13 @@ fn a_transfer_is_resumed_only_where_both_generations_and_its_beginning_are_the_s
         source: generation(5),
         services: vec!["chat".into()],
         begun: Some(session(1)),
-        ownership: own.ownership,
+        possession: own.possession,
         generation: generation(4),
         position: after.clone(),
         inherited: false,
     };
     let at =
-        At { record: Some(record.clone()), inbound: Some((own.ownership, generation(4))), ..At::new(2, 1) };
+        At { record: Some(record.clone()), inbound: Some((own.possession, generation(4))), ..At::new(2, 1) };
     assert_eq!(at.resume(&own), after);
     let wiped = GenerationId { mark: 1, ..generation(5) };
     for other in [
@@ -192,10 +192,10 @@ fn a_transfer_is_resumed_only_where_both_generations_and_its_beginning_are_the_s
 
     // Ownership was passed on, but the confirmation was lost. Nothing needs to be sent again.
     let mut at = At { record: Some(Inbound { inherited: true, ..record }), ..At::new(2, 1) };
-    at.state.adopt(P, own.ownership.passed_to(id(2)));
-    let told = Offer { passed_on: Some(generation(4)), ..offer(Kind::Hinted) };
+    at.state.adopt(P, own.possession.passed_to(id(2)));
+    let told = Offer { bequeathed: Some(generation(4)), ..offer(Kind::Hinted) };
     assert_eq!(at.resume(&told), Position::End);
-    assert_eq!(at.resume(&Offer { passed_on: Some(generation(6)), ..told.clone() }), Position::Start);
+    assert_eq!(at.resume(&Offer { bequeathed: Some(generation(6)), ..told.clone() }), Position::Start);
     assert_eq!(at.resume(&Offer { generation: generation(6), ..told }), Position::Start);
 }
 
@@ -208,7 +208,7 @@ fn record(kind: Kind) -> Inbound {
         source: offer.generation,
         services: offer.services,
         begun: offer.begun,
-        ownership: offer.ownership,
+        possession: offer.possession,
         generation: generation(4),
         position: Position::Start,
         inherited: false,
@@ -289,14 +289,14 @@ fn plan(kind: Kind) -> SendingPlan {
         to: id(2),
         kind,
         partition: P,
-        ownership: Ownership::first(id(1)),
+        possession: Ownership::first(id(1)),
         target: state().target().key(),
         generation: generation(5),
         sealed: true,
         services: vec!["chat".into()],
         estimate: Amount::default(),
         outbound: None,
-        passed_on: None,
+        bequeathed: None,
         bytes_per_second: None,
     }
 }
@@ -346,7 +346,7 @@ fn ownership_passes_only_when_nothing_is_unsent_dirty_or_unacknowledged() {
     );
     assert!(!sending.is_revocable());
     assert_eq!(sending.on(3, SendingEvent::CutOff), [], "that comes to its end first");
-    let flip = Flip { ownership: Ownership::first(id(1)).passed_to(id(2)), complete: true };
+    let flip = Flip { possession: Ownership::first(id(1)).passed_to(id(2)), complete: true };
     let effects = sending.on(4, SendingEvent::Flipped(Some(flip)));
     assert_eq!(
         effects,
@@ -367,7 +367,7 @@ fn the_source_drops_only_by_the_heirs_word_that_it_has_this_generation() {
         let mut sending = frozen();
         sending.on(1, fetched());
         sending.on(2, ack(2));
-        let flip = Flip { ownership: Ownership::first(id(1)).passed_to(id(2)), complete: true };
+        let flip = Flip { possession: Ownership::first(id(1)).passed_to(id(2)), complete: true };
         let effects = sending.on(3, SendingEvent::Flipped(Some(flip)));
         assert!(matches!(effects[..], [SendingEffect::Thaw, SendingEffect::Send(SenderSays::Flip { .. })]));
         let effects = sending.on(4, SendingEvent::Said(says.clone()));

@@ -87,7 +87,7 @@ impl Table {
 
     fn strayed(&mut self, node: u8, partitions: &[u16]) {
         let mut report = Report::first(Boot(1));
-        report.hinted = partitions.iter().copied().map(Partition).collect();
+        report.strays = partitions.iter().copied().map(Partition).collect();
         self.state.report(id(node), report);
     }
 }

@@ -38,7 +38,7 @@ fn decide(schedule: &mut Schedule, now_ms: u64, me: usize, nodes: usize, pressur
 fn starts(schedule: &mut Schedule, now_ms: u64, around: &Surroundings<'_>) -> Vec<Start> {
     let mut begun = Vec::new();
     loop {
-        let Decisions { root_comparisons, starts } = schedule.decide(now_ms, around);
+        let Decisions { surveys: root_comparisons, starts } = schedule.decide(now_ms, around);
         begun.extend(starts);
         if root_comparisons.is_empty() {
             return begun;
@@ -240,7 +240,7 @@ fn surroundings(q: u32, work: impl FnOnce(&Surroundings<'_>)) {
 fn the_pairs_with_one_node_are_looked_at_together_and_an_exchange_follows_where_they_are_not_equal() {
     surroundings(64, |around| {
         let mut schedule = Schedule::default();
-        let Decisions { root_comparisons, starts } = schedule.decide(0, around);
+        let Decisions { surveys: root_comparisons, starts } = schedule.decide(0, around);
         assert_eq!(starts, []);
         let partners: BTreeSet<NodeId> =
             root_comparisons.iter().map(|root_comparison| root_comparison.partner).collect();
@@ -264,7 +264,7 @@ fn the_pairs_with_one_node_are_looked_at_together_and_an_exchange_follows_where_
         let building = Ending::NotNow(Side::Theirs, NotNow::Building, Repaired::default());
         assert!(ended.contains(&(root_comparison.pairs[5], building)));
         let begun = schedule.decide(100, around);
-        assert_eq!(begun.root_comparisons, []);
+        assert_eq!(begun.surveys, []);
         let due_ms = schedule.due_ms(15_000).unwrap();
         assert!((1850..=2100).contains(&due_ms), "{due_ms}: the one whose trees were being built");
         let begun: Vec<Pair> = begun.starts.into_iter().map(|start| start.pair).collect();
@@ -274,8 +274,8 @@ fn the_pairs_with_one_node_are_looked_at_together_and_an_exchange_follows_where_
         // a root comparison.
         schedule.ended(200, root_comparison.pairs[3], &Ending::Unsettled(vec![7]));
         let soon = schedule.decide(2100, around);
-        assert_eq!(soon.root_comparisons.len(), 1);
-        assert_eq!(soon.root_comparisons[0].pairs, [root_comparison.pairs[5]]);
+        assert_eq!(soon.surveys.len(), 1);
+        assert_eq!(soon.surveys[0].pairs, [root_comparison.pairs[5]]);
         let second =
             Start { pair: root_comparison.pairs[3], partner: root_comparison.partner, before: Some(vec![7]) };
         assert_eq!(soon.starts, [second]);
@@ -288,7 +288,7 @@ fn whoever_is_due_takes_along_who_would_be_soon() {
         let mut schedule = Schedule::default();
         let mut root_comparisons = Vec::new();
         for now_ms in (0..60_000).step_by(50) {
-            for root_comparison in schedule.decide(now_ms, around).root_comparisons {
+            for root_comparison in schedule.decide(now_ms, around).surveys {
                 let equal = vec![Sight::Equal; root_comparison.pairs.len()];
                 schedule.root_comparison_ended(now_ms, &root_comparison, Some(&equal));
                 root_comparisons.push((root_comparison.partner, now_ms, root_comparison.pairs.len()));
@@ -308,7 +308,7 @@ fn more_pairs_than_one_root_comparison_may_have_are_looked_at_by_the_next() {
         let mut schedule = Schedule::default();
         let mut met = BTreeSet::new();
         for now_ms in (0..15_000).step_by(50) {
-            for root_comparison in schedule.decide(now_ms, around).root_comparisons {
+            for root_comparison in schedule.decide(now_ms, around).surveys {
                 assert!(root_comparison.pairs.len() <= ROOT_COMPARISON_TREES_MAX);
                 met.extend(root_comparison.pairs.iter().copied());
                 let equal = vec![Sight::Equal; root_comparison.pairs.len()];
@@ -332,7 +332,7 @@ fn a_node_with_much_to_do_looks_at_fewer_roots_and_then_at_none() {
         assert_eq!(Schedule::default().decide(0, &off), Decisions::default());
         let slow = Surroundings { pressure: PRESSURE_SLOW, ..*around };
         let mut schedule = Schedule::default();
-        assert_eq!(schedule.decide(0, &slow).root_comparisons.len(), 1, "one at a time in all");
+        assert_eq!(schedule.decide(0, &slow).surveys.len(), 1, "one at a time in all");
         assert_eq!(schedule.decide(0, &slow), Decisions::default());
     });
 }
@@ -341,7 +341,7 @@ fn a_node_with_much_to_do_looks_at_fewer_roots_and_then_at_none() {
 fn pairs_of_a_root_comparison_are_not_forgotten_before_its_end() {
     surroundings(64, |around| {
         let mut schedule = Schedule::default();
-        let root_comparisons = schedule.decide(0, around).root_comparisons;
+        let root_comparisons = schedule.decide(0, around).surveys;
         let (pairs, nothing) = (schedule.pairs(), BTreeSet::new());
         let gone = Surroundings { ready: &nothing, ..*around };
         schedule.decide(50, &gone);
@@ -358,13 +358,13 @@ fn pairs_of_a_root_comparison_are_not_forgotten_before_its_end() {
 fn a_pair_that_was_taken_along_and_is_not_equal_is_compared_at_once() {
     surroundings(64, |around| {
         let mut schedule = Schedule::default();
-        for root_comparison in schedule.decide(0, around).root_comparisons {
+        for root_comparison in schedule.decide(0, around).surveys {
             let equal = vec![Sight::Equal; root_comparison.pairs.len()];
             schedule.root_comparison_ended(0, &root_comparison, Some(&equal));
         }
         // The first pair with each node is due now, the last one in two seconds.
         let at_ms = schedule.due_ms(15_000).unwrap();
-        let root_comparisons = schedule.decide(at_ms, around).root_comparisons;
+        let root_comparisons = schedule.decide(at_ms, around).surveys;
         assert!(!root_comparisons.is_empty());
         for root_comparison in &root_comparisons {
             let unequal = vec![Sight::Unequal; root_comparison.pairs.len()];
@@ -393,7 +393,7 @@ fn a_pair_that_was_taken_along_and_is_not_equal_is_compared_at_once() {
 fn a_pair_that_was_given_up_holds_up_no_root_comparison_until_an_exchange_has_ended_in_peace() {
     surroundings(64, |around| {
         let mut schedule = Schedule::default();
-        let root_comparison = schedule.decide(0, around).root_comparisons.remove(0);
+        let root_comparison = schedule.decide(0, around).surveys.remove(0);
         let mut sights = vec![Sight::Equal; root_comparison.pairs.len()];
         sights[0] = Sight::Unequal;
         schedule.root_comparison_ended(0, &root_comparison, Some(&sights));
@@ -404,8 +404,7 @@ fn a_pair_that_was_given_up_holds_up_no_root_comparison_until_an_exchange_has_en
         schedule.ended(46_000, silent, &gave_up);
         // The others are overdue and are compared without it. This pair waits until it is due itself.
         let decisions = schedule.decide(46_000, around);
-        let again =
-            decisions.root_comparisons.iter().find(|again| again.partner == root_comparison.partner).unwrap();
+        let again = decisions.surveys.iter().find(|again| again.partner == root_comparison.partner).unwrap();
         assert_eq!(again.pairs.len(), root_comparison.pairs.len() - 1);
         assert!(!again.pairs.contains(&silent));
         assert_eq!(decisions.starts, []);

@@ -51,7 +51,7 @@ fn with_everybody_up_the_list_is_the_primaries_in_ring_order() {
 fn a_node_that_is_down_is_stood_in_for_by_the_next_that_has_no_replica() {
     let list = view(0, &STRIPES, &[0, 1, 3]).preflist(CHAT, &hash_at(1), 3);
     assert_eq!(shown(&list), [(1, 1, Role::Primary), (2, 0, Role::Fallback), (3, 3, Role::Primary)]);
-    assert_eq!(list[1].ownership.holder, id(2), "with the owner's partition");
+    assert_eq!(list[1].possession.holder, id(2), "with the owner's partition");
     let strict = view(0, &STRIPES, &[0, 1, 3]).strict_preflist(CHAT, &hash_at(1), 3);
     assert_eq!(shown(&strict), [(1, 1, Role::Primary), (3, 3, Role::Primary)]);
 }
@@ -233,7 +233,7 @@ proptest! {
         for entry in &list {
             let there = RingView::new(entry.node, view.state.clone(),
                 &up.iter().map(|n| (id(*n), Availability::Up)).collect(), BTreeSet::new());
-            let judged = there.judge(CHAT, entry.partition, entry.role, entry.ownership);
+            let judged = there.judge(CHAT, entry.partition, entry.role, entry.possession);
             prop_assert!(matches!(judged, Judgement::Serve { .. }), "who is listed serves");
         }
     }

@@ -16,7 +16,7 @@ fn preflist(nodes: &[(u8, bool)]) -> Preflist {
             partition: Partition(i as u16),
             node: NodeId([*node; 16]),
             role: if *primary { Role::Primary } else { Role::Fallback },
-            ownership: Ownership::first(NodeId([if *primary { *node } else { 99 }; 16])),
+            possession: Ownership::first(NodeId([if *primary { *node } else { 99 }; 16])),
         })
         .collect()
 }

@@ -65,7 +65,7 @@ impl RingManager {
         } else {
             // Mark these partitions before other nodes see this node in that cluster.
             for partition in filled {
-                self.node.hinted.mark(partition);
+                self.node.strays.mark(partition);
             }
             self.state = state;
         }
@@ -142,7 +142,7 @@ impl RingManager {
                 && self.state.holder(partition) != Some(self.node.id)
                 && !self.node.generations.is_inbound(partition, generation)
             {
-                self.node.hinted.mark(partition);
+                self.node.strays.mark(partition);
             }
         }
     }

@@ -81,7 +81,7 @@ impl RingManager {
         for (partition, (before, now)) in places {
             let left = before.holder == me && now.holder != me;
             if left && (before.was_taken(*now) || !passed_on.contains(&partition)) {
-                self.node.hinted.mark(partition);
+                self.node.strays.mark(partition);
             }
         }
     }

@@ -17,7 +17,7 @@ impl RingManager {
             tracing::warn!(
                 partition = taken.partition.0,
                 from = %taken.from,
-                to = %taken.ownership.holder,
+                to = %taken.possession.holder,
                 "a partition was held by a removed member; its new holder fetches the data from other replicas"
             );
         }

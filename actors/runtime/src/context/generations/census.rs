@@ -50,8 +50,8 @@ mod tests {
         let (ownership, id) = (Ownership::first(node), GenerationId { number: Default::default(), mark: 7 });
         let outbound = || {
             Box::new(Outbound {
-                ownership,
-                new_owner: node,
+                possession: ownership,
+                heir: node,
                 source: id,
                 receiver: id,
                 services: Vec::new(),

@@ -67,7 +67,7 @@ impl HandoffManager {
                     actix_rt::spawn(async move { switch::take_over(&node, &services, partition).await });
                 }
                 Fate::Seal => {
-                    node.hinted.mark(partition);
+                    node.strays.mark(partition);
                     self.generations().update(partition, |held| {
                         held.inbound = None;
                         held.sealed.insert(generation);
@@ -154,7 +154,7 @@ impl HandoffManager {
         match judge(&offered.offer, &situation) {
             Judgement::Refuse(refusal) => {
                 if refusal == Refusal::Behind {
-                    let _ = self.context.ring_manager.post(RingNotice::Heard(offered.offer.ownership));
+                    let _ = self.context.ring_manager.post(RingNotice::Heard(offered.offer.possession));
                 }
                 refuse(*offered, refusal);
             }
@@ -180,7 +180,7 @@ impl HandoffManager {
             }
             Judgement::Accept { record, into, ends_outgoing: false } => {
                 if into == Into::NewInbound {
-                    let (ownership, generation) = (record.ownership, record.generation);
+                    let (ownership, generation) = (record.possession, record.generation);
                     self.generations().update(partition, |held| {
                         // A generation for an older ownership that still exists was not sealed. No data is lost if it
                         // is sealed now.

@@ -92,7 +92,7 @@ impl<V: Vnode> ServiceCore<V> {
         deadline: Moment,
     ) {
         if entry.node == self.node.id {
-            return self.post_page(entry.partition, entry.ownership, ask, reply, deadline);
+            return self.post_page(entry.partition, entry.possession, ask, reply, deadline);
         }
         let connected = |network: &&crate::net::Network| network.is_connected(entry.node, Channel::Request);
         let started = self.node.network();
@@ -105,7 +105,7 @@ impl<V: Vnode> ServiceCore<V> {
             question_version: V::Question::VERSION,
             row_version: RowOf::<V>::VERSION,
             partition: entry.partition,
-            ownership: entry.ownership,
+            ownership: entry.possession,
             bounds: ask.bounds,
         };
         let question = ask.question;
@@ -137,7 +137,7 @@ impl<V: Vnode> ServiceCore<V> {
         deadline: Moment,
     ) {
         let complete_only = !planted(Mutant::ListIncomplete);
-        let asked = Asked { role: Role::Primary, ownership, complete_only };
+        let asked = Asked { role: Role::Primary, possession: ownership, complete_only };
         self.post(partition, Request { asked, task: Task::Page(ask), reply, deadline, sync: false });
     }
 

@@ -12,7 +12,7 @@ pub(super) fn what_a_commit_leaves(state: &ClusterState, plan: &Plan) {
         assert_ne!(state.status(held.holder), Some(Status::Removed), "{partition:?} is held by nobody");
         let forced = plan.forced.iter().find(|forced| forced.partition == partition);
         if let Some(forced) = forced {
-            assert_eq!((*held, held.holder), (forced.ownership, *owner), "to whom it is wished, at once");
+            assert_eq!((*held, held.holder), (forced.possession, *owner), "to whom it is wished, at once");
             assert!(held.is_unrepaired());
         }
     }
@@ -358,9 +358,9 @@ fn what_was_left_to_a_removed_member_is_its_owners_once_all_have_seen_it() {
     let taken = state.take_from_removed(id(0));
     let owner = state.target().owners()[partition];
     assert_eq!(taken.len(), 1);
-    assert_eq!((taken[0].from, taken[0].ownership), (id(4), given.forced_to(owner)));
-    assert_eq!(state.ownership()[partition], taken[0].ownership);
-    assert!(taken[0].ownership.is_unrepaired(), "it fetches what the others have");
+    assert_eq!((taken[0].from, taken[0].possession), (id(4), given.forced_to(owner)));
+    assert_eq!(state.ownership()[partition], taken[0].possession);
+    assert!(taken[0].possession.is_unrepaired(), "it fetches what the others have");
     assert_eq!(state.take_from_removed(id(0)), [], "once");
 }
 
