@@ -14,8 +14,15 @@ import statistics
 import sys
 import tempfile
 import time
+from concurrent.futures import ThreadPoolExecutor
 
 from local_nodes import USERS, Node, bench, finish, wait_until
+
+
+def seconds_until_settled(node):
+    begun = time.monotonic()
+    finish(node.settling())
+    return time.monotonic() - begun
 
 
 def measure(nodes, messages, rounds):
@@ -29,22 +36,20 @@ def measure(nodes, messages, rounds):
     speeds, tails = [], []
     for _ in range(rounds):
         nodes[2].lose_disk()
-        begun = time.monotonic()
-        finish(nodes[2].settling())
-        idle = time.monotonic() - begun
+        idle = seconds_until_settled(nodes[2])
 
         time.sleep(10)  # the rebuilt node builds its hash trees, which is not the normal state
         normal = statistics.median(p99_ms() for _ in range(5))
 
         nodes[2].lose_disk()
-        begun, settling, slices = time.monotonic(), nodes[2].settling(), []
-        while settling.poll() is None:
-            slices.append(p99_ms())
-        finish(settling)
-        # The rebuild ended within the last slice, which counts for its time and not for the p99.
-        loaded, meanwhile = time.monotonic() - begun, statistics.median(slices[:-1] or slices)
+        with ThreadPoolExecutor(1) as waiter:
+            settling, slices = waiter.submit(seconds_until_settled, nodes[2]), [p99_ms()]
+            while not settling.done():
+                slices.append(p99_ms())
+        # The rebuild ended within the last slice, so that one does not count.
+        loaded, meanwhile = settling.result(), statistics.median(slices[:-1] or slices)
 
-        print(f"rebuilt in {idle:.1f} s, under load in {loaded:.1f} s at most; ", end="")
+        print(f"rebuilt in {idle:.1f} s, under load in {loaded:.1f} s; ", end="")
         print(f"p99 of sends {meanwhile:.2f} ms, normally {normal:.2f} ms", flush=True)
         speeds.append(idle / loaded)
         tails.append(meanwhile / normal)

@@ -387,7 +387,7 @@ fn ends(kind: Kind) -> (Vec<String>, Vec<String>) {
             vec!["0".to_owned(), min.to_string(), max.to_string()],
             vec!["-1".to_owned(), (min - 1).to_string(), (max + 1).to_string()],
         ),
-        Kind::Count { min, max } => (
+        Kind::Count { min, max } | Kind::PowerOfTwo { min, max } => (
             vec![min.to_string(), max.to_string()],
             vec![(i128::from(min) - 1).to_string(), (max + 1).to_string(), (max * 2).to_string()],
         ),

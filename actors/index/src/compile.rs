@@ -38,7 +38,7 @@ pub(crate) struct Compiler<'a> {
     pub(crate) clauses: Cell<usize>,
 }
 
-/// The first clauses of a search do not look at the clock: tantivy has faster ways for clauses that it knows, and a few
+/// This many clauses of a search do not look at the clock: tantivy has faster ways for clauses that it knows, and a few
 /// of them cannot take long.
 const UNTIMED_CLAUSES_MAX: usize = 4;
 /// Words that a pattern is compared with before the time is checked.
@@ -190,8 +190,8 @@ impl Compiler<'_> {
             }
             (_, None) => {
                 let occur = if self.needs_all { Occur::Must } else { Occur::Should };
-                let words = terms.into_iter().map(|(_, term)| (occur, self.clause(self.term(term))));
-                Some(Box::new(BooleanQuery::new(words.collect())))
+                let words = terms.into_iter().map(|(_, term)| (occur, self.term(term)));
+                Some(self.joined(words.collect()))
             }
         })
     }
@@ -212,14 +212,14 @@ impl Compiler<'_> {
         ))
     }
 
-    /// A query as one of several.
-    pub(crate) fn clause(&self, query: Compiled) -> Compiled {
-        self.clauses.set(self.clauses.get() + 1);
-        if self.clauses.get() <= UNTIMED_CLAUSES_MAX {
-            query
-        } else {
-            Box::new(Timed(query, self.deadline.clone()))
+    /// Several queries as one.
+    pub(crate) fn joined(&self, mut clauses: Vec<(Occur, Compiled)>) -> Compiled {
+        self.clauses.set(self.clauses.get() + clauses.len());
+        if self.clauses.get() > UNTIMED_CLAUSES_MAX {
+            let timed = |query| -> Compiled { Box::new(Timed(query, self.deadline.clone())) };
+            clauses = clauses.into_iter().map(|(occur, query)| (occur, timed(query))).collect();
         }
+        Box::new(BooleanQuery::new(clauses))
     }
 
     fn boolean(&self, clauses: &[Clause]) -> Result<Option<Compiled>, SearchFailure> {
@@ -234,7 +234,7 @@ impl Compiler<'_> {
                 let is_safe = occur != Occur::MustNot || query.is::<TermQuery>();
                 if is_safe { query } else { Box::new(Excluded(query)) }
             });
-            parts.extend(query.map(|query| (occur, self.clause(query))));
+            parts.extend(query.map(|query| (occur, query)));
         }
         if parts.is_empty() {
             return Ok(None);
@@ -243,7 +243,7 @@ impl Compiler<'_> {
             // Everything but these.
             parts.push((Occur::Must, all()));
         }
-        Ok(Some(Box::new(BooleanQuery::new(parts))))
+        Ok(Some(self.joined(parts)))
     }
 
     /// The term of a value in a field that is not split into words.

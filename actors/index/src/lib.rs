@@ -5,7 +5,7 @@
 //! Read the modules in this order: [`node_index`] (one index: documents in, commits), `slots` (fields of documents as
 //! fields of tantivy), `analysis` (text as words), `compile` (a query as one of tantivy's), `excluded`, `columns`
 //! (values of fields), `collect` (the best results and counts), `search` (a whole search), `highlight`, `words` (the
-//! words of a field), `deadline` (the time limit).
+//! words of a field), `deadline` (the time limit), `writer_files` (how merges read).
 
 mod analysis;
 mod collect;
@@ -19,6 +19,7 @@ pub mod node_index;
 mod search;
 mod slots;
 mod words;
+mod writer_files;
 
 pub use deadline::TimeIsOver;
 pub use node_index::{IndexError, NodeIndex};

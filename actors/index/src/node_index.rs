@@ -5,6 +5,7 @@ use crate::columns::Columns;
 use crate::known::KnownIds;
 use crate::search::Reading;
 use crate::slots::{Assigned, SlotKind, Slots};
+use crate::writer_files::WriterFiles;
 use ringwork_core::ids::Partition;
 use ringwork_search::document::{Fields, searched};
 use ringwork_search::schema::Schema;
@@ -16,7 +17,7 @@ use std::ops::Bound;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
-use tantivy::directory::{MmapDirectory, RamDirectory};
+use tantivy::directory::RamDirectory;
 use tantivy::indexer::IndexWriterOptions;
 use tantivy::query::RangeQuery;
 use tantivy::schema::Field;
@@ -74,15 +75,14 @@ impl NodeIndex {
     pub fn open(directory: Option<&Path>, schema_text: &str) -> Result<(Self, Notes), IndexError> {
         let broken = |error: &dyn std::fmt::Display| IndexError(error.to_string());
         let Some(directory) = directory else {
-            return Self::over(
-                Index::open_or_create(RamDirectory::create(), crate::slots::schema())?,
-                schema_text,
-            );
+            let index = Index::open_or_create(RamDirectory::create(), crate::slots::schema())?;
+            return Self::over(index.clone(), &index, schema_text);
         };
         let at = || -> Result<(Self, Notes), IndexError> {
             std::fs::create_dir_all(directory).map_err(|error| broken(&error))?;
-            let files = MmapDirectory::open(directory).map_err(|error| broken(&error))?;
-            Self::over(Index::open_or_create(files, crate::slots::schema())?, schema_text)
+            let files = WriterFiles::open(directory).map_err(|error| broken(&error))?;
+            let index = Index::open_or_create(files, crate::slots::schema())?;
+            Self::over(index, &Index::open_in_dir(directory)?, schema_text)
         };
         match at() {
             Ok(opened) => Ok(opened),
@@ -94,7 +94,8 @@ impl NodeIndex {
         }
     }
 
-    fn over(index: Index, schema_text: &str) -> Result<(Self, Notes), IndexError> {
+    /// `searched` is the same index as searches read it.
+    fn over(index: Index, searched: &Index, schema_text: &str) -> Result<(Self, Notes), IndexError> {
         let schema = Schema::from_xml(schema_text).map_err(|error| IndexError(error.0))?;
         let mut slots = Slots::of(&index.schema(), index.tokenizers())
             .ok_or_else(|| IndexError("another layout".to_owned()))?;
@@ -108,7 +109,7 @@ impl NodeIndex {
             slots.restore(payload.slots, |name| schema.definition(name));
             notes = payload.notes;
         }
-        let reader = index.reader_builder().reload_policy(ReloadPolicy::Manual).try_into()?;
+        let reader = searched.reader_builder().reload_policy(ReloadPolicy::Manual).try_into()?;
         let writing = Writing { writer: None, known: None, is_dirty: false, notes: notes.clone() };
         let opened = Self {
             schema,

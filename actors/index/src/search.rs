@@ -204,9 +204,9 @@ impl<'a> Run<'a> {
         let mut all = vec![(Occur::Must, query)];
         for filter in &self.search.filters {
             let filter = ConstScoreQuery::new(self.compiler.compile(filter)?, 0.0);
-            all.push((Occur::Must, self.compiler.clause(Box::new(filter))));
+            all.push((Occur::Must, Box::new(filter)));
         }
-        Ok(Box::new(BooleanQuery::new(all)))
+        Ok(self.compiler.joined(all))
     }
 
     fn definition(&self, name: &str) -> Result<&Definition, SearchFailure> {

@@ -155,11 +155,11 @@ impl Indexes {
     }
 }
 
-/// Says when the time of a search that begins now is over. Whenever the search asks, other threads may go first, for a
-/// quarter of its time at most.
+/// Says when the time of a search that begins now is over. Whenever the search asks, other threads may go first, for
+/// half of its time at most.
 fn time_limit(search: &Search, clock: &Clock) -> TimeIsOver {
     let within = Duration::from_millis(search.within_ms);
-    let (ends, yielding) = (clock.moment() + within, Mutex::new(Yielding::new(clock.clone(), within / 4)));
+    let (ends, yielding) = (clock.moment() + within, Mutex::new(Yielding::new(clock.clone(), within / 2)));
     Arc::new(move || yielding.lock().unwrap_or_else(PoisonError::into_inner).look() >= ends)
 }
 

@@ -7,7 +7,6 @@ use crate::partition::messages::{Asked, ReplyTo, Request, Sink, Task, VnodeAnswe
 use crate::partition::service_core::ServiceCore;
 use crate::partition::vnode::encode_item;
 use crate::platform::post::Later;
-use crate::platform::yielding::Yielding;
 use bytes::Bytes;
 use ringwork_core::ids::{Generation, Partition};
 use ringwork_core::keyspace::{Keyspace, KeyspaceHost, Sequence, Snapshot};
@@ -31,8 +30,6 @@ const MERGED_AT_A_TIME: usize = 64;
 const MERGE_WITHIN: Duration = Duration::from_secs(30);
 /// The pause before an overloaded vnode is asked again.
 const OVERLOADED_PAUSE: Duration = Duration::from_millis(20);
-/// How long the reading of one batch may wait for other threads. It keeps a thread of the pool meanwhile.
-const SCAN_WAITS_MAX: Duration = Duration::from_millis(10);
 
 /// Selects items of a fold: those whose preference list begins in one of these partitions.
 #[derive(Clone, Debug)]
@@ -137,9 +134,7 @@ pub(crate) async fn scan<V: Vnode>(
     snapshot: Arc<Snapshot>,
     range: ScanRange,
 ) -> Result<Scanned, String> {
-    let clock = service.node.clock.clone();
-    let read = move || fold::<V>(&snapshot, &range, Yielding::new(clock, SCAN_WAITS_MAX));
-    let scanned = service.node.spawner.on_pool_in_turn(read).await;
+    let scanned = service.node.spawner.on_pool_in_turn(move || fold::<V>(&snapshot, &range)).await;
     scanned.map_err(|_| "the worker pool is full".to_owned())?
 }
 
@@ -185,7 +180,7 @@ fn decode_items<V: Vnode>(items: Vec<Bytes>) -> Result<(Vec<V::Item>, u64), Stri
     Ok((read, unreadable))
 }
 
-fn fold<V: Vnode>(snapshot: &Snapshot, range: &ScanRange, mut yielding: Yielding) -> Result<Scanned, String> {
+fn fold<V: Vnode>(snapshot: &Snapshot, range: &ScanRange) -> Result<Scanned, String> {
     let keys = KeyRange {
         start: match &range.after {
             Some(after) => Bound::Excluded(Bytes::copy_from_slice(after)),
@@ -202,7 +197,6 @@ fn fold<V: Vnode>(snapshot: &Snapshot, range: &ScanRange, mut yielding: Yielding
                 more = true;
                 return Flow::Break(());
             }
-            yielding.look();
             let meant = range.filter.as_ref().is_none_or(|filter| {
                 let hash = KeyHash::of(V::SERVICE, item.routing_key());
                 filter.first.contains(&filter.size.partition_of(&hash))

@@ -1,0 +1,136 @@
+//! The files of an index as its writer reads them. A merge reads its parts from beginning to end, and pages of a mapped
+//! file stay resident until it is unmapped. So these files are mapped anew every now and then, and a merge needs little
+//! memory however large its parts are. Searches have mappings of their own, which last.
+
+use std::io;
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, PoisonError};
+use tantivy::directory::error::{DeleteError, LockError, OpenDirectoryError, OpenReadError, OpenWriteError};
+use tantivy::directory::{
+    DirectoryLock, FileHandle, Lock, MmapDirectory, OwnedBytes, WatchCallback, WatchHandle, WritePtr,
+};
+use tantivy::{Directory, HasLen};
+
+/// A mapping is replaced when this much was read from it.
+const MAPPING_READ_BYTES_MAX: usize = 256 * 1024;
+
+/// See the module's head.
+#[derive(Clone, Debug)]
+pub(crate) struct WriterFiles {
+    directory: PathBuf,
+    files: MmapDirectory,
+}
+
+impl WriterFiles {
+    pub(crate) fn open(directory: &Path) -> Result<Self, OpenDirectoryError> {
+        Ok(Self { directory: directory.to_owned(), files: MmapDirectory::open(directory)? })
+    }
+}
+
+impl Directory for WriterFiles {
+    fn get_file_handle(&self, path: &Path) -> Result<Arc<dyn FileHandle>, OpenReadError> {
+        let file = self.files.get_file_handle(path)?;
+        Ok(Arc::new(RemappedFile {
+            directory: self.directory.clone(),
+            name: path.to_owned(),
+            bytes: file.len(),
+            mapping: Mutex::new(Mapping { file, read_bytes: 0 }),
+        }))
+    }
+
+    fn delete(&self, path: &Path) -> Result<(), DeleteError> {
+        self.files.delete(path)
+    }
+
+    fn exists(&self, path: &Path) -> Result<bool, OpenReadError> {
+        self.files.exists(path)
+    }
+
+    fn open_write(&self, path: &Path) -> Result<WritePtr, OpenWriteError> {
+        self.files.open_write(path)
+    }
+
+    fn atomic_read(&self, path: &Path) -> Result<Vec<u8>, OpenReadError> {
+        self.files.atomic_read(path)
+    }
+
+    fn atomic_write(&self, path: &Path, data: &[u8]) -> io::Result<()> {
+        self.files.atomic_write(path, data)
+    }
+
+    fn sync_directory(&self) -> io::Result<()> {
+        self.files.sync_directory()
+    }
+
+    fn acquire_lock(&self, lock: &Lock) -> Result<DirectoryLock, LockError> {
+        self.files.acquire_lock(lock)
+    }
+
+    fn watch(&self, callback: WatchCallback) -> tantivy::Result<WatchHandle> {
+        self.files.watch(callback)
+    }
+}
+
+#[derive(Debug)]
+struct RemappedFile {
+    directory: PathBuf,
+    name: PathBuf,
+    bytes: usize,
+    mapping: Mutex<Mapping>,
+}
+
+#[derive(Debug)]
+struct Mapping {
+    file: Arc<dyn FileHandle>,
+    read_bytes: usize,
+}
+
+impl RemappedFile {
+    fn map(&self) -> Option<Arc<dyn FileHandle>> {
+        // Through another `MmapDirectory`, because each one reuses its mappings.
+        MmapDirectory::open(&self.directory).ok()?.get_file_handle(&self.name).ok()
+    }
+}
+
+impl HasLen for RemappedFile {
+    fn len(&self) -> usize {
+        self.bytes
+    }
+}
+
+impl FileHandle for RemappedFile {
+    fn read_bytes(&self, range: Range<usize>) -> io::Result<OwnedBytes> {
+        let mut mapping = self.mapping.lock().unwrap_or_else(PoisonError::into_inner);
+        let bytes = mapping.file.read_bytes(range)?;
+        mapping.read_bytes += bytes.len();
+        if mapping.read_bytes >= MAPPING_READ_BYTES_MAX {
+            mapping.read_bytes = 0;
+            // The old mapping ends with the last bytes that were read from it. A deleted file has to keep it.
+            if let Some(file) = self.map() {
+                mapping.file = file;
+            }
+        }
+        Ok(bytes)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_file_is_mapped_anew_as_it_is_read_and_stays_readable_when_it_is_deleted() {
+        let directory = tempfile::tempdir().unwrap();
+        let (files, name) = (WriterFiles::open(directory.path()).unwrap(), Path::new("part"));
+        let content: Vec<u8> = (0..MAPPING_READ_BYTES_MAX).map(|place| (place % 251) as u8).collect();
+        files.atomic_write(name, &content).unwrap();
+        let file = files.get_file_handle(name).unwrap();
+        let read = || file.read_bytes(0..file.len()).unwrap();
+
+        let (first, second) = (read(), read());
+        assert_ne!(first.as_ptr(), second.as_ptr());
+        files.delete(name).unwrap();
+        assert!([first, second, read(), read()].iter().all(|bytes| bytes.as_slice() == content));
+    }
+}
