@@ -387,12 +387,15 @@ impl PartBest {
         first: &mut First,
         counts: impl Fn(DocId) -> bool,
     ) -> tantivy::Result<()> {
-        let numbers = self.columns.numbers.clone();
+        let (numbers, digits) = (&self.columns.numbers, self.columns.first_digits(part.max_doc()));
         let (after, results_max) = (Self::after_place(after), self.results_max);
-        // The score of the worst result, once there are enough, and the best score of those that are no worse.
-        let worst_score =
-            |first: &First| first.last(results_max).map_or(Score::NEG_INFINITY, |last| last.score());
-        let (mut worst, mut best, mut total) = (worst_score(first), Score::NEG_INFINITY, 0);
+        // The score and the first digits of the worst result, once there are enough.
+        let worst_of = |first: &First| {
+            first
+                .last(results_max)
+                .map_or((Score::NEG_INFINITY, u16::MAX), |last| (last.score(), digits_of(last.place as u64)))
+        };
+        let ((mut worst, mut worst_digits), mut best, mut total) = (worst_of(first), Score::NEG_INFINITY, 0);
         weight.for_each(part, &mut |doc, score| {
             if !counts(doc) {
                 return;
@@ -402,10 +405,14 @@ impl PartBest {
                 return;
             }
             best = best.max(score);
+            // Short documents often have equal scores.
+            if score == worst && digits[doc as usize] > worst_digits {
+                return;
+            }
             let place = Self::place(score, numbers.get_val(doc));
             if after.is_none_or(|after| place > after) {
                 first.offer(results_max, Placed { place, part: self.part, doc });
-                worst = worst_score(first);
+                (worst, worst_digits) = worst_of(first);
             }
         })?;
         self.best_score = (total > 0).then_some(best);
@@ -573,7 +580,7 @@ impl Collector for Best {
             all.failure.get_or_insert_with(too_many_values);
         }
         let first = std::mem::take(&mut *self.first.lock().unwrap_or_else(PoisonError::into_inner));
-        all.results.extend(first.0.iter().map(Placed::ranked));
+        all.results.extend(first.0.into_sorted_vec().iter().map(Placed::ranked));
         all.results.sort_by(|one, other| compare(&self.sort, &one.order, &other.order));
         all.results.truncate(self.results_max);
         Ok(all)

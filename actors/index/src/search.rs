@@ -62,7 +62,7 @@ impl Reading {
         let best = Best {
             slots: sort.iter().map(|by| run.sorted(by)).collect::<Result<_, _>>()?,
             with_scores: by_score || search.with_scores,
-            is_constant: search.filters.is_empty() && run.compiler.is_constant(&search.query),
+            is_constant: query.is::<ConstScoreQuery>() && run.compiler.is_constant(&search.query),
             results_max: search.results_max,
             after: search.after.clone(),
             facets,
