@@ -164,7 +164,8 @@ fn the_guide_for_modules_shows_the_code_of_the_examples() {
     let examples = ["examples/notes.rs", "examples/job_queue.rs", "tests/process/two_releases.rs"];
     let code: Vec<String> =
         examples.iter().map(|file| fs::read_to_string(root().join(file)).unwrap()).collect();
-    let guide = fs::read_to_string(root().join("docs/modules.md")).unwrap();
+    let pages = ["docs/modules.md", "docs/module-tests.md"];
+    let guide = pages.map(|page| fs::read_to_string(root().join(page)).unwrap()).concat();
     let blocks: Vec<&str> =
         guide.split("```rust\n").skip(1).filter_map(|rest| rest.split("```").next()).collect();
     assert!(blocks.len() > 5);
