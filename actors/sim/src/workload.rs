@@ -33,7 +33,7 @@ const PATIENCE: Duration = Duration::from_secs(30);
 /// Makes the clients' choices others than those of the run.
 const APART: u64 = 0x776f_726b;
 
-/// Clients of a module, and what must be true of what they are told. `docs/modules.md` has one.
+/// Clients of a module, and what must be true of what they are told. `docs/module-tests.md` has one.
 pub trait Workload: Sized + 'static {
     /// The module.
     type Module: Vnode;

@@ -340,9 +340,8 @@ impl FailureDetector {
     }
 
     /// Requests wait for answers of `node` and cannot end without them. To be called several times a second as long as
-    /// that is so. If nothing is heard from the node for `awaited_silence_ms`, it becomes suspect, and down
-    /// `awaited_suspicion_ms` later unless it objects: sooner than by regular probes, so that a fallback can take its
-    /// place.
+    /// that is so. If nothing is heard from the node, it becomes suspect, and then down unless it objects: sooner than
+    /// by regular probes, so that a fallback can take its place.
     pub fn awaited(&mut self, node: NodeId) -> Vec<DetectorEffect> {
         let Some(known) = self.members.get(&node) else { return Vec::new() };
         if self.left || known.availability == Availability::Down || !self.awaited.note(node, self.awaited_ms)
@@ -372,7 +371,7 @@ impl FailureDetector {
     fn look_after_awaited(&mut self, effects: &mut Vec<DetectorEffect>) {
         let members = &self.members;
         let availability = |node| members.get(&node).map_or(Availability::Down, |known| known.availability);
-        for (node, suggestion) in self.awaited.due(self.awaited_ms, &self.config, availability) {
+        for (node, suggestion) in self.awaited.due(self.awaited_ms, availability) {
             effects.extend(match suggestion {
                 Suggestion::AskOthers => {
                     let up = self.members.iter().filter(|(_, known)| known.availability == Availability::Up);

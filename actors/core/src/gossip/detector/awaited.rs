@@ -5,10 +5,14 @@
 //! while. If requests still wait for it after that, it is suspected again: its objection may have been its last word,
 //! from a moment before the others were cut off, too.
 
-use super::{Availability, DetectorConfig};
+use super::Availability;
 use crate::ids::NodeId;
 use std::collections::BTreeMap;
 
+/// How long such a member may be silent before it is suspect.
+const SILENCE_MS: u64 = 250;
+/// The time from suspect to down.
+const SUSPICION_MS: u64 = 300;
 /// After this time without a request that waits, the member is forgotten.
 const FORGOTTEN_AFTER_MS: u64 = 1000;
 /// How long a member that has objected is left alone.
@@ -89,7 +93,6 @@ impl Awaited {
     pub(super) fn due(
         &mut self,
         now_ms: u64,
-        config: &DetectorConfig,
         availability: impl Fn(NodeId) -> Availability,
     ) -> Vec<(NodeId, Suggestion)> {
         let mut due = Vec::new();
@@ -105,11 +108,11 @@ impl Awaited {
                 }
                 (stage @ Stage::LeftAlone { .. }, _) => stage,
                 (_, Availability::Down) => alone,
-                (Stage::Asked { since_ms }, _) if now_ms >= since_ms + config.awaited_silence_ms / 2 => {
+                (Stage::Asked { since_ms }, _) if now_ms >= since_ms + SILENCE_MS / 2 => {
                     due.push((*node, Suggestion::AskOthers));
                     Stage::Late { since_ms }
                 }
-                (Stage::Late { since_ms }, seen) if now_ms >= since_ms + config.awaited_silence_ms => {
+                (Stage::Late { since_ms }, seen) if now_ms >= since_ms + SILENCE_MS => {
                     if seen == Availability::Up {
                         due.push((*node, Suggestion::Suspect));
                     }
@@ -118,7 +121,7 @@ impl Awaited {
                 }
                 (Stage::Suspected { .. }, Availability::Up) => alone,
                 (Stage::Suspected { since_ms }, Availability::Suspect)
-                    if now_ms >= since_ms + config.awaited_suspicion_ms =>
+                    if now_ms >= since_ms + SUSPICION_MS =>
                 {
                     due.push((*node, Suggestion::Down));
                     alone

@@ -16,10 +16,6 @@ pub struct DetectorConfig {
     pub indirect_probes: usize,
     /// The time from suspect to down. It must be long enough for the suspicion and the objection to cross the cluster.
     pub suspicion_ms: u64,
-    /// How long a node for which requests wait may be silent before it is suspect.
-    pub awaited_silence_ms: u64,
-    /// The time from suspect to down for a node for which requests wait.
-    pub awaited_suspicion_ms: u64,
     /// The interval between rounds of gossip about changes, as long as there are any.
     pub news_interval_ms: u64,
     /// The interval between rounds of announcements to members that are down or unknown, so that a network split heals.
@@ -40,8 +36,6 @@ impl Default for DetectorConfig {
             probe_timeout_ms: 200,
             indirect_probes: 3,
             suspicion_ms: 2000,
-            awaited_silence_ms: 250,
-            awaited_suspicion_ms: 300,
             news_interval_ms: 200,
             announce_interval_ms: 1000,
             announces_max: 3,
