@@ -438,6 +438,9 @@ impl FailureDetector {
         }
         self.time_ms = until_ms;
         self.awaited_ms += step_ms.min(self.config.clock_step_ms_max / 2);
+        if step_ms >= self.config.clock_step_ms_max {
+            self.awaited.stood_still(self.awaited_ms);
+        }
         self.look_after_awaited(&mut effects);
         if self.announce_at_ms <= until_ms {
             self.announce_at_ms = until_ms + self.config.announce_interval_ms.max(1);

@@ -84,6 +84,15 @@ impl Awaited {
         self.0.iter().filter(|(_, wait)| wait.is_silent).map(|(node, _)| *node)
     }
 
+    /// This node stood still, so answers may wait unread. Suspects get their whole time to object again.
+    pub(super) fn stood_still(&mut self, now_ms: u64) {
+        for wait in self.0.values_mut() {
+            if let Stage::Suspected { since_ms } = &mut wait.stage {
+                *since_ms = now_ms;
+            }
+        }
+    }
+
     /// Keeps only these members.
     pub(super) fn retain(&mut self, is_member: impl Fn(NodeId) -> bool) {
         self.0.retain(|node, _| is_member(*node));
