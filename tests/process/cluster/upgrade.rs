@@ -139,3 +139,22 @@ fn nodes_of_either_release_join_the_others_cluster() {
         check_all_understand(&cluster, load.acknowledged().len(), "joined");
     }
 }
+
+/// As in an upgrade, but without the earlier program.
+#[test]
+fn replicas_stay_complete_while_only_some_members_run_a_new_module() {
+    let (turn, directory) = (take_turn(), tempfile::tempdir().unwrap());
+    let with_search = launches(directory.path(), 3, &SETTINGS);
+    let without = with_search.iter().map(|launch| launch.clone().set(&["search.enabled=false"]));
+    let mut cluster = Cluster::of(without.collect(), directory, turn);
+    cluster.form();
+
+    cluster.stop(0);
+    cluster.launches[0] = with_search[0].clone();
+    cluster.start_again(0);
+    // Only complete replicas are compared.
+    wait_until("the restarted node has compared its replicas with those of the others", || {
+        let chat = cluster.ask(0, "GET", "/admin/repair", "").json()["services"]["chat"].take();
+        chat["pairs"].as_u64() >= Some(15) && chat["never_equal"] == 0
+    });
+}

@@ -582,9 +582,7 @@ impl Handler<Posted<RingMessage>> for RingManager {
                 // Requests must also see the member as up, because only then this node is no longer a fallback for it.
                 let published = self.node.ring.load().availability(node) == Availability::Up;
                 let seen = self.availability.get(&node).is_some_and(|(known, _)| *known >= generation);
-                let view = self.node.ring.load();
-                let services = self.report.services.iter();
-                let asked = services.clone().all(|service| view.can_be_asked(service, node));
+                let asked = self.asks_for_all_its_services(node, generation);
                 let settled = published && !self.keeping && self.report.strays == self.node.strays.marked();
                 let part = (settled && asked && seen && self.is_up(node)).then(|| {
                     let sections = Section::all().filter(|section| matches!(section, Section::Reports(_)));

@@ -175,6 +175,8 @@ pub struct NodeCore {
     pub(crate) command_latencies: PeerLatencies,
     /// Nodes for which requests wait.
     pub(crate) awaited: AwaitedNodes,
+    /// The services that have a health check. Only these can come and go while a process runs.
+    pub(crate) checked_services: OnceLock<BTreeSet<&'static str>>,
     /// Nodes that only others can reach.
     pub(crate) detours: Detours,
     /// The completeness epoch: how often all replicas of this node became incomplete. Raised before any other node can

@@ -85,6 +85,7 @@ impl NodeBuilder {
 
         let shared = (cluster_clock, spawner.clone(), self.takes_any_ring_size);
         let core = share(&options, &directory.identity, begun, (&state, metadata, outside), shared);
+        let _ = core.checked_services.set(self.checks.iter().map(|check| check.service).collect());
         let mut run_time_settings = self.settings;
         let services = start_services(&core, self.services, &mut run_time_settings).await?;
         core.handoff.set_priority(self.transfer_priority);
@@ -391,6 +392,7 @@ fn share(
         latencies: Default::default(),
         command_latencies: Default::default(),
         awaited: Default::default(),
+        checked_services: Default::default(),
         detours: Default::default(),
         completeness_epoch: AtomicU64::new(0),
         returns: AtomicU64::new(0),

@@ -8,8 +8,9 @@ use crate::net::Channel;
 use crate::net::families;
 use actix::Context;
 use ringwork_core::cluster::membership::{ClusterState, Ownership, StatePart};
+use ringwork_core::gossip::datagram::first_generation;
 use ringwork_core::gossip::detector::Availability;
-use ringwork_core::ids::{NodeId, Partition};
+use ringwork_core::ids::{Boot, NodeId, Partition};
 use ringwork_core::routing::preflist::RingView;
 use ringwork_core::wire::codec;
 use std::collections::{BTreeMap, BTreeSet};
@@ -233,6 +234,22 @@ impl RingManager {
             }
             self.settle(ctx);
         }
+    }
+
+    /// Whether requests go to a member for all services that it runs in this life. It may lack some of this node's,
+    /// as in an upgrade that adds a module, and its replicas of the others must not wait for that.
+    pub(super) fn asks_for_all_its_services(&self, member: NodeId, generation: u64) -> bool {
+        let view = self.node.ring.load();
+        let lives = |boot: Boot| first_generation(boot)..first_generation(Boot(boot.0.saturating_add(1)));
+        let report =
+            view.state().reports().get(&member).filter(|report| lives(report.boot).contains(&generation));
+        let is_checked =
+            |service: &str| self.node.checked_services.get().is_none_or(|all| all.contains(service));
+        // A service with a health check may be back already, and the report of that still on its way.
+        let lacks = |service: &str| {
+            report.is_some_and(|report| !report.services.contains(service)) && !is_checked(service)
+        };
+        self.report.services.iter().all(|service| view.can_be_asked(service, member) || lacks(service))
     }
 
     /// Asks the members whose hints this node's replicas wait for.
