@@ -24,10 +24,12 @@ fn earlier_program() -> Option<PathBuf> {
     program
 }
 
-fn cluster_of(program: &Path, count: usize) -> Cluster {
+fn cluster_of(program: &Path, count: usize, settings: &[&str]) -> Cluster {
     let turn = take_turn();
     let directory = tempfile::tempdir().unwrap();
-    let nodes = launches(directory.path(), count, &SETTINGS).into_iter().map(|launch| launch.by(program));
+    let nodes = launches(directory.path(), count, &SETTINGS)
+        .into_iter()
+        .map(|launch| launch.by(program).set(settings));
     let cluster = Cluster::of(nodes.collect(), directory, turn);
     cluster.form();
     cluster
@@ -89,7 +91,7 @@ fn check_all_understand(cluster: &Cluster, users: usize, round: &str) {
 #[test]
 fn nodes_are_replaced_by_todays_one_by_one_and_clients_go_on() {
     let Some(earlier) = earlier_program() else { return };
-    let mut cluster = cluster_of(&earlier, 3);
+    let mut cluster = cluster_of(&earlier, 3, &[]);
     let all: Vec<SocketAddr> = (0..3).map(|number| cluster.address(number)).collect();
     rewrite_objects(&all, "by earlier ones");
     let mut acknowledged: Vec<Acknowledged> = Vec::new();
@@ -119,7 +121,9 @@ fn nodes_of_either_release_join_the_others_cluster() {
     let Some(earlier) = earlier_program() else { return };
     let today = Path::new(env!("CARGO_BIN_EXE_ringwork"));
     for (members, joins) in [(earlier.as_path(), today), (today, earlier.as_path())] {
-        let mut cluster = cluster_of(members, 3);
+        // A node takes over partitions only if it runs all their modules, and the first release has no search.
+        let settings: &[&str] = if members == today { &["search.enabled=false"] } else { &[] };
+        let mut cluster = cluster_of(members, 3, settings);
         let mut all: Vec<SocketAddr> = (0..3).map(|number| cluster.address(number)).collect();
         rewrite_objects(&all, "before");
         let load = Load::run(&all.clone(), "joined", |load| {

@@ -67,7 +67,7 @@ pub struct SendingPlan {
     pub estimate: Amount,
     /// For ownership: the record on disk of an earlier session.
     pub outbound: Option<Outbound>,
-    /// See [`crate::handoff::Offer::passed_on`].
+    /// See [`crate::handoff::Offer::bequeathed`].
     pub bequeathed: Option<GenerationId>,
     /// The rate limit in bytes per second; `None` for no limit.
     pub bytes_per_second: Option<u64>,
