@@ -15,6 +15,7 @@ use actix_web::http::header::{AUTHORIZATION, HeaderName, HeaderValue};
 use actix_web::http::{ConnectionType, Method, StatusCode, Version};
 use actix_web::middleware::Next;
 use actix_web::{Error, HttpRequest, HttpResponse, web};
+use ringwork_core::ids::RequestId;
 use ringwork_core::routing::quorum::Refusal;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -205,7 +206,7 @@ pub async fn admit(
         hold_until_written(body, (unread, underway))
     });
     drop(place);
-    if let Ok(value) = HeaderValue::from_str(&id.to_string()) {
+    if let Ok(value) = HeaderValue::from_bytes(&hex_digits(id)) {
         response.headers_mut().insert(REQUEST_ID, value);
     }
     origins::open_answer(&state, &mut response);
@@ -229,6 +230,16 @@ pub async fn admit(
         );
     }
     Ok(response)
+}
+
+/// The id as the log shows it. Formatting it with `Display` takes a tenth of a small request.
+fn hex_digits(id: RequestId) -> [u8; 16] {
+    let (mut digits, mut rest) = ([b'0'; 16], id.0);
+    for digit in digits.iter_mut().rev() {
+        *digit = b"0123456789abcdef"[(rest & 15) as usize];
+        rest >>= 4;
+    }
+    digits
 }
 
 /// The answer to who is not let in.
@@ -263,6 +274,13 @@ fn deserves_a_line(status: StatusCode, outcome: Option<&HeaderValue>) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_header_has_the_same_request_id_as_the_log() {
+        for id in [0, 0x1f, 0x0123_4567_89ab_cdef, u64::MAX].map(RequestId) {
+            assert_eq!(hex_digits(id), id.to_string().as_bytes());
+        }
+    }
 
     #[test]
     fn what_is_unknown_is_told_in_the_log_and_a_refusal_only_counted() {

@@ -36,7 +36,7 @@ pub(crate) fn path_segment(request: &HttpRequest, position: usize, name: &str) -
 
 /// Decodes `%41`, and `+` as a space when `plus`. The error is the rest of a sentence.
 fn percent_decode(raw: &str, plus: bool) -> Result<String, String> {
-    if !raw.contains(['%', '+']) {
+    if !raw.bytes().any(|byte| byte == b'%' || byte == b'+') {
         return Ok(raw.to_owned());
     }
     let mut bytes = Vec::with_capacity(raw.len());

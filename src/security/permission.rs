@@ -86,12 +86,23 @@ pub fn encode(bytes: &[u8]) -> String {
     percent_encode(bytes, ENCODED).to_string()
 }
 
+/// Encodes each part of a path as [`encode`] does, however the client has encoded it. This runs for every write, so
+/// paths that need no change are not copied.
+fn normalize(path: &str) -> Cow<'_, str> {
+    let is_plain =
+        |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'/' | b'-' | b'.' | b'_' | b'~');
+    if path.bytes().all(is_plain) {
+        return Cow::Borrowed(path);
+    }
+    let parts = path.split('/').map(|part| encode(&Cow::from(percent_decode_str(part))));
+    Cow::Owned(parts.collect::<Vec<_>>().join("/"))
+}
+
 /// What a request needs.
 pub(super) fn of(classify: &[Classify], method: &Method, path: &str) -> Needed {
     let method = if method == Method::HEAD { &Method::GET } else { method };
-    let parts: Vec<String> =
-        path.split('/').skip(1).map(|part| encode(&percent_decode_str(part).collect::<Vec<u8>>())).collect();
-    let parts: Vec<&str> = parts.iter().map(String::as_str).collect();
+    let normalized = normalize(path);
+    let parts: Vec<&str> = normalized.split('/').skip(1).collect();
     let route = Route { method, path, parts: &parts };
     let reads = method == Method::GET;
     match parts.as_slice() {
@@ -143,4 +154,20 @@ pub(super) fn includes(granted: &str, needed: &str) -> bool {
         || granted
             .strip_prefix("*.")
             .is_some_and(|verb| needed.strip_suffix(verb).is_some_and(|service| service.ends_with('.')))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_character_needs_the_same_permission_whether_it_is_encoded_or_not() {
+        let needed = |path: String| of(&[], &Method::PUT, &path);
+        for byte in (0..128u8).filter(|byte| *byte != b'/') {
+            let plain = needed(format!("/notes/a{}", char::from(byte)));
+            assert_eq!(plain, needed(format!("/%6Eotes/a%{byte:02x}")));
+            assert_eq!(plain.on, [encode(&[b'a', byte])]);
+        }
+        assert_eq!(needed("/notes/a%2fb/c".into()).on, ["a%2Fb"]);
+    }
 }

@@ -96,7 +96,7 @@ pub struct Kv {
 impl Kv {
     pub(crate) fn load(&self, name: &ObjectName) -> Result<Option<KvItem>, KvError> {
         let row = self.store.get(name.bytes())?;
-        Ok(row.map(|row| rows::read(name.bytes(), &row)).transpose()?)
+        Ok(row.map(|row| rows::read_named(name, &row)).transpose()?)
     }
 
     /// Like [`Self::load`], but returns `None` if the row cannot be read. For operations that may leave an object

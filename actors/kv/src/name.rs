@@ -24,14 +24,21 @@ pub struct ObjectName(Blob);
 
 /// The common prefix of the names in a bucket.
 fn bucket_prefix(bucket_type: &str, bucket: &[u8]) -> Vec<u8> {
-    let mut bytes = type_prefix(bucket_type);
+    encode(bucket_type, bucket, &[])
+}
+
+fn encode(bucket_type: &str, bucket: &[u8], key: &[u8]) -> Vec<u8> {
+    let mut bytes = Vec::with_capacity(bucket_type.len() + bucket.len() + key.len() + 3);
+    bytes.extend_from_slice(bucket_type.as_bytes());
+    bytes.push(END);
     for byte in bucket {
         bytes.push(*byte);
         if *byte == END {
             bytes.push(ESCAPED);
         }
     }
-    bytes.extend([END, END]);
+    bytes.extend_from_slice(&[END, END]);
+    bytes.extend_from_slice(key);
     bytes
 }
 
@@ -64,28 +71,33 @@ pub fn last_of_bucket(bucket_type: &str, bucket: &[u8]) -> Vec<u8> {
 
 struct Parts<'a> {
     bucket_type: &'a str,
-    bucket: Vec<u8>,
+    escaped_bucket: &'a [u8],
     key: &'a [u8],
 }
 
 fn parse(bytes: &[u8]) -> Option<Parts<'_>> {
     let type_end = bytes.iter().position(|byte| *byte == END)?;
     let bucket_type = std::str::from_utf8(bytes.get(..type_end)?).ok()?;
-    let (mut bucket, mut rest) = (Vec::new(), bytes.get(type_end + 1..)?);
+    let mut rest = bytes.get(type_end + 1..)?;
     loop {
         match rest {
-            [END, END, key @ ..] => return Some(Parts { bucket_type, bucket, key }),
-            [END, ESCAPED, more @ ..] => {
-                bucket.push(END);
-                rest = more;
+            [END, END, key @ ..] => {
+                let escaped_bucket = bytes.get(type_end + 1..bytes.len() - rest.len())?;
+                return Some(Parts { bucket_type, escaped_bucket, key });
             }
+            [END, ESCAPED, more @ ..] => rest = more,
             [END, ..] | [] => return None,
-            [byte, more @ ..] => {
-                bucket.push(*byte);
-                rest = more;
-            }
+            [_, more @ ..] => rest = more,
         }
     }
+}
+
+/// Whether [`ObjectName::new`] can return these bytes.
+fn is_name(bytes: &[u8]) -> bool {
+    bytes.len() <= NAME_BYTES_MAX
+        && parse(bytes).is_some_and(|parts| {
+            check_type(parts.bucket_type).is_ok() && !parts.escaped_bucket.is_empty() && !parts.key.is_empty()
+        })
 }
 
 impl ObjectName {
@@ -103,8 +115,7 @@ impl ObjectName {
         if at_least > NAME_BYTES_MAX {
             return Err(KvInputError::NameLength { bytes: at_least });
         }
-        let mut bytes = bucket_prefix(bucket_type, bucket);
-        bytes.extend_from_slice(key);
+        let bytes = encode(bucket_type, bucket, key);
         if bytes.len() > NAME_BYTES_MAX {
             return Err(KvInputError::NameLength { bytes: bytes.len() });
         }
@@ -118,8 +129,7 @@ impl ObjectName {
 
     /// Decodes a name; `None` if the bytes are not valid.
     pub fn from_bytes(bytes: &[u8]) -> Option<Self> {
-        let parts = parse(bytes)?;
-        Self::new(parts.bucket_type, &parts.bucket, parts.key).ok()
+        is_name(bytes).then(|| Self(bytes.into()))
     }
 
     /// The bucket type.
@@ -129,7 +139,11 @@ impl ObjectName {
 
     /// The bucket.
     pub fn bucket(&self) -> Vec<u8> {
-        parse(&self.0).map_or_else(Vec::new, |parts| parts.bucket)
+        let mut bucket = parse(&self.0).map_or_else(Vec::new, |parts| parts.escaped_bucket.to_vec());
+        // Removes the byte after each NUL.
+        let mut previous = None;
+        bucket.retain(|byte| previous.replace(*byte) != Some(END));
+        bucket
     }
 
     /// The key.
@@ -148,7 +162,7 @@ impl TryFrom<Blob> for ObjectName {
     type Error = &'static str;
 
     fn try_from(bytes: Blob) -> Result<Self, Self::Error> {
-        Self::from_bytes(&bytes).ok_or("the bytes are no name of an object")
+        is_name(&bytes).then_some(Self(bytes)).ok_or("the bytes are no name of an object")
     }
 }
 
@@ -199,8 +213,20 @@ mod tests {
         #[test]
         fn any_bytes_are_a_name_or_refused(bytes in vec(prop_oneof![Just(0u8), Just(255), any::<u8>()], 0..20)) {
             if let Some(name) = ObjectName::from_bytes(&bytes) {
-                prop_assert_eq!(name.bytes(), bytes.as_slice());
+                let built = ObjectName::new(name.bucket_type(), &name.bucket(), name.key()).unwrap();
+                prop_assert_eq!(built.bytes(), bytes.as_slice());
             }
+        }
+    }
+
+    #[test]
+    fn decoding_has_the_same_limits_as_building() {
+        let with_key = |key_bytes| encode("t", b"b", &vec![7; key_bytes]);
+        assert!(ObjectName::from_bytes(&with_key(NAME_BYTES_MAX - 5)).is_some());
+        let wrong_parts = [encode("", b"b", b"k"), encode("\n", b"b", b"k"), encode("t", b"", b"k")];
+        for bytes in wrong_parts.into_iter().chain([with_key(0), with_key(NAME_BYTES_MAX - 4)]) {
+            assert_eq!(ObjectName::from_bytes(&bytes), None);
+            assert!(ObjectName::try_from(Blob::from(bytes)).is_err());
         }
     }
 

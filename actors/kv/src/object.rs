@@ -118,13 +118,8 @@ impl Object {
 
     /// Joins another replica's state of the same object.
     pub fn join(&mut self, other: &Self) {
-        self.values.sync(&other.values);
+        self.values.sync_with(&other.values, Content::join_writes);
         self.latest = self.latest.max(other.latest);
-        for (dot, theirs) in other.values.dotted().filter(|(_, theirs)| !theirs.metadata.is_empty()) {
-            if let Some(ours) = self.values.get_mut(dot) {
-                ours.join_writes(theirs);
-            }
-        }
     }
 
     /// Writes a value for a client that has seen `seen`. Returns false if the value was not stored, because `dot` is

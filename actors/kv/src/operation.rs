@@ -242,7 +242,7 @@ impl Content {
     /// Joins what two replicas remember for the same value. One of them may know that several vnodes were asked to do a
     /// write.
     pub(crate) fn join_writes(&mut self, other: &Self) {
-        if self.metadata != other.metadata {
+        if !other.metadata.is_empty() && self.metadata != other.metadata {
             let writes = || other.own_write().into_iter().chain(other.remembered());
             self.keep_writes(|entry| writes().any(|write| write.name == entry.name && write.is_repeated()));
         }

@@ -27,6 +27,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 const LAYOUT: u8 = 1;
 const HEADER_BYTES: usize = 2;
+/// The first allocation for a row. Without it, even a small row grows several times while it is encoded.
+const SMALL_ROW_BYTES: usize = 256;
 const ALIVE: u8 = 0;
 const DEAD: u8 = 1;
 const DELETED_LAST: u8 = 2;
@@ -94,7 +96,8 @@ pub(crate) fn write(item: &KvItem) -> Result<Vec<u8>, RowError> {
         (false, true) => DELETED_LAST,
         (false, false) => ALIVE,
     };
-    let mut row = vec![LAYOUT, standing];
+    let mut row = Vec::with_capacity(SMALL_ROW_BYTES);
+    row.extend_from_slice(&[LAYOUT, standing]);
     let too_large = |bytes| RowError::TooLarge { name: printed(item.name.bytes()), bytes };
     codec::encode_into(&item.object, &mut row).map_err(|_| too_large(item.object.bytes()))?;
     if row.len() > STORE_VALUE_BYTES_MAX { Err(too_large(row.len())) } else { Ok(row) }
@@ -102,15 +105,24 @@ pub(crate) fn write(item: &KvItem) -> Result<Vec<u8>, RowError> {
 
 /// Decodes the row of an object. Unreadable rows are counted.
 pub(crate) fn read(key: &[u8], row: &[u8]) -> Result<KvItem, RowError> {
-    parse(key, row).inspect_err(|_| _ = UNREADABLE.fetch_add(1, Ordering::Relaxed))
+    parse(key, ObjectName::from_bytes(key), row).inspect_err(count_unreadable)
 }
 
-fn parse(key: &[u8], row: &[u8]) -> Result<KvItem, RowError> {
+/// Like [`read`], for a row that was found by its name.
+pub(crate) fn read_named(name: &ObjectName, row: &[u8]) -> Result<KvItem, RowError> {
+    parse(name.bytes(), Some(name.clone()), row).inspect_err(count_unreadable)
+}
+
+fn count_unreadable(_: &RowError) {
+    UNREADABLE.fetch_add(1, Ordering::Relaxed);
+}
+
+fn parse(key: &[u8], name: Option<ObjectName>, row: &[u8]) -> Result<KvItem, RowError> {
     let unreadable = |why| RowError::Unreadable { name: printed(key), why };
     match row.split_first_chunk::<HEADER_BYTES>() {
         Some(([LAYOUT, _], body)) => {
             let object: Object = codec::decode(body).map_err(unreadable)?;
-            let name = ObjectName::from_bytes(key).ok_or_else(|| unreadable(WireError::Kind))?;
+            let name = name.ok_or_else(|| unreadable(WireError::Kind))?;
             Ok(KvItem { name, object })
         }
         other => {

@@ -114,15 +114,23 @@ impl<T> Column<T> {
         Self { counter, values: BTreeMap::new() }
     }
 
-    fn sync(&mut self, other: &Self)
+    fn sync(&mut self, other: &Self, join: &mut impl FnMut(&mut T, &T))
     where
         T: Clone,
     {
         // Values that one side has seen but no longer has were replaced there.
-        self.values.retain(|counter, _| *counter > other.counter || other.values.contains_key(counter));
-        let unseen = other.values.range((Bound::Excluded(self.counter), Bound::Unbounded));
-        self.values.extend(unseen.map(|(&counter, value)| (counter, value.clone())));
-        self.counter = self.counter.max(other.counter);
+        self.values.retain(|counter, ours| match other.values.get(counter) {
+            Some(theirs) => {
+                join(ours, theirs);
+                true
+            }
+            None => *counter > other.counter,
+        });
+        if other.counter > self.counter {
+            let newer = other.values.range((Bound::Excluded(self.counter), Bound::Unbounded));
+            self.values.extend(newer.map(|(&counter, value)| (counter, value.clone())));
+            self.counter = other.counter;
+        }
     }
 
     fn includes(&self, other: &Self) -> bool {
@@ -214,9 +222,17 @@ impl<T> DottedSet<T> {
     where
         T: Clone,
     {
+        self.sync_with(other, |_, _| {});
+    }
+
+    /// Like [`sync`](Self::sync), and calls `join` for each value that both sets have.
+    pub fn sync_with(&mut self, other: &Self, mut join: impl FnMut(&mut T, &T))
+    where
+        T: Clone,
+    {
         for (&actor, theirs) in &other.columns {
             match self.columns.get_mut(&actor) {
-                Some(ours) => ours.sync(theirs),
+                Some(ours) => ours.sync(theirs, &mut join),
                 None => _ = self.columns.insert(actor, theirs.clone()),
             }
         }
@@ -245,11 +261,6 @@ impl<T> DottedSet<T> {
         for (&actor, column) in &mut self.columns {
             column.values.retain(|counter, value| stays(Dot { actor, counter: counter.get() }, value));
         }
-    }
-
-    /// The value of this write, if it is current. It must be changed in the same way on all replicas.
-    pub fn get_mut(&mut self, dot: Dot) -> Option<&mut T> {
-        self.columns.get_mut(&dot.actor)?.values.get_mut(&NonZeroU64::new(dot.counter)?)
     }
 
     /// Changes the values in place for display. A set that is joined again has the original values.
