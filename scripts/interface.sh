@@ -42,3 +42,22 @@ for before in "$work/$commit"/target/doc/*.json; do
 done | sort -u >"$work/differences.txt"
 grep -v -e '^#' -e '^$' tests/released/differences.txt | sort | diff - "$work/differences.txt"
 echo "no other differences than the known ones"
+
+# The example, tests and benchmarks of the release are programs that were written against it. They must compile,
+# unchanged, with today's crates.
+programs="$work/programs"
+rm -rf "$programs"
+mkdir -p "$programs"
+git archive "$commit" | tar -x -C "$programs"
+cp Cargo.lock "$programs"
+mv "$programs"/actors/runtime/tests/* "$programs/tests"
+mv "$programs"/actors/*/benches/*.rs "$programs/examples"
+rm "$programs/src/lib.rs"
+# A known difference: this test matches all variants of `settings::Kind`.
+rm "$programs/tests/settings.rs"
+sed -i -e '/^\(default-\)\?members = /d' -e '/^\[lib\]/,/^$/d' -e 's|path = "actors/|path = "../../../actors/|' \
+  -e '/^\[package\]/,/^$/s/^name = .*/name = "programs"/' \
+  -e 's|^\[dependencies\]|&\nringwork = { path = "../../.." }|' "$programs/Cargo.toml"
+cargo check --manifest-path "$programs/Cargo.toml" --target-dir target --all-targets --keep-going \
+  --message-format short 2>"$work/programs.log" || { grep error "$work/programs.log" >&2; exit 1; }
+echo "the programs of $commit compile"

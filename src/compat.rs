@@ -1,4 +1,21 @@
-//! Paths under which release 0.1 had what stands elsewhere since.
+//! The paths and fields of release 0.1 that have moved.
+
+use crate::front::AppState;
+use crate::services::chat::ChatState;
+
+/// Provides `state.chat` and `state.text_bytes_max`. Deprecated: use `state.module::<ChatState>()`.
+///
+/// # Panics
+///
+/// If the node runs with `chat.enabled = false`.
+impl std::ops::Deref for AppState {
+    type Target = ChatState;
+
+    #[allow(clippy::expect_used)] // reading a field cannot return an error
+    fn deref(&self) -> &ChatState {
+        self.module().expect("this program uses AppState::chat, so it needs chat.enabled = true")
+    }
+}
 
 /// The command line; `start::program` is the `main` of programs with modules of their own.
 pub mod cli {

@@ -100,3 +100,19 @@ fn a_preference_list_is_read_as_before() {
         node.stop(std::time::Duration::from_secs(5)).await.unwrap();
     });
 }
+
+#[test]
+fn handlers_find_chat_in_the_shared_state() {
+    actix_rt::System::new().block_on(async {
+        let options = ringwork::server::trial_options(Placement::Here);
+        let node = Node::builder(options).service::<Chat>(ChatConfig::default()).start().await.unwrap();
+        let (_closing, closes) = tokio::sync::watch::channel(false);
+        let address = ([127, 0, 0, 1], 8098).into();
+        let state = ringwork::server::app_state(&Default::default(), &node, address, closes).unwrap();
+        let state: actix_web::web::Data<ringwork::http::AppState> = actix_web::web::Data::new(state);
+
+        assert_eq!(state.text_bytes_max, 16 * 1024);
+        assert_eq!(state.chat.preflist(b"ann", 3).len(), 3);
+        node.stop(std::time::Duration::from_secs(5)).await.unwrap();
+    });
+}

@@ -16,7 +16,7 @@ use ringwork_runtime::request::Service;
 /// What the chat routes share.
 pub struct ChatState {
     /// The call site.
-    pub calls: Service<Chat>,
+    pub chat: Service<Chat>,
     /// Longest text of a message.
     pub text_bytes_max: usize,
 }
@@ -31,7 +31,7 @@ pub fn module(settings: &Settings) -> Module {
     };
     let text_bytes_max = settings.chat.text_bytes_max.bytes_usize();
     Module::new::<Chat>(config)
-        .state(move |node| Some(ChatState { calls: node.service::<Chat>()?, text_bytes_max }))
+        .state(move |node| Some(ChatState { chat: node.service::<Chat>()?, text_bytes_max }))
         .routes(routes)
         .permissions(permission)
 }

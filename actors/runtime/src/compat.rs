@@ -69,3 +69,11 @@ pub mod vnode {
 }
 
 pub(crate) use {moved, renamed};
+
+impl<V: ringwork_core::module::vnode::Vnode> crate::partition::vnode_master::Routes<V> {
+    /// An empty table.
+    #[deprecated(note = "use `default`: a table has room for any number of partitions")]
+    pub fn new(_partitions: usize) -> Self {
+        Self::default()
+    }
+}

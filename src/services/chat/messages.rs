@@ -52,7 +52,7 @@ struct Sent<'a> {
 
 /// The call site.
 pub(super) fn chat(state: &AppState) -> Result<&Service<Chat>, Problem> {
-    Ok(&state.module::<ChatState>()?.calls)
+    Ok(&state.module::<ChatState>()?.chat)
 }
 
 /// The request's own bounds: which quorums, and when it ends, however many steps it takes.

@@ -99,7 +99,7 @@ impl<V: Vnode> ServiceCore<V> {
     /// A service without running vnodes.
     pub(crate) fn new(node: Arc<NodeCore>, config: V::Config) -> Self {
         Self {
-            routes: Arc::new(Routes::new()),
+            routes: Arc::default(),
             watchers: Watchers::new(node.limits.watchers_max),
             config,
             quorum: ArcSwap::from_pointee(node.quorum),

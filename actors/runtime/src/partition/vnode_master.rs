@@ -47,18 +47,14 @@ type Stretch<V> = Box<[ArcSwapOption<Postbox<VnodeActor<V>>>]>;
 const STRETCH: usize = 256;
 
 impl<V: Vnode> Default for Routes<V> {
+    /// An empty table. It covers the largest possible ring, because the node may join a cluster with another ring size.
+    /// Memory is allocated when the first vnode of a block starts.
     fn default() -> Self {
-        Self::new()
+        Self((0..(RING_SIZE_MAX as usize).div_ceil(STRETCH)).map(|_| OnceLock::new()).collect())
     }
 }
 
 impl<V: Vnode> Routes<V> {
-    /// An empty table. It covers the largest possible ring, because the node may join a cluster with another ring size.
-    /// Memory is allocated when the first vnode of a block starts.
-    pub fn new() -> Self {
-        Self((0..(RING_SIZE_MAX as usize).div_ceil(STRETCH)).map(|_| OnceLock::new()).collect())
-    }
-
     fn place(&self, partition: Partition) -> Option<&ArcSwapOption<Postbox<VnodeActor<V>>>> {
         let number = usize::from(partition.0);
         self.0.get(number / STRETCH)?.get()?.get(number % STRETCH)
