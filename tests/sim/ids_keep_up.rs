@@ -1,6 +1,6 @@
-//! Ids go by the time that most members agree on. One wrong clock neither puts messages where readers have been
-//! already, nor before what is sent later. It is asked in runs in which nothing but clocks is wrong: a node that is cut
-//! off, or has just come, has only its own.
+//! Message ids follow the time on which most members agree. One wrong clock must not sort messages before positions
+//! that readers have passed, or after messages that are sent later. Checked only in runs where clock skew is the only
+//! fault, since an isolated or newly started node has only its own clock.
 
 use ringwork::chat::MessageId;
 use ringwork::chat::id::IdKind;
@@ -10,7 +10,7 @@ use ringwork_sim::invariants::{Invariant, Promise};
 use ringwork_sim::world::World;
 use std::time::Duration;
 
-/// Far less than a clock is wrong, and more than a send with its retries takes.
+/// Far less than the skew of the wrong clock, and more than a send with its retries takes.
 const DIFFERENCE_MS_MAX: i64 = 60_000;
 
 #[derive(Default)]

@@ -1,5 +1,5 @@
-//! Documents that are written and searched while nodes die, join and leave. The oracle knows what each document can
-//! contain. Each node has its index on the disk, and goes on with it after a death.
+//! Writes and searches documents while nodes crash, join and leave. The oracle tracks the possible contents of each
+//! document. Each node keeps its index on disk and reuses it after a crash.
 
 use ringwork::services::search::{Searcher, follow};
 use ringwork_core::clock::hybrid::HybridTime;
@@ -22,12 +22,12 @@ use std::time::Duration;
 use tempfile::TempDir;
 
 const INDEX: &str = "books";
-/// What an index is called by nodes that ask each other; part of the keys below.
+/// Identifies the index in requests between nodes; part of the keys below.
 const INCARNATION: HybridTime = HybridTime(1);
-/// How long everything may take to be searchable in the end.
+/// The time within which all documents must be searchable in the final check.
 const FOUND_WITHIN: Duration = Duration::from_secs(60);
 
-/// What a document can contain: its number, or nothing if it is deleted.
+/// The possible contents of a document: its number, or `None` if it is deleted.
 type Contents = BTreeSet<Option<u64>>;
 
 pub(crate) struct Library {
@@ -41,7 +41,7 @@ impl Default for Library {
     }
 }
 
-/// Runs it under some seeds.
+/// Runs the workload with these seeds.
 pub(crate) fn documents_are_found_once(seeds: std::ops::Range<u64>) {
     simulate(seeds, Library::default);
 }
@@ -148,7 +148,7 @@ impl Workload for Library {
     async fn check(self: Rc<Self>, client: Client<Self::Module>) {
         self.create_index(&client).await;
         let until = client.now() + FOUND_WITHIN;
-        // Every node is likely to be asked.
+        // Repeat often enough that every node is likely to be asked.
         let (mut right, mut last) = (0, String::new());
         while right < 12 {
             let found = client.ask(|calls| async move {

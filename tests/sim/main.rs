@@ -1,5 +1,6 @@
-//! A whole cluster in one thread, from one seed: real nodes with all their actors, under a simulated network, clock and
-//! disk, with faults; and what must hold all the same. The same seed gives the same run, to the byte.
+//! Deterministic simulation of a cluster in one thread. Real nodes with all their actors run on a simulated network,
+//! clock and disk, while faults are injected and invariants are checked. The same seed gives the same run, byte for
+//! byte.
 //!
 //! ```console
 //! $ cargo test --test sim                        # the tests of the simulator, and some seeds
@@ -8,12 +9,12 @@
 //! $ cargo test --test sim -- --seeds 300 --from 5000
 //! ```
 //!
-//! The simulator is the crate `ringwork-sim`. Here are our services (`services`, a file each), which seed hosts which
-//! (`plan`), documents that are searched (`library`), seeds that failed once (`tests`), and the command line
+//! The simulator is the crate `ringwork-sim`. This test adds our services (`services`, one file each), the choice of
+//! service for a seed (`plan`), the search workload (`library`), regression seeds (`tests`), and the command line
 //! (`runner`).
 
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic)] // a test that cannot go on has failed
-#![allow(unreachable_pub)] // nothing here is reachable from anywhere
+#![allow(unreachable_pub)] // a test binary exports nothing
 #![allow(clippy::print_stdout, clippy::print_stderr)] // a command line of its own
 
 mod ids_keep_up;
@@ -23,7 +24,7 @@ mod runner;
 mod services;
 mod tests;
 
-/// As in production; a run allocates much.
+/// The allocator used in production; a run allocates heavily.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 

@@ -1,4 +1,4 @@
-//! Which of our services a seed hosts, and how it is asked.
+//! Chooses the service and the workload for a seed.
 
 use crate::services::chat::ChatService;
 use crate::services::counter::CounterService;
@@ -27,7 +27,7 @@ pub fn run(plan: Plan, readable: bool) -> Report {
     world::run(plan, service, readable)
 }
 
-/// Three nodes, and nothing is wrong but the clock of one: it is an hour ahead, or behind for odd seeds.
+/// Three nodes without faults, except that one clock is an hour ahead, or behind for odd seeds.
 pub fn with_one_wrong_clock(seed: u64) -> Plan {
     let wrong_ms = if seed.is_multiple_of(2) { 3_600_000 } else { -3_600_000 };
     Plan {
@@ -41,7 +41,7 @@ pub fn with_one_wrong_clock(seed: u64) -> Plan {
     }
 }
 
-/// What that seed stands for where a planted fault is looked for. Some show under one kind of fault only.
+/// The plan of a seed when searching for a mutant. Some mutants show only under one kind of fault.
 #[cfg(feature = "mutants")]
 pub fn plan_for(mutant: ringwork_core::mutant::Mutant, seed: u64) -> Plan {
     use ringwork_core::mutant::Mutant;
@@ -53,18 +53,18 @@ pub fn plan_for(mutant: ringwork_core::mutant::Mutant, seed: u64) -> Plan {
         ..plan_of(seed)
     };
     match mutant {
-        // With few requests, because a node that hangs is found down as soon as requests wait for it.
+        // Few requests, because a stalled node is detected as down as soon as requests wait for it.
         Mutant::IgnoreHeirsOffer => {
             Plan { spares: 2, clients: 1, pause_max: Duration::from_secs(1), ..only("to-and-fro", 1) }
         }
-        // The order of writes is only promised while clocks are right.
+        // The order of writes is guaranteed only while the clocks are correct.
         Mutant::ForgetRequestTime => Plan {
             skews_ms: Vec::new(),
             clients: 1,
             pause_max: Duration::from_millis(40),
             ..only("late-packets", 8)
         },
-        // With slow rebuilds, so that lists meet them.
+        // Slow rebuilds, so that listings overlap with them.
         Mutant::ListIncomplete => {
             Plan { service: "chat", forgets: 0, transfer_bytes_per_second: Some(4000), ..only("wipe", 5) }
         }
@@ -74,10 +74,10 @@ pub fn plan_for(mutant: ringwork_core::mutant::Mutant, seed: u64) -> Plan {
     }
 }
 
-/// What that seed stands for.
+/// Derives the plan from a seed.
 pub fn plan_of(seed: u64) -> Plan {
     let mut plan = Plan::of(seed, |draw| if draw.one_in(3) { "counter" } else { "chat" });
-    // From a source of its own, so that a further service changes nothing for the other runs.
+    // Use a separate random generator, so that adding a service does not affect the other runs.
     if plan.service == "chat" && Draw::from_seed(seed ^ hash_of("presence")).one_in(6) {
         plan.service = "presence";
     }
@@ -86,10 +86,10 @@ pub fn plan_of(seed: u64) -> Plan {
     }
     if plan.service == "counter" {
         plan.keys += 8;
-        // Reads would mend what is to be shown here.
+        // Read repair would hide the bugs that this service is meant to find.
         plan.reads /= 3;
     }
-    // What only services with dots can show: an actor that counts on from a state that was lost.
+    // Only services with dots can reveal an actor that keeps counting after it has lost state.
     if ["counter", "kv"].contains(&plan.service)
         && plan.durability != Durability::Os
         && !plan.faults.contains(&"power-loss")

@@ -1,4 +1,4 @@
-//! The command line: one seed, or many on all processors, or the tests as `cargo test` and `cargo nextest` want them.
+//! The command line: runs one seed, many seeds on all processors, or the tests for `cargo test` and `cargo nextest`.
 
 #[cfg(feature = "mutants")]
 use crate::plan::plan_for;
@@ -13,14 +13,14 @@ use std::time::Duration;
 /// Which services a run may host.
 const SERVICES: [&str; 4] = ["chat", "counter", "presence", "kv"];
 
-/// What the command line asks for.
+/// The command line options.
 #[derive(Default)]
 struct Wanted {
     seed: Option<u64>,
     seeds: Option<u64>,
     from: u64,
     mutants: bool,
-    /// Only this one.
+    /// Only this mutant.
     mutant: Option<String>,
     /// Only seeds that host this service.
     service: Option<String>,
@@ -64,7 +64,7 @@ fn wanted() -> Result<Option<Wanted>, String> {
     Ok(ours.then_some(wanted))
 }
 
-/// See the module's head.
+/// Parses the command line and runs the selected mode.
 pub fn main() -> ExitCode {
     quiet_planted_panics();
     match wanted() {
@@ -82,13 +82,13 @@ pub fn main() -> ExitCode {
     }
 }
 
-/// So many seeds from one on, in ascending order: all, or those that host that service.
+/// The first `count` seeds starting at `from`; with `service`, only seeds that host it.
 fn seeds(from: u64, count: u64, service: Option<&str>) -> Vec<u64> {
     let hosts = |seed: &u64| service.is_none_or(|service| plan_of(*seed).service == service);
     (from..).filter(hosts).take(count as usize).collect()
 }
 
-/// One run, with everything that happened.
+/// Runs one plan and prints its trace.
 fn one(plan: Plan) -> ExitCode {
     // With RUST_LOG the nodes' own log comes between the lines of the trace.
     if let Ok(filter) = std::env::var("RUST_LOG") {
@@ -104,7 +104,7 @@ fn one(plan: Plan) -> ExitCode {
     if report.violations.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
-/// The same with a planted fault.
+/// Runs one seed with a mutant and prints its trace.
 #[cfg(feature = "mutants")]
 fn one_with(name: &str, seed: u64) -> ExitCode {
     use ringwork_core::mutant::{Mutant, plant};
@@ -121,7 +121,7 @@ fn one_with(_: &str, _: u64) -> ExitCode {
     mutants(0, 0, None, None)
 }
 
-/// How to see the run again, where something did not hold.
+/// The command that reproduces a failed run; empty if the run passed.
 pub fn reproduce(report: &Report) -> String {
     let failed = !report.violations.is_empty();
     if failed {
@@ -158,8 +158,8 @@ fn many(seeds: &[u64]) -> ExitCode {
     if failed.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
-/// What this process has used of the processors, in hundredths of a second: unlike what passed meanwhile, it does not
-/// depend on who else works on the machine. Not known where there is no `/proc`: then a whole second.
+/// The CPU time of this process, with a resolution of 10 ms. Unlike elapsed time, it does not depend on other load on
+/// the machine. Returns one second if there is no `/proc`.
 fn cpu_time() -> Duration {
     let stat = std::fs::read_to_string("/proc/self/stat").unwrap_or_default();
     let after_name = stat.rsplit_once(')').map_or("", |(_, rest)| rest);
@@ -168,8 +168,8 @@ fn cpu_time() -> Duration {
     Duration::from_millis(if ticks == 0 { 1000 } else { ticks * 10 })
 }
 
-/// Plants one fault after the other, and says by which seed each is found. Without a service said, those that only one
-/// service can show are looked for in runs that host it.
+/// Enables each mutant in turn and prints the seed that detects it. Unless `service` is given, a mutant that affects
+/// only one service is tested with the seeds that host it.
 #[cfg(feature = "mutants")]
 fn mutants(from: u64, most: u64, only: Option<&str>, service: Option<&str>) -> ExitCode {
     use ringwork_core::mutant::{Mutant, plant};

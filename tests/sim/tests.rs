@@ -1,5 +1,4 @@
-//! The simulator's own tests: that each kind of fault happens, that a seed is a run and always the same one, and that
-//! what was once found stays away.
+//! The simulator's own tests: each kind of fault has an effect, runs are deterministic, and regression seeds pass.
 
 use crate::library::documents_are_found_once;
 use crate::plan::{plan_of, run, with_one_wrong_clock};
@@ -10,8 +9,8 @@ use ringwork_sim::runs::summary;
 use std::process::ExitCode;
 use std::time::Duration;
 
-/// Seeds that failed once, and at what. A change of the simulator may make another run of a seed; the bug's own test
-/// is then what is left, and docs/internals/testing.md says which that is.
+/// Seeds that once failed, with the bug that each found. A change to the simulator may change the run of a seed. The
+/// bug is then covered only by its own test, which docs/internals/testing.md names.
 const REGRESSIONS: [(u64, &str); 9] = [
     (
         35,
@@ -39,10 +38,10 @@ const REGRESSIONS: [(u64, &str); 9] = [
 /// Seeds that are run twice.
 const TWICE: u64 = 20;
 
-/// Seeds under which documents are searched.
+/// The number of seeds for the search workload.
 const LIBRARY_SEEDS: u64 = 5;
 
-/// Runs them as `cargo test` and `cargo nextest` ask.
+/// Runs the tests with the arguments of `cargo test` or `cargo nextest`.
 pub fn main() -> ExitCode {
     let arguments = Arguments::from_args();
     let mut trials = vec![
@@ -96,7 +95,7 @@ fn one_clock_of_three_may_be_an_hour_wrong() -> Result<(), Failed> {
     Ok(())
 }
 
-/// A run in which nothing but that kind goes wrong shows that it did, and nothing is broken by it.
+/// Checks that a run with only this kind of fault shows its effect and violates no invariant.
 fn happens(fault: &'static dyn faults::Fault) -> Result<(), Failed> {
     let plan = |seed: u64| Plan {
         faults: vec![fault.name()],

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
 use tokio::time::Instant;
 
-/// When every simulated cluster begins: some time in 2027.
+/// The wall clock time at which every run starts, in 2027.
 pub const BEGIN_MS: i64 = 1_800_000_000_000;
 
 /// The clocks of one machine.
@@ -15,19 +15,19 @@ pub struct MachineClock {
 }
 
 impl MachineClock {
-    /// A machine whose wall clock is wrong by so much.
+    /// Creates clocks whose wall clock is off by `skew_ms`.
     pub fn new(skew_ms: i64) -> Arc<Self> {
         #[allow(clippy::disallowed_methods)] // the simulation's own clock
         let origin = Instant::now();
         Arc::new(Self { origin, skew_ms: AtomicI64::new(skew_ms) })
     }
 
-    /// Sets the wall clock that much wrong.
+    /// Sets the skew of the wall clock.
     pub fn set_skew_ms(&self, skew_ms: i64) {
         self.skew_ms.store(skew_ms, Ordering::Relaxed);
     }
 
-    /// How wrong it is.
+    /// The current skew of the wall clock.
     pub fn skew_ms(&self) -> i64 {
         self.skew_ms.load(Ordering::Relaxed)
     }

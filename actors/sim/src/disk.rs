@@ -1,6 +1,6 @@
-//! A machine's disk: a store in memory that outlives the node's process and forgets what was not synced when the
-//! machine dies, and a real directory for the small files that a node keeps beside it. It can be made slow, made to
-//! fail, and made to panic in the vnode that reads it.
+//! A machine's disk: an in-memory store that outlives the node's process and loses unsynced commits on power loss, and
+//! a real directory for the node's small files. Faults can slow the disk down, make it fail, or cause a panic in the
+//! vnode that reads it.
 
 use bytes::Bytes;
 use ringwork_core::module::store::memory::MemoryStore;
@@ -17,30 +17,30 @@ use tempfile::TempDir;
 
 /// One machine's disk.
 pub struct Disk {
-    /// What is on it.
+    /// The contents of the store.
     pub memory: MemoryStore,
-    /// Its faults.
+    /// The injected faults.
     pub faults: Arc<DiskFaults>,
     directory: TempDir,
     machine_boots: AtomicU32,
 }
 
-/// What was on a disk at some time.
+/// A snapshot of a disk.
 pub struct DiskCopy {
     memory: MemoryStore,
     files: BTreeMap<OsString, Vec<u8>>,
 }
 
-/// What is wrong with a disk.
+/// The injected faults of a disk, and counters of their effects.
 #[derive(Default)]
 pub struct DiskFaults {
-    /// The next commit fails, and all after it until the node is started again.
+    /// All commits fail until the node is restarted.
     pub fails: AtomicBool,
     /// The next read in a vnode's turn panics.
     pub panics: AtomicBool,
     /// How long each commit takes.
     pub delay_ms: AtomicU64,
-    /// How long it takes at least.
+    /// The minimum duration of a commit, also without a fault.
     pub usual_ms: AtomicU64,
     /// Commits that failed.
     pub failed: AtomicU64,
@@ -54,7 +54,7 @@ impl Default for Disk {
     /// An empty disk.
     fn default() -> Self {
         let shared = std::path::Path::new("/dev/shm");
-        // Small files by the thousand: in memory where the system has such a place.
+        // Runs create thousands of small files, so use an in-memory file system if there is one.
         let directory =
             if shared.is_dir() { tempfile::tempdir_in(shared) } else { tempfile::tempdir() }.unwrap();
         Self {
@@ -67,24 +67,24 @@ impl Default for Disk {
 }
 
 impl Disk {
-    /// Where the small files are.
+    /// The directory of the node's small files.
     pub fn directory(&self) -> &std::path::Path {
         self.directory.path()
     }
 
-    /// Names the machine's life.
+    /// The machine's current boot id.
     pub fn machine_boot(&self) -> String {
         format!("simulated-{}", self.machine_boots.load(Ordering::Relaxed))
     }
 
-    /// The machine dies when it has written `kept` of the commits that were not synced.
+    /// Simulates a power loss that only `kept` of the unsynced commits survive.
     pub fn lose_power(&self, kept: usize) {
         self.memory.lose_unsynced_but(kept);
         self.machine_boots.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// The machine gets a new disk. What the node keeps beside its store is gone with it but for its identity, and,
-    /// where that is kept, its ring.
+    /// Replaces the disk with an empty one. The node's small files are deleted too, except for its identity and, with
+    /// `keep_ring`, its ring.
     pub fn wipe(&self, keep_ring: bool) {
         self.memory.lose_everything();
         for file in std::fs::read_dir(self.directory()).into_iter().flatten().flatten() {
@@ -97,15 +97,15 @@ impl Disk {
         self.machine_boots.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// What is on it now.
+    /// Takes a snapshot of the disk.
     pub fn copy(&self) -> DiskCopy {
         let files = std::fs::read_dir(self.directory()).into_iter().flatten().flatten();
         let files = files.map(|file| (file.file_name(), std::fs::read(file.path()).unwrap()));
         DiskCopy { memory: self.memory.copy(), files: files.collect() }
     }
 
-    /// What was on it once takes the place of what is there. Files `in_place` are the same files to the file system, as
-    /// after one that was set back as a whole.
+    /// Restores a snapshot. With `in_place`, files are overwritten and keep their identity in the file system, as after
+    /// a rollback of the whole file system.
     pub fn put_back(&self, copy: &DiskCopy, in_place: bool) {
         self.memory.put_back(&copy.memory);
         for file in std::fs::read_dir(self.directory()).into_iter().flatten().flatten() {
@@ -118,7 +118,7 @@ impl Disk {
         }
     }
 
-    /// The store for the next life of the node; what failed before works again.
+    /// Returns the store for the node's next start, and clears injected failures and panics.
     pub fn store(&self) -> Arc<dyn Store> {
         self.faults.fails.store(false, Ordering::Relaxed);
         self.faults.panics.store(false, Ordering::Relaxed);
@@ -186,7 +186,7 @@ impl Panicking {
     }
 }
 
-/// The payload of the panics that are wanted here.
+/// The payload of injected panics.
 pub struct Planted;
 
 impl Tree for Panicking {

@@ -1,46 +1,46 @@
-//! What clients asked, what they were told, and when: the oracle that all invariants about data go by. It knows no
-//! service; a write is a serial number under a key, whatever a service makes of it.
+//! The history of client requests with their outcomes and times: the oracle for all invariants about data. It is
+//! independent of the service: a write is a serial number under a key, however the service stores it.
 
 use crate::plan::Plan;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-/// What a client asks.
+/// A client request.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Operation {
-    /// Put that serial under that key. `name`: what makes a retry the same write.
+    /// Writes a serial number under a key.
     Write {
-        /// Where.
+        /// The key to write.
         key: String,
-        /// What; unique in a run.
+        /// The value, unique within a run.
         serial: u64,
-        /// What makes retries one write, if anything.
+        /// The idempotency key, if any: retries with the same one count as one write.
         name: Option<String>,
-        /// Confirmations wanted.
+        /// The write quorum.
         w: u8,
     },
-    /// What is there, as r replicas see it.
+    /// Reads a key from `r` replicas.
     Read {
-        /// Where.
+        /// The key to read.
         key: String,
-        /// Replicas wanted.
+        /// The read quorum.
         r: u8,
-        /// All of it, not only the latest.
+        /// Whether to read all writes rather than only the latest ones.
         whole: bool,
     },
-    /// Everything under a key up to the write with that id is to go.
+    /// Deletes the writes under a key up to and including an id.
     Forget {
-        /// Where.
+        /// The key to delete from.
         key: String,
-        /// The id of the last that goes.
+        /// The id of the last write to delete.
         through: String,
     },
-    /// Under which keys there is something.
+    /// Lists the keys that have data.
     List,
 }
 
 impl Operation {
-    /// The key it is about; nothing for all of them.
+    /// The key of the operation; empty for a listing.
     pub fn key(&self) -> &str {
         match self {
             Self::List => "",
@@ -48,7 +48,7 @@ impl Operation {
         }
     }
 
-    /// The same write again after that outcome, where that is possible without writing it twice.
+    /// The retry of this write after `outcome`, or `None` if there is no retry that cannot duplicate the write.
     pub fn retry_of(&self, outcome: &Outcome) -> Option<Self> {
         let Self::Write { key, serial, name, w } = self else { return None };
         let again = |name: Option<String>| Self::Write { key: key.clone(), serial: *serial, name, w: *w };
@@ -61,80 +61,82 @@ impl Operation {
     }
 }
 
-/// What a read showed.
+/// The result of a read.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Seen {
-    /// These writes with their ids, in the service's order; everything later than the first of them, or everything.
+    /// Writes with their ids, in the service's order: all writes of the key, or with `cut` all from the first one
+    /// shown.
     Writes {
         /// Serial and id.
         writes: Vec<(u64, String)>,
-        /// Whether the beginning was left out.
+        /// Whether earlier writes were left out.
         cut: bool,
     },
-    /// So many writes.
+    /// The number of writes.
     Count(u64),
 }
 
-/// What a client was told.
+/// The outcome of a request, as the client sees it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Outcome {
-    /// The write stands.
+    /// The write succeeded.
     Acknowledged {
         /// The write's id, where the service gives ids. Ids sort as the service orders writes.
         id: Option<String>,
         /// Names of the nodes that confirmed.
         nodes: Vec<String>,
     },
-    /// A `Forget` stands.
+    /// A `Forget` succeeded.
     Forgotten,
-    /// What was read.
+    /// The read succeeded.
     Read {
-        /// What.
+        /// The data returned.
         seen: Seen,
-        /// Whether the service said that something may be missing.
+        /// Whether the service reported that data may be missing.
         degraded: bool,
     },
-    /// These keys, as a list that says that it is whole.
+    /// The keys of a listing that claims to be complete.
     Listed(Vec<String>),
-    /// Nothing was done, nothing will be.
+    /// The request had no effect and never will.
     Refused(String),
-    /// The write came too late: what it says has been deleted.
+    /// The write arrived after a deletion that covers it.
     Deleted,
-    /// It may have been done, or may be.
+    /// The request may have taken effect, or may do so later.
     Unknown {
-        /// What makes a retry the same write, where the answer said so.
+        /// The idempotency key for a retry, if the reply contained one.
         name: Option<String>,
-        /// How it ended.
+        /// The reason why the outcome is unknown.
         why: String,
     },
     /// An answer that no client should get.
     Wrong(String),
 }
 
-/// One request and its end.
+/// One request and its outcome.
 #[derive(Clone, Debug)]
 pub struct Record {
-    /// What was asked.
+    /// The request.
     pub operation: Operation,
-    /// At which node.
+    /// The node that received it.
     pub node: u8,
-    /// Who held the key's replicas then, as that node saw it.
+    /// The key's primaries at the start, in that node's view.
     pub primaries: Vec<String>,
-    /// Whom it would ask: for which partition, and who.
+    /// The key's preference list in that node's view, as (partition, node name).
     pub places: Vec<(u16, String)>,
-    /// When, since the run began.
+    /// The start time, measured from the start of the run.
     pub begun: Duration,
-    /// When it has to have ended.
+    /// The time by which the request must end.
     pub deadline: Duration,
-    /// When it did.
+    /// The time at which it ended.
     pub ended: Option<Duration>,
-    /// What the client was told.
+    /// The outcome, once it has ended.
     pub outcome: Option<Outcome>,
 }
 
 impl Record {
-    /// Whom it was sent to is not known where that has changed until its end in anybody's view, nor for which
-    /// partition, where a node has two: what one of them answers as moved goes to the other's holder.
+    /// Keeps only the entries of `places` to which the request was certainly sent. An entry is uncertain if it has
+    /// changed in any node's view by the end of the request. It is also uncertain if its node appears twice: a request
+    /// that one of the two partitions answers as moved goes to the holder of the other.
     pub fn keep_sure_places(&mut self, views: &[Vec<(u16, String)>]) {
         let has = |places: &[(u16, String)], name: &String| {
             places.iter().filter(|(_, other)| other == name).count()
@@ -156,58 +158,58 @@ impl Record {
     }
 }
 
-/// Something that happened to a machine; a loss of power takes with it what was not synced.
+/// An event on a machine, such as a power loss, which destroys unsynced commits.
 #[derive(Clone, Copy, Debug)]
 pub struct MachineEvent {
-    /// Which.
+    /// The machine's number.
     pub node: u8,
-    /// When.
+    /// The time of the event.
     pub at: Duration,
 }
 
-/// All of it, in the order of the beginnings.
+/// All requests and events of a run, ordered by start time.
 #[derive(Default)]
 pub struct History {
     /// Requests.
     pub records: Vec<Record>,
-    /// Losses of power.
+    /// Power losses.
     pub power_losses: Vec<MachineEvent>,
-    /// Whether partitions may change hands.
+    /// Whether partitions may change owners.
     pub members_change: bool,
-    /// Whether all clocks show about the same time, all the time.
+    /// Whether all clocks roughly agree throughout the run.
     pub clocks_are_right: bool,
     /// Disks that were lost.
     pub wipes: Vec<MachineEvent>,
-    /// Ends of processes, whatever ended them, and their starts.
+    /// Process exits, whatever their cause.
     pub ends: Vec<MachineEvent>,
-    /// See `ends`.
+    /// Process starts.
     pub starts: Vec<MachineEvent>,
-    /// How long what was acknowledged may stay unsynced; none: until somebody asks.
+    /// How long an acknowledged write may stay unsynced; `None` means until a sync is requested.
     pub unsynced_at_most: Option<Duration>,
-    /// What was changed in the metadata, or was to be.
+    /// Attempted metadata changes.
     pub metadata: Vec<MetadataChange>,
 }
 
-/// Where metadata is written.
+/// The namespace in which the simulator writes metadata.
 pub const METADATA_NAMESPACE: &str = "sim";
 
 /// One change of metadata.
 pub struct MetadataChange {
-    /// Which machine was asked.
+    /// The machine that received the change.
     pub node: u8,
-    /// When.
+    /// The time of the request.
     pub at: Duration,
-    /// What was written; none where an entry was removed.
+    /// The new value, or `None` for a removal.
     pub value: Option<String>,
-    /// What stood there as far as the node knew, and went.
+    /// The values that the node knew and replaced or removed.
     pub gone: Vec<String>,
-    /// Whether the node said that it is kept.
+    /// Whether the node acknowledged the change.
     pub kept: bool,
-    /// Who else was seen to have the value, and when last.
+    /// Other nodes on which the value was observed, with the time of the last observation.
     pub known_by: BTreeMap<u8, Duration>,
 }
 
-/// Which requests have ended since they were looked at last; each is named once.
+/// A cursor over the history that returns each request once, after it has ended.
 #[derive(Default)]
 pub struct NewlyEnded {
     looked_at: usize,
@@ -215,7 +217,7 @@ pub struct NewlyEnded {
 }
 
 impl NewlyEnded {
-    /// Those, in the order of their beginnings.
+    /// Returns the requests that have ended since the last call, ordered by start time.
     pub fn of<'a>(&mut self, history: &'a History) -> Vec<&'a Record> {
         let records = &history.records;
         self.under_way.extend(self.looked_at..records.len());
@@ -230,41 +232,41 @@ impl NewlyEnded {
 /// All that is known about one write.
 #[derive(Clone, Debug, Default)]
 pub struct WriteFacts {
-    /// Under which key.
+    /// The key that was written.
     pub key: String,
-    /// Its id, once anybody was told: the largest of them.
+    /// The largest id with which the write was acknowledged.
     pub id: Option<String>,
-    /// Every id that anybody was told, or shown it under.
+    /// Every id that the write had in an acknowledgement or a read.
     pub ids: BTreeSet<String>,
-    /// When it was acknowledged first.
+    /// The time of the first acknowledgement.
     pub acknowledged: Option<Duration>,
-    /// With how many confirmations.
+    /// The write quorum of that attempt.
     pub w: u8,
-    /// Whether an attempt had a name: two of them may have made two ids, of which the larger wins in the end.
+    /// Whether an attempt had an idempotency key. Two such attempts may get two ids; the larger one eventually wins.
     pub named: bool,
     /// Attempts that were not refused.
     pub attempts: usize,
-    /// Who confirmed.
+    /// The nodes that confirmed the write.
     pub nodes: Vec<String>,
-    /// How many of them held a replica and were no stand-ins.
+    /// How many of those nodes were primaries.
     pub primaries: usize,
-    /// Those that were.
+    /// The confirming nodes that were fallbacks.
     pub stand_ins: Vec<String>,
-    /// Who was to confirm, and did, with the partition of each.
+    /// The preference list entries that confirmed the write, as (partition, node name).
     pub confirmed: Vec<(u16, String)>,
-    /// When it was first asked for.
+    /// The start time of the first attempt.
     pub begun: Duration,
-    /// Whether an attempt may yet be done, or was.
+    /// Whether an attempt has taken effect or still may.
     pub possible: bool,
-    /// Whether an attempt was told that it is deleted.
+    /// Whether an attempt ended with [`Outcome::Deleted`].
     pub deleted: bool,
 }
 
-/// A deletion: key, id of the last that goes, when it was asked for, when it was acknowledged.
+/// A deletion: key, id of the last deleted write, start time, and time of the acknowledgement.
 pub type Forget<'a> = (&'a str, &'a str, Duration, Option<Duration>);
 
 impl History {
-    /// Nothing has happened yet.
+    /// Creates an empty history for a plan.
     pub fn of(plan: &Plan) -> Self {
         Self { clocks_are_right: plan.clocks_are_right(), ..Self::default() }
     }
@@ -274,7 +276,7 @@ impl History {
         self.writes_where(|_| true)
     }
 
-    /// The same of some keys, which is all that who looks often can afford.
+    /// Like [`Self::writes`], but only for some keys, which is cheap enough for frequent checks.
     pub fn writes_where(&self, wanted: impl Fn(&str) -> bool) -> BTreeMap<u64, WriteFacts> {
         let mut writes: BTreeMap<u64, WriteFacts> = BTreeMap::new();
         let mut shown: BTreeSet<&(u64, String)> = BTreeSet::new();
@@ -316,7 +318,7 @@ impl History {
         writes
     }
 
-    /// Requests that deleted, or may have: key, id, when asked, when acknowledged for good.
+    /// The deletions that took effect or may have. One that may have been lost since counts as unacknowledged.
     pub fn forgets(&self) -> Vec<Forget<'_>> {
         self.records
             .iter()
@@ -332,8 +334,8 @@ impl History {
             .collect()
     }
 
-    /// Whether both confirmations of a deletion may have been by machines that lost their disks since, one of them as a
-    /// stand-in, or twice: unless two of the three that were asked are known and lost nothing.
+    /// Whether both confirmations of a deletion may have been lost with disks. A machine may have confirmed as a
+    /// fallback, or twice, so the deletion is safe only if two of its three replicas are known and kept their disks.
     fn may_be_undone(&self, record: &Record) -> bool {
         let wiped = |name: &str| {
             let number: u8 = name.trim_start_matches('n').parse().unwrap_or(0);
@@ -343,9 +345,9 @@ impl History {
         any && record.places.iter().filter(|(_, name)| !wiped(name)).count() < 2
     }
 
-    /// Whether something that was asked to be deleted may have taken this write with it: everything up to an id that
-    /// is not below the write's, or the write itself by any of its ids. A write that was sent twice under a name has
-    /// the larger of two ids in the end, so a deletion below the one that was told does not take it.
+    /// Whether a deletion may cover this write: its id is not below the write's, or is any of the write's ids. A write
+    /// that was sent twice with one idempotency key ends up with the larger of two ids, so a deletion below the
+    /// acknowledged id does not cover it.
     pub fn may_be_forgotten(facts: &WriteFacts, forgets: &[Forget<'_>]) -> bool {
         let below = |through: &str| facts.id.as_deref().is_none_or(|id| id <= through);
         let takes = |(key, through, ..): &Forget<'_>| {
@@ -354,7 +356,7 @@ impl History {
         forgets.iter().any(takes)
     }
 
-    /// Confirmations by holders that cannot have been lost.
+    /// The number of confirmations by primaries that cannot have been lost.
     pub fn sure_primaries(&self, facts: &WriteFacts) -> usize {
         let number = |name: &str| name.trim_start_matches('n').parse().unwrap_or(0);
         let lost = facts.nodes.iter().filter(|name| self.may_be_lost_at(number(name), facts)).count();
@@ -380,7 +382,7 @@ impl History {
         let of_node = |event: &&MachineEvent| event.node == node;
         let usual = acknowledged + most;
         let mut synced_by = usual;
-        // A process that ends before it has synced leaves that to its next life.
+        // If a process exits before it has synced, the sync happens only after its restart.
         let unsynced_end =
             |end: &&MachineEvent| end.node == node && end.at + most >= facts.begun && end.at <= usual;
         if let Some(end) = self.ends.iter().rfind(unsynced_end) {
@@ -395,9 +397,9 @@ impl History {
             .any(|loss| loss.at <= synced_by && loss.at + Duration::from_secs(5) >= facts.begun)
     }
 
-    /// Whether what was lost of a write's copies is missed by reads until there is anti-entropy: a copy that was not
-    /// synced, and one that a stand-in held on a disk that is gone. A holder that lost its disk fetches what the
-    /// others have.
+    /// Whether the write may have lost a copy that reads miss until anti-entropy restores it: an unsynced copy, or a
+    /// fallback's copy on a lost disk. A holder's lost disk does not count, since the holder rebuilds from the other
+    /// replicas.
     pub fn is_hurt(&self, facts: &WriteFacts) -> bool {
         let number = |name: &String| name.trim_start_matches('n').parse().unwrap_or(0);
         facts.nodes.iter().any(|name| {
@@ -406,8 +408,8 @@ impl History {
         })
     }
 
-    /// Partitions in which a write has to be, wherever: those of the holders that confirmed it and cannot have lost
-    /// it. A node that was asked for several partitions may have confirmed for one of them.
+    /// The partitions that must contain a write, on any node: those whose holders confirmed it and cannot have lost it.
+    /// A node that was asked for several partitions is left out, since it may have confirmed for only one of them.
     pub fn places_due<'a>(&'a self, facts: &'a WriteFacts) -> impl Iterator<Item = u16> + 'a {
         let number = |name: &str| name.trim_start_matches('n').parse().unwrap_or(0);
         let once = |name: &String| facts.confirmed.iter().filter(|(_, other)| other == name).count() == 1;
@@ -423,21 +425,20 @@ impl History {
         self.wipes.iter().any(|wipe| wipe.at >= facts.begun)
     }
 
-    /// In how many partitions a write has to be, wherever: as many as were asked to confirm it, but for those that may
-    /// have lost it.
+    /// The number of partitions that must contain a write, on any node: its quorum minus the copies that may be lost.
     pub fn copies_due(&self, facts: &WriteFacts) -> usize {
         let number = |name: &String| name.trim_start_matches('n').parse().unwrap_or(0);
         let lost = facts.nodes.iter().filter(|name| self.may_be_lost_at(number(name), facts)).count();
         usize::from(facts.w).min(facts.nodes.len()).saturating_sub(lost)
     }
 
-    /// Whether every copy that a write was acknowledged with may have been on a machine that lost power before it had
-    /// synced.
+    /// Whether every confirmed copy of a write may have been lost, with a disk or in a power loss before the sync.
     pub fn copies_lost(&self, facts: &WriteFacts) -> bool {
         let number = |name: &String| name.trim_start_matches('n').parse().unwrap_or(0);
         let lost = |name: &&String| self.may_be_lost_at(number(name), facts);
         let left = facts.nodes.iter().filter(|name| !lost(name)).count();
-        // Where a copy has moved a disk may have been lost, too; to one that confirmed, too, where members change.
+        // A copy may have moved to a disk that was then lost. If membership changes, that can also be the disk of
+        // another confirming node.
         let elsewhere = self.wipes.iter().filter(|wipe| {
             let confirmed = facts.nodes.iter().any(|name| number(name) == wipe.node);
             wipe.at >= facts.begun && (self.members_change || !confirmed)
@@ -445,7 +446,7 @@ impl History {
         !facts.nodes.is_empty() && left <= elsewhere.count()
     }
 
-    /// Requests that ended with anything but a refusal.
+    /// The number of requests that were served with a definite result.
     pub fn completed(&self) -> usize {
         let done = |record: &&Record| {
             matches!(

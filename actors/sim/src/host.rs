@@ -1,5 +1,5 @@
-//! One node's process: a set of tasks that is polled, or stands still, or is gone at once with all that it held in
-//! memory. It does not know what the tasks do.
+//! One node's process: a set of tasks that can be run, paused, or killed together with all their memory. It is
+//! independent of what the tasks do.
 
 use std::cell::{Cell, RefCell};
 use std::future::Future;
@@ -14,11 +14,11 @@ use tokio::time::{Sleep, sleep};
 /// How a process is scheduled.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Pace {
-    /// As it wants.
+    /// Runs normally.
     Running,
-    /// Not at all.
+    /// Does not run.
     Stopped,
-    /// A tenth of the time.
+    /// Runs a tenth of the time.
     Starved,
 }
 
@@ -61,14 +61,14 @@ impl Host {
         Self(shared)
     }
 
-    /// Runs a task in the process; none of it is left when the process ends.
+    /// Spawns a task that is dropped when the process ends.
     pub fn spawn(&self, task: impl Future<Output = ()> + 'static) {
         if let Some(tasks) = &*self.0.tasks.borrow() {
             tasks.spawn_local(task);
         }
     }
 
-    /// Changes how it is scheduled.
+    /// Changes how the process is scheduled.
     pub fn set_pace(&self, pace: Pace) {
         self.0.pace.set(pace);
         self.wake();
@@ -80,7 +80,7 @@ impl Host {
         }
     }
 
-    /// Ends it between two instructions: nothing of it runs any more, and its memory is gone.
+    /// Kills the process abruptly: its tasks are never polled again, and their memory is freed.
     pub async fn kill(&self) {
         let Some(tasks) = self.0.tasks.take() else { return };
         self.wake();

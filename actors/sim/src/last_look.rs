@@ -1,4 +1,4 @@
-//! The last look at a run: everybody is asked for everything, until all say the same and have the same.
+//! The final check of a run: reads every key at every node until all replies and all replicas agree.
 
 use crate::history::{MachineEvent, Operation, Outcome, Seen};
 use crate::invariants::Invariant;
@@ -14,32 +14,32 @@ use std::rc::Rc;
 use std::time::Duration;
 use tokio::time::sleep;
 
-/// How long replicas may differ after everything has healed, without anybody's reading them: trees are built, and every
-/// pair is compared a few times.
+/// The time that replicas have to converge after healing, without read repair. It is enough to build the hash trees and
+/// to compare every pair a few times.
 const CONVERGED_WITHIN: Duration = Duration::from_secs(120);
 
-/// What one holder has of one key: items as text, by their own keys.
+/// One holder's items of one routing key, as text, by item key.
 pub type Replica = BTreeMap<Vec<u8>, String>;
 
 /// The cluster when everything has healed.
 #[derive(Default)]
 pub struct End {
-    /// What each member that serves shows of each key, asked for all of it: by key, then node.
+    /// The result of a full read of each key at each serving member: by key, then node.
     pub shown: BTreeMap<String, Vec<(u8, Outcome)>>,
-    /// What the holders of each key's replicas have in their stores: by key, then node.
+    /// The stored items of each key's replicas: by key, then node.
     pub replicas: BTreeMap<String, Vec<(u8, Replica)>>,
-    /// Which keys each member lists; nothing of a service that lists none.
+    /// Each member's key listing; empty if the service has no listings.
     pub listed: Vec<(u8, Outcome)>,
 }
 
 impl World {
-    /// For whom a node waits, and what is incomplete where.
+    /// Describes which nodes a node waits for, and which partitions are incomplete on which nodes.
     pub fn waits(&self, number: u8, waiting_for: &[String], expected: &[u8]) -> String {
         let lacking: String = expected.iter().filter_map(|of| self.machine(*of).lacks()).collect();
         format!("n{number} waits for {waiting_for:?}{lacking}")
     }
 
-    /// Whom a node would ask about a key now, for readers of a trace.
+    /// A key's current preference list at node `at`, as text for the trace.
     pub fn places(&self, at: u8, key: &str) -> String {
         let Some(core) = self.machine(at).core() else { return "nobody".to_owned() };
         let service = &self.around.service;
@@ -53,7 +53,7 @@ impl World {
         list.iter().map(place).collect::<Vec<_>>().join(", ")
     }
 
-    /// The same, as partition and node.
+    /// A key's current preference list at node `at`, as (partition, node name).
     pub fn asked_places(&self, at: u8, key: &str) -> Vec<(u16, String)> {
         let Some(core) = self.machine(at).core() else { return Vec::new() };
         let view = core.ring.load();
@@ -63,8 +63,8 @@ impl World {
         list.iter().map(|entry| (entry.partition.0, core.name_of(entry.node).to_string())).collect()
     }
 
-    /// Whether a disk may be lost now: everybody is there and has what it holds, no disk has two copies of anything,
-    /// and what is unsynced since a machine lost power has had the time to become synced.
+    /// Whether the cluster can afford to lose a disk now: all nodes are up and have their data, no disk has two copies
+    /// of a key, and there has been time to sync since the last loss of power or of a disk.
     pub fn copies_are_sound(&self) -> bool {
         let soon = |event: &MachineEvent| self.now() < event.at + Duration::from_secs(8);
         let history = self.history.borrow();
@@ -86,7 +86,7 @@ impl World {
             && self.invited.borrow().iter().all(whole)
     }
 
-    /// Every node is asked for every key, with that r.
+    /// Reads every key at every node with the read quorum `r`.
     pub async fn ask_everybody(self: Rc<Self>, r: u8) {
         if self.around.service.clients().is_some() {
             return;
@@ -99,7 +99,7 @@ impl World {
         }
     }
 
-    /// Looks at everything, at every node, again and again until all say the same.
+    /// Reads every key at every node, and repeats until all nodes agree or the time is up.
     pub async fn last_look(
         self: &Rc<Self>,
         invariants: &mut [Box<dyn Invariant>],
@@ -140,8 +140,7 @@ impl World {
         }
     }
 
-    /// Waits until the replicas of every key are the same, and asks nobody for anything meanwhile; what is wrong if
-    /// they do not become so.
+    /// Waits until the replicas of every key are equal, without sending requests. Returns a violation on timeout.
     async fn convergence(&self) -> Option<String> {
         let until = self.now() + CONVERGED_WITHIN;
         loop {
@@ -159,7 +158,7 @@ impl World {
         }
     }
 
-    /// What the holders of a key's replicas have of it.
+    /// The stored items of each primary replica of a key.
     fn replicas(&self, key: &str) -> Vec<(u8, Replica)> {
         let Some(core) = self.serving().first().and_then(|number| self.machine(*number).core()) else {
             return Vec::new();
@@ -188,7 +187,7 @@ impl World {
 }
 
 impl End {
-    /// Whether all nodes show the same, and all replicas are the same.
+    /// Whether all nodes returned the same result for each key.
     fn agrees(&self) -> bool {
         let equal = |answers: &Vec<(u8, Outcome)>| {
             let seen = |outcome: &Outcome| match outcome {

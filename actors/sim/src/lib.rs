@@ -1,11 +1,12 @@
-//! A whole cluster in one thread, from one seed: real nodes with all their actors, under a simulated network, clock and
-//! disk, with faults; and what must hold all the same. The same seed gives the same run, to the byte.
+//! Deterministic simulation of a cluster in one thread. Real nodes with all their actors run on a simulated network,
+//! clock and disk, while faults are injected and invariants are checked. The same seed gives the same run, byte for
+//! byte.
 //!
-//! Reading order: `plan` (what a seed stands for), `world` (a run), `machine`, `host`, `network`, `disk`, `clock` (what
-//! a node stands on), `history` (what clients were told), `faults` and `invariants` (a file each).
+//! Reading order: `plan` (the parameters derived from a seed), `world` (a run), `machine`, `host`, `network`, `disk`,
+//! `clock` (a node's environment), `history` (requests and outcomes), `faults` and `invariants` (one file each).
 
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic)] // a test that cannot go on has failed
-#![allow(clippy::print_stdout, clippy::print_stderr)] // for the reader of a test
+#![allow(clippy::print_stdout, clippy::print_stderr)] // test output
 
 pub mod clock;
 pub mod disk;

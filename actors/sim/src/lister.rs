@@ -1,5 +1,5 @@
-//! A client that asks, now and then and wherever, under which keys there is something, while faults go on. It draws
-//! from a source of its own, so that what the other clients ask in a run is the same with and without it.
+//! A client that lists keys at random times and nodes while faults are injected. It has its own random generator, so
+//! that it does not change the requests of the other clients.
 
 use crate::history::Operation;
 use crate::world::World;
@@ -9,13 +9,13 @@ use std::rc::Rc;
 use std::time::Duration;
 use tokio::time::sleep;
 
-/// Makes its source another than the run's.
+/// Mixed into the run's seed to get an independent random generator.
 const APART: u64 = 0x6c69_7374;
 /// The longest pause between two lists.
 const PAUSE_MAX_MS: u64 = 2000;
 
 impl World {
-    /// Lists until told to stop, where the service can.
+    /// Lists keys until `stopped` is set, if the service supports listings.
     pub async fn lister(self: Rc<Self>, stopped: Rc<Cell<bool>>) {
         let mut draw = Draw::from_seed(self.plan().seed ^ APART);
         while self.around.service.lists() && !stopped.get() {

@@ -28,14 +28,14 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::oneshot;
 
-/// How long a client waits beyond the request's own time before it takes the node for gone.
+/// How long a client waits past a request's timeout before it gives up on the node.
 const PATIENCE: Duration = Duration::from_secs(2);
-/// How long an operator or a supervisor takes to start a node again that ended by itself.
+/// How long an operator or a supervisor takes to restart a node that exited by itself.
 const SUPERVISED_AFTER: Duration = Duration::from_secs(2);
 /// A clone's number is its original's plus this.
 const CLONES_FROM: u8 = 100;
 
-/// See the module's head.
+/// A simulated machine that runs one node.
 pub struct Machine {
     /// 1, 2, …; its name is n1, n2, ….
     pub number: u8,
@@ -47,17 +47,17 @@ pub struct Machine {
     process: RefCell<Option<Process>>,
     /// How often the node was started.
     pub starts: Cell<u32>,
-    /// How often what it knew of the ring was lost with its disk.
+    /// How often its ring file was lost or rolled back with its disk.
     pub rings_lost: Cell<u64>,
     /// Whether its next start is a rebuild.
     pub rebuild: Rc<Cell<bool>>,
     /// Why the node ended by itself, each time.
     pub endings: RefCell<Vec<String>>,
-    /// When its process ended, and when it was started.
+    /// The times at which its process ended.
     pub ended_at: RefCell<Vec<Duration>>,
-    /// See `ended_at`.
+    /// The times at which its process started.
     pub started_at: RefCell<Vec<Duration>>,
-    /// From when to when its process did not run as it wants, or not at all.
+    /// The intervals in which its process was starved, paused or down.
     unwell: RefCell<Vec<(Duration, Option<Duration>)>>,
 }
 
@@ -67,7 +67,7 @@ struct Process {
     shown: Rc<RefCell<Shown>>,
 }
 
-/// What a process shows once it has come so far.
+/// The handles and state that a process publishes as they become available.
 #[derive(Default)]
 struct Shown {
     core: Option<Arc<NodeCore>>,
@@ -75,21 +75,21 @@ struct Shown {
     face: Option<Rc<dyn Face>>,
     /// The node ended by itself, or could not start.
     ended: Option<String>,
-    /// Asks the node to stop in peace.
+    /// Requests a graceful stop.
     stop: Option<oneshot::Sender<()>>,
 }
 
-/// What all machines share.
+/// The environment that all machines share.
 pub struct Surroundings {
-    /// The run.
+    /// The plan of the run.
     pub plan: Plan,
     /// The network.
     pub network: SimulatedNetwork,
     /// The service.
     pub service: Rc<dyn Service>,
-    /// What happened.
+    /// The trace of the run.
     pub trace: Trace,
-    /// Whether things go wrong.
+    /// Whether faults are still being injected.
     pub faults_on: Cell<bool>,
 }
 
@@ -141,7 +141,7 @@ impl Machine {
             }),
             rebuild: self.rebuild.get(),
             durability: around.plan.durability,
-            // What reads leave unmended when they are told to, this would mend.
+            // Anti-entropy would hide the mutant that disables read repair.
             repair: RepairSettings {
                 enabled: !planted(Mutant::NoReadRepair),
                 rebuild_interval: around.plan.rebuild_interval,
@@ -162,7 +162,7 @@ impl Machine {
         }
     }
 
-    /// Starts the node's process. `seeds`: whom it asks to be taken in.
+    /// Starts the node's process. The node joins the cluster through `seeds`.
     pub fn start(&self, around: &Rc<Surroundings>, seeds: Vec<String>) {
         assert!(self.process.borrow().is_none(), "{} runs already", self.name());
         self.starts.set(self.starts.get() + 1);
@@ -213,7 +213,7 @@ impl Machine {
         self.process.borrow().is_some()
     }
 
-    /// What of this node's is incomplete, in words.
+    /// Describes this node's incomplete partitions and its rebuilds; `None` if all are complete.
     pub fn lacks(&self) -> Option<String> {
         let core = self.core()?;
         let incomplete = core.ring.load().incomplete().clone();
@@ -237,7 +237,7 @@ impl Machine {
         self.process.borrow().as_ref().map(|process| process.pace.get())
     }
 
-    /// Whether its process did not run as it wants, or not at all, at some time between these.
+    /// Whether the process was starved, paused or down at any time between `from` and `to`.
     pub fn was_unwell(&self, from: Duration, to: Duration) -> bool {
         self.unwell
             .borrow()
@@ -256,7 +256,7 @@ impl Machine {
         }
     }
 
-    /// Changes how it is scheduled.
+    /// Changes how the process is scheduled.
     pub fn set_pace(&self, pace: Pace) {
         self.note_unwell(pace != Pace::Running);
         if let Some(process) = &*self.process.borrow() {
@@ -265,12 +265,12 @@ impl Machine {
         }
     }
 
-    /// The node's inside, while it has one.
+    /// The node's shared state, once the node has started.
     pub fn core(&self) -> Option<Arc<NodeCore>> {
         self.process.borrow().as_ref()?.shown.borrow().core.clone()
     }
 
-    /// What operators ask.
+    /// The node's operator interface.
     pub fn administration(&self) -> Option<Arc<dyn Administration>> {
         self.process.borrow().as_ref()?.shown.borrow().administration.clone()
     }
@@ -279,12 +279,12 @@ impl Machine {
         self.process.borrow().as_ref()?.shown.borrow().face.clone()
     }
 
-    /// How a workload's clients call the module, while the node serves.
+    /// The handle through which a workload's clients call the module, while the node serves.
     pub fn calls(&self) -> Option<Rc<dyn Any>> {
         self.face()?.calls()
     }
 
-    /// Runs something inside of the process; none when there is no process, or it ends before.
+    /// Runs a future in the process. Returns `None` if there is no process, or if it ends first.
     pub async fn inside<T: 'static>(&self, what: impl Future<Output = T> + 'static) -> Option<T> {
         let (sender, receiver) = oneshot::channel();
         {
@@ -296,7 +296,7 @@ impl Machine {
         receiver.await.ok()
     }
 
-    /// A client's request over a connection of its own.
+    /// Performs a client request as if over a connection of its own.
     pub async fn ask(&self, operation: Operation, within: Duration) -> Outcome {
         let Some(face) = self.face() else { return Outcome::Refused("nobody listens".into()) };
         let answer = self.inside(async move { face.perform(operation, within).await });
@@ -307,7 +307,7 @@ impl Machine {
         }
     }
 
-    /// The same for a request that only the service knows; what is told is for readers of a trace.
+    /// Like [`Self::ask`], for a service-specific request. Returns the outcome as text for the trace.
     pub async fn ask_own(&self, number: usize, within: Duration) -> String {
         let Some(face) = self.face() else { return "nobody listens".to_owned() };
         let answer = self.inside(async move { face.perform_own(number, within).await });
@@ -315,7 +315,7 @@ impl Machine {
         told.map_or_else(|_| "no answer came".to_owned(), |told| told.unwrap_or("the node died".to_owned()))
     }
 
-    /// kill -9.
+    /// Kills the process, like `kill -9`.
     pub async fn kill(&self, around: &Surroundings) {
         let Some(process) = self.process.take() else { return };
         self.note_unwell(true);
@@ -329,7 +329,7 @@ impl Machine {
         }
     }
 
-    /// The machine loses power when its disk has written `kept` of what was not synced.
+    /// Cuts the power. Only `kept` of the unsynced commits survive.
     pub async fn lose_power(&self, around: &Surroundings, kept: usize) {
         around.trace.note(&format!(
             "{} loses power, and {} of {} commits that were not synced",
@@ -342,7 +342,7 @@ impl Machine {
         self.disk.lose_power(kept);
     }
 
-    /// The machine dies with its disk, and gets a new one.
+    /// Cuts the power and replaces the disk with an empty one.
     pub async fn wipe(&self, around: &Surroundings, keep_ring: bool) {
         around.trace.note(&format!("{} loses its disk; its ring is kept: {keep_ring}", self.name()));
         around.network.power_off(self.number);
@@ -352,7 +352,7 @@ impl Machine {
         self.rebuild.set(true);
     }
 
-    /// Its process is killed, and an old copy of its disk is put back.
+    /// Kills the process and restores an old snapshot of the disk.
     pub async fn set_back(&self, around: &Surroundings, copy: &DiskCopy, in_place: bool) {
         around.trace.note(&format!("{} is killed, and its disk set back; in place: {in_place}", self.name()));
         self.kill(around).await;
@@ -360,7 +360,7 @@ impl Machine {
         self.rings_lost.set(self.rings_lost.get() + 1);
     }
 
-    /// One signal: ends in peace.
+    /// Requests a graceful stop, as a single signal does.
     pub fn stop(&self) {
         if let Some(process) = &*self.process.borrow() {
             let _ = process.shown.borrow_mut().stop.take().map(|stop| stop.send(()));
@@ -372,7 +372,7 @@ impl Machine {
         self.process.borrow().as_ref()?.shown.borrow().ended.clone()
     }
 
-    /// If the process has ended by itself: takes it away, and says why.
+    /// If the process has exited by itself, removes it and returns the reason.
     pub async fn reap(&self, around: &Surroundings) -> Option<String> {
         let ended = self.ended()?;
         around.trace.note(&format!("{} has ended: {ended}", self.name()));

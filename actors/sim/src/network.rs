@@ -1,10 +1,10 @@
-//! The network of the simulated nodes: byte streams in order, as TCP gives them, over links that can be slow, lossy,
-//! cut in one or both directions, and towards machines that have lost power. It decides when bytes arrive; it does not
-//! know what they say.
+//! The simulated network: ordered byte streams, as in TCP. Links can be slow, lossy, or cut in one or both directions,
+//! and machines can lose power. The network decides when bytes arrive and does not interpret them.
 //!
-//! What is sent over a cut link is not lost: TCP sends it again when the link is back, unless one end has given up by
-//! then: within a second, or within as long as the cut took, for each connection at a moment of its own. A lost packet
-//! is a late one. So nothing is ever duplicated or out of order within one connection, and much is between connections.
+//! Data sent over a cut link is not lost: it is retransmitted when the link is restored, unless one end has given up by
+//! then. Each connection retransmits at its own random time, within a second or within the duration of the cut. Packet
+//! loss appears as delay. So data is never duplicated or reordered within a connection, but often is across
+//! connections.
 
 use crate::trace::Trace;
 use ringwork_core::module::testing::Draw;
@@ -22,13 +22,14 @@ use tokio::time::{Instant, Sleep, sleep_until};
 
 /// Bytes that one direction of a connection holds before its writer has to wait.
 const PIPE_BYTES_MAX: usize = 256 * 1024;
-/// A lost packet comes that much later, as often as it is lost.
+/// The delay after the first loss of a packet. It doubles with each further loss.
 const RETRANSMIT: Duration = Duration::from_millis(200);
 
-/// After a cut half of what was sent is sent again within that time, the rest within the time that the cut took.
+/// After a cut, half of the connections retransmit within this time, and the rest within the duration of the cut.
 const RESENT_WITHIN_MIN: Duration = Duration::from_secs(1);
 
-/// Of a connection whose answers come late, the first are in time: who greets and accepts is not what is meant.
+/// On a connection with late answers, this many first packets are on time, so that the handshake and the acceptance are
+/// not delayed.
 const PROMPT_ANSWERS: u64 = 2;
 
 /// The cluster port of every simulated node.
@@ -46,14 +47,14 @@ fn node_at(address: SocketAddr) -> u8 {
     }
 }
 
-/// How a link behaves.
+/// The latency and loss rate of a link.
 #[derive(Clone, Copy)]
 pub struct Weather {
-    /// The least time that a packet takes.
+    /// The minimum latency of a packet.
     pub latency_min: Duration,
-    /// The most, on a good day.
+    /// The maximum latency of a packet that is not lost.
     pub latency_max: Duration,
-    /// Packets of a thousand that are lost at first.
+    /// How many of a thousand packets are lost and must be retransmitted.
     pub lost_per_thousand: u64,
 }
 
@@ -67,7 +68,7 @@ impl Default for Weather {
     }
 }
 
-/// See the module's head. Cheap to clone.
+/// The network between all simulated nodes. Cheap to clone.
 #[derive(Clone)]
 pub struct SimulatedNetwork(Arc<Mutex<Inner>>);
 
@@ -75,31 +76,31 @@ struct Inner {
     draw: Draw,
     trace: Trace,
     weather: Weather,
-    /// Of single links, by (from, to).
+    /// Overrides of `weather` for single links, by (from, to).
     local: BTreeMap<(u8, u8), Weather>,
-    /// And since when.
+    /// The links that are cut, with the time of the cut.
     cut: BTreeMap<(u8, u8), Instant>,
     without_power: BTreeSet<u8>,
-    /// Over connections that the first of the two makes to the second, everything after the first answers comes late.
+    /// Pairs [from, to]: on connections that `from` dials to `to`, all answers but the first ones are delayed.
     late_answers: BTreeSet<[u8; 2]>,
     listeners: BTreeMap<SocketAddr, Listening>,
     connections: BTreeMap<u64, Connection>,
     next: u64,
-    /// Whoever dials over a cut link.
+    /// Tasks that are dialling over a cut link.
     dialling: Vec<Waker>,
     counts: Counts,
 }
 
-/// What happened so far.
+/// Counters of network events.
 #[derive(Clone, Copy, Default)]
 pub struct Counts {
     /// Packets that were held by a cut link.
     pub held: u64,
-    /// Packets that were lost at first.
+    /// Packets that were lost and retransmitted.
     pub lost: u64,
     /// Connections that ended by a reset.
     pub reset: u64,
-    /// Packets that took longer than the usual weather allows.
+    /// Packets that exceeded the default maximum latency.
     pub slow: u64,
     /// Packets sent.
     pub packets: u64,
@@ -112,19 +113,19 @@ struct Listening {
     sleeper: Option<Waker>,
 }
 
-/// Two pipes; the first carries what the dialler says.
+/// Two pipes; the first carries the data of the dialling end.
 struct Connection {
     ends: [u8; 2],
     pipes: [Pipe; 2],
     /// When each end learns that the connection is gone.
     reset: [Option<Instant>; 2],
-    /// Whether each end has let go.
+    /// Whether each end has dropped its stream.
     dropped: [bool; 2],
 }
 
 #[derive(Default)]
 struct Pipe {
-    /// In order. No time: held by a cut link. No bytes: the end.
+    /// Packets in order, with their arrival time: `None` while a cut link holds them. An empty packet ends the stream.
     packets: VecDeque<(Option<Instant>, Vec<u8>)>,
     bytes: usize,
     last: Option<Instant>,
@@ -133,7 +134,7 @@ struct Pipe {
     writer: Option<Waker>,
 }
 
-#[allow(clippy::disallowed_methods)] // the simulation's own clock, which only it moves
+#[allow(clippy::disallowed_methods)] // the simulation's own clock
 fn now() -> Instant {
     Instant::now()
 }
@@ -143,7 +144,7 @@ impl Inner {
         self.local.get(&(from, to)).copied().unwrap_or(self.weather)
     }
 
-    /// How long a packet takes now.
+    /// Draws the transit time of a packet.
     fn travel(&mut self, from: u8, to: u8) -> Duration {
         let weather = self.weather(from, to);
         let span = (weather.latency_max - weather.latency_min).as_micros() as u64;
@@ -197,14 +198,14 @@ impl Inner {
             connection.reset[side] = Some(at);
             self.counts.reset += 1;
         }
-        // Reading and writing both find out.
+        // Wake readers and writers, so that both see the reset.
         for pipe in &mut connection.pipes {
             pipe.reader.take().into_iter().chain(pipe.writer.take()).for_each(Waker::wake);
         }
     }
 
-    /// What was held on links that are whole again goes on its way. `mended` has since when these were cut; what
-    /// was held on other links is not sent again but only let through, without a pause.
+    /// Schedules the packets that were held on links that are no longer cut. Links in `mended`, which maps them to the
+    /// time of their cut, get a retransmission delay; other links get none.
     fn release(&mut self, mended: &BTreeMap<(u8, u8), Instant>) {
         let numbers: Vec<u64> = self.connections.keys().copied().collect();
         for number in numbers {
@@ -216,7 +217,7 @@ impl Inner {
                     continue;
                 }
                 let cut = mended.get(&(from, to)).map(|since| now() - *since);
-                // Half of them soon, so that nodes meet in the moment after a cut as often as they stay apart.
+                // Half retransmit soon, so that quick and slow recoveries from a cut are equally likely.
                 let drawn = self.draw.below(1000);
                 let within = match cut {
                     None => Duration::ZERO,
@@ -265,7 +266,7 @@ impl SimulatedNetwork {
         self.0.lock().unwrap()
     }
 
-    /// The network as one node has it.
+    /// The transport for one node.
     pub fn at(&self, node: u8) -> Arc<dyn GivenTransport> {
         Arc::new(Place { network: self.clone(), node })
     }
@@ -275,12 +276,12 @@ impl SimulatedNetwork {
         self.inner().listeners.contains_key(&address_of(node))
     }
 
-    /// How all links behave that nothing else was said of.
+    /// Sets the behaviour of all links that have no override.
     pub fn set_weather(&self, weather: Weather) {
         self.inner().weather = weather;
     }
 
-    /// How one direction of one link behaves; none: as all others.
+    /// Overrides the behaviour of one direction of one link; `None` removes the override.
     pub fn set_local_weather(&self, from: u8, to: u8, weather: Option<Weather>) {
         let mut inner = self.inner();
         match weather {
@@ -289,26 +290,26 @@ impl SimulatedNetwork {
         };
     }
 
-    /// Nothing arrives from `from` at `to` any more.
+    /// Cuts the link from `from` to `to`, in that direction only.
     pub fn cut(&self, from: u8, to: u8) {
         self.inner().cut.entry((from, to)).or_insert_with(now);
     }
 
-    /// It does again.
+    /// Restores the link from `from` to `to`.
     pub fn mend(&self, from: u8, to: u8) {
         let mut inner = self.inner();
         let mended = inner.cut.remove_entry(&(from, to)).into_iter().collect();
         inner.release(&mended);
     }
 
-    /// It does again, and what was held arrives without waiting to be sent again.
+    /// Restores the link and delivers held packets without a retransmission delay.
     pub fn mend_at_once(&self, from: u8, to: u8) {
         let mut inner = self.inner();
         inner.cut.remove(&(from, to));
         inner.release(&BTreeMap::new());
     }
 
-    /// All links are whole and quick.
+    /// Restores all links, with default latency and no loss.
     pub fn mend_all(&self) {
         let mut inner = self.inner();
         let mended = std::mem::take(&mut inner.cut);
@@ -318,12 +319,12 @@ impl SimulatedNetwork {
         inner.release(&mended);
     }
 
-    /// The machine of a node loses power: nobody is told.
+    /// Powers a machine off. Its peers are not notified.
     pub fn power_off(&self, node: u8) {
         self.inner().without_power.insert(node);
     }
 
-    /// It is on again, and knows nothing of its connections.
+    /// Powers a machine on again. Its peers see their old connections reset.
     pub fn power_on(&self, node: u8) {
         let mut inner = self.inner();
         if !inner.without_power.remove(&node) {
@@ -344,7 +345,7 @@ impl SimulatedNetwork {
         inner.dialling.drain(..).for_each(Waker::wake);
     }
 
-    /// Every connection between the two is reset at both ends, with what is on its way.
+    /// Resets all connections between two nodes at both ends, losing data in flight. Returns their number.
     pub fn reset_between(&self, one: u8, other: u8) -> usize {
         let mut inner = self.inner();
         let between =
@@ -369,8 +370,8 @@ impl SimulatedNetwork {
         }
     }
 
-    /// Nothing arrives at a node for a while over the connections that it has now, for each of them another while; new
-    /// ones flow: so it is when single packets of each are lost again and again. Says how many there are.
+    /// Stalls the data towards a node on each existing connection for its own random time, as when single packets are
+    /// lost repeatedly. New connections are not affected. Returns the number of stalled connections.
     pub fn stall_towards(&self, node: u8, least_ms: u64, most_ms: u64) -> usize {
         let mut inner = self.inner();
         let with_node = |connection: &Connection| connection.ends.iter().position(|end| *end == node);
@@ -388,7 +389,7 @@ impl SimulatedNetwork {
         sides.len()
     }
 
-    /// What happened so far.
+    /// The current event counters.
     pub fn counts(&self) -> Counts {
         self.inner().counts
     }
@@ -499,7 +500,7 @@ impl Drop for SimulatedListener {
 struct SimulatedStream {
     network: SimulatedNetwork,
     number: u64,
-    /// 0: it dialled.
+    /// 0 for the dialling end, 1 for the accepting end.
     side: usize,
     alarm: Option<Pin<Box<Sleep>>>,
 }
@@ -537,7 +538,7 @@ impl AsyncRead for SimulatedStream {
             {
                 read = true;
                 if bytes.is_empty() {
-                    break; // the end, and it stays
+                    break; // end of stream; the marker stays queued for later reads
                 }
                 let count = bytes.len().min(into.remaining());
                 into.put_slice(&bytes[..count]);
@@ -587,7 +588,7 @@ impl AsyncWrite for SimulatedStream {
         let (from, to) = (connection.ends[self.side], connection.ends[1 - self.side]);
         if connection.dropped[1 - self.side] && !inner.is_cut(from, to) && !inner.without_power.contains(&to)
         {
-            // Whoever gets this has no such connection, and says so.
+            // The peer has closed the connection and answers with a reset.
             let back = now + inner.travel(from, to) + inner.travel(to, from);
             inner.reset(self.number, self.side, back);
         }

@@ -1,6 +1,6 @@
-//! Clients of the requests that only one service knows: one more client in a run that hosts such a service, and a last
-//! look at their keys. It decides when and where they are asked; what they are, and what their answers mean, is the
-//! service's. They draw from a source of their own, so that what the other clients ask is the same with and without.
+//! Additional clients for service-specific requests, and the final check of their keys. This module chooses the time
+//! and the node; the service defines the requests and interprets the replies. The clients have their own random
+//! generators, so that they do not change the requests of the other clients.
 
 use crate::service::{OwnBeginning, OwnRequest, OwnRequests};
 use crate::world::{WITHIN, World};
@@ -11,15 +11,15 @@ use std::time::Duration;
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
 
-/// Makes their source another than the run's.
+/// Mixed into the run's seed to get independent random generators.
 const APART: u64 = 0x006f_776e;
 /// Clients with one request at a time each.
 const CLIENTS: u64 = 3;
-/// Time for a request of the last look.
+/// The timeout of a request in the final check.
 const LOOK_WITHIN: Duration = Duration::from_secs(10);
 
 impl World {
-    /// The clients beside the plan's: who lists, and who asks what only this service knows.
+    /// Starts the clients that the plan does not count: the lister, and those for service-specific requests.
     pub fn further_clients(self: &Rc<Self>, stopped: &Rc<Cell<bool>>) -> Vec<JoinHandle<()>> {
         let mut clients = vec![tokio::task::spawn_local(self.clone().lister(stopped.clone()))];
         if let Some(own) = self.around.service.own() {
@@ -58,7 +58,7 @@ impl World {
         own.ended(number, self.now(), self.all_up_since());
     }
 
-    /// Every node is asked for every such key, again and again until all that must hold does, or it is too late.
+    /// Reads every service-specific key at every node, and repeats until the service's check passes or the time is up.
     pub async fn last_look_at_own(&self) {
         let Some(own) = self.around.service.own() else { return };
         let until = self.now() + WITHIN;

@@ -1,71 +1,71 @@
-//! What a seed stands for: how large the cluster is, how its nodes are set up, what is asked of it, and which kinds of
-//! faults it meets. Each seed has only some of the kinds: all at once hide each other's bugs.
+//! The parameters derived from a seed: cluster size, node settings, workload, and kinds of faults. Each seed enables
+//! only some kinds, because all of them together would mask each other's bugs.
 
 use crate::faults;
 use ringwork_core::module::testing::Draw;
 use ringwork_runtime::storage::Durability;
 use std::time::Duration;
 
-/// A run to be.
+/// The parameters of one run.
 #[derive(Clone, Debug)]
 pub struct Plan {
     /// The seed.
     pub seed: u64,
-    /// Which service: its name.
+    /// The name of the service under test.
     pub service: &'static str,
-    /// Nodes that found the cluster.
+    /// The number of initial members.
     pub founders: u8,
     /// Nodes that may join later.
     pub spares: u8,
     /// Partitions.
     pub ring_size: usize,
-    /// When acknowledgements leave.
+    /// When writes are synced, relative to their acknowledgement.
     pub durability: Durability,
-    /// How long a commit takes on a good day, in milliseconds.
+    /// The duration of a commit without faults, in milliseconds.
     pub commit_ms: u64,
-    /// Different keys.
+    /// The number of distinct keys.
     pub keys: u64,
     /// Clients, each with one request at a time.
     pub clients: u64,
     /// The longest pause between two requests of a client.
     pub pause_max: Duration,
-    /// Of a thousand requests so many are reads, and so many deletions.
+    /// Reads per thousand requests.
     pub reads: u64,
-    /// See `reads`.
+    /// Deletions per thousand requests.
     pub forgets: u64,
-    /// Of a thousand writes so many ask for one confirmation only.
+    /// Writes with w = 1 per thousand writes.
     pub weak: u64,
-    /// Shortest and longest time that a request is given.
+    /// The minimum and maximum request timeout.
     pub within: (Duration, Duration),
-    /// How long faults go on.
+    /// How long faults are injected.
     pub faults_for: Duration,
     /// The longest pause between two faults.
     pub fault_pause_max: Duration,
     /// Names of the kinds of faults.
     pub faults: Vec<&'static str>,
-    /// Whether everybody is asked for everything whenever all nodes see each other again: it finds what is missing at
-    /// once, and mends what would otherwise be found later.
+    /// Whether every key is read at every node whenever all nodes see each other again. This detects missing data
+    /// immediately, but read repair then hides differences that would be found later.
     pub probes: bool,
     /// Items in one batch of a transfer: with few, transfers take long and are interrupted often.
     pub batch_items_max: usize,
-    /// Whether members change again and again, and connections break, while much is on its way.
+    /// Whether membership changes and connection resets are frequent while much data is in transfer.
     pub churn: bool,
-    /// How fast a transfer may be while faults go on.
+    /// The rate limit of transfers while faults are injected.
     pub transfer_bytes_per_second: Option<u64>,
-    /// How old trees may become before they are built anew, and compared with what was built.
+    /// The age at which hash trees are rebuilt and compared with the rebuilt ones.
     pub rebuild_interval: Duration,
-    /// How wrong each node's wall clock is, in milliseconds, node 1 first.
+    /// The skew of each node's wall clock in milliseconds, node 1 first.
     pub skews_ms: Vec<i64>,
 }
 
-/// Some number for a name, the same on every machine.
+/// A hash of a name that is the same on every machine.
 pub fn hash_of(name: &str) -> u64 {
     name.bytes()
         .fold(0xcbf2_9ce4_8422_2325, |hash, byte| (hash ^ u64::from(byte)).wrapping_mul(0x100_0000_01b3))
 }
 
 impl Plan {
-    /// What that seed stands for, with the service that `choose` draws.
+    /// Derives the plan from a seed. `choose` draws the service.
     pub fn of(seed: u64, choose: impl FnOnce(&mut Draw) -> &'static str) -> Self {
         let mut draw = Draw::from_seed(seed);
         let founders = 3 + draw.below(3) as u8;
@@ -77,10 +77,10 @@ impl Plan {
         };
         let mut faults: Vec<&'static str> = faults::all().iter().map(|fault| fault.name()).collect();
         let share = 2 + draw.below(4);
-        // From a source of each kind's own, so that a further kind changes nothing for the others.
+        // Each kind has its own random generator, so that adding a kind does not affect the others.
         faults.retain(|name| Draw::from_seed(seed ^ hash_of(name)).below(8) < share);
         if matches!(durability, Durability::Os) {
-            // Nothing is promised about a machine's death then.
+            // This mode guarantees nothing on power loss.
             faults.retain(|name| *name != "power-loss");
         }
         let skew_max = if draw.one_in(3) { 200_000 } else { 500 };
@@ -121,7 +121,7 @@ impl Plan {
             plan.faults.retain(|name| !["membership", "reset"].contains(name));
             plan.faults.extend(["membership", "membership", "membership", "reset", "reset"]);
             plan.faults.extend(["to-and-fro", "to-and-fro"]);
-            // Either interrupted often, or all on its way at once.
+            // Small batches are interrupted often; with large ones, all data is in flight at once.
             plan.batch_items_max = if draw.one_in(2) { 1 } else { 1000 };
             plan.fault_pause_max = Duration::from_millis(300 + draw.below(1500));
             plan.skews_ms.resize(usize::from(plan.nodes()), 0);
@@ -129,21 +129,21 @@ impl Plan {
         plan
     }
 
-    /// Whether all clocks show about the same time, all the time.
+    /// Whether all clocks roughly agree throughout the run.
     pub fn clocks_are_right(&self) -> bool {
         self.skews_ms.iter().all(|skew_ms| skew_ms.abs() <= 1000) && !self.faults.contains(&"clock-jump")
     }
 
-    /// All nodes there may ever be.
+    /// The total number of nodes, including spares.
     pub fn nodes(&self) -> u8 {
         self.founders + self.spares
     }
 
-    /// How long what is acknowledged may stay unsynced.
+    /// How long an acknowledged write may stay unsynced.
     pub fn unsynced_at_most(&self) -> Option<Duration> {
         match self.durability {
             Durability::Sync => Some(Duration::ZERO),
-            // The committer's interval, and what a slow disk adds.
+            // The committer's interval plus an allowance for a slow disk.
             Durability::Interval(every) => Some(every + Duration::from_secs(2)),
             Durability::Os => None,
         }

@@ -1,11 +1,11 @@
-//! Many runs on all processors, and what a reader wants to know of them.
+//! Runs many seeds in parallel and summarizes their reports.
 
 use crate::disk::Planted;
 use crate::world::Report;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// Panics that are planted are no news.
+/// Installs a panic hook that suppresses the messages of injected panics.
 pub fn quiet_planted_panics() {
     let before = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |info| {
@@ -15,7 +15,7 @@ pub fn quiet_planted_panics() {
     }));
 }
 
-/// Runs those seeds, some at a time.
+/// Runs the seeds on `threads` threads.
 pub fn runs(
     seeds: &[u64],
     threads: usize,
@@ -41,7 +41,7 @@ pub fn runs(
     reports
 }
 
-/// What a reader wants to know of a run.
+/// A summary of a run, followed by its violations.
 pub fn summary(report: &Report) -> String {
     let plan = &report.plan;
     let mut text = format!(

@@ -1,4 +1,4 @@
-//! What the simulator has to know of a service: how a node hosts it, how a client asks it, and what a replica holds.
+//! The interface between the simulator and a service: hosting it, sending it requests, and inspecting its replicas.
 
 use crate::history::{History, Operation, Outcome};
 use crate::world::World;
@@ -18,44 +18,44 @@ use std::rc::Rc;
 use std::time::Duration;
 use tokio::task::JoinHandle;
 
-/// Something that ends later, on this thread.
+/// A boxed future that stays on this thread.
 pub type Later<T> = Pin<Box<dyn Future<Output = T>>>;
 
 /// A service under test.
 pub trait Service {
     /// Its name, as in the module.
     fn name(&self) -> &'static str;
-    /// Has a node host it.
+    /// Registers the service with a node.
     fn host(&self, builder: NodeBuilder) -> NodeBuilder;
-    /// How clients reach it at a node that has started. The node looks around before this is called.
+    /// Creates the client interface of a started node. Called after `look_around` has finished for the node.
     fn face(&self, node: &Node) -> Later<Rc<dyn Face>>;
-    /// What a key is hashed as.
+    /// The bytes that are hashed to route a key.
     fn routing_key(&self, key: &str) -> Vec<u8> {
         key.as_bytes().to_vec()
     }
-    /// Whether it can forget what was written.
+    /// Whether the service supports [`Operation::Forget`].
     fn forgets(&self) -> bool;
-    /// Whether it can be asked under which keys there is something.
+    /// Whether the service supports [`Operation::List`].
     fn lists(&self) -> bool {
         false
     }
-    /// What a store holds of a partition.
+    /// The items of one generation of a partition in a store.
     fn items(&self, store: &MemoryStore, partition: Partition, generation: Generation) -> Items;
-    /// The serial of the write that made an item, given as text; none where items are not single writes.
+    /// The serial of the write that created an item, given as text; `None` if items are not single writes.
     fn serial_of(&self, item: &str) -> Option<u64> {
         let _ = item;
         None
     }
-    /// Requests that only this service knows, and what must be true of their ends. They are asked beside those that all
-    /// services have; a service without any changes nothing in the runs of others.
+    /// Service-specific requests and their oracle. They are sent in addition to the common requests, and do not affect
+    /// the runs of other services.
     fn own(&self) -> Option<Rc<dyn OwnRequests>> {
         None
     }
-    /// Clients of a workload, which take the place of those that ask what all services have in common.
+    /// The clients of a workload. They replace the clients that send the common requests.
     fn clients(&self) -> Option<Rc<dyn Clients>> {
         None
     }
-    /// Whether reads bring an item, given as text, to the replicas that lack it. Where not, only anti-entropy will.
+    /// Whether read repair covers an item, given as text. If not, only anti-entropy repairs it.
     fn is_mended_by_reads(&self, item: &str) -> bool {
         let _ = item;
         true
@@ -65,19 +65,18 @@ pub trait Service {
 /// Items of a replica: by routing key, then by the item's own key, each as text.
 pub type Items = BTreeMap<Vec<u8>, BTreeMap<Vec<u8>, String>>;
 
-/// A client's way into one node.
+/// The client interface of one node.
 pub trait Face {
-    /// Asks, and waits for the answer `within` that time and a little more.
+    /// Performs a request with the timeout `within`. The answer may take slightly longer.
     fn perform(&self, operation: Operation, within: Duration) -> Later<Outcome>;
 
-    /// Asks the one of its service's own requests that was begun under that number, and notes there what came of it.
-    /// The text is for readers of a trace.
+    /// Performs the service-specific request with this number and records its outcome. Returns text for the trace.
     fn perform_own(&self, number: usize, within: Duration) -> Later<String> {
         let _ = within;
         Box::pin(async move { format!("#{number} is no request of this service's own") })
     }
 
-    /// How a workload's clients call the module.
+    /// The handle through which a workload's clients call the module.
     fn calls(&self) -> Option<Rc<dyn Any>> {
         None
     }
@@ -85,50 +84,50 @@ pub trait Face {
 
 /// The clients of a workload.
 pub trait Clients {
-    /// Starts them; they end when `stopped` is true.
+    /// Starts the clients. They end when `stopped` is true.
     fn start(&self, world: &Rc<World>, stopped: &Rc<Cell<bool>>) -> Vec<JoinHandle<()>>;
-    /// Looks at everything when all faults are over.
+    /// Runs the final check after all faults have ended.
     fn check(&self, world: &Rc<World>) -> Later<()>;
 }
 
-/// One request that only its service knows.
+/// A service-specific request.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct OwnRequest {
-    /// Under which key; nobody else uses it.
+    /// The key. The common requests do not use it.
     pub key: String,
-    /// What is asked, in the service's own words.
+    /// The kind of request, as named by the service.
     pub what: &'static str,
-    /// From which whatever else is to be chosen is chosen.
+    /// A random number for all further choices.
     pub dice: u64,
 }
 
-/// Where and when one was begun.
+/// The start of a service-specific request.
 #[derive(Clone, Debug)]
 pub struct OwnBeginning {
-    /// What.
+    /// The request.
     pub request: OwnRequest,
-    /// At which node.
+    /// The node that received it.
     pub node: u8,
-    /// When, since the run began.
+    /// The start time, measured from the start of the run.
     pub at: Duration,
-    /// Who held the key's replicas then, as that node saw it.
+    /// The key's primaries at that time, in that node's view.
     pub primaries: Vec<String>,
 }
 
-/// The requests of one service's own: it keeps what was asked and what was told, and judges it. Nobody else has to know
-/// what they mean.
+/// Generates service-specific requests, records their outcomes and checks them. The simulator does not interpret them.
 pub trait OwnRequests {
-    /// What a client asks next.
+    /// Draws a client's next request.
     fn next(&self, draw: &mut Draw) -> OwnRequest;
-    /// What shows a key as all of its replicas have it, for each key there is: asked at every node in the end.
+    /// For each key, a request that reads all its replicas. The final check sends these to every node.
     fn last_looks(&self) -> Vec<OwnRequest>;
-    /// Notes that one was begun, and gives it a number.
+    /// Records the start of a request and returns its number.
     fn begun(&self, beginning: OwnBeginning) -> usize;
-    /// Notes when one ended for its client, however it did, and since when all nodes had seen each other up then.
+    /// Records when a request ended for its client, with any outcome, and since when all nodes had seen each other up.
     fn ended(&self, number: usize, at: Duration, all_up_since: Option<Duration>);
-    /// Whether everything that was told until now may be true.
+    /// Checks that all outcomes so far are consistent.
     fn holds(&self) -> Result<(), String>;
-    /// The same after the last looks, when all faults are over; before, whether they agree.
+    /// Checks all outcomes after the faults have ended. Also called after each round of final reads, to see whether
+    /// they agree yet.
     fn held(&self, history: &History) -> Result<(), String>;
 }
 

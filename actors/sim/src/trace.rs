@@ -1,5 +1,5 @@
-//! What happened in a run, in order: always as a running checksum, which two runs of one seed must share, and as text
-//! where somebody is going to read it.
+//! The events of a run in order. They always feed a running checksum, which must be equal for two runs of one seed, and
+//! are kept as text on request.
 
 use bytes::BytesMut;
 use ringwork_core::limits::FRAME_BYTES_MAX;
@@ -17,12 +17,12 @@ struct Inner {
     sum: u32,
     lines: u64,
     text: Option<Vec<String>>,
-    /// What is not a whole frame yet, by connection and sender.
+    /// Bytes of incomplete frames, by connection and sender.
     rests: std::collections::BTreeMap<(u64, u8), BytesMut>,
 }
 
 impl Trace {
-    /// An empty trace; `readable`: with its text.
+    /// Creates an empty trace. With `readable`, it also keeps the text.
     pub fn new(readable: bool) -> Self {
         #[allow(clippy::disallowed_methods)] // the simulation's own clock
         let origin = Instant::now();
@@ -30,7 +30,7 @@ impl Trace {
         Self(Arc::new(Mutex::new(Inner { origin, sum: 0, lines: 0, text, rests: Default::default() })))
     }
 
-    /// Something happened. `what` is made only where somebody reads it or its checksum is cheap.
+    /// Records an event in the checksum and, if the trace is readable, as a line of text.
     pub fn note(&self, what: &str) {
         let mut inner = self.0.lock().unwrap();
         inner.add(what.as_bytes());
@@ -40,7 +40,7 @@ impl Trace {
         }
     }
 
-    /// Bytes left a node.
+    /// Records a packet that a node sent.
     pub fn packet(&self, from: u8, to: u8, connection: u64, bytes: &[u8]) {
         let mut inner = self.0.lock().unwrap();
         inner.add(&[from, to]);
@@ -76,13 +76,13 @@ impl Trace {
         inner.text.iter_mut().for_each(|text| text.push(line.clone()));
     }
 
-    /// The checksum of all so far, and of how many things.
+    /// The checksum so far, and the number of entries that it covers.
     pub fn sum(&self) -> (u32, u64) {
         let inner = self.0.lock().unwrap();
         (inner.sum, inner.lines)
     }
 
-    /// The lines, where they were kept.
+    /// The lines of the trace; empty unless it is readable.
     pub fn text(&self) -> Vec<String> {
         self.0.lock().unwrap().text.clone().unwrap_or_default()
     }

@@ -1,5 +1,4 @@
-//! What the author of a module writes to have it simulated: clients that ask it, and what must be true of their
-//! answers.
+//! The interface for simulating your own module: clients that send it requests and check the answers.
 
 use crate::history::{Operation, Outcome};
 use crate::plan::Plan;
@@ -23,40 +22,40 @@ use std::time::Duration;
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 
-/// Faults that may take acknowledged writes with them, because they destroy disks, or that break what the manual asks
-/// of clocks. They are for modules that know what is lost then.
+/// Faults that can lose acknowledged writes by destroying disks, or that violate the manual's requirements for clocks.
+/// They need an oracle that knows which writes may be lost.
 const NOT_FOR_WORKLOADS: [&str; 6] = ["wipe", "gone", "set-back", "unheard-life", "clock-jump", "metadata"];
 /// How far the clocks of two nodes differ at most, as with a time server.
 const SKEW_MS_MAX: i64 = 200;
-/// How long a client waits for an answer before it takes the node for gone.
+/// How long a client waits for an answer before it gives up on the node.
 const PATIENCE: Duration = Duration::from_secs(30);
-/// Makes the clients' choices others than those of the run.
+/// Mixed into the run's seed to get independent random generators for the clients.
 const APART: u64 = 0x776f_726b;
 
-/// Clients of a module, and what must be true of what they are told. `docs/module-tests.md` has one.
+/// The clients of a module and the checks of their replies. `docs/module-tests.md` has an example.
 pub trait Workload: Sized + 'static {
     /// The module.
     type Module: Vnode;
     /// The routing keys that clients use: faults aim at their replicas, which must be equal in the end.
     const KEYS: &'static [&'static str];
-    /// So many clients work at the same time.
+    /// The number of concurrent clients.
     const CLIENTS: u64 = 5;
 
-    /// Called when a node has started, for modules whose programs begin something then.
+    /// Called when a node has started, for modules that need additional setup then.
     fn started(&self, node: &Node) {
         let _ = node;
     }
 
-    /// One client, while nodes die and come back. It works until [`Client::goes_on`] is false.
+    /// Runs one client while faults are injected, until [`Client::goes_on`] is false.
     fn client(self: Rc<Self>, client: Client<Self::Module>) -> impl Future<Output = ()>;
 
-    /// Asks for everything once more, when all faults are over and all replicas are equal.
+    /// Runs the final check, after all faults have ended and all replicas are equal.
     fn check(self: Rc<Self>, client: Client<Self::Module>) -> impl Future<Output = ()>;
 }
 
-/// Runs a workload under each of these seeds, on all processors. Panics when something did not hold, and says how to
-/// see that run again: with the environment variable `RINGWORK_SEED` only this seed runs, and everything that happens
-/// in it is printed; with `RINGWORK_PACKETS=1` what nodes send to each other, too.
+/// Runs a workload with each seed, on all processors. On a violation it panics with the command that reproduces the
+/// run. If the environment variable `RINGWORK_SEED` is set, only that seed runs and its trace is printed;
+/// `RINGWORK_PACKETS=1` adds the packets between nodes.
 pub fn simulate<W: Workload>(seeds: impl IntoIterator<Item = u64>, workload: impl Fn() -> W + Sync)
 where
     <W::Module as Vnode>::Config: Default,
@@ -113,17 +112,18 @@ impl<V: Vnode> Client<V> {
         Self { number, world: world.clone(), draw, stopped, module: PhantomData }
     }
 
-    /// Its number, from 0 on.
+    /// The client's number, starting at 0.
     pub fn number(&self) -> u64 {
         self.number
     }
 
-    /// Whether it is to ask for more.
+    /// Whether the client should keep sending requests.
     pub fn goes_on(&self) -> bool {
         !self.stopped.get()
     }
 
-    /// A number below that one, drawn from the seed. Any other random number would make two runs of one seed differ.
+    /// A random number below `limit`, derived from the seed. Any other randomness would make two runs of one seed
+    /// differ.
     pub fn below(&self, limit: u64) -> u64 {
         self.draw.borrow_mut().below(limit)
     }
@@ -139,7 +139,8 @@ impl<V: Vnode> Client<V> {
         sleep(Duration::from_micros(self.below(most_us))).await;
     }
 
-    /// Asks some node that serves. `None`: it has died, or did not answer; whether it has done it is not known.
+    /// Sends a request to a random serving node. Returns `None` if the node died or did not answer; the request may or
+    /// may not have taken effect.
     pub async fn ask<T: Debug + 'static, F: Future<Output = T> + 'static>(
         &self,
         what: impl FnOnce(Calls<V>) -> F,
@@ -161,12 +162,12 @@ impl<V: Vnode> Client<V> {
         answer
     }
 
-    /// Adds a line to what is printed of a single seed.
+    /// Adds a line to the trace, which is printed when a single seed runs.
     pub fn note(&self, what: &str) {
         self.world.note(&format!("client {}: {what}", self.number));
     }
 
-    /// Something must be true. Otherwise the run ends, and the test fails with `why`.
+    /// Asserts a condition. If it is false, the run ends and the test fails with `why`.
     pub fn require(&self, holds: bool, why: impl Display) {
         if !holds {
             self.note(&format!("THIS IS WRONG: {why}"));
@@ -197,7 +198,7 @@ where
         Box::pin(async move { Rc::new(CallsFace(calls)) as Rc<dyn Face> })
     }
 
-    /// Keys of a run are numbered.
+    /// Maps the simulator's numbered keys to the workload's keys.
     fn routing_key(&self, key: &str) -> Vec<u8> {
         let number = key.trim_start_matches(|letter: char| !letter.is_ascii_digit()).parse().unwrap_or(0);
         W::KEYS.get::<usize>(number).map(|key| key.as_bytes().to_vec()).unwrap_or_default()

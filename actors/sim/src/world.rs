@@ -1,5 +1,5 @@
-//! A run: machines, clients, faults, healing, and the last look at everything. It decides the order of the phases; what
-//! must hold is in `invariants`, what goes wrong in `faults`, and everything that differs between runs in the plan.
+//! A run and the order of its phases: cluster formation, load with faults, healing, and the final check. The checks are
+//! in `invariants`, the faults in `faults`, and everything that differs between runs in the plan.
 
 use crate::faults::{self, Evidence};
 use crate::history::{History, MachineEvent, Operation, Outcome, Record};
@@ -23,28 +23,28 @@ use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout};
 
-/// How often what must always hold is looked at.
+/// The interval between invariant checks.
 const LOOK_EVERY: Duration = Duration::from_millis(200);
-/// The cluster forms, heals, and becomes equal within this.
+/// The time limit for the cluster to form, to heal, and to agree in the final check.
 pub const WITHIN: Duration = Duration::from_secs(60);
-/// How often it is looked at whether all nodes see each other.
+/// The interval between checks whether all nodes see each other.
 const AVAILABILITY_EVERY: Duration = Duration::from_millis(10);
-/// How often a dead node is looked for.
+/// The interval at which the supervisor checks for exited nodes.
 const SUPERVISED_EVERY: Duration = Duration::from_millis(500);
 
-/// Everything there is in a run.
+/// The whole state of a run.
 pub struct World {
-    /// What all machines share.
+    /// The environment that all machines share.
     pub around: Rc<Surroundings>,
-    /// Machine 1 first.
+    /// The machines, starting with number 1.
     pub machines: Vec<Machine>,
-    /// What clients were told.
+    /// The requests of clients and their outcomes.
     pub history: RefCell<History>,
     /// How often each kind of fault happened.
     pub happened: RefCell<BTreeMap<&'static str, u64>>,
     /// Machines that have been told to join.
     pub invited: RefCell<Vec<u8>>,
-    // Not a watch channel: that one wakes its receivers in an order that no seed decides.
+    // Not a watch channel, which wakes its receivers in an order that the seed does not determine.
     faults_over: Notify,
     begun: Instant,
     serial: Cell<u64>,
@@ -56,14 +56,14 @@ pub struct World {
     counted: RefCell<Evidence>,
 }
 
-/// How a run went.
+/// The result of a run.
 #[derive(Clone, Debug)]
 pub struct Report {
     /// The seed.
     pub seed: u64,
-    /// What did not hold, in the invariants' own words; empty when all did.
+    /// The messages of violated invariants; empty if the run passed.
     pub violations: Vec<String>,
-    /// Checksum of everything that happened, and of how much.
+    /// The checksum of the trace, and its number of entries.
     pub sum: (u32, u64),
     /// Virtual time.
     pub lasted: Duration,
@@ -73,15 +73,15 @@ pub struct Report {
     pub asked: usize,
     /// How often each kind of fault happened.
     pub happened: BTreeMap<&'static str, u64>,
-    /// What the faults left to be counted.
+    /// Counters of the faults' effects.
     pub evidence: Evidence,
-    /// Every line of what happened, where it was asked for.
+    /// The lines of the trace, if a readable trace was requested.
     pub text: Vec<String>,
-    /// What the seed stands for.
+    /// The plan of the run.
     pub plan: Plan,
 }
 
-/// Runs one plan from beginning to end on the calling thread, in no real time but that of the work.
+/// Runs one plan on the calling thread. Time is virtual, so waiting takes no real time.
 pub fn run(plan: Plan, service: Rc<dyn Service>, readable: bool) -> Report {
     let runtime =
         tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build().unwrap();
@@ -137,18 +137,18 @@ impl World {
         &self.around.plan
     }
 
-    /// A source of choices that no other task shares.
+    /// Creates a random generator that no other task shares.
     pub fn draw(&self) -> Draw {
         self.seed_of_tasks.set(self.seed_of_tasks.get().wrapping_add(0x9e37_79b9_7f4a_7c15));
         Draw::from_seed(self.seed_of_tasks.get())
     }
 
-    /// Counts something that a fault did.
+    /// Counts an effect of a fault.
     pub fn count(&self, what: &'static str) {
         *self.counted.borrow_mut().entry(what).or_default() += 1;
     }
 
-    /// All that was counted.
+    /// Collects the counters of faults, network and machines.
     fn evidence(&self) -> Evidence {
         let mut evidence = self.counted.borrow().clone();
         let network = self.around.network.counts();
@@ -171,7 +171,7 @@ impl World {
         evidence
     }
 
-    /// Notes what happened.
+    /// Adds an event to the trace.
     pub fn note(&self, what: &str) {
         self.around.trace.note(what);
     }
@@ -186,19 +186,19 @@ impl World {
         self.machines.iter().filter(|machine| machine.serves()).map(|machine| machine.number).collect()
     }
 
-    /// Machines with a process that runs as it wants.
+    /// Machines whose node serves and is neither paused nor starved.
     pub fn healthy(&self) -> Vec<u8> {
         let well = |machine: &&Machine| machine.pace() == Some(Pace::Running) && machine.serves();
         self.machines.iter().filter(well).map(|machine| machine.number).collect()
     }
 
-    /// Machines that were taken into the cluster, or should be, and have no process.
+    /// The number of members and joining nodes that have no process.
     pub fn down(&self) -> usize {
         let invited = self.invited.borrow();
         invited.iter().filter(|number| !self.machine(**number).is_up()).count()
     }
 
-    /// Waits so long, or until faults are over.
+    /// Waits for `time`, or until the fault phase ends.
     pub async fn while_faults(&self, time: Duration) {
         if self.around.faults_on.get() {
             let _ = timeout(time, self.faults_over.notified()).await;
@@ -210,7 +210,7 @@ impl World {
         self.around.faults_on.get()
     }
 
-    /// A machine dies with what its disk had not written.
+    /// Cuts a machine's power and records that in the history. Only `kept` of its unsynced commits survive.
     pub async fn lose_power(&self, number: u8, kept: usize) {
         let at = self.now();
         self.history.borrow_mut().power_losses.push(MachineEvent { node: number, at });
@@ -225,7 +225,7 @@ impl World {
     }
 
     fn seeds(&self, number: u8) -> Vec<String> {
-        // Whoever is there: the first may have left.
+        // Use all other invited nodes, since node 1 may have left.
         let others = self.invited.borrow();
         let others = others.iter().filter(|other| **other != number);
         if number == 1 { Vec::new() } else { others.map(|other| address_of(*other).to_string()).collect() }
@@ -261,7 +261,7 @@ impl World {
         }
     }
 
-    /// The founders become one cluster.
+    /// Starts the founders and joins them into one cluster.
     async fn form(&self) {
         for number in 1..=self.plan().founders {
             self.invited.borrow_mut().push(number);
@@ -287,7 +287,7 @@ impl World {
         Some(self.machine(number).administration()?.cluster_status())
     }
 
-    /// Has an operator ask a node for something.
+    /// Runs an operator request at a node.
     pub async fn administer<T: 'static>(
         &self,
         number: u8,
@@ -305,7 +305,7 @@ impl World {
         }
     }
 
-    /// Stages a change at a node, and has it planned and committed there.
+    /// Stages, plans and commits a change at a node.
     pub async fn change(&self, number: u8, change: Change) -> Result<(), String> {
         self.note(&format!("at n{number} an operator asks for {change:?}"));
         let staged = self.administer(number, |administration| administration.stage(change)).await;
@@ -321,7 +321,7 @@ impl World {
         done
     }
 
-    /// Members that the cluster is to have when all is well: whom some node that serves has for a member, not leaving.
+    /// The machines that must be members after healing: all that have a process.
     fn expected(&self) -> Vec<u8> {
         self.machines.iter().filter(|machine| machine.is_up()).map(|machine| machine.number).collect()
     }
@@ -388,7 +388,7 @@ impl World {
         self.faults_over.notify_waiters();
         let _ = faults.await;
         self.heal();
-        // Load goes on while it heals, and a little longer: what was written meanwhile must be seen at once.
+        // The load continues during healing and a little longer: writes from this phase must be visible immediately.
         let whole = timeout(WITHIN, async {
             while !self.is_whole() {
                 sleep(LOOK_EVERY).await;
@@ -430,7 +430,8 @@ impl World {
         self.all_up_since.get()
     }
 
-    /// Keeps track of that, more often than anything else is looked at: what must hold at once is to be seen at once.
+    /// Updates `all_up_since`. It polls faster than the invariant checks, because some guarantees apply as soon as all
+    /// nodes are up.
     async fn watch_availability(self: Rc<Self>) {
         loop {
             let before = self.all_up_since.get();
@@ -438,7 +439,7 @@ impl World {
             self.all_up_since.set(self.are_all_up().then_some(since));
             let now_all_up = before.is_none() && self.all_up_since.get().is_some();
             if now_all_up && self.plan().probes {
-                // Whoever was away must not pass off what it missed as never written, from the first read on.
+                // Even on the first read, a returning node must not report writes that it missed as absent.
                 tokio::task::spawn_local(self.clone().ask_everybody(2));
             }
             sleep(AVAILABILITY_EVERY).await;
@@ -457,7 +458,7 @@ impl World {
         })
     }
 
-    /// Writes down in the history when processes ended and started.
+    /// Copies the start and end times of processes into the history.
     fn note_lives(&self) {
         let mut history = self.history.borrow_mut();
         let all = |times: fn(&Machine) -> &RefCell<Vec<Duration>>| {
@@ -471,7 +472,7 @@ impl World {
         history.starts = all(|machine| &machine.started_at);
     }
 
-    /// Whether each invariant holds now, and what has been found wrong since this was asked last.
+    /// Checks all invariants. Returns their violations, and those reported to [`Self::breaks`] since the last call.
     pub fn look(&self, invariants: &mut [Box<dyn Invariant>]) -> Vec<String> {
         self.note_lives();
         let broken = |invariant: &mut Box<dyn Invariant>| {
@@ -481,7 +482,7 @@ impl World {
         invariants.iter_mut().filter_map(broken).chain(self.broken.take()).collect()
     }
 
-    /// Something did not hold: the run ends.
+    /// Reports a violation, which ends the run.
     pub fn breaks(&self, why: String) {
         self.broken.borrow_mut().push(why);
     }
@@ -498,14 +499,14 @@ impl World {
         (history.records.len() + self.asked.get(), history.completed() + self.answered.get())
     }
 
-    /// All faults are over.
+    /// Undoes the faults and restarts the nodes that are down.
     fn heal(&self) {
         self.note("all faults are over");
         self.around.network.mend_all();
         for machine in &self.machines {
             let faults = &machine.disk.faults;
             faults.delay_ms.store(0, std::sync::atomic::Ordering::Relaxed);
-            // One that has met no read yet would strike when all is well.
+            // A pending panic that no read has triggered yet would otherwise fire after healing.
             faults.panics.store(false, std::sync::atomic::Ordering::Relaxed);
             machine.set_pace(Pace::Running);
             if let Some(core) = machine.core() {
@@ -517,7 +518,7 @@ impl World {
         }
     }
 
-    /// Starts again what has ended by itself.
+    /// Restarts nodes that have exited by themselves.
     async fn supervise(self: Rc<Self>) {
         loop {
             sleep(SUPERVISED_EVERY).await;
@@ -542,7 +543,7 @@ impl World {
         }
     }
 
-    /// Lets faults happen until they are over.
+    /// Injects faults until the fault phase ends.
     async fn faults(self: Rc<Self>) {
         let mut draw = self.draw();
         let all = faults::all();
@@ -566,7 +567,7 @@ impl World {
         }
     }
 
-    /// One client: one request after the other, at any node.
+    /// Runs one client, which sends one request at a time to a random node.
     async fn client(self: Rc<Self>, mut draw: Draw, stopped: Rc<Cell<bool>>) {
         let mut again: Option<Operation> = None;
         while !stopped.get() {
@@ -587,7 +588,7 @@ impl World {
         }
     }
 
-    /// Asks a node, and writes down how it went.
+    /// Sends a request to a node and records it in the history.
     pub async fn ask(&self, node: u8, operation: Operation, within: Duration) -> Outcome {
         let begun = self.now();
         let record = Record {
@@ -610,7 +611,7 @@ impl World {
         let key = operation.key().to_owned();
         let outcome = self.machine(node).ask(operation, within).await;
         self.note(&format!("#{number} ends: {outcome:?}"));
-        // As all see it: a holder learns last of all that it holds a partition, and has confirmed for it already.
+        // Use the views of all nodes: a holder can confirm for a partition before it learns that it holds it.
         let views: Vec<Vec<(u16, String)>> =
             self.serving().into_iter().map(|other| self.asked_places(other, &key)).collect();
         let record = &mut self.history.borrow_mut().records[number];

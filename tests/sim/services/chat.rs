@@ -1,4 +1,4 @@
-//! Chat, through the very routes that HTTP clients use; only the sockets in front of them are left out.
+//! Chat, called through its real HTTP routes, but without sockets.
 
 use actix_web::dev::{Service as _, ServiceResponse};
 use actix_web::http::Method;
@@ -19,13 +19,13 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// See the module's head.
+/// The simulator's adapter for chat.
 pub struct ChatService;
 
-/// How many messages a page has that does not show the whole log.
+/// The page size of a read that fetches only the latest messages.
 const GLIMPSE: usize = 20;
 const PAGE: usize = 500;
-/// Few, so that lists have several pages.
+/// The page size of user listings; small, so that listings have several pages.
 const USERS: usize = 4;
 
 impl Service for ChatService {
@@ -79,7 +79,7 @@ impl Service for ChatService {
     }
 
     fn is_mended_by_reads(&self, item: &str) -> bool {
-        // The key of a deleted message is kept, and no read shows it, so no read mends it.
+        // The key of a deleted message is kept, but no read returns it, so read repair does not cover it.
         !item.contains("content: None")
     }
 }
@@ -145,7 +145,7 @@ fn failed(status: u16, body: &Value) -> Outcome {
     let why = format!("{status} {}", body["code"].as_str().unwrap_or_default());
     let code = body["code"].as_str().unwrap_or_default();
     match status {
-        // An id that another node minted by a clock far ahead of this one's is refused, and so it should be.
+        // It is correct to refuse an id issued by a node whose clock is far ahead of this one's.
         400 if ["bad-position", "bad-idempotency-key"].contains(&code)
             && body["detail"].as_str().is_some_and(|why| why.contains("ahead") || why.contains("future")) =>
         {
@@ -162,7 +162,7 @@ fn now() -> tokio::time::Instant {
     tokio::time::Instant::now()
 }
 
-/// All users, by pages that have the client's time together.
+/// Lists all users page by page. All pages share the timeout `within`.
 async fn list_users(call: &Call, within: Duration) -> Outcome {
     let ends = now() + within;
     let (mut users, mut place) = (Vec::new(), String::new());
@@ -190,7 +190,7 @@ async fn read_log(call: &Call, key: &str, r: u8, whole: bool, within: Duration) 
     }
     loop {
         let limit = if whole { PAGE } else { GLIMPSE };
-        // All pages together have the time that the client has.
+        // All pages share the client's timeout.
         let timeout = ends.saturating_duration_since(now()).as_millis().max(1);
         let uri = format!("/chat/users/{key}/messages?{place}&limit={limit}&r={r}&timeout={timeout}");
         let uri = uri.replace("?&", "?");

@@ -1,5 +1,5 @@
-//! A counter for each key: a second service, to show how little the simulator wants to know of one. Its increments
-//! are coordinated writes, each an event (a dot) of the vnode that took it.
+//! One counter per key: a minimal service that shows how little the simulator requires. Each increment is a coordinated
+//! write, and an event (a dot) of the vnode that ran it.
 
 use ringwork_core::ids::{ActorId, Generation, Partition};
 use ringwork_core::module::keyspace::{Keyspace, Snapshot};
@@ -19,7 +19,7 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
-/// What each actor has counted under one key. Of one actor the larger number is the later.
+/// The count of each actor under one key. For one actor, the larger count is the newer.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub struct Tally {
     key: String,
@@ -51,12 +51,12 @@ impl Item for Tally {
     }
 }
 
-/// What the counter can be asked.
+/// The counter's commands.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum Ask {
-    /// One more.
+    /// Adds one.
     Increment(String),
-    /// How many.
+    /// Reads the count.
     Get(String),
 }
 
@@ -68,7 +68,7 @@ impl Wire for Reply {
     const VERSION: u16 = 1;
 }
 
-/// What it answers: all that it knows of the key.
+/// The reply: the replica's whole tally of the key.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Reply(Tally);
 
@@ -165,7 +165,7 @@ impl Vnode for Counter {
     }
 }
 
-/// See the module's head.
+/// The simulator's adapter for the counter.
 pub struct CounterService;
 
 impl Service for CounterService {

@@ -1,8 +1,7 @@
-//! The object store, through the call site that HTTP stands on. A write is what careful clients do: read, make one
-//! value of all siblings, add one's own serial, and write that under the context that was read. So a value that is
-//! lost, replaced by somebody who had not seen it, or swallowed by a clock that went back takes serials with it that
-//! nobody writes again, and the oracle misses them. What else can be asked of it, and what must be true of that, is in
-//! `own`.
+//! The object store, called through the same interface as from the HTTP routes. A write is a read-modify-write: it
+//! merges all siblings, adds its own serial, and writes the result with the context that was read. If a value is lost,
+//! replaced by a writer that had not seen it, or hidden by a clock that went backward, its serials are never written
+//! again, and the oracle detects that. Other requests and their checks are in `own`.
 
 mod late;
 mod own;
@@ -23,19 +22,19 @@ use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::time::Duration;
 
-/// See the module's head.
+/// The simulator's adapter for the object store.
 #[derive(Default)]
 pub struct KvService(Rc<Ledger>);
 
-/// Siblings of which a put may be one, at most: each client, and each request whose outcome nobody knows, in a
-/// network in which a side cannot know of the other's. More means that somebody stands beside what it has seen.
+/// The maximum number of siblings. It allows one for each client and each request with an unknown outcome, in a
+/// partitioned network. More means that a write did not replace a value that it had seen.
 const SIBLINGS_MAX: usize = 60;
 
 fn name_of(key: &str) -> ObjectName {
     if late::is_late(key) {
         return late::name_of(key);
     }
-    // A list is of no key.
+    // A listing has no key.
     let key = if key.is_empty() { "-" } else { key };
     let bucket: &[u8] = if key.starts_with(PREFIX) { b"own" } else { b"sim" };
     ObjectName::new("default", bucket, key.as_bytes()).unwrap()
@@ -88,14 +87,14 @@ fn serials(object: &Object) -> BTreeSet<u64> {
     object.siblings().flat_map(|sibling| of_value(&sibling.content.value)).collect()
 }
 
-/// Sorts as the serials do.
+/// An id that sorts in the order of the serials.
 fn id_of(serial: u64) -> String {
     format!("{serial:020}")
 }
 
 fn failed(failure: KvFailure) -> Outcome {
     match failure {
-        // Also a deadline: then too few had answered a read, and nothing was written.
+        // A deadline counts as a refusal: too few replicas answered a read, and nothing was written.
         KvFailure::Refused(_) | KvFailure::Deadline => Outcome::Refused(failure.to_string()),
         KvFailure::Unknown { .. } => Outcome::Unknown { name: None, why: failure.to_string() },
         other => Outcome::Wrong(other.to_string()),
@@ -185,7 +184,7 @@ impl Face for KvFace {
     }
 }
 
-/// Carries out a request of the ledger's; what it came to, and of a write what it left.
+/// Performs a request from the ledger. Returns its outcome and, for a write, the resulting object.
 async fn ask_own(
     store: &KvStore,
     ledger: &Ledger,
@@ -243,7 +242,7 @@ async fn ask_own(
         REPLACE => Conditions { if_not_modified: Some(seen.clone()), ..Conditions::default() },
         _ => Conditions::default(),
     };
-    // Deletes, too, with the number of who deletes: a tombstone is a value like others.
+    // Deletes also carry their request number: a tombstone is a value like any other.
     let content = Content { deleted: asked.what == DELETE, ..Content::of(number.to_string().as_str()) };
     let put = PutRequest { content, seen, conditions, return_object: true };
     match store.put(&Request { within: left(), ..request }, put).await {

@@ -1,5 +1,5 @@
-//! The example's module, as it stands there: a third service, of which only the latest write under a key is kept. A
-//! write's serial is the time at which the user was seen.
+//! The module of the presence example, unchanged. It keeps only the latest write of a key. A write's serial is the time
+//! at which the user was seen.
 
 use ringwork_core::ids::{Generation, Partition};
 use ringwork_core::module::store::memory::MemoryStore;
@@ -13,12 +13,12 @@ use std::rc::Rc;
 use std::time::Duration;
 
 #[path = "../../../examples/presence.rs"]
-#[allow(dead_code)] // its own program, and its own test
+#[allow(dead_code)] // the example's program and test are unused here
 mod example;
 
 use example::{Presence, Seen, WhenSeen};
 
-/// See the module's head.
+/// The simulator's adapter for presence.
 pub struct PresenceService;
 
 impl Service for PresenceService {
@@ -50,7 +50,7 @@ impl Service for PresenceService {
 
 struct PresenceFace(CallSite<Presence>);
 
-/// Sorts as the times do.
+/// An id that sorts in the order of the times.
 fn id_of(at: u64) -> String {
     format!("{at:020}")
 }

@@ -1,4 +1,4 @@
-//! The table of queries, answered by the index and by the plain implementation; and what else an index does.
+//! Compares the index with the reference implementation on a table of queries, and tests its other operations.
 
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic)] // a test that cannot go on has failed
 
@@ -27,7 +27,7 @@ fn open(directory: Option<&Path>, schema: &str) -> (Arc<NodeIndex>, Notes) {
     (Arc::new(index), notes)
 }
 
-/// An index of the corpus, in several parts.
+/// An index of the corpus, in several segments.
 fn index(directory: Option<&Path>) -> Arc<NodeIndex> {
     let (index, notes) = open(directory, DEFAULT_XML);
     assert!(notes.is_empty());
@@ -132,7 +132,7 @@ fn results_are_sorted_and_read_page_by_page() {
     }
     let by_price = Search { sort: order::parse("price desc").unwrap(), results_max: 2, ..search("ring") };
     assert_eq!(ids(&find(&index, &by_price).unwrap()), ["b22", "b17"]);
-    // A cursor whose value is no longer there: the page goes on with the next one.
+    // If the cursor's value no longer exists, the page starts at the next value.
     let after = Some(vec![SortValue::Word("bobby".to_owned()), SortValue::Long(i64::MIN)]);
     for (sort, next) in [("author_s asc", "b03"), ("author_s desc", "b02")] {
         let page = Search { sort: order::parse(sort).unwrap(), after: after.clone(), ..search("*:*") };
@@ -311,7 +311,7 @@ fn every_escaped_character_of_a_pattern_stands_for_itself() {
     }
 }
 
-/// Ten thousand documents in one part: all have the word `all`, and each either `w0` or `w1`.
+/// Ten thousand documents in one segment. Each has the word `all`, and either `w0` or `w1`.
 fn of_frequent_words() -> Arc<NodeIndex> {
     let (index, _) = open(None, DEFAULT_XML);
     for number in 0..10_000 {
@@ -332,7 +332,7 @@ fn a_search_with_many_clauses_ends_at_its_time_limit_although_it_finds_nothing()
         search(&format!("+{}all -all", "w0-w1-".repeat(25))),
         Search { filters, ..search("all") },
     ] {
-        // Each look at the clock takes one unit of time.
+        // Each deadline check advances the clock by one unit.
         let within = |looks_max: u64| {
             let looks = Arc::new(AtomicU64::new(0));
             let clock = looks.clone();

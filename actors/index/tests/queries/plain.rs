@@ -1,5 +1,5 @@
-//! Finds documents in the plainest way: looks at each one, and scores it with the textbook's formula (Okapi BM25, k1 =
-//! 1.2, b = 0.75). For tests that compare the index with it.
+//! The reference implementation against which the index is tested. It scans all documents and scores them with the
+//! textbook formula (Okapi BM25, k1 = 1.2, b = 0.75).
 
 use ringwork_search::document::{Fields, searched};
 use ringwork_search::query::{Clause, Edge, Occurs, Piece, Query, parse};
@@ -15,13 +15,13 @@ pub(crate) const NOW_MS: u64 = 1_798_761_599_000;
 
 const K1: f64 = 1.2;
 const B: f64 = 0.75;
-/// Further apart than any phrase of the table reaches.
+/// The position gap between two values of a field; no phrase in the table spans it.
 const BETWEEN_VALUES: usize = 1000;
 
-/// What a document has in one field.
+/// The content of one field of a document.
 #[derive(Clone, Default, Debug)]
 struct Content {
-    /// Words with their places; for other fields the whole text.
+    /// The words of a text field with their positions; for other fields, the whole text.
     words: Vec<(usize, String)>,
     numbers: Vec<f64>,
     is_text: bool,
@@ -234,7 +234,7 @@ impl Corpus {
                 of.map(|(place, _)| *place as isize - number as isize).collect()
             })
             .collect();
-        // With every word at its place, the differences are 0; each step away from it costs one.
+        // In an exact match all differences are 0. Each position that a word is off costs one.
         let mut found = 0;
         for first in places.first()? {
             let near = |places: &Vec<isize>| places.iter().any(|place| place.abs_diff(*first) <= others);
@@ -267,7 +267,7 @@ fn fits(pieces: &[Piece], word: &[char]) -> bool {
     }
 }
 
-/// The few expressions of the table, without a library for them.
+/// Matches the few regular expressions of the table without a regex library.
 fn expected_by_hand(expression: &str, word: &str) -> bool {
     let letters: Vec<char> = word.chars().collect();
     match expression {
@@ -284,7 +284,7 @@ fn expected_by_hand(expression: &str, word: &str) -> bool {
     }
 }
 
-/// Letters to change, add, remove or swap with their neighbour.
+/// The edit distance: substitutions, insertions, deletions and swaps of adjacent letters.
 fn distance(one: &str, other: &str) -> usize {
     let (one, other): (Vec<char>, Vec<char>) = (one.chars().collect(), other.chars().collect());
     let mut costs = vec![vec![0; other.len() + 1]; one.len() + 1];

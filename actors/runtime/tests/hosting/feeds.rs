@@ -1,4 +1,4 @@
-//! Change feeds, and questions to a whole node: what a search index is built on.
+//! Change feeds and node-level calls, on which search indexes are built.
 
 use super::summit::{Highest, Summit};
 use super::{on_each_placement, options, start, stop};

@@ -1,4 +1,4 @@
-//! Who follows a key hears of it, however it came to the node's own replica.
+//! A watcher of a key is notified of a change, however the change reached the local replica.
 
 use crate::sharing::two_that_are_equal;
 use crate::summit::{Ask, Summit};
@@ -6,7 +6,7 @@ use crate::{eventually, run, stop};
 use ringwork_runtime::partition::watch::Heard;
 use std::time::Duration;
 
-/// Far longer than a comparison takes; nothing is asserted about how long it did.
+/// Far longer than an exchange takes; the test does not check the duration.
 const PATIENCE: Duration = Duration::from_secs(30);
 
 #[test]
@@ -16,7 +16,7 @@ fn what_a_comparison_brings_is_heard_as_what_was_sent_here_is() {
 
         let (name, summit) = ("peak".to_owned(), nodes[1].service::<Summit>().unwrap());
         let mut watch = nodes[0].service::<Summit>().unwrap().watch(name.as_bytes()).unwrap();
-        // At one replica alone: no write of a coordinator's brings it to the other. Partitions may be moving yet.
+        // Write to one replica directly, so that no coordinator replicates it. Partitions may still be moving.
         eventually("it is written", async || {
             let places = summit.preflist(name.as_bytes(), nodes[1].core().quorum.n_val);
             let Some(own) = places.iter().find(|place| place.node == nodes[1].core().id) else {

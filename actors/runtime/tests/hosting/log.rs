@@ -1,4 +1,4 @@
-//! What the nodes of these tests say in their log at the level of errors.
+//! Captures the error-level log lines of the nodes in these tests.
 
 use std::fmt::{Debug, Write};
 use std::sync::{Mutex, Once, PoisonError};
@@ -36,7 +36,7 @@ impl Subscriber for Lines {
     fn exit(&self, _: &Id) {}
 }
 
-/// Listens from now on, in all tests of this process.
+/// Starts capturing, for all tests of this process.
 pub(crate) fn listen() {
     static ONCE: Once = Once::new();
     ONCE.call_once(|| tracing::subscriber::set_global_default(Lines).expect("nobody else listens"));

@@ -1,5 +1,5 @@
-//! Whole nodes with a module of the tests' own: turns, panics, overload, durability, stopping. The module keeps
-//! the largest number it has seen under each key, which is about the smallest thing that merges.
+//! Tests of whole nodes with a test module: turns, panics, overload, durability, stopping. The module keeps the largest
+//! number under each key, which is about the simplest mergeable state.
 
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic)] // a test that cannot go on has failed
 #![allow(clippy::disallowed_methods)] // a slow store sleeps, and the tests' own threads are not the node's
@@ -74,7 +74,7 @@ fn run<T>(body: impl Future<Output = T>) -> T {
     actix_rt::System::new().block_on(body)
 }
 
-/// The same test on one thread and on several.
+/// Runs a test on one thread, and again on several.
 fn on_each_placement<F: Future<Output = ()>>(body: impl Fn(Placement) -> F) {
     for placement in [Placement::Here, Placement::Own(2)] {
         run(body(placement));
@@ -89,7 +89,7 @@ async fn get(summit: &Service<Summit>, name: &str) -> Result<Answered<SummitRepl
     summit.key(name.as_bytes()).read(Ask::Get(name.into())).await.unwrap()
 }
 
-/// A node alone is complete, so no read of these tests is degraded.
+/// A single node is always complete, so no read in these tests is degraded.
 fn complete(reply: SummitReply) -> Answered<SummitReply> {
     Answered { reply, degraded: false }
 }
@@ -127,7 +127,7 @@ fn a_write_is_on_all_three_vnodes_and_survives_the_loss_of_everything_unsynced()
     });
 }
 
-/// It would be acknowledged by replicas that nobody asks for it.
+/// Otherwise the item would be acknowledged by replicas that reads of it never ask.
 #[test]
 fn an_item_under_another_key_or_one_that_no_key_can_be_is_refused_with_the_reason() {
     on_each_placement(async |placement| {
@@ -196,7 +196,7 @@ fn a_panic_costs_one_vnode_and_the_next_request_is_served_from_the_store() {
         let all = QuorumOptions { w: Some(Count::All), ..QuorumOptions::default() };
         summit.key(b"k2").quorum(all).merge(item("k2", 8611)).await.unwrap();
         let before = node.census()()[0].vnodes_running;
-        // At w = 1 of n = 1 the command meets exactly one vnode.
+        // With n = 1 and w = 1 the command reaches exactly one vnode.
         let one = QuorumOptions { n_val: Some(1), ..QuorumOptions::default() };
         for (round, command) in [Ask::Panic, Ask::PanicAfterWriting("k2".into())].into_iter().enumerate() {
             let written = summit.key(b"k2").quorum(one).run(command).await.unwrap();
@@ -232,7 +232,7 @@ fn a_panic_costs_one_vnode_and_the_next_request_is_served_from_the_store() {
     });
 }
 
-/// What the dead vnode had handed over is in the store before its successor looks.
+/// The queued writes of a panicked vnode are committed before its successor reads the store.
 #[test]
 fn a_restarted_vnode_sees_the_writes_that_were_under_way_when_it_died() {
     run(async {
@@ -493,10 +493,10 @@ fn a_stopping_node_finishes_what_it_has_and_refuses_what_comes() {
         let (node, summit) = start(lazy).await;
         let one = QuorumOptions { w: Some(Count::One), ..QuorumOptions::default() };
         summit.key(b"k2").quorum(one).merge(item("k2", 7)).await.unwrap();
-        // What waits for a vnode that has not started is refused at a stop; this is about what was posted to one.
+        // A stop refuses requests that wait for a vnode to start. This test is about those already in a mailbox.
         eventually("all three run", async || node.core().telemetry.vnode_starts.value() == 3).await;
         stop(node).await;
-        store.lose_unsynced(); // the end in peace has synced
+        store.lose_unsynced(); // the graceful stop has synced
         let late = summit.key(b"k2").merge(item("k2", 8)).await.unwrap();
         assert_eq!(late.verdict, Verdict::Refused(Refusal::Stopping));
         let (node, summit) = start(options(placement, Arc::new(store))).await;
@@ -510,7 +510,7 @@ fn a_stopping_node_finishes_what_it_has_and_refuses_what_comes() {
     });
 }
 
-/// A clock that somebody sets.
+/// A clock that the test sets.
 struct SetClock(AtomicU64);
 
 impl TimeSource for SetClock {
@@ -534,7 +534,7 @@ fn times_rise_over_a_restart_with_the_clock_set_back() {
             let stamp = node.core().stamp_above(HybridTime::default());
             assert!(stamp.time > last, "at {wall_ms}");
             last = stamp.time;
-            // What was minted is remembered with what was committed after it.
+            // An issued timestamp is persisted with the next commit.
             let all = QuorumOptions { w: Some(Count::All), ..QuorumOptions::default() };
             summit.key(b"k2").quorum(all).merge(item("k2", last.0)).await.unwrap();
             stop(node).await;
@@ -556,7 +556,7 @@ fn a_data_directory_belongs_to_one_node_and_remembers_its_ring() {
         let (id, boot) = (node.core().id, node.core().boot);
         drop(summit); // a call site keeps the store open
         stop(node).await;
-        // The vnodes' actors let go of the store a moment after they have stopped.
+        // The vnodes' actors release the store shortly after they have stopped.
         let expected = "born with 8 partitions";
         let other = NodeOptions { ring_size: RingSize::try_from(16).unwrap(), ..on_disk() };
         let mut error = String::new();

@@ -1,4 +1,4 @@
-//! Under which names vnodes count: when they go on under the one they had, and when they must not.
+//! Actor ids: when a vnode keeps its id, and when it must take a new one.
 
 use super::summit::{Ask, Summit, SummitReply};
 use super::{options, run, start, stop};
@@ -50,7 +50,7 @@ fn a_vnode_whose_rows_are_gone_takes_a_new_name() {
             actors.push(written.reply);
             stop(node).await;
             for keyspace in store.keyspaces().unwrap() {
-                // Who counted lies in the node's own, which is still there.
+                // The actor ids are stored in the node's keyspace, which is kept.
                 if keyspace != KeyspaceId::Node {
                     store.drop_keyspace(&keyspace).unwrap();
                 }
@@ -63,7 +63,7 @@ fn a_vnode_whose_rows_are_gone_takes_a_new_name() {
     });
 }
 
-/// What a directory holds after a start, and whether vnodes then go on under their names.
+/// Changes the data directory between starts, and checks whether vnodes keep their actor ids.
 #[test]
 fn a_directory_whose_parts_are_of_different_moments_has_vnodes_take_new_names() {
     run(async {
@@ -75,13 +75,13 @@ fn a_directory_whose_parts_are_of_different_moments_has_vnodes_take_new_names() 
         let file = |name: &str| path.join(name);
         for start_number in 0..5 {
             match start_number {
-                // An operator goes on without what a damaged journal lost, or has put a whole copy back.
+                // An operator has accepted the loss from a damaged journal, or has restored a full copy.
                 2 => std::fs::remove_file(file("commit-mark")).unwrap(),
-                // One was put back without the other.
+                // The identity file was restored without the store.
                 4 => std::fs::copy(file("identity.of-before"), file("identity")).map(|_| ()).unwrap(),
                 _ => {}
             }
-            // As in production no two lives draw the same.
+            // As in production, each start gets different random numbers.
             let randomness = Randomness::seeded(100 + start_number);
             let other = options(Placement::Here, Arc::new(MemoryStore::new()));
             let options = NodeOptions { keep: keep(), randomness, ..other };

@@ -1,5 +1,5 @@
-//! Two nodes whose releases lay items out differently, and so fingerprint them differently: they do not compare. Until
-//! the older one is upgraded they say so; after that nothing is sent that both have.
+//! Two nodes whose releases encode items differently, and so compute different fingerprints, do not compare hash trees.
+//! They report the mismatch until the older one is upgraded. After that, they send no item that both already have.
 
 use crate::sharing::{Machine, become_one};
 use crate::summit::{BEFORE, Highest, NOW, Summit};
@@ -11,7 +11,7 @@ use ringwork_runtime::node::Node;
 
 const NAMES: u64 = 40;
 
-/// Gives the node's own vnodes all items; another release's refuse them.
+/// Writes all items to the node's own vnodes; the vnodes of the other release refuse them.
 async fn climb<const RELEASE: u16>(node: &Node) {
     let summit = node.service::<Summit<RELEASE>>().unwrap();
     let one = QuorumOptions { w: Some(Count::Exactly(1)), ..QuorumOptions::default() };
@@ -49,7 +49,7 @@ fn nodes_of_releases_that_fingerprint_differently_compare_nothing_and_send_nothi
         assert_eq!(builds, 0, "what was said of each change is in the trees, which are kept over the stop");
         stop(second).await;
 
-        // Upgraded. Its trees are sums of what the items were to the release before.
+        // Upgrade the node. Its hash trees still contain the fingerprints of the previous release.
         let second = two.start_with::<Summit<NOW>>(None, features::own()).await;
         for node in [&first, &second] {
             eventually("all pairs are equal", async || {

@@ -1,5 +1,5 @@
-//! What leaves a vnode has been committed, also what leaves it for another replica's sake. Under `sync` an actor goes
-//! on after a crash: whatever another node had of a dot that was lost here would be given out a second time.
+//! A vnode sends only committed data, also during anti-entropy. With `sync` durability an actor id survives a crash, so
+//! a dot that reached another node but was lost locally would be issued twice.
 
 use crate::sharing::two_that_are_equal;
 use crate::summit::{Ask, NOW, Summit, SummitReply};
@@ -21,7 +21,7 @@ fn names_of(node: &Node) -> Vec<String> {
     (0..).map(|number| format!("peak {number}")).filter(is_first).take(NAMES).collect()
 }
 
-/// What the node's own replicas have.
+/// Reads the values of the node's own replicas.
 async fn own(node: &Node, names: &[String]) -> Vec<u64> {
     let summit = node.service::<Summit>().unwrap();
     let one = QuorumOptions { r: Some(Count::One), ..QuorumOptions::default() };
@@ -49,8 +49,8 @@ fn a_comparison_gives_another_node_nothing_that_is_not_committed() {
             })
         };
         let raises: Vec<_> = names.iter().cloned().map(raise).collect();
-        // Trees say already what is not committed yet, so replicas differ, and this node compares all that do at once.
-        // While it waits for its disk, the other node's comparisons go on.
+        // Hash trees include uncommitted writes, so the replicas differ, and this node starts all their exchanges at
+        // once. While it waits for its disk, the other node's comparisons continue.
         let line = |node: usize| nodes[node].core().repair.snapshot()["summit"].clone();
         eventually("differences are met", async || line(0).running > 0 || line(0).differed > 0).await;
         let before = line(1);

@@ -1,5 +1,5 @@
-//! Several nodes that share metadata: settings reach everybody and are kept over starts, nodes may differ, a member of
-//! an older release is noticed, an entry lives from created to active, and subscribers hear of what is kept.
+//! Metadata in a cluster: settings reach all members and survive restarts, nodes can override them, members of an older
+//! release are detected, entries go from created to active, and subscribers are notified of stored changes.
 
 use crate::stores::{Gate, GatedStore};
 use crate::summit::Summit;
@@ -21,13 +21,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering};
 use std::time::Duration;
 
-/// A machine: where its node lives and what it keeps.
+/// A machine: the address and the persistent state of one node.
 pub(crate) struct Machine {
     name: String,
     pub(crate) listen: SocketAddr,
     directory: tempfile::TempDir,
     store: MemoryStore,
-    /// Of its disk.
+    /// Blocks commits to its disk while closed.
     pub(crate) gate: Gate,
     pub(crate) repair: RepairSettings,
     pub(crate) limits: NodeLimits,
@@ -36,8 +36,8 @@ pub(crate) struct Machine {
 
 impl Machine {
     pub(crate) fn new(number: usize) -> Self {
-        // Freed at once: only this process asks for ports of this kind.
-        // An address of its own: connections that others make meanwhile take ports of 127.0.0.1.
+        // The port is released immediately. It stays free because each machine has its own loopback address, which only
+        // this process uses; other connections take ports of 127.0.0.1.
         static MACHINES: AtomicU8 = AtomicU8::new(1);
         let host =
             Ipv4Addr::new(127, 114, std::process::id() as u8, MACHINES.fetch_add(1, Ordering::Relaxed));
@@ -63,7 +63,7 @@ impl Machine {
         self.start_with::<Summit>(seed, own).await
     }
 
-    /// With a module that may be of another release.
+    /// Starts the node with the module `V`, which may be of another release.
     pub(crate) async fn start_with<V: Vnode<Config = ()>>(
         &mut self,
         seed: Option<SocketAddr>,
@@ -91,7 +91,7 @@ impl Machine {
     }
 }
 
-/// Nodes that have become one cluster, all of them with what `own` says by number.
+/// Starts a cluster of `count` nodes. `own` returns the features of the node with a given index.
 async fn cluster(count: usize, own: impl Fn(usize) -> BTreeSet<String>) -> (Vec<Machine>, Vec<Node>) {
     let mut machines: Vec<Machine> = (0..count).map(|number| Machine::new(number + 1)).collect();
     let mut nodes = Vec::new();
@@ -103,7 +103,7 @@ async fn cluster(count: usize, own: impl Fn(usize) -> BTreeSet<String>) -> (Vec<
     (machines, nodes)
 }
 
-/// Nodes whose seed is the first of them become its cluster.
+/// Joins the nodes into one cluster. The first node must be the seed of the others.
 pub(crate) async fn become_one(nodes: &[Node]) {
     let count = nodes.len();
     let administration = nodes[0].administration();
@@ -123,7 +123,8 @@ pub(crate) async fn become_one(nodes: &[Node]) {
     }
 }
 
-/// Two nodes whose replicas are compared often, so many pairs at once, and are all equal.
+/// Starts two nodes with frequent anti-entropy and up to `exchanges` concurrent exchanges, and waits until all replicas
+/// are equal.
 pub(crate) async fn two_that_are_equal(exchanges: usize) -> ([Machine; 2], [Node; 2]) {
     let mut machines = [Machine::new(1), Machine::new(2)];
     for machine in &mut machines {
@@ -214,12 +215,12 @@ fn a_setting_reaches_every_member_and_stays_over_a_start_and_a_node_may_differ()
         set(&nodes[1], "handoff.limit", "2", Some("n3")).await.unwrap();
         sees(&nodes[2], "handoff.limit", "2", "node").await;
         assert_eq!(shown(&nodes[1], "handoff.limit"), ("9".into(), "cluster".into()));
-        // Only what is known is taken back.
+        // A node can only remove a value that it knows.
         eventually("n1 knows of n3's own value", async || {
             !nodes[0].administration().setting("handoff.limit").unwrap().nodes.is_empty()
         })
         .await;
-        // n3 is away while its own value is taken back and the cluster's is changed.
+        // n3 is down while its override is removed and the cluster's value is changed.
         stop(nodes.pop().unwrap()).await;
         nodes[0].administration().change_setting("handoff.limit", None, Some("n3")).await.unwrap();
         set(&nodes[1], "handoff.limit", "7", None).await.unwrap();
@@ -229,7 +230,7 @@ fn a_setting_reaches_every_member_and_stays_over_a_start_and_a_node_may_differ()
         sees(&third, "handoff.limit", "7", "cluster").await;
         for node in &nodes {
             sees(node, "handoff.limit", "7", "cluster").await;
-            // Two nodes changed two values, so who has heard of one need not have heard of the other.
+            // The two changes were made at different nodes, so a node may know one but not yet the other.
             eventually("nobody knows of a value of n3's own any more", async || {
                 node.administration().setting("handoff.limit").unwrap().nodes.is_empty()
             })
@@ -361,8 +362,8 @@ fn an_entry_becomes_ready_when_every_member_has_it_and_a_member_that_is_away_is_
     });
 }
 
-/// In the moment after a join the metadata manager has not looked at the cluster's state yet: what was changed then
-/// went into what the node had known alone, and was dropped (simulator seeds 830689 and 830778).
+/// Right after a join, the metadata manager has not yet seen the new cluster state. A change made then must not go into
+/// the node's metadata from before the join, which is dropped (simulator seeds 830689 and 830778).
 #[test]
 fn what_is_changed_right_after_a_join_is_kept() {
     run(async {

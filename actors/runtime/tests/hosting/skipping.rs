@@ -1,4 +1,4 @@
-//! Rows that cannot be read: a handoff takes the others, and says how many it left behind.
+//! A handoff skips unreadable rows, transfers the others, and reports how many it skipped.
 
 use crate::sharing::{Machine, become_one};
 use crate::summit::{Ask, NOW, Summit, SummitReply};
@@ -10,7 +10,7 @@ use ringwork_core::routing::quorum::Verdict;
 use ringwork_runtime::context::handoff_monitor::Direction;
 use ringwork_runtime::node::Node;
 
-/// So many that partitions which go to the second node have some of either kind, in several batches.
+/// Enough that the transferred partitions have both readable and unreadable rows, in several batches.
 const NAMES: u64 = 80;
 
 fn is_spoiled(number: u64) -> bool {

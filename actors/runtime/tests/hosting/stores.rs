@@ -1,4 +1,4 @@
-//! Stores that are slow, stand still, or fail.
+//! Stores that are slow, block, or fail.
 
 use ringwork_core::module::store::memory::MemoryStore;
 use ringwork_core::module::store::{KeyspaceId, OpenTree, Store, StoreError, Write};
@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Condvar, Mutex};
 use std::time::Duration;
 
-/// Memory that takes its time, as a disk under load does.
+/// An in-memory store with slow commits, like a disk under load.
 pub(crate) struct SlowStore {
     pub(crate) inner: MemoryStore,
     pub(crate) commit_ms: Arc<AtomicU64>,
@@ -59,7 +59,7 @@ impl Store for FailingStore {
     }
 }
 
-/// What commits wait for while it is closed.
+/// Blocks commits while it is closed.
 #[derive(Clone, Default)]
 pub(crate) struct Gate(Arc<(Mutex<bool>, Condvar)>);
 
@@ -79,7 +79,7 @@ impl Gate {
     }
 }
 
-/// Memory whose commits wait for a gate.
+/// An in-memory store whose commits wait for a gate.
 pub(crate) struct GatedStore {
     pub(crate) inner: MemoryStore,
     pub(crate) gate: Gate,

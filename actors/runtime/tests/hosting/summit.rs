@@ -1,5 +1,5 @@
-//! A module of the tests' own: it keeps the largest number it has seen under each name, which is about the smallest
-//! thing that merges. Some of its commands panic on purpose.
+//! A test module that keeps the largest number under each name, which is about the simplest mergeable state. Some of
+//! its commands panic on purpose.
 
 use ringwork_core::ids::{ActorId, Dot, Partition};
 use ringwork_core::module::keyspace::{Keyspace, Snapshot};
@@ -10,9 +10,9 @@ use ringwork_core::wire::Wire;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use std::time::Duration;
 
-/// The release before this one; its items travel in other bytes.
+/// The previous release, which encodes items differently.
 pub(crate) const BEFORE: u16 = 1;
-/// This one.
+/// The current release.
 pub(crate) const NOW: u16 = 2;
 
 #[derive(Clone, PartialEq, Debug)]
@@ -22,7 +22,7 @@ pub(crate) struct Highest<const RELEASE: u16 = NOW> {
 }
 
 impl<const RELEASE: u16> Highest<RELEASE> {
-    /// What the release before has put before it.
+    /// The prefix byte that the previous release writes before an item.
     fn front() -> Option<u8> {
         (RELEASE == BEFORE).then_some(0)
     }
@@ -69,13 +69,13 @@ impl<const RELEASE: u16> Item for Highest<RELEASE> {
 pub(crate) enum Ask {
     Get(String),
     GetOnThePool(String),
-    /// Adds one, under a dot that somebody who has seen so many of this actor's has not.
+    /// Adds one, under a dot that is new to a client that has seen the given actor up to the given counter.
     RaiseUnseen(String, u64, u64),
     /// Adds one, under a dot.
     Raise(String),
     /// Adds one at every tick until the number is reached.
     RaiseTo(String, u64),
-    /// Makes the row one that cannot be read.
+    /// Makes the row unreadable.
     Spoil(String),
     Panic,
     PanicAfterWriting(String),

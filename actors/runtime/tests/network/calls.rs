@@ -80,7 +80,7 @@ fn a_reply_of_a_later_release_is_none_and_says_so() {
         let (a, b) = (start(1, placement, quick()), start(2, placement, quick()));
         meet(&[&a, &b]).await;
         for channel in Channel::ALL {
-            // It comes back in the version that it was asked in.
+            // The echo replies with the version of the request.
             let (version, within) = (OF_A_LATER_RELEASE, Duration::from_secs(10));
             let call = a.network.call(id(2), channel, ECHO, version, within, nothing).await;
             assert!(matches!(call, Err(CallError::Link(LinkError::Version { version: 999 }))), "{call:?}");

@@ -1,4 +1,4 @@
-//! How connections end and come back.
+//! How connections end and are re-established.
 
 use crate::stand::{
     ECHO, Event, KEEP, Stranger, eventually, id, meet, on_each_placement, quick, run, start, start_at,
@@ -90,7 +90,7 @@ fn a_node_that_comes_back_on_its_port_is_connected_again() {
     });
 }
 
-/// A node that lists n1 as its peer, and n1 as a stranger with a bare socket on one channel.
+/// Starts a node that lists n1 as its peer, and connects a raw socket as n1 on the control channel.
 async fn with_stranger(placement: Placement, limits: NetworkLimits) -> (crate::stand::Node, Stranger) {
     let b = start(2, placement, limits);
     let unreachable = PeerSpec { node: id(1), name: "n1".into(), address: "127.0.0.1:1".into() };
@@ -156,8 +156,8 @@ fn silence_ends_a_connection_and_pings_prevent_it() {
     });
 }
 
-/// After a cut TCP sends again at moments of its own, for each connection. So a node may be heard over one of its two
-/// connections for seconds before it is over the other, and requests would wait meanwhile.
+/// After a cut, TCP retransmits at a different time on each connection. One of a node's two connections may therefore
+/// recover seconds before the other, and requests would wait meanwhile.
 #[test]
 fn a_connection_that_stays_silent_ends_when_the_node_is_heard_again_over_its_other() {
     on_each_placement(async |placement| {
@@ -175,7 +175,7 @@ fn a_connection_that_stays_silent_ends_when_the_node_is_heard_again_over_its_oth
                 }
                 strangers[revived as usize].send(FrameHeader::bare(FrameKind::Ping), b"").await;
                 if both {
-                    tokio::time::sleep(Duration::from_millis(500)).await; // longer than it is waited for
+                    tokio::time::sleep(Duration::from_millis(500)).await; // longer than the grace period
                     assert_eq!(lost(&b), []);
                 } else {
                     b.saw("the end of the other", |event| {

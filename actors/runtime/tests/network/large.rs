@@ -1,5 +1,5 @@
-//! Messages in parts: they arrive whole, hold nobody up, end with their deadline, and whoever sends parts that do not
-//! fit together is hung up on. Towards a node that knows no parts everything is as it was.
+//! Multi-part messages arrive intact, do not block other messages, and are abandoned at their deadline. A peer that
+//! sends inconsistent parts is disconnected. A peer without support for parts gets single frames only.
 
 use crate::stand::{
     ECHO, Event, KEEP, Node, Stranger, eventually, id, meet, on_each_placement, quick, run, start,
@@ -22,7 +22,7 @@ fn body(length: usize) -> Vec<u8> {
 }
 
 fn filled(length: usize) -> impl FnOnce(&mut Vec<u8>) -> Result<(), WireError> {
-    // Filled before the request's time begins: without optimisation this takes long.
+    // Fill the body before the request's timeout starts, since this is slow in unoptimised builds.
     let body = vec![7; length];
     move |out| {
         out.extend_from_slice(&body);
@@ -30,10 +30,10 @@ fn filled(length: usize) -> impl FnOnce(&mut Vec<u8>) -> Result<(), WireError> {
     }
 }
 
-/// What a stranger sends, one after the other.
+/// A sequence of frames to send over a raw socket.
 type Frames = Vec<(FrameHeader, Vec<u8>)>;
 
-/// Node 2, and a stranger with these features that it takes for node 1.
+/// Starts node 2, and connects a raw socket as node 1 with these features.
 async fn with_stranger(placement: Placement, limits: NetworkLimits, features: u64) -> (Node, Stranger) {
     let node = start(2, placement, limits);
     let (name, address) = ("n1".into(), "127.0.0.1:1".into());
@@ -85,7 +85,7 @@ fn large_messages_arrive_whole_in_both_directions_on_both_channels() {
     });
 }
 
-/// What was asked after a large request is heard before it; what is answered after a large reply is told before it.
+/// Small requests overtake a large request, and small replies overtake a large reply.
 #[test]
 fn small_messages_pass_a_large_one() {
     on_each_placement(async |placement| {
@@ -118,8 +118,7 @@ fn small_messages_pass_a_large_one() {
     });
 }
 
-/// One small request after the other, each asked when the one before was answered: several come and go while a large
-/// message is under way each way.
+/// Several sequential small requests complete while a large message is sent and echoed.
 #[test]
 fn while_a_large_message_is_under_way_small_requests_are_answered() {
     on_each_placement(async |placement| {
@@ -167,7 +166,7 @@ fn a_request_that_expires_while_its_parts_wait_stops_being_sent() {
         };
         assert_eq!((last.kind, last.request), (FrameKind::Abandoned, 1));
         assert!(bytes < LARGE, "{bytes} bytes were sent of what nobody waited for");
-        // The connection stands, and the next one comes whole.
+        // The connection stays open, and the next message arrives intact.
         b.network.send(id(1), Channel::Request, ECHO, 1, filled(PART_BYTES + 1)).unwrap();
         let kinds = [frame(&mut deaf).await, frame(&mut deaf).await, frame(&mut deaf).await];
         assert_eq!(kinds.map(|(_, length)| length), [13, PART_BYTES, 1]);
@@ -232,7 +231,7 @@ fn a_node_that_knows_no_parts_is_sent_one_frame_or_nothing() {
         send(FRAME_BYTES_MAX).unwrap();
         let (header, length) = frame(&mut old).await;
         assert_eq!((header.kind, length), (FrameKind::OneWay, FRAME_BYTES_MAX));
-        // Nor may it send any.
+        // The old node must not send parts either.
         old.send(large(1), &announcement(FrameKind::Request, 1, 10)).await;
         let lost =
             |event: &Event| matches!(event, Event::Lost(_, _, why, _) if why.contains("a Large frame"));
@@ -292,18 +291,18 @@ fn who_never_finishes_costs_nobody_else_anything_and_what_came_is_given_back() {
             hostile.send(large(number), &announcement(FrameKind::Request, number, 1000)).await;
             hostile.send(part(number), &[7; 999]).await;
         }
-        // Others are served between the parts of what never ends.
+        // Other requests are served while the large messages are unfinished.
         let header = FrameHeader { family: ECHO, request: 99, ..FrameHeader::bare(FrameKind::Request) };
         hostile.send(header, b"small").await;
         let (reply, length) = frame(&mut hostile).await;
         assert_eq!((reply.kind, reply.request, length), (FrameKind::Reply, 99, 5));
-        // Finished in another order than begun, with a frame of another message between the parts.
+        // Finish the messages in reverse order; frames of other messages lie between their parts.
         for number in (0..PARTED_MESSAGES_MAX as u64).rev() {
             hostile.send(part(number), &[7]).await;
             let (reply, length) = frame(&mut hostile).await;
             assert_eq!((reply.kind, reply.request, length), (FrameKind::Reply, number, 1000));
         }
-        // An announced end frees the place.
+        // Abandoning a message frees its slot.
         for number in 100..120 {
             hostile.send(large(number), &announcement(FrameKind::Request, number, MESSAGE_BYTES_MAX)).await;
             hostile.send(part(number), &[7; 1000]).await;
@@ -317,8 +316,8 @@ fn who_never_finishes_costs_nobody_else_anything_and_what_came_is_given_back() {
     });
 }
 
-/// The largest item takes longer than either end of a transfer listens to silence: each part counts as a word, and who
-/// is slowed down says that it lives.
+/// The largest item takes longer than the idle timeout of a transfer. So each part counts as activity, and a throttled
+/// sender sends pings.
 #[test]
 fn a_transfer_sends_the_largest_items_and_both_ends_hear_that_they_move() {
     run(async {
@@ -346,9 +345,9 @@ fn a_transfer_sends_the_largest_items_and_both_ends_hear_that_they_move() {
         let ((), lengths) = tokio::join!(writing, reading);
         assert_eq!(lengths, [PART_BYTES, LARGE, 3]);
         let parts = LARGE / PART_BYTES;
-        // The announcement leaves with the first part; the last part is the message itself.
+        // The announcement is sent with the first part. The last part completes the message and is not counted.
         assert_eq!((written.load(Ordering::Relaxed), read.load(Ordering::Relaxed)), (parts - 1, parts + 1));
-        // What does not come is not waited for beyond its time.
+        // A read times out if nothing arrives.
         let late = reader.read(Duration::from_millis(1), || ()).await.unwrap_err();
         assert_eq!(late.kind(), std::io::ErrorKind::TimedOut);
         a.stop().await;

@@ -1,5 +1,5 @@
-//! Networks on loopback in one process: what is sent arrives, what cannot be sent is said, what ends is noticed, and
-//! who has no business here is told so.
+//! Tests of the network layer over loopback in one process: delivery, send errors, detection of closed connections, and
+//! refusal of invalid peers.
 
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic)] // a test that cannot go on has failed
 

@@ -1,5 +1,5 @@
-//! Encrypted connections: who gets in, who does not and learns why, and the change from open to encrypted ones without
-//! a lost request.
+//! Encrypted connections: which peers are accepted, which reasons refused peers get, and the switch from unencrypted
+//! connections without a lost request.
 
 use crate::stand::{
     ECHO, Event, KEEP, Node, Stranger, eventually, id, meet, on_each_placement, quick, run, start, start_over,
@@ -108,7 +108,7 @@ fn open_connections_are_replaced_by_encrypted_ones_without_a_lost_request() {
             .unwrap();
         eventually("it is asked", async || !b.stand.kept.lock().unwrap().is_empty()).await;
 
-        // The first has a certificate; the other is asked, has none, and the connections stay.
+        // Only the first node has a certificate, so the unencrypted connections stay.
         cluster.put(a_files.path(), &cluster.for_node(1));
         assert_eq!(certificates(&a).read_again(), Ok(true));
         a.network.renew_connections();
@@ -192,7 +192,7 @@ fn who_has_no_certificate_of_this_cluster_gets_nothing_and_learns_why() {
             assert_eq!(asked.is_ok(), told_a.contains("n7"), "{asked:?}");
             a.stop().await;
         }
-        // A node without certificates does not get in, either.
+        // A node without certificates is refused too.
         let a = start(1, Placement::Here, quick());
         a.network.set_peers(vec![b.spec()]);
         eventually("it knows why", async || {

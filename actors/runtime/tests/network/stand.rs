@@ -1,4 +1,4 @@
-//! What the tests stand on: a node whose handler remembers what it was told, and a stranger with a bare socket.
+//! Test fixtures: a node whose handler records all events, and a peer that uses a raw socket.
 
 use bytes::BytesMut;
 use ringwork_core::ids::{Boot, ClusterId, NodeId};
@@ -20,7 +20,7 @@ use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-/// The family whose requests come back as they are.
+/// The family whose requests are echoed.
 pub(crate) const ECHO: u16 = 1;
 /// The family whose requests are dropped.
 pub(crate) const DROP: u16 = 2;
@@ -209,7 +209,7 @@ impl Node {
     }
 }
 
-/// Nodes that know each other, connected.
+/// Makes the nodes peers of each other, and waits until all are connected.
 pub(crate) async fn meet(nodes: &[&Node]) {
     for node in nodes {
         node.network.set_peers(nodes.iter().map(|node| node.spec()).collect());
@@ -235,14 +235,14 @@ pub(crate) fn run<T>(body: impl Future<Output = T>) -> T {
     actix_rt::System::new().block_on(body)
 }
 
-/// The same test on one thread and on several.
+/// Runs a test on one thread, and again on several.
 pub(crate) fn on_each_placement<F: Future<Output = ()>>(body: impl Fn(Placement) -> F) {
     for placement in [Placement::Here, Placement::Own(1)] {
         run(body(placement));
     }
 }
 
-/// A stranger with a bare socket.
+/// A peer that the test drives through a raw socket.
 pub(crate) struct Stranger {
     pub(crate) socket: TcpStream,
     pub(crate) buffer: BytesMut,
@@ -258,11 +258,11 @@ impl Stranger {
         self.socket.write_all(bytes).await.unwrap();
     }
 
-    /// Everything that comes until the other side hangs up.
+    /// Reads until the other side closes the connection.
     pub(crate) async fn read_to_end(&mut self) -> Vec<u8> {
         let mut all = Vec::new();
         let read = tokio::time::timeout(Duration::from_secs(10), self.socket.read_to_end(&mut all)).await;
-        let _ = read.expect("the other side never hung up"); // a reset is an end, too
+        let _ = read.expect("the other side never hung up"); // a reset also counts as closed
         all
     }
 
@@ -281,7 +281,7 @@ impl Stranger {
         }
     }
 
-    /// Says hello; the frame that answers.
+    /// Sends the handshake and returns the reply frame.
     pub(crate) async fn greet(&mut self, hello: &Hello) -> Frame {
         let mut out = MAGIC.to_vec();
         hello.append_to(&mut out).unwrap();

@@ -1,4 +1,5 @@
-//! Whoever has no business here: other clusters, garbage, HTTP, the silent, the greedy; and guests, who have some.
+//! Connections from non-members: other clusters, garbage, HTTP, silent peers and oversized frames are refused, and
+//! guests are served.
 
 use crate::stand::{
     DROP, ECHO, Event, Node, Stranger, eventually, id, meet, on_each_placement, quick, run, start,
@@ -34,7 +35,7 @@ fn a_node_of_another_cluster_is_refused_and_both_sides_know_why() {
         refused_with(&b, reason).await;
         assert!(!a.connected_to(2) && !b.connected_to(1));
         assert!(b.telemetry.handshakes_refused.value() > 0 && b.telemetry.links_opened.value() == 0);
-        // Once it has joined, it gets in.
+        // Once both are in the same cluster, the connection is accepted.
         *b.stand.cluster.lock().unwrap() = ClusterId([7; 16]);
         eventually("it is let in", async || a.connected_to(2) && b.connected_to(1)).await;
         a.stop().await;

@@ -1,6 +1,6 @@
-//! A machine is cloned with its disk, and the clone's node is started beside the original. It must find the original
-//! and end before it serves anything. A clone that cannot reach the original looks like a node that has moved with an
-//! old copy of its disk; `set_back` has what follows from an old copy.
+//! A machine is cloned with its disk, and the clone is started while the original runs. The clone must detect the
+//! original and exit before it serves anything. A clone that cannot reach the original looks like a node that has moved
+//! with an old copy of its disk; `set_back` covers old copies.
 
 use super::{Evidence, Fault, Happening, Kind, between};
 use crate::machine::Machine;
@@ -11,7 +11,7 @@ use std::rc::Rc;
 use std::time::Duration;
 use tokio::time::sleep;
 
-/// The clone has this long to end.
+/// How long to wait for the clone to exit.
 const ENDS_WITHIN: Duration = Duration::from_secs(1);
 /// Shorter than a start takes, so that the clone is switched off in time if another fault strikes the original.
 const LOOK_EVERY: Duration = Duration::from_millis(1);
@@ -50,7 +50,7 @@ impl Fault for Cloned {
     }
 }
 
-/// Waits for the end of the clone, as long as the original is well.
+/// Waits for the clone to exit, as long as the original is healthy.
 async fn watch(world: &World, original: u8, clone: &Machine) {
     let begun = world.now();
     while world.healthy().contains(&original) && !world.machine(original).was_unwell(begun, world.now()) {

@@ -1,4 +1,4 @@
-//! A disk takes no more, as when it is full: the node ends, and is started again later.
+//! A disk rejects all commits, as when it is full. The node exits and is restarted later.
 
 use super::{Evidence, Fault, Happening, Kind, between};
 use crate::world::World;

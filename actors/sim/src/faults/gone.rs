@@ -1,5 +1,5 @@
-//! A machine is gone for good: it is removed by force, or another takes its place, and the holders that are forced
-//! fetch what it had from the other replicas. As with a lost disk, not while another one's copies are missing.
+//! A machine is lost permanently and is removed or replaced by force. The new holders rebuild its partitions from the
+//! other replicas. Like a disk loss, this fault is skipped while another machine's copies are missing.
 
 use super::{Evidence, Fault, Happening, Kind, between};
 use crate::history::MachineEvent;
@@ -13,8 +13,8 @@ struct Gone;
 
 inventory::submit!(Kind(&Gone));
 
-/// How often an operator tries before it is taken for back: it is not down for all yet, or a claimant cannot be
-/// reached.
+/// How often the operator tries the change before the machine is brought back. An attempt fails if not all nodes see
+/// the machine as down yet, or if the claimant is unreachable.
 const ATTEMPTS: usize = 30;
 
 impl Fault for Gone {
@@ -30,7 +30,7 @@ impl Fault for Gone {
         Box::pin(async move {
             let healthy = world.healthy();
             let invited = world.invited.borrow().clone();
-            // The first is everybody's seed; three have to be left.
+            // Node 1 is the seed of all others, and three nodes must remain.
             let victims: Vec<u8> = healthy.iter().copied().filter(|number| *number != 1).collect();
             let unsound = invited.len() < 5 || !world.copies_are_sound();
             let Some(victim) = draw.pick(&victims).copied().filter(|_| !unsound) else { return false };
@@ -54,7 +54,7 @@ impl Fault for Gone {
                 if let Some(at) = at
                     && world.change(at, change.clone()).await.is_ok()
                 {
-                    // What it took in after all, if somebody had started it meanwhile, is lost with it.
+                    // If the node was restarted meanwhile, the writes that it accepted are lost too.
                     let at = world.now();
                     world.history.borrow_mut().wipes.push(MachineEvent { node: victim, at });
                     world.count("machines removed");
@@ -64,8 +64,8 @@ impl Fault for Gone {
                     break;
                 }
             }
-            // Nobody could be told in time, or the word of it was lost: it comes back as it was, and may be removed
-            // later than it was asked for, with what it takes in until then.
+            // The change did not succeed in time, or its reply was lost. The machine returns with its data, but may
+            // still be removed later, together with the writes that it accepts until then.
             let at = world.now() + Duration::from_secs(60);
             world.history.borrow_mut().wipes.push(MachineEvent { node: victim, at });
             world.invited.borrow_mut().push(victim);

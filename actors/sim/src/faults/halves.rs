@@ -1,4 +1,4 @@
-//! The nodes fall into two groups that cannot reach each other.
+//! The nodes are split into two groups that cannot reach each other.
 
 use super::{Evidence, Fault, Happening, Kind, between};
 use crate::world::World;

@@ -1,4 +1,4 @@
-//! An operator lets all transfers rest for a while: what stand-ins took stays where it is.
+//! An operator pauses all transfers for a while, so hinted data stays on the fallbacks.
 
 use super::{Evidence, Fault, Happening, Kind, between};
 use crate::world::World;

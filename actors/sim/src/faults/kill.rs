@@ -1,4 +1,4 @@
-//! A process is killed, and started again later; what the disk has stays.
+//! A process is killed and restarted later. Its disk keeps all data.
 
 use super::{Evidence, Fault, Happening, Kind, between};
 use crate::world::World;

@@ -1,5 +1,5 @@
-//! Everything that one node sends is held up for some seconds, and then arrives, just before its connections would be
-//! given up. So its writes reach their replicas after they were repeated elsewhere, and after newer ones.
+//! All packets of one node are delayed for some seconds, and arrive just before its connections would time out. Its
+//! writes therefore reach their replicas after their retries and after newer writes.
 
 use super::{Evidence, Fault, Happening, Kind, between};
 use crate::world::World;

@@ -1,4 +1,4 @@
-//! One direction of one link takes long, and differently for each packet.
+//! One direction of one link has a high latency that varies from packet to packet.
 
 use super::{Evidence, Fault, Happening, Kind, between};
 use crate::world::World;

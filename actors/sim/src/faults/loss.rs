@@ -1,4 +1,4 @@
-//! Packets are lost, so they come late, on every link.
+//! All links lose packets, which are retransmitted and arrive late.
 
 use super::{Evidence, Fault, Happening, Kind, between};
 use crate::world::World;

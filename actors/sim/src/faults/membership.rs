@@ -1,4 +1,4 @@
-//! No fault, but what makes all others worse: a node joins or leaves, or moves to another location.
+//! A node joins, leaves, or changes its location. This is not a failure, but it makes all faults harder to handle.
 
 use super::{Evidence, Fault, Happening, Kind, between};
 use crate::world::World;
@@ -51,20 +51,21 @@ impl Fault for Membership {
     }
 }
 
-/// A machine that was never there: who was removed and is started again serves what it has until it is told.
+/// A machine that has never run. A removed node is unsuitable: after a restart it serves its old data until it learns
+/// of its removal.
 pub(crate) fn spare(world: &World) -> Option<u8> {
     let invited = world.invited.borrow();
     let is_new = |number: &u8| !invited.contains(number) && world.machine(*number).starts.get() == 0;
     (1..=world.plan().nodes()).find(is_new)
 }
 
-/// Starts a node that joins, and has its join committed at another, in the place of a third if one is named. Whether
-/// that was done.
+/// Starts node `number` and commits its join at node `at`, as a replacement for `replaced` if given. Returns whether
+/// the commit succeeded.
 pub(crate) async fn take_in(world: &Rc<World>, draw: &mut Draw, at: u8, number: u8, replaced: Option<u8>) -> bool {
     world.note(&format!("n{number} is to join, in the place of {replaced:?}"));
     world.invited.borrow_mut().push(number);
     world.start(number);
-    // The seeds take it in; somebody has to commit that.
+    // The node stages its join through the seeds; an operator must commit it.
     for _ in 0..20 {
         world.while_faults(between(draw, 200, 1000)).await;
         let staged = |kind: &str| {

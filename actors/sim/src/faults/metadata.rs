@@ -1,4 +1,5 @@
-//! No fault, but what others are to do no harm to: somebody writes and removes metadata at any node that serves.
+//! Writes and removes metadata at random serving nodes. This is not a failure, but load that must survive the other
+//! faults.
 
 use super::{Evidence, Fault, Happening, Kind, between};
 use crate::history::{METADATA_NAMESPACE, MetadataChange};
@@ -46,13 +47,14 @@ async fn one_change(world: &Rc<World>, draw: &mut Draw) -> bool {
     change_at(world, node, key, puts).await
 }
 
-/// Writes a new value, or removes what is there. Says whether the node said that this is kept.
+/// Writes a new value if `puts` is set, and otherwise removes the entry. Returns whether the node acknowledged the
+/// change.
 pub(super) async fn change_at(world: &Rc<World>, node: u8, key: String, puts: bool) -> bool {
     let machine = world.machine(node);
     let Some(core) = machine.core().filter(|core| !core.is_outside()) else { return false };
     let number = world.history.borrow().metadata.len();
     let value = puts.then(|| format!("value-{number}"));
-    // What is replaced or removed is what the node knows at the very moment.
+    // The change replaces or removes exactly the values that the node knows when it applies the change.
     let gone: Arc<Mutex<Vec<String>>> = Arc::default();
     let (told, written) = (gone.clone(), value.clone());
     let at = world.now();

@@ -1,5 +1,5 @@
-//! What goes wrong: a file for each kind, and no list to keep. A kind says what it does once, and mends it after a
-//! while; when, where and how often is drawn from the seed.
+//! The faults: one file per kind, each registering itself. A kind defines how to inject the fault once and undo it
+//! after a while. Time, place and frequency are drawn from the seed.
 
 use crate::world::World;
 use ringwork_core::module::testing::Draw;
@@ -13,32 +13,32 @@ automod::dir!("src/faults");
 pub trait Fault: Sync {
     /// Its name, in plans and in reports.
     fn name(&self) -> &'static str;
-    /// Whether a run in which only this kind happened shows that it did.
+    /// Whether the counters of a run with only this kind of fault show that it had an effect.
     fn is_seen_in(&self, evidence: &Evidence) -> bool;
-    /// Does it, waits as long as it is to last or until [`World::while_faults`] says that faults are over, and mends
-    /// it. False: it could not be done now, and nothing was changed.
+    /// Injects the fault, waits for its duration with [`World::while_faults`], which returns early when the fault phase
+    /// ends, and undoes it. Returns false if the fault was not possible now and nothing was changed.
     fn happen<'a>(&'a self, world: &'a Rc<World>, draw: &'a mut Draw) -> Happening<'a>;
 }
 
-/// What can be counted of a run's faults, by what it is.
+/// Counters of the effects of a run's faults, by name.
 pub type Evidence = BTreeMap<&'static str, u64>;
 
-/// A fault that goes on.
+/// A fault in progress.
 pub type Happening<'a> = std::pin::Pin<Box<dyn Future<Output = bool> + 'a>>;
 
-/// A kind that its file has submitted.
+/// The registration of a kind of fault.
 pub struct Kind(pub &'static dyn Fault);
 
 inventory::collect!(Kind);
 
-/// All kinds, by name.
+/// All kinds, sorted by name.
 pub fn all() -> Vec<&'static dyn Fault> {
     let mut all: Vec<&'static dyn Fault> = inventory::iter::<Kind>.into_iter().map(|kind| kind.0).collect();
     all.sort_by_key(|fault| fault.name());
     all
 }
 
-/// Some time between these.
+/// A random duration from `least_ms` to `most_ms`.
 pub fn between(draw: &mut Draw, least_ms: u64, most_ms: u64) -> Duration {
     Duration::from_millis(least_ms + draw.below(most_ms - least_ms + 1))
 }

@@ -1,4 +1,4 @@
-//! Two nodes cannot reach each other, and everybody else can reach both.
+//! Two nodes cannot reach each other, but all other nodes can reach both.
 
 use super::{Evidence, Fault, Happening, Kind, between};
 use crate::world::World;

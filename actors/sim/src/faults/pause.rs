@@ -1,4 +1,4 @@
-//! A process stands still for a while, as under SIGSTOP or a long collection of garbage.
+//! A process is paused for a while, as by SIGSTOP or a long garbage collection.
 
 use super::{Evidence, Fault, Happening, Kind, between};
 use crate::world::World;

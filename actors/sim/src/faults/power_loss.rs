@@ -1,4 +1,4 @@
-//! A machine loses power, and with it an end of what was not synced; nobody is told.
+//! A machine loses power and a suffix of its unsynced commits. Its peers are not notified.
 
 use super::{Evidence, Fault, Happening, Kind, between};
 use crate::world::World;
@@ -23,7 +23,7 @@ impl Fault for PowerLoss {
         Box::pin(async move {
             let healthy = world.healthy();
             let last = world.history.borrow().power_losses.last().map(|loss| loss.at);
-            // Copies that are lost one after the other before any was synced are lost for good: no fault for a test.
+            // Power losses in quick succession could destroy all copies before any is synced, which tests nothing.
             let soon = last.is_some_and(|at| world.now() < at + Duration::from_secs(8));
             let Some(number) = draw.pick(&healthy).copied().filter(|_| world.down() < 1 && !soon) else {
                 return false;

@@ -1,5 +1,5 @@
-//! All replicas of a key are cut off, each alone, and come back while transfers rest: for a while only stand-ins have
-//! what was written meanwhile, and they have to be asked.
+//! Each replica of a key is isolated, and all return while transfers are paused. For a while only fallbacks have the
+//! writes made in the meantime, so reads must ask them.
 
 use super::handoff_paused::set_paused;
 use super::{Evidence, Fault, Happening, Kind, between};
@@ -14,8 +14,8 @@ struct ReplicasAway;
 
 inventory::submit!(Kind(&ReplicasAway));
 
-/// How often the key is read when all are back, and the time between: at first close together, since between who is
-/// seen up again and what it is told to lack there must be no moment in which it counts as complete.
+/// The number and spacing of reads after the replicas return. The first reads are close together, to check that a
+/// replica never counts as complete between being seen as up and learning which data it lacks.
 const CLOSE_READS: u64 = 32;
 const CLOSE_READ_PAUSE: Duration = Duration::from_millis(25);
 const READS: u64 = 56;

@@ -1,4 +1,4 @@
-//! All connections between two nodes end at once, with what is on its way, and new ones can be made at once.
+//! All connections between two nodes are reset, and data in flight is lost. The nodes can reconnect immediately.
 
 use super::{Evidence, Fault, Happening, Kind};
 use crate::world::World;

@@ -1,5 +1,5 @@
-//! An old copy of a machine's disk is put back, whole, and its node started over it: it lacks what was written since,
-//! and its vnodes have counted less than others have seen of them. What is lost with that is what a lost disk loses.
+//! A node is restarted on an old snapshot of its whole disk. It lacks the later writes, and its vnodes' counters are
+//! behind the dots that other nodes have seen. The oracle treats this like a lost disk.
 
 use super::{Evidence, Fault, Happening, Kind, between};
 use crate::history::MachineEvent;
@@ -24,7 +24,7 @@ impl Fault for SetBack {
         Box::pin(async move {
             let healthy = world.healthy();
             let Some(number) = draw.pick(&healthy).copied().filter(|_| world.down() < 1) else { return false };
-            // Of a node that does not run: copied from a running one, the files would not be of one moment.
+            // Kill the node first: a copy of a running node's files would be inconsistent.
             world.machine(number).kill(&world.around).await;
             let copy = world.machine(number).disk.copy();
             world.start(number);

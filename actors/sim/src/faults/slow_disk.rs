@@ -1,4 +1,4 @@
-//! Every commit of one disk takes long.
+//! Every commit of one disk is delayed.
 
 use super::{Evidence, Fault, Happening, Kind, between};
 use crate::world::World;

@@ -1,4 +1,4 @@
-//! A process gets a tenth of the time that it wants.
+//! A process is scheduled only a tenth of the time.
 
 use super::{Evidence, Fault, Happening, Kind, between};
 use crate::world::World;

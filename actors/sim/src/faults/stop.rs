@@ -1,4 +1,4 @@
-//! A node is stopped in peace, as for an upgrade, and started again later.
+//! A node is stopped gracefully, as for an upgrade, and restarted later.
 
 use super::{Evidence, Fault, Happening, Kind, between};
 use crate::world::World;

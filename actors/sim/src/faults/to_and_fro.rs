@@ -1,5 +1,5 @@
-//! A node joins and is sent away again while the others still give it what it was to have, and one of these hears late
-//! of both: what it was given goes back to nodes that go on giving.
+//! A node joins and leaves again while partitions are still being transferred to it, and one sender learns of both
+//! changes late. The node therefore hands data back to nodes that are still sending.
 
 use super::{Evidence, Fault, Happening, Kind, between};
 use crate::faults::membership::{spare, take_in};
@@ -14,7 +14,7 @@ struct ToAndFro;
 
 inventory::submit!(Kind(&ToAndFro));
 
-/// How often it is looked whether anybody gives, and how long at most.
+/// The maximum number of polls for a running transfer, and their interval.
 const LOOKS: usize = 2000;
 const LOOK_PAUSE: Duration = Duration::from_millis(1);
 
@@ -41,7 +41,7 @@ impl Fault for ToAndFro {
             let (joined, giver) = futures_util::future::join(joins, stall_a_giver(world, at, number)).await;
             let Some(giver) = giver.filter(|_| joined) else { return joined };
             world.count("stalled givers");
-            // So that all has been sent that is sent without an answer.
+            // Let the sender send all that it can without an acknowledgement.
             world.while_faults(between(draw, 10, 250)).await;
             let _ = world.change(at, Change::Leave { node: Some(format!("n{number}")) }).await;
             world.while_faults(between(draw, 2000, 6000)).await;
@@ -51,7 +51,7 @@ impl Fault for ToAndFro {
     }
 }
 
-/// Waits until a node other than the claimant sends the new one anything, and lets its connections stall.
+/// Waits until a node other than the claimant has a transfer to the new node, and stalls that sender's connections.
 async fn stall_a_giver(world: &Rc<World>, claimant: u8, to: u8) -> Option<u8> {
     for _ in 0..LOOKS {
         let giver = world.machines.iter().filter(|machine| machine.number != claimant).find(|machine| {

@@ -1,6 +1,6 @@
-//! What a node wrote last to the metadata is known to one other, which is cut off, when the first loses its disk and
-//! goes on writing in a new life. What the old life wrote last comes back with the other; the rest has never seen it,
-//! and it must not count as seen because they know what that life wrote before, and the life that followed.
+//! A node's last metadata write reaches only one other node, which is then isolated. The writer loses its disk and
+//! writes again in a new life. When the isolated node returns with that last write, the other nodes must not treat it
+//! as already seen, although they know both earlier writes of the old life and writes of the new one.
 
 use super::metadata::change_at;
 use super::{Evidence, Fault, Happening, Kind, between};
@@ -15,7 +15,7 @@ struct UnheardLife;
 
 inventory::submit!(Kind(&UnheardLife));
 
-/// How often it is looked whether the other has heard, or the new life serves.
+/// The poll interval while waiting for a value to reach a node, or for the restarted writer to serve.
 const LOOK_EVERY: Duration = Duration::from_millis(100);
 const LOOKS_MAX: usize = 60;
 

@@ -1,6 +1,6 @@
-//! A machine loses its disk, and comes back as the same node with an empty one: its node fetches what it holds from the
-//! other replicas. Not while another one does, and what is unsynced elsewhere is let become synced first: copies that
-//! are lost one after the other are lost for good.
+//! A machine loses its disk and returns as the same node with an empty one, then rebuilds its partitions from the other
+//! replicas. The fault is skipped while another node rebuilds or has not had time to sync, because losing copies in
+//! quick succession loses data permanently.
 
 use super::{Evidence, Fault, Happening, Kind, between};
 use crate::history::MachineEvent;
@@ -29,8 +29,8 @@ impl Fault for Wipe {
             let at = world.now();
             world.history.borrow_mut().wipes.push(MachineEvent { node: number, at });
             world.count("disks lost");
-            // The first of the seeds would found a cluster of its own if its ring were gone, or ask itself; and who
-            // is alone has nobody to ask.
+            // Without its ring, the first seed would found a new cluster or ask itself, and a single node would have no
+            // other node to ask.
             let alone = world.invited.borrow().len() < 2;
             world.machine(number).wipe(&world.around, number == 1 || alone || draw.one_in(2)).await;
             world.while_faults(between(draw, 500, 8000)).await;

@@ -1,5 +1,5 @@
-//! What a client was told stands, stands: when everything has healed, every node shows it. Unless it was deleted, or
-//! every copy that was acknowledged was on a machine that died before it had synced.
+//! After healing, every node returns every acknowledged write, unless the write was deleted or all its confirmed copies
+//! may have been lost, for example in a power loss before the sync.
 
 use super::{Invariant, Promise};
 use crate::history::{History, Outcome, Seen, WriteFacts};

@@ -1,4 +1,4 @@
-//! What waits for the disk stays within its bounds, give or take the one turn that is let in at the brink.
+//! The commit queue stays within its limits, apart from the one turn that is admitted just below them.
 
 use super::{Invariant, Promise};
 use crate::world::World;
@@ -19,7 +19,7 @@ impl Invariant for BoundedQueues {
             let Some(core) = machine.core() else { continue };
             let (writes, bytes) = core.storage.waiting();
             let limits = core.storage.limits();
-            // A turn that began before the bound was reached is always taken in.
+            // A turn that began before the limit was reached is always accepted.
             if writes > limits.writes_max + TURN_ITEMS_MAX * 4 || bytes > limits.bytes_max * 2 {
                 return Err(format!("n{}: {writes} writes of {bytes} bytes wait for the disk", machine.number));
             }

@@ -1,7 +1,6 @@
-//! A holder that counts as complete has what was confirmed in its partition by whoever held it then: that is what
-//! "complete" means, and what makes its "not found" count. Looked at when partitions have changed hands. What stand-ins
-//! confirmed is not looked for: a holder that others took for down cannot know of it yet. What was on a machine that
-//! died before it had synced, or lost its disk, does not count.
+//! A complete replica has every write that a holder of its partition has confirmed. That is why its "not found" can be
+//! trusted. Checked after ownership changes. Writes confirmed by fallbacks are exempt, since a holder that was seen as
+//! down cannot know of them yet. So are copies lost with a disk or in a power loss before the sync.
 
 use super::{Invariant, Promise};
 use crate::history::History;
@@ -18,7 +17,7 @@ struct CompleteHasAll {
     looked: Duration,
 }
 
-/// A scan of everything: not at every look.
+/// The minimum interval between checks, since each scans all data.
 const LOOK_PAUSE: Duration = Duration::from_millis(300);
 
 inventory::submit!(Promise(|| Box::new(CompleteHasAll::default())));

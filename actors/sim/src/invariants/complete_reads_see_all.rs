@@ -1,6 +1,6 @@
-//! A read of r = 2 that does not say "degraded" shows every write that two replicas had acknowledged before it began.
-//! What stand-ins took while others could not be reached, it shows once all nodes see each other again: before that,
-//! nobody on this side of a cut can know of it.
+//! A read with r = 2 that is not degraded returns every write that two replicas acknowledged before the read began.
+//! Writes accepted by fallbacks are required only once all nodes see each other again, since nodes on the other side of
+//! a cut cannot know of them earlier.
 
 use super::{Invariant, Promise};
 use crate::history::{Forget, History, NewlyEnded, Operation, Outcome, Record, Seen, WriteFacts};
@@ -20,7 +20,7 @@ impl Invariant for CompleteReadsSeeAll {
 
     fn holds(&mut self, world: &World) -> Result<(), String> {
         let history = world.history.borrow();
-        // Those that are under way are looked at when they have ended.
+        // Requests in progress are checked once they have ended.
         let ended = self.0.of(&history);
         let reads: Vec<&Record> = ended
             .into_iter()
@@ -41,8 +41,8 @@ impl Invariant for CompleteReadsSeeAll {
     }
 }
 
-/// What a read should have shown of what was acknowledged before `before`, and did not. `whole`: what stand-ins had
-/// taken could be known, too.
+/// Describes a write acknowledged before `before` that the read should have returned but did not. With `whole`, writes
+/// accepted by fallbacks are required too.
 pub(crate) fn lacks(
     history: &History,
     read: &Record,
@@ -57,7 +57,7 @@ pub(crate) fn lacks(
         if facts.key != *key || facts.deleted || facts.acknowledged.is_none_or(|at| at >= before) {
             return false;
         }
-        // One copy of two that is gone with a machine's unsynced commits is missed until there is anti-entropy.
+        // If one of two copies was lost with unsynced commits, reads may miss the write until anti-entropy runs.
         let unhurt = !history.is_hurt(facts) && (whole || facts.primaries >= 2);
         let reachable = unhurt || history.sure_primaries(facts) >= 2;
         let sure = facts.w + r > 3 && reachable && !history.copies_lost(facts);

@@ -1,7 +1,6 @@
-//! Who confirmed a write has it: whenever a node's process has gone, partitions have changed hands, and when
-//! everything has healed, an acknowledged write is in the partitions of the holders that confirmed it, and in as many
-//! as had to confirm it, on whichever disks and in whichever generations; data moves by handoff. What was on a
-//! machine that died before it had synced, or lost its disk, does not count.
+//! An acknowledged write is stored in every partition whose holder confirmed it, and in at least w partitions. Any disk
+//! and any generation counts, since handoff moves data. Copies lost with a disk or in a power loss before the sync are
+//! exempt. Checked after a process ends, after ownership changes, and after healing.
 
 use super::{Invariant, Promise};
 use crate::history::History;
@@ -15,17 +14,17 @@ use std::time::Duration;
 
 #[derive(Default)]
 struct ConfirmedIsKept {
-    /// By machine, in which of its lives it was looked at last.
+    /// By machine, its number of starts at the last check.
     looked_at: BTreeMap<u8, u32>,
-    /// How often partitions had changed hands when it was looked last, and when that was.
+    /// The number of ownership changes at the last check, and the time of that check.
     hops: u64,
     looked: Duration,
 }
 
-/// Partitions change hands one after the other: not after each of them.
+/// The minimum interval between checks, since ownership changes come in series.
 const LOOK_PAUSE: Duration = Duration::from_millis(800);
 
-/// How often partitions have changed hands, as the best informed node knows it.
+/// The number of ownership changes, according to the most up-to-date node.
 pub(crate) fn hops(world: &World) -> u64 {
     let known = |machine: &Machine| {
         let core = machine.core()?;
@@ -38,7 +37,7 @@ pub(crate) fn hops(world: &World) -> u64 {
 
 inventory::submit!(Promise(|| Box::new(ConfirmedIsKept::default())));
 
-/// In which partitions each write is.
+/// The partitions that contain each write, by serial.
 fn copies(world: &World) -> BTreeMap<u64, BTreeSet<Partition>> {
     let service = &world.around.service;
     let mut copies: BTreeMap<u64, BTreeSet<Partition>> = BTreeMap::new();
@@ -61,7 +60,7 @@ fn place_of(keyspace: &KeyspaceId) -> Option<(Partition, Generation)> {
     }
 }
 
-/// `whole`: what was lost with a disk has been fetched again.
+/// Checks all acknowledged writes. `whole` means that lost disks have been rebuilt.
 fn all_are_kept(world: &World, whole: bool) -> Result<(), String> {
     let copies = copies(world);
     if copies.is_empty() {

@@ -1,5 +1,5 @@
-//! A read that says "degraded", because too few replicas are sure to have everything, has asked everybody who may have
-//! something: when all nodes see each other, are connected, and all answer in time, it shows all that was acknowledged.
+//! A degraded read, for which too few replicas were complete, asks every node that may have data. So it returns all
+//! acknowledged writes if all nodes see each other, are connected, and answer in time.
 
 use super::complete_reads_see_all::lacks;
 use super::{Invariant, Promise};
@@ -12,7 +12,7 @@ use std::time::Duration;
 #[derive(Default)]
 struct DegradedReads {
     reads: NewlyEnded,
-    /// When two nodes were last seen without a connection: they may see each other up by a third one's word.
+    /// The last time at which two nodes had no connection. They may still see each other as up through a third node.
     apart: Duration,
 }
 
@@ -25,9 +25,9 @@ fn all_are_connected(world: &World) -> bool {
     })
 }
 
-/// Who did not answer by then is taken for unreachable.
+/// A read that took longer may have given up on a node as unreachable.
 const ALL_ANSWERED_WITHIN: Duration = Duration::from_millis(900);
-/// Until everybody knows who has something of others.
+/// The time that all nodes need to learn which nodes have hinted data.
 const KNOWN_AFTER: Duration = Duration::from_secs(3);
 
 inventory::submit!(Promise(|| Box::new(DegradedReads::default())));

@@ -1,4 +1,4 @@
-//! No node is twice in the active list of a key while enough nodes are up to avoid it.
+//! No node appears twice in a key's active preference list while enough nodes are up to avoid it.
 
 use super::{Invariant, Promise};
 use crate::world::World;

@@ -1,4 +1,4 @@
-//! Where almost nothing was served, nothing else that held means anything.
+//! A run must serve a minimum number of requests; otherwise the other invariants hold trivially.
 
 use super::{Invariant, Promise};
 use crate::last_look::End;

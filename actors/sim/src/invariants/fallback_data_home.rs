@@ -1,5 +1,5 @@
-//! When everything has healed, nothing is left where it does not belong: no hints, no half of a transfer, nothing on
-//! the disk of a node that does not hold the partition.
+//! After healing, no hints and no unfinished transfers remain, and no node stores data of a partition that it does not
+//! hold.
 
 use super::{Invariant, Promise};
 use crate::last_look::End;

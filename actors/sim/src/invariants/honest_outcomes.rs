@@ -1,5 +1,4 @@
-//! Refused means that nothing was written and nothing will be. And no client gets an answer that the routes do not
-//! have.
+//! A refused write never takes effect, and no client gets an answer that the API does not define.
 
 use super::{Invariant, Promise};
 use crate::history::{Outcome, Record, Seen};

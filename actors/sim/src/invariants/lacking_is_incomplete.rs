@@ -1,5 +1,5 @@
-//! Who has not got what it holds, because its disk is lost or ownership was forced to it, does not count as
-//! complete: its "not found" means nothing.
+//! A holder that lacks a partition's data, after a disk loss or a forced ownership change, does not count as complete,
+//! since its "not found" cannot be trusted.
 
 use super::{Invariant, Promise};
 use crate::world::World;

@@ -1,5 +1,5 @@
-//! When everything has healed, all members have the same metadata; nothing that was removed or replaced has come back,
-//! and what nobody removed or replaced is there.
+//! After healing, all members have the same metadata. No removed or replaced value has reappeared, and all other values
+//! are present.
 
 use super::{Invariant, Promise};
 use crate::history::{METADATA_NAMESPACE, MetadataChange};
@@ -39,8 +39,8 @@ impl Invariant for MetadataConverges {
         let stands: BTreeSet<String> =
             versions.map(|(_, _, version)| String::from_utf8_lossy(&version.value).into_owned()).collect();
         let history = world.history.borrow();
-        // What was kept on a disk that is lost by now, or by a node that is no member any more, may be known to nobody,
-        // unless somebody was seen to have it.
+        // A change may be lost if its node has since lost its disk or left the cluster, unless the value was observed
+        // on another node.
         let gone = |node: u8, at: Duration| {
             !members.contains(&node) || history.wipes.iter().any(|wipe| wipe.node == node && wipe.at >= at)
         };

@@ -1,6 +1,6 @@
-//! What a node knows of the ring never goes backward: neither the epoch, nor who holds a partition; and not over a
-//! restart either, since a node keeps what it knows before it acts on it. Who has lost the file of it with its disk,
-//! and with it perhaps what nobody else was told yet, begins anew.
+//! A node's ring epoch and partition ownership never go backward. This also holds across restarts, since a node
+//! persists its ring before it acts on it. The check starts over when a node loses its ring file, which may contain
+//! changes that no other node knows yet.
 
 use super::{Invariant, Promise};
 use crate::world::World;
@@ -8,7 +8,7 @@ use ringwork_core::ids::ClusterId;
 use ringwork_core::cluster::membership::Ownership;
 use std::collections::BTreeMap;
 
-/// In which cluster, and how often the machine's file was lost before.
+/// The node's cluster, and how often its ring file has been lost.
 type Life = (ClusterId, u64);
 
 #[derive(Default)]
@@ -32,7 +32,7 @@ impl Invariant for NeverBackward {
             let life = (state.cluster(), machine.rings_lost.get());
             let now = (life, state.target().key().epoch, state.ownership().to_vec());
             let before = self.known.insert(machine.number, now.clone());
-            // Taken in by another cluster, a node begins anew.
+            // The check starts over when a node joins another cluster.
             let Some((_, epoch, ownership)) = before.filter(|(life, ..)| *life == now.0) else { continue };
             if now.1 < epoch {
                 return Err(format!("n{} went from epoch {epoch} to {}", machine.number, now.1));

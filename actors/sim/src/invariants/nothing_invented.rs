@@ -1,4 +1,4 @@
-//! What is shown was written, once, under that key; and what was deleted stays away.
+//! Reads return only values that were written under that key, each at most once, and no deleted values.
 
 use super::{Invariant, Promise};
 use crate::history::{Operation, Outcome, Seen};

@@ -1,5 +1,5 @@
-//! Of one epoch there is one target, and of one (fence, hop) of a partition one holder, whoever is asked and whenever;
-//! when everything has healed, all nodes have the same ring.
+//! On all nodes and at all times, an epoch has one target, and a partition's (fence, hop) has one holder. After
+//! healing, all nodes have the same ring.
 
 use super::{Invariant, Promise};
 use crate::last_look::End;
@@ -26,7 +26,7 @@ impl Invariant for OneRing {
             let state = view.state();
             let cluster = state.cluster();
             if state.members().count() < 2 {
-                continue; // not taken in yet: a ring of its own
+                continue; // the node has not joined yet and has its own ring
             }
             for partition in (0..state.size().count()).map(|number| Partition(number as u16)) {
                 let Some(ownership) = state.ownership().get(usize::from(partition.0)) else { continue };

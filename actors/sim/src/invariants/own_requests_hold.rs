@@ -1,4 +1,4 @@
-//! What a service says itself of the requests that only it knows.
+//! Runs a service's own checks of its service-specific requests.
 
 use super::{Invariant, Promise};
 use crate::last_look::End;

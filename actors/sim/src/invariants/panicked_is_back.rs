@@ -1,5 +1,5 @@
-//! A vnode that panicked, or could not be started, is back within a second after its pause, unless its process did not
-//! run as it wants, or its disk fails.
+//! A vnode that panicked or failed to start runs again within a second after its backoff, unless its process was paused
+//! or starved, or its disk is faulty.
 
 use super::{Invariant, Promise};
 use crate::world::World;
@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-/// By machine, life, service and partition: until when it rested, as it was last seen.
+/// The end of each vnode's backoff at the last check, by machine, life, service and partition.
 #[derive(Default)]
 struct PanickedIsBack {
     seen: BTreeMap<(u8, u32, &'static str, Partition), Duration>,

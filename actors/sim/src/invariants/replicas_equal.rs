@@ -1,5 +1,5 @@
-//! When everything has healed and every key was read, the holders of a key have the same items of it, byte for byte.
-//! (Without the reads: once there is anti-entropy.)
+//! After healing and a read of every key, the holders of a key have identical items. (Convergence without reads, by
+//! anti-entropy, is checked in `last_look`.)
 
 use super::{Invariant, Promise};
 use crate::last_look::End;
@@ -25,7 +25,7 @@ impl Invariant for ReplicasEqual {
                     .keys()
                     .chain(theirs.keys())
                     .filter(|item| ours.get(*item) != theirs.get(*item))
-                    // Until there is anti-entropy.
+                    // Skip items that only anti-entropy repairs.
                     .filter(|item| replicas.iter().all(|(_, items)| mends(items.get(*item))))
                     .collect();
                 if !differing.is_empty() {

@@ -1,4 +1,4 @@
-//! A request has ended a tenth of a second after its time is over, unless its node stood still, starved or died.
+//! A request ends within 100 ms after its deadline, unless its node was paused, starved or killed.
 
 use super::{Invariant, Promise};
 use crate::history::Record;

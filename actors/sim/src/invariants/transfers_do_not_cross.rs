@@ -1,6 +1,6 @@
-//! A partition does not travel both ways between two nodes: the holder that takes in what its new owner has kept for it
-//! stops passing the partition on, and begins again when it has that, too. Otherwise it says that it has sent
-//! everything while some of it is still coming to it.
+//! A partition is never transferred in both directions between two nodes at once. A holder that receives hinted data
+//! from the new owner stops its ownership transfer, and restarts it when that data has arrived. Otherwise it would
+//! report that it has sent everything while data is still coming in.
 
 use super::{Invariant, Promise};
 use crate::world::World;
@@ -10,13 +10,13 @@ use ringwork_runtime::context::handoff_monitor::Direction;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// By machine, life and partition: since when both run.
+/// The time since which both transfers have been running, by machine, life and partition.
 #[derive(Default)]
 struct TransfersDoNotCross {
     seen: BTreeMap<(u8, u32, Partition), Duration>,
 }
 
-/// A transfer that is told to end does so when its turn comes, and what it has begun with the disk may take a while.
+/// The time that a cancelled transfer may need to be scheduled and to finish its disk operations.
 const ENDS_WITHIN: Duration = Duration::from_millis(500);
 
 inventory::submit!(Promise(|| Box::new(TransfersDoNotCross::default())));
@@ -32,7 +32,7 @@ impl Invariant for TransfersDoNotCross {
             let Some(core) = machine.core() else { continue };
             let now = core.clock.moment();
             let running = core.handoff.snapshot().running;
-            // What was sent anything was accepted: an offer that is made and not answered does not matter.
+            // A transfer that has sent items was accepted. Unanswered offers do not matter.
             let given = running.iter().filter(|line| {
                 line.direction == Direction::Out
                     && line.kind == Kind::Ownership

@@ -1,5 +1,5 @@
-//! What a vnode keeps up of sums over its items is what building them anew gives: every building that replaces trees
-//! which were up to date compares the two.
+//! A vnode's incrementally updated hash trees equal trees built from its items. Every build that replaces up-to-date
+//! trees compares the two.
 
 use super::{Invariant, Promise};
 use crate::world::World;

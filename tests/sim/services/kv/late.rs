@@ -1,12 +1,11 @@
-//! Writes that must not overtake each other, and additions that must count once. Both are asked of a further replica
-//! where one is late, so every fault that holds a request back puts them to the test. It decides what is asked, and
-//! what must be true in the end:
+//! Writes that must not be reordered, and increments that must count once. Both are retried at another replica when one
+//! is slow, so every fault that delays a request tests them. This module generates the requests and checks at the end:
 //!
-//! - in a bucket where the latest value counts, no acknowledged write is replaced by one that was requested before it;
-//! - a counter stands at no less than what was acknowledged, and at no more than what was asked.
+//! - in a last-write-wins bucket, no acknowledged write is replaced by one that was requested before it;
+//! - a counter is at least the number of acknowledged increments, and at most the number of requested ones.
 //!
-//! What was late shows only where nothing was written after it, so each of many keys is written twice, some seconds
-//! apart.
+//! A delayed write is visible only if no later write replaces it, so each of many keys is written just twice, some
+//! seconds apart.
 
 use super::own::{Attempt, LOOK, Ledger, Shown, Told};
 use ringwork::kv::{BucketProps, Content, Deleted, KvFailure, KvStore, ObjectName, PutRequest, Request};
@@ -15,34 +14,34 @@ use ringwork_sim::service::OwnRequest;
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-/// Writes a value without having seen anything, where the latest one counts.
+/// Writes a value without a context in a last-write-wins bucket.
 const OVERWRITE: &str = "put where the latest value counts";
-/// Deletes without having seen anything, there. It is never the first write of a key.
+/// Deletes without a context in that bucket. It is never the first write of a key.
 const ERASE: &str = "erase";
 /// Adds one to a counter.
 const ADD: &str = "add one";
-/// How keys of these begin.
+/// The key prefixes of last-write-wins objects and of counters.
 const LATEST: &str = "own-latest-";
 const SUM: &str = "own-sum-";
-/// Two writes that begin so soon after each other are as good as simultaneous: each node has a clock of its own.
+/// Writes that start within this time count as concurrent, since each node has its own clock.
 const SIMULTANEOUS: Duration = Duration::from_secs(2);
 
-/// A key is written for the second time that long after the first: as soon as the order counts.
+/// The delay before the second write of a key: just long enough for the order to be guaranteed.
 const WRITTEN_AGAIN_AFTER: Duration = Duration::from_millis(2100);
 
-/// What every node shows in the end, by key: who wrote the value, or where the counter stands.
+/// The final read at each node, by key: the number of the request that wrote the value, or the counter's value.
 pub type InTheEnd = BTreeMap<String, Vec<(u8, Option<i64>)>>;
 
 /// The keys that were written.
 #[derive(Default)]
 pub struct Keys {
     count: usize,
-    /// Those that were written once, and when, by what is written.
+    /// The keys written only once so far, with the time of the write, by kind of request.
     once: BTreeMap<&'static str, VecDeque<(String, Duration)>>,
 }
 
 impl Keys {
-    /// One in four of the requests that a client of its own makes is one of these.
+    /// Replaces one in four service-specific requests with a request of this module.
     pub fn instead_of(&mut self, dice: u64, now: Duration) -> Option<OwnRequest> {
         let (kind, what) = match dice % 8 {
             0 => (LATEST, OVERWRITE),
@@ -61,7 +60,7 @@ impl Keys {
     }
 }
 
-/// Carries out such a request.
+/// Performs a request of this module.
 pub async fn ask(
     store: &KvStore,
     ledger: &Ledger,
@@ -117,17 +116,17 @@ async fn writer(store: &KvStore, request: &Request<'_>) -> Result<Option<i64>, K
     Ok(text.and_then(|text| text.parse().ok()))
 }
 
-/// Of which kind of object a name is.
+/// Whether a key belongs to this module.
 pub fn is_late(name: &str) -> bool {
     name.starts_with(LATEST) || name.starts_with(SUM)
 }
 
-/// The name of an object of this kind.
+/// The object name for a key of this module.
 pub fn name_of(key: &str) -> ObjectName {
     ObjectName::new("default", b"late", key.as_bytes()).unwrap()
 }
 
-/// Whether what the nodes show of a key in the end may be true.
+/// Checks the final reads of a key against its writes.
 pub fn check(
     key: &str,
     answers: &[(u8, Option<i64>)],

@@ -1,17 +1,17 @@
-//! What the simulator asks of the object store beside reads and careful writes: writes under contexts that have grown
-//! old, conditional writes, deletes; and the oracle for all of them. It decides what is asked, and what must be true of
-//! what was told. How it is asked is in `kv`.
+//! The object store's service-specific requests and their oracle: writes with stale contexts, conditional writes, and
+//! deletes. This module generates the requests and checks their outcomes; `kv` performs them.
 //!
-//! The oracle goes by what each writer had *seen*. Every value bears the number of the request that wrote it, every
-//! read shows which values there were, under which dots, and with which context. So it needs no model of the store:
+//! The oracle relies on what each writer had *seen*. Every value contains the number of the request that wrote it, and
+//! every read returns values, dots and a context. So the oracle needs no model of the store. It checks that:
 //!
-//! - one dot is one value, and one request is one value, whichever replicas were asked for it;
-//! - no value stands beside one whose writer had seen it: siblings are at most those who wrote without each other;
-//! - what was acknowledged is there, or somebody who had seen it wrote over it or deleted it, and that in turn is there
-//!   or was written over;
-//! - what an acknowledged write or delete had seen does not come back;
-//! - what was refused is nowhere; a condition that held holds of what the write left, and of two writes under one
-//!   condition that only one can fulfil both are acknowledged only at the same time, or in a network that is cut.
+//! - each dot and each request corresponds to one value, whichever replicas ran the request;
+//! - no value is a sibling of one whose writer had seen it: only concurrent writes become siblings;
+//! - an acknowledged value is present, or was replaced or deleted by a request that had seen it, whose own value is in
+//!   turn present or replaced;
+//! - values that an acknowledged write or delete had seen do not reappear;
+//! - a refused write never appears;
+//! - the result of an acknowledged conditional write is consistent with its condition, and two writes with mutually
+//!   exclusive conditions both succeed only if they are concurrent or the network is partitioned.
 
 use super::late;
 use ringwork::kv::{ConditionFailure, Object};
@@ -26,50 +26,50 @@ use std::time::Duration;
 
 /// Keys of this workload.
 const KEYS: u64 = 6;
-/// What tells them from those of all services.
+/// Distinguishes these keys from those of the common requests.
 pub const PREFIX: &str = "own-";
-/// Of so many reads of a key the contexts are kept, for writers who come late.
+/// The number of recent reads per key whose contexts are kept for stale writes.
 const KEPT_MAX: usize = 8;
 
 /// Reads, with r = 2.
 pub const READ: &str = "read";
-/// Reads at all replicas, in the end.
+/// Reads all replicas, in the final check.
 pub const LOOK: &str = "look";
-/// Writes over what a read has shown just before.
+/// Reads, then writes with the context of that read.
 pub const PUT: &str = "put";
-/// Writes under the context of a read of some time ago.
+/// Writes with the context of an earlier read.
 pub const STALE: &str = "put under an old context";
-/// Writes without having seen anything.
+/// Writes without a context.
 pub const BLIND: &str = "put under no context";
-/// Writes where nothing is (`If-None-Match: *`).
+/// Writes only if the object does not exist (`If-None-Match: *`).
 pub const CREATE: &str = "create";
-/// Writes where nothing has changed since a read, perhaps one of some time ago (`X-Riak-If-Not-Modified`).
+/// Writes only if the object is unchanged since a read, possibly an old one (`X-Riak-If-Not-Modified`).
 pub const REPLACE: &str = "replace";
-/// Deletes what a read has shown.
+/// Reads, then deletes with the context of that read.
 pub const DELETE: &str = "delete";
-/// Deletes whatever is there. Only under one key, because anything may be gone there.
+/// Deletes without a context. Used for one key only, because the oracle must accept any missing value there.
 pub const REMOVE: &str = "remove";
 
-/// Of a hundred requests so many are of each kind.
+/// The percentage of each kind of request.
 const SHARES: [(&str, u64); 8] =
     [(READ, 30), (PUT, 22), (STALE, 12), (BLIND, 4), (CREATE, 12), (REPLACE, 12), (DELETE, 6), (REMOVE, 2)];
 
-/// What a client was told.
+/// The outcome of a request, as the client sees it.
 #[derive(Clone, PartialEq, Debug)]
 pub enum Told {
-    /// It was done. By a write: whose nodes had confirmed then.
+    /// The request succeeded. For a write, contains the nodes that confirmed it.
     Done(Vec<String>),
     /// A condition does not hold; nothing was done.
     Condition(ConditionFailure),
-    /// Nothing was done, for whatever other reason.
+    /// The request was refused for another reason and had no effect.
     Refused(String),
     /// There was nothing to delete. Nothing was done.
     NotFound,
-    /// It may have been done.
+    /// The request may have taken effect.
     Unknown(String),
 }
 
-/// What a read showed: the context, and by dot who wrote each value.
+/// The result of a read: the context and, by dot, the number of the request that wrote each value.
 #[derive(Clone, PartialEq, Debug, Default)]
 pub struct Shown {
     context: CausalContext,
@@ -79,14 +79,14 @@ pub struct Shown {
 /// A request and what is known of it.
 #[derive(Clone, Debug)]
 pub struct Attempt {
-    /// Where and when it was begun.
+    /// The request with its node and start time.
     pub beginning: OwnBeginning,
     ended: Option<Duration>,
     all_up_since: Option<Duration>,
-    /// Under which context it wrote, and what that read had shown.
+    /// The read whose context the write used.
     seen: Shown,
     told: Option<Told>,
-    /// That what it wrote has the whole of `seen` in its history is known from the answer.
+    /// Whether the reply shows that the written object's history includes all of `seen`.
     full: bool,
     w: u8,
 }
@@ -117,7 +117,7 @@ impl Attempt {
         self.writes() && matches!(self.told, None | Some(Told::Done(_) | Told::Unknown(_)))
     }
 
-    /// What the history knows how to judge: whether what it was confirmed with may be lost.
+    /// The write in the form that the history needs to decide whether its confirmed copies may be lost.
     pub fn facts(&self) -> WriteFacts {
         let nodes = match &self.told {
             Some(Told::Done(nodes)) => nodes.clone(),
@@ -137,55 +137,56 @@ impl Attempt {
     }
 }
 
-/// Everything that was asked and told.
+/// The record of all requests and their outcomes.
 #[derive(Default)]
 pub struct Ledger(RefCell<Known>);
 
 #[derive(Default)]
 struct Known {
     attempts: Vec<Attempt>,
-    /// Under which dots somebody wrote: several where a replica was late and another was asked as well.
+    /// The dots of each request. There are several if a replica was slow and another one ran the request too.
     dots_of: BTreeMap<usize, BTreeSet<Dot>>,
-    /// Pairs that some read showed side by side, and the number of such a read.
+    /// Pairs of writes that a read returned as siblings, and the number of such a read.
     beside: BTreeMap<(usize, usize), usize>,
-    /// What reads of a key showed, the newest last.
+    /// The recent read results of each key, newest last.
     kept: BTreeMap<String, Vec<Shown>>,
-    /// What each node shows in the end, by key.
+    /// The final read at each node, by key.
     last: BTreeMap<String, Vec<(u8, Shown)>>,
-    /// Under which key which value was written with a dot, by whomever: also those that all services write.
+    /// The key and value written with each dot, including those of the common requests.
     value_of: BTreeMap<Dot, (String, String)>,
     /// See [`late`].
     late: late::Keys,
     /// See [`late`].
     in_the_end: late::InTheEnd,
-    /// What cannot be true, as it was found.
+    /// The violations found so far.
     wrong: Vec<String>,
 }
 
 impl Ledger {
-    /// What was asked under that number.
+    /// The request with this number.
     pub fn attempt(&self, number: usize) -> Attempt {
         self.0.borrow().attempts[number].clone()
     }
 
-    /// Something that no client should be told.
+    /// Records a reply that no client should get.
     pub fn wrong(&self, number: usize, what: &str) {
         let mut known = self.0.borrow_mut();
         let text = format!("#{number}: {what}: {:?}", known.attempts[number].beginning);
         known.wrong.push(text);
     }
 
-    /// Notes what a node shows in the end of a key of `late`'s.
+    /// Records a node's final read of a key of `late`.
     pub fn in_the_end(&self, key: &str, node: u8, shown: Option<i64>) {
         self.0.borrow_mut().in_the_end.entry(key.to_owned()).or_default().push((node, shown));
     }
 
-    /// Notes the dots of what anybody was shown under a key: a vnode has one counter for all of its keys.
+    /// Records the dots of any object returned to a client. All keys matter, since a vnode has one counter for all of
+    /// them.
     pub fn note_dots(&self, key: &str, object: &Object) {
         self.0.borrow_mut().note_dots(key, object);
     }
 
-    /// Notes what a read showed.
+    /// Records the result of a read.
     pub fn shown(&self, number: usize, object: &Object) -> Shown {
         let mut known = self.0.borrow_mut();
         let shown = known.shown(number, object);
@@ -202,13 +203,13 @@ impl Ledger {
         shown
     }
 
-    /// What a read of that key had shown some time ago.
+    /// The result of a random earlier read of the key.
     pub fn old(&self, key: &str, dice: u64) -> Option<Shown> {
         let known = self.0.borrow();
         Draw::from_seed(dice).pick(known.kept.get(key)?).cloned()
     }
 
-    /// Notes under which context it is about to write.
+    /// Records the context and the quorum with which a request is about to write.
     pub fn writes_under(&self, number: usize, seen: &Shown, w: u8) -> CausalContext {
         let mut known = self.0.borrow_mut();
         let attempt = &mut known.attempts[number];
@@ -217,7 +218,7 @@ impl Ledger {
         seen.context.clone()
     }
 
-    /// Notes what its client was told, and of a write what the object was then.
+    /// Records the outcome of a request and, for a write, the resulting object.
     pub fn told(&self, number: usize, told: Told, object: Option<&Object>) {
         let mut known = self.0.borrow_mut();
         known.attempts[number].told = Some(told);
@@ -246,7 +247,7 @@ impl Known {
         let mut values = BTreeMap::new();
         for sibling in object.siblings() {
             let text = String::from_utf8_lossy(&sibling.content.value).into_owned();
-            // What KvStore::delete writes has no text; its dot is enough.
+            // The tombstone of KvStore::delete has no text; its dot is enough.
             let Ok(writer) = text.parse::<usize>() else { continue };
             values.insert(sibling.dot, writer);
             let wrote = |attempt: &Attempt| attempt.key() == self.attempts[number].key() && attempt.writes();
@@ -270,14 +271,14 @@ impl Known {
         Shown { context: object.context(), values }
     }
 
-    /// What can be told of a write from the object that it left.
+    /// Checks a write against the object that it returned.
     fn left(&mut self, number: usize, object: &Object) {
         let shown = self.shown(number, object);
         let attempt = &mut self.attempts[number];
         attempt.full = shown.context.descends(&attempt.seen.context);
         let own = shown.values.iter().find(|(_, writer)| **writer == number).map(|(dot, _)| *dot);
         let Some(own) = own else {
-            // A replica that was asked again answers with what is there now: who came later may have written over it.
+            // On a retry a replica returns its current object, in which a later write may have replaced this one.
             let (began, seen) = (self.attempts[number].beginning.at, &self.attempts[number].seen.context);
             let later = |writer: &usize| {
                 self.attempts[*writer].beginning.at > began || self.had_seen(*writer, number)
@@ -297,7 +298,7 @@ impl Known {
             self.wrong.push(format!("#{number} was acknowledged, and is not in what it left: {shown:?}"));
             return;
         };
-        // A replica that was asked again shows, beside this write, also what was written after it.
+        // On a retry a replica returns later writes as well as this one.
         let is_later = |dot: Dot| {
             if dot.actor == own.actor {
                 return dot.counter > own.counter;
@@ -329,7 +330,7 @@ impl Known {
         }
     }
 
-    /// Whether somebody had seen `one` when `other` was written.
+    /// Whether request `other` had seen the value of request `one` when it wrote.
     fn had_seen(&self, other: usize, one: usize) -> bool {
         let seen = &self.attempts[other].seen;
         let by_dot =
@@ -350,8 +351,8 @@ impl Known {
         self.attempts.iter().enumerate().filter(move |(_, attempt)| attempt.key() == key && attempt.writes())
     }
 
-    /// Whether a value that is not shown has gone the way values go. Goes by what reads have shown, not by dots: where
-    /// an actor counts twice, a context has the dot of what nobody saw.
+    /// Whether a missing value was legitimately replaced or deleted. Uses the values that reads returned, not dots: if
+    /// an actor issues a dot twice, a context can cover a value that no client saw.
     fn has_gone_well(&self, one: usize, shown: &BTreeSet<usize>, history: &History) -> bool {
         let value = &self.attempts[one];
         let ends = |at: Option<Duration>| at.unwrap_or(Duration::MAX);
@@ -403,8 +404,8 @@ impl Known {
         self.check_conditions(key, history)
     }
 
-    /// Whether `later` cannot have missed what `first` wrote: it began when that had ended, all nodes saw each other
-    /// up all the time, and no copy of it was lost.
+    /// Whether `later` must have seen the write of `first`: it began after `first` ended, all nodes saw each other up
+    /// throughout, and no copy was lost.
     fn must_know_of(later: &Attempt, first: &Attempt, history: &History) -> bool {
         let facts = first.facts();
         let after = first.ended.is_some_and(|ended| ended < later.beginning.at);
