@@ -1,6 +1,6 @@
-//! A bare echo server: what any HTTP command costs at the very least on this machine, to be loaded beside a
-//! node by `ringwork bench --reference`. It decides nothing; it parses and answers as the chat's send does,
-//! with the same libraries and allocator, and stores nothing.
+//! A bare echo server that shows the minimum cost of an HTTP request on this machine. `ringwork bench --reference`
+//! compares a node with it. It parses and responds like a chat send, with the same libraries and allocator, but stores
+//! nothing.
 
 use actix_web::{App, HttpResponse, HttpServer, web};
 use bytes::Bytes;
@@ -17,10 +17,10 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 #[derive(Parser)]
 #[command(after_help = "Example:\n  cargo bench --bench echo -- --address 127.0.0.1:8090")]
 struct Arguments {
-    /// Where to listen.
+    /// The address to listen on.
     #[arg(long, default_value = "127.0.0.1:8090")]
     address: SocketAddr,
-    /// Given by cargo, means nothing.
+    /// Passed by cargo; ignored.
     #[arg(long, hide = true)]
     bench: bool,
 }
@@ -33,7 +33,7 @@ struct Message<'a> {
     from: Option<Cow<'a, str>>,
 }
 
-/// As large as what a node answers to a send.
+/// Has the same size as a node's response to a send.
 #[derive(Serialize)]
 struct Answer<'a> {
     id: &'a str,
@@ -46,7 +46,7 @@ async fn echo(body: Bytes) -> HttpResponse {
     let Ok(message) = serde_json::from_slice::<Message<'_>>(&body) else {
         return HttpResponse::BadRequest().finish();
     };
-    // Of the text, so that the compiler cannot find out that nobody reads it.
+    // Depends on the text, so that the compiler cannot optimize the text away.
     let acks = message.text.len().min(2) + message.from.map_or(0, |from| from.len().min(1));
     let answer = Answer {
         id: "0198c2f07b1e-0000-9f3b6c1d2e4a5b60-01-0001",

@@ -1,7 +1,7 @@
-//! What it costs the engine to keep rows in order while they become more: messages of many users as three vnodes of a
-//! node write them, over the store on disk and nothing else. CPU of the engine's own threads and bytes written, for
-//! each tenth of the load, and at the end what the newest 20 rows of a user cost to read. It decides nothing; how
-//! tables and levels are sized is decided in the runtime's `store/disk.rs`.
+//! Benchmark of the engine's cost of keeping a growing number of rows sorted. It writes the messages of many users
+//! directly to the disk store, as three vnodes of a node would. For each tenth of the load it prints the CPU time of
+//! the engine's threads and the bytes written, and at the end the cost of reading a user's newest 20 rows. The sizes of
+//! tables and levels are set in the runtime's `storage::engine::disk`.
 //!
 //! Run: `cargo bench --bench levels -- [ROWS [USERS [ROWS_PER_SECOND]]]` (12 million of 1000 users at 100 000 a second:
 //! two minutes and 2 GB of temporary disk).
@@ -25,13 +25,13 @@ const REPLICAS: u64 = 3;
 const MESSAGES_PER_COMMIT: u64 = 20;
 const TEXT_BYTES: usize = 110;
 const READS: u64 = 20_000;
-/// Looks for whether the engine has done all its work, five a second.
-const QUIET_LOOKS_MAX: usize = 600;
+/// Maximum number of polls, five per second, while waiting for the engine to become idle.
+const IDLE_POLLS_MAX: usize = 600;
 
-/// Numbers that look like chance, the same in every run.
-struct Chance(u64);
+/// A pseudo-random generator with the same sequence in every run.
+struct Random(u64);
 
-impl Chance {
+impl Random {
     fn next(&mut self) -> u64 {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         mixed(self.0)
@@ -45,7 +45,7 @@ fn mixed(number: u64) -> u64 {
 }
 
 fn main() -> Result<(), Box<dyn Error>> {
-    // Cargo says what it starts a bench with.
+    // Cargo passes `--bench` to every benchmark.
     let words = std::env::args().skip(1).filter(|word| word != "--bench");
     let number = |word: String| match word.parse() {
         Ok(number) if number > 0 => Ok(number),
@@ -68,7 +68,7 @@ fn main() -> Result<(), Box<dyn Error>> {
         "{:>12} {:>16} {:>16} {:>20}",
         "rows", "engine, a row", "others, a row", "written for a byte"
     )?;
-    let mut chance = Chance(1);
+    let mut random = Random(1);
     let (mut number, mut bytes) = (0, 0);
     let clock = Clock::system();
     let began = clock.moment();
@@ -78,7 +78,7 @@ fn main() -> Result<(), Box<dyn Error>> {
             let mut batch = Vec::new();
             for _ in 0..MESSAGES_PER_COMMIT {
                 number += 1;
-                let user = chance.next() % users;
+                let user = random.next() % users;
                 for row in message(&trees, user, number) {
                     bytes += (row.key.len() + row.value.as_ref().map_or(0, Bytes::len)) as u64;
                     batch.push(row);
@@ -100,7 +100,7 @@ fn main() -> Result<(), Box<dyn Error>> {
         writeln!(out, "{:>12} {engine:>16} {others:>16} {written:>20.2}", number * REPLICAS)?;
     }
     let mut quiet = 0;
-    for _ in 0..QUIET_LOOKS_MAX {
+    for _ in 0..IDLE_POLLS_MAX {
         if quiet == 5 {
             break;
         }
@@ -117,7 +117,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     )?;
     let (before, mut found) = (Spent::now(), 0);
     for _ in 0..READS {
-        found += newest(&trees, chance.next() % users)?;
+        found += newest(&trees, random.next() % users)?;
     }
     let spent = (Spent::now().others_nanos - before.others_nanos) / READS;
     writeln!(
@@ -129,13 +129,13 @@ fn main() -> Result<(), Box<dyn Error>> {
     Ok(())
 }
 
-/// Nothing else is to be done meanwhile by this thread.
+/// Blocks the thread, which has no other work.
 #[allow(clippy::disallowed_methods)]
 fn pause(time: Duration) {
     std::thread::sleep(time);
 }
 
-/// Where a user's rows are.
+/// The partitions that store a user's rows.
 fn places(user: u64) -> impl Iterator<Item = usize> {
     let first = mixed(user) % u64::from(PARTITIONS);
     (0..REPLICAS).map(move |further| ((first + further) % u64::from(PARTITIONS)) as usize)
@@ -147,7 +147,7 @@ fn prefix(user: u64) -> Vec<u8> {
     key
 }
 
-/// A message's rows, as the chat keeps them.
+/// The rows of a message, in the chat module's layout.
 fn message(trees: &[OpenTree], user: u64, number: u64) -> impl Iterator<Item = Row> {
     let mut key = prefix(user);
     key.extend(number.to_be_bytes());
@@ -160,7 +160,7 @@ fn message(trees: &[OpenTree], user: u64, number: u64) -> impl Iterator<Item = R
     })
 }
 
-/// How many of a user's newest rows were found, 20 at most.
+/// Reads up to 20 of a user's newest rows and returns their number.
 fn newest(trees: &[OpenTree], user: u64) -> Result<u64, Box<dyn Error>> {
     let (start, mut end) = (prefix(user), prefix(user));
     end.push(0xff);
@@ -174,7 +174,7 @@ fn newest(trees: &[OpenTree], user: u64) -> Result<u64, Box<dyn Error>> {
     Ok(found)
 }
 
-/// What this process has spent so far.
+/// The CPU time and written bytes of this process so far.
 struct Spent {
     engine_nanos: u64,
     others_nanos: u64,
@@ -198,7 +198,7 @@ impl Spent {
     }
 }
 
-/// The files below a directory, and their bytes, but for the journals.
+/// The number and total size of the files below a directory, excluding journals.
 fn files(directory: &Path) -> Result<(u64, u64), Box<dyn Error>> {
     let mut sum = (0, 0);
     for entry in std::fs::read_dir(directory)? {

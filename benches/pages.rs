@@ -1,5 +1,5 @@
-//! What a page of 100 messages from the middle of a log costs, over logs of different lengths: it must not depend
-//! on the length. A whole node without HTTP in front, its data on disk, three replicas, two of them read.
+//! Benchmark of reading a page of 100 messages from the middle of logs of different lengths. The cost must not depend
+//! on the length. Uses a whole node without HTTP, with data on disk and three replicas, of which two are read.
 //!
 //! Run: `cargo bench --bench pages` (about a minute and 2 GB of temporary disk for the longest log).
 
@@ -60,7 +60,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     })
 }
 
-/// Sends that many messages and says which is in the middle.
+/// Sends `length` messages and returns the id of the middle one.
 async fn fill(
     node: &Node,
     chat: &Service<Chat>,
@@ -89,7 +89,7 @@ async fn fill(
             }
         }
     }
-    // Flushes and compactions that the filling has left would be counted as the reading's cost.
+    // Wait for pending flushes and compactions, which would otherwise count as cost of the reads.
     let mut before = cpu_time();
     loop {
         tokio::time::sleep(Duration::from_millis(500)).await;
@@ -101,7 +101,7 @@ async fn fill(
     }
 }
 
-/// User and system time of this process, from the kernel's own account (in hundredths of a second).
+/// User and system time of this process, as reported by the kernel in hundredths of a second.
 fn cpu_time() -> Duration {
     let text = std::fs::read_to_string("/proc/self/stat").unwrap_or_default();
     let fields: Vec<&str> = text.rsplit(')').next().unwrap_or_default().split_whitespace().collect();

@@ -1,8 +1,8 @@
-//! Parts of a request, timed alone with criterion's statistics: look-ups in the ring, the codec, joins, a vnode's turn,
-//! a commit for many turns, and claim. For whoever changes one of them; what whole requests cost, `scripts/bench.sh`
-//! says, and what must not grow, `scripts/guard.sh`.
+//! Criterion microbenchmarks of the parts of a request: ring look-ups, the codec, joins, a vnode's turn, a commit of
+//! many turns, and claim. Use them when changing one of these parts. `scripts/bench.sh` measures whole requests, and
+//! `scripts/guard.sh` checks for regressions.
 //!
-//! Run: `cargo bench --bench parts`, or with a part's name behind `--`.
+//! Run: `cargo bench --bench parts`, optionally with a part's name after `--`.
 
 #![allow(unreachable_pub)] // nothing here is reachable from anywhere
 
@@ -53,7 +53,7 @@ fn main() -> Outcome {
     Ok(())
 }
 
-/// A key's first partition; and its active preference list, where all nodes are up and where some are not.
+/// Looks up a key's first partition, and its active preference list with all nodes up and with some down.
 fn look_ups(criterion: &mut Criterion) -> Outcome {
     let size = RingSize::try_from(64)?;
     criterion.bench_function("ring/partition", |bench| {
@@ -74,7 +74,7 @@ fn look_ups(criterion: &mut Criterion) -> Outcome {
     Ok(())
 }
 
-/// A message of 100 bytes into a frame, and out of it.
+/// Encodes a message of 100 bytes into a frame, and decodes it.
 fn codec_of_a_send(criterion: &mut Criterion) -> Outcome {
     let header = FrameHeader { family: 4, version: 1, ..FrameHeader::bare(FrameKind::Request) };
     let (item, decoder) = (message(7), FrameDecoder::new(MESSAGE_BYTES_MAX));
@@ -98,7 +98,7 @@ fn codec_of_a_send(criterion: &mut Criterion) -> Outcome {
     Ok(())
 }
 
-/// An object of two siblings with another state of it, which knows one of them and another.
+/// Joins two versions of an object, each with two siblings, one of which they share.
 fn joins(criterion: &mut Criterion) -> Outcome {
     let written = |actors: [u64; 2]| {
         let mut object = Object::new();
@@ -123,7 +123,7 @@ fn joins(criterion: &mut Criterion) -> Outcome {
     Ok(())
 }
 
-/// A vnode that takes messages in, with its trees: turns alone, and turns with a commit for each group of them.
+/// Merges messages into a vnode that maintains hash trees, with one commit per group of turns.
 fn turns(criterion: &mut Criterion) -> Outcome {
     let directory = tempfile::tempdir()?;
     let options = DiskOptions { directory: directory.path().join("store"), cache_bytes: 8 << 20 };

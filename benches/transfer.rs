@@ -1,6 +1,6 @@
-//! What one transfer moves: a million items of 100 bytes in one partition, from one node to another, each a process
-//! of its own with its data on disk. The second takes the place of the first, so the one partition with data in it
-//! goes by an ownership transfer while nothing else happens.
+//! Benchmark of one transfer: a partition with a million items of 100 bytes moves between two nodes, each a separate
+//! process with data on disk. The second node replaces the first, so the only non-empty partition moves by an ownership
+//! transfer while the nodes are otherwise idle.
 //!
 //! Run: `cargo bench --bench transfer` (half a minute to fill the partition, 1 GB of temporary disk).
 
@@ -60,7 +60,7 @@ async fn node(
     Ok(Node::builder(options).service::<Chat>(ChatConfig::default()).start().await?)
 }
 
-/// The second process: a node, and its CPU time for every line that it reads.
+/// The second process. Runs a node and prints its CPU time for every line on standard input.
 async fn receive(directory: &Path) -> Outcome {
     let node = node("receiver", RECEIVER_ADDRESS, vec![SENDER_ADDRESS.to_owned()], directory).await?;
     let asked = actix_rt::task::spawn_blocking(|| {
@@ -172,7 +172,7 @@ async fn fill(node: &Node) -> Outcome {
     Ok(())
 }
 
-/// Flushes and compactions that the filling has left would be counted as the transfer's cost.
+/// Waits for pending flushes and compactions, which would otherwise count as cost of the transfer.
 async fn quiet() {
     let mut before = cpu_time();
     loop {
@@ -185,7 +185,7 @@ async fn quiet() {
     }
 }
 
-/// User and system time of this process, from the kernel's own account (in hundredths of a second).
+/// User and system time of this process, as reported by the kernel in hundredths of a second.
 fn cpu_time() -> Duration {
     let text = std::fs::read_to_string("/proc/self/stat").unwrap_or_default();
     let fields: Vec<&str> = text.rsplit(')').next().unwrap_or_default().split_whitespace().collect();

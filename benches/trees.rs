@@ -1,6 +1,6 @@
-//! What it costs a chat's turn to keep the trees of anti-entropy: messages merged one by one, over a store in which
-//! nothing stays, once without anybody listening to what turns change and once with trees. It knows nothing of nodes;
-//! what is measured of them is in docs/performance.md.
+//! Benchmark of the cost that anti-entropy hash trees add to a chat turn. Messages are merged one by one without being
+//! stored, once without change tracking and once with trees. No node is involved; docs/performance.md has the figures
+//! for whole nodes.
 //!
 //! Run: `cargo bench --bench trees` (some ten seconds).
 
@@ -27,7 +27,7 @@ const TURNS: u64 = 1_000_000;
 const ROUNDS: usize = 3;
 const TEXT_BYTES: usize = 100;
 
-/// One vnode, and the messages of it that are still to come.
+/// A vnode with its keyspace host and hash trees.
 struct Hosted {
     vnode: Chat,
     host: KeyspaceHost,
@@ -88,7 +88,7 @@ fn run(size: RingSize, trees: bool) -> Result<Duration, Box<dyn Error>> {
     Ok(took)
 }
 
-/// User and system time of this process, from the kernel's own account (in hundredths of a second).
+/// User and system time of this process, as reported by the kernel in hundredths of a second.
 fn cpu_time() -> Duration {
     let text = std::fs::read_to_string("/proc/self/stat").unwrap_or_default();
     let fields: Vec<&str> = text.rsplit(')').next().unwrap_or_default().split_whitespace().collect();

@@ -1,6 +1,6 @@
-//! Data directories with many items, quickly: messages are merged by the module into an empty vnode in memory, and the
-//! rows that come of it are written straight into the store on disk, once for each replica. It decides whose messages
-//! they are; where they lie, the ring and the module decide.
+//! Creates data directories with many items quickly. The chat module merges messages into an empty in-memory vnode, and
+//! the resulting rows are written directly to the disk store, once per replica. This file chooses the users; the ring
+//! and the module determine where their rows are stored.
 
 use crate::Outcome;
 use crate::node::{Cluster, Programs};
@@ -16,28 +16,28 @@ use ringwork::runtime::storage::engine::disk::{DiskOptions, DiskStore};
 use std::collections::BTreeMap;
 use std::path::Path;
 
-/// Messages of each user: a page.
+/// Messages per user: one page.
 pub const MESSAGES_PER_USER: u64 = 20;
 const REPLICAS: u64 = 3;
-/// So many users have a replica in each of 64 partitions, but for a chance of one in a hundred million.
+/// With this many users, each of 64 partitions has a replica, except with a probability of one in a hundred million.
 const USERS_OPENING_ALL: u64 = 400;
 const COMMIT_WRITES: usize = 4096;
 const TEXT_BYTES: usize = 100;
 /// The first message's time, some day in 2026.
 const BEGIN_MS: u64 = 1_780_000_000_000;
 
-/// Users whose messages are so many items, replicas counted.
+/// The number of users whose messages add up to `items` items, counting all replicas.
 pub fn users_of(items: u64) -> u64 {
     items.div_ceil(REPLICAS * MESSAGES_PER_USER)
 }
 
-/// Makes the data directory of a node that was at that host, has stopped in peace and keeps about so many items. Users
-/// are named as `ringwork bench chat` names them.
+/// Creates the data directory of a cleanly stopped node on `host` with about `items` items. Users have the same names
+/// as in `ringwork bench chat`.
 pub fn fill(programs: &Programs, host: u8, directory: &Path, items: u64) -> Outcome {
     let cluster = Cluster::alone_at(host, programs, directory, &[])?;
     let size = cluster.node(0)?.get("/admin/ring")?["ring_size"].as_u64().ok_or("a ring without a size")?;
     let size = RingSize::try_from(size as u32)?;
-    // Keyspaces that a start has no time for come with the first request.
+    // Keyspaces that were not created at startup are created by their first request.
     cluster.open(USERS_OPENING_ALL)?;
     let store = cluster.data_directory(0).join("store");
     cluster.stop()?;
@@ -81,7 +81,7 @@ pub fn fill(programs: &Programs, host: u8, directory: &Path, items: u64) -> Outc
     Ok(())
 }
 
-/// What the messages of one user come to in a vnode.
+/// The rows that one user's messages produce in a vnode.
 fn rows_of(name: &str, user: u64) -> Outcome<Vec<Write>> {
     let nowhere = MemoryStore::without_crashes();
     let id = KeyspaceId::Vnode {
@@ -95,7 +95,7 @@ fn rows_of(name: &str, user: u64) -> Outcome<Vec<Write>> {
         let serial = user * MESSAGES_PER_USER + number;
         let time = HybridTime(HybridTime::at_ms(BEGIN_MS).0 + serial);
         let id = MessageId::from_stamp(Stamp { time, node: NodeId([7; 16]), boot: Boot(1) });
-        // Numbers that are spread: a text of one letter would be compressed to nothing.
+        // Pseudo-random digits, because a repeated letter would compress to almost nothing.
         let mut text = String::with_capacity(TEXT_BYTES + 16);
         let mut drawn = serial;
         while text.len() < TEXT_BYTES {

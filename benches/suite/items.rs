@@ -1,5 +1,5 @@
-//! Nodes with few and with many items: how long they take to start, what memory they hold, and what a request costs,
-//! which must not grow with the number of items that nobody asks for.
+//! Measures start time, memory and request cost of nodes with few and with many items. The cost of a request must not
+//! grow with the number of items that are not accessed.
 
 use crate::fill::{fill, users_of};
 use crate::load::Load;
@@ -10,13 +10,13 @@ use crate::{Outcome, Suite};
 
 const LARGEST: u64 = 10_000_000;
 const SIZES: [u64; 4] = [1_000, 100_000, ONLY_STARTED, LARGEST];
-/// It lies between others.
+/// An intermediate size for which only the start is measured.
 const ONLY_STARTED: u64 = 1_000_000;
-/// Who is asked, whatever the number of items, and read where there are so many: what grows with the number of users is
-/// the share of what is asked that lies in no cache, and not what an item costs.
-const ASKED: u64 = 1000;
+/// The number of users under load. Reads are measured only at sizes that have this many users. It is the same for all
+/// sizes, because more users would raise the share of cache misses, not the cost of an item.
+const ACTIVE_USERS: u64 = 1000;
 
-/// See the module's head.
+/// Measures a node of each size.
 pub fn items(suite: &Suite, table: &mut Table) -> Outcome {
     let echo = Process::echo(&suite.programs)?;
     let load = Load { prefilled: true, ..Load::sends(suite.rounds.min(FLAT_ROUNDS)) };
@@ -33,7 +33,7 @@ pub fn items(suite: &Suite, table: &mut Table) -> Outcome {
         let bar = if items == LARGEST { Bar::Most(2.0, 0.5) } else { Bar::None };
         table.row(&format!("start with {name} on disk"), bar, took, "s", format!("filled in {filled:.0} s"));
         if items == LARGEST {
-            ask_all_over(suite, table, &cluster, &echo)?;
+            read_all_users(suite, table, &cluster, &echo)?;
         }
         if items == ONLY_STARTED {
             cluster.stop()?;
@@ -46,8 +46,8 @@ pub fn items(suite: &Suite, table: &mut Table) -> Outcome {
         ("CPU of a get of 20, one node, over items on disk", 1.0),
         ("CPU of a send, one node, over items on disk", 0.0),
     ] {
-        let of_this = asked.iter().filter(|(items, ..)| share == 0.0 || users_of(*items) >= ASKED);
-        let load = Load { users: Some(ASKED), ..load.reading(share) };
+        let of_this = asked.iter().filter(|(items, ..)| share == 0.0 || users_of(*items) >= ACTIVE_USERS);
+        let load = Load { users: Some(ACTIVE_USERS), ..load.reading(share) };
         let (names, loads): (Vec<_>, Vec<_>) =
             of_this.map(|(_, name, cluster)| (name, (load, cluster.urls()))).unzip();
         let found = Load::run_in_turn(&loads, &suite.programs, &echo)?;
@@ -57,8 +57,8 @@ pub fn items(suite: &Suite, table: &mut Table) -> Outcome {
     asked.into_iter().try_for_each(|(_, _, cluster)| cluster.stop())
 }
 
-/// What it costs, and what memory it takes, to read what any of all users have.
-fn ask_all_over(suite: &Suite, table: &mut Table, cluster: &Cluster<'_>, echo: &Process) -> Outcome {
+/// Measures the cost and memory use of reads that are spread over all users.
+fn read_all_users(suite: &Suite, table: &mut Table, cluster: &Cluster<'_>, echo: &Process) -> Outcome {
     let node = cluster.node(0)?;
     let at_rest = node.resident_mb();
     let load = Load {

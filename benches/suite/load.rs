@@ -1,5 +1,5 @@
-//! Load on nodes and on the echo, in turn or alone, by `ringwork bench`, and what came of it. It decides how long
-//! rounds are.
+//! Runs `ringwork bench` against nodes and the echo server, alternately or separately, and collects the results.
+//! Defines the length of rounds.
 
 use crate::Outcome;
 use crate::node::{Process, Programs};
@@ -8,16 +8,15 @@ use serde_json::Value;
 use std::path::Path;
 use std::process::Command;
 
-/// How long a server is loaded before it is measured, and then measured for CPU time, which comes in hundredths of a
-/// second; in each round. What a send costs differs by half from one second to another, of the same program doing the
-/// same: many short rounds say more than few long ones.
+/// Round length for measuring CPU time, which has a resolution of 10 ms. The cost of a send varies by half from second
+/// to second under the same load, so many short rounds are more reliable than a few long ones.
 const FOR_CPU_TIME: Spans = Spans { warm_up: "300ms", measured: "1s" };
-/// The same for a tail. What is measured last before it is the same servers, so that only connections are new in each.
+/// Round length for tail latency. The preceding measurement uses the same servers, so only the connections are new.
 pub const FOR_TAIL: Spans = Spans { warm_up: "100ms", measured: "4s" };
-/// And for how much can be asked.
-pub const FOR_THE_MOST: Spans = Spans { warm_up: "100ms", measured: "500ms" };
+/// Round length for maximum throughput.
+pub const FOR_THROUGHPUT: Spans = Spans { warm_up: "100ms", measured: "500ms" };
 
-/// How long a round is.
+/// The warm-up time and measured time of a round.
 #[derive(Clone, Copy)]
 pub struct Spans {
     warm_up: &'static str,
@@ -27,38 +26,38 @@ pub struct Spans {
 /// The workload of an echo server alone.
 pub const ECHO: &str = "echo";
 
-/// What is asked for.
+/// The parameters of a load.
 #[derive(Clone, Copy)]
 pub struct Load<'a> {
     /// `chat`, `kv` or [`ECHO`].
     pub workload: &'a str,
     /// Share of reads.
     pub read_share: f64,
-    /// Operations per second; none: as many as come back.
+    /// Operations per second; `None` for a closed loop.
     pub rate: Option<f64>,
-    /// Users or keys; none: a thousand.
+    /// The number of users or keys; `None` for 1000.
     pub users: Option<u64>,
-    /// How many connections, spread over the nodes.
+    /// The number of connections, spread over the nodes.
     pub connections: usize,
     /// Whether users have messages before anything is read.
     pub prefilled: bool,
-    /// How often: nodes and echo in turn, or who is loaded alone.
+    /// The number of rounds.
     pub rounds: u32,
-    /// How long in each round.
+    /// The length of each round.
     pub spans: Spans,
-    /// With which certificates HTTPS is used.
+    /// The certificate directory for HTTPS.
     pub certificates: Option<&'a Path>,
 }
 
-/// What servers answered with nobody beside them.
+/// The results of a load without a reference server.
 pub struct Alone {
     /// Answers per second, median of the rounds.
     pub per_second: f64,
-    /// How long the slowest waited in each round of an open loop.
+    /// The tail latency of each round of an open loop.
     pub tails: Vec<Tail>,
 }
 
-/// The 99th percentiles of the tenths of a second of a round, in milliseconds.
+/// Mean and median of the 99th percentiles of a round's 100 ms intervals, in milliseconds.
 #[derive(Clone, Copy)]
 pub struct Tail {
     pub mean_ms: f64,
@@ -79,22 +78,22 @@ impl Alone {
     }
 }
 
-/// Figures of nodes and echo.
+/// The results of a load on nodes and on the echo server.
 pub struct Found {
-    /// CPU time of an answer of the nodes as a multiple of the echo's, median of the rounds.
+    /// The nodes' CPU time per request as a multiple of the echo server's; median of the rounds.
     pub ratio: f64,
-    /// CPU time of an answer, all nodes together.
+    /// CPU time per request, summed over all nodes.
     pub cpu_us: f64,
-    /// The echo's.
+    /// The echo server's CPU time per request.
     pub echo_cpu_us: f64,
     /// Answers per second.
     pub per_second: f64,
-    /// Of each round.
+    /// The ratio of each round.
     pub ratios: Vec<f64>,
 }
 
 impl Found {
-    /// What reports of one load say together.
+    /// Combines the reports of one load.
     fn of(reports: &[Value]) -> Outcome<Self> {
         let middle = |path: &str| {
             let figures = reports.iter().filter_map(|report| report.pointer(path)?.as_f64()).collect();
@@ -111,7 +110,7 @@ impl Found {
         })
     }
 
-    /// For beside a ratio.
+    /// The remark that the table shows next to the ratio.
     pub fn remark(&self) -> String {
         let (least, most) = self
             .ratios
@@ -123,7 +122,7 @@ impl Found {
 }
 
 impl<'a> Load<'a> {
-    /// Chat messages, so many rounds.
+    /// A load of chat sends with the given number of rounds.
     pub fn sends(rounds: u32) -> Self {
         Self {
             workload: "chat",
@@ -138,19 +137,18 @@ impl<'a> Load<'a> {
         }
     }
 
-    /// The same with that share of reads, of twenty messages or an object.
+    /// Sets the share of reads. A read fetches twenty messages or one object.
     pub fn reading(self, read_share: f64) -> Self {
         Self { read_share, ..self }
     }
 
-    /// Loads nodes and echo in turn.
+    /// Loads the nodes and the echo server alternately.
     pub fn run(&self, programs: &Programs, nodes: &[String], echo: &Process) -> Outcome<Found> {
         Found::of(&[self.report(programs, nodes, Some(echo))?])
     }
 
-    /// Puts several loads on clusters, each with the echo beside it, in turn, round by round: what is compared is then
-    /// of the same minutes, and each is of more of them than if one came after the other. As many rounds as the first
-    /// has.
+    /// Runs several loads with interleaved rounds, each with the echo server as reference. All loads then cover the
+    /// same period, and a longer one than if they ran consecutively. The first load sets the number of rounds.
     pub fn run_in_turn(
         loads: &[(Self, Vec<String>)],
         programs: &Programs,
@@ -166,7 +164,7 @@ impl<'a> Load<'a> {
         reports.iter().map(|reports| Found::of(reports)).collect()
     }
 
-    /// Loads servers with nobody beside them.
+    /// Loads servers without a reference server.
     pub fn run_alone(&self, programs: &Programs, servers: &[String]) -> Outcome<Alone> {
         let report = self.report(programs, servers, None)?;
         let alone = Alone::of(&report)?;
@@ -198,7 +196,7 @@ impl<'a> Load<'a> {
         if let Some(users) = self.users {
             command.args([if self.workload == "kv" { "--keys" } else { "--users" }, &users.to_string()]);
         }
-        // The objects of `kv` are few, and put once by each run that reads.
+        // `kv` has few objects, and every run that reads writes them once.
         if self.prefilled && self.workload != "kv" {
             command.args(["--prefill", "0"]);
         }
@@ -209,7 +207,7 @@ impl<'a> Load<'a> {
         let report: Value = serde_json::from_slice(&output.stdout)?;
         let failures = &report["node"]["failures"];
         if failures.as_object().is_some_and(|failures| !failures.is_empty()) {
-            // Refusals are cheap: with them in it a ratio says nothing.
+            // Refused requests are cheap and would distort the ratio.
             return Err(format!("some operations failed: {failures}").into());
         }
         Ok(report)

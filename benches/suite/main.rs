@@ -1,8 +1,8 @@
-//! The suite: one run that measures everything quality has a bar for, as ratios to a bare HTTP echo where it is a
-//! request, and writes one table. It decides which parts there are and in which order they run; what a part measures
-//! is in its own file, how the table looks in `table`.
+//! The benchmark suite. One run measures every figure that has a required limit and writes one table. Request costs are
+//! given as ratios to a bare HTTP echo server. This file lists the parts in order; the measurements are in the other
+//! files, and `table` formats the result.
 //!
-//! Run: `scripts/bench.sh`, which builds what this needs and says where it is.
+//! Run: `scripts/bench.sh`, which builds the required programs and passes their paths.
 
 #![allow(unreachable_pub)] // nothing here is reachable from anywhere
 
@@ -31,43 +31,43 @@ use table::Table;
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// What a part of the suite may end with.
+/// The result of a part of the suite.
 pub type Outcome<T = ()> = Result<T, Box<dyn Error>>;
 
-/// Measures nodes on this machine beside a bare echo server, and prints one table.
+/// Compares nodes on this machine with a bare echo server, and prints one table.
 #[derive(Parser)]
 #[command(after_help = "Example:\n  scripts/bench.sh --only sends --only rules")]
 struct Arguments {
-    /// One part instead of all; may be repeated.
+    /// Run only this part; may be repeated.
     #[arg(long, value_name = "NAME")]
     only: Vec<String>,
-    /// Rounds of each ratio; more are steadier, and take longer.
+    /// Rounds per ratio; more rounds give steadier results and take longer.
     #[arg(long, value_name = "N", default_value_t = 10)]
     rounds: u32,
-    /// Where to write the table, between its two marks, when all parts have run.
+    /// Write the table between the two markers in this file, if all parts have run.
     #[arg(long, value_name = "FILE")]
     write: Option<PathBuf>,
-    /// What the table says of the tree it was taken of.
+    /// The commit to name in the table.
     #[arg(long, value_name = "TEXT", default_value = "an unknown tree")]
     commit: String,
-    /// The program `ringwork`, of a release build.
+    /// A release build of `ringwork`.
     #[arg(long, value_name = "FILE")]
     ringwork: PathBuf,
-    /// benches/echo.rs, built.
+    /// The executable of benches/echo.rs.
     #[arg(long, value_name = "FILE")]
     echo: PathBuf,
-    /// benches/transfer.rs, built.
+    /// The executable of benches/transfer.rs.
     #[arg(long, value_name = "FILE")]
     transfer: PathBuf,
-    /// actors/index/benches/beside_tantivy.rs, built.
+    /// The executable of actors/index/benches/beside_tantivy.rs.
     #[arg(long, value_name = "FILE")]
     beside_tantivy: PathBuf,
-    /// For the data of nodes; on a disk, not in memory. By default the system's place for temporary files.
+    /// The directory for node data; must be on disk, not in memory. Defaults to the system's temporary directory.
     #[arg(long, value_name = "DIR")]
     directory: Option<PathBuf>,
 }
 
-/// What all parts have.
+/// State shared by all parts.
 pub struct Suite {
     programs: Programs,
     rounds: u32,
@@ -76,7 +76,7 @@ pub struct Suite {
 
 type Part = (&'static str, fn(&Suite, &mut Table) -> Outcome);
 
-/// In the order of the table.
+/// The parts, in the order of the table.
 const PARTS: [Part; 11] = [
     ("sends", requests::sends),
     ("three", requests::three_nodes),
@@ -119,7 +119,7 @@ fn main() -> Outcome {
         writeln!(errors, "{name} …")?;
         suite.programs.memory.begin(name);
         let begun = clock.moment();
-        // One part that fails is no reason to lose what the others found.
+        // Continue after a failure, to keep the results of the other parts.
         if let Err(error) = part(&suite, &mut table) {
             writeln!(errors, "{name}: {error}")?;
             failed.push(format!("{name}: {error}"));

@@ -1,5 +1,5 @@
-//! Clusters of different sizes: what a node costs that nobody asks, and what a request costs. Both must not grow with
-//! the number of nodes.
+//! Measures the cost of an idle node and of a request in clusters of different sizes. Neither may grow with the number
+//! of nodes.
 
 use crate::load::Load;
 use crate::node::{Cluster, Process, now, pause};
@@ -8,23 +8,23 @@ use crate::table::{Bar, Table};
 use crate::{Outcome, Suite};
 use std::time::Duration;
 
-/// After a start there is work that no idle node has: replicas are compared for the first time, trees are built.
+/// Time for startup work to finish: the first comparison of replicas, and building the hash trees.
 const COME_TO_REST: Duration = Duration::from_secs(5);
 const CONNECTIONS_PER_NODE: usize = 21;
 const SIZES: [usize; 3] = [3, 5, 7];
-/// Of which sizes clusters are watched while nobody asks them, the first of each size also under load. What a wake-up
-/// costs a process depends on who was awake just before it, and that stays as it is for as long as they run: so of each
-/// size there are ten processes or more.
+/// The sizes of the clusters that are measured while idle. The first of each size is also measured under load. The cost
+/// of a wake-up depends on which process ran just before, and that order persists while the processes run, so each size
+/// has at least ten processes.
 const IDLE: [usize; 8] = [3, 5, 7, 3, 5, 7, 3, 3];
-/// Twice `repair.interval`: replicas are compared once in it, for half of it or so and then not at all. A shorter look
-/// finds more or less of that.
+/// Twice `repair.interval`. Replicas are compared once in this time, during about half of it. A shorter measurement
+/// would include a varying share of that work.
 const WATCHED: Duration = Duration::from_secs(30);
-/// Who has no replicas elsewhere compares none.
+/// The measured time for a single node, which has no remote replicas to compare.
 pub const WATCHED_ALONE: Duration = Duration::from_secs(15);
 
-/// What each process of these clusters uses of a core while nobody asks it, in per cent, on the average of its cluster.
-/// All are watched at the same time: what an idle process costs is being woken up, and what that costs is the machine's
-/// to say, and differs by half from minute to minute.
+/// For each cluster, the average idle CPU use of its processes, in percent of a core. All clusters are measured at the
+/// same time, because idle cost consists of wake-ups, whose cost depends on the machine and varies by half from minute
+/// to minute.
 pub fn idle_percents(clusters: &[Cluster<'_>], watched: Duration) -> Vec<f64> {
     pause(COME_TO_REST);
     let cpu = || {
@@ -43,13 +43,13 @@ pub fn idle_percents(clusters: &[Cluster<'_>], watched: Duration) -> Vec<f64> {
     used.zip(clusters).map(each).collect()
 }
 
-/// Three, five and seven nodes.
+/// Measures clusters of three, five and seven nodes.
 pub fn members(suite: &Suite, table: &mut Table) -> Outcome {
     let echo = Process::echo(&suite.programs)?;
     let place = |name: String| suite.directory.path().join(name);
     let mut clusters = Vec::new();
     for (number, count) in (1..).zip(IDLE) {
-        // As many hosts apart as the largest has nodes, and more.
+        // Ten host addresses per cluster, more than the largest one needs.
         let (first_host, directory) = (10 * number, place(format!("members-{number}")));
         clusters.push(Cluster::start_at(first_host, &suite.programs, &directory, count, &[SHARED])?.0);
     }
@@ -70,7 +70,7 @@ pub fn members(suite: &Suite, table: &mut Table) -> Outcome {
         let what = "resident memory of an idle node of five";
         table.row(what, Bar::Most(64.0, 32.0), *mb, "MB", "the largest");
     }
-    // As many for each node: with fewer each would wake up oftener for the same, whatever it is told.
+    // Keep the connections per node constant: with fewer, a node would wake up more often for the same work.
     let connections = SIZES.map(|count| CONNECTIONS_PER_NODE * count);
     let load = Load::sends(suite.rounds.min(FLAT_ROUNDS));
     let loaded =

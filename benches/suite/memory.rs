@@ -1,26 +1,26 @@
-//! How long this machine takes to read from anywhere in memory, again and again while the suite runs: a figure of the
-//! machine and not of the nodes, for whoever puts two tables side by side. It decides nothing, and explains no ratio:
-//! of one node's sends, round by round, it was found to tell nothing (docs/performance.md).
+//! Samples the latency of random memory reads while the suite runs. The figure describes the machine, not the nodes,
+//! and helps when comparing two tables. It does not explain the ratios: round by round, it did not predict the cost of
+//! a single node's sends (docs/performance.md).
 
 use crate::node::now;
 use crate::table::median;
 use std::cell::RefCell;
 use std::hint::black_box;
 
-/// 64 MiB: more than a cache has for itself.
+/// 64 MiB, more than fits in a CPU cache.
 const PLACES: usize = 1 << 24;
 const STEPS: u32 = 200_000;
 
-/// See the module's head.
+/// A memory latency probe and its samples.
 pub struct Memory {
-    /// Each place names the next one, all in one circle.
+    /// Each element holds the index of the next one; together they form one cycle.
     circle: Vec<u32>,
     looks: RefCell<Vec<(&'static str, f64)>>,
     part: RefCell<&'static str>,
 }
 
 impl Memory {
-    /// One circle through all places, in an order that nobody can guess ahead (Sattolo 1986).
+    /// Builds one cycle through all elements, in an unpredictable order (Sattolo 1986).
     pub fn new() -> Self {
         let mut circle: Vec<u32> = (0..PLACES as u32).collect();
         let mut drawn = 0x9e37_79b9_7f4a_7c15_u64;
@@ -31,12 +31,12 @@ impl Memory {
         Self { circle, looks: RefCell::default(), part: RefCell::new("") }
     }
 
-    /// What the suite does from now on.
+    /// Sets the part of the suite that later samples belong to.
     pub fn begin(&self, part: &'static str) {
         self.part.replace(part);
     }
 
-    /// Reads for some milliseconds, each time where the last read says.
+    /// Takes a sample by following the cycle for a few milliseconds.
     pub fn look(&self) {
         let begun = now();
         let mut place = 0;
@@ -48,7 +48,7 @@ impl Memory {
         self.looks.borrow_mut().push((*self.part.borrow(), took_ns));
     }
 
-    /// Nanoseconds of one read: the middle of all looks, and of each part's, in words.
+    /// Nanoseconds per read: the median of all samples, and a text with the median of each part.
     pub fn found(&self) -> Option<(f64, String)> {
         let looks = self.looks.borrow();
         let mut parts: Vec<&str> = looks.iter().map(|(part, _)| *part).collect();

@@ -1,4 +1,4 @@
-//! Data and ownership on the move: a cluster that grows, a node that returns to what was kept for it, one transfer.
+//! Measures the movement of data and ownership: cluster growth, hinted handoff to a returning node, and one transfer.
 
 use crate::node::{Cluster, Process, now, until};
 use crate::requests::SHARED;
@@ -12,7 +12,7 @@ const GROWTHS: usize = 3;
 const TRANSFERS: usize = 3;
 const HINTED: u64 = 100_000;
 
-/// An empty cluster grows from one node to three; a node was away for 100 000 messages and returns.
+/// Measures an empty cluster growing from one node to three, and the return of a node that missed 100 000 messages.
 pub fn moves(suite: &Suite, table: &mut Table) -> Outcome {
     let mut took = Vec::new();
     for number in 0..GROWTHS {
@@ -30,7 +30,7 @@ pub fn moves(suite: &Suite, table: &mut Table) -> Outcome {
     hints(suite, table)
 }
 
-/// Items that came in or went out as hints, as a node counts them.
+/// The node's count of items that it received or sent by hinted handoff.
 fn hinted(node: &Process, direction: &str) -> u64 {
     let status = node.get("/admin/handoff").unwrap_or_default();
     let of = |totals: &&Value| totals["kind"] == "hinted" && totals["direction"] == direction;
@@ -60,7 +60,7 @@ fn hints(suite: &Suite, table: &mut Table) -> Outcome {
             members.filter(|member| member["available"] == "down").count() == 1
         })
     })?;
-    // Beside the prefill there are some reads, so that the load generator has something to measure.
+    // The prefill sends the messages. A few reads give the load generator something to measure.
     let filling = HINTED.div_ceil(1000).to_string();
     let mut command = Command::new(&suite.programs.ringwork);
     command.args([
@@ -99,8 +99,8 @@ fn hints(suite: &Suite, table: &mut Table) -> Outcome {
     Ok(())
 }
 
-/// A million items of 100 bytes in one transfer, again and again: benches/transfer.rs. The middle one counts: of ten in
-/// a row one was half as fast as the others, on a machine that is not alone.
+/// Runs benches/transfer.rs (a million items of 100 bytes) several times. Reports the median, because on a shared
+/// machine one run in ten was half as fast as the others.
 pub fn transfer(suite: &Suite, table: &mut Table) -> Outcome {
     let mut found = Vec::new();
     for _ in 0..TRANSFERS {

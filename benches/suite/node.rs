@@ -1,5 +1,5 @@
-//! Processes that are measured: a node, a cluster of them, the echo. It decides where they listen, how they are started
-//! and ended, and what is read of them in `/proc`; not what they are asked.
+//! The measured processes: nodes, clusters and the echo server. This file assigns their addresses, starts and stops
+//! them, and reads their resource use from `/proc`. It does not generate load.
 
 use crate::Outcome;
 use crate::memory::Memory;
@@ -11,24 +11,24 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
-/// What is measured, and how fast the machine is meanwhile.
+/// The programs to measure, and a probe of the machine's speed.
 pub struct Programs {
     /// The node, and the load generator.
     pub ringwork: PathBuf,
-    /// The reference.
+    /// The echo server, which serves as the reference.
     pub echo: PathBuf,
     /// The bench of one transfer.
     pub transfer: PathBuf,
     /// The bench of a node's index.
     pub beside_tantivy: PathBuf,
-    /// This machine's.
+    /// The memory latency probe.
     pub memory: Memory,
 }
 
 const ANSWER_WITHIN: Duration = Duration::from_secs(30);
-/// Within this a node serves, a cluster settles, data is home; a suite that waits longer has found out enough.
+/// Timeout for a node to become ready, a cluster to settle, or handoff to finish.
 const EVENTUALLY: Duration = Duration::from_secs(120);
-/// Loopback addresses 127.0.77.1, …: no connection of this machine has its own end there.
+/// Loopback addresses 127.0.77.1, …, which no outgoing connection uses as its source address.
 const NETWORK: [u8; 3] = [127, 0, 77];
 const HTTP_PORT: u16 = 8098;
 const CLUSTER_PORT: u16 = 8099;
@@ -40,13 +40,13 @@ fn address(host: u8, port: u16) -> SocketAddr {
     SocketAddr::from((Ipv4Addr::new(a, b, c, host), port))
 }
 
-/// Lets time pass: what is measured does its own work meanwhile.
+/// Sleeps while the measured processes keep running.
 #[allow(clippy::disallowed_methods)] // nobody else uses this thread
 pub fn pause(time: Duration) {
     std::thread::sleep(time);
 }
 
-/// Since some fixed moment.
+/// The time since an arbitrary fixed moment.
 pub fn now() -> Duration {
     thread_local! {
         static CLOCK: ringwork::runtime::platform::time::Clock = ringwork::runtime::platform::time::Clock::system();
@@ -60,10 +60,10 @@ pub fn thread_cpu() -> Duration {
     Duration::from_nanos(text.split(' ').next().and_then(|text| text.parse().ok()).unwrap_or_default())
 }
 
-/// Waits until it is so, and says for how long.
-pub fn until(what: &str, every: Duration, mut is_so: impl FnMut() -> bool) -> Outcome<Duration> {
+/// Polls until the condition holds, and returns the time waited.
+pub fn until(what: &str, every: Duration, mut condition: impl FnMut() -> bool) -> Outcome<Duration> {
     let begun = now();
-    while !is_so() {
+    while !condition() {
         if now() - begun > EVENTUALLY {
             return Err(format!("after {} s it is not so that {what}", EVENTUALLY.as_secs()).into());
         }
@@ -72,7 +72,7 @@ pub fn until(what: &str, every: Duration, mut is_so: impl FnMut() -> bool) -> Ou
     Ok(now() - begun)
 }
 
-/// Asks over a connection of its own: status and body.
+/// Sends a request on a new connection and returns the status and body.
 pub fn ask(at: SocketAddr, method: &str, path: &str) -> Outcome<(u16, String)> {
     let mut stream = TcpStream::connect_timeout(&at, ANSWER_WITHIN)?;
     stream.set_read_timeout(Some(ANSWER_WITHIN))?;
@@ -88,22 +88,22 @@ pub fn ask(at: SocketAddr, method: &str, path: &str) -> Outcome<(u16, String)> {
     Ok((status.ok_or("an answer without a status")?, body.to_owned()))
 }
 
-/// One process of the node, or the echo. Killed when it is dropped.
+/// A node or echo server process. It is killed when dropped.
 pub struct Process {
     child: Child,
-    /// Where it answers.
+    /// The HTTP address.
     pub http: SocketAddr,
 }
 
 impl Process {
-    /// The reference, ready.
+    /// Starts the echo server and waits until it is ready.
     pub fn echo(programs: &Programs) -> Outcome<Self> {
         let http = address(ECHO_HOST, HTTP_PORT);
         let mut command = Command::new(&programs.echo);
         let child = command.args(["--address", &http.to_string()]).stdout(Stdio::null()).spawn()?;
         let mut echo = Self { child, http };
         until("the echo answers", Duration::from_millis(5), || ask(http, "GET", "/admin/status").is_ok())?;
-        // One that an earlier run has left would answer, too.
+        // An echo server left over from an earlier run would also respond.
         let pid = serde_json::json!(echo.child.id());
         if echo.child.try_wait()?.is_some() || echo.get("/admin/status")?["pid"] != pid {
             return Err(
@@ -113,12 +113,12 @@ impl Process {
         Ok(echo)
     }
 
-    /// Its URL.
+    /// The base URL.
     pub fn url(&self) -> String {
         format!("http://{}", self.http)
     }
 
-    /// CPU time that it has used, in nanoseconds of the kernel's scheduler, all threads that live.
+    /// The CPU time of all live threads, as counted by the kernel's scheduler in nanoseconds.
     pub fn cpu_time(&self) -> Duration {
         let tasks = std::fs::read_dir(format!("/proc/{}/task", self.child.id()));
         let of_task = |task: std::fs::DirEntry| {
@@ -135,12 +135,12 @@ impl Process {
         line.trim().trim_end_matches(" kB").trim().parse::<f64>().unwrap_or_default() / 1000.0
     }
 
-    /// Whether it serves.
+    /// Whether the node is ready for requests.
     pub fn is_ready(&self) -> bool {
         ask(self.http, "GET", "/health/ready").is_ok_and(|(status, _)| status == 200)
     }
 
-    /// What it says there.
+    /// Fetches `path` and parses the response as JSON.
     pub fn get(&self, path: &str) -> Outcome<Value> {
         let (status, body) = ask(self.http, "GET", path)?;
         if status != 200 {
@@ -149,14 +149,14 @@ impl Process {
         Ok(serde_json::from_str(&body)?)
     }
 
-    /// kill -9.
+    /// Kills the process with SIGKILL.
     pub fn kill(mut self) -> Outcome {
         self.child.kill()?;
         self.child.wait()?;
         Ok(())
     }
 
-    /// Ends it in peace: its standard input is what it lives by.
+    /// Stops the node cleanly by closing its standard input.
     pub fn stop(mut self) -> Outcome {
         drop(self.child.stdin.take());
         self.child.wait()?;
@@ -176,21 +176,21 @@ pub struct Cluster<'a> {
     programs: &'a Programs,
     directory: PathBuf,
     settings: Vec<String>,
-    /// Of the addresses of this network: the first node's.
+    /// The last byte of the first node's address.
     first_host: u8,
-    /// None: does not run.
+    /// `None` for a node that is not running.
     pub nodes: Vec<Option<Process>>,
 }
 
 impl<'a> Cluster<'a> {
-    /// One node, ready, on that host, in a directory that may have its data already.
+    /// Starts one node on `host` and waits until it is ready. The directory may already contain its data.
     pub fn alone_at(host: u8, programs: &'a Programs, directory: &Path, settings: &[&str]) -> Outcome<Self> {
         let cluster = Self::apart(host, programs, directory, 1, settings)?;
         cluster.wait_ready(0)?;
         Ok(cluster)
     }
 
-    /// That many nodes, started, of which all but the first ask that to take them in.
+    /// Starts `count` nodes, with the first as the seed of the others. Does not commit the joins.
     fn apart(
         first_host: u8,
         programs: &'a Programs,
@@ -209,7 +209,7 @@ impl<'a> Cluster<'a> {
         Ok(cluster)
     }
 
-    /// The same, as one settled cluster; and the time from the commit until it was.
+    /// Starts a cluster and waits until it is settled. Also returns the time from the commit until then.
     pub fn start(
         programs: &'a Programs,
         directory: &Path,
@@ -219,7 +219,7 @@ impl<'a> Cluster<'a> {
         Self::start_at(FIRST_HOST, programs, directory, count, settings)
     }
 
-    /// The same on other hosts than other clusters have.
+    /// Like [`Self::start`], with addresses from `first_host` on, so that several clusters can run at once.
     pub fn start_at(
         first_host: u8,
         programs: &'a Programs,
@@ -234,7 +234,8 @@ impl<'a> Cluster<'a> {
             Ok::<_, Box<dyn std::error::Error>>(members["staged"].as_array().map_or(0, Vec::len))
         };
         until("all joins are staged", Duration::from_millis(50), || staged().is_ok_and(|n| n + 1 == count))?;
-        // What the seed staged may reach the claimant, which is any of them by its id, a moment later.
+        // Joins staged at the seed may reach the claimant a moment later. Any node can be claimant, depending on its
+        // id.
         until("the joins are committed", Duration::from_millis(50), || {
             let first = address(first_host, HTTP_PORT);
             let planned = ask(first, "POST", "/admin/cluster/plan").is_ok_and(|(status, body)| {
@@ -263,12 +264,12 @@ impl<'a> Cluster<'a> {
         format!("n{}", self.first_host + number as u8)
     }
 
-    /// Where a node's data are.
+    /// The data directory of a node.
     pub fn data_directory(&self, number: usize) -> PathBuf {
         self.directory.join(self.name(number))
     }
 
-    /// Starts a node's process, and waits for nothing.
+    /// Starts a node's process without waiting for it.
     pub fn spawn(&self, number: usize) -> Outcome<Process> {
         let host = self.first_host + number as u8;
         let (http, peers) = (address(host, HTTP_PORT), address(host, CLUSTER_PORT));
@@ -289,13 +290,13 @@ impl<'a> Cluster<'a> {
         Ok(Process { child, http })
     }
 
-    /// One that runs.
+    /// The node with this number, or an error if it is not running.
     pub fn node(&self, number: usize) -> Outcome<&Process> {
         let node = self.nodes.get(number).and_then(Option::as_ref);
         node.ok_or_else(|| format!("n{} does not run", number + 1).into())
     }
 
-    /// Those that run.
+    /// The running nodes.
     pub fn running(&self) -> impl Iterator<Item = &Process> {
         self.nodes.iter().flatten()
     }
@@ -305,8 +306,8 @@ impl<'a> Cluster<'a> {
         until("a node serves", Duration::from_millis(5), || node.is_ready())
     }
 
-    /// Reads what the first so many users and keys have at all their replicas: a vnode that is asked for the first time
-    /// is opened, and on a new ring its keyspace created, which takes a disk's time and is no request's cost.
+    /// Reads the first `users` users and keys from all replicas. The first request to a vnode opens it and, on a new
+    /// ring, creates its keyspace. That disk time must not count as request cost.
     pub fn open(&self, users: u64) -> Outcome {
         let first = self.node(0)?;
         for user in 0..users {
@@ -321,12 +322,12 @@ impl<'a> Cluster<'a> {
         Ok(())
     }
 
-    /// Where they are asked.
+    /// The URLs of the running nodes.
     pub fn urls(&self) -> Vec<String> {
         self.running().map(Process::url).collect()
     }
 
-    /// Ends all in peace.
+    /// Stops all nodes cleanly.
     pub fn stop(mut self) -> Outcome {
         self.nodes.drain(..).flatten().try_for_each(Process::stop)
     }

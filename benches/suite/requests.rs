@@ -1,32 +1,32 @@
-//! What requests cost, of one node and of three, and over rings of different sizes. It decides what is compared with
-//! the echo, and with what others need.
+//! Measures the cost of requests on one node, on three nodes, and with different ring sizes, and compares it with the
+//! echo server and with other systems.
 
-use crate::load::{ECHO, FOR_TAIL, FOR_THE_MOST, Found, Load, Tail};
+use crate::load::{ECHO, FOR_TAIL, FOR_THROUGHPUT, Found, Load, Tail};
 use crate::node::{Cluster, Process};
 use crate::table::{Bar, Table, median};
 use crate::{Outcome, Suite};
 
 const SYNC: &str = "store.durability=sync";
-/// Nodes that share two cores have a thread for HTTP each, as `ringwork dev` starts them.
+/// Nodes that share two cores get one HTTP thread each, as with `ringwork dev`.
 pub const SHARED: &str = "http.workers=1";
 
-/// How many partitions rings have.
+/// The ring sizes.
 const RINGS: [u32; 3] = [64, 1024, 16_384];
-/// How many idle nodes of each are watched at the same time: what a wake-up costs one of them depends on who was awake
-/// just before it, and that stays as it is for as long as they run.
+/// The number of idle nodes per ring size that are measured together. The cost of a wake-up depends on which process
+/// ran just before, and that order persists while the processes run.
 const IDLE_OF_A_SIZE: usize = 4;
-/// Of costs that must be flat, at each of three sizes in turn.
+/// Rounds for costs that must be flat, interleaved over three sizes.
 pub const FLAT_ROUNDS: u32 = 8;
-/// How often nodes are started for their tail, and an echo after them.
+/// Repetitions of the tail latency measurement. Each starts new nodes, and then an echo server.
 const TAILS: usize = 3;
-/// As many in every ring, so that as many vnodes are asked in every large one.
+/// The same for every ring size, so that all large rings have the same number of active vnodes.
 const USERS_OF_RINGS: u64 = 100;
 
-/// What Riak and riak_core needed as multiples of an echo that ran beside them (docs/performance.md).
+/// The cost of Riak and riak_core as multiples of an echo server measured with them (docs/performance.md).
 const RIAK_PUT_ECHOES: f64 = 85.0;
 const RIAK_CORE_CHAT_ECHOES: f64 = 8.5;
 
-/// Sends to one node, whose three replicas are vnodes of its own, and to three, with all their CPU together.
+/// Measures sends to one node, which holds all three replicas, and to three nodes, whose CPU time is summed.
 pub fn sends(suite: &Suite, table: &mut Table) -> Outcome {
     let (programs, load) = (&suite.programs, Load::sends(suite.rounds));
     let echo = Process::echo(programs)?;
@@ -56,7 +56,7 @@ pub fn sends(suite: &Suite, table: &mut Table) -> Outcome {
     Ok(())
 }
 
-/// What else three nodes are asked for.
+/// Measures other requests on three nodes.
 pub fn three_nodes(suite: &Suite, table: &mut Table) -> Outcome {
     let programs = &suite.programs;
     let echo = Process::echo(programs)?;
@@ -77,30 +77,30 @@ pub fn three_nodes(suite: &Suite, table: &mut Table) -> Outcome {
     Ok(())
 }
 
-/// The mean over the quieter three quarters of rounds. Whatever else runs on a shared machine only ever adds to a tail:
-/// now in a few rounds, now in half of them. What nodes do by themselves is in every round: they flush some ten
-/// memtables a second.
+/// The mean of the best three quarters of the rounds. Other processes on a shared machine can only increase tail
+/// latency, and affect between a few and half of the rounds. The nodes' own background work occurs in every round: they
+/// flush about ten memtables per second.
 fn quieter_rounds(mut means_ms: Vec<f64>) -> Option<f64> {
     means_ms.sort_by(f64::total_cmp);
     let quieter = means_ms.get(..(3 * means_ms.len()).div_ceil(4)).filter(|quieter| !quieter.is_empty())?;
     Some(quieter.iter().sum::<f64>() / quieter.len() as f64)
 }
 
-/// How long the slowest wait at half of what three nodes can take, and how long for an echo at that rate: 99th
-/// percentiles of tenths of a second. One of a whole second is its one or two longest stalls, and differs tenfold from
-/// second to second.
+/// Measures the tail latency of three nodes at half their maximum throughput, and of an echo server at the same rate.
 ///
-/// Of nodes it is the mean over the tenths, so that every stall of the rounds that are taken counts, and for as long as
-/// it lasts. Of the echo it is the median: an echo has no stalls of its own, and with those in it that it shares with
-/// whatever else runs on the machine, nodes would look the better the noisier the hour is.
+/// The 99th percentile is taken per 100 ms. That of a whole second reflects only its one or two longest stalls and
+/// varies tenfold from second to second. For nodes, the result is the mean over the intervals, so every stall in the
+/// selected rounds counts in proportion to its length. For the echo server it is the median: its stalls are all caused
+/// by other processes, and including them would make the nodes look better on a noisier machine.
 ///
-/// What nodes can take is found anew before every round: it differs by a tenth and more from minute to minute on a
-/// shared machine, and at half of it nine tenths of two processors are taken, so that a tail depends on a tenth more or
-/// less. The echo comes after the nodes, both three times, not in turn with them: what nodes do after a round of theirs
-/// would be in its tail.
+/// Maximum throughput is measured again before every round, because on a shared machine it varies by 10 % or more from
+/// minute to minute. Half of it uses 90 % of two processors, so such a difference affects the tail.
+///
+/// In each of three repetitions, the echo server runs after the nodes have stopped. If their rounds alternated, the
+/// nodes' background work after a round would show in the echo server's tail.
 pub fn tail(suite: &Suite, table: &mut Table) -> Outcome {
     let programs = &suite.programs;
-    let most = Load { spans: FOR_THE_MOST, ..Load::sends(1) };
+    let most = Load { spans: FOR_THROUGHPUT, ..Load::sends(1) };
     let half = |most: f64, rounds| Load { spans: FOR_TAIL, rate: Some(most / 2.0), ..Load::sends(rounds) };
     let (mut mosts, mut tails, mut echoes) = (Vec::new(), Vec::new(), Vec::new());
     for turn in 1..=TAILS {
@@ -133,7 +133,7 @@ pub fn tail(suite: &Suite, table: &mut Table) -> Outcome {
     Ok(())
 }
 
-/// Rings of different sizes: what a request costs must not grow with Q.
+/// Measures rings of different sizes. The cost of a request must not grow with Q.
 pub fn rings(suite: &Suite, table: &mut Table) -> Outcome {
     let echo = Process::echo(&suite.programs)?;
     let setting = |size: u32| format!("cluster.ring_size={size}");

@@ -1,4 +1,4 @@
-//! Searches: the index of a node beside tantivy alone, and three nodes beside one.
+//! Measures search: a node's index against plain tantivy, and three nodes against one.
 
 use crate::node::{Cluster, ask};
 use crate::requests::SHARED;
@@ -9,11 +9,11 @@ use std::process::Command;
 use std::time::Duration;
 
 const DOCUMENTS: u32 = 20_000;
-/// So many documents have the word that is searched.
+/// The number of documents that match each query.
 const FOUND: u32 = 5;
 const QUERIES: u32 = 2000;
 
-/// See the module's head.
+/// Runs both comparisons.
 pub fn search(suite: &Suite, table: &mut Table) -> Outcome {
     beside_tantivy(suite, table)?;
     let file = suite.directory.path().join("documents.json");
@@ -34,7 +34,7 @@ pub fn search(suite: &Suite, table: &mut Table) -> Outcome {
     Ok(())
 }
 
-/// What it prints: what was measured, and behind the last colon how many times as much it took.
+/// Runs the index benchmark. Each result line starts with a name and has the ratio after its last colon.
 fn beside_tantivy(suite: &Suite, table: &mut Table) -> Outcome {
     let output = Command::new(&suite.programs.beside_tantivy).output()?;
     let text = String::from_utf8_lossy(&output.stdout);
@@ -56,7 +56,7 @@ fn beside_tantivy(suite: &Suite, table: &mut Table) -> Outcome {
     Ok(())
 }
 
-/// In seconds, of all nodes together. Each node is asked as often as the others.
+/// CPU seconds per query, summed over all nodes. Queries are spread evenly over the nodes.
 fn cpu_of_a_query(suite: &Suite, cluster: &Cluster<'_>, file: &Path) -> Outcome<f64> {
     let url = cluster.node(0)?.url();
     for arguments in [&["index", "create", "books"][..], &["add", "books", &file.to_string_lossy()]] {

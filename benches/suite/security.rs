@@ -1,5 +1,5 @@
-//! What encryption costs: a send of three nodes that encrypt what they say to each other against three that do not, and
-//! over HTTPS against HTTP.
+//! Measures the cost of encryption for a send on three nodes: encrypted against plain connections between nodes, and
+//! HTTPS against HTTP.
 
 use crate::load::Load;
 use crate::node::{Cluster, Process};
@@ -34,7 +34,7 @@ fn certify(suite: &Suite, place: &Path) -> Outcome<std::path::PathBuf> {
     Ok(out.join("operator"))
 }
 
-/// See the module's head.
+/// Runs both comparisons.
 pub fn security(suite: &Suite, table: &mut Table) -> Outcome {
     let programs = &suite.programs;
     let echo = Process::echo(programs)?;

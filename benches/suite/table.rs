@@ -1,5 +1,5 @@
-//! The table: a row for each figure, with the bar and the aim it is held against. It decides what *met* means and how a
-//! figure is shown; it knows nothing of how one is found.
+//! The result table: one row per figure, with its required limit (the bar) and its goal (the aim). This file defines
+//! when they are *met* and formats the figures; it measures nothing.
 
 use crate::Outcome;
 use std::path::Path;
@@ -7,20 +7,20 @@ use std::path::Path;
 const BEGIN: &str = "<!-- suite: begin -->";
 const END: &str = "<!-- suite: end -->";
 
-/// What a figure is held against.
+/// The limits that a figure is compared with.
 #[derive(Clone, Copy)]
 pub enum Bar {
-    /// At most the bar, better the aim.
+    /// Upper limits: the bar and the aim.
     Most(f64, f64),
-    /// At least the bar, better the aim.
+    /// Lower limits: the bar and the aim.
     Least(f64, f64),
     /// A cost that must be flat: the largest of several may be this many times the smallest.
     Flat(f64),
-    /// Nothing: shown beside the others.
+    /// No limit; the figure is informational.
     None,
 }
 
-/// How far apart costs may lie that are called flat: beyond what two runs of the same differ by.
+/// The largest ratio between costs that counts as flat. It exceeds the variation between two identical runs.
 pub const FLAT: Bar = Bar::Flat(1.3);
 
 struct Row {
@@ -31,7 +31,7 @@ struct Row {
     remark: String,
 }
 
-/// See the module's head.
+/// The rows measured so far.
 #[derive(Default)]
 pub struct Table(Vec<Row>);
 
@@ -74,16 +74,16 @@ fn judged(meets_bar: bool, meets_aim: bool) -> &'static str {
 }
 
 impl Table {
-    /// Adds a row, and shows it on the way.
+    /// Adds a row and prints it as progress.
     pub fn row(&mut self, what: &str, bar: Bar, found: f64, unit: &'static str, remark: impl Into<String>) {
         let row = Row { what: what.to_owned(), bar, found, unit, remark: remark.into() };
         let line = row.cells().join(" | ");
-        // Progress that cannot be shown is no reason to stop.
+        // Ignore errors when printing progress.
         let _ = std::io::Write::write_all(&mut std::io::stderr(), format!("    {line}\n").as_bytes());
         self.0.push(row);
     }
 
-    /// Adds a row about figures of one cost at several sizes: how many times the smallest the largest is.
+    /// Adds a row for a cost measured at several sizes, with the ratio of the largest figure to the smallest.
     pub fn flat(&mut self, what: &str, unit: &str, figures: &[(String, f64)]) {
         let sizes = figures.iter().map(|(size, figure)| format!("{size}: {}{unit}", shown(*figure)));
         let (least, most) = figures
@@ -94,7 +94,7 @@ impl Table {
         }
     }
 
-    /// All rows, with when and where they were found.
+    /// Formats the table as Markdown, with the date, commit and machine.
     pub fn markdown(&self, commit: &str, wall_ms: u64) -> String {
         let mut text = format!("{} at {commit}, {}.\n\n", date(wall_ms), machine());
         text.push_str("| what | at least | aim | found | |\n|---|---|---|---|---|\n");
@@ -105,7 +105,7 @@ impl Table {
     }
 }
 
-/// Puts `text` between the two marks that `file` has.
+/// Replaces the text between the two markers in `file` with `text`.
 pub fn write_between_marks(file: &Path, text: &str) -> Outcome {
     let old = std::fs::read_to_string(file)?;
     let missing =
@@ -116,7 +116,7 @@ pub fn write_between_marks(file: &Path, text: &str) -> Outcome {
     Ok(())
 }
 
-/// The middle of some figures, or between the two middles.
+/// The median; for an even count, the mean of the two middle values.
 pub fn median(mut figures: Vec<f64>) -> Option<f64> {
     figures.sort_by(f64::total_cmp);
     let upper = *figures.get(figures.len() / 2)?;
@@ -124,7 +124,7 @@ pub fn median(mut figures: Vec<f64>) -> Option<f64> {
     Some(f64::midpoint(lower, upper))
 }
 
-/// The day of a time since 1970, as year-month-day (days to civil, Howard Hinnant).
+/// Formats a Unix time as year-month-day (days to civil, Howard Hinnant).
 fn date(wall_ms: u64) -> String {
     let days = (wall_ms / 86_400_000) as i64 + 719_468;
     let era = days.div_euclid(146_097);

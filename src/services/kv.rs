@@ -1,5 +1,5 @@
-//! The object store in a node: the store over the module ([`store`]), Riak's HTTP interface ([`riak`]), its commands,
-//! its registration. What an object is, the crate `ringwork-kv` decides.
+//! The object store of a node: its Rust API ([`store`]), Riak's HTTP interface ([`riak`]), its commands and its
+//! registration. The crate `ringwork-kv` defines the data model.
 
 pub mod bucket_type_commands;
 mod bucket_types;
@@ -14,7 +14,7 @@ use riak::Riak;
 use std::sync::Arc;
 use store::{DeleteMode, Kv, KvConfig, KvStore};
 
-/// The module as the settings describe it.
+/// Builds the module's registration from the settings.
 pub fn module(settings: &Settings) -> Module {
     let kv = &settings.kv;
     let config = KvConfig {

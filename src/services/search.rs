@@ -1,6 +1,6 @@
-//! Full-text search in a node: what can be searched (`sources`), the indexes that follow the node's vnodes
-//! (`indexing`), searches over all nodes (`searching`), writes (`writing`), Solr's HTTP interface (`solr`), indexes
-//! and schemas (`directory`, `admin`), commands. What a document and a query are, the crate `ringwork-search` decides.
+//! Full-text search in a node: searchable data (`sources`), the indexes that follow the node's vnodes (`indexing`),
+//! cluster-wide searches (`searching`), writes (`writing`), Solr's HTTP interface (`solr`), indexes and schemas
+//! (`directory`, `admin`), and commands. The crate `ringwork-search` defines documents and queries.
 
 mod admin;
 mod chat;
@@ -29,10 +29,10 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How the module's vnodes are called.
+/// The handle for calls to the module's vnodes.
 type Calls = Service<OfItems<Documents>>;
 
-/// What the handlers of this module share.
+/// State shared by the handlers of this module.
 struct SearchNode {
     app: web::Data<AppState>,
     calls: Calls,
@@ -45,13 +45,13 @@ impl SearchNode {
     }
 }
 
-/// Indexes what the vnodes of a node have, until it stops; in memory without a directory. For programs that start a
-/// node themselves.
+/// Indexes the items of a node's vnodes until the node stops. Without a directory, the indexes are kept in memory. For
+/// programs that start a node themselves.
 pub fn follow(node: &Node, directory: Option<&Path>) {
     indexing::start(node, directory);
 }
 
-/// The module as the settings describe it.
+/// Builds the module's registration from the settings.
 pub fn module(settings: &Settings) -> Module {
     let on_disk = settings.store.engine != Engine::Memory;
     let directory = on_disk.then(|| settings.node.data_dir.join("search"));
@@ -95,8 +95,8 @@ fn permission(route: &Route) -> Option<Needed> {
     Some(Needed::new(permission, on.as_slice().iter().map(|on| **on).collect::<Vec<_>>().as_slice()))
 }
 
-/// Waits until every node can find what is stored now, for writes that promise it. Nodes that do not confirm it in
-/// time can find it later.
+/// Waits until all data stored so far is searchable on every node, for writes that guarantee this. On nodes that do not
+/// confirm in time, the data becomes searchable later.
 pub(crate) async fn wait_searchable(core: &NodeCore, within: Duration) {
     searching::refresh(core, within).await;
 }

@@ -1,5 +1,7 @@
-//! The index of a node beside tantivy alone, on the same documents: CPU time for each document that is indexed, time of
-//! queries, memory. `cargo bench -p ringwork-index --bench beside_tantivy -- [DOCUMENTS]`, a million by default.
+//! Compares a node's index with plain tantivy on the same documents: CPU time per indexed document, query time, and
+//! memory.
+//!
+//! Run: `cargo bench -p ringwork-index --bench beside_tantivy -- [DOCUMENTS]` (a million by default).
 
 #![allow(clippy::unwrap_used, clippy::print_stdout, clippy::disallowed_methods)] // a bench prints its figures
 
@@ -16,7 +18,7 @@ use tantivy::query::QueryParser;
 use tantivy::schema::{FAST, INDEXED, STORED, STRING, Schema, TEXT};
 use tantivy::{Index, IndexWriter, TantivyDocument};
 
-/// As in a node.
+/// The allocator that a node uses.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
@@ -39,7 +41,7 @@ const QUERIES: [(&str, &str); 6] = [
     ("a range", "year:[1990 TO 1995]"),
 ];
 
-/// Words as they occur in texts: the n-th is 1/n as frequent as the first.
+/// A random word with the distribution of natural text: the n-th word is 1/n as frequent as the first.
 fn word(draw: &mut Draw) -> String {
     let chance = (draw.below(1 << 20) + 1) as f64 / f64::from(1 << 20);
     format!("w{}", (50_000f64.powf(chance)) as u32)
@@ -59,7 +61,7 @@ fn document(number: usize) -> Document {
     Document { id: format!("document-{number}"), title, body, year: 1950 + number as i64 % 75 }
 }
 
-/// Time on all processors that this process has used.
+/// The CPU time that this process has used on all processors.
 fn cpu() -> Duration {
     let stat = fs::read_to_string("/proc/self/stat").unwrap();
     let after_name = stat.rsplit(')').next().unwrap();
@@ -144,7 +146,8 @@ fn main() {
             within_ms: 60_000,
             ..Search::default()
         };
-        // Taken in turns, the median of each; several at a time, as the first one after other work waits for memory.
+        // Alternate between the two and take the median of each. A sample runs several queries, because the first query
+        // after other work has cache misses.
         let (mut one, mut other) = (Vec::new(), Vec::new());
         for _ in 0..ROUNDS {
             let begun = Instant::now();

@@ -1,6 +1,6 @@
-//! What a request and its reply cost between two nodes: two processes on loopback, one thread each, so many requests
-//! under way at a time. It decides nothing; it prints CPU time per pair, asker and answerer apart, and how many
-//! frames shared a write. With nothing outstanding it prints what two idle connections cost.
+//! Benchmark of a request and its reply between two nodes: two single-threaded processes on loopback, with a fixed
+//! number of outstanding requests. Prints the CPU time per request for each side, and the number of frames per write.
+//! With no outstanding requests, it prints the cost of two idle connections.
 //!
 //! `cargo bench -p ringwork-runtime --bench link -- [--seconds 3] [--outstanding 64] [--bytes 170] [--calls]`
 
@@ -95,17 +95,17 @@ struct Load {
 }
 
 thread_local! {
-    // Everything runs on one thread; replies find the load here.
+    // Everything runs on one thread, so reply callbacks can find the load here.
     static LOAD: RefCell<Option<std::rc::Rc<Load>>> = const { RefCell::new(None) };
 }
 
-/// Asks, and asks again when the reply is there: the leanest way to use a connection.
+/// Sends a request, and the next one from the reply callback. This is the cheapest way to use a connection.
 fn ask(load: &Load) {
     let encode = |out: &mut Vec<u8>| {
         out.resize(out.len() + load.bytes, 42);
         Ok(())
     };
-    let told = |reply: Result<Incoming, LinkError>| {
+    let on_reply = |reply: Result<Incoming, LinkError>| {
         let load = LOAD.with(|load| load.borrow().clone());
         if let Some(load) = load.filter(|load| !load.stop.get()) {
             assert_eq!(reply.unwrap().body.len(), 8);
@@ -113,10 +113,10 @@ fn ask(load: &Load) {
             ask(&load);
         }
     };
-    load.network.request(NodeId([2; 16]), Channel::Request, 1, 1, WITHIN, encode, told).unwrap();
+    load.network.request(NodeId([2; 16]), Channel::Request, 1, 1, WITHIN, encode, on_reply).unwrap();
 }
 
-/// The same from a task: each request costs a channel and a wake-up more.
+/// Sends requests from a task, which costs an extra channel and wake-up per request.
 async fn ask_from_a_task(load: std::rc::Rc<Load>) {
     while !load.stop.get() {
         let encode = |out: &mut Vec<u8>| {
@@ -155,7 +155,7 @@ fn main() {
             let (network, _) = start(2);
             network.set_peers(vec![spec(1, "127.0.0.1:1")]);
             println!("{}", network.local_address());
-            // Ends when the asker does: it holds the other end of our standard input.
+            // Exits together with the parent process, which holds the other end of standard input.
             let _ = tokio::task::spawn_blocking(|| std::io::stdin().read_line(&mut String::new())).await;
         });
     }

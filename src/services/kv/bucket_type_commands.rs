@@ -1,5 +1,5 @@
-//! `ringwork bucket-type`: what buckets of a kind are like. It decides how types are shown, and that one that was
-//! created can be waited for; what a type may be, the node knows.
+//! `ringwork bucket-type`: manages bucket types. This file formats the output and waits until a new type can be
+//! activated. The node validates the types.
 
 use crate::command::client::{
     CliError, NodeArguments, NodeClient, json_line, percent_encode, printable, write_line,
@@ -36,7 +36,7 @@ Changes properties of a type that is in use, for all of its buckets that were gi
 Example:
   ringwork bucket-type update carts w=all";
 
-/// How long is waited for the members; the help says so.
+/// How long to wait until all members have a type. The help texts state this value.
 const READY_WITHIN: Duration = Duration::from_secs(60);
 const ASK_AGAIN: Duration = Duration::from_millis(200);
 
@@ -46,22 +46,22 @@ const ASK_AGAIN: Duration = Duration::from_millis(200);
     after_help = "Example:\n  ringwork bucket-type create carts --activate && ringwork bucket-type list"
 )]
 pub struct BucketTypeArguments {
-    /// What to do.
+    /// The subcommand.
     #[command(subcommand)]
     pub command: BucketTypeCommand,
 }
 
-/// What can be done with types.
+/// The subcommands of `ringwork bucket-type`.
 #[derive(Debug, clap::Subcommand)]
 pub enum BucketTypeCommand {
     /// Create a type.
     Create(CreateArguments),
-    /// Bring a type into use, once every member has it.
+    /// Activate a type once every member has it.
     #[command(after_help = ACTIVATE_HELP)]
     Activate(NameArguments),
-    /// Change a type that is in use.
+    /// Change the properties of an active type.
     Update(UpdateArguments),
-    /// Show how far a type is, and its properties.
+    /// Show the stage and properties of a type.
     #[command(after_help = "Example:\n  ringwork bucket-type status carts --json | jq .props.n_val")]
     Status(NameArguments),
     /// List the types that were created.
@@ -79,7 +79,7 @@ pub struct CreateArguments {
     /// Properties, such as n_val=2.
     #[command(flatten)]
     pub props: PropsArguments,
-    /// Wait until every member has it, 60 s at most, and bring it into use.
+    /// Wait up to 60 s until every member has the type, then activate it.
     #[arg(long)]
     pub activate: bool,
     /// Which node to ask.
@@ -102,7 +102,7 @@ pub struct UpdateArguments {
     pub node: NodeArguments,
 }
 
-/// Properties, in two ways to write them.
+/// Properties, given as assignments or as JSON.
 #[derive(Debug, Clone, Default, clap::Args)]
 pub struct PropsArguments {
     /// Properties, such as allow_mult=false, or all of them as JSON.
@@ -134,7 +134,7 @@ pub struct ListArguments {
 
 impl PropsArguments {
     fn read(&self) -> Result<Map<String, Value>, CliError> {
-        // As `riak admin` takes it, a document can also stand where an assignment does.
+        // As in `riak admin`, a JSON document is accepted in place of an assignment.
         let (documents, assigned): (Vec<&String>, Vec<&String>) =
             self.assigned.iter().partition(|given| given.trim_start().starts_with('{'));
         let mut props = Map::new();
@@ -146,7 +146,7 @@ impl PropsArguments {
                 let shown = printable(assigned);
                 return Err(CliError::Usage(format!("`{shown}` is no property; write it like n_val=2")));
             };
-            // A number or a truth where it is one, else a word.
+            // Parse the value as JSON, such as a number or boolean, and otherwise take it as a string.
             let value = serde_json::from_str(value).unwrap_or_else(|_| json!(value));
             props.insert(name.to_owned(), value);
         }
@@ -205,7 +205,7 @@ async fn create(arguments: CreateArguments, output: &mut dyn Write) -> Result<()
     show(&answer, &node, output)
 }
 
-/// Brings a type into use as soon as every member has it.
+/// Activates a type as soon as every member has it.
 async fn activated(client: &NodeClient, path: &str, within: Duration) -> Result<Value, CliError> {
     let mut awaited = String::new();
     let activating = async {
@@ -243,7 +243,7 @@ fn show(answer: &Value, node: &NodeArguments, output: &mut dyn Write) -> Result<
     Ok(())
 }
 
-/// A value without quotes where it is a word.
+/// Formats a value, without quotes if it is a string.
 fn word(value: &Value) -> String {
     value.as_str().map_or_else(|| value.to_string(), str::to_owned)
 }

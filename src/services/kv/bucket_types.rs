@@ -1,5 +1,5 @@
-//! Bucket types for operators: listed, created, brought into use, changed. Riak has no HTTP for the first three. It
-//! translates between HTTP and the store; what a type may be, the kv module says.
+//! Operator routes that list, create, activate and update bucket types. Riak has no HTTP routes for the first three.
+//! This file translates between HTTP and the store; the kv module validates the types.
 
 use crate::front::changes::{answer, needed, nothing};
 use crate::front::{AppState, Problem, input, only_get, only_post};
@@ -42,7 +42,7 @@ fn name_of(request: &HttpRequest) -> Result<String, Problem> {
 }
 
 fn shown(riak: &Riak, name: &str, stage: &str) -> Value {
-    // What a type that is not in use yet will be like, nobody is shown: it may still be created anew.
+    // The properties of an inactive type are not shown, because it can still be created again.
     let props = riak.store().type_props(name).ok().map(|props| props.to_json());
     json!({ "name": name, "stage": stage, "props": props })
 }
@@ -77,7 +77,7 @@ fn unknown(name: &str) -> Problem {
     Problem::not_found("unknown-bucket-type", format!("there is no bucket type {shown:?}; create it first"))
 }
 
-/// Why a change was not made.
+/// Converts a failed change to an error response.
 fn refused(failure: ChangeFailure) -> Problem {
     match failure {
         ChangeFailure::Directory(error) => match &error {

@@ -1,5 +1,5 @@
-//! `ringwork kv`: gets, puts and deletes an object, lists keys. It decides what a person sees of an answer; what is
-//! stored, and what becomes of siblings, the node knows. It speaks the routes that Riak's clients speak.
+//! `ringwork kv`: gets, puts and deletes objects, and lists keys. It uses the same routes as Riak's clients and formats
+//! the responses. Storage and sibling handling are up to the node.
 
 use crate::command::client::{
     Answer, CliError, NodeArguments, NodeClient, json_line, percent_encode, printable, query_string,
@@ -17,11 +17,11 @@ mod keys;
 #[cfg(test)]
 mod tests;
 
-/// What the client waits for beyond the deadline that the node was given, so that the node's own answer wins.
+/// How long the client waits beyond the node's deadline, so that the node's own response arrives first.
 const GRACE: Duration = Duration::from_secs(5);
-/// Longest value that is read from a file; the node's own bound is lower unless set to its most.
+/// Maximum size of a value read from a file. The node's limit is lower unless it is set to its maximum.
 const VALUE_BYTES_MAX: u64 = ringwork_kv::limits::OBJECT_BYTES_MAX as u64;
-/// Said of a write of which one node has all copies.
+/// The header that marks a write whose copies are all on one node.
 const ALONE: &str = "x-ringwork-alone";
 const DEGRADED: &str = "x-ringwork-degraded";
 const SIBLINGS: &str = "x-ringwork-siblings";
@@ -65,12 +65,12 @@ Example:
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Example:\n  ringwork kv put fruit apple red && ringwork kv get fruit apple")]
 pub struct KvArguments {
-    /// What to do.
+    /// The subcommand.
     #[command(subcommand)]
     pub command: KvCommand,
 }
 
-/// The verbs.
+/// The subcommands of `ringwork kv`.
 #[derive(Debug, clap::Subcommand)]
 pub enum KvCommand {
     /// Read an object.
@@ -83,7 +83,7 @@ pub enum KvCommand {
     Keys(KeysArguments),
 }
 
-/// Which object.
+/// Arguments that identify an object.
 #[derive(Debug, clap::Args)]
 pub struct ObjectArguments {
     /// The bucket.
@@ -106,7 +106,7 @@ pub struct ObjectArguments {
 #[derive(Debug, clap::Args)]
 #[command(after_help = GET_HELP)]
 pub struct GetArguments {
-    /// Which object.
+    /// The object.
     #[command(flatten)]
     pub object: ObjectArguments,
     /// The sibling to show.
@@ -115,7 +115,7 @@ pub struct GetArguments {
     /// Replicas that have to answer: a number, `one`, `quorum` or `all`.
     #[arg(long, value_name = "N")]
     pub r: Option<String>,
-    /// Replicas that have to be primary ones, not stand-ins.
+    /// Replicas that have to be primaries, not fallbacks.
     #[arg(long, value_name = "N")]
     pub pr: Option<String>,
 }
@@ -124,7 +124,7 @@ pub struct GetArguments {
 #[derive(Debug, clap::Args)]
 #[command(after_help = PUT_HELP)]
 pub struct PutArguments {
-    /// Which object.
+    /// The object.
     #[command(flatten)]
     pub object: ObjectArguments,
     /// The value; - is the standard input.
@@ -133,16 +133,16 @@ pub struct PutArguments {
     /// A file with the value; - is the standard input.
     #[arg(long, value_name = "FILE")]
     pub file: Option<PathBuf>,
-    /// What kind of value it is; text/plain, or application/octet-stream of a file.
+    /// The media type; by default text/plain, or application/octet-stream for a file.
     #[arg(long, value_name = "TYPE/SUBTYPE")]
     pub content_type: Option<String>,
-    /// What was read, as --json of 'get' shows it.
+    /// The causal context of an earlier read, as shown by 'get --json'.
     #[arg(long, value_name = "CONTEXT")]
     pub context: Option<String>,
     /// Replicas that have to confirm: a number, `one`, `quorum` or `all`.
     #[arg(long, value_name = "N")]
     pub w: Option<String>,
-    /// Replicas that have to be primary ones, not stand-ins.
+    /// Replicas that have to be primaries, not fallbacks.
     #[arg(long, value_name = "N")]
     pub pw: Option<String>,
 }
@@ -151,10 +151,10 @@ pub struct PutArguments {
 #[derive(Debug, clap::Args)]
 #[command(after_help = DELETE_HELP)]
 pub struct DeleteArguments {
-    /// Which object.
+    /// The object.
     #[command(flatten)]
     pub object: ObjectArguments,
-    /// What was read, as --json of 'get' shows it.
+    /// The causal context of an earlier read, as shown by 'get --json'.
     #[arg(long, value_name = "CONTEXT")]
     pub context: Option<String>,
     /// Replicas that have to confirm: a number, `one`, `quorum` or `all`.
@@ -200,22 +200,22 @@ impl ObjectArguments {
         Ok(format!("{bucket}/keys/{}{}", percent_encode(&self.key), query_string(&given)))
     }
 
-    /// A client that waits longer than the node was told to.
+    /// A client whose timeout is longer than the node's deadline.
     fn client(&self) -> Result<NodeClient, CliError> {
         let client = self.node.client()?;
-        // Riak's minute where nobody says otherwise.
+        // The default is one minute, as in Riak.
         let patience = self.timeout.unwrap_or(crate::services::kv::store::WITHIN_DEFAULT);
         Ok(client.with_answer_timeout(patience.saturating_add(GRACE)))
     }
 
-    /// As a person would write it.
+    /// The object's name for messages.
     fn shown(&self) -> String {
         let typed = self.bucket_type.as_ref().map(|of| format!("{of}/")).unwrap_or_default();
         printable(&format!("{typed}{}/{}", self.bucket, self.key)).into_owned()
     }
 }
 
-/// Runs a verb. `terminal`: the output is one, so values are shown and not handed out as they are.
+/// Runs a command. If the output is a `terminal`, values are escaped instead of written as raw bytes.
 pub async fn run(
     arguments: KvArguments,
     terminal: bool,
@@ -230,7 +230,7 @@ pub async fn run(
     }
 }
 
-/// Says beside the output what a reader must know of a read that may lack something.
+/// Writes a warning to `errors` if the read was degraded.
 fn note_degraded(degraded: bool, errors: &mut dyn Write) {
     if degraded {
         let _ = writeln!(
@@ -285,7 +285,7 @@ async fn get(
                     client.request(Method::GET, &of_tag(&Some((*tag).to_owned()))?, &[ANY], None).await?;
                 match one.status {
                     200 => siblings.push(sibling(&one)),
-                    // A tombstone, or it was replaced just now.
+                    // The sibling is a tombstone, or has just been replaced.
                     404 => siblings.push(json!({ "vtag": tag, "deleted": true })),
                     _ => return Err(client.refusal(&one)),
                 }
@@ -311,7 +311,7 @@ fn not_found(object: &ObjectArguments, answer: &Answer) -> CliError {
     CliError::Refused { status: 404, code: None, message }
 }
 
-/// A value as JSON: text as it is, other bytes in base 64.
+/// Converts a sibling to JSON. A value that is not UTF-8 is encoded in base 64.
 fn sibling(answer: &Answer) -> Value {
     let mut shown = json!({
         "vtag": answer.header("etag").map(|tag| tag.trim_matches('"')),
@@ -359,7 +359,7 @@ async fn put(
     done("stored", &object, alone, output)
 }
 
-/// What was done, in a line. `alone`: several copies were wanted, and one node has all there are.
+/// Prints a line that confirms a write. `alone` means that several copies were requested, but all are on one node.
 fn done(what: &str, object: &ObjectArguments, alone: bool, output: &mut dyn Write) -> Result<(), CliError> {
     if object.node.json {
         let ObjectArguments { bucket, key, bucket_type, .. } = object;
@@ -373,7 +373,7 @@ fn done(what: &str, object: &ObjectArguments, alone: bool, output: &mut dyn Writ
     write_line(output, &format!("{what} {}{where_to}", object.shown()))
 }
 
-/// A text that a header takes; without this check the message would be the HTTP library's.
+/// Checks that `text` is a valid header value, to give a clearer error than the HTTP library would.
 fn header<'a>(flag: &str, text: &'a str) -> Result<&'a str, CliError> {
     if text.is_empty() || !text.bytes().all(|byte| byte.is_ascii_graphic() || byte == b' ') {
         return Err(CliError::Usage(format!("{flag} takes visible ASCII characters")));

@@ -1,10 +1,8 @@
-//! Riak's HTTP interface: what its clients send to `/types/…`, `/buckets/…`, `/riak/…`, `/stats` and `/`, and are
-//! answered. It decides which method of which place does what; objects and their outcomes are the store's
-//! ([`crate::services::kv::store`]).
+//! Riak's HTTP interface: `/types/…`, `/buckets/…`, `/riak/…`, `/stats` and `/`. This file dispatches on path and
+//! method. The store ([`crate::services::kv::store`]) carries out the operations.
 //!
-//! Reading order: `path` (where a request leads), `query`, `value`, `link`, `accept` (what it says), `render` and
-//! `fault` (what is answered), then `object`, `walk`, `counter`, `bucket`, `list`,
-//! `about` (what is done).
+//! Reading order: `path` (routing); `query`, `value`, `link`, `accept` (request parsing); `render`, `fault`
+//! (responses); then `object`, `walk`, `counter`, `bucket`, `list`, `about` (handlers).
 
 mod about;
 mod accept;
@@ -38,15 +36,15 @@ use ringwork_kv::limits::{NAME_BYTES_FIRST_RELEASE, OBJECT_BYTES_WARN_DEFAULT};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-/// Longest time that a request may ask for.
+/// Maximum timeout of a request.
 const TIMEOUT_MAX: Duration = Duration::from_secs(600);
-/// Bytes of a body on routes that take no object.
+/// Maximum body size on routes that take no object.
 const DOCUMENT_BYTES_MAX: usize = 64 * 1024;
 
-/// As much as is read from a connection at once, or a little more.
+/// The size of one read from a connection, or slightly more.
 const READ_BYTES: usize = 128 * 1024;
 
-/// What the handlers of these routes share.
+/// State shared by the handlers of these routes.
 pub struct Riak {
     app: web::Data<AppState>,
     store: KvStore,
@@ -55,14 +53,14 @@ pub struct Riak {
     counts: Counts,
 }
 
-/// What was asked of this node since its start, as `/stats` shows it.
+/// Request counts since the node started, for `/stats`.
 #[derive(Default)]
 struct Counts {
     gets: AtomicU64,
     puts: AtomicU64,
     deletes: AtomicU64,
     gets_with_siblings: AtomicU64,
-    /// That left more siblings than `kv.siblings_warn`.
+    /// Puts that left more siblings than `kv.siblings_warn`.
     puts_with_many_siblings: AtomicU64,
     lists: AtomicU64,
 }
@@ -72,13 +70,14 @@ fn count(counter: &AtomicU64) {
 }
 
 impl Riak {
-    /// Over a node that hosts the store; `object_bytes_max` bounds a body with an object.
+    /// Creates the state for a node that hosts the store. `object_bytes_max` limits request bodies that carry an
+    /// object.
     pub fn new(app: web::Data<AppState>, store: KvStore, object_bytes_max: usize) -> Self {
         let object_bytes_warn = OBJECT_BYTES_WARN_DEFAULT;
         Self { app, store, object_bytes_max, object_bytes_warn, counts: Counts::default() }
     }
 
-    /// The same; an object that is larger than this is told in the log.
+    /// Sets the object size above which a write logs a warning.
     pub fn warn_from(self, object_bytes_warn: usize) -> Self {
         Self { object_bytes_warn, ..self }
     }
@@ -88,7 +87,7 @@ impl Riak {
         &self.store
     }
 
-    /// The name of an object that every member can read.
+    /// Builds an object's name, and rejects it if some member could not read it.
     fn name(&self, bucket: &Bucket, key: &[u8]) -> Result<ObjectName, Fault> {
         let name = ObjectName::new(&bucket.bucket_type, &bucket.name, key)?;
         let bytes = name.bytes().len();
@@ -105,7 +104,7 @@ impl Riak {
         self.app.core.clock.wall_ms()
     }
 
-    /// A body of at most `bytes_max`, and a place for it in memory, to be held for as long as it is.
+    /// Reads a body of at most `bytes_max` and reserves memory for it. Keep the reservation as long as the body.
     async fn body(
         &self,
         request: &HttpRequest,
@@ -113,7 +112,7 @@ impl Riak {
         bytes_max: usize,
     ) -> Result<(Bytes, crate::front::budget::Reserved), Fault> {
         let announced = input::header(request, "content-length")?.and_then(|text| text.parse::<usize>().ok());
-        // Without a word of its length it takes room as it comes.
+        // Without a Content-Length, the reservation grows as the body arrives.
         let at_once = announced.unwrap_or_default().min(bytes_max);
         let mut room =
             self.app.answers.reserve(at_once).ok_or_else(|| Fault::refused(&Refusal::Overloaded))?;
@@ -123,7 +122,7 @@ impl Riak {
             let path: String = request.path().chars().take(200).collect();
             tracing::warn!(path, bytes = bytes.len(), "a large object is written; see kv.object_bytes_warn");
         }
-        // What is stored must not keep the whole of what was read from the connection.
+        // Copy small bodies, so that a stored value does not keep the connection's whole read buffer alive.
         let bytes = if bytes.len() < READ_BYTES { Bytes::copy_from_slice(&bytes) } else { bytes };
         Ok((bytes, room))
     }
@@ -131,7 +130,7 @@ impl Riak {
     async fn json(&self, request: &HttpRequest, payload: Payload) -> Result<Bytes, Fault> {
         let announced = input::header(request, "content-type")?.unwrap_or_default();
         let essence = announced.split(';').next().unwrap_or_default().trim();
-        // Anything else is what a form on a foreign page can send without being asked.
+        // A form on another site could send other content types without a preflight request.
         if !essence.eq_ignore_ascii_case("application/json") {
             return Err(Fault::media_type("application/json"));
         }
@@ -139,22 +138,22 @@ impl Riak {
         Ok(body.slice_ref(input::without_mark(&body)))
     }
 
-    /// An answer that has its place in memory.
+    /// Charges a response body to the memory budget.
     fn held(&self, bytes: Bytes) -> Result<crate::front::budget::HeldAnswer, Fault> {
         self.app.answers.hold(bytes).ok_or_else(|| Fault::refused(&Refusal::Overloaded))
     }
 }
 
-/// Reads a path, and nothing more. For fuzzing.
+/// Parses a path and discards the result. For fuzzing.
 pub(crate) fn read_path(path: &str) {
     let _ = Target::of(path);
 }
 
-/// What a request needs, in Riak's words but for the service.
+/// The permission that a request needs. The names are Riak's, except for the service prefix.
 pub(super) fn permission(route: &Route) -> Option<Needed> {
     let ["buckets" | "types" | "riak" | "mapred", ..] = route.parts else { return None };
     let (get, put) = (route.method == Method::GET, route.method == Method::PUT);
-    // What has no place is answered with an error, whoever asks.
+    // An invalid path gets an error response for every user.
     let target = Target::of(route.path).unwrap_or(Target::Nowhere);
     let (permission, bucket) = match &target {
         Target::Buckets(of) => return Some(Needed::new("kv.list_buckets", &[&encode(of.as_bytes())])),
@@ -183,7 +182,7 @@ pub fn routes(config: &mut web::ServiceConfig) {
     }
     let missing = || async { Fault::missing("MapReduce").response() };
     config.service(web::resource("/mapred").default_service(web::to(missing)));
-    // The module search has these routes if it is there.
+    // The search module serves these routes if it is enabled.
     for path in ["/search/{rest:.*}", "/solr/{rest:.*}"] {
         let off = || async { Fault::no_search().response() };
         config.service(web::resource(path).default_service(web::to(off)));
@@ -204,7 +203,7 @@ async fn answer(riak: web::Data<Riak>, request: HttpRequest, payload: Payload) -
         .and_then(|parameters| parameters.timeout(WITHIN_DEFAULT, TIMEOUT_MAX))
         .unwrap_or(WITHIN_DEFAULT);
     let is_late = riak.app.core.clock.moment() >= begun + within;
-    failed.told(!request.method().is_safe(), is_late).response()
+    failed.for_request(!request.method().is_safe(), is_late).response()
 }
 
 async fn try_answer(

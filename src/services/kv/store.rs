@@ -1,7 +1,6 @@
-//! The object store as a program calls it: get, put, delete, lists. It decides the order of the steps of a request
-//! (when replicas are read before one of them writes) and what their outcome means. What an object is, what a write
-//! leaves, and which quorums are asked for, the [module](ringwork_kv) decides; HTTP is somebody else's, on top of
-//! this.
+//! The Rust API of the object store: get, put, delete and listings. This file orders the steps of a request, such as
+//! reading replicas before a write, and interprets the outcome. The [module](ringwork_kv) defines objects, the effect
+//! of a write, and the quorums. The HTTP interface is built on top of this API.
 //!
 //! ```
 //! use ringwork::kv::{BucketProps, Content, KvConfig, KvStore, Kv, ObjectName, PutRequest, Request};
@@ -41,126 +40,126 @@ use std::time::Duration;
 
 pub use ringwork_kv::*;
 
-/// A write that was requested this long ago and meets a later one was requested before that one; a younger write may
-/// come from a node whose clock is a little behind, and is given a new time.
+/// If a write of at least this age finds a value with a later timestamp, it is considered the earlier write. A younger
+/// write may come from a node whose clock is slightly behind, so it gets a new timestamp.
 const LATE_AFTER: Duration = Duration::from_millis(250);
 
-/// Time for a request that does not say otherwise: Riak's.
+/// The default timeout of a request, as in Riak.
 pub const WITHIN_DEFAULT: Duration = Duration::from_secs(60);
 
-/// The call site of the object store. Cheap to clone.
+/// A handle to the object store. Cheap to clone.
 #[derive(Clone)]
 pub struct KvStore {
     calls: Service<Kv>,
 }
 
-/// What all requests for one object have.
+/// The parameters common to all requests for one object.
 #[derive(Clone, Copy, Debug)]
 pub struct Request<'a> {
-    /// Which object.
+    /// The object's name.
     pub name: &'a ObjectName,
     /// Its bucket's properties: [`KvStore::bucket_props`].
     pub props: &'a BucketProps,
-    /// What the request says itself.
+    /// Quorums that override those of the bucket.
     pub quorums: Quorums,
-    /// Ends after this time, done or not.
+    /// The timeout.
     pub within: Duration,
 }
 
 impl<'a> Request<'a> {
-    /// A request that leaves everything to the bucket.
+    /// A request with the bucket's quorums and the default timeout.
     pub fn new(name: &'a ObjectName, props: &'a BucketProps) -> Self {
         Self { name, props, quorums: Quorums::default(), within: WITHIN_DEFAULT }
     }
 }
 
-/// A write, apart from where it goes.
+/// The value and options of a write.
 #[derive(Clone, Debug, Default)]
 pub struct PutRequest {
     /// The value.
     pub content: Content,
-    /// What the writer had seen; empty: nothing, and nothing is replaced in a bucket that keeps siblings.
+    /// The writer's causal context. If it is empty, the write replaces nothing in a bucket that keeps siblings.
     pub seen: CausalContext,
-    /// What must be true.
+    /// The preconditions of the write.
     pub conditions: Conditions,
-    /// Whether the answer is to have the object.
+    /// Whether the result includes the object.
     pub return_object: bool,
 }
 
 impl PutRequest {
-    /// A write by somebody who has seen nothing, without conditions.
+    /// A write with an empty causal context and no conditions.
     pub fn of(content: Content) -> Self {
         Self { content, ..Self::default() }
     }
 }
 
-/// What was read.
+/// The result of a read.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Got {
-    /// The object as the bucket shows it: one value where it keeps no siblings. Without any value where there is
-    /// none; a dead one ([`Object::is_dead`]) has tombstones at most. Its context is the one to write under.
+    /// The object after the bucket's conflict resolution: one value if the bucket keeps no siblings. A missing object
+    /// has no values, and a dead one ([`Object::is_dead`]) has at most tombstones. Use its context for the next write.
     pub object: Object,
     /// Fewer complete replicas than asked for could answer: something acknowledged may be missing.
     pub degraded: bool,
 }
 
-/// What was read without the values.
+/// The result of a read without the values.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Outlined {
-    /// What is said of the values that the bucket shows. Its context is the one to write under.
+    /// The metadata of the values after conflict resolution. Use its context for the next write.
     pub outline: Outline,
     /// See [`Got::degraded`].
     pub degraded: bool,
 }
 
-/// What was written.
+/// The result of a successful write.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct PutDone {
-    /// What the coordinating vnode says.
+    /// The reply of the coordinating vnode.
     pub stored: Stored,
-    /// Replicas that had confirmed when the answer left.
+    /// The number of replicas that had acknowledged when the call returned.
     pub acks: usize,
-    /// On which nodes, each once.
+    /// The distinct nodes of those replicas.
     pub nodes: Vec<NodeId>,
-    /// Several copies were wanted, and one node has all there are.
+    /// Several copies were requested, but all are on one node.
     pub alone: bool,
 }
 
-/// What a delete found.
+/// The result of a delete.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Deleted {
-    /// There was something, and it is deleted.
+    /// The object was deleted.
     Done {
         /// See [`PutDone::alone`].
         alone: bool,
     },
-    /// There was nothing. Nothing was done.
+    /// The object did not exist. Nothing was written.
     NotFound,
 }
 
-/// How a request ended that was not done.
+/// Why a request failed.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum KvFailure {
-    /// The client sent what cannot be. Nothing was done.
+    /// The input is invalid. Nothing was done.
     #[error(transparent)]
     Input(#[from] KvInputError),
-    /// It asks for what cannot be. Nothing was sent.
+    /// The requested quorum is impossible. Nothing was sent.
     #[error(transparent)]
     Quorum(#[from] ImpossibleQuorum),
-    /// The object's state or a bound speaks against it. Nothing was written.
+    /// The object's state or a limit forbids the write. Nothing was written.
     #[error(transparent)]
     Declined(PutRefusal),
     /// Replicas could not be asked. Nothing was written.
     #[error("{0}")]
     Refused(Refusal),
-    /// The time was over before enough replicas had answered a read. Nothing was written.
+    /// The deadline passed before enough replicas had answered a read. Nothing was written.
     #[error("too few replicas answered in time")]
     Deadline,
-    /// The write may have been done, or may yet be.
+    /// The write may have been applied, or may be applied later.
     #[error("{acks} replicas confirmed, fewer than were asked for; the write may be there, or come to be")]
     Unknown {
-        /// How many confirmed.
+        /// The number of replicas that acknowledged.
         acks: usize,
     },
 }
@@ -174,29 +173,29 @@ impl From<ReadFailure> for KvFailure {
     }
 }
 
-/// What was read is not certain to be all there is, and the request was to be carried out only if it is.
+/// The error for a request that needs a complete read but got a degraded one.
 fn uncertain() -> KvFailure {
     let why = "too few complete replicas could be asked, so what is there is not certain";
     KvFailure::Refused(Refusal::Unavailable(why.to_owned()))
 }
 
-/// Another module's answer: impossible among members of one release.
-fn strange() -> KvFailure {
+/// The error for a reply of the wrong kind, which cannot occur among members of one release.
+fn unexpected_reply() -> KvFailure {
     KvFailure::Refused(Refusal::Unavailable("a replica answered something else".to_owned()))
 }
 
 impl KvStore {
-    /// Over the typed call site of the module.
+    /// Wraps the module's typed service handle.
     pub fn new(calls: Service<Kv>) -> Self {
         Self { calls }
     }
 
-    /// The typed call site.
+    /// The typed service handle.
     pub fn calls(&self) -> &Service<Kv> {
         &self.calls
     }
 
-    /// The properties of a bucket, as this node knows them; refused where the type is not in use.
+    /// The properties of a bucket, as this node knows them. Fails if the type is not active.
     pub fn bucket_props(&self, bucket_type: &str, bucket: &[u8]) -> Result<BucketProps, DirectoryError> {
         let node = &self.calls.core().node;
         directory::bucket_props(&node.metadata.current(), bucket_type, bucket, self.calls.quorum_defaults())
@@ -231,11 +230,11 @@ impl KvStore {
             self.read(name, KvCommand::Get(name.clone()), options, ends).await?;
         match reply {
             KvReply::Object(item) => Ok((item.map(|item| item.object).unwrap_or_default(), degraded)),
-            _ => Err(strange()),
+            _ => Err(unexpected_reply()),
         }
     }
 
-    /// What a quorum has, where what depends on it must not be a guess.
+    /// Reads an object from a quorum, and fails if the read is degraded.
     async fn read_for_certain(
         &self,
         name: &ObjectName,
@@ -248,7 +247,7 @@ impl KvStore {
         }
     }
 
-    /// Reads an object, and mends replicas that have less of it than others.
+    /// Reads an object, with read repair of stale replicas.
     pub async fn get(&self, request: &Request<'_>) -> Result<Got, KvFailure> {
         let ends = self.ends(request.within);
         let (quorums, conflicts) = (request.quorums.read(request.props)?, request.props.conflicts());
@@ -259,7 +258,7 @@ impl KvStore {
         Ok(Got { object: object.shown(conflicts), degraded })
     }
 
-    /// Reads what is said of an object's values, without these.
+    /// Reads the metadata of an object's values, without the values.
     pub async fn head(&self, request: &Request<'_>) -> Result<Outlined, KvFailure> {
         self.look(request, request.quorums.read(request.props)?, self.ends(request.within)).await
     }
@@ -288,21 +287,21 @@ impl KvStore {
             self.read(name, KvCommand::Head(name.clone()), options, ends).await?;
         match reply {
             KvReply::Outline(outline) => Ok(Outlined { outline: outline.unwrap_or_default(), degraded }),
-            _ => Err(strange()),
+            _ => Err(unexpected_reply()),
         }
     }
 
-    /// Writes a value. Conditions are judged by the vnode that coordinates the write, over what it has joined with
-    /// what a read quorum has, as the bucket shows it. Where too few complete replicas can be asked to know that, a
-    /// write that depends on it is refused.
+    /// Writes a value. The coordinating vnode joins its copy with the result of a quorum read, applies the bucket's
+    /// conflict resolution, and then evaluates the conditions. A write that depends on this read is refused if too few
+    /// complete replicas are available.
     ///
-    /// The write has the time of this call: one that takes long never replaces what was written after it.
+    /// The write carries the timestamp of this call, so a slow write never replaces a later one.
     pub async fn put(&self, request: &Request<'_>, put: PutRequest) -> Result<PutDone, KvFailure> {
         self.put_with_key(request, put, None).await
     }
 
-    /// [`Self::put`] under a key of the client's: whoever puts again with the same key writes once, at whichever node.
-    /// An object remembers its last 32 keys, and forgets them with what was deleted.
+    /// [`Self::put`] with an idempotency key: retries with the same key write only once, on any node. An object stores
+    /// its last 32 keys, which are dropped together with the deleted data.
     pub async fn put_with_key(
         &self,
         request: &Request<'_>,
@@ -331,12 +330,12 @@ impl KvStore {
         let name = request.name;
         let before = request.quorums.read(request.props)?.first;
         let rules = request.props.put_rules();
-        // Also where the first value counts: the vnode that writes may have missed it.
+        // Also read first if the first value wins, because the coordinating vnode may have missed that value.
         let judges = conditions.any() || (rules.conflicts == Conflicts::First && !content.deleted);
         let read = if judges {
             Some(self.read_for_certain(name, before, ends).await?)
         } else if key.is_some() {
-            // The vnode that writes may have missed the first attempt.
+            // The coordinating vnode may have missed the first attempt.
             self.read_object(name, before, ends).await.ok().map(|(object, _)| object)
         } else {
             None
@@ -354,28 +353,28 @@ impl KvStore {
                     let is_late = node.clock.moment().saturating_sub(requested) >= LATE_AFTER;
                     let clock_is_behind = latest > node.stamp_above(HybridTime::default()).time;
                     if has_new_time || (is_late && !clock_is_behind) {
-                        // It stood for a moment, and was replaced by what was written after it.
+                        // The write counts as applied and then replaced by the later write.
                         return Ok(done);
                     }
                     has_new_time = true;
                     operation.at = node.stamp_above(latest).time.max(HybridTime(latest.0.saturating_add(1)));
                 }
-                Outcome::Behind if had_read => return Err(strange()),
-                // The writer has seen more than the vnode: what it has seen comes along. Where that is not certain to
-                // be all, what was missed stays beside what is written; nothing is lost.
+                Outcome::Behind if had_read => return Err(unexpected_reply()),
+                // The writer's context is ahead of the vnode, so retry with the object from a quorum read. If that read
+                // is degraded, the values it missed remain as siblings; nothing is lost.
                 Outcome::Behind => put.read = Some(self.read_object(name, before, ends).await?.0),
             }
         }
     }
 
-    /// Adds to a counter of Riak 1.4, which the bucket must keep siblings for; negative: takes away. The answer has the
-    /// object as the coordinating vnode has it then. What is answered with [`KvFailure::Unknown`] may count, and counts
-    /// once more when it is sent again without a key.
+    /// Adds `amount`, which may be negative, to a Riak 1.4 counter. The bucket must keep siblings. The result contains
+    /// the coordinating vnode's copy after the write. After [`KvFailure::Unknown`], the amount may have been added, and
+    /// a retry without an idempotency key adds it again.
     pub async fn count(&self, request: &Request<'_>, amount: i64) -> Result<PutDone, KvFailure> {
         self.count_with_key(request, amount, None).await
     }
 
-    /// [`Self::count`] under a key of the client's: see [`Self::put_with_key`].
+    /// [`Self::count`] with an idempotency key: see [`Self::put_with_key`].
     pub async fn count_with_key(
         &self,
         request: &Request<'_>,
@@ -389,17 +388,17 @@ impl KvStore {
         let calls = self.calls.key(request.name.bytes()).quorum(options).within(request.within);
         match outcome(calls.run(add).await?)? {
             Outcome::Done(done) => Ok(done),
-            Outcome::Overtaken(..) | Outcome::Behind => Err(strange()),
+            Outcome::Overtaken(..) | Outcome::Behind => Err(unexpected_reply()),
         }
     }
 
-    /// Deletes an object: writes a tombstone over what `seen` has seen, or, without one, over what a read finds; in a
-    /// bucket that keeps one value, over both. Conditions are judged as those of a write, where there is anything to
-    /// delete.
+    /// Deletes an object by writing a tombstone. It replaces the values that `seen` covers or, without `seen`, those
+    /// that a read finds. In a bucket that keeps one value, it replaces both. If there is anything to delete,
+    /// conditions are evaluated as for a write.
     ///
-    /// If too few complete replicas can be asked, there may be values that the read has not found. Where the latest
-    /// value counts, the tombstone is written anyway: it hides them by its time. In other buckets the delete is
-    /// refused if it finds nothing or has no `seen`.
+    /// If too few complete replicas are available, the read may miss values. In buckets where the latest value wins,
+    /// the tombstone is written anyway, because its timestamp hides them. In other buckets, the delete is refused if it
+    /// finds nothing or has no `seen`.
     pub async fn delete(
         &self,
         request: &Request<'_>,
@@ -409,7 +408,7 @@ impl KvStore {
         self.delete_with_key(request, seen, conditions, None).await
     }
 
-    /// [`Self::delete`] under a key of the client's: see [`Self::put_with_key`].
+    /// [`Self::delete`] with an idempotency key: see [`Self::put_with_key`].
     pub async fn delete_with_key(
         &self,
         request: &Request<'_>,
@@ -435,7 +434,7 @@ impl KvStore {
         }
         let mut covers = seen.unwrap_or_else(|| outline.context());
         if request.props.conflicts() != Conflicts::Siblings {
-            // Nothing is shown beside the tombstone, so nothing is to lie beside it.
+            // This bucket never shows siblings of the tombstone, so none should remain stored.
             covers.merge(&outline.context());
         }
         let put = PutRequest { seen: covers, conditions, ..PutRequest::of(Content::tombstone()) };
@@ -443,12 +442,12 @@ impl KvStore {
     }
 }
 
-/// What a coordinated write came to.
+/// The outcome of a coordinated write.
 enum Outcome {
     Done(PutDone),
-    /// A later write stands, which bore this time. What the answer says is of that one.
+    /// A later write with this timestamp has won. The result describes that write.
     Overtaken(HybridTime, PutDone),
-    /// The vnode is behind what the writer has seen.
+    /// The vnode lacks writes that the writer's context covers.
     Behind,
 }
 
@@ -456,7 +455,7 @@ fn outcome(written: Written<KvReply>) -> Result<Outcome, KvFailure> {
     let Written { verdict, reply, acks, nodes, alone, .. } = written;
     let reply = match reply {
         Some(KvReply::Put(reply)) => Some(reply),
-        Some(_) => return Err(strange()),
+        Some(_) => return Err(unexpected_reply()),
         None => None,
     };
     match (verdict, reply) {

@@ -1,5 +1,5 @@
-//! Indexes and schemas as Riak's clients manage them: `/search/index` and `/search/schema`. And how far the indexes
-//! are: `/search/status`.
+//! Riak's routes for managing indexes and schemas (`/search/index`, `/search/schema`), and the route for indexing
+//! progress (`/search/status`).
 
 use super::SearchNode;
 use super::solr::directory_problem;
@@ -77,18 +77,18 @@ async fn show(search: web::Data<SearchNode>, request: HttpRequest) -> HttpRespon
     }))
 }
 
-/// Changes the metadata, and returns what the change has returned.
+/// Applies `make` to the metadata and returns its result.
 async fn changed<T: Send + 'static>(
     search: &SearchNode,
     make: impl FnOnce(&mut Metadata, At) -> Result<T, DirectoryError> + Send + 'static,
 ) -> Result<T, Problem> {
     let outcome = Arc::new(Mutex::new(None));
-    let told = outcome.clone();
+    let outcome_slot = outcome.clone();
     let done = change(search.core(), move |metadata, at| {
         let made = make(metadata, at);
         let refused =
             made.as_ref().err().map(|error| AdministrationRefusal::new("bad-index", error.to_string()));
-        *told.lock().unwrap_or_else(PoisonError::into_inner) = Some(made);
+        *outcome_slot.lock().unwrap_or_else(PoisonError::into_inner) = Some(made);
         refused.map_or(Ok(()), Err)
     });
     let done = done.await;
@@ -117,7 +117,7 @@ async fn create(search: web::Data<SearchNode>, request: HttpRequest, payload: Pa
     };
     match created.await {
         Ok(true) => HttpResponse::NoContent().finish(),
-        // It exists, and some nodes still prepare it.
+        // The index exists, but is not ready on all nodes yet.
         Ok(false) => HttpResponse::Accepted().finish(),
         Err(problem) => problem.response(),
     }

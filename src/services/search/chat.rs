@@ -1,4 +1,4 @@
-//! `GET /chat/search`: messages of a user or of all with certain words, the newest first.
+//! `GET /chat/search`: searches the messages of one user or of all users, newest first.
 
 use super::SearchNode;
 use super::solr::{directory_problem, problem};
@@ -53,7 +53,7 @@ async fn found(search: &SearchNode, request: &HttpRequest) -> Result<Value, Prob
     let found = search.cluster.find(asked).await.map_err(|failure| problem(&failure))?;
     let message = |hit: &Hit| {
         let fields: Value = serde_json::from_str(&hit.text).unwrap_or_default();
-        // As the other routes of chat write it.
+        // Use the same time format as the other chat routes.
         let sent_at = fields["sent_at_dt"].as_str().and_then(|text| humantime::parse_rfc3339(text).ok());
         let sent_at = sent_at.map(|at| humantime::format_rfc3339_millis(at).to_string());
         json!({

@@ -1,5 +1,5 @@
-//! Indexes as this node knows them: those that were created, and those of buckets that are searched as in Riak Search
-//! 1, which have the name of their bucket.
+//! The indexes known to this node: those created explicitly, and those of Riak Search 1 buckets, which are named after
+//! their bucket.
 
 use ringwork_core::cluster::metadata::Metadata;
 use ringwork_core::routing::quorum::QuorumDefaults;
@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 pub(super) struct Index {
     pub(super) entry: IndexEntry,
     pub(super) schema_text: String,
-    /// Whether every change can be found at once, as in Riak Search 1.
+    /// Whether every change is searchable immediately, as in Riak Search 1.
     pub(super) is_immediate: bool,
 }
 
@@ -37,7 +37,7 @@ pub(super) fn indexes(metadata: &Metadata, n_val: usize) -> BTreeMap<String, Ind
     all
 }
 
-/// An index.
+/// Looks up an index by name.
 pub(super) fn index(metadata: &Metadata, n_val: usize, name: &str) -> Result<Index, DirectoryError> {
     let found = indexes(metadata, n_val).remove(name);
     found.ok_or_else(|| DirectoryError::UnknownIndex(name.chars().take(128).collect()))

@@ -1,5 +1,5 @@
-//! How often the words of a query occur in the cluster. The answers of the nodes are used for a second: a query that is
-//! asked often, or page by page, asks for them once a second. This module does not know how nodes are asked.
+//! A cache of the cluster-wide term frequencies of queries. Entries are valid for one second, so a frequent or paged
+//! query fetches them from the nodes once per second. The caller does the fetching.
 
 use ringwork_runtime::platform::time::Moment;
 use ringwork_search::request::{Search, Statistics};
@@ -7,14 +7,14 @@ use std::collections::HashMap;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
-/// How long answers are used.
+/// How long an entry is valid.
 const USED_FOR: Duration = Duration::from_secs(1);
-/// Number of queries whose answers are kept.
+/// Maximum number of cached queries.
 const QUERIES_MAX: usize = 1024;
-/// The answers for longer queries are not kept.
+/// Longer queries are not cached.
 const QUERY_BYTES_MAX: usize = 1024;
 
-/// What decides which words are counted, and where.
+/// The cache key: the parts of a search that determine which terms are counted, and in which index.
 #[derive(PartialEq, Eq, Hash)]
 pub(super) struct Query {
     index: String,
@@ -24,7 +24,7 @@ pub(super) struct Query {
 }
 
 impl Query {
-    /// Of a search, with one entry for each source of the index.
+    /// The key for a search, given once per source of the index. `None` if the query is too long.
     pub(super) fn of(each: &[Search]) -> Option<Self> {
         let search = each.first().filter(|search| search.query.len() <= QUERY_BYTES_MAX)?;
         Some(Self {
@@ -36,7 +36,7 @@ impl Query {
     }
 }
 
-/// See the module's head.
+/// Term frequencies by query, with the time when they were fetched.
 #[derive(Default)]
 pub(super) struct KeptFrequencies(Mutex<HashMap<Query, (Moment, Statistics)>>);
 
@@ -47,7 +47,7 @@ impl KeptFrequencies {
         kept.get(query).filter(|(since, _)| now < *since + USED_FOR).map(|(_, counted)| counted.clone())
     }
 
-    /// Keeps what all nodes have answered.
+    /// Caches the combined frequencies of all nodes.
     pub(super) fn keep(&self, query: Query, now: Moment, counted: Statistics) {
         let mut kept = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if kept.len() >= QUERIES_MAX {
@@ -69,7 +69,7 @@ mod tests {
     }
 
     #[test]
-    fn answers_are_used_for_a_second_and_for_the_same_query_of_the_same_index() {
+    fn frequencies_are_cached_for_a_second_per_query_and_index() {
         let kept = KeptFrequencies::default();
         let (begun, counted) = (Duration::from_secs(7), Statistics { documents: 3, ..Statistics::default() });
         kept.keep(query("a", 1), begun, counted.clone());
@@ -80,7 +80,7 @@ mod tests {
     }
 
     #[test]
-    fn there_is_a_limit_and_old_answers_make_room() {
+    fn the_cache_is_bounded_and_evicts_expired_entries() {
         let kept = KeptFrequencies::default();
         let later = USED_FOR + Duration::from_secs(1);
         for number in 0..=QUERIES_MAX as u64 {

@@ -1,6 +1,6 @@
-//! The indexes of this node, and the task that keeps them up to date: it reads what the node's vnodes have, follows
-//! their changes, and makes them searchable twice a second. Everything here can be lost and is then built again. Which
-//! vnodes feed the index, `ringwork-search` decides.
+//! The indexes of this node, and the task that keeps them up to date. The task reads the items of the node's vnodes,
+//! follows their changes, and makes them searchable several times per second. An index that is lost is rebuilt.
+//! `ringwork-search` selects the vnodes that feed an index.
 
 mod follower;
 
@@ -28,14 +28,14 @@ use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard};
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
 
-/// Within this time most searches are done.
-const SOON_MS: u64 = 20;
-/// Searches of this process that took longer.
+/// The time limit of a search's first attempt. Most searches finish within it.
+const FIRST_ATTEMPT_MS: u64 = 20;
+/// The number of searches in this process that exceeded that limit.
 pub(super) static SLOW: Counter = Counter::new();
-/// Requests to make everything searchable that can wait.
+/// Maximum number of queued refresh requests.
 const REFRESHES_MAX: usize = 1024;
 
-/// An index by its name and its schema's fingerprint: while one for a new schema is being built, the old one answers.
+/// An index's name and schema fingerprint. While the version for a new schema is built, the old one serves searches.
 pub(super) type Version = (String, u64);
 
 pub(super) fn version(name: &str, schema: &str) -> Version {
@@ -44,25 +44,25 @@ pub(super) fn version(name: &str, schema: &str) -> Version {
     (name.to_owned(), hasher.finish())
 }
 
-/// One index.
+/// An open version of an index.
 pub(super) struct OpenIndex {
     pub(super) incarnation: u64,
-    /// Whether it has the present schema. One with an earlier schema answers until this one has all documents.
+    /// Whether it has the current schema. An older version serves searches until the current one has all documents.
     pub(super) is_current: bool,
     pub(super) index: Arc<NodeIndex>,
-    /// For each vnode the feed whose documents were all read.
+    /// For each vnode, the id of the feed whose documents have all been read.
     pub(super) read: BTreeMap<Partition, u64>,
     /// The partitions whose documents the index can contain.
     pub(super) partitions: BTreeSet<Partition>,
-    /// Those of them whose documents are all in the index.
+    /// The partitions whose documents are all in the index.
     pub(super) ready: BTreeSet<Partition>,
 }
 
-/// The note that tells apart indexes which had the same name.
+/// The commit note that distinguishes successive indexes with the same name.
 const INCARNATION: &str = "incarnation";
 
 impl OpenIndex {
-    /// An index with the notes of its last commit. It is emptied if these are of an earlier index of this name.
+    /// Wraps an index, given the notes of its last commit. Empties it if the notes belong to an earlier incarnation.
     pub(super) fn new(
         index: NodeIndex,
         mut notes: Notes,
@@ -77,13 +77,13 @@ impl OpenIndex {
             Some((Partition(partition.parse().ok()?), feed.parse().ok()?))
         };
         let read = notes.into_iter().filter_map(note).collect();
-        // It may have documents of any partition: this node can have held others when it was written.
+        // The index may have documents of any partition, because this node may have held other partitions before.
         let partitions = size.partitions().collect();
         let (is_current, ready) = (true, BTreeSet::new());
         Ok(Self { incarnation, is_current, index: Arc::new(index), read, partitions, ready })
     }
 
-    /// What is to be known after a restart.
+    /// The state to store with a commit, for use after a restart.
     pub(super) fn notes(&self) -> Notes {
         let read = self.read.iter().map(|(partition, feed)| (partition.0.to_string(), feed.to_string()));
         read.chain([(INCARNATION.to_owned(), self.incarnation.to_string())]).collect()
@@ -110,7 +110,8 @@ impl Indexes {
         change(&mut self.open.write().unwrap_or_else(PoisonError::into_inner))
     }
 
-    /// The index for a search as it is now, which of the asked partitions it can answer for, and how many it has.
+    /// Returns a snapshot of the index for a search, the requested partitions that are ready, and the total number of
+    /// partitions in the index.
     fn of(&self, search: &Search) -> Option<(Reading, Vec<Partition>, usize)> {
         let all = self.all();
         let able = |open: &OpenIndex| -> Vec<Partition> {
@@ -121,7 +122,7 @@ impl Indexes {
             .filter(|(_, open)| open.incarnation == search.incarnation)
             .map(|(_, open)| (able(open), open.is_current, open))
             .max_by_key(|(able, is_current, _)| (able.len(), *is_current))?;
-        // Within the lock, so that what is ready is surely in there.
+        // Take the snapshot under the lock, so that it contains all ready partitions.
         Some((Reading::of(&open.index), able, open.partitions.len()))
     }
 
@@ -155,8 +156,8 @@ impl Indexes {
     }
 }
 
-/// Says when the time of a search that begins now is over. Whenever the search asks, other threads may go first, for
-/// half of its time at most.
+/// Returns the deadline check for a search that starts now. Each check may yield to other threads, in total for at most
+/// half of the search's time.
 fn time_limit(search: &Search, clock: &Clock) -> TimeIsOver {
     let within = Duration::from_millis(search.within_ms);
     let (ends, yielding) = (clock.moment() + within, Mutex::new(Yielding::new(clock.clone(), within / 2)));
@@ -210,7 +211,7 @@ impl Sources {
         answered.unwrap_or_else(Answer::Failed)
     }
 
-    /// Waits until everything is searchable that is stored now.
+    /// Waits until all data stored so far is searchable.
     fn refresh(&self) -> impl Future<Output = Answer> + use<> {
         let asked = self.refreshes.iter().map(|follower| {
             let (done, refreshed) = oneshot::channel();
@@ -234,19 +235,19 @@ impl Sources {
     }
 }
 
-/// The same search, to be given up soon. Others wait behind it, so one that takes longer is begun anew where it is in
-/// nobody's way.
-fn begun(question: &Question) -> Option<Question> {
+/// A copy of the search with a short time limit. Other work queues behind this attempt, so a search that takes longer
+/// is restarted on the background pool.
+fn first_attempt(question: &Question) -> Option<Question> {
     match question {
-        Question::Find(search) if search.within_ms > SOON_MS => {
-            Some(Question::Find(Box::new(Search { within_ms: SOON_MS, ..(**search).clone() })))
+        Question::Find(search) if search.within_ms > FIRST_ATTEMPT_MS => {
+            Some(Question::Find(Box::new(Search { within_ms: FIRST_ATTEMPT_MS, ..(**search).clone() })))
         }
         _ => None,
     }
 }
 
-/// A question that was asked so long ago.
-fn left_of(question: Question, waited: Duration) -> Question {
+/// Subtracts the time already waited from a search's time limit.
+fn with_time_left(question: Question, waited: Duration) -> Question {
     match question {
         Question::Find(mut search) => {
             search.within_ms = search.within_ms.saturating_sub(waited.as_millis() as u64);
@@ -286,7 +287,7 @@ pub(super) fn start(node: &Node, directory: Option<&Path>) {
         let (sources, clock, background) = (sources.clone(), clock.clone(), spawner.clone());
         let asked_at = clock.moment();
         let _ = spawner.on_pool(move || {
-            let Some(first) = begun(&question) else {
+            let Some(first) = first_attempt(&question) else {
                 return reply(answer, &sources.answer(question, &clock));
             };
             let answered = sources.answer(first, &clock);
@@ -295,7 +296,7 @@ pub(super) fn start(node: &Node, directory: Option<&Path>) {
             }
             SLOW.increment();
             let _ = background.on_background(move || {
-                let question = left_of(question, clock.moment().saturating_sub(asked_at));
+                let question = with_time_left(question, clock.moment().saturating_sub(asked_at));
                 reply(answer, &sources.answer(question, &clock));
             });
         });

@@ -1,5 +1,5 @@
-//! A search over the whole cluster. It asks the fewest nodes that together have all documents, and merges what they
-//! find. If one does not answer, or is not ready, others are asked for its part.
+//! Cluster-wide search. Queries the fewest nodes that together have all documents, and merges their results. If a node
+//! does not answer or is not ready, other nodes are queried for its partitions.
 
 use super::directory::{Index, index};
 use super::frequencies::{KeptFrequencies, Query};
@@ -19,19 +19,19 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Searches that this process was asked for.
+/// The number of searches that this process has received.
 pub(super) static SEARCHES: Counter = Counter::new();
-/// How long is waited for a node that has just got an index or a partition.
+/// How long to wait for a node that has just received an index or a partition.
 const READY_WITHIN: Duration = Duration::from_secs(10);
 const ASK_AGAIN: Duration = Duration::from_millis(50);
-/// A node that has not answered at all is not waited for longer than this, if others can answer.
+/// Timeout for another node's reply, after which other nodes are queried if possible.
 const ANSWER_WITHIN: Duration = Duration::from_secs(5);
 
-/// Documents that are still to be searched: of these partitions of a service, which is named by its place in a list.
+/// A partition that remains to be searched, with the position of its service in the list of sources.
 type Part = (usize, Partition);
 
 /// A part of a search for one node.
-struct Asked {
+struct NodeSearch {
     source: usize,
     node: NodeId,
     partitions: Vec<Partition>,
@@ -45,7 +45,7 @@ pub struct Searcher {
 }
 
 impl Searcher {
-    /// From this node.
+    /// Creates a searcher that coordinates searches on this node.
     pub fn new(core: Arc<NodeCore>) -> Self {
         Self { core, kept: Arc::default() }
     }
@@ -74,7 +74,7 @@ impl Searcher {
         loop {
             let (asked, uncovered) = self.plan(&each, &wanted, &passed_over);
             if asked.len() > 1 || !uncovered.is_empty() || !is_first {
-                // The first results of one node are not the first ones of all, nor are its most frequent values.
+                // A node's top results and most frequent facet values can differ from those of the whole cluster.
                 each.iter_mut().for_each(|search| search.facets.values_max = 0);
                 if search.without_text < search.results_max {
                     each.iter_mut().for_each(|search| search.without_text = 0);
@@ -148,13 +148,13 @@ impl Searcher {
         self.count(&each, &asked, ends).await.unwrap_or_default()
     }
 
-    /// Whom to ask for which part, and the parts for which nobody can answer.
+    /// Assigns the parts to nodes. Also returns the parts that no node can search.
     fn plan(
         &self,
         each: &[Search],
         wanted: &[Part],
         passed_over: &BTreeSet<(usize, NodeId, Partition)>,
-    ) -> (Vec<Asked>, Vec<Part>) {
+    ) -> (Vec<NodeSearch>, Vec<Part>) {
         let core = self.core();
         let (mut asked, mut uncovered) = (Vec::new(), Vec::new());
         for (source, search) in each.iter().enumerate() {
@@ -167,14 +167,14 @@ impl Searcher {
             let passed_over = passed_over.iter().filter_map(of).collect();
             let Plan { parts, uncovered: left } =
                 plan(&holders, core.quorum.n_val, core.id, &wanted, &passed_over);
-            asked.extend(parts.into_iter().map(|(node, partitions)| Asked { source, node, partitions }));
+            asked.extend(parts.into_iter().map(|(node, partitions)| NodeSearch { source, node, partitions }));
             uncovered.extend(left.into_iter().map(|partition| (source, partition)));
         }
         (asked, uncovered)
     }
 
-    /// How often the terms of a search occur, so that all nodes give a document the same score.
-    async fn count(&self, each: &[Search], asked: &[Asked], ends: Moment) -> Option<Statistics> {
+    /// Collects the cluster-wide term frequencies of a search, so that all nodes give a document the same score.
+    async fn count(&self, each: &[Search], asked: &[NodeSearch], ends: Moment) -> Option<Statistics> {
         let query = Query::of(each);
         let begun = self.core.clock.moment();
         if let Some(kept) = query.as_ref().and_then(|query| self.kept.get(query, begun)) {
@@ -201,13 +201,12 @@ impl Searcher {
         ask(self.core(), node, &question, ends).await
     }
 
-    /// Makes everything searchable on all nodes that is stored now. Returns the number of nodes that have not
-    /// confirmed it.
+    /// Makes all data stored so far searchable on all nodes. Returns the number of nodes that did not confirm.
     pub async fn refresh(&self, within: Duration) -> usize {
         refresh(self.core(), within).await
     }
 
-    /// How far each node is with its indexes.
+    /// The indexing progress of each node.
     pub(super) async fn status(&self, within: Duration) -> Vec<(NodeId, Result<Vec<IndexStatus>, String>)> {
         let ends = self.core().clock.moment() + within;
         let nodes: Vec<NodeId> = nodes(self.core()).into_iter().collect();
@@ -239,7 +238,7 @@ impl Searcher {
     }
 }
 
-impl Asked {
+impl NodeSearch {
     fn of(&self, each: &[Search]) -> Box<Search> {
         let search = each.get(self.source).cloned().unwrap_or_default();
         Box::new(Search { partitions: self.partitions.clone(), ..search })

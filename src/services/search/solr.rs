@@ -1,6 +1,6 @@
-//! Solr's HTTP interface, as its clients use it: `/solr/INDEX/select`, `update` and `admin/ping`, and Riak's
-//! `/search/query/INDEX`. This module finds the handler and forms errors. `select` answers searches, `similar` finds
-//! documents like others, `terms` counts words, `update` reads changes, `render` writes answers.
+//! Solr's HTTP interface: `/solr/INDEX/select`, `update` and `admin/ping`, and Riak's `/search/query/INDEX`. This
+//! module dispatches requests and formats errors. `select` handles searches, `similar` finds similar documents, `terms`
+//! counts words, `update` parses changes, and `render` writes responses.
 
 mod facets;
 mod render;
@@ -19,7 +19,7 @@ use ringwork_search::request::{Hit, SearchFailure};
 use serde_json::{Map, Value, json};
 use std::time::Duration;
 
-/// Longest form of a search.
+/// Maximum size of a search's form body.
 const FORM_BYTES_MAX: usize = 1024 * 1024;
 
 pub(super) fn routes(config: &mut web::ServiceConfig) {
@@ -36,12 +36,12 @@ impl Parameters {
         self.0.iter().rev().find(|(known, _)| known == name).map(|(_, value)| value.as_str())
     }
 
-    /// All values.
+    /// All values of a parameter.
     fn all<'a>(&'a self, name: &'a str) -> impl Iterator<Item = &'a str> {
         self.0.iter().filter(move |(known, _)| known == name).map(|(_, value)| value.as_str())
     }
 
-    /// The same, with these values in place of their own.
+    /// A copy in which `others` replace the parameters of the same names.
     fn with(&self, others: &[(&str, String)]) -> Self {
         let is_own = |(name, _): &&(String, String)| !others.iter().any(|(other, _)| other == name);
         let own = self.0.iter().filter(is_own).cloned();
@@ -68,19 +68,19 @@ impl Parameters {
         self.get("wt").is_some_and(|format| format == "xml")
     }
 
-    /// Names that are separated by commas or spaces, in all values.
+    /// Splits all values of a parameter at commas and spaces.
     fn names(&self, name: &str) -> Vec<String> {
         let words = self.all(name).flat_map(|value| value.split([',', ' ']));
         words.filter(|word| !word.is_empty()).map(str::to_owned).collect()
     }
 }
 
-/// A request that would never work.
+/// The error for an invalid request.
 fn bad(why: impl Into<String>) -> Problem {
     Problem::bad_request("bad-search", why)
 }
 
-/// Why a search has no answer.
+/// Converts a failed search to an error response.
 pub(super) fn problem(failure: &SearchFailure) -> Problem {
     match failure {
         SearchFailure::Wrong(why) => bad(why.clone()),

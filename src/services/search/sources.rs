@@ -1,5 +1,5 @@
-//! What can be searched: documents that were added, objects of kv, and messages. For each this module says which
-//! indexes there are, and what its items are in them. `indexing` reads the items.
+//! The sources of searchable data: added documents, kv objects and chat messages. Each source lists its indexes and
+//! converts its items to index entries. `indexing` reads the items.
 
 mod documents;
 mod messages;
@@ -18,20 +18,20 @@ use std::collections::BTreeMap;
 pub(super) struct Wanted {
     /// The text of its schema.
     pub(super) schema: String,
-    /// Differs as soon as other items belong to the index.
+    /// Changes whenever a different set of items belongs to the index.
     pub(super) incarnation: u64,
 }
 
-/// What an item is in an index.
+/// The representation of an item in an index.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(super) struct Entry {
     /// The index.
     pub(super) index: String,
-    /// Which index of this name, if it matters.
+    /// The incarnation of the index, or `None` for any.
     pub(super) incarnation: Option<u64>,
-    /// Identifies the item there.
+    /// Identifies the item in the index.
     pub(super) id: String,
-    /// What decides where the item is stored.
+    /// The key that determines the item's partition.
     pub(super) routing_key: Vec<u8>,
     /// Its documents, as JSON.
     pub(super) texts: Vec<String>,
@@ -47,7 +47,7 @@ pub(super) trait Source: Send + 'static {
     /// The indexes that it has items for, by their names.
     fn indexes(metadata: &Metadata, n_val: usize) -> BTreeMap<String, Wanted>;
 
-    /// What the item with this key is; `None` if it is in no index. Without an item, it is gone.
+    /// The entry for the item with this key, or `None` if it belongs to no index. `item` is `None` if it was removed.
     fn entry(
         &mut self,
         metadata: &Metadata,
@@ -57,7 +57,7 @@ pub(super) trait Source: Send + 'static {
     ) -> Option<Entry>;
 }
 
-/// The services that have items for an index, each with what a search has to name.
+/// The services that have items for an index, each with the incarnation that a search must specify.
 pub(super) fn of_index(metadata: &Metadata, n_val: usize, name: &str) -> Vec<(&'static str, u64)> {
     fn of<S: Source>(metadata: &Metadata, n_val: usize, name: &str) -> Option<(&'static str, u64)> {
         Some((S::Vnode::SERVICE, S::indexes(metadata, n_val).get(name)?.incarnation))

@@ -1,5 +1,5 @@
-//! Writes of documents: added, updated, deleted by id or by query. The writes of one request are done side by side, in
-//! groups, so that a document that is named twice has its last content.
+//! Document writes: add, update, and delete by id or by query. The writes of a request run concurrently in groups of
+//! distinct ids, so that the last write wins if a document occurs twice.
 
 use super::SearchNode;
 use crate::front::Problem;
@@ -16,12 +16,12 @@ use ringwork_search::schema::Schema;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-/// Writes of one request that are under way at a time.
+/// Maximum number of concurrent writes per request.
 const TOGETHER_MAX: usize = 32;
-/// Documents that are deleted at a time.
+/// The number of documents that are deleted per batch.
 const DELETED_TOGETHER: usize = 1000;
 
-/// One thing that a request asks for.
+/// One operation of an update request.
 #[derive(Clone, PartialEq, Debug)]
 pub(super) enum Change {
     /// Store a document, or change parts of it.
@@ -51,8 +51,7 @@ impl Target<'_> {
 }
 
 impl SearchNode {
-    /// Carries out the changes in their order. After an error those before it are done, and some of those after it can
-    /// be.
+    /// Applies the changes in order. If one fails, all earlier changes and possibly some later ones have been applied.
     pub(super) async fn change(
         &self,
         to: &Target<'_>,
@@ -141,7 +140,7 @@ impl SearchNode {
         }
     }
 
-    /// Deletes what matches now. What was written a moment ago may not be found yet, so that is made searchable first.
+    /// Deletes the documents that match now. Refreshes the indexes first, so that recent writes are found too.
     async fn delete_matching(
         &self,
         to: &Target<'_>,
@@ -157,7 +156,7 @@ impl SearchNode {
                 query: query.to_owned(),
                 sort: vec![SortBy { field: Some(to.schema.unique_key.clone()), descending: false }],
                 results_max: DELETED_TOGETHER,
-                // The id is what they are sorted by.
+                // The text is not needed, because the sort value is the id.
                 without_text: DELETED_TOGETHER,
                 after,
                 now_ms: core.clock.wall_ms(),

@@ -1,4 +1,4 @@
-//! Types against a whole node: created, brought into use, changed, shown.
+//! Tests of `ringwork bucket-type` against a running node.
 
 use super::*;
 use crate::services::kv::riak::tests::served;
@@ -34,7 +34,7 @@ async fn a_type_is_created_used_changed_and_listed() {
     assert!(text.contains("  allow_mult: false\n"), "{text}");
     let shown: Value = serde_json::from_str(&words(&["status", "carts", "--json"]).await.unwrap()).unwrap();
     assert_eq!((&shown["stage"], &shown["props"]["n_val"]), (&json!("active"), &json!(2)));
-    // As `riak admin` takes it.
+    // The syntax of `riak admin`.
     let text = words(&["create", "riaks", r#"{"props": {"w": 1}}"#, "pw=1", "--activate"]).await.unwrap();
     assert!(text.contains("  w: 1\n") && text.contains("  pw: 1\n"), "{text}");
     let text = words(&["update", "riaks", r#"{"w": 2}"#]).await.unwrap();
@@ -51,7 +51,7 @@ async fn a_type_is_created_used_changed_and_listed() {
 }
 
 #[actix_rt::test]
-async fn what_cannot_be_is_one_line_and_changes_nothing() {
+async fn invalid_commands_fail_with_one_line_and_change_nothing() {
     let (served, client) = served().await;
     let words = async |words: &[&str]| said(client.url(), words).await.unwrap_err();
     for (line, code, expected) in [
@@ -75,7 +75,7 @@ async fn what_cannot_be_is_one_line_and_changes_nothing() {
     served.stop().await.unwrap();
 }
 
-/// A node whose members have the type when it is asked for the `ready_at`th time.
+/// A mock node that refuses activation until request number `ready_at`.
 async fn answering(ready_at: usize) -> NodeClient {
     let asked = Arc::new(AtomicUsize::new(0));
     let activate = move || {
@@ -96,7 +96,7 @@ async fn answering(ready_at: usize) -> NodeClient {
 }
 
 #[actix_rt::test]
-async fn a_type_that_not_every_member_has_is_waited_for_and_not_for_ever() {
+async fn activation_waits_for_all_members_until_a_timeout() {
     let client = answering(3).await;
     assert_eq!(said(client.url(), &["activate", "t"]).await.unwrap(), "t is active\n");
     let never = answering(usize::MAX).await;

@@ -1,5 +1,4 @@
-//! `ringwork kv keys`: shows keys as they come, and fails when the list is not whole. It does not know which nodes were
-//! asked.
+//! `ringwork kv keys`: prints keys as they arrive, and fails if the list is incomplete. The node plans the coverage.
 
 use super::{KeysArguments, bucket_path};
 use crate::command::client::{CliError, explanation, json_line, printable, query_string, write_line};
@@ -8,9 +7,9 @@ use serde_json::{Value, json};
 use std::io::Write;
 use std::time::Duration;
 
-/// A node that lists says something at least this often, unless it hangs.
+/// A node that sends nothing for this long during a listing is considered hung.
 const SILENCE_MAX: Duration = Duration::from_secs(60);
-/// Bytes of one object of the stream: a page of keys.
+/// Maximum size of one JSON object in the stream, which holds a page of keys.
 const OBJECT_BYTES_MAX: usize = 16 * 1024 * 1024;
 
 pub(super) async fn run(arguments: KeysArguments, output: &mut dyn Write) -> Result<(), CliError> {
@@ -54,7 +53,7 @@ pub(super) async fn run(arguments: KeysArguments, output: &mut dyn Write) -> Res
     output.flush().map_err(CliError::writing)
 }
 
-/// The first object of some bytes, and its length; none where it is not all there.
+/// Parses the first JSON object in `bytes` and returns it with its length, or `None` if it is incomplete.
 pub(super) fn first(bytes: &[u8]) -> Result<Option<(Value, usize)>, ()> {
     let mut objects = serde_json::Deserializer::from_slice(bytes).into_iter::<Value>();
     match objects.next() {

@@ -1,4 +1,4 @@
-//! The verbs against a whole node: what a person reads, what a script gets.
+//! Tests of the text and JSON output of `ringwork kv` against a running node.
 
 use super::*;
 use crate::services::kv::riak::tests::served;
@@ -12,7 +12,7 @@ struct Line {
     kv: KvArguments,
 }
 
-/// What a command line writes, as bytes.
+/// Runs a command line and returns its output.
 async fn said(url: &str, words: &[&str], terminal: bool) -> Result<String, CliError> {
     let words = ["kv"].iter().chain(words).copied().chain(["--node", url]);
     let mut output = Vec::new();
@@ -56,7 +56,7 @@ async fn a_value_may_begin_with_a_dash() {
 }
 
 #[actix_rt::test]
-async fn siblings_are_an_error_that_says_the_way_out() {
+async fn the_error_for_siblings_explains_how_to_resolve_them() {
     let (served, client) = served().await;
     let url = client.url();
     let props = json!({"props": {"allow_mult": true}});
@@ -102,7 +102,7 @@ async fn a_refusal_is_one_line_with_the_nodes_reason() {
     served.stop().await.unwrap();
 }
 
-/// A node that answers one request like this.
+/// Starts a mock node that answers one request with the given response, and returns its URL.
 async fn answering(status: &str, headers: &str, body: &str) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let url = format!("http://{}", listener.local_addr().unwrap());
@@ -121,7 +121,7 @@ async fn answering(status: &str, headers: &str, body: &str) -> String {
 }
 
 #[actix_rt::test]
-async fn a_read_that_may_lack_something_says_so_beside_the_value_or_in_it() {
+async fn a_degraded_read_is_reported_on_stderr_or_in_the_json() {
     let degraded = "x-ringwork-degraded: true\r\n";
     let read = async |headers: &str, words: &[&str]| {
         let url = answering("200 OK", headers, "v").await;
@@ -142,7 +142,7 @@ async fn a_read_that_may_lack_something_says_so_beside_the_value_or_in_it() {
 }
 
 #[test]
-fn objects_of_a_stream_are_taken_as_they_come() {
+fn streamed_objects_are_parsed_incrementally() {
     let whole = br#"{"keys":["a}"]}{"keys":[]}"#;
     assert_eq!(keys::first(whole).unwrap().unwrap().1, 15);
     assert_eq!(keys::first(&whole[..14]), Ok(None));

@@ -1,6 +1,5 @@
-//! What Riak's clients ask about a node before they do anything else: which resources it has, which release it is like.
-//! And who answers for a key. It decides which of Riak's resources are named: only those that are there, because
-//! clients switch features on by them.
+//! Routes that describe the node: its resources and its Riak version, which clients request first, and the preference
+//! list of a key. Only implemented resources are listed, because clients enable features based on the list.
 
 use super::accept::Accept;
 use super::fault::Fault;
@@ -12,7 +11,7 @@ use ringwork_core::routing::preflist::Role;
 use serde_json::{Map, Value, json};
 use std::sync::atomic::Ordering;
 
-/// The release of Riak whose interface this is.
+/// The Riak release whose interface is implemented.
 const RIAK_VERSION: &str = "3.2.3";
 /// Resources by the names that clients look for.
 const RESOURCES: [(&str, &str); 14] = [
@@ -31,7 +30,7 @@ const RESOURCES: [(&str, &str); 14] = [
     ("ringwork_metrics", "/metrics"),
     ("ringwork_status", "/admin/status"),
 ];
-/// Those of search, if the node runs it.
+/// Resources that are listed if the node runs search.
 const SEARCH_RESOURCES: [(&str, &str); 5] = [
     ("riak_solr_indexer_wm", "/solr"),
     ("riak_solr_searcher_wm", "/solr"),
@@ -42,7 +41,7 @@ const SEARCH_RESOURCES: [(&str, &str); 5] = [
 const JSON: &str = "application/json";
 const HTML: &str = "text/html";
 
-/// `/`: as JSON for clients that take it more gladly than a page.
+/// `/`: lists the resources as HTML, or as JSON if the client prefers it.
 pub(super) async fn resources(riak: web::Data<Riak>, request: HttpRequest) -> HttpResponse {
     let searches = (riak.app.census)().iter().any(|census| census.service == "search");
     let all = || RESOURCES.iter().chain(SEARCH_RESOURCES.iter().filter(|_| searches));
@@ -104,7 +103,7 @@ pub(super) async fn stats(riak: web::Data<Riak>) -> HttpResponse {
     json(stats.to_string())
 }
 
-/// Who answers for an object: the partitions by their number on the ring.
+/// The preference list of an object. Partitions are identified by their number on the ring.
 pub(super) fn preflist(riak: &Riak, bucket: &Bucket, key: &[u8]) -> Result<HttpResponse, Fault> {
     let name = riak.name(bucket, key)?;
     let props = riak.store.bucket_props(&bucket.bucket_type, &bucket.name)?;

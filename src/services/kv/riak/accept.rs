@@ -1,9 +1,8 @@
-//! Which of the forms that there are of an answer a client takes: the header `Accept` (RFC 9110 §12.5.1). It does not
-//! know what the forms are of.
+//! Content negotiation with the `Accept` header (RFC 9110 §12.5.1).
 
 use actix_web::http::header::{self, HeaderMap};
 
-/// Ranges that are looked at; more than any client names.
+/// Maximum number of media ranges that are considered; more than any client sends.
 const RANGES_MAX: usize = 64;
 /// A weight of 1, in thousandths.
 const FULL: u16 = 1000;
@@ -14,17 +13,17 @@ struct Range {
     weight: u16,
 }
 
-/// What a client takes. Without the header, everything.
+/// The media ranges that a client accepts. Without the header, it accepts everything.
 pub(super) struct Accept(Vec<Range>);
 
 impl Accept {
-    /// What these headers say.
+    /// Parses the `Accept` headers.
     pub(super) fn of(headers: &HeaderMap) -> Self {
         let texts = headers.get_all(header::ACCEPT).filter_map(|value| value.to_str().ok());
         Self(texts.flat_map(|text| text.split(',')).filter_map(range).take(RANGES_MAX).collect())
     }
 
-    /// How gladly a media type is taken, in thousandths; 0: not at all. Of the ranges it is in, the narrowest counts.
+    /// The weight of a media type in thousandths, or 0 if it is not accepted. The most specific matching range applies.
     fn weight(&self, media_type: &str) -> u16 {
         if self.0.is_empty() {
             return FULL;
@@ -41,12 +40,12 @@ impl Accept {
         of.max().map_or(0, |(_, weight)| weight)
     }
 
-    /// Whether a media type is taken.
+    /// Whether a media type is accepted.
     pub(super) fn admits(&self, media_type: &str) -> bool {
         self.weight(media_type) > 0
     }
 
-    /// The form that is taken most gladly; of several the first. None where none is taken.
+    /// The media type with the highest weight, the first one on a tie, or `None` if none is accepted.
     pub(super) fn best<'a>(&self, forms: &[&'a str]) -> Option<&'a str> {
         let mut best: Option<(u16, &str)> = None;
         for form in forms {
@@ -84,7 +83,7 @@ mod tests {
     }
 
     #[test]
-    fn the_form_that_is_taken_most_gladly_is_chosen() {
+    fn the_media_type_with_the_highest_weight_is_chosen() {
         const SIBLINGS: [&str; 2] = ["text/plain", "multipart/mixed"];
         let best = |text| accept(text).best(&SIBLINGS);
         assert_eq!(Accept::of(&HeaderMap::new()).best(&SIBLINGS), Some("text/plain"));

@@ -1,4 +1,4 @@
-//! Properties of buckets and types: shown, changed, reset. What may be changed, and to what, the module says.
+//! Handlers that show, change and reset the properties of buckets and types. The kv module validates the changes.
 
 use super::fault::Fault;
 use super::path::Bucket;

@@ -1,8 +1,8 @@
-//! Counters of Riak 1.4: read, and added to. What a counter is, and that no addition is lost beside another, the module
-//! says ([`ringwork_kv::counter`]).
+//! Handlers that read and increment Riak 1.4 counters. [`ringwork_kv::counter`] implements the counters and ensures
+//! that concurrent increments are not lost.
 
 use super::fault::Fault;
-use super::object::{Asked, client_key, marked, marked_alone};
+use super::object::{ObjectRequest, client_key, marked, marked_alone};
 use super::path::Bucket;
 use super::{Riak, count};
 use actix_web::web::Payload;
@@ -10,7 +10,7 @@ use actix_web::{HttpRequest, HttpResponse};
 use ringwork_kv::counter::CountRefusal;
 use ringwork_kv::{Conflicts, Counter, OperationKey};
 
-/// Bytes of a number as text.
+/// Maximum size of a body, which holds a number as text.
 const NUMBER_BYTES_MAX: usize = 64;
 const NEEDS_SIBLINGS: &str = "Counters require bucket property 'allow_mult=true'";
 
@@ -29,7 +29,7 @@ pub(super) async fn get(
     key: &[u8],
 ) -> Result<HttpResponse, Fault> {
     count(&riak.counts.gets);
-    let asked = Asked::of(riak, request, bucket, key)?;
+    let asked = ObjectRequest::of(riak, request, bucket, key)?;
     let got = riak.store().get(&asked.request()?).await.map_err(|failure| Fault::of(failure, asked.n()))?;
     let answer = match Counter::of(&got.object) {
         Ok(Some(counter)) => Ok(text(counter.value())),
@@ -47,8 +47,8 @@ pub(super) async fn add(
     key: &[u8],
 ) -> Result<HttpResponse, Fault> {
     count(&riak.counts.puts);
-    let asked = Asked::of(riak, request, bucket, key)?;
-    // Additions at once are siblings that are summed: a bucket that keeps one of them would lose the others.
+    let asked = ObjectRequest::of(riak, request, bucket, key)?;
+    // Concurrent increments are siblings that are summed. A bucket that keeps only one value would lose the others.
     if asked.props.conflicts() != Conflicts::Siblings {
         return Err(Fault::conflict(NEEDS_SIBLINGS));
     }

@@ -1,8 +1,8 @@
-//! What a refused request is told on Riak's routes: the status and the text that Riak's clients know. It decides which
-//! outcome is which; it does not know the routes.
+//! Error responses on Riak's routes. Maps each failure to the status and text that Riak's clients expect.
 //!
-//! Riak says 503 both for what was not done and for what may have been done. The header `x-ringwork-outcome` tells them
-//! apart: `refused` (nothing was written), `unknown` (a write may be there, or come to be).
+//! Riak returns 503 both for writes that were not applied and for those that may have been. The header
+//! `x-ringwork-outcome` distinguishes them: `refused` (nothing was written) or `unknown` (the write may have been
+//! applied, or may be applied later).
 
 use crate::front::problem::{OUTCOME, Problem, quoted};
 use crate::services::kv::store::{BucketsFailure, ChangeFailure, KvFailure};
@@ -13,18 +13,18 @@ use ringwork_core::listing::state::CoverageFailure;
 use ringwork_core::routing::quorum::Refusal;
 use ringwork_kv::{ConditionFailure, ContextError, DirectoryError, KvInputError, PutRefusal};
 
-/// Whether a write that ends so may have been done.
+/// Whether a failed write may have been applied.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Outcome {
-    /// The request was at fault; nothing was done.
+    /// The request was invalid; nothing was written.
     Wrong,
-    /// Nothing was done; it may be another time.
+    /// Nothing was written; a retry may succeed.
     Refused,
-    /// Nobody knows.
+    /// The write may or may not have been applied.
     Unknown,
 }
 
-/// An answer that is not what was asked for.
+/// An error response.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Fault {
     pub(super) status: StatusCode,
@@ -32,7 +32,7 @@ pub(super) struct Fault {
     json: bool,
     allow: Option<&'static str>,
     outcome: Outcome,
-    /// Replicas were waited for: it may be the time that was over.
+    /// The request waited for replicas, so the cause may be a timeout.
     awaited: bool,
 }
 
@@ -41,12 +41,12 @@ impl Fault {
         Self { status, text: text.into(), json: false, allow: None, outcome: Outcome::Wrong, awaited: false }
     }
 
-    /// 400: the request is wrong; the text says what would be right.
+    /// 400: the request is invalid; the text says what to fix.
     pub(super) fn bad_request(text: impl Into<String>) -> Self {
         Self::new(StatusCode::BAD_REQUEST, text)
     }
 
-    /// 404: the object is not there.
+    /// 404: the object does not exist.
     pub(super) fn not_found() -> Self {
         Self::new(StatusCode::NOT_FOUND, "not found")
     }
@@ -64,13 +64,13 @@ impl Fault {
         Self { allow: Some(allowed), ..Self::new(StatusCode::METHOD_NOT_ALLOWED, text) }
     }
 
-    /// 406: the client takes no form that there is.
+    /// 406: the client accepts none of the available media types.
     pub(super) fn not_acceptable(forms: &str) -> Self {
         let text = format!("the header Accept leaves out what there is: {}", quoted(forms));
         Self::new(StatusCode::NOT_ACCEPTABLE, text)
     }
 
-    /// 409: the state of the bucket or the object speaks against it.
+    /// 409: the request conflicts with the state of the bucket or object.
     pub(super) fn conflict(text: impl Into<String>) -> Self {
         Self::new(StatusCode::CONFLICT, text)
     }
@@ -80,13 +80,13 @@ impl Fault {
         Self::new(StatusCode::PRECONDITION_FAILED, failure.to_string())
     }
 
-    /// 415: the body is of another kind than is read here.
+    /// 415: the body has an unsupported media type.
     pub(super) fn media_type(expected: &str) -> Self {
         let text = format!("send the body with the header 'Content-Type: {expected}'");
         Self::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, text)
     }
 
-    /// 501: Riak has it.
+    /// 501: a Riak feature that is not implemented.
     pub(super) fn missing(what: &str) -> Self {
         Self::new(
             StatusCode::NOT_IMPLEMENTED,
@@ -94,7 +94,7 @@ impl Fault {
         )
     }
 
-    /// 501, where the module search is switched off.
+    /// 501: the search module is disabled.
     pub(super) fn no_search() -> Self {
         let why = "search.enabled is off on this node; docs/search.md says what it does";
         Self::new(StatusCode::NOT_IMPLEMENTED, why.to_owned())
@@ -112,16 +112,16 @@ impl Fault {
         Self { outcome: Outcome::Refused, ..Self::new(StatusCode::SERVICE_UNAVAILABLE, text) }
     }
 
-    /// 503: nobody knows.
+    /// 503: the outcome is unknown.
     fn unknown(text: impl Into<String>) -> Self {
         Self { outcome: Outcome::Unknown, ..Self::new(StatusCode::SERVICE_UNAVAILABLE, text) }
     }
 
-    /// As it is told to who wanted to write, or only to read; `is_late`: when all the time was over that the request
-    /// had.
-    pub(super) fn told(mut self, writes: bool, is_late: bool) -> Self {
+    /// Adds details about the request to the text. `writes` is true for a write, and `is_late` if the request's
+    /// deadline has passed.
+    pub(super) fn for_request(mut self, writes: bool, is_late: bool) -> Self {
         if self.awaited && is_late {
-            // Riak's words, which its clients look for.
+            // Riak's clients match on this text.
             self.text.insert_str(0, "request timed out; ");
         }
         if writes && self.outcome == Outcome::Refused {
@@ -130,7 +130,7 @@ impl Fault {
         self
     }
 
-    /// What became of a request for an object in a bucket with so many replicas.
+    /// Converts the failure of an object request in a bucket with `n` replicas.
     pub(super) fn of(failure: KvFailure, n: usize) -> Self {
         match failure {
             KvFailure::Input(wrong) => wrong.into(),
@@ -159,7 +159,7 @@ impl Fault {
         }
     }
 
-    /// A list that is not whole.
+    /// The error for an incomplete listing.
     pub(super) fn of_listing(failure: &CoverageFailure) -> Self {
         match failure {
             CoverageFailure::Deadline => Self::unknown("timeout"),
@@ -170,7 +170,7 @@ impl Fault {
         }
     }
 
-    /// A list of buckets that is not whole.
+    /// The error for an incomplete bucket listing.
     pub(super) fn of_buckets(failure: &BucketsFailure) -> Self {
         match failure {
             BucketsFailure::Refused(refusal) => Self::refused(refusal),
@@ -178,7 +178,7 @@ impl Fault {
         }
     }
 
-    /// The answer to send.
+    /// Builds the HTTP response.
     pub(super) fn response(self) -> HttpResponse {
         let mut response = HttpResponse::build(self.status);
         response.insert_header((CONTENT_TYPE, if self.json { "application/json" } else { "text/plain" }));
@@ -245,7 +245,7 @@ impl From<ChangeFailure> for Fault {
     }
 }
 
-/// What is refused alike on all routes: a body that is too long or too slow, a page of somebody else's.
+/// Converts errors common to all routes: a body that is too long or too slow, or a cross-origin request.
 impl From<Problem> for Fault {
     fn from(problem: Problem) -> Self {
         match problem.status() {
@@ -267,7 +267,7 @@ mod tests {
     }
 
     #[test]
-    fn failures_are_told_as_riak_tells_them() {
+    fn failures_have_riaks_statuses_and_texts() {
         let quorum =
             |name| KvFailure::Quorum(ImpossibleQuorum { name, given: 4, expected: "at most 3".into() });
         for (failure, status, text) in [
@@ -303,21 +303,24 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_says_no_more_than_is_known() {
-        let told = |failure, writes, is_late| Fault::of(failure, 3).told(writes, is_late).text;
+    fn error_texts_mention_timeouts_and_writes_only_if_they_apply() {
+        let text_of = |failure, writes, is_late| Fault::of(failure, 3).for_request(writes, is_late).text;
         let refused = || KvFailure::Refused(Refusal::Overloaded);
-        assert_eq!(told(refused(), false, false), "overload", "who reads had nothing to write");
-        assert_eq!(told(refused(), true, true), "overload; nothing was written");
-        assert_eq!(told(KvFailure::Deadline, false, true), "request timed out; too few replicas answered");
-        assert_eq!(told(KvFailure::Deadline, true, false), "too few replicas answered; nothing was written");
-        let unknown = |is_late| told(KvFailure::Unknown { acks: 1 }, true, is_late);
+        assert_eq!(text_of(refused(), false, false), "overload", "who reads had nothing to write");
+        assert_eq!(text_of(refused(), true, true), "overload; nothing was written");
+        assert_eq!(text_of(KvFailure::Deadline, false, true), "request timed out; too few replicas answered");
+        assert_eq!(
+            text_of(KvFailure::Deadline, true, false),
+            "too few replicas answered; nothing was written"
+        );
+        let unknown = |is_late| text_of(KvFailure::Unknown { acks: 1 }, true, is_late);
         assert!(unknown(false).starts_with("1 replicas confirmed"), "{}", unknown(false));
         assert!(unknown(true).starts_with("request timed out; 1 replicas confirmed"), "{}", unknown(true));
         assert!(!unknown(true).contains("nothing was written"));
     }
 
     #[test]
-    fn what_was_not_written_is_told_from_what_may_have_been() {
+    fn the_outcome_header_distinguishes_refused_from_unknown() {
         let unknown = Fault::of(KvFailure::Unknown { acks: 0 }, 3);
         assert_eq!(header(unknown.clone(), OUTCOME.as_str()).as_deref(), Some("unknown"));
         assert_eq!(header(unknown, "retry-after"), None);

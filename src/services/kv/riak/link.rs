@@ -1,11 +1,11 @@
-//! Links between objects as the header `Link` has them: `</buckets/B/keys/K>; riaktag="T"`. It decides which links of a
-//! header are to objects; a link with a `rel`, like the one to the bucket that Riak sends itself, is not kept.
+//! Links between objects in the `Link` header: `</buckets/B/keys/K>; riaktag="T"`. Only links to objects are stored. A
+//! link with a `rel`, such as the one to the bucket that Riak sends, is dropped.
 
 use super::fault::Fault;
 use super::path::{Bucket, Scheme, Target, decode_leniently, encode};
 use ringwork_kv::Link;
 
-/// The links to objects in the text of a header.
+/// Parses the links to objects in a header value.
 pub(super) fn parse(text: &str) -> Result<Vec<Link>, Fault> {
     let mut links = Vec::new();
     let mut rest = text.trim_start_matches(separates);
@@ -28,7 +28,7 @@ fn wrong(rest: &str) -> Fault {
     ))
 }
 
-/// The first link and what stands behind it; no link where it leads to no object.
+/// Parses the first link and returns it with the remaining text. The link is `None` if it does not point to an object.
 fn one(text: &str) -> Option<(Option<Link>, &str)> {
     let (path, mut rest) = text.strip_prefix('<')?.split_once('>')?;
     let (mut tag, mut has_relation) = (None, false);
@@ -51,7 +51,7 @@ fn one(text: &str) -> Option<(Option<Link>, &str)> {
     }
 }
 
-/// `name="value"` or `name=value`, and what stands behind it.
+/// Parses `name="value"` or `name=value` into the name, the value and the remaining text.
 fn parameter_of(text: &str) -> Option<(&str, &str, &str)> {
     let (name, value) = text.split_once('=')?;
     match value.strip_prefix('"') {
@@ -70,7 +70,7 @@ fn parameter_of(text: &str) -> Option<(&str, &str, &str)> {
 fn to_object(path: &str, tag: &str) -> Option<Link> {
     let (bucket, key) = match Target::of(path).ok()? {
         Target::Object(bucket, key) => (bucket.name, key),
-        // The old scheme's prefix could be chosen.
+        // The prefix of the old scheme was configurable.
         Target::Nowhere => match path.split('/').collect::<Vec<_>>().as_slice() {
             ["", _, bucket, key] => (decode_leniently(bucket), decode_leniently(key)),
             _ => return None,
@@ -81,11 +81,11 @@ fn to_object(path: &str, tag: &str) -> Option<Link> {
     Some(Link { bucket: bucket.into(), key: key.into(), tag })
 }
 
-/// The header of an object in `bucket` with these links, the first of which leads to its bucket. One header, because
-/// clients take the last of several for all.
+/// Formats the header for an object: a link to `bucket`, followed by `links`. All go into one header, because clients
+/// read only the last of several.
 pub(super) fn header(bucket: &Bucket, links: &[Link]) -> String {
     let mut text = format!("<{}>; rel=\"up\"", bucket.path());
-    // Also in a typed bucket: clients know no other form.
+    // Omit the type even in a typed bucket, because clients understand no other form.
     let scheme = if bucket.scheme == Scheme::Old { Scheme::Old } else { Scheme::Buckets };
     for link in links {
         let to = Bucket { scheme, bucket_type: bucket.bucket_type.clone(), name: link.bucket.to_vec() };
@@ -150,7 +150,7 @@ mod tests {
         }
 
         #[test]
-        fn any_text_is_links_or_refused(text in "[<>/;,=\"a-c%. ]{0,40}|.{0,40}") {
+        fn link_parsing_never_panics(text in "[<>/;,=\"a-c%. ]{0,40}|.{0,40}") {
             let _ = parse(&text);
         }
     }

@@ -1,6 +1,5 @@
-//! Lists of keys and of buckets, whole or as a stream. It decides how a list is shown so that a part is never taken for
-//! the whole: what cannot be listed to its end is an error, in a stream an object `{"error": …}` behind what was shown.
-//! Which vnodes are asked, the runtime decides.
+//! Key and bucket listings, buffered or streamed. A partial list never looks complete: a listing that cannot finish
+//! returns an error, which in a stream is a final object `{"error": …}`. The runtime chooses the vnodes to query.
 
 use super::fault::Fault;
 use super::path::Bucket;
@@ -16,16 +15,16 @@ use std::convert::Infallible;
 use std::time::Duration;
 use tokio::sync::{mpsc, watch};
 
-/// Time for a list that does not say otherwise: some millions of keys.
+/// Default timeout of a listing; enough for several million keys.
 const WITHIN: Duration = Duration::from_secs(600);
-/// Longest time that can be asked for.
+/// Maximum timeout of a listing.
 const WITHIN_MAX: Duration = Duration::from_secs(3600);
-/// Bytes of a list that is answered whole: a longer one is to be streamed.
+/// Maximum size of a buffered list. Longer lists must be streamed.
 const WHOLE_BYTES_MAX: usize = 32 * 1024 * 1024;
-/// A client that takes nothing for so long has its stream ended: others wait for the room.
+/// A stream is ended if its client reads nothing for this long, to make room for other listings.
 const STALLED_AFTER: Duration = Duration::from_secs(60);
 
-/// What is listed.
+/// A running listing.
 enum Source {
     Keys(Box<Keys>),
     Buckets(Box<Buckets>),
@@ -39,7 +38,7 @@ impl Source {
         }
     }
 
-    /// The next names; none at the end. JSON has no bytes: what is not UTF-8 in a name is shown as U+FFFD.
+    /// The next names, or `None` at the end. JSON cannot hold raw bytes, so invalid UTF-8 is replaced with U+FFFD.
     async fn next(&mut self) -> Result<Option<Vec<String>>, Fault> {
         let found = match self {
             Self::Keys(keys) => keys.next().await.map_err(|failure| Fault::of_listing(&failure))?,
@@ -52,14 +51,14 @@ impl Source {
     }
 }
 
-/// The keys of a bucket; with a document of its properties, that first.
+/// Lists the keys of a bucket, preceded by the properties in `document` if given.
 pub(super) async fn keys(
     riak: &web::Data<Riak>,
     request: &HttpRequest,
     bucket: &Bucket,
     document: Option<Value>,
 ) -> Result<HttpResponse, Fault> {
-    // Refused where the type is not in use, or a name cannot be.
+    // Reject an inactive type or an invalid name.
     riak.store.bucket_props(&bucket.bucket_type, &bucket.name)?;
     riak.name(bucket, b"k")?;
     let parameters = Parameters::of(request.query_string())?;
@@ -71,7 +70,7 @@ pub(super) async fn keys(
     listed(riak, parameters.get("keys"), begin, document).await
 }
 
-/// The buckets of a type.
+/// Lists the buckets of a type.
 pub(super) async fn buckets(
     riak: &web::Data<Riak>,
     request: &HttpRequest,
@@ -99,7 +98,7 @@ async fn listed(
             count(&riak.counts.lists);
             whole(riak, begin()?, document).await
         }
-        // Riak's answer to who has not said that a list is wanted.
+        // Riak's response if the request does not ask for a list.
         None | Some("false") => Ok(super::json("{}".to_owned())),
         Some(_) => Err(Fault::bad_request(
             "say keys=true or keys=stream (for buckets buckets=true or buckets=stream)",
@@ -113,7 +112,7 @@ async fn whole(riak: &Riak, mut source: Source, document: Option<Value>) -> Resu
         None => format!("{{\"{}\":[", source.field()),
     };
     let mut is_first = true;
-    // Counted as it grows, not when it is whole: many lists at once would hold much more than answers may.
+    // Reserve memory as the list grows. Otherwise, concurrent lists could far exceed the budget for responses.
     let overloaded = || Fault::refused(&Refusal::Overloaded);
     let mut room = riak.app.answers.reserve(0).ok_or_else(overloaded)?;
     while let Some(names) = source.next().await? {
@@ -144,12 +143,12 @@ enum Piece {
     Last(Bytes),
 }
 
-/// Whatever becomes of a list that was begun is told in the stream: clients leave a connection hanging on which one is
-/// answered with another status.
+/// Streams a listing. Once it has started, errors are reported inside the stream, because clients leave the connection
+/// hanging on any status other than 200.
 fn stream(riak: &web::Data<Riak>, source: Source, document: Option<Value>) -> HttpResponse {
     let (sender, receiver) = mpsc::channel(1);
     let pump = Pump { source, closing: riak.app.closing.clone(), sender };
-    // Apart from the connection: a client that does not read would else keep the listing, and its place, for ever.
+    // Use a separate task. Otherwise, a client that does not read would hold the listing and its slot forever.
     actix_web::rt::spawn(pump.run(document));
     let body = unfold(Some(receiver), |receiver| async move {
         let mut receiver = receiver?;
@@ -166,7 +165,7 @@ fn error(text: &str) -> Bytes {
     json!({ "error": text }).to_string().into()
 }
 
-/// Carries a listing to a client as fast as it reads.
+/// Sends a listing to a client at the rate that the client reads.
 struct Pump {
     source: Source,
     closing: watch::Receiver<bool>,
@@ -197,7 +196,7 @@ impl Pump {
                     is_empty = false;
                     Some(Piece::More(json!({ field: names }).to_string().into()))
                 }
-                // Clients expect an object, and no empty list behind others.
+                // Clients expect at least one object, and no empty list after non-empty ones.
                 Ok(None) if is_empty => Some(Piece::Last(json!({ field: [] }).to_string().into())),
                 Ok(None) => Some(Piece::Last(Bytes::new())),
                 Err(Fault { text, .. }) => Some(Piece::Last(error(&text))),
@@ -212,7 +211,7 @@ impl Pump {
     }
 }
 
-/// Ends when the node is to stop.
+/// Completes when the node begins to shut down.
 async fn closed(closing: &mut watch::Receiver<bool>) {
     while !*closing.borrow_and_update() {
         if closing.changed().await.is_err() {

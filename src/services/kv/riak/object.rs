@@ -1,4 +1,5 @@
-//! Objects: get, put, delete. Each parses, bounds, calls the store and translates the outcome.
+//! Handlers that get, put and delete objects. Each parses the request, checks limits, calls the store and builds the
+//! response.
 
 use super::accept::Accept;
 use super::fault::Fault;
@@ -19,19 +20,19 @@ use std::str::FromStr;
 
 /// Fewer complete replicas than asked for could answer: something acknowledged may be missing.
 const DEGRADED: &str = "x-ringwork-degraded";
-/// Several copies were wanted, and one node has all there are.
+/// Several copies were requested, but all are on one node.
 const ALONE: &str = "x-ringwork-alone";
-/// How many siblings a write has left, where that is more than `kv.siblings_warn`: somebody writes without context.
+/// The number of siblings after a write, if it exceeds `kv.siblings_warn`. It indicates writes without a context.
 const SIBLINGS: &str = "x-ringwork-siblings";
 
-/// What all requests for an object begin with.
-pub(super) struct Asked {
+/// The parsed parts that all object requests have in common.
+pub(super) struct ObjectRequest {
     pub(super) name: ObjectName,
     pub(super) props: BucketProps,
     pub(super) parameters: Parameters,
 }
 
-impl Asked {
+impl ObjectRequest {
     pub(super) fn of(riak: &Riak, request: &HttpRequest, bucket: &Bucket, key: &[u8]) -> Result<Self, Fault> {
         let name = riak.name(bucket, key)?;
         let parameters = Parameters::of(request.query_string())?;
@@ -51,7 +52,7 @@ impl Asked {
         self.props.n_val
     }
 
-    /// In a bucket of Riak Search 1, a write can be found as soon as it is answered.
+    /// In a Riak Search 1 bucket, waits until the write is searchable, so that clients can find it after the response.
     async fn wait_searchable(&self, riak: &Riak) {
         if self.props.search {
             crate::services::search::wait_searchable(&riak.app.core, riak.app.request_timeout).await;
@@ -66,7 +67,7 @@ pub(super) async fn get(
     key: &[u8],
 ) -> Result<HttpResponse, Fault> {
     count(&riak.counts.gets);
-    let asked = Asked::of(riak, request, bucket, key)?;
+    let asked = ObjectRequest::of(riak, request, bucket, key)?;
     let conditions = value::conditions(request.headers(), &asked.name, riak.now_ms())?;
     let got = riak.store.get(&asked.request()?).await.map_err(|failure| Fault::of(failure, asked.n()))?;
     if got.object.len() > 1 {
@@ -82,7 +83,7 @@ pub(super) async fn get(
     Ok(marked(shown.and_then(|shown| send(riak, shown)), got.degraded))
 }
 
-/// An answer to a read, also one that refuses, with the mark where the read was degraded.
+/// Adds the degraded header to the response or error of a read, if the read was degraded.
 pub(super) fn marked(answer: Result<HttpResponse, Fault>, degraded: bool) -> HttpResponse {
     let mut response = answer.unwrap_or_else(Fault::response);
     if degraded {
@@ -91,7 +92,7 @@ pub(super) fn marked(answer: Result<HttpResponse, Fault>, degraded: bool) -> Htt
     response
 }
 
-/// An answer to a write that was done, with the mark where one node has all copies.
+/// Adds a header to the response of a successful write, if all copies are on one node.
 pub(super) fn marked_alone(mut response: HttpResponse, alone: bool) -> HttpResponse {
     if alone {
         response.headers_mut().insert(HeaderName::from_static(ALONE), HeaderValue::from_static("true"));
@@ -99,7 +100,7 @@ pub(super) fn marked_alone(mut response: HttpResponse, alone: bool) -> HttpRespo
     response
 }
 
-/// Writes an object; without a key under a new one.
+/// Writes an object. Generates a key if none is given.
 pub(super) async fn put(
     riak: &Riak,
     request: &HttpRequest,
@@ -110,8 +111,8 @@ pub(super) async fn put(
     count(&riak.counts.puts);
     let is_new = key.is_none();
     let once = client_key(request)?;
-    let key = key.unwrap_or_else(|| once.as_ref().map_or_else(|| new_key(riak), |once| key_after(once)));
-    let asked = Asked::of(riak, request, bucket, &key)?;
+    let key = key.unwrap_or_else(|| once.as_ref().map_or_else(|| new_key(riak), |once| derived_key(once)));
+    let asked = ObjectRequest::of(riak, request, bucket, &key)?;
     let wanted = asked.request()?;
     let return_object = asked.parameters.is("returnbody")?;
     let accept = Accept::of(request.headers());
@@ -121,7 +122,7 @@ pub(super) async fn put(
     if return_object && !accept.admits(&content.content_type) {
         return Err(Fault::not_acceptable(&content.content_type));
     }
-    // Nobody has seen what is under a key that did not exist.
+    // A generated key has no causal context.
     let seen = if is_new { None } else { value::seen(headers, &asked.name)? };
     let conditions = value::conditions(headers, &asked.name, riak.now_ms())?;
     let put = PutRequest { content, seen: seen.unwrap_or_default(), conditions, return_object };
@@ -153,7 +154,7 @@ pub(super) async fn put(
         });
         match shown.and_then(&answer) {
             Ok(response) => return Ok(response),
-            // It is written: what cannot be shown must not read as a refusal.
+            // The write succeeded, so a failure to render the object must not look like a refusal.
             Err(_) => tracing::debug!("what was written cannot be shown in the answer"),
         }
     }
@@ -167,7 +168,7 @@ pub(super) async fn delete(
     key: &[u8],
 ) -> Result<HttpResponse, Fault> {
     count(&riak.counts.deletes);
-    let asked = Asked::of(riak, request, bucket, key)?;
+    let asked = ObjectRequest::of(riak, request, bucket, key)?;
     let seen = value::seen(request.headers(), &asked.name)?;
     let conditions = value::conditions(request.headers(), &asked.name, riak.now_ms())?;
     let once = client_key(request)?.as_deref().map(OperationKey::of);
@@ -181,18 +182,18 @@ pub(super) async fn delete(
     }
 }
 
-/// The client's key for one write.
+/// The client's idempotency key.
 pub(super) fn client_key(request: &HttpRequest) -> Result<Option<String>, Fault> {
     input::idempotency_key(request).map_err(|problem| Fault::bad_request(problem.detail()))
 }
 
-/// The key of a new object that is written under a client's key: the same at each attempt.
-fn key_after(once: &str) -> Vec<u8> {
+/// Derives a new object's key from an idempotency key, so that every retry uses the same one.
+fn derived_key(once: &str) -> Vec<u8> {
     let (first, second) = (OperationKey::of(once), OperationKey::of(&format!("\0{once}")));
     vtag(Dot { actor: ActorId(first.bits()), counter: second.bits() }).into_bytes()
 }
 
-/// A key that no other object has: of this node, its life, and a time of its clock that it gives out once.
+/// Generates a unique key from the node id, the boot number and a timestamp that the node issues only once.
 fn new_key(riak: &Riak) -> Vec<u8> {
     let stamp = riak.app.core.stamp_above(HybridTime::default());
     let of_node = u64::from_be_bytes(stamp.node.tag()) ^ u64::from(stamp.boot.0).rotate_right(16);
@@ -205,7 +206,7 @@ fn send(riak: &Riak, shown: Shown) -> Result<HttpResponse, Fault> {
     for (name, value) in &shown.headers {
         match (HeaderName::from_str(name), HeaderValue::from_bytes(value.as_bytes())) {
             (Ok(name), Ok(value)) => _ = response.insert_header((name, value)),
-            // Metadata that did not come over HTTP can have names that are none of a header.
+            // Metadata that was not written over HTTP can have names that are invalid in a header.
             _ => tracing::debug!(name, "a header cannot be shown"),
         }
     }

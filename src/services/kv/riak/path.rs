@@ -1,15 +1,14 @@
-//! Where a request on Riak's routes leads: its path taken apart, and paths put together again for links. It decides
-//! which paths there are, in both of Riak's schemes, and that a `+` in a path is a space, as Riak's clients write it.
-//! It does not know which methods a place takes.
+//! Parses the paths of Riak's routes, in both of its URL schemes, and builds paths for links. A `+` in a path means a
+//! space, because Riak's clients encode it that way. The caller checks the method.
 
 use super::fault::Fault;
 use crate::front::problem::quoted;
 use ringwork_kv::DEFAULT_TYPE;
 
-/// In which form a client names things, and is answered.
+/// The URL scheme of a request, which the response uses too.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Scheme {
-    /// `/riak/B/K`: the first one, which has no types.
+    /// `/riak/B/K`: the original scheme, which has no types.
     Old,
     /// `/buckets/B/keys/K`.
     Buckets,
@@ -25,7 +24,8 @@ pub(super) struct Bucket {
     pub(super) name: Vec<u8>,
 }
 
-/// A step of a walk: which links it follows, and whether what it comes to is shown. None: any; as it is for its place.
+/// A step of a link walk: which links it follows, and whether its results are returned. `None` matches any bucket or
+/// tag; for `keep`, it means that only the last step is returned.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Step {
     pub(super) bucket: Option<Vec<u8>>,
@@ -64,7 +64,7 @@ fn no_step(raw: &str) -> Fault {
     ))
 }
 
-/// A place.
+/// The resource that a path refers to.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) enum Target {
     /// The buckets of a type.
@@ -79,20 +79,20 @@ pub(super) enum Target {
     Keys(Bucket),
     /// An object.
     Object(Bucket, Vec<u8>),
-    /// Who answers for an object.
+    /// The preference list of an object.
     Preflist(Bucket, Vec<u8>),
     /// A counter of Riak 1.4.
     Counter(Bucket, Vec<u8>),
     /// A walk along the links of an object.
     Walk(Bucket, Vec<u8>, Vec<Step>),
-    /// What Riak has there and ringwork does not yet.
+    /// A Riak feature that is not implemented yet.
     Missing(&'static str),
-    /// Nothing.
+    /// An unknown path.
     Nowhere,
 }
 
 impl Target {
-    /// Where a path leads, as it stands in the request.
+    /// Parses a raw request path.
     pub(super) fn of(path: &str) -> Result<Self, Fault> {
         let mut raw: Vec<&str> = path.split('/').skip(1).collect();
         if raw.len() > 1 && raw.last() == Some(&"") {
@@ -131,7 +131,7 @@ impl Target {
             ["keys"] => Self::Keys(bucket),
             ["keys", key] => Self::Object(bucket, decode(key)?),
             ["keys", key, "preflist"] => Self::Preflist(bucket, decode(key)?),
-            // Links name no type.
+            // Links carry no bucket type.
             ["keys", _, _, ..] if scheme == Scheme::Types => Self::Missing("link walking in bucket types"),
             ["keys", key, steps @ ..] => Self::walk(bucket, key, steps)?,
             ["counters", key] => Self::Counter(bucket, decode(key)?),
@@ -148,7 +148,7 @@ impl Target {
 }
 
 impl Bucket {
-    /// Its path.
+    /// The path of the bucket.
     pub(super) fn path(&self) -> String {
         let name = encode(&self.name);
         match self.scheme {
@@ -158,7 +158,7 @@ impl Bucket {
         }
     }
 
-    /// The path of an object in it.
+    /// The path of an object in the bucket.
     pub(super) fn object_path(&self, key: &[u8]) -> String {
         let keys = if self.scheme == Scheme::Old { "" } else { "/keys" };
         format!("{}{keys}/{}", self.path(), encode(key))
@@ -170,14 +170,14 @@ fn text(raw: &str) -> Result<String, Fault> {
         .map_err(|_| Fault::bad_request("the bucket type in the path is not UTF-8"))
 }
 
-/// The bytes that a segment of a path means.
+/// Percent-decodes a path segment.
 pub(super) fn decode(raw: &str) -> Result<Vec<u8>, Fault> {
     decoded(raw, false).ok_or_else(|| {
         Fault::bad_request("the path has a '%' that is not followed by two hexadecimal digits")
     })
 }
 
-/// The bytes of a text in which a `%` may also stand for itself, as it does in links that clients write.
+/// Percent-decodes a text but keeps a `%` that starts no valid escape, as occurs in links from clients.
 pub(super) fn decode_leniently(raw: &str) -> Vec<u8> {
     decoded(raw, true).unwrap_or_default()
 }
@@ -232,7 +232,7 @@ mod tests {
     }
 
     #[test]
-    fn a_step_that_is_none_is_refused() {
+    fn an_invalid_step_is_refused() {
         for step in ["x", "a,b", "a,b,2", "a,b,1,", "a,b,", "%zz,_,_", "preflists"] {
             let refused = Target::of(&format!("/buckets/b/keys/k/{step}")).unwrap_err();
             assert_eq!(refused.status.as_u16(), 400, "{step}");
@@ -240,7 +240,7 @@ mod tests {
     }
 
     #[test]
-    fn every_place_has_its_path_in_each_scheme() {
+    fn paths_of_each_scheme_are_parsed() {
         let plain = || bucket(Scheme::Buckets, "default", "b");
         let typed = || bucket(Scheme::Types, "t", "b");
         let old = || bucket(Scheme::Old, "default", "b");
@@ -298,7 +298,7 @@ mod tests {
     }
 
     #[test]
-    fn paths_are_put_together_as_the_client_names_things() {
+    fn paths_are_built_in_the_scheme_of_the_request() {
         let path = |scheme| bucket(scheme, "t u", "b/c").object_path(b"k \xff");
         assert_eq!(path(Scheme::Types), "/types/t%20u/buckets/b%2Fc/keys/k%20%FF");
         assert_eq!(path(Scheme::Buckets), "/buckets/b%2Fc/keys/k%20%FF");
@@ -307,13 +307,13 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_is_encoded_is_decoded(bytes: Vec<u8>) {
+        fn percent_encoding_round_trips(bytes: Vec<u8>) {
             prop_assert_eq!(decode(&encode(&bytes)).unwrap(), bytes.clone());
             prop_assert_eq!(decode_leniently(&encode(&bytes)), bytes);
         }
 
         #[test]
-        fn any_path_leads_somewhere_or_is_refused(path in "(/(buckets|types|riak|keys|%[0-9a-f]{0,2}|.{0,6}))*") {
+        fn path_parsing_never_panics(path in "(/(buckets|types|riak|keys|%[0-9a-f]{0,2}|.{0,6}))*") {
             let _ = Target::of(&path);
             let _ = decode_leniently(&path);
         }

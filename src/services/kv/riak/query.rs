@@ -1,5 +1,5 @@
-//! What a request asks for behind the question mark, in Riak's words: quorums, times, truths. It decides what is wrong
-//! with a value, in the words that Riak's clients know; a parameter that it does not know is left alone, as Riak does.
+//! Parses Riak's query parameters: quorums, timeouts and booleans. Errors use the texts that Riak's clients expect.
+//! Unknown parameters are ignored, as in Riak.
 
 use super::fault::Fault;
 use super::path;
@@ -8,16 +8,16 @@ use ringwork_kv::SyncOnWrite;
 use ringwork_kv::request::Quorums;
 use std::time::Duration;
 
-/// Parameters that are looked at; more than there are.
+/// Maximum number of parameters in a query; more than are defined.
 const PARAMETERS_MAX: usize = 64;
-/// Replicas or nodes that can be asked for at all.
+/// Maximum number of replicas or nodes in a parameter.
 const NUMBER_MAX: u64 = 1000;
 
 /// A query string.
 pub(super) struct Parameters(Vec<(String, String)>);
 
 impl Parameters {
-    /// Of a query string as it stands in the request. Where a name stands twice the first counts.
+    /// Parses a raw query string. If a name occurs twice, the first value applies.
     pub(super) fn of(raw: &str) -> Result<Self, Fault> {
         let mut found = Vec::new();
         for pair in raw.split('&').filter(|pair| !pair.is_empty()) {
@@ -32,17 +32,17 @@ impl Parameters {
         Ok(Self(found))
     }
 
-    /// A value.
+    /// The value of a parameter.
     pub(super) fn get(&self, name: &str) -> Option<&str> {
         self.0.iter().find(|(known, _)| known == name).map(|(_, value)| value.as_str())
     }
 
-    /// A truth; false where it is not said.
+    /// A boolean parameter; false if absent.
     pub(super) fn is(&self, name: &'static str) -> Result<bool, Fault> {
-        Ok(self.truth(name)?.unwrap_or(false))
+        Ok(self.boolean(name)?.unwrap_or(false))
     }
 
-    fn truth(&self, name: &'static str) -> Result<Option<bool>, Fault> {
+    fn boolean(&self, name: &'static str) -> Result<Option<bool>, Fault> {
         match self.get(name) {
             None | Some("default") => Ok(None),
             Some(text) if text.eq_ignore_ascii_case("true") || text == "1" => Ok(Some(true)),
@@ -67,7 +67,7 @@ impl Parameters {
         number.map(|number| Some(number as usize)).ok_or_else(wrong)
     }
 
-    /// The quorums that are asked for.
+    /// The requested quorums.
     pub(super) fn quorums(&self) -> Result<Quorums, Fault> {
         let sync_on_write = match self.get("sync_on_write") {
             None | Some("default") => None,
@@ -89,14 +89,14 @@ impl Parameters {
             pr: self.count("pr")?,
             pw: self.count("pw")?,
             node_confirms: self.number("node_confirms")?,
-            notfound_ok: self.truth("notfound_ok")?,
-            basic_quorum: self.truth("basic_quorum")?,
+            notfound_ok: self.boolean("notfound_ok")?,
+            basic_quorum: self.boolean("basic_quorum")?,
             sync_on_write,
-            sloppy: self.truth("sloppy_quorum")?,
+            sloppy: self.boolean("sloppy_quorum")?,
         })
     }
 
-    /// The time that is asked for, at most `max`.
+    /// The requested timeout, capped at `max`.
     pub(super) fn timeout(&self, default: Duration, max: Duration) -> Result<Duration, Fault> {
         let Some(text) = self.get("timeout") else { return Ok(default) };
         match text.parse::<u64>() {
@@ -139,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_wrong_is_said_as_riak_says_it() {
+    fn invalid_parameters_get_riaks_error_texts() {
         let text = |raw: &str| of(raw).quorums().unwrap_err().text;
         let words =
             "query parameter must be an integer or one of the following words: 'one', 'quorum' or 'all'";

@@ -1,5 +1,4 @@
-//! An object as an answer: status, headers, body. It decides how one value is shown, how several are, and how an object
-//! that was deleted is. It does not know how the object was read.
+//! Renders an object as the status, headers and body of a response: a single value, siblings, or a deleted object.
 
 use super::accept::Accept;
 use super::fault::Fault;
@@ -16,14 +15,14 @@ use ringwork_kv::{Content, IndexTerm, Object, ObjectName, Sibling, context};
 use std::collections::BTreeMap;
 use std::time::{Duration, UNIX_EPOCH};
 
-/// What marks a tombstone.
+/// The header that marks a tombstone.
 pub(super) const DELETED: &str = "x-riak-deleted";
-/// A date beyond has no form in HTTP.
+/// Upper limit for dates, because HTTP cannot represent years after 9999.
 const YEAR_9999_MS: u64 = 253_370_764_800_000;
 const SIBLINGS_TEXT: &str = "text/plain";
 const SIBLINGS_MULTIPART: &str = "multipart/mixed";
 
-/// An answer in parts. Names of headers are lower case.
+/// The components of a response. Header names are lower case.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Shown {
     pub(super) status: StatusCode,
@@ -31,7 +30,7 @@ pub(super) struct Shown {
     pub(super) body: Bytes,
 }
 
-/// An object with what its client calls it.
+/// An object with the name and bucket by which the client addressed it.
 #[derive(Clone, Copy)]
 pub(super) struct View<'a> {
     pub(super) object: &'a Object,
@@ -44,7 +43,7 @@ impl View<'_> {
         (VCLOCK.to_owned(), context::to_text(&self.object.context(), self.name))
     }
 
-    /// The answer to a read, or to a write that is to return what is there now. With `vtag` the value of that name.
+    /// The response to a read, or to a write that returns the object. `vtag` selects one sibling.
     pub(super) fn show(&self, accept: &Accept, vtag: Option<&str>) -> Result<Shown, Fault> {
         if self.object.is_dead() {
             return Ok(self.not_found());
@@ -109,8 +108,8 @@ impl View<'_> {
         Ok(Shown { status: StatusCode::MULTIPLE_CHOICES, headers, body })
     }
 
-    /// A text that stands in none of the values. A tag is no secret, so a value can have it; what then follows is a
-    /// hash of all values, which none of them can hold.
+    /// A multipart boundary that occurs in no value. The ETag is not secret, so a value can contain it. In that case a
+    /// hash of all values is appended, which no value can contain.
     fn boundary(&self) -> String {
         let tag = self.object.etag().unwrap_or_default();
         let within = |value: &[u8]| memmem::find(value, tag.as_bytes()).is_some();
@@ -118,7 +117,7 @@ impl View<'_> {
         if values().any(within) { tag.clone() + &hash_of(&tag, values()) } else { tag }
     }
 
-    /// The values are copied once, into room that is taken once: together they can be as large as a row.
+    /// Builds the body with one allocation and one copy of the values, which together can be as large as a row.
     fn multipart(&self, boundary: &str) -> Bytes {
         let heads: Vec<Vec<u8>> = self.object.siblings().map(|sibling| self.head_of(&sibling)).collect();
         let values = || self.object.siblings().map(|sibling| &*sibling.content.value);
@@ -139,7 +138,7 @@ impl View<'_> {
         [&self.head_of(sibling), &*sibling.content.value].concat()
     }
 
-    /// What stands before a value in an answer of several.
+    /// The headers of one sibling in a multipart response.
     fn head_of(&self, sibling: &Sibling<'_>) -> Vec<u8> {
         let content = sibling.content;
         let mut headers = description(content, self.bucket);
@@ -151,7 +150,7 @@ impl View<'_> {
         (lines.collect::<String>() + "\r\n").into_bytes()
     }
 
-    /// Each value as a part of an answer that has several objects: with where it is, and its causal context.
+    /// Renders each sibling as a part of a response with several objects, including its location and causal context.
     pub(super) fn parts(&self) -> Vec<Vec<u8>> {
         let (_, vclock) = self.vclock();
         let place = self.bucket.object_path(self.name.key());
@@ -177,7 +176,8 @@ fn body_in_parts(boundary: &str, parts: &[Vec<u8>]) -> Vec<u8> {
     body
 }
 
-/// A boundary and a body of these parts, each with its headers. The boundary is a hash of them, which none can hold.
+/// Returns a boundary and a multipart body. The parts must include their headers. The boundary is a hash of the parts,
+/// which no part can contain.
 pub(super) fn in_parts(parts: &[Vec<u8>]) -> (String, Vec<u8>) {
     let boundary = hash_of("", parts.iter().map(Vec::as_slice));
     let body = body_in_parts(&boundary, parts);
@@ -195,7 +195,7 @@ fn media_type(content: &Content) -> String {
     }
 }
 
-/// The headers that say what a value is.
+/// The headers that describe a value.
 fn description(content: &Content, bucket: &Bucket) -> Vec<(String, String)> {
     let mut headers = vec![
         ("content-type".to_owned(), media_type(content)),
@@ -220,7 +220,7 @@ fn description(content: &Content, bucket: &Bucket) -> Vec<(String, String)> {
     headers
 }
 
-/// What came by another way than HTTP must not begin a header of its own.
+/// Replaces control characters, so that text that was not written over HTTP cannot inject a header.
 fn one_line(text: &str) -> String {
     text.replace(char::is_control, " ")
 }
@@ -229,7 +229,7 @@ fn date(ms: u64) -> String {
     HttpDate::from(UNIX_EPOCH + Duration::from_millis(ms.min(YEAR_9999_MS))).to_string()
 }
 
-/// The name of a header as people write it.
+/// Converts a header name to title case.
 fn titled(name: &str) -> String {
     let title = |word: &str| {
         let mut letters = word.chars();
@@ -284,7 +284,7 @@ mod tests {
     }
 
     #[test]
-    fn one_value_is_shown_with_all_that_describes_it() {
+    fn a_single_value_is_rendered_with_its_metadata() {
         let mut content = text("v", 1_000_000_065_500);
         content.charset = Some("utf-8".into());
         content.content_encoding = Some("gzip".into());
@@ -345,7 +345,7 @@ mod tests {
     }
 
     #[test]
-    fn a_boundary_stands_in_no_value() {
+    fn the_boundary_occurs_in_no_value() {
         let tag = object(vec![text("a", 1), text("b", 2)]).etag().unwrap();
         let object = object(vec![text(&format!("--{tag}"), 1), text(&format!("{tag}0"), 2)]);
         assert_eq!(object.etag(), Some(tag.clone()));
@@ -357,7 +357,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_deleted_is_not_found_and_shows_its_context_while_it_has_one() {
+    fn a_deleted_object_is_404_with_a_context_until_it_is_buried() {
         let mut dead = object(vec![Content::tombstone()]);
         let shown = show(&dead, "*/*", None).unwrap();
         assert_eq!((shown.status.as_u16(), &*shown.body), (404, b"not found\n".as_slice()));
@@ -373,7 +373,7 @@ mod tests {
     }
 
     #[test]
-    fn a_time_that_cannot_be_is_shown_all_the_same() {
+    fn an_out_of_range_date_is_clamped() {
         assert_eq!(date(u64::MAX), "Fri, 01 Jan 9999 00:00:00 GMT");
     }
 }

@@ -1,4 +1,4 @@
-//! Riak's routes over a whole node, asked over HTTP as clients ask: what each place answers.
+//! Tests of Riak's routes over HTTP against a running node.
 
 mod degraded;
 mod statuses;
@@ -14,7 +14,7 @@ const JSON: (&str, &str) = ("content-type", "application/json");
 const ANYTHING: (&str, &str) = ("accept", "*/*");
 const PYTHON: (&str, &str) = ("accept", "multipart/mixed, application/json, */*;q=0.5");
 
-/// A node that keeps nothing.
+/// Settings for an in-memory node.
 fn settings() -> Settings {
     let mut settings = Settings::default();
     settings.store.engine = Engine::Memory;
@@ -26,7 +26,7 @@ fn settings() -> Settings {
     settings
 }
 
-/// A node of its own, and who asks it.
+/// Starts a node and returns it with a client.
 pub(crate) async fn served() -> (Served, NodeClient) {
     let served = serve(&settings()).await.unwrap();
     let client = NodeClient::new(&format!("http://{}", served.address())).unwrap();
@@ -95,7 +95,7 @@ async fn an_object_is_the_same_in_both_schemes_and_deleted_once() {
 }
 
 #[actix_rt::test]
-async fn a_write_shows_what_it_left_when_asked_to() {
+async fn a_write_returns_the_object_on_request() {
     let (served, client) = served().await;
     let path = "/buckets/b/keys/k?returnbody=true";
     let stored = put(&client, path, &[ANYTHING], "v").await;
@@ -116,7 +116,7 @@ async fn a_write_shows_what_it_left_when_asked_to() {
 }
 
 #[actix_rt::test]
-async fn siblings_are_shown_and_made_one_under_their_context() {
+async fn siblings_are_returned_and_resolved_with_their_context() {
     let (served, client) = served().await;
     let props = json!({"props": {"allow_mult": true}}).to_string();
     assert_eq!(ask(&client, Method::PUT, "/buckets/s/props", &[JSON], &props).await.status, 204);
@@ -137,10 +137,10 @@ async fn siblings_are_shown_and_made_one_under_their_context() {
     let parts = ask(&client, Method::GET, path, &[PYTHON], "").await;
     assert!(parts.header("content-type").unwrap().starts_with("multipart/mixed; boundary="));
     assert_eq!(text(&parts).matches("\r\nContent-Type: text/plain\r\n").count(), 2);
-    // What was written is no refusal, also where it cannot be shown.
+    // A successful write is not reported as an error, even if the object cannot be rendered.
     let markup = [("content-type", "text/html"), ("accept", "text/html")];
-    let unseen = ask(&client, Method::PUT, &format!("{path}?returnbody=true"), &markup, "three").await;
-    assert_eq!((unseen.status, unseen.body.len()), (204, 0));
+    let not_rendered = ask(&client, Method::PUT, &format!("{path}?returnbody=true"), &markup, "three").await;
+    assert_eq!((not_rendered.status, not_rendered.body.len()), (204, 0));
     let parts = ask(&client, Method::GET, path, &[PYTHON], "").await;
     assert_eq!(text(&parts).matches("\r\nContent-Type: text/html\r\n").count(), 1);
     let seen = context(&parts);
@@ -152,7 +152,7 @@ async fn siblings_are_shown_and_made_one_under_their_context() {
 }
 
 #[actix_rt::test]
-async fn conditions_are_kept() {
+async fn conditions_are_enforced() {
     let (served, client) = served().await;
     let path = "/buckets/b/keys/k";
     assert_eq!(put(&client, path, &[("if-match", "*")], "v").await.status, 412);
@@ -172,7 +172,7 @@ async fn conditions_are_kept() {
 }
 
 #[actix_rt::test]
-async fn properties_are_shown_changed_and_taken_back() {
+async fn properties_are_shown_changed_and_reset() {
     let (served, client) = served().await;
     let props = async |path: &str| value(&get(&client, path, &[]).await)["props"].clone();
     let before = props("/buckets/b/props").await;
@@ -217,7 +217,7 @@ async fn properties_are_shown_changed_and_taken_back() {
 }
 
 #[actix_rt::test]
-async fn lists_are_whole_or_say_that_they_are_not() {
+async fn listings_are_complete_or_report_an_error() {
     let (served, client) = served().await;
     let mut expected: Vec<String> = (0..300).map(|number| format!("key{number:03}")).collect();
     for key in &expected {
@@ -302,7 +302,7 @@ async fn links_are_walked_step_by_step() {
 }
 
 #[actix_rt::test]
-async fn clients_find_out_what_the_node_has() {
+async fn clients_can_discover_resources_stats_and_preference_lists() {
     let (served, client) = served().await;
     let resources = ask(&client, Method::GET, "/", &[("accept", "application/json")], "").await;
     let resources = value(&resources);
@@ -325,7 +325,7 @@ async fn clients_find_out_what_the_node_has() {
 }
 
 #[actix_rt::test]
-async fn a_counter_counts_what_is_added_at_the_same_time() {
+async fn a_counter_sums_concurrent_increments() {
     let (served, client) = served().await;
     let path = "/buckets/c/counters/k";
     let add = async |path: &str, amount: &str| ask(&client, Method::POST, path, &[TEXT], amount).await;
@@ -367,7 +367,7 @@ async fn a_bucket_without_properties_has_the_quorums_of_the_configuration() {
 }
 
 #[actix_rt::test]
-async fn a_write_that_leaves_many_siblings_is_told_so() {
+async fn a_write_that_leaves_many_siblings_gets_a_warning_header() {
     let mut settings = settings();
     settings.kv.siblings_warn = 2;
     settings.kv.siblings_max = 10;
@@ -375,9 +375,9 @@ async fn a_write_that_leaves_many_siblings_is_told_so() {
     let client = NodeClient::new(&format!("http://{}", served.address())).unwrap();
     let props = json!({"props": {"allow_mult": true}}).to_string();
     ask(&client, Method::PUT, "/buckets/s/props", &[JSON], &props).await;
-    for (value, told) in [("a", None), ("b", None), ("c", Some("3")), ("d", Some("4"))] {
+    for (value, expected_header) in [("a", None), ("b", None), ("c", Some("3")), ("d", Some("4"))] {
         let stored = put(&client, "/buckets/s/keys/k", &[], value).await;
-        assert_eq!((stored.status, stored.header("x-ringwork-siblings")), (204, told), "{value}");
+        assert_eq!((stored.status, stored.header("x-ringwork-siblings")), (204, expected_header), "{value}");
     }
     let stats = value(&get(&client, "/stats", &[("accept", "application/json")]).await);
     assert_eq!(stats["ringwork_puts_many_siblings_total"], 2);
@@ -385,7 +385,7 @@ async fn a_write_that_leaves_many_siblings_is_told_so() {
 }
 
 #[actix_rt::test]
-async fn the_places_of_an_object_are_those_of_its_type_bucket_and_key() {
+async fn the_preference_list_depends_on_type_bucket_and_key() {
     let (served, client) = served().await;
     let places = async |path: &str, list: &str| {
         let answer = get(&client, path, &[("accept", "application/json")]).await;
@@ -409,7 +409,7 @@ async fn the_places_of_an_object_are_those_of_its_type_bucket_and_key() {
 }
 
 #[actix_rt::test]
-async fn what_riak_has_and_this_has_not_is_said_to_be_missing() {
+async fn unavailable_riak_features_return_501() {
     let mut settings = settings();
     settings.search.enabled = false;
     let served = serve(&settings).await.unwrap();

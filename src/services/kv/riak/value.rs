@@ -1,5 +1,5 @@
-//! A write as a request says it: the value with what describes it, the causal context, the conditions. It decides which
-//! header means what, and which are wrong. It does not know the bucket, nor whether what is written is taken.
+//! Parses and validates the headers of a write: the value's metadata, the causal context and the conditions. This does
+//! not depend on the bucket, and the store may still refuse the write.
 
 use super::fault::Fault;
 use super::link;
@@ -9,9 +9,9 @@ use ringwork_core::clock::dotted::CausalContext;
 use ringwork_kv::{Blob, Conditions, Content, IndexEntry, ObjectName, Tags, context};
 use std::time::{SystemTime, UNIX_EPOCH};
 
-/// What the names of headers with user metadata begin with.
+/// The prefix of user metadata headers.
 pub(super) const META: &str = "x-riak-meta-";
-/// What the names of headers with index entries begin with.
+/// The prefix of index entry headers.
 pub(super) const INDEX: &str = "x-riak-index-";
 /// The header with the causal context.
 pub(super) const VCLOCK: &str = "x-riak-vclock";
@@ -22,7 +22,7 @@ fn text<'a>(name: &str, value: &'a HeaderValue) -> Result<&'a str, Fault> {
         .map_err(|_| Fault::bad_request(format!("the header {} is neither ASCII nor UTF-8", shown(name))))
 }
 
-/// The text of a header that can be there once.
+/// The text of a header that may occur at most once.
 fn optional<'a>(headers: &'a HeaderMap, name: &str) -> Result<Option<&'a str>, Fault> {
     let mut values = headers.get_all(name);
     match (values.next(), values.next()) {
@@ -36,12 +36,12 @@ fn twice(name: &str) -> Fault {
     Fault::bad_request(format!("the header {} is given twice", shown(name)))
 }
 
-/// A header's name, which a client can make as long as a head.
+/// Truncates a header name for messages, because a client can make it as long as the request head.
 fn shown(name: &str) -> &str {
     name.get(..64).unwrap_or(name)
 }
 
-/// The value of a write with all that describes it.
+/// Parses the value of a write with its metadata.
 pub(super) fn content(headers: &HeaderMap, body: Bytes) -> Result<Content, Fault> {
     let announced = optional(headers, header::CONTENT_TYPE.as_str())?.filter(|text| !text.trim().is_empty());
     let announced = announced.ok_or_else(|| Fault::bad_request("Missing Content-Type request header"))?;
@@ -69,8 +69,8 @@ pub(super) fn content(headers: &HeaderMap, body: Bytes) -> Result<Content, Fault
     Ok(content)
 }
 
-/// The terms of a header: as in Riak, between two of them there is a comma with white space behind it, so that a term
-/// may have a comma.
+/// Splits a header into index terms. As in Riak, the separator is a comma followed by white space, so a term may
+/// contain a comma.
 fn terms(text: &str) -> impl Iterator<Item = &str> {
     let mut is_behind_comma = false;
     let split = text.split(move |letter: char| {
@@ -87,7 +87,7 @@ fn terms(text: &str) -> impl Iterator<Item = &str> {
     whole.map(str::trim).filter(|term| !term.is_empty())
 }
 
-/// A media type without its charset, and that.
+/// Splits a content type into the media type and the charset.
 fn media_type(announced: &str) -> (String, Option<String>) {
     let mut charset = None;
     let mut content_type = String::new();
@@ -109,14 +109,14 @@ fn media_type(announced: &str) -> (String, Option<String>) {
     (content_type, charset)
 }
 
-/// What the writer had seen, as it hands it back; none where it does not.
+/// The causal context that the client sent, if any.
 pub(super) fn seen(headers: &HeaderMap, name: &ObjectName) -> Result<Option<CausalContext>, Fault> {
     let handed = optional(headers, VCLOCK)?.map(str::trim).filter(|text| !text.is_empty());
     Ok(handed.map(|text| context::from_text(text, name)).transpose()?)
 }
 
-/// The conditions of a request at the time `now_ms`. A time that is none is left out, as RFC 9110 has it, and so is an
-/// `If-Modified-Since` that is still to come: nobody can have read the object then.
+/// Parses the conditions of a request at the time `now_ms`. An invalid date is ignored, as RFC 9110 requires. So is an
+/// `If-Modified-Since` in the future, because the client cannot have read the object at that time.
 pub(super) fn conditions(headers: &HeaderMap, name: &ObjectName, now_ms: u64) -> Result<Conditions, Fault> {
     let if_not_modified = optional(headers, IF_NOT_MODIFIED)?.map(str::trim);
     let conditions = Conditions {
@@ -141,7 +141,7 @@ fn tags(headers: &HeaderMap, name: &str) -> Result<Option<Tags>, Fault> {
             if tag == "*" {
                 return Ok(Some(Tags::Any));
             }
-            // Clients that read a part of a multipart answer have it without quotes.
+            // Clients that took the tag from a multipart response send it without quotes.
             found.push(tag.strip_prefix("W/").unwrap_or(tag).trim_matches('"').to_owned());
         }
     }
@@ -181,7 +181,7 @@ mod tests {
     }
 
     #[test]
-    fn a_value_comes_with_all_that_describes_it() {
+    fn a_value_is_parsed_with_its_metadata() {
         let content = read(&[
             ("content-type", "application/json; version=2; charset=\"UTF-8\""),
             ("content-encoding", "gzip"),
@@ -223,7 +223,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_wrong_with_a_write_is_said() {
+    fn invalid_write_headers_get_specific_errors() {
         let plain = ("content-type", "text/plain");
         assert_eq!(read(&[]), Err("Missing Content-Type request header".into()));
         assert!(read(&[plain, ("x-riak-index-age", "1")]).unwrap_err().contains("_bin or _int"));
@@ -239,7 +239,7 @@ mod tests {
     }
 
     #[test]
-    fn a_context_is_taken_only_with_its_own_object() {
+    fn a_context_is_accepted_only_for_its_own_object() {
         let text = context::to_text(&CausalContext::new(), &name());
         let handed = headers(&[(VCLOCK, &text)]);
         assert_eq!(seen(&handed, &name()), Ok(Some(CausalContext::new())));
@@ -274,7 +274,7 @@ mod tests {
     }
 
     #[test]
-    fn a_date_that_is_still_to_come_says_nothing_of_what_was_read() {
+    fn if_modified_since_in_the_future_is_ignored() {
         let since = |second: u64| {
             let date = format!("Thu, 01 Jan 1970 00:01:{second:02} GMT");
             let both = headers(&[("if-modified-since", &date), ("if-unmodified-since", &date)]);
@@ -282,13 +282,13 @@ mod tests {
             (found.if_modified_since, found.if_unmodified_since)
         };
         assert_eq!(since(40), (Some(100), Some(100)));
-        // A write under such a condition keeps it: the date can be that of a node whose clock is ahead.
+        // `If-Unmodified-Since` is kept, because the date can come from a node whose clock is ahead.
         assert_eq!(since(41), (None, Some(101)));
     }
 
     proptest! {
         #[test]
-        fn any_headers_are_a_write_or_refused(media in "[ -~]{0,30}", links in "[ -~]{0,30}", terms in "[ -~]{0,20}") {
+        fn header_parsing_never_panics(media in "[ -~]{0,30}", links in "[ -~]{0,30}", terms in "[ -~]{0,20}") {
             let given = headers(&[("content-type", &media), ("link", &links), ("x-riak-index-a_int", &terms)]);
             let _ = content(&given, Bytes::new());
             let _ = conditions(&headers(&[("if-match", &media), ("if-modified-since", &terms)]), &name(), NOW_MS);

@@ -1,13 +1,12 @@
-//! Link walking: from an object along its links, step by step, `/buckets/B/keys/K/BUCKET,TAG,KEEP/…`. It decides
-//! which links a step follows, what of a walk is shown, and how much is followed at most. Objects are read like any
-//! others.
+//! Link walking: `/buckets/B/keys/K/BUCKET,TAG,KEEP/…` follows links from an object, step by step. This file selects
+//! the links and results, and limits the size of a walk. Objects are fetched with ordinary reads.
 //!
-//! A step follows the links of all objects that the step before it came to, each object once. What a step came to is
-//! shown if it says so, or if it is the last one and does not say that it is not. An object that is not there is left
-//! out. Of one with siblings the links of all are followed, and each sibling is a part.
+//! A step follows the links of all objects that the previous step reached, and reads each target once. Its results are
+//! returned if KEEP is 1, or if it is the last step and KEEP is not 0. Missing objects are skipped. If an object has
+//! siblings, the links of all are followed, and each sibling is a part of the response.
 
 use super::fault::Fault;
-use super::object::{Asked, marked};
+use super::object::{ObjectRequest, marked};
 use super::path::{Bucket, Step};
 use super::render::{View, in_parts};
 use super::{Riak, count};
@@ -18,26 +17,26 @@ use ringwork_core::routing::quorum::Refusal;
 use ringwork_kv::{Object, ObjectName};
 use std::collections::BTreeSet;
 
-/// Steps of one walk; each multiplies what is read.
+/// Maximum number of steps in a walk. Each step multiplies the number of reads.
 const STEPS_MAX: usize = 8;
-/// Objects that one walk reads.
+/// Maximum number of objects that a walk reads.
 const OBJECTS_MAX: usize = 1000;
-/// Bytes of all objects that one walk reads.
+/// Maximum total size of the objects that a walk reads.
 const BYTES_MAX: usize = 32 * 1024 * 1024;
-/// Objects that are read at once.
+/// The number of concurrent reads.
 const AT_ONCE: usize = 8;
 
-/// An object that a walk came to.
-struct Met {
+/// An object that a walk has reached.
+struct Reached {
     bucket: Bucket,
     name: ObjectName,
     object: Object,
 }
 
 /// The links that a step follows, each once, in the order of their objects.
-fn followed(step: &Step, from: &[Met]) -> Vec<(Vec<u8>, Vec<u8>)> {
+fn followed(step: &Step, from: &[Reached]) -> Vec<(Vec<u8>, Vec<u8>)> {
     let mut known = BTreeSet::new();
-    let siblings = from.iter().flat_map(|met| met.object.siblings());
+    let siblings = from.iter().flat_map(|reached| reached.object.siblings());
     let links = siblings.flat_map(|sibling| sibling.content.links.iter());
     links
         .filter(|link| step.bucket.as_ref().is_none_or(|bucket| **bucket == *link.bucket))
@@ -47,20 +46,24 @@ fn followed(step: &Step, from: &[Met]) -> Vec<(Vec<u8>, Vec<u8>)> {
         .collect()
 }
 
-/// Whether what a step came to is shown.
+/// Whether the results of a step are returned.
 fn is_shown(place: usize, steps: &[Step]) -> bool {
     let last = place + 1 == steps.len();
     steps.get(place).is_some_and(|step| step.keep.unwrap_or(last))
 }
 
-/// What a step came to, as a part of the answer that has a part for each value.
-fn part(met: &[Met]) -> Vec<u8> {
-    let objects = met.iter().map(|met| View { object: &met.object, name: &met.name, bucket: &met.bucket });
+/// Renders the results of a step as one part of the response, with a nested part for each value.
+fn part(reached: &[Reached]) -> Vec<u8> {
+    let objects = reached.iter().map(|reached| View {
+        object: &reached.object,
+        name: &reached.name,
+        bucket: &reached.bucket,
+    });
     let (boundary, body) = in_parts(&objects.flat_map(|view| view.parts()).collect::<Vec<_>>());
     [format!("Content-Type: multipart/mixed; boundary={boundary}\r\n\r\n").into_bytes(), body].concat()
 }
 
-/// The answer to a walk from an object.
+/// Handles a link walk that starts at an object.
 pub(super) async fn get(
     riak: &Riak,
     request: &HttpRequest,
@@ -71,7 +74,7 @@ pub(super) async fn get(
     if steps.len() > STEPS_MAX {
         return Err(Fault::bad_request(format!("{} steps: at most {STEPS_MAX} are allowed", steps.len())));
     }
-    let asked = Asked::of(riak, request, bucket, key)?;
+    let asked = ObjectRequest::of(riak, request, bucket, key)?;
     let wanted = asked.request()?;
     let ends = riak.app.core.clock.moment() + wanted.within;
     let got = riak.store.get(&wanted).await.map_err(|failure| Fault::of(failure, asked.n()))?;
@@ -79,7 +82,7 @@ pub(super) async fn get(
         return Ok(marked(Err(Fault::not_found()), got.degraded));
     }
     let mut degraded = got.degraded;
-    let mut here = vec![Met { bucket: bucket.clone(), name: asked.name.clone(), object: got.object }];
+    let mut here = vec![Reached { bucket: bucket.clone(), name: asked.name.clone(), object: got.object }];
     let (mut shown, mut objects, mut bytes, mut rooms) = (Vec::new(), 0, 0, Vec::new());
     for (place, step) in steps.iter().enumerate() {
         let links = followed(step, &here);
@@ -94,21 +97,21 @@ pub(super) async fn get(
             let within = ends.saturating_sub(riak.app.core.clock.moment());
             let got = riak.store.get(&Request { within, ..Request::new(&name, &props) }).await;
             let got = got.map_err(|failure| Fault::of(failure, props.n_val))?;
-            Ok::<_, Fault>((got.degraded, Met { bucket, name, object: got.object }))
+            Ok::<_, Fault>((got.degraded, Reached { bucket, name, object: got.object }))
         });
         let mut reads = std::pin::pin!(iter(reads).buffered(AT_ONCE));
         here = Vec::new();
         while let Some(read) = reads.next().await {
-            let (is_degraded, met) = read?;
+            let (is_degraded, reached) = read?;
             degraded |= is_degraded;
-            bytes += met.object.bytes();
+            bytes += reached.object.bytes();
             if bytes > BYTES_MAX {
                 return Err(too_far(format!("{BYTES_MAX} bytes")));
             }
-            let room = riak.app.answers.reserve(met.object.bytes());
+            let room = riak.app.answers.reserve(reached.object.bytes());
             rooms.push(room.ok_or_else(|| Fault::refused(&Refusal::Overloaded))?);
-            if !met.object.is_dead() {
-                here.push(met);
+            if !reached.object.is_dead() {
+                here.push(reached);
             }
         }
         if is_shown(place, steps) {
@@ -133,7 +136,7 @@ mod tests {
     use ringwork_core::ids::{ActorId, Dot};
     use ringwork_kv::{Conflicts, Content, Link};
 
-    fn met(key: &str, links: &[(&str, &str, &str)]) -> Met {
+    fn reached(key: &str, links: &[(&str, &str, &str)]) -> Reached {
         let bucket = Bucket { scheme: Scheme::Buckets, bucket_type: "default".into(), name: b"b".to_vec() };
         let link = |(bucket, key, tag): &(&str, &str, &str)| Link {
             bucket: (*bucket).into(),
@@ -145,7 +148,7 @@ mod tests {
         let dot = Dot { actor: ActorId(1), counter: 1 };
         assert!(object.put(content, &CausalContext::new(), dot, Conflicts::Siblings));
         let name = ObjectName::new("default", b"b", key.as_bytes()).unwrap();
-        Met { bucket, name, object }
+        Reached { bucket, name, object }
     }
 
     fn step(bucket: Option<&str>, tag: Option<&str>, keep: Option<bool>) -> Step {
@@ -154,10 +157,10 @@ mod tests {
     }
 
     #[test]
-    fn a_step_follows_each_link_that_it_means_once() {
+    fn a_step_follows_each_matching_link_once() {
         let from = [
-            met("a", &[("b", "x", "t"), ("c", "x", "t"), ("b", "y", "u")]),
-            met("b", &[("b", "y", "t"), ("b", "x", "v")]),
+            reached("a", &[("b", "x", "t"), ("c", "x", "t"), ("b", "y", "u")]),
+            reached("b", &[("b", "y", "t"), ("b", "x", "v")]),
         ];
         let keys = |bucket, tag| -> Vec<String> {
             let found = followed(&step(bucket, tag, None), &from).into_iter();
@@ -171,7 +174,7 @@ mod tests {
     }
 
     #[test]
-    fn the_last_step_is_shown_where_nothing_else_is_said() {
+    fn only_the_last_step_is_returned_by_default() {
         let shown = |keeps: &[Option<bool>]| -> Vec<bool> {
             let steps: Vec<Step> = keeps.iter().map(|keep| step(None, None, *keep)).collect();
             (0..steps.len()).map(|place| is_shown(place, &steps)).collect()

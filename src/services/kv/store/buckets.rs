@@ -1,5 +1,5 @@
-//! Changing buckets and bucket types, from whichever node. It decides nothing: what may be changed the module says
-//! ([`ringwork_kv::directory`]), and the metadata carries it to every member.
+//! Changes to buckets and bucket types, which any node can make. [`ringwork_kv::directory`] validates them, and the
+//! cluster metadata spreads them to every member.
 
 use super::KvStore;
 use ringwork_core::cluster::metadata::{At, Metadata, Stage};
@@ -10,28 +10,29 @@ use ringwork_runtime::context::metadata;
 use serde_json::{Map, Value};
 use std::sync::{Arc, Mutex, PoisonError};
 
-/// Properties as a client's document gives them: [`ringwork_kv::props::change::read_document`].
+/// Properties as parsed from a client's document by [`ringwork_kv::props::change::read_document`].
 pub type AskedProps = Map<String, Value>;
 
 /// Why a change was not made.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum ChangeFailure {
-    /// It cannot be. Nothing was changed.
+    /// The change is not allowed. Nothing was changed.
     #[error(transparent)]
     Directory(#[from] DirectoryError),
-    /// The node could not. Nothing was changed, unless the code is `deadline`: then it may come to be.
+    /// The node could not make the change. If the code is `deadline`, it may still be applied; otherwise nothing was
+    /// changed.
     #[error("{}", .0.detail)]
     Node(AdministrationRefusal),
 }
 
 impl KvStore {
-    /// The types that were created, with how far each is.
+    /// The types that were created, each with its stage.
     pub fn types(&self) -> Vec<(String, Stage)> {
         directory::types(&self.calls.core().node.metadata.current())
     }
 
-    /// The properties of a type that is in use.
+    /// The properties of an active type.
     pub fn type_props(&self, bucket_type: &str) -> Result<BucketProps, DirectoryError> {
         let node = &self.calls.core().node;
         directory::type_props(&node.metadata.current(), bucket_type, self.calls.quorum_defaults())
@@ -42,11 +43,11 @@ impl KvStore {
         change: impl FnOnce(&mut Metadata, At) -> Result<(), DirectoryError> + Send + 'static,
     ) -> Result<(), ChangeFailure> {
         let wrong = Arc::new(Mutex::new(None));
-        let told = wrong.clone();
+        let error_slot = wrong.clone();
         let changed = metadata::change(&self.calls.core().node, move |metadata, at| {
             change(metadata, at).map_err(|error| {
                 let refusal = AdministrationRefusal::new("bad-properties", error.to_string());
-                *told.lock().unwrap_or_else(PoisonError::into_inner) = Some(error);
+                *error_slot.lock().unwrap_or_else(PoisonError::into_inner) = Some(error);
                 refusal
             })
         })
@@ -58,13 +59,13 @@ impl KvStore {
         }
     }
 
-    /// Creates a type, or one that is not active yet anew. It is ready when every member has it.
+    /// Creates a type, or replaces one that is not active yet. The type is ready when every member has it.
     pub async fn create_type(&self, bucket_type: &str, asked: AskedProps) -> Result<(), ChangeFailure> {
         let (name, quorum) = (bucket_type.to_owned(), self.calls.quorum_defaults());
         self.change(move |metadata, at| directory::create_type(metadata, &name, &asked, quorum, at)).await
     }
 
-    /// Brings a type into use that every member has.
+    /// Activates a type that every member has.
     pub async fn activate_type(&self, bucket_type: &str) -> Result<(), ChangeFailure> {
         let name = bucket_type.to_owned();
         let ring = self.calls.core().node.ring.load();
@@ -72,7 +73,7 @@ impl KvStore {
         self.change(move |metadata, _| directory::activate_type(metadata, &name, &members)).await
     }
 
-    /// Changes properties of a type that is in use.
+    /// Changes properties of an active type.
     pub async fn update_type(&self, bucket_type: &str, asked: AskedProps) -> Result<(), ChangeFailure> {
         let (name, quorum) = (bucket_type.to_owned(), self.calls.quorum_defaults());
         self.change(move |metadata, at| directory::update_type(metadata, &name, &asked, quorum, at)).await
@@ -91,7 +92,7 @@ impl KvStore {
             .await
     }
 
-    /// Takes a bucket's own properties away: it has its type's again.
+    /// Removes a bucket's own properties, so that those of its type apply again.
     pub async fn reset_bucket_props(&self, bucket_type: &str, bucket: &[u8]) -> Result<(), ChangeFailure> {
         let n_val = self.calls.core().node.quorum.n_val;
         let (name, bucket) = (bucket_type.to_owned(), bucket.to_vec());

@@ -1,6 +1,5 @@
-//! Lists of keys and of buckets. It decides how many replicas a list may count on, and what a bucket does not show of
-//! what its vnodes list. Which vnodes are asked, and what becomes of a list when some of them cannot be, the runtime
-//! decides.
+//! Key and bucket listings. This file determines how many replicas a listing can rely on, and filters out rows that the
+//! bucket's conflict resolution hides. The runtime chooses the vnodes and handles unavailable ones.
 
 use super::{Conflicts, Kv, KvList, KvRow, KvStore, directory};
 use futures_util::StreamExt;
@@ -11,12 +10,12 @@ use ringwork_runtime::platform::time::Moment;
 use ringwork_runtime::request::Listing;
 use std::time::Duration;
 
-/// Names of one bucket that a list of buckets passes over one by one; then it begins anew behind the bucket, which
-/// costs as much as some hundred of them at every vnode.
+/// Maximum number of keys of one bucket that a bucket listing skips one by one. It then restarts after the bucket,
+/// which costs as much as skipping a few hundred keys at every vnode.
 pub(super) const PASSED_OVER_MAX: usize = 2000;
 
 impl KvStore {
-    /// The keys of a bucket under which there is something to be read, in ascending order.
+    /// Lists the keys of a bucket that have a readable value, in ascending order.
     pub fn keys(&self, bucket_type: &str, bucket: &[u8], within: Duration) -> Result<Keys, Refusal> {
         let question = KvList::Keys { bucket_type: bucket_type.to_owned(), bucket: bucket.into() };
         let node = &self.calls.core().node;
@@ -27,11 +26,11 @@ impl KvStore {
     }
 
     fn conflicts(&self, bucket_type: &str, bucket: &[u8]) -> Conflicts {
-        // Of a type that is not in use nothing is listed, and nothing hidden.
+        // An inactive type has no rows to list, so there is nothing to hide.
         self.bucket_props(bucket_type, bucket).map_or(Conflicts::Siblings, |props| props.conflicts())
     }
 
-    /// The buckets of a type in which there is something to be read, in ascending order.
+    /// Lists the buckets of a type that contain a readable value, in ascending order.
     pub fn buckets(&self, bucket_type: &str, within: Duration) -> Buckets {
         let node = &self.calls.core().node;
         let (metadata, n_val) = (node.metadata.current(), node.quorum.n_val);
@@ -41,7 +40,7 @@ impl KvStore {
             bucket_type: bucket_type.to_owned(),
             ends: self.ends(within),
             listing: None,
-            place: Place::default(),
+            cursor: BucketCursor::default(),
             passed_over: 0,
             passed_over_max: PASSED_OVER_MAX,
             ended: false,
@@ -56,7 +55,7 @@ pub struct Keys {
 }
 
 impl Keys {
-    /// The next keys, each once; none when there are no more. A batch may be empty.
+    /// The next keys, without duplicates, or `None` at the end. A batch may be empty.
     pub async fn next(&mut self) -> Result<Option<Vec<Vec<u8>>>, CoverageFailure> {
         let Some(rows) = self.listing.next().await.transpose()? else { return Ok(None) };
         let shown = rows.iter().filter(|row| row.1.is_readable_in(self.conflicts));
@@ -64,23 +63,23 @@ impl Keys {
     }
 }
 
-/// Where a list of buckets is.
+/// The current position of a bucket listing.
 #[derive(Default)]
-pub(super) struct Place {
+pub(super) struct BucketCursor {
     bucket: Option<Vec<u8>>,
     conflicts: Conflicts,
-    /// Whether something to be read was found in it.
+    /// Whether a readable value was found in the bucket.
     shown: bool,
 }
 
-/// A list that could not be gone on with.
+/// Why a bucket listing failed.
 #[derive(Clone, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum BucketsFailure {
-    /// It could not be begun.
+    /// The listing could not start.
     #[error("{0}")]
     Refused(Refusal),
-    /// Some of the vnodes could not be asked; what was shown is right, and not all.
+    /// Some vnodes were unavailable. The results so far are correct but incomplete.
     #[error("{0}")]
     Coverage(CoverageFailure),
 }
@@ -92,20 +91,20 @@ pub struct Buckets {
     bucket_type: String,
     ends: Moment,
     listing: Option<Listing<Kv>>,
-    place: Place,
+    cursor: BucketCursor,
     passed_over: usize,
     pub(super) passed_over_max: usize,
     ended: bool,
 }
 
 impl Buckets {
-    /// The next buckets, each once; none when there are no more.
+    /// The next buckets, without duplicates, or `None` at the end.
     pub async fn next(&mut self) -> Result<Option<Vec<Vec<u8>>>, BucketsFailure> {
         while !self.ended {
             let listing = match &mut self.listing {
                 Some(listing) => listing,
                 none => {
-                    let last = self.place.bucket.as_ref();
+                    let last = self.cursor.bucket.as_ref();
                     let behind = last.map(|bucket| last_of_bucket(&self.bucket_type, bucket));
                     let question = KvList::Names { bucket_type: self.bucket_type.clone() };
                     let within = self.store.left(self.ends);
@@ -134,19 +133,19 @@ impl Buckets {
     fn take(&mut self, rows: Vec<KvRow>) -> Vec<Vec<u8>> {
         let mut found = Vec::new();
         for (bucket, standing) in rows.iter().filter_map(|row| Some((row.name()?.bucket(), row.1))) {
-            if self.place.bucket.as_ref() != Some(&bucket) {
+            if self.cursor.bucket.as_ref() != Some(&bucket) {
                 let conflicts = self.store.conflicts(&self.bucket_type, &bucket);
-                self.place = Place { bucket: Some(bucket), conflicts, shown: false };
+                self.cursor = BucketCursor { bucket: Some(bucket), conflicts, shown: false };
                 self.passed_over = 0;
-            } else if self.place.shown {
+            } else if self.cursor.shown {
                 self.passed_over += 1;
             }
-            if !self.place.shown && standing.is_readable_in(self.place.conflicts) {
-                self.place.shown = true;
-                found.extend(self.place.bucket.clone());
+            if !self.cursor.shown && standing.is_readable_in(self.cursor.conflicts) {
+                self.cursor.shown = true;
+                found.extend(self.cursor.bucket.clone());
             }
         }
-        // Only behind a bucket that was shown: elsewhere something to be read may yet come.
+        // Only a bucket that was already returned is skipped. In any other, a readable value may still follow.
         if self.passed_over > self.passed_over_max {
             self.listing = None;
             self.passed_over = 0;

@@ -1,4 +1,4 @@
-//! The object store over a whole node: requests as an HTTP layer will send them.
+//! Tests of the object store's API on a running node, with the requests that an HTTP layer would send.
 
 use super::lists::PASSED_OVER_MAX;
 use super::*;
@@ -43,7 +43,7 @@ fn returning(value: &str) -> PutRequest {
 }
 
 #[test]
-fn what_is_written_is_read_and_what_is_deleted_is_not_found() {
+fn an_object_is_readable_until_it_is_deleted() {
     on_a_node(KvConfig::default(), async |store| {
         let props = store.bucket_props("default", b"b").unwrap();
         let name = name("k");
@@ -75,7 +75,7 @@ fn what_is_written_is_read_and_what_is_deleted_is_not_found() {
 }
 
 #[test]
-fn siblings_are_kept_and_made_one_by_whoever_has_seen_them() {
+fn siblings_are_kept_until_a_write_with_their_context() {
     on_a_node(KvConfig::default(), async |store| {
         let props = BucketProps { allow_mult: true, ..store.bucket_props("default", b"b").unwrap() };
         let name = name("k");
@@ -130,7 +130,7 @@ fn conditions_and_bounds_decline_a_write_and_nothing_is_written() {
 }
 
 #[test]
-fn a_context_that_nobody_knows_is_asked_about_once_and_erases_nothing() {
+fn an_unknown_context_does_not_erase_later_writes() {
     on_a_node(KvConfig::default(), async |store| {
         let props = BucketProps { allow_mult: true, ..store.bucket_props("default", b"b").unwrap() };
         let name = name("k");
@@ -158,7 +158,7 @@ fn keys_and_buckets_are_listed_each_once_and_in_order() {
         let gone = ObjectName::new("default", b"d", b"000").unwrap();
         store.delete(&Request::new(&gone, &props), None, Conditions::default()).await.unwrap();
         assert_eq!(keys_of(&store, "default", b"b").await, [b"000", b"001", b"002"]);
-        // With the way out of large buckets, and without.
+        // Without and with a restart after each large bucket.
         for passed_over_max in [PASSED_OVER_MAX, 0] {
             let mut buckets = store.buckets("default", WITHIN_DEFAULT);
             buckets.passed_over_max = passed_over_max;
@@ -173,7 +173,7 @@ fn keys_and_buckets_are_listed_each_once_and_in_order() {
 }
 
 #[test]
-fn buckets_and_types_are_changed_and_what_is_wrong_is_named() {
+fn buckets_and_types_are_changed_and_invalid_properties_are_named() {
     on_a_node(KvConfig::default(), async |store| {
         let asked = |document: serde_json::Value| document.as_object().unwrap().clone();
         store
@@ -204,14 +204,14 @@ fn buckets_and_types_are_changed_and_what_is_wrong_is_named() {
 }
 
 #[test]
-fn a_type_that_is_not_there_is_said_to_be_unknown() {
+fn a_missing_type_is_reported_as_unknown() {
     on_a_node(KvConfig::default(), async |store| {
         let unknown = store.bucket_props("maps", b"b").unwrap_err();
         assert_eq!(unknown.to_string(), "Unknown bucket type: maps");
     });
 }
 
-/// A write that the bucket's rules do not shape: what a cut network leaves behind.
+/// Writes a sibling regardless of the bucket's rules, as a network partition would leave one.
 async fn written_beside(store: &KvStore, name: &ObjectName, content: Content) {
     let put = Put {
         name: name.clone(),
@@ -229,7 +229,7 @@ async fn written_beside(store: &KvStore, name: &ObjectName, content: Content) {
 }
 
 #[test]
-fn where_one_value_counts_a_tombstone_hides_what_lies_beside_it_from_everybody() {
+fn a_tombstone_hides_its_siblings_in_single_value_buckets() {
     on_a_node(KvConfig::default(), async |store| {
         let plain = store.bucket_props("default", b"b").unwrap();
         store.set_bucket_props("default", b"m", one_prop("allow_mult", true)).await.unwrap();
@@ -283,7 +283,7 @@ fn a_delete_in_a_bucket_with_one_value_leaves_nothing_beside_its_tombstone() {
                     rules: props.put_rules(),
                     return_object: false,
                 };
-                // Who will coordinate the delete is the first, and does not have it.
+                // The first replica will coordinate the delete, and does not have the value.
                 let second = store.calls().preflist(name.bytes(), 3)[1];
                 let put = KvCommand::Put(Box::new(put));
                 store.calls().sync_command(&second, &put, WITHIN_DEFAULT).await.unwrap();
@@ -301,7 +301,7 @@ fn a_delete_in_a_bucket_with_one_value_leaves_nothing_beside_its_tombstone() {
 }
 
 #[test]
-fn a_list_is_whole_also_after_a_bucket_was_given_more_replicas() {
+fn a_listing_stays_complete_after_n_val_is_raised() {
     on_a_node(KvConfig::default(), async |store| {
         let n = |n: usize| one_prop("n_val", n);
         store.set_bucket_props("default", b"b", n(1)).await.unwrap();

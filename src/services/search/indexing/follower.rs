@@ -1,6 +1,6 @@
-//! Follows the vnodes of this node. In each round it looks which indexes there are and which vnodes feed them, reads
-//! documents that an index lacks, takes changes over, and commits. Only then the changes are confirmed to the vnodes,
-//! so that nothing is missed if the node is killed at any moment.
+//! Follows the change feeds of this node's vnodes. Each round determines the indexes and the vnodes that feed them,
+//! applies changes, reads documents that an index lacks, and commits. Changes are confirmed to the vnodes only after
+//! the commit, so none are missed if the node is killed.
 
 use super::{Indexes, OpenIndex, Version, version};
 use crate::services::search::sources::{Entry, Source, Wanted};
@@ -25,20 +25,20 @@ use tokio::sync::{mpsc, oneshot};
 
 /// How long changes are gathered before they are made searchable.
 const GATHER: Duration = Duration::from_millis(50);
-/// Time between two commits, unless somebody is in a hurry. Each one costs some files.
+/// Time between two commits, unless a refresh is requested. Each commit creates several files.
 const COMMIT_EVERY: Duration = Duration::from_millis(300);
-/// Vnodes that are asked for changes at a time.
+/// The number of vnodes that are asked for changes concurrently.
 const VNODES_TOGETHER: usize = 16;
-/// How often to look at what the cluster looks like, if nothing else happens.
+/// How often an idle follower checks the cluster state.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
-/// Changed documents that are read at a time.
+/// Maximum number of documents per read.
 const CHANGES_MAX: usize = 1000;
-/// Documents that an index lacks are read for so long before changes have their turn.
+/// The time per round for reading missing documents, and likewise for applying changes.
 const READ_FOR: Duration = Duration::from_millis(400);
-/// An index without changes gives back its memory after so many rounds.
+/// An index releases its memory after this many rounds without changes.
 const IDLE_ROUNDS: u32 = 60;
 
-/// See the module's head.
+/// The task that keeps the indexes of one source up to date.
 pub(super) struct Follower<S: Source> {
     source: S,
     calls: Service<S::Vnode>,
@@ -51,14 +51,14 @@ pub(super) struct Follower<S: Source> {
     changed: BTreeSet<Partition>,
     /// Changes that are in the indexes, and not confirmed yet.
     taken: BTreeMap<Partition, Vec<(Vec<u8>, Change)>>,
-    /// For each vnode whose documents an index lacks: the last one that was read.
+    /// For each vnode whose documents an index lacks, the last key that was read.
     reading: BTreeMap<Partition, Option<Vec<u8>>>,
-    /// Vnodes whose documents were all in the indexes since they are complete.
+    /// Vnodes whose changes have all been indexed at some point since they became complete.
     caught_up: BTreeSet<Partition>,
     idle: u32,
-    /// When the last round has begun.
+    /// The start time of the last round.
     begun: Moment,
-    /// Whoever waits until everything is searchable that is stored now.
+    /// Pending refresh requests.
     waiting: Vec<oneshot::Sender<()>>,
 }
 
@@ -93,7 +93,7 @@ impl<S: Source> Follower<S> {
     pub(super) async fn run(mut self) {
         let mut metadata = self.core.metadata.subscribe();
         while !self.core.is_stopping() {
-            // What a round has left goes on at once.
+            // Continue immediately if the last round left work.
             let has_work = !self.changed.is_empty() || !self.reading.is_empty();
             let rest = if has_work { Duration::ZERO } else { LOOK_EVERY };
             tokio::select! {
@@ -122,7 +122,7 @@ impl<S: Source> Follower<S> {
         }
     }
 
-    /// Waits for more changes, so that they are committed together, unless somebody is in a hurry.
+    /// Waits for more changes, so that they are committed together. A refresh request ends the wait.
     async fn gather(&mut self) {
         let rest = (self.begun + COMMIT_EVERY).saturating_sub(self.core.clock.moment()).max(GATHER);
         if let Ok(Some(refresh)) = tokio::time::timeout(rest, self.refreshes.recv()).await {
@@ -132,12 +132,12 @@ impl<S: Source> Follower<S> {
 
     fn answer_waiting(&mut self) {
         for refresh in self.waiting.drain(..) {
-            // Whoever has given up waiting needs no answer.
+            // The requester may have stopped waiting.
             let _ = refresh.send(());
         }
     }
 
-    /// After an error nothing is known of what the indexes contain beyond their last commit.
+    /// Resets the state after an error, because the content of the indexes beyond their last commit is unknown.
     fn start_again(&mut self) {
         self.indexes.change(BTreeMap::clear);
         (self.feeds, self.taken, self.reading, self.caught_up) = Default::default();
@@ -165,7 +165,7 @@ impl<S: Source> Follower<S> {
         let more = self.take_changes(size).await?;
         self.read_missing(size).await?;
         self.commit()?;
-        // What was complete before its changes were taken has everything in the index now.
+        // A vnode that was complete before its changes were taken is now fully indexed.
         self.caught_up.retain(|partition| complete.contains(partition));
         if !more {
             self.caught_up.extend(complete);
@@ -177,7 +177,7 @@ impl<S: Source> Follower<S> {
         Ok(())
     }
 
-    /// Opens indexes that were created or got another schema, and deletes those that nobody needs any more.
+    /// Opens indexes that are new or have a new schema, and deletes those that are no longer needed.
     fn open_and_close(&mut self) -> Result<(), IndexError> {
         let metadata = self.core.metadata.current();
         let wanted: BTreeMap<Version, Wanted> = S::indexes(&metadata, self.core.quorum.n_val)
@@ -189,16 +189,17 @@ impl<S: Source> Follower<S> {
             if self.indexes.all().get(version).is_some_and(|open| open.incarnation == *incarnation) {
                 continue;
             }
-            // An earlier index of this name has other documents, and its files are in the way.
+            // Close an earlier index of this name first: it has other documents but uses the same files.
             self.indexes.change(|all| all.remove(version));
-            let place = self.indexes.directory.as_ref().map(|directory| directory.join(place_of(version)));
+            let place =
+                self.indexes.directory.as_ref().map(|directory| directory.join(directory_name(version)));
             let (index, notes) = NodeIndex::open(place.as_deref(), schema)?;
             let open = OpenIndex::new(index, notes, *incarnation, self.core.ring.load().size())?;
             self.indexes.change(|all| all.insert(version.clone(), open));
             is_changed = true;
         }
         self.indexes.change(|all| {
-            // How far the present index of each name is.
+            // The incarnation and ready partitions of each index's current version.
             let present: BTreeMap<String, (u64, BTreeSet<Partition>)> = wanted
                 .keys()
                 .filter_map(|version| Some((version, all.get(version)?)))
@@ -223,10 +224,10 @@ impl<S: Source> Follower<S> {
     /// Removes the files of indexes that are no longer open.
     fn remove_leftovers(&self) {
         let Some(directory) = &self.indexes.directory else { return };
-        let kept: BTreeSet<String> = self.indexes.all().keys().map(place_of).collect();
+        let kept: BTreeSet<String> = self.indexes.all().keys().map(directory_name).collect();
         for entry in std::fs::read_dir(directory).into_iter().flatten().flatten() {
             if !entry.file_name().to_str().is_some_and(|name| kept.contains(name)) {
-                // If it fails, the next change tries it again.
+                // On failure, the next change retries.
                 let _ = std::fs::remove_dir_all(entry.path());
             }
         }
@@ -259,7 +260,7 @@ impl<S: Source> Follower<S> {
             self.changed.insert(partition);
             self.caught_up.remove(&partition);
         }
-        // An index lacks the documents of a feed that it has no note of.
+        // An index lacks a feed's documents unless it has recorded the feed as read.
         let lacking = |partition: &Partition, feed: &FeedState| {
             self.indexes.all().values().any(|open| !has_read(open, *partition, feed))
         };
@@ -273,7 +274,7 @@ impl<S: Source> Follower<S> {
         Ok(())
     }
 
-    /// Takes changes over. Returns whether there are more.
+    /// Applies pending changes to the indexes. Returns whether more remain.
     async fn take_changes(&mut self, size: RingSize) -> Result<bool, IndexError> {
         let (mut more, begun) = (false, self.core.clock.moment());
         let mut left = std::mem::take(&mut self.changed);
@@ -292,7 +293,7 @@ impl<S: Source> Follower<S> {
                 .map(|(partition, _)| async move { calls.feed(*partition).changes(CHANGES_MAX).await });
             for ((partition, state), changes) in some.iter().zip(join_all(asked).await) {
                 let Some(changes) = changes.filter(|changes| changes.id == state.id) else {
-                    // The vnode has ended, or its feed is another one. The next round begins it again.
+                    // The vnode has stopped or its feed was replaced. The next round restarts the feed.
                     self.feeds.remove(partition);
                     self.caught_up.remove(partition);
                     more = true;
@@ -327,7 +328,7 @@ impl<S: Source> Follower<S> {
             .collect()
     }
 
-    /// Reads documents that an index lacks, for a while.
+    /// Reads documents that an index lacks, for about [`READ_FOR`] at most.
     async fn read_missing(&mut self, size: RingSize) -> Result<(), IndexError> {
         let begun = self.core.clock.moment();
         while let Some((partition, after)) = self.reading.pop_first() {
@@ -338,12 +339,12 @@ impl<S: Source> Follower<S> {
                 lacks.map(|(version, open)| (version.clone(), open.index.clone())).collect()
             };
             if after.is_none() {
-                // What an earlier feed has left may be out of date.
+                // Documents from an earlier feed may be stale.
                 for index in lacking.values() {
                     state.keys.of(size, partition).try_for_each(|of| index.remove_partition(of))?;
                 }
             }
-            // A new snapshot for each part: it has all changes that were taken before, and later ones are reported.
+            // Take a new snapshot per page. It includes all changes taken so far, and the feed reports later ones.
             let Some(changes) = self.calls.feed(partition).changes(0).await else {
                 self.feeds.remove(&partition);
                 continue;
@@ -381,7 +382,7 @@ impl<S: Source> Follower<S> {
         Ok(())
     }
 
-    /// Makes everything searchable that was taken, and confirms it.
+    /// Commits the indexes, which makes the applied changes searchable, and confirms the changes to the vnodes.
     fn commit(&mut self) -> Result<(), IndexError> {
         self.idle = if self.taken.is_empty() && self.reading.is_empty() { self.idle + 1 } else { 0 };
         let all: Vec<(Arc<NodeIndex>, Notes)> =
@@ -410,8 +411,8 @@ impl<S: Source> Follower<S> {
             .collect()
     }
 
-    /// Does not answer any more for what is about to be removed or read again, and removes what no vnode here feeds.
-    /// Returns the partitions whose documents can be in an index then.
+    /// Marks partitions that are about to be removed or read again as not ready, and removes those that no local vnode
+    /// feeds. Returns the partitions whose documents an index can contain afterwards.
     fn withdraw(&self, size: RingSize) -> Result<BTreeSet<Partition>, IndexError> {
         let fed: BTreeSet<Partition> =
             self.feeds.iter().flat_map(|(partition, feed)| feed.keys.of(size, *partition)).collect();
@@ -425,8 +426,8 @@ impl<S: Source> Follower<S> {
         })
     }
 
-    /// Says for which partitions the indexes can answer, after a commit. `fed` is what [`Self::withdraw`] has
-    /// returned: a feed that has ended since then has left documents.
+    /// Updates the ready partitions of the indexes after a commit. `fed` is the earlier result of [`Self::withdraw`],
+    /// because a feed that has ended since then still has documents in the indexes.
     fn publish(&self, size: RingSize, fed: &BTreeSet<Partition>) {
         self.indexes.change(|all| {
             for open in all.values_mut() {
@@ -437,8 +438,8 @@ impl<S: Source> Follower<S> {
     }
 }
 
-/// The name of an index's directory. Names of buckets can have characters that no file name may have.
-fn place_of((name, schema): &Version) -> String {
+/// The name of an index's directory. It is a hash, because bucket names can contain characters invalid in file names.
+fn directory_name((name, schema): &Version) -> String {
     let mut hasher = SipHasher13::new();
     hasher.write(name.as_bytes());
     format!("{:016x}{schema:016x}", hasher.finish())
@@ -449,7 +450,7 @@ fn has_read(open: &OpenIndex, partition: Partition, feed: &FeedState) -> bool {
     open.read.get(&partition) == Some(&feed.id)
 }
 
-/// Brings what an index has of an item up to date.
+/// Updates an item's documents in an index.
 fn take(index: &Arc<NodeIndex>, entry: &Entry, partition: Partition) -> Result<(), IndexError> {
     if let Some(query) = &entry.deletes {
         return index.remove_matching(query);

@@ -1,5 +1,4 @@
-//! Facets: which values and ranges the documents that were found have, and how many each. A range facet becomes a query
-//! for each of its ranges.
+//! Facets: the number of matching documents per value or range. A range facet becomes one query per range.
 
 use super::{Parameters, bad};
 use crate::front::Problem;
@@ -12,8 +11,8 @@ use std::collections::BTreeMap;
 const VALUES_DEFAULT: i64 = 100;
 const RANGES_MAX: usize = 1000;
 
-/// What a request wants to have counted.
-pub(super) struct Asked {
+/// The facets that a request asks for.
+pub(super) struct FacetRequest {
     pub(super) facets: Facets,
     /// The number of plain queries; those of ranges follow.
     queries: usize,
@@ -26,7 +25,7 @@ pub(super) struct Asked {
     prefix: String,
 }
 
-impl Asked {
+impl FacetRequest {
     pub(super) fn of(parameters: &Parameters, schema: &Schema, now_ms: u64) -> Result<Option<Self>, Problem> {
         if !parameters.flag("facet") {
             return Ok(None);
@@ -52,7 +51,7 @@ impl Asked {
         let offset = usize::try_from(parameters.number("facet.offset", 0)?).unwrap_or_default();
         let by_value = parameters.get("facet.sort").is_some_and(|sort| sort == "index");
         let prefix = parameters.get("facet.prefix").unwrap_or_default().to_owned();
-        // Only the most frequent ones are shown, unless others are asked for; 0 is all.
+        // Only the most frequent values are needed, unless sorting by value or filtering by prefix. 0 means all.
         let shows_most_frequent = !by_value && prefix.is_empty();
         let values_max = if shows_most_frequent { limit.saturating_add(offset) } else { 0 };
         Ok(Some(Self {

@@ -1,4 +1,4 @@
-//! Answers as JSON, or as Solr's XML.
+//! Renders responses as JSON or as Solr's XML.
 
 use super::Answered;
 use actix_web::HttpResponse;
@@ -36,7 +36,7 @@ fn escaped(text: &str) -> String {
             '<' => escaped.push_str("&lt;"),
             '>' => escaped.push_str("&gt;"),
             '"' => escaped.push_str("&quot;"),
-            // XML has no way to write these.
+            // XML cannot represent these characters.
             letter if letter.is_control() && !"\n\r\t".contains(letter) => escaped.push('\u{fffd}'),
             letter => escaped.push(letter),
         }

@@ -1,4 +1,4 @@
-//! Searches: Solr's parameters as a search, and what was found as Solr's answer.
+//! `select`: converts Solr's parameters to a search, and the results to Solr's response format.
 
 use super::{Answered, Parameters, bad, directory_problem, facets, problem, timeout};
 use crate::front::Problem;
@@ -12,7 +12,7 @@ use ringwork_search::value::{self, text_of};
 use serde_json::{Map, Value, json};
 
 const ROWS_DEFAULT: usize = 10;
-/// Parameters that would change what is found, and are not supported.
+/// Unsupported parameters that would change the results.
 const UNSUPPORTED: [&str; 6] = ["group", "spellcheck", "stats", "json.facet", "collapse", "suggest"];
 
 pub(super) async fn answer(
@@ -73,7 +73,7 @@ pub(super) async fn answer(
     let shown = Shown::of(parameters, &schema);
     asked.with_scores = shown.score;
     asked.highlight = highlight(parameters, &asked, &schema)?;
-    let facets = facets::Asked::of(parameters, &schema, now_ms)?;
+    let facets = facets::FacetRequest::of(parameters, &schema, now_ms)?;
     asked.facets = facets.as_ref().map_or_else(Facets::default, |asked| asked.facets.clone());
     let highlights = asked.highlight.is_some();
     let mut found = search.cluster.find(asked).await.map_err(|failure| problem(&failure))?;
@@ -108,12 +108,12 @@ pub(super) async fn answer(
     Ok(Answered { body, as_xml: parameters.wants_xml(), hits })
 }
 
-/// A score with the digits that it has.
+/// Converts a score to JSON without the extra digits that widening to `f64` would add.
 fn short(score: f32) -> Value {
     json!(score.to_string().parse::<f64>().unwrap_or_default())
 }
 
-/// A document as Riak Search 1 showed it, whose clients look for its fields there.
+/// Wraps a document in the format that Riak Search 1 clients expect.
 fn as_in_search_1(index: &str, schema: &Schema, document: Value) -> Value {
     let id = document.get("_yz_rk").or_else(|| document.get(&schema.unique_key)).cloned();
     json!({ "id": id, "index": index, "fields": document, "props": {} })
@@ -158,7 +158,7 @@ struct Shown<'a> {
 impl<'a> Shown<'a> {
     fn of(parameters: &Parameters, schema: &'a Schema) -> Self {
         let mut names = parameters.names("fl");
-        // As in Riak, whose clients expect it.
+        // The score is included by default, because Riak's clients expect it.
         let score = names.is_empty() || names.iter().any(|name| name == "score");
         names.retain(|name| name != "score");
         let all = names.is_empty() || names.iter().any(|name| name == "*");
@@ -179,7 +179,7 @@ impl<'a> Shown<'a> {
             let value = match &json {
                 Value::Array(values) if definition.has_many => Value::Array(values.iter().map(one).collect()),
                 Value::Array(values) => values.first().map_or(Value::Null, one),
-                // A text comes back as it was sent, also where there could be several.
+                // A single value of a multi-valued field becomes an array, except text, which is returned as sent.
                 json if definition.has_many && !matches!(definition.kind, Kind::Text(_)) => {
                     json!([one(json)])
                 }
@@ -194,7 +194,7 @@ impl<'a> Shown<'a> {
     }
 }
 
-/// A value in the type of its field.
+/// Converts a value to the type of its field.
 fn typed(kind: &Kind, json: &Value) -> Value {
     let Some(text) = text_of(json) else { return json.clone() };
     let typed = match kind {

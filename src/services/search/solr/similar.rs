@@ -1,4 +1,4 @@
-//! `mlt`: documents that are like another one. What counts as alike, `ringwork-search` decides.
+//! `mlt` (more like this): finds documents similar to a given one. `ringwork-search` defines similarity.
 
 use super::select::{self, fields, id_of};
 use super::{Answered, Parameters, bad, directory_problem, timeout};
@@ -13,7 +13,7 @@ use ringwork_search::similar::{DocumentWords, Rules, candidates, clause, query};
 use ringwork_search::value::text_of;
 use serde_json::{Map, Value, json};
 
-/// Documents for which `mlt=true` finds others. Each costs a search.
+/// Maximum number of results with `mlt=true`. Each costs an additional search.
 const DOCUMENTS_MAX: usize = 100;
 const SIMILAR_DEFAULT: usize = 5;
 
@@ -35,7 +35,7 @@ fn rules(parameters: &Parameters) -> Result<Rules, Problem> {
     })
 }
 
-/// The parameters of the search for documents like this one, and its words. `None` if no word of it counts.
+/// The parameters and weighted words of a search for documents similar to this one. `None` if no word qualifies.
 async fn like(
     search: &SearchNode,
     name: &str,
@@ -83,7 +83,7 @@ fn nothing() -> Value {
     json!({ "numFound": 0, "start": 0, "numFoundExact": true, "docs": [] })
 }
 
-/// `/solr/INDEX/mlt`: documents like the first one that a query finds.
+/// `/solr/INDEX/mlt`: finds documents similar to the first result of a query.
 pub(super) async fn answer(
     search: &SearchNode,
     name: &str,
@@ -92,7 +92,7 @@ pub(super) async fn answer(
     let (_, schema) = search.cluster.index(name).map_err(|error| directory_problem(&error))?;
     let first = [("rows", "1".to_owned()), ("start", "0".to_owned()), ("facet", "false".to_owned())];
     let mut first = parameters.with(&first);
-    // Filters apply to what is found, not to the document that it is compared with.
+    // Filters apply to the similar documents, not to the reference document.
     first.0.retain(|(name, _)| name != "fq");
     let of = select::answer(search, name, &first).await?;
     let mut body = Map::new();
@@ -122,7 +122,7 @@ pub(super) async fn answer(
     Ok(Answered { body, as_xml: parameters.wants_xml(), ..Answered::default() })
 }
 
-/// `mlt=true` of a search: adds documents like each one that was found.
+/// Handles `mlt=true` in a search: adds similar documents for each result.
 pub(super) async fn add(
     search: &SearchNode,
     name: &str,

@@ -1,5 +1,4 @@
-//! `terms`: the words of fields that begin with something, each with the number of documents that have it. For
-//! completing what somebody types.
+//! `terms`: lists the words of fields that start with a prefix, each with its document count. Used for autocompletion.
 
 use super::{Answered, Parameters, bad, directory_problem, problem, timeout};
 use crate::front::Problem;
@@ -31,7 +30,7 @@ pub(super) async fn answer(
     };
     let count_min = parameters.count("terms.mincount", 1)?;
     let limit = usize::try_from(parameters.number("terms.limit", WORDS_DEFAULT)?).unwrap_or(usize::MAX);
-    // The first words of all nodes are known when each node names its first ones. The most frequent ones need all.
+    // In index order, the first words of each node are enough. Finding the most frequent words requires all of them.
     let words_max = if by_count || count_min > 1 || limit == usize::MAX { 0 } else { limit.max(1) };
     let prefix = parameters.get("terms.prefix").unwrap_or_default().to_owned();
     let asked = Search {

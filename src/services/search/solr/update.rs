@@ -14,16 +14,16 @@ use serde_json::{Map, Value, json};
 use std::fmt;
 use std::time::Duration;
 
-/// Longest body of an update.
+/// Maximum body size of an update.
 const BODY_BYTES_MAX: usize = 32 * 1024 * 1024;
-/// Elements of an XML document. Each takes some memory.
+/// Maximum number of nodes in an XML document, to limit memory use.
 const NODES_MAX: u32 = 2_000_000;
 
-/// What a request asks for.
+/// A parsed update request.
 #[derive(Default)]
 struct Update {
     changes: Vec<Change>,
-    /// Whether the answer has to wait until the changes can be found.
+    /// Whether the response waits until the changes are searchable.
     commits: bool,
 }
 
@@ -63,7 +63,7 @@ pub(super) async fn answer(
     search.change(&target, update.changes, within).await?;
     if update.commits {
         let left = within.saturating_sub(search.core().clock.moment().saturating_sub(begun));
-        // A node that does not answer makes them searchable when it can. The changes are stored anyway.
+        // The changes are already stored. A node that does not answer makes them searchable later.
         let missing = search.cluster.refresh(left).await;
         if missing > 0 {
             let warning =
@@ -87,7 +87,7 @@ fn of_json(text: &str, overwrite: bool) -> Result<Update, Problem> {
         return Ok(Update { changes, commits: false });
     }
     let Commands(commands) = serde_json::from_str(text).map_err(wrong)?;
-    // One document, without a command round it.
+    // A single document without an enclosing command.
     if !commands
         .iter()
         .any(|(name, _)| ["add", "delete", "commit", "optimize", "rollback"].contains(&name.as_str()))
@@ -164,7 +164,7 @@ fn deleted(value: Value) -> Result<Vec<Change>, Problem> {
     }
 }
 
-/// The commands of an object in their order. The same one can occur several times.
+/// The commands of a JSON object, in order. The same command can occur several times.
 struct Commands(Vec<(String, Value)>);
 
 impl<'de> serde::Deserialize<'de> for Commands {
@@ -265,7 +265,7 @@ fn fields_of(document: Node<'_, '_>) -> Result<Fields, Problem> {
     Ok(fields)
 }
 
-/// Adds a value; the second one of a name makes a list of it.
+/// Adds a value to a field. A second value turns the field into an array.
 fn append(to: &mut Fields, name: &str, value: Value) {
     match to.get_mut(name) {
         None => _ = to.insert(name.to_owned(), value),
@@ -283,7 +283,7 @@ mod tests {
     }
 
     #[test]
-    fn json_and_xml_say_the_same() {
+    fn json_and_xml_parse_to_the_same_changes() {
         let delete = |id: &str| Change::Delete(id.to_owned());
         let expected = [
             add(json!({"id": "1", "t": ["a", "b"]})),
@@ -307,7 +307,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_understood_is_refused() {
+    fn malformed_updates_are_refused() {
         for text in ["", "{", "7", r#"{"add": 1}"#, r#"{"delete": {"x": 1}}"#, r#"[{"_doc_": []}]"#, "[[]]"] {
             assert!(of_json(text, true).is_err(), "{text}");
         }

@@ -8,7 +8,7 @@ use ringwork_core::module::item_module::OfItems;
 use ringwork_search::items::{Documents, StoredDocument, parts};
 use std::collections::BTreeMap;
 
-/// See the module's head.
+/// The source for documents that the search module stores.
 #[derive(Default)]
 pub(in crate::services::search) struct AddedDocuments;
 

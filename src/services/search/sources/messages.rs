@@ -1,4 +1,4 @@
-//! Messages of chat. They are searched if there is an index with the name `chat`.
+//! Chat messages. They are indexed if an index named `chat` exists.
 
 use super::objects::text_id;
 use super::{Entry, Source, Wanted};
@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 /// The name of the index.
 pub(in crate::services::search) const MESSAGES_INDEX: &str = "chat";
 
-/// See the module's head.
+/// The source for chat messages.
 #[derive(Default)]
 pub(in crate::services::search) struct Messages;
 

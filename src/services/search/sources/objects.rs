@@ -1,5 +1,5 @@
-//! Objects of kv whose bucket has a search index. Each value of an object is a document with the fields that its
-//! content has, and with fields that say where it is, as in Riak.
+//! Objects of kv whose bucket has a search index. As in Riak, each value becomes a document with the fields of its
+//! content, plus fields for its type, bucket and key.
 
 use super::{Entry, Source, Wanted};
 use crate::services::search::directory;
@@ -12,13 +12,13 @@ use serde_json::{Map, Value};
 use siphasher::sip::SipHasher13;
 use std::collections::BTreeMap;
 
-/// Buckets whose properties are remembered.
+/// Maximum number of buckets whose properties are cached.
 const BUCKETS_MAX: usize = 10_000;
 
-/// See the module's head.
+/// The source for kv objects.
 #[derive(Default)]
 pub(in crate::services::search) struct Objects {
-    /// The properties of buckets, as the metadata with this stamp have them.
+    /// Cached bucket properties, with the stamp of the metadata that they were read from.
     props: (u64, BTreeMap<(String, Vec<u8>), BucketProps>),
 }
 
@@ -89,7 +89,7 @@ impl Source for Objects {
 pub(super) fn text_id(key: &[u8]) -> String {
     match std::str::from_utf8(key) {
         Ok(text) => text.to_owned(),
-        // No text begins with this character in a key of kv or chat.
+        // No UTF-8 key of kv or chat starts with this character.
         Err(_) => key.iter().fold("\u{ffff}".to_owned(), |text, byte| text + &format!("{byte:02x}")),
     }
 }

@@ -1,20 +1,20 @@
-//! What a node answers while the other one of two is down: what it reads may not be all there is, and nothing that
-//! depends on it is done or denied.
+//! Tests with one of two nodes down. Reads may be incomplete, so requests that depend on a complete read are refused
+//! with 503.
 
 use super::*;
 use std::time::Duration;
 
-/// Asks until it is so.
-async fn eventually(what: &str, mut is_so: impl AsyncFnMut() -> bool) {
+/// Polls until the condition holds.
+async fn eventually(what: &str, mut condition: impl AsyncFnMut() -> bool) {
     let waiting = async {
-        while !is_so().await {
+        while !condition().await {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     };
     assert!(tokio::time::timeout(Duration::from_secs(60), waiting).await.is_ok(), "{what}");
 }
 
-/// Two nodes of one cluster, at rest.
+/// Starts a settled cluster of two nodes.
 async fn two() -> (Served, NodeClient, Served) {
     let (first, client) = served().await;
     let members = client.get("/admin/members").await.unwrap();
@@ -37,7 +37,7 @@ async fn two() -> (Served, NodeClient, Served) {
 }
 
 #[actix_rt::test]
-async fn what_is_not_certain_is_marked_or_refused() {
+async fn degraded_reads_are_marked_and_dependent_writes_are_refused() {
     let (first, client, second) = two().await;
     let once = json!({"props": {"write_once": true}});
     client.ask(Method::PUT, "/admin/bucket-types/once", &[], Some(&once)).await.unwrap();

@@ -1,9 +1,9 @@
-//! The statuses of Riak's interface as one table over a node's routes: what is asked, what is answered, and that
-//! whoever is refused is told why. What needs nodes that are down is in `degraded`; what needs a deadline in `fault`.
+//! Table-driven tests of the status codes on Riak's routes. Every error must state a reason. Cases with nodes down are
+//! in `degraded`, and cases with deadlines in `fault`.
 
 use super::*;
 
-/// A request and its answer: method, path, headers, body; status, a part of the text, headers that are there.
+/// A request (method, path, headers, body) and its expected response (status, part of the text, header names).
 type Row<'a> = (Method, &'a str, &'a [(&'a str, &'a str)], &'a str, u16, &'a str, &'a [&'a str]);
 
 const GET: Method = Method::GET;
@@ -36,7 +36,7 @@ async fn check(client: &NodeClient, rows: &[Row<'_>]) {
     }
 }
 
-/// Tags and context of an object, as somebody else would have them.
+/// The ETag, causal context and modification date that a client has read.
 struct Seen {
     tag: String,
     vclock: String,
