@@ -92,7 +92,7 @@ impl Library {
     async fn write(&self, client: &Client<OfItems<Documents>>, key: &'static str, content: Option<u64>) {
         self.known.borrow_mut().entry(key).or_insert_with(|| [None].into()).insert(content);
         let id = key.rsplit('/').next().unwrap_or_default();
-        let told = client.ask(move |calls| async move {
+        let reply = client.ask(move |calls| async move {
             let at = calls.at(key.to_owned());
             match content {
                 Some(number) => {
@@ -102,7 +102,7 @@ impl Library {
                 None => at.remove(()).await.map(|()| true),
             }
         });
-        if let Some(Ok(true)) = told.await {
+        if let Some(Ok(true)) = reply.await {
             self.known.borrow_mut().insert(key, [content].into());
         }
     }

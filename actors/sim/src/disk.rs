@@ -178,7 +178,7 @@ struct Panicking {
 }
 
 impl Panicking {
-    fn now_or_never(&self) {
+    fn panic_if_injected(&self) {
         if self.faults.panics.swap(false, Ordering::Relaxed) {
             self.faults.panicked.fetch_add(1, Ordering::Relaxed);
             std::panic::panic_any(Planted);
@@ -191,12 +191,12 @@ pub struct Planted;
 
 impl Tree for Panicking {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
-        self.now_or_never();
+        self.panic_if_injected();
         self.tree.get(key)
     }
 
     fn scan(&self, range: &KeyRange, direction: Direction, visit: Visit<'_>) -> Result<(), StoreError> {
-        self.now_or_never();
+        self.panic_if_injected();
         self.tree.scan(range, direction, visit)
     }
 

@@ -54,7 +54,7 @@ impl Operation {
         let again = |name: Option<String>| Self::Write { key: key.clone(), serial: *serial, name, w: *w };
         match outcome {
             Outcome::Refused(_) => Some(again(name.clone())),
-            Outcome::Unknown { name: Some(told), .. } => Some(again(Some(told.clone()))),
+            Outcome::Unknown { name: Some(returned), .. } => Some(again(Some(returned.clone()))),
             Outcome::Unknown { name: None, .. } if name.is_some() => Some(again(name.clone())),
             _ => None,
         }

@@ -10,14 +10,14 @@ use std::time::Duration;
 use tokio::time::sleep;
 
 /// Mixed into the run's seed to get an independent random generator.
-const APART: u64 = 0x6c69_7374;
+const SEED_SALT: u64 = 0x6c69_7374;
 /// The longest pause between two lists.
 const PAUSE_MAX_MS: u64 = 2000;
 
 impl World {
     /// Lists keys until `stopped` is set, if the service supports listings.
     pub async fn lister(self: Rc<Self>, stopped: Rc<Cell<bool>>) {
-        let mut draw = Draw::from_seed(self.plan().seed ^ APART);
+        let mut draw = Draw::from_seed(self.plan().seed ^ SEED_SALT);
         while self.around.service.lists() && !stopped.get() {
             sleep(Duration::from_millis(draw.below(PAUSE_MAX_MS))).await;
             let node = 1 + draw.below(u64::from(self.plan().nodes())) as u8;

@@ -311,8 +311,9 @@ impl Machine {
     pub async fn ask_own(&self, number: usize, within: Duration) -> String {
         let Some(face) = self.face() else { return "nobody listens".to_owned() };
         let answer = self.inside(async move { face.perform_own(number, within).await });
-        let told = tokio::time::timeout(within + PATIENCE, answer).await;
-        told.map_or_else(|_| "no answer came".to_owned(), |told| told.unwrap_or("the node died".to_owned()))
+        let reply = tokio::time::timeout(within + PATIENCE, answer).await;
+        reply
+            .map_or_else(|_| "no answer came".to_owned(), |reply| reply.unwrap_or("the node died".to_owned()))
     }
 
     /// Kills the process, like `kill -9`.

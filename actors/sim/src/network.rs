@@ -268,7 +268,7 @@ impl SimulatedNetwork {
 
     /// The transport for one node.
     pub fn at(&self, node: u8) -> Arc<dyn GivenTransport> {
-        Arc::new(Place { network: self.clone(), node })
+        Arc::new(NodeTransport { network: self.clone(), node })
     }
 
     /// Whether a process listens at the address of that node.
@@ -395,12 +395,12 @@ impl SimulatedNetwork {
     }
 }
 
-struct Place {
+struct NodeTransport {
     network: SimulatedNetwork,
     node: u8,
 }
 
-impl GivenTransport for Place {
+impl GivenTransport for NodeTransport {
     fn connect(&self, address: &str) -> Dialling {
         let (network, from) = (self.network.clone(), self.node);
         let address: Result<SocketAddr, _> = address.parse();

@@ -12,7 +12,7 @@ use tokio::task::JoinHandle;
 use tokio::time::sleep;
 
 /// Mixed into the run's seed to get independent random generators.
-const APART: u64 = 0x006f_776e;
+const SEED_SALT: u64 = 0x006f_776e;
 /// Clients with one request at a time each.
 const CLIENTS: u64 = 3;
 /// The timeout of a request in the final check.
@@ -24,7 +24,7 @@ impl World {
         let mut clients = vec![tokio::task::spawn_local(self.clone().lister(stopped.clone()))];
         if let Some(own) = self.around.service.own() {
             for number in 0..CLIENTS {
-                let draw = Draw::from_seed(self.plan().seed ^ APART ^ (number << 32));
+                let draw = Draw::from_seed(self.plan().seed ^ SEED_SALT ^ (number << 32));
                 let client = self.clone().own_client(own.clone(), draw, stopped.clone());
                 clients.push(tokio::task::spawn_local(client));
             }
@@ -53,8 +53,8 @@ impl World {
         let beginning = OwnBeginning { request: request.clone(), node, at: self.now(), primaries };
         let number = own.begun(beginning);
         self.note(&format!("own #{number} at n{node} within {within:?}: {request:?}; it would ask {places}"));
-        let told = self.machine(node).ask_own(number, within).await;
-        self.note(&format!("own #{number} ends: {told}"));
+        let reply = self.machine(node).ask_own(number, within).await;
+        self.note(&format!("own #{number} ends: {reply}"));
         own.ended(number, self.now(), self.all_up_since());
     }
 

@@ -30,7 +30,7 @@ const SKEW_MS_MAX: i64 = 200;
 /// How long a client waits for an answer before it gives up on the node.
 const PATIENCE: Duration = Duration::from_secs(30);
 /// Mixed into the run's seed to get independent random generators for the clients.
-const APART: u64 = 0x776f_726b;
+const SEED_SALT: u64 = 0x776f_726b;
 
 /// The clients of a module and the checks of their replies. `docs/module-tests.md` has an example.
 pub trait Workload: Sized + 'static {
@@ -108,7 +108,7 @@ pub struct Client<V: Vnode> {
 
 impl<V: Vnode> Client<V> {
     fn new(world: &Rc<World>, number: u64, stopped: Rc<Cell<bool>>) -> Self {
-        let draw = RefCell::new(Draw::from_seed(world.plan().seed ^ APART ^ (number << 32)));
+        let draw = RefCell::new(Draw::from_seed(world.plan().seed ^ SEED_SALT ^ (number << 32)));
         Self { number, world: world.clone(), draw, stopped, module: PhantomData }
     }
 

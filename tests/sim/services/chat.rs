@@ -23,7 +23,7 @@ use tokio::sync::watch;
 pub struct ChatService;
 
 /// The page size of a read that fetches only the latest messages.
-const GLIMPSE: usize = 20;
+const TAIL_PAGE: usize = 20;
 const PAGE: usize = 500;
 /// The page size of user listings; small, so that listings have several pages.
 const USERS: usize = 4;
@@ -189,7 +189,7 @@ async fn read_log(call: &Call, key: &str, r: u8, whole: bool, within: Duration) 
         place.clear();
     }
     loop {
-        let limit = if whole { PAGE } else { GLIMPSE };
+        let limit = if whole { PAGE } else { TAIL_PAGE };
         // All pages share the client's timeout.
         let timeout = ends.saturating_duration_since(now()).as_millis().max(1);
         let uri = format!("/chat/users/{key}/messages?{place}&limit={limit}&r={r}&timeout={timeout}");

@@ -6,7 +6,7 @@
 mod late;
 mod own;
 
-use self::own::{BLIND, CREATE, DELETE, LOOK, Ledger, PREFIX, READ, REMOVE, REPLACE, STALE, Shown, Told};
+use self::own::{BLIND, CREATE, DELETE, LOOK, Ledger, PREFIX, READ, REMOVE, REPLACE, Reply, STALE, Shown};
 use ringwork::kv::{
     BucketProps, Conditions, Content, Deleted, Kv, KvConfig, KvFailure, KvList, KvStore, Object, ObjectName,
     PutRefusal, PutRequest, Quorums, Request, Tags,
@@ -176,9 +176,9 @@ impl Face for KvFace {
     fn perform_own(&self, number: usize, within: Duration) -> Later<String> {
         let (store, ledger) = (self.0.clone(), self.1.clone());
         Box::pin(async move {
-            let (told, object) = ask_own(&store, &ledger, number, within).await;
-            let text = format!("{told:?}");
-            ledger.told(number, told, object.as_ref());
+            let (reply, object) = ask_own(&store, &ledger, number, within).await;
+            let text = format!("{reply:?}");
+            ledger.note_reply(number, reply, object.as_ref());
             text
         })
     }
@@ -190,7 +190,7 @@ async fn ask_own(
     ledger: &Ledger,
     number: usize,
     within: Duration,
-) -> (Told, Option<Object>) {
+) -> (Reply, Option<Object>) {
     let node = store.calls().core().node.clone();
     let ends = node.clock.moment() + within;
     let left = || ends.saturating_sub(node.clock.moment());
@@ -203,12 +203,12 @@ async fn ask_own(
     let quorums = Quorums { r: exactly(r), w: exactly(w), dw: exactly(0), ..Quorums::default() };
     let request = Request { quorums, within, ..Request::new(&name, &props) };
     let failed = |failure: KvFailure| match failure {
-        KvFailure::Declined(PutRefusal::Condition(why)) => Told::Condition(why),
-        KvFailure::Refused(_) | KvFailure::Deadline => Told::Refused(failure.to_string()),
-        KvFailure::Unknown { .. } => Told::Unknown(failure.to_string()),
+        KvFailure::Declined(PutRefusal::Condition(why)) => Reply::Condition(why),
+        KvFailure::Refused(_) | KvFailure::Deadline => Reply::Refused(failure.to_string()),
+        KvFailure::Unknown { .. } => Reply::Unknown(failure.to_string()),
         other => {
             ledger.wrong(number, &other.to_string());
-            Told::Refused(other.to_string())
+            Reply::Refused(other.to_string())
         }
     };
     if late::is_late(&asked.key) {
@@ -216,12 +216,12 @@ async fn ask_own(
     }
     if asked.what == REMOVE {
         ledger.writes_under(number, &Shown::default(), w);
-        let told = match store.delete(&request, None, Conditions::default()).await {
-            Ok(Deleted::Done { .. }) => Told::Done(Vec::new()),
-            Ok(Deleted::NotFound) => Told::NotFound,
+        let reply = match store.delete(&request, None, Conditions::default()).await {
+            Ok(Deleted::Done { .. }) => Reply::Done(Vec::new()),
+            Ok(Deleted::NotFound) => Reply::NotFound,
             Err(failure) => failed(failure),
         };
-        return (told, None);
+        return (reply, None);
     }
     let seen = match asked.what {
         BLIND | CREATE => Shown::default(),
@@ -234,7 +234,7 @@ async fn ask_own(
         },
     };
     if [READ, LOOK].contains(&asked.what) {
-        return (Told::Done(Vec::new()), None);
+        return (Reply::Done(Vec::new()), None);
     }
     let seen = ledger.writes_under(number, &seen, w);
     let conditions = match asked.what {
@@ -248,7 +248,7 @@ async fn ask_own(
     match store.put(&Request { within: left(), ..request }, put).await {
         Ok(done) => {
             let nodes = done.nodes.iter().map(|of| node.name_of(*of).to_string()).collect();
-            (Told::Done(nodes), done.stored.object)
+            (Reply::Done(nodes), done.stored.object)
         }
         Err(failure) => (failed(failure), None),
     }

@@ -143,7 +143,7 @@ fn results_are_sorted_and_read_page_by_page() {
 }
 
 #[test]
-fn values_and_queries_are_counted_and_words_are_marked() {
+fn facets_are_counted_and_matches_are_highlighted() {
     let index = index(None);
     let facets = Facets {
         fields: ["tags_ss", "year_i", "sold_b", "missing_s"].map(str::to_owned).to_vec(),
@@ -199,7 +199,7 @@ fn the_words_of_a_field_are_counted() {
 }
 
 #[test]
-fn only_the_asked_partitions_and_what_was_committed_is_found() {
+fn a_search_finds_only_committed_documents_of_the_requested_partitions() {
     let directory = tempfile::tempdir().unwrap();
     let opened = index(Some(directory.path()));
     let some = Search { partitions: vec![Partition(1)], ..search("*:*") };
@@ -259,7 +259,7 @@ fn a_page_of_large_documents_is_refused_before_it_fills_the_memory() {
 }
 
 #[test]
-fn what_cannot_be_answered_is_refused() {
+fn invalid_or_too_expensive_queries_are_refused() {
     let (index, _) = open(None, DEFAULT_XML);
     for number in 0..10_500 {
         let text = json!({"id": number.to_string(), "word_s": format!("w{number}")}).to_string();

@@ -10,7 +10,7 @@ use std::time::Duration;
 const PATIENCE: Duration = Duration::from_secs(30);
 
 #[test]
-fn what_a_comparison_brings_is_heard_as_what_was_sent_here_is() {
+fn a_watcher_is_notified_of_items_from_anti_entropy() {
     run(async {
         let (_machines, nodes) = two_that_are_equal(2).await;
 

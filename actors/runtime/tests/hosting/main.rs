@@ -105,7 +105,7 @@ async fn eventually(what: &str, mut holds: impl AsyncFnMut() -> bool) {
 }
 
 #[test]
-fn the_tests_own_module_is_lawful() {
+fn the_test_module_satisfies_the_module_laws() {
     check_laws::<Summit>(&(), |draw| item(["a", "b", "c"][draw.below(3) as usize], 1 + draw.below(5)));
 }
 
@@ -129,7 +129,7 @@ fn a_write_is_on_all_three_vnodes_and_survives_the_loss_of_everything_unsynced()
 
 /// Otherwise the item would be acknowledged by replicas that reads of it never ask.
 #[test]
-fn an_item_under_another_key_or_one_that_no_key_can_be_is_refused_with_the_reason() {
+fn an_item_with_a_mismatched_or_invalid_key_is_refused_with_the_reason() {
     on_each_placement(async |placement| {
         let (node, summit) = start(options(placement, Arc::new(MemoryStore::new()))).await;
         let long = "k".repeat(5000);
@@ -149,7 +149,7 @@ fn an_item_under_another_key_or_one_that_no_key_can_be_is_refused_with_the_reaso
 }
 
 #[test]
-fn what_is_not_synced_may_be_lost_and_dw_says_it_must_not() {
+fn unsynced_writes_may_be_lost_unless_dw_is_set() {
     run(async {
         let store = MemoryStore::new();
         let lazy = || NodeOptions {
@@ -173,7 +173,7 @@ fn what_is_not_synced_may_be_lost_and_dw_says_it_must_not() {
 }
 
 #[test]
-fn the_interval_sync_comes_by_itself() {
+fn interval_durability_syncs_without_a_request() {
     run(async {
         let store = MemoryStore::new();
         let interval = Durability::Interval(Duration::from_millis(20));
@@ -280,7 +280,7 @@ fn a_reply_that_is_lost_says_refused_before_its_turn_and_unknown_after() {
 }
 
 #[test]
-fn a_vnode_that_panics_again_and_again_rests_in_between_and_the_others_answer() {
+fn a_vnode_that_panics_repeatedly_backs_off_while_the_others_answer() {
     run(async {
         let (node, summit) = start(options(Placement::Own(1), Arc::new(MemoryStore::new()))).await;
         summit.key(b"k2").merge(item("k2", 1)).await.unwrap();
@@ -302,7 +302,7 @@ fn a_vnode_that_panics_again_and_again_rests_in_between_and_the_others_answer() 
 }
 
 #[test]
-fn a_panic_on_the_pool_is_an_answer_and_the_pool_goes_on() {
+fn a_panic_on_the_pool_refuses_the_request_and_the_pool_keeps_working() {
     run(async {
         let (node, summit) = start(options(Placement::Own(1), Arc::new(MemoryStore::new()))).await;
         summit.key(b"k2").merge(item("k2", 5)).await.unwrap();
@@ -358,7 +358,7 @@ fn dots_go_on_counting_after_a_restart_under_the_same_actor() {
 }
 
 #[test]
-fn a_read_mends_the_replica_that_lacks_something() {
+fn read_repair_updates_a_stale_replica() {
     run(async {
         let store = MemoryStore::new();
         let (node, summit) = start(options(Placement::Here, Arc::new(store.clone()))).await;
@@ -376,7 +376,7 @@ fn a_read_mends_the_replica_that_lacks_something() {
 }
 
 #[test]
-fn what_a_vnode_does_by_itself_reaches_its_replicas_and_those_who_watch() {
+fn writes_from_vnode_timers_reach_replicas_and_watchers() {
     run(async {
         let (node, summit) = start(options(Placement::Own(2), Arc::new(MemoryStore::new()))).await;
         let mut watch = summit.watch(b"k2").unwrap();
@@ -469,7 +469,7 @@ fn a_deadline_that_passes_is_unknown_and_the_write_may_still_appear() {
 }
 
 #[test]
-fn a_store_that_fails_is_told_to_whoever_waits_and_to_the_node() {
+fn a_store_failure_is_reported_to_waiting_requests_and_to_the_node() {
     run(async {
         let failing = FailingStore { inner: MemoryStore::new(), commits_left: AtomicU64::new(2) };
         let (node, summit) = start(options(Placement::Own(1), Arc::new(failing))).await;
@@ -486,7 +486,7 @@ fn a_store_that_fails_is_told_to_whoever_waits_and_to_the_node() {
 }
 
 #[test]
-fn a_stopping_node_finishes_what_it_has_and_refuses_what_comes() {
+fn a_stopping_node_finishes_accepted_requests_and_refuses_new_ones() {
     on_each_placement(async |placement| {
         let store = MemoryStore::new();
         let lazy = NodeOptions { durability: Durability::Os, ..options(placement, Arc::new(store.clone())) };
@@ -523,7 +523,7 @@ impl TimeSource for SetClock {
 }
 
 #[test]
-fn times_rise_over_a_restart_with_the_clock_set_back() {
+fn timestamps_increase_across_a_restart_with_the_clock_set_back() {
     run(async {
         let store = MemoryStore::new();
         let mut last = HybridTime::default();

@@ -11,7 +11,7 @@ use ringwork_runtime::request::Service;
 use std::sync::Arc;
 
 #[test]
-fn a_vnode_of_whose_dots_others_have_seen_more_than_it_has_counted_takes_a_new_name_for_good() {
+fn a_vnode_whose_counter_is_behind_its_seen_dots_takes_a_new_actor_id_and_keeps_it() {
     run(async {
         let store = MemoryStore::new();
         let (node, summit) = start(options(Placement::Here, Arc::new(store.clone()))).await;
@@ -38,7 +38,7 @@ fn a_vnode_of_whose_dots_others_have_seen_more_than_it_has_counted_takes_a_new_n
 }
 
 #[test]
-fn a_vnode_whose_rows_are_gone_takes_a_new_name() {
+fn a_vnode_whose_rows_are_gone_takes_a_new_actor_id() {
     run(async {
         let store = MemoryStore::new();
         let mut actors = Vec::new();
@@ -65,7 +65,7 @@ fn a_vnode_whose_rows_are_gone_takes_a_new_name() {
 
 /// Changes the data directory between starts, and checks whether vnodes keep their actor ids.
 #[test]
-fn a_directory_whose_parts_are_of_different_moments_has_vnodes_take_new_names() {
+fn an_inconsistent_data_directory_makes_vnodes_take_new_actor_ids() {
     run(async {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().to_owned();

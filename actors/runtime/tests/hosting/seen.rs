@@ -35,7 +35,7 @@ async fn own(node: &Node, names: &[String]) -> Vec<u64> {
 }
 
 #[test]
-fn a_comparison_gives_another_node_nothing_that_is_not_committed() {
+fn anti_entropy_sends_only_committed_items() {
     run(async {
         let (machines, nodes) = two_that_are_equal(16).await;
 

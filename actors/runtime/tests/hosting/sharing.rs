@@ -194,7 +194,7 @@ async fn stop_all(nodes: Vec<Node>) {
 }
 
 #[test]
-fn a_setting_reaches_every_member_and_stays_over_a_start_and_a_node_may_differ() {
+fn a_setting_reaches_every_member_survives_a_restart_and_can_be_overridden_per_node() {
     run(async {
         let (mut machines, mut nodes) = cluster(3, |_| features::own()).await;
         all_share(&nodes).await;
@@ -247,7 +247,7 @@ fn a_setting_reaches_every_member_and_stays_over_a_start_and_a_node_may_differ()
 }
 
 #[test]
-fn what_a_setting_does_not_take_is_refused_and_so_is_what_nobody_knows() {
+fn invalid_values_and_unknown_settings_are_refused() {
     run(async {
         let mut machine = Machine::new(1);
         let node = machine.start(None, features::own()).await;

@@ -225,9 +225,9 @@ impl<const RELEASE: u16> Vnode for Summit<RELEASE> {
 
     fn resolve(command: &Ask, replies: &[SummitReply]) -> Option<Resolution<Self>> {
         let (Ask::Get(name) | Ask::GetOnThePool(name)) = command else { return None };
-        let of = |told: &SummitReply| if let SummitReply::Number(number) = told { *number } else { 0 };
+        let of = |answer: &SummitReply| if let SummitReply::Number(number) = answer { *number } else { 0 };
         let best = replies.iter().map(of).max()?;
-        let lacking = replies.iter().enumerate().filter(|(_, told)| of(told) < best);
+        let lacking = replies.iter().enumerate().filter(|(_, answer)| of(answer) < best);
         let item = || Highest { name: name.clone(), number: best };
         Some(Resolution {
             reply: SummitReply::Number(best),

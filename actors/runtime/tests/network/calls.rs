@@ -36,7 +36,7 @@ fn requests_are_answered_in_both_directions_on_both_channels() {
 }
 
 #[test]
-fn three_nodes_tell_each_other_things() {
+fn three_nodes_exchange_one_way_messages() {
     on_each_placement(async |placement| {
         let nodes = [1, 2, 3].map(|number| start(number, placement, quick()));
         meet(&nodes.each_ref()).await;
@@ -75,7 +75,7 @@ fn a_request_that_is_dropped_or_panics_is_answered_as_unknown_and_the_connection
 }
 
 #[test]
-fn a_reply_of_a_later_release_is_none_and_says_so() {
+fn a_reply_of_a_later_release_gives_a_version_error() {
     on_each_placement(async |placement| {
         let (a, b) = (start(1, placement, quick()), start(2, placement, quick()));
         meet(&[&a, &b]).await;
@@ -92,7 +92,7 @@ fn a_reply_of_a_later_release_is_none_and_says_so() {
 }
 
 #[test]
-fn the_deadline_travels_and_ends_the_wait_and_a_late_reply_meets_nobody() {
+fn the_deadline_reaches_the_peer_and_ends_the_wait_and_a_late_reply_is_dropped() {
     on_each_placement(async |placement| {
         let (a, b) = (start(1, placement, quick()), start(2, placement, quick()));
         meet(&[&a, &b]).await;
@@ -123,7 +123,7 @@ fn frames_that_are_queued_together_leave_together() {
         for number in 0..count {
             let replies = replies.clone();
             let body = u64::to_be_bytes(number as u64);
-            let told = move |reply: Result<ringwork_runtime::net::Incoming, LinkError>| {
+            let on_reply = move |reply: Result<ringwork_runtime::net::Incoming, LinkError>| {
                 assert_eq!(&reply.unwrap().body[..], body);
                 replies.fetch_add(1, Ordering::Relaxed);
             };
@@ -132,7 +132,7 @@ fn frames_that_are_queued_together_leave_together() {
                 Ok(())
             };
             let within = Duration::from_secs(10);
-            a.network.request(id(2), Channel::Request, ECHO, 1, within, encode, told).unwrap();
+            a.network.request(id(2), Channel::Request, ECHO, 1, within, encode, on_reply).unwrap();
         }
         eventually("all replies", async || replies.load(Ordering::Relaxed) == count).await;
         let after = (a.telemetry.link_writes.value(), b.telemetry.link_writes.value());
@@ -155,12 +155,12 @@ fn senders_on_many_threads_lose_nothing() {
                 tokio::task::spawn_blocking(move || {
                     for _ in 0..2000 {
                         let replies = replies.clone();
-                        let told = move |reply: Result<_, LinkError>| {
+                        let on_reply = move |reply: Result<_, LinkError>| {
                             reply.unwrap();
                             replies.fetch_add(1, Ordering::Relaxed);
                         };
                         let within = Duration::from_secs(20);
-                        network.request(id(2), Channel::Request, ECHO, 1, within, nothing, told).unwrap();
+                        network.request(id(2), Channel::Request, ECHO, 1, within, nothing, on_reply).unwrap();
                     }
                 })
             })
@@ -175,7 +175,7 @@ fn senders_on_many_threads_lose_nothing() {
 }
 
 #[test]
-fn what_cannot_be_sent_is_said_at_once() {
+fn send_errors_are_reported_immediately() {
     run(async {
         let (a, b) = (start(1, Placement::Here, quick()), start(2, Placement::Here, quick()));
         let send = |channel| a.network.send(id(2), channel, 1, 1, nothing);
@@ -213,8 +213,8 @@ fn the_outbox_is_bounded_when_the_other_side_does_not_read() {
                 out.resize(out.len() + 10_000, 7);
                 Ok(())
             };
-            let told = move |reply: Result<_, LinkError>| outcome.lock().unwrap().push(reply.map(drop));
-            b.network.request(id(1), Channel::Request, 1, 1, Duration::from_secs(60), encode, told)
+            let on_reply = move |reply: Result<_, LinkError>| outcome.lock().unwrap().push(reply.map(drop));
+            b.network.request(id(1), Channel::Request, 1, 1, Duration::from_secs(60), encode, on_reply)
         };
         // The sockets' own buffers take some megabytes before the outbox fills.
         let mut sent = 0;

@@ -11,12 +11,12 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 #[test]
-fn a_node_that_closes_says_goodbye_after_what_it_had_to_say() {
+fn a_closing_node_sends_its_queued_messages_before_the_goodbye() {
     on_each_placement(async |placement| {
         let (a, b) = (start(1, placement, quick()), start(2, placement, quick()));
         meet(&[&a, &b]).await;
         let waits = Arc::new(Mutex::new(None));
-        let told = waits.clone();
+        let reply_slot = waits.clone();
         b.network
             .request(
                 id(1),
@@ -26,7 +26,7 @@ fn a_node_that_closes_says_goodbye_after_what_it_had_to_say() {
                 Duration::from_secs(60),
                 |_| Ok(()),
                 move |reply| {
-                    *told.lock().unwrap() = Some(reply.map(drop));
+                    *reply_slot.lock().unwrap() = Some(reply.map(drop));
                 },
             )
             .unwrap();
@@ -288,7 +288,7 @@ fn a_node_that_comes_back_knocks_and_is_not_kept_waiting() {
 }
 
 #[test]
-fn a_node_that_was_kept_from_listening_does_not_take_the_others_for_dead() {
+fn a_starved_node_does_not_time_out_its_peers() {
     run(async {
         let limits = NetworkLimits { ping_after: Duration::from_millis(30), ..quick() };
         let hasty = NetworkLimits { silence_max: Duration::from_millis(300), ..limits };
@@ -306,14 +306,14 @@ fn a_node_that_was_kept_from_listening_does_not_take_the_others_for_dead() {
 }
 
 #[test]
-fn nobody_waits_for_a_node_that_is_seen_as_down_until_it_is_back() {
+fn requests_to_a_down_node_fail_immediately_until_it_is_back() {
     on_each_placement(async |placement| {
         let (a, b) = (start(1, placement, quick()), start(2, placement, quick()));
         meet(&[&a, &b]).await;
         let waits = Arc::new(Mutex::new(None));
-        let told = waits.clone();
+        let reply_slot = waits.clone();
         let within = Duration::from_secs(60);
-        let keep = move |reply: Result<_, LinkError>| *told.lock().unwrap() = Some(reply.map(drop));
+        let keep = move |reply: Result<_, LinkError>| *reply_slot.lock().unwrap() = Some(reply.map(drop));
         a.network.request(id(2), Channel::Request, KEEP, 1, within, |_| Ok(()), keep).unwrap();
         a.network.release_requests(id(2));
         assert_eq!(*waits.lock().unwrap(), Some(Err(LinkError::Down)));

@@ -91,11 +91,11 @@ fn small_messages_pass_a_large_one() {
     on_each_placement(async |placement| {
         let (a, b) = (start(1, placement, quick()), start(2, placement, quick()));
         meet(&[&a, &b]).await;
-        let told = Arc::new(Mutex::new(Vec::new()));
+        let replies = Arc::new(Mutex::new(Vec::new()));
         let ask = |length: usize| {
-            let told = told.clone();
+            let replies = replies.clone();
             let on_reply = move |reply: Result<Incoming, LinkError>| {
-                told.lock().unwrap().push(reply.unwrap().body.len())
+                replies.lock().unwrap().push(reply.unwrap().body.len())
             };
             let to = (id(2), Channel::Request);
             a.network.request(to.0, to.1, KEEP, 1, WITHIN, filled(length), on_reply).unwrap();
@@ -111,8 +111,8 @@ fn small_messages_pass_a_large_one() {
         for (incoming, respond) in kept {
             respond.reply(1, filled(incoming.body.len())).unwrap();
         }
-        eventually("all are told", async || told.lock().unwrap().len() == 11).await;
-        assert_eq!(told.lock().unwrap().last(), Some(&LARGE));
+        eventually("all are told", async || replies.lock().unwrap().len() == 11).await;
+        assert_eq!(replies.lock().unwrap().last(), Some(&LARGE));
         a.stop().await;
         b.stop().await;
     });
@@ -125,10 +125,10 @@ fn while_a_large_message_is_under_way_small_requests_are_answered() {
         let (a, b) = (start(1, placement, quick()), start(2, placement, quick()));
         meet(&[&a, &b]).await;
         let (done, mut answered) = (Arc::new(AtomicUsize::new(0)), 0);
-        let told = done.clone();
+        let replies = done.clone();
         let on_reply = move |reply: Result<Incoming, LinkError>| {
             assert_eq!(reply.unwrap().body.len(), 5 * LARGE);
-            told.fetch_add(1, Ordering::Relaxed);
+            replies.fetch_add(1, Ordering::Relaxed);
         };
         let large = filled(5 * LARGE);
         a.network.request(id(2), Channel::Request, ECHO, 1, WITHIN, large, on_reply).unwrap();
@@ -147,9 +147,9 @@ fn a_request_that_expires_while_its_parts_wait_stops_being_sent() {
     run(async {
         let (b, mut deaf) = with_stranger(Placement::Here, quick(), FEATURE_PARTS).await;
         let outcome = Arc::new(Mutex::new(None));
-        let told = outcome.clone();
+        let replies = outcome.clone();
         let on_reply =
-            move |reply: Result<Incoming, LinkError>| *told.lock().unwrap() = Some(reply.map(drop));
+            move |reply: Result<Incoming, LinkError>| *replies.lock().unwrap() = Some(reply.map(drop));
         let within = Duration::from_millis(300);
         b.network.request(id(1), Channel::Request, ECHO, 1, within, filled(LARGE), on_reply).unwrap();
         eventually("its time runs out", async || outcome.lock().unwrap().is_some()).await;
@@ -219,7 +219,7 @@ fn a_goodbye_follows_the_last_part() {
 }
 
 #[test]
-fn a_node_that_knows_no_parts_is_sent_one_frame_or_nothing() {
+fn a_node_without_support_for_parts_is_sent_single_frames_only() {
     on_each_placement(async |placement| {
         let (b, mut old) = with_stranger(placement, quick(), 0).await;
         assert!(!b.network.takes_parts(id(1), Channel::Request));
@@ -241,7 +241,7 @@ fn a_node_that_knows_no_parts_is_sent_one_frame_or_nothing() {
 }
 
 #[test]
-fn parts_that_do_not_fit_together_cost_the_connection() {
+fn inconsistent_parts_close_the_connection() {
     let begun = |length| (large(1), announcement(FrameKind::Request, 1, length));
     let too_many =
         || (0..=PARTED_MESSAGES_MAX as u64).map(|n| (large(n), announcement(FrameKind::Request, n, 9)));
@@ -284,7 +284,7 @@ fn parts_that_do_not_fit_together_cost_the_connection() {
 }
 
 #[test]
-fn who_never_finishes_costs_nobody_else_anything_and_what_came_is_given_back() {
+fn unfinished_messages_do_not_block_others_and_abandoned_ones_are_freed() {
     on_each_placement(async |placement| {
         let (b, mut hostile) = with_stranger(placement, quick(), FEATURE_PARTS).await;
         for number in 0..PARTED_MESSAGES_MAX as u64 {
@@ -319,7 +319,7 @@ fn who_never_finishes_costs_nobody_else_anything_and_what_came_is_given_back() {
 /// The largest item takes longer than the idle timeout of a transfer. So each part counts as activity, and a throttled
 /// sender sends pings.
 #[test]
-fn a_transfer_sends_the_largest_items_and_both_ends_hear_that_they_move() {
+fn a_transfer_sends_the_largest_items_and_both_ends_report_progress() {
     run(async {
         let (a, b) = (start(1, Placement::Here, quick()), start(2, Placement::Here, quick()));
         meet(&[&a, &b]).await;
@@ -356,7 +356,7 @@ fn a_transfer_sends_the_largest_items_and_both_ends_hear_that_they_move() {
 }
 
 #[test]
-fn a_transfer_to_a_node_that_knows_no_parts_is_as_it_was() {
+fn a_transfer_to_a_node_without_support_for_parts_uses_single_frames() {
     run(async {
         let (b, _stranger) = with_stranger(Placement::Here, quick(), 0).await;
         let mut old = Stranger::dial(&b).await;

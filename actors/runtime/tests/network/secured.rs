@@ -148,7 +148,7 @@ fn open_connections_are_replaced_by_encrypted_ones_without_a_lost_request() {
 }
 
 #[test]
-fn who_has_no_certificate_of_this_cluster_gets_nothing_and_learns_why() {
+fn a_peer_without_a_certificate_of_this_cluster_is_refused_with_the_reason() {
     run(async {
         let cluster = Cluster::new("shop");
         let (b, _b) = start_secured(2, Placement::Here, Some((&cluster, &cluster.for_node(2))));
@@ -170,7 +170,7 @@ fn who_has_no_certificate_of_this_cluster_gets_nothing_and_learns_why() {
             authority: Authority::open(certificate, key).unwrap().signing_for("lab"),
             created: Issued { certificate: certificate.clone(), key: key.clone() },
         };
-        for (files, seen_by_b, told_a) in [
+        for (files, seen_by_b, seen_by_a) in [
             ((&foreign, foreign.for_node(1)), "broke off", "not signed by an authority"),
             ((&cluster, expired), "certificate has expired", "CertificateExpired"),
             ((&lab, lab.for_node(1)), "ringwork://lab/node/n1", "lab"),
@@ -179,8 +179,8 @@ fn who_has_no_certificate_of_this_cluster_gets_nothing_and_learns_why() {
             let (a, _a) = start_secured(1, Placement::Here, Some((files.0, &files.1)));
             a.network.set_peers(vec![b.spec()]);
             b.saw(seen_by_b, |event| matches!(event, Event::Refused(why) if why.contains(seen_by_b))).await;
-            eventually(told_a, async || {
-                a.network.last_failure(id(2), Channel::Control).is_some_and(|why| why.contains(told_a))
+            eventually(seen_by_a, async || {
+                a.network.last_failure(id(2), Channel::Control).is_some_and(|why| why.contains(seen_by_a))
             })
             .await;
             assert!(!a.connected_to(2) && b.telemetry.links_opened.value() == 0);
@@ -189,7 +189,7 @@ fn who_has_no_certificate_of_this_cluster_gets_nothing_and_learns_why() {
                 .network
                 .call_address(&b.spec().address, ECHO, 1, Duration::from_secs(5), "who is there?".into())
                 .await;
-            assert_eq!(asked.is_ok(), told_a.contains("n7"), "{asked:?}");
+            assert_eq!(asked.is_ok(), seen_by_a.contains("n7"), "{asked:?}");
             a.stop().await;
         }
         // A node without certificates is refused too.

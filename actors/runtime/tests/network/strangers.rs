@@ -44,7 +44,7 @@ fn a_node_of_another_cluster_is_refused_and_both_sides_know_why() {
 }
 
 #[test]
-fn who_is_not_a_member_is_told_so() {
+fn a_non_member_is_refused_with_the_reason() {
     run(async {
         let b = start(2, Placement::Here, quick());
         b.stand.members.lock().unwrap().clear();
@@ -74,7 +74,7 @@ fn http_is_answered_in_http() {
 }
 
 #[test]
-fn garbage_is_hung_up_on() {
+fn garbage_closes_the_connection() {
     on_each_placement(async |placement| {
         let a = start(1, placement, quick());
         let mut garbage = Stranger::dial(&a).await;
@@ -101,7 +101,7 @@ fn garbage_is_hung_up_on() {
 }
 
 #[test]
-fn who_does_not_greet_in_time_is_hung_up_on_and_others_get_in_meanwhile() {
+fn a_stalled_handshake_times_out_without_blocking_others() {
     on_each_placement(async |placement| {
         let limits = NetworkLimits { handshake_within: Duration::from_millis(200), ..quick() };
         let a = start(1, placement, limits);
@@ -116,7 +116,7 @@ fn who_does_not_greet_in_time_is_hung_up_on_and_others_get_in_meanwhile() {
 }
 
 #[test]
-fn too_many_at_the_door_are_told_so() {
+fn handshakes_beyond_the_limit_are_refused_with_the_reason() {
     run(async {
         let limits = NetworkLimits { handshakes_max: 1, ..quick() };
         let a = start(1, Placement::Here, limits);
@@ -201,7 +201,7 @@ async fn failure(network: &Network, address: &str) -> String {
 }
 
 #[test]
-fn a_guest_who_gets_nowhere_is_told_why() {
+fn a_failed_guest_call_reports_the_reason() {
     run(async {
         let a = start(
             1,
@@ -237,7 +237,7 @@ fn a_guest_who_gets_nowhere_is_told_why() {
 }
 
 #[test]
-fn a_dialled_node_that_is_another_one_is_not_taken_for_it() {
+fn dialling_detects_another_node_at_the_address() {
     run(async {
         let (a, b) = (start(1, Placement::Here, quick()), start(2, Placement::Here, quick()));
         let mistaken = ringwork_runtime::net::PeerSpec { node: id(3), ..b.spec() };
@@ -254,7 +254,7 @@ fn a_dialled_node_that_is_another_one_is_not_taken_for_it() {
 }
 
 #[test]
-fn an_address_in_use_is_named_with_the_way_out() {
+fn the_error_for_an_address_in_use_names_the_address_and_the_setting() {
     run(async {
         let a = start(1, Placement::Here, quick());
         let options = ringwork_runtime::net::NetworkOptions {

@@ -56,7 +56,7 @@ pub(super) async fn change_at(world: &Rc<World>, node: u8, key: String, puts: bo
     let value = puts.then(|| format!("value-{number}"));
     // The change replaces or removes exactly the values that the node knows when it applies the change.
     let gone: Arc<Mutex<Vec<String>>> = Arc::default();
-    let (told, written) = (gone.clone(), value.clone());
+    let (replaced, written) = (gone.clone(), value.clone());
     let at = world.now();
     let entry = MetadataChange {
         node,
@@ -73,7 +73,7 @@ pub(super) async fn change_at(world: &Rc<World>, node: u8, key: String, puts: bo
             let name = NamespaceName::try_from(METADATA_NAMESPACE).unwrap();
             if let Some(namespace) = metadata.namespace(&name) {
                 let known = namespace.siblings(&key).map(|version| String::from_utf8_lossy(&version.value).into());
-                told.lock().unwrap().extend(known);
+                replaced.lock().unwrap().extend(known);
             }
             match written {
                 Some(value) => metadata

@@ -7,7 +7,7 @@
 //! A delayed write is visible only if no later write replaces it, so each of many keys is written just twice, some
 //! seconds apart.
 
-use super::own::{Attempt, LOOK, Ledger, Shown, Told};
+use super::own::{Attempt, LOOK, Ledger, Reply, Shown};
 use ringwork::kv::{BucketProps, Content, Deleted, KvFailure, KvStore, ObjectName, PutRequest, Request};
 use ringwork_sim::history::History;
 use ringwork_sim::service::OwnRequest;
@@ -67,8 +67,8 @@ pub async fn ask(
     number: usize,
     request: &Request<'_>,
     w: u8,
-    failed: impl Fn(KvFailure) -> Told,
-) -> Told {
+    failed: impl Fn(KvFailure) -> Reply,
+) -> Reply {
     let asked = ledger.attempt(number).beginning;
     let is_sum = asked.request.key.starts_with(SUM);
     let props = BucketProps { allow_mult: is_sum, ..request.props.clone() };
@@ -78,7 +78,7 @@ pub async fn ask(
         return match shown {
             Ok(shown) => {
                 ledger.in_the_end(&asked.request.key, asked.node, shown);
-                Told::Done(Vec::new())
+                Reply::Done(Vec::new())
             }
             Err(failure) => failed(failure),
         };
@@ -86,8 +86,8 @@ pub async fn ask(
     ledger.writes_under(number, &Shown::default(), w);
     if asked.request.what == ERASE {
         return match store.delete(&request, None, Default::default()).await {
-            Ok(Deleted::NotFound) => Told::NotFound,
-            Ok(_) => Told::Done(Vec::new()),
+            Ok(Deleted::NotFound) => Reply::NotFound,
+            Ok(_) => Reply::Done(Vec::new()),
             Err(failure) => failed(failure),
         };
     }
@@ -98,7 +98,7 @@ pub async fn ask(
     };
     let node = &store.calls().core().node;
     match done {
-        Ok(done) => Told::Done(done.nodes.iter().map(|of| node.name_of(*of).to_string()).collect()),
+        Ok(done) => Reply::Done(done.nodes.iter().map(|of| node.name_of(*of).to_string()).collect()),
         Err(failure) => failed(failure),
     }
 }

@@ -56,7 +56,7 @@ const SHARES: [(&str, u64); 8] =
 
 /// The outcome of a request, as the client sees it.
 #[derive(Clone, PartialEq, Debug)]
-pub enum Told {
+pub enum Reply {
     /// The request succeeded. For a write, contains the nodes that confirmed it.
     Done(Vec<String>),
     /// A condition does not hold; nothing was done.
@@ -85,7 +85,7 @@ pub struct Attempt {
     all_up_since: Option<Duration>,
     /// The read whose context the write used.
     seen: Shown,
-    told: Option<Told>,
+    reply: Option<Reply>,
     /// Whether the reply shows that the written object's history includes all of `seen`.
     full: bool,
     w: u8,
@@ -109,18 +109,18 @@ impl Attempt {
     }
 
     pub fn is_done(&self) -> bool {
-        matches!(self.told, Some(Told::Done(_)))
+        matches!(self.reply, Some(Reply::Done(_)))
     }
 
     /// Whether it may have changed anything.
     pub fn may_be_done(&self) -> bool {
-        self.writes() && matches!(self.told, None | Some(Told::Done(_) | Told::Unknown(_)))
+        self.writes() && matches!(self.reply, None | Some(Reply::Done(_) | Reply::Unknown(_)))
     }
 
     /// The write in the form that the history needs to decide whether its confirmed copies may be lost.
     pub fn facts(&self) -> WriteFacts {
-        let nodes = match &self.told {
-            Some(Told::Done(nodes)) => nodes.clone(),
+        let nodes = match &self.reply {
+            Some(Reply::Done(nodes)) => nodes.clone(),
             _ => Vec::new(),
         };
         let holds = |node: &&String| self.beginning.primaries.contains(node);
@@ -219,9 +219,9 @@ impl Ledger {
     }
 
     /// Records the outcome of a request and, for a write, the resulting object.
-    pub fn told(&self, number: usize, told: Told, object: Option<&Object>) {
+    pub fn note_reply(&self, number: usize, reply: Reply, object: Option<&Object>) {
         let mut known = self.0.borrow_mut();
-        known.attempts[number].told = Some(told);
+        known.attempts[number].reply = Some(reply);
         if let Some(object) = object {
             known.left(number, object);
         }
@@ -353,7 +353,7 @@ impl Known {
 
     /// Whether a missing value was legitimately replaced or deleted. Uses the values that reads returned, not dots: if
     /// an actor issues a dot twice, a context can cover a value that no client saw.
-    fn has_gone_well(&self, one: usize, shown: &BTreeSet<usize>, history: &History) -> bool {
+    fn was_superseded(&self, one: usize, shown: &BTreeSet<usize>, history: &History) -> bool {
         let value = &self.attempts[one];
         let ends = |at: Option<Duration>| at.unwrap_or(Duration::MAX);
         let may_replace = |other: usize, by: &Attempt| {
@@ -367,7 +367,7 @@ impl Known {
                 && (by.deletes()
                     || shown.contains(&other)
                     || history.copies_lost(&by.facts())
-                    || self.has_gone_well(other, shown, history))
+                    || self.was_superseded(other, shown, history))
         };
         self.writers(value.key()).any(|(other, by)| may_replace(other, by))
     }
@@ -387,7 +387,7 @@ impl Known {
             if !attempt.is_done() || history.copies_lost(&attempt.facts()) {
                 continue;
             }
-            if !attempt.deletes() && !there && !self.has_gone_well(number, &shown, history) {
+            if !attempt.deletes() && !there && !self.was_superseded(number, &shown, history) {
                 return Err(format!(
                     "{key} does not show #{number}, and nobody who had seen it wrote: {attempt:?}"
                 ));
@@ -422,7 +422,7 @@ impl Known {
             })
         };
         for (number, later) in self.writers(key) {
-            if later.told == Some(Told::Condition(ConditionFailure::NoneMatch)) {
+            if later.reply == Some(Reply::Condition(ConditionFailure::NoneMatch)) {
                 let may_be_there = |(_, by): (usize, &Attempt)| {
                     by.may_be_done() && !by.deletes() && Some(by.beginning.at) < later.ended
                 };
@@ -490,7 +490,7 @@ impl OwnRequests for Ledger {
             ended: None,
             all_up_since: None,
             seen: Shown::default(),
-            told: None,
+            reply: None,
             full: false,
             w: 0,
         });
