@@ -31,7 +31,7 @@ def ip(arguments):
 
 
 class Network:
-    """One bridge for clients, which stays whole, and two for the nodes: a split moves some nodes to the second."""
+    """One bridge for clients, which is never cut, and two for the nodes: a split moves some nodes to the second."""
 
     def __enter__(self):
         try:
@@ -61,7 +61,7 @@ class Network:
 
     def __exit__(self, *_):
         for number in range(1, NODES + 1):
-            # A namespace takes its links along, but only later, and the next trial needs their names.
+            # Deleting a namespace removes its links asynchronously, but the next trial needs their names at once.
             for link in ("cl", "mg"):
                 subprocess.run(["ip", "link", "del", f"{TAG}{link}{number}"], check=False)
             subprocess.run(["ip", "netns", "del", f"{TAG}-{number}"], check=False)
@@ -81,7 +81,7 @@ class Node:
         command += ["--data-dir", f"{self.directory}/{self.name}", "--http", f"{self.host}:8098"]
         command += ["--cluster", f"10.218.{SUBNET}.{self.number}:8099"]
         command += ["--join", first] if self.number > 1 else []
-        # `ip netns exec` becomes the program, so signals reach the node itself.
+        # `ip netns exec` execs the program, so signals reach the node itself.
         self.process = subprocess.Popen(command, stderr=open(f"{self.directory}/{self.name}.log", "a"))
 
     def wait_ready(self):
@@ -121,11 +121,11 @@ class Client:
 
 
 class Load:
-    """Clients that go on until they are stopped, and what they were told."""
+    """Clients that run until stopped, and a record of their responses."""
 
     def __init__(self, nodes):
         self.nodes, self.lock, self.over, self.begun = nodes, threading.Lock(), threading.Event(), time.monotonic()
-        self.requests = []                             # kind, node, begun, took, ended well, what went wrong
+        self.requests = []                             # kind, node, start, duration, succeeded, error
         self.messages = collections.defaultdict(dict)  # user: text: acknowledged?
         self.objects = collections.defaultdict(list)   # key: (value or None for a removal, acknowledged?), in order
         self.counters = collections.defaultdict(lambda: [0, 0])  # key: acknowledged, unknown
@@ -145,7 +145,7 @@ class Load:
             turn += 1
 
     def ask(self, kind, good, client, *request):
-        """Whether it was done, and the answer. Not done means that it may have been, unless it was refused."""
+        """Returns (succeeded, headers, body). A failed request may still have taken effect unless it was refused."""
         begun, was_in_trouble = time.monotonic(), client.node.in_trouble
         try:
             status, headers, body = client.ask(*request)
@@ -166,7 +166,7 @@ class Load:
 
     def send_keyed(self, client, name, turn):
         text = f"{name}-{turn}"
-        for _ in range(5):                             # one key, one message, however often it is sent
+        for _ in range(5):                             # retries with the same key store one message
             if self.post("send with a key", client, f"{name}-{turn % 7}", text, {"idempotency-key": text}):
                 return
 
@@ -216,7 +216,7 @@ class Load:
             thread.join()
 
     def report(self, since, until, failed_share_max):
-        """The rows of the table, and whether the promises were kept."""
+        """Prints the table and returns whether the availability targets were met."""
         good = True
         for kind in sorted({request[0] for request in self.requests}):
             rows = [request for request in self.requests if request[0] == kind and since <= request[2] < until]
@@ -235,7 +235,7 @@ class Load:
         return good and failed <= len(rows) * failed_share_max
 
     def wrong_at(self, node):
-        """What a node answers otherwise than it must, after everything."""
+        """Counts, by kind, the differences between a node's final data and the recorded writes."""
         client, wrong = Client(node), collections.Counter()
         for user, sent in self.messages.items():
             found, after = [], ""

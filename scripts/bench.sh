@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
-# Measures everything that quality has a bar for, beside a bare echo server, in one run of under 15 minutes on two
-# cores, and writes the table into docs/performance.md with machine and commit. On a machine that does something else
-# meanwhile the figures mean little.
+# Runs the benchmarks for all performance targets, with a bare echo server as the baseline, and writes the table with
+# machine and commit into docs/performance.md. Takes under 15 minutes on two cores. The figures are only meaningful on
+# an otherwise idle machine.
 #
 #   scripts/bench.sh                       all of it
 #   scripts/bench.sh --only three          one part, shown and not written
@@ -15,7 +15,7 @@ git diff --quiet HEAD -- . ':!docs' 2>/dev/null || commit="$commit with changes"
 
 build() { cargo build --release "$@" --message-format=json-render-diagnostics; }
 built="$(build -p ringwork -p ringwork-index --bin ringwork --bench echo --bench transfer --bench suite --bench beside_tantivy)"
-# Where cargo put the program of that name.
+# Prints the path of the named executable that cargo built.
 program() {
   local path
   path="$(sed -n "s/.*\"executable\":\"\([^\"]*\/$1\(-[0-9a-f]*\)\{0,1\}\)\".*/\1/p" <<<"$built" | tail -n 1)"

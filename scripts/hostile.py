@@ -115,7 +115,7 @@ def announced_length(length, count):
 def noise(address, count):
     numbers = random.Random(1)
     for number in range(count):
-        # Every third looks like the beginning of TLS.
+        # Every third connection starts like a TLS handshake.
         first = 0x16 if number % 3 == 0 else numbers.randrange(256)
         stream = socket.create_connection(address, timeout=8)
         try:

@@ -1,4 +1,4 @@
-"""Nodes on this machine, for the scripts that measure them."""
+"""Starts and controls local nodes for the benchmark scripts."""
 
 import json
 import os

@@ -34,7 +34,7 @@ def documents(first):
     draw = random.Random(first)
 
     def document(number):
-        # As in texts, the n-th word is 1/n as frequent as the first.
+        # As in natural language, the n-th word is 1/n as frequent as the first.
         words = " ".join(f"w{int(WORDS ** draw.random())}" for _ in range(20))
         return {"id": str(number), "body": words, "tag_s": f"t{number % WORDS}"}
 
@@ -63,7 +63,7 @@ def index(node):
         list(clients.map(lambda body: node.ask("/solr/books/update", body), bodies))
     wait_until("all documents are found", lambda: found(node, "q=*:*&rows=0") == DOCUMENTS)
     took = time.monotonic() - begun
-    time.sleep(10)  # parts of the index are still merged
+    time.sleep(10)  # index segments are still being merged
     most = memory_mb(node, "VmHWM")
     print(f"{DOCUMENTS} documents found after {took:.0f} s; at most {most:.0f} MB resident, ", end="")
     print(f"now {memory_mb(node, 'RssAnon'):.0f} MB and {memory_mb(node, 'RssFile'):.0f} MB of files", flush=True)

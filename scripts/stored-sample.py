@@ -93,7 +93,7 @@ SHOWN = ("content-type", "link", "last-modified", "x-riak-meta-", "x-riak-index-
 
 
 def read(node, path):
-    """An object as whoever reads it sees it: its values, its context, and what describes a single value."""
+    """Reads an object as a client sees it: its values, its context, and its metadata if it has a single value."""
     status, head, text = node.ask("GET", path)
     if status == 404:
         return {"path": path, "values": [], "deleted": head.get("x-riak-deleted") == "true"}
@@ -110,16 +110,16 @@ def read(node, path):
 
 
 def fill_chat(node):
-    """Messages of each kind; the users that have some, and what is needed to go on with them."""
+    """Stores messages of each kind. Returns the keyed sends and a cursor, for the test to reuse."""
     for number in range(5):
         node.send("ann", "plain %d" % number)
     node.send("zo%C3%AB%2Fhome", "a user whose name has to be escaped", sender="J\u00fcrgen")
     keyed = [{"user": "keyed", "key": "order-17", "text": "once", "id": node.send("keyed", "once", "order-17")}]
-    now = int(time.time() * 1000)  # a UUIDv7 is the message's id, and is taken for some minutes only
+    now = int(time.time() * 1000)  # a UUIDv7 becomes the message id and is accepted for a few minutes only
     node.send("keyed", "under an id of its sender", "%08x-%04x-7000-8000-00000000002a" % (now >> 16, now & 0xFFFF))
     deleted = [node.send("forgetful", "message %d" % number, "key-%d" % number if number % 2 else None) for number in range(6)]
     node.must("DELETE", "/chat/users/forgetful/messages?through=" + deleted[3])
-    for number in range(1500):  # more than are removed at once: rows are left over
+    for number in range(1500):  # more than one delete removes at once, so some rows remain
         node.send("gone", str(number)) if number < 1499 else node.must(
             "DELETE", "/chat/users/gone/messages?through=" + node.send("gone", str(number)))
     page = node.json("/chat/users/ann/messages?limit=2")
@@ -127,7 +127,7 @@ def fill_chat(node):
 
 
 def fill_kv(node):
-    """Objects of each kind; their paths."""
+    """Stores objects of each kind and returns their paths."""
     paths = []
     def put(path, value, headers=None):
         node.put(path, value, headers)
@@ -166,7 +166,7 @@ def cli(node, *arguments):
 
 
 def found(node, paths, **more):
-    """What is to be found again, as this node shows it now."""
+    """Returns the sample's expected contents, as this node serves them now."""
     status = node.json("/admin/status")
     return {
         "boot": status["boot"],
@@ -185,7 +185,7 @@ def keep(root, out, nodes, what):
     for node in nodes:
         shutil.rmtree(os.path.join(node.data, "store.rescue"), ignore_errors=True)
     directories = [node.name for node in nodes]
-    # Sparse: a journal is 64 MiB of which little is written.
+    # Use a sparse archive: a journal is 64 MiB but mostly empty.
     subprocess.run(["tar", "-cSzf", out + ".tar.gz", "--owner=0", "--group=0", "-C", root, *directories], check=True)
     with open(out + ".json", "w") as file:
         json.dump(what, file, indent=1, ensure_ascii=False)
@@ -197,7 +197,7 @@ KV = ("cluster.ring_size=8", "kv.delete_mode=keep")
 
 
 def alone(program, root, out):
-    # What was deleted longest ago is forgotten after a minute, so that the sample has the row that says so, too.
+    # Let the oldest tombstone expire after a minute, so that the sample includes the row that records the expiry.
     settings = ("kv.tombstone_keep=1m", "kv.sweep_interval=1s", "kv.delete_delay=10ms", "cluster.ring_size=8")
     node = Node(program, root, 1, settings=settings)
     node.start()
@@ -223,11 +223,11 @@ def cluster(program, root, out):
     second.start(ready=False)
     join(first, 2)
     until("settled", lambda: all(settled(node) for node in (first, second)))
-    # The claimant stays: a third node joins at the end.
+    # Keep the claimant running, because a third node joins at the end.
     claimant = first.json("/admin/members")["claimant"]
     stays, goes = (first, second) if claimant in (first.name, member(first, first.name)["id"]) else (second, first)
 
-    # Two ids for one key, given by two nodes that have not heard of each other's.
+    # Two nodes independently assign different ids to one idempotency key.
     goes.end(signal.SIGTERM)
     until("the other is seen as down", lambda: member(stays, goes.name)["available"] == "down")
     ids = [stays.send("keyed", "twice", "twice", "?w=1&r=1")]
@@ -251,7 +251,7 @@ def cluster(program, root, out):
         stays.put(path, "0123456789abcde%d" % number * 50000)
         paths.append(path)
 
-    # Hints: what is written while a node is down.
+    # Create hints by writing while a node is down.
     goes.end(signal.SIGKILL)
     until("the other is seen as down", lambda: member(stays, goes.name)["available"] == "down")
     for number in range(5):
@@ -262,14 +262,14 @@ def cluster(program, root, out):
     cursor["texts"] += ["hinted %d" % number for number in range(5)]
     what = found(stays, paths, keyed=keyed, cursor=cursor, aliases={"user": "keyed", "ids": sorted(ids), "text": "twice"})
 
-    # Marks: what is written while its partition is on its way.
+    # Create marks by writing to partitions that are being transferred.
     third = Node(program, root, 3, seed=stays, settings=KV)
     third.start(ready=False)
     join(stays, 3)
     giving = lambda: any(each["kind"] == "ownership" and each["direction"] == "out" and each["bytes_sent"]
                          for each in stays.json("/admin/handoff")["running"])
     def caught():
-        """Whether the third was stopped while it was being given something: the transfer then stands still."""
+        """Tries to pause the third node during an incoming transfer, which stalls it. Returns whether that worked."""
         if not giving():
             return False
         third.process.send_signal(signal.SIGSTOP)

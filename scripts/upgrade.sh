@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
-# Shows that a cluster of an earlier release can be upgraded node by node: builds that release's program in a worktree
-# below target/, then runs the tests that need it (tests/process/cluster/upgrade.rs): nodes are replaced one by one under
-# load, and nodes of either release join the other's cluster.
+# Tests a rolling upgrade from an earlier release. Builds that release in a worktree under target/, then runs
+# tests/process/cluster/upgrade.rs: nodes are replaced one by one under load, and nodes of each release join a cluster
+# of the other.
 #
 #   scripts/upgrade.sh                       from 53a7b6e
 #   scripts/upgrade.sh COMMIT                from another one

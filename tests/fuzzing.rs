@@ -1,6 +1,6 @@
-//! A short run of the targets in `fuzz/`: the same inputs each time, made of samples that are cut, mixed and changed.
+//! A short, deterministic run of the targets in `fuzz/`. Inputs are made by slicing, joining and mutating samples.
 
-#![allow(clippy::unwrap_used, clippy::expect_used)] // a target that cannot go on has failed
+#![allow(clippy::unwrap_used, clippy::expect_used)] // a panic fails the target
 
 #[path = "../fuzz/targets.rs"]
 mod targets;
@@ -10,7 +10,7 @@ use rand::{RngExt, SeedableRng};
 
 const INPUTS: u64 = 20_000;
 
-/// Beginnings from which inputs are made.
+/// The seed inputs.
 const SAMPLES: [&[u8]; 12] = [
     b"\x00\x91RWNET\r\n\x00\x00\x00\x20\x01\x00\x01\x00\x01",
     b"\x00GET /a HTTP/1.1\r\nhost: n\r\ncontent-length: 3\r\n\r\nabcGET / HTTP/1.1\r\n\r\n",
@@ -45,7 +45,7 @@ fn input(random: &mut SmallRng) -> Vec<u8> {
 }
 
 #[test]
-fn nothing_from_outside_makes_a_parser_panic() {
+fn no_external_input_makes_a_parser_panic() {
     for (name, target) in targets::ALL {
         let inputs = if name == "settings" { INPUTS / 20 } else { INPUTS };
         for seed in 0..inputs {

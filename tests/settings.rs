@@ -1,5 +1,5 @@
-//! Settings as an operator meets them: files, environment and flags, right and wrong.
-//! It goes through the public interface only, and knows nothing of how layers are read.
+//! Tests valid and invalid settings from files, environment variables and flags. Uses only the public interface and
+//! does not depend on how the layers are read.
 
 #![expect(clippy::expect_used, reason = "helpers of tests, which may fail like tests")]
 
@@ -40,15 +40,15 @@ fn problems(sources: &Sources) -> Vec<Problem> {
     Settings::load(sources).map_or_else(|error| error.problems, |_| Vec::new())
 }
 
-/// The problems as they are shown, with the name of a temporary file made readable.
-fn told(sources: &Sources) -> Vec<String> {
+/// The error messages, with the path of the temporary file replaced by `F`.
+fn messages(sources: &Sources) -> Vec<String> {
     let file = sources.file.as_ref().map(|path| path.display().to_string()).unwrap_or("no file".to_owned());
     problems(sources).iter().map(|problem| problem.to_string().replace(&file, "F")).collect()
 }
 
-fn told_of_file(text: &str) -> Vec<String> {
+fn messages_of_file(text: &str) -> Vec<String> {
     let file = written(text);
-    told(&from_file(file.path()))
+    messages(&from_file(file.path()))
 }
 
 fn in_repository(path: &str) -> std::path::PathBuf {
@@ -67,7 +67,7 @@ fn leaves(prefix: &str, value: &Value, into: &mut BTreeMap<String, Value>) {
     }
 }
 
-// The table, and the files made from it.
+// The table of keys and the files generated from it.
 
 #[test]
 fn the_table_of_keys_and_the_settings_agree_on_names_and_defaults() {
@@ -167,7 +167,7 @@ fn every_key_can_be_set_by_its_variable_and_by_a_flag() {
 }
 
 #[test]
-fn variables_of_others_are_ignored() {
+fn unrelated_environment_variables_are_ignored() {
     let sources = from_environment(&[
         ("RINGWORK_NODE", "http://127.0.0.1:8110"),
         ("RINGWORK_HTTP__ADDRESS", "nonsense"),
@@ -206,7 +206,7 @@ fn an_assignment_is_cut_at_the_first_equals_sign() {
 }
 
 #[test]
-fn settings_arrive_in_their_own_types() {
+fn settings_are_parsed_into_their_types() {
     let settings = Settings::load(&from_set(&[
         ("store.engine", "memory"),
         ("store.durability", "os"),
@@ -231,7 +231,7 @@ fn settings_arrive_in_their_own_types() {
 }
 
 #[test]
-fn workers_left_open_leave_a_core_to_the_storage() {
+fn the_default_worker_count_leaves_one_core_for_storage() {
     let mut http = Settings::default().http;
     assert_eq!([0, 1, 2, 8].map(|cores| http.workers_on(cores)), [1, 1, 1, 7]);
     http.workers = 3;
@@ -243,24 +243,24 @@ fn workers_left_open_leave_a_core_to_the_storage() {
 #[test]
 fn an_unknown_key_is_named_with_its_layer_and_the_nearest_known_one() {
     assert_eq!(
-        told_of_file("[node]\nname = \"n1\"\n\n[http]\nadress = \"127.0.0.1:1\"\n"),
+        messages_of_file("[node]\nname = \"n1\"\n\n[http]\nadress = \"127.0.0.1:1\"\n"),
         ["http.adress (file F:5): there is no such setting; did you mean http.address?"]
     );
     assert_eq!(
-        told(&from_environment(&[("RINGWORK__STORE__DURABILTY", "sync")])),
+        messages(&from_environment(&[("RINGWORK__STORE__DURABILTY", "sync")])),
         ["store.durabilty (environment RINGWORK__STORE__DURABILTY): there is no such setting; did you mean \
           RINGWORK__STORE__DURABILITY?"]
     );
     assert_eq!(
-        told(&from_set(&[("quorum.nval", "3")])),
+        messages(&from_set(&[("quorum.nval", "3")])),
         ["quorum.nval (flag --set): there is no such setting; did you mean quorum.n_val?"]
     );
 }
 
 #[test]
-fn an_unknown_key_at_any_level_is_told_with_its_full_name() {
+fn an_unknown_key_at_any_level_is_reported_with_its_full_name() {
     assert_eq!(
-        told_of_file(
+        messages_of_file(
             "workers = 4\n[chat.retention]\nages = \"1d\"\n[sotre]\nengine = \"disk\"\n[empty]\n[a.b]\n\
              c.d = 1\n"
         ),
@@ -278,16 +278,16 @@ fn an_unknown_key_at_any_level_is_told_with_its_full_name() {
 fn a_key_that_resembles_none_gets_no_suggestion() {
     for key in ["cluster.colour", "metadata.fanout", "http.port", "node.zone"] {
         match &problems(&from_set(&[(key, "x")]))[..] {
-            [Problem::UnknownKey { key: told, nearest: None, .. }] => assert_eq!(told, key),
+            [Problem::UnknownKey { key: reported, nearest: None, .. }] => assert_eq!(reported, key),
             other => panic!("{key}: {other:?}"),
         }
     }
 }
 
 #[test]
-fn a_variable_in_the_wrong_case_is_told_the_right_one() {
+fn a_variable_in_the_wrong_case_gets_a_suggestion() {
     assert_eq!(
-        told(&from_environment(&[("RINGWORK__http__WORKERS", "1")])),
+        messages(&from_environment(&[("RINGWORK__http__WORKERS", "1")])),
         ["http.workers (environment RINGWORK__http__WORKERS): there is no such setting; did you mean \
           RINGWORK__HTTP__WORKERS?"]
     );
@@ -305,26 +305,26 @@ fn a_quoted_name_with_a_dot_is_not_the_key_it_looks_like() {
 fn a_section_has_no_value_and_a_value_no_section() {
     let expected = "a section, with chat.retention.age, chat.retention.count";
     assert_eq!(
-        told_of_file("[chat]\nretention = \"1d\"\n"),
+        messages_of_file("[chat]\nretention = \"1d\"\n"),
         [format!("chat.retention = \"1d\" (file F:2): must be {expected}")]
     );
     assert_eq!(
-        told(&from_environment(&[("RINGWORK__CHAT__RETENTION", "1d")])),
+        messages(&from_environment(&[("RINGWORK__CHAT__RETENTION", "1d")])),
         [format!("chat.retention = \"1d\" (environment RINGWORK__CHAT__RETENTION): must be {expected}")]
     );
     assert_eq!(
-        told_of_file("[http.workers]\nx = 1\n"),
+        messages_of_file("[http.workers]\nx = 1\n"),
         ["http.workers = a table (file F:1): must be a whole number from 0 to 1024"]
     );
-    assert_eq!(told_of_file("[[log]]\nlevel = \"info\"\n").len(), 1);
+    assert_eq!(messages_of_file("[[log]]\nlevel = \"info\"\n").len(), 1);
 }
 
 // Wrong values.
 
 #[test]
-fn a_wrong_value_is_told_with_what_was_given_and_what_would_be_right() {
+fn an_invalid_value_is_reported_with_the_allowed_values() {
     assert_eq!(
-        told_of_file(
+        messages_of_file(
             "[http]\nworkers = \"4\"\nkeep_alive = 75\nbody_bytes_max = \"64KB\"\n\
              address = \"localhost:80\"\n"
         ),
@@ -338,12 +338,12 @@ fn a_wrong_value_is_told_with_what_was_given_and_what_would_be_right() {
         ]
     );
     assert_eq!(
-        told(&from_environment(&[("RINGWORK__HTTP__WORKERS", "many")])),
+        messages(&from_environment(&[("RINGWORK__HTTP__WORKERS", "many")])),
         ["http.workers = \"many\" (environment RINGWORK__HTTP__WORKERS): must be a whole number from 0 \
              to 1024"]
     );
     assert_eq!(
-        told(&from_set(&[("store.engine", "Disk"), ("cluster.ring_size", "7"), ("quorum.w", "some")])),
+        messages(&from_set(&[("store.engine", "Disk"), ("cluster.ring_size", "7"), ("quorum.w", "some")])),
         [
             "store.engine = \"Disk\" (flag --set): must be disk or memory",
             "cluster.ring_size = 7 (flag --set): must be 0, or a whole number from 8 to 65536",
@@ -378,7 +378,7 @@ fn values_of_a_type_that_no_setting_takes_are_refused_for_every_key() {
     }
 }
 
-/// Values that a kind just takes, and values that it just does not.
+/// Returns the boundary values of a kind: those that it accepts and those that it rejects.
 fn ends(kind: Kind) -> (Vec<String>, Vec<String>) {
     let milliseconds = |span: Span| u64::try_from(span.duration().as_millis()).unwrap_or(u64::MAX);
     let texts = |texts: &[&str]| texts.iter().map(|text| (*text).to_owned()).collect::<Vec<_>>();
@@ -458,7 +458,7 @@ fn every_range_includes_its_ends_and_nothing_beyond() {
     for key in keys() {
         let refused = |value: &str| {
             let problems = problems(&from_set(&[(key.name, value)]));
-            // An end of a range may contradict another key's default; that is for another test.
+            // A boundary value may conflict with another key's default. Another test covers conflicts.
             assert!(!problems.iter().any(|problem| matches!(problem, Problem::NotAssembled { .. })));
             problems.iter().any(|problem| matches!(problem, Problem::WrongValue { .. }))
         };
@@ -473,11 +473,11 @@ fn every_range_includes_its_ends_and_nothing_beyond() {
 }
 
 #[test]
-fn values_that_contradict_each_other_are_told_together_with_their_origins() {
+fn conflicting_values_are_reported_together_with_their_origins() {
     let file =
         written("[quorum]\nn_val = 3\nr = 4\n[chat]\ntext_bytes_max = \"64KiB\"\n[cluster]\nring_size = 8\n");
     assert_eq!(
-        told(&from_file(file.path())),
+        messages(&from_file(file.path())),
         [
             "quorum.r = 4 (file F:3): must be at most quorum.n_val = 3 (file F:2)",
             "chat.text_bytes_max = \"64KiB\" (file F:5): must be less than http.body_bytes_max = \"64KiB\" \
@@ -485,23 +485,23 @@ fn values_that_contradict_each_other_are_told_together_with_their_origins() {
         ]
     );
     assert_eq!(
-        told(&from_set(&[("quorum.w", "4")])),
+        messages(&from_set(&[("quorum.w", "4")])),
         ["quorum.w = 4 (flag --set): must be at most quorum.n_val = 3 (default)"]
     );
     assert_eq!(
-        told(&from_set(&[("quorum.n_val", "16"), ("cluster.ring_size", "8")])),
+        messages(&from_set(&[("quorum.n_val", "16"), ("cluster.ring_size", "8")])),
         ["quorum.n_val = 16 (flag --set): must be at most cluster.ring_size = 8 (flag --set)"]
     );
     assert_eq!(problems(&from_set(&[("quorum.r", "5"), ("quorum.n_val", "5")])), []);
 }
 
 #[test]
-fn nothing_is_concluded_from_a_value_that_was_refused() {
-    assert_eq!(told(&from_set(&[("quorum.n_val", "50"), ("quorum.r", "5")])).len(), 1);
+fn an_invalid_value_causes_no_follow_up_errors() {
+    assert_eq!(messages(&from_set(&[("quorum.n_val", "50"), ("quorum.r", "5")])).len(), 1);
 }
 
 #[test]
-fn all_problems_of_all_layers_are_told_at_once_one_line_each() {
+fn all_problems_of_all_layers_are_reported_at_once_one_line_each() {
     let file = written("[http]\nworkers = -1\ntypo = 1\n");
     let mut sources = from_environment(&[("RINGWORK__HTTP__WORKERS", "4"), ("RINGWORK__LOG__FORMAT", "xml")]);
     sources.file = Some(file.path().to_owned());
@@ -544,34 +544,34 @@ fn seeds_are_a_list_in_a_file_and_have_commas_elsewhere() {
         assert_eq!(Settings::load(&sources).unwrap().settings.cluster.seeds, [""; 0], "{none:?}");
     }
     assert_eq!(
-        told_of_file("[cluster]\nseeds = [\"n1\", \"a\", \"b\", \"c\"]\n"),
+        messages_of_file("[cluster]\nseeds = [\"n1\", \"a\", \"b\", \"c\"]\n"),
         [
             "cluster.seeds = [\"n1\", \"a\", \"b\", …] (file F:2): must be up to 32 different hosts with ports, such \
              as 10.0.0.1:8099: a list of strings in a file, with commas or blanks between \
              elsewhere"
         ]
     );
-    assert_eq!(told_of_file("[cluster]\nseeds = [1]\n").len(), 1);
-    assert_eq!(told_of_file("[cluster]\nseeds = \"n1:1\"\n").len(), 1, "a string is no list of strings");
+    assert_eq!(messages_of_file("[cluster]\nseeds = [1]\n").len(), 1);
+    assert_eq!(messages_of_file("[cluster]\nseeds = \"n1:1\"\n").len(), 1, "a string is no list of strings");
 }
 
 #[test]
-fn where_others_find_a_node_must_be_sayable() {
+fn a_node_needs_a_cluster_address_that_it_can_advertise() {
     assert_eq!(
-        told(&from_set(&[("cluster.address", "0.0.0.0:8099"), ("cluster.seeds", "n1:1")])),
+        messages(&from_set(&[("cluster.address", "0.0.0.0:8099"), ("cluster.seeds", "n1:1")])),
         [
             "cluster.address = \"0.0.0.0:8099\" (flag --set): listens on all addresses, and other nodes cannot be told \
           which to use; name one in cluster.advertise, such as 10.0.0.1:8099"
         ]
     );
-    assert_eq!(told(&from_set(&[("cluster.address", "[::]:8099")])).len(), 1);
-    let told_where = [("cluster.address", "[::]:8099"), ("cluster.advertise", "n1.example:8099")];
-    let cluster = Settings::load(&from_set(&told_where)).unwrap().settings.cluster;
+    assert_eq!(messages(&from_set(&[("cluster.address", "[::]:8099")])).len(), 1);
+    let with_advertise = [("cluster.address", "[::]:8099"), ("cluster.advertise", "n1.example:8099")];
+    let cluster = Settings::load(&from_set(&with_advertise)).unwrap().settings.cluster;
     assert_eq!(cluster.advertised(cluster.address), "n1.example:8099");
     let cluster = Settings::default().cluster;
     assert_eq!(cluster.advertised("127.0.0.1:4711".parse().unwrap()), "127.0.0.1:4711");
     assert_eq!(
-        told(&from_set(&[("cluster.address", "127.0.0.1:8098")])),
+        messages(&from_set(&[("cluster.address", "127.0.0.1:8098")])),
         [
             "cluster.address = \"127.0.0.1:8098\" (flag --set): must be another address or port than http.address = \
           \"127.0.0.1:8098\" (default)"
@@ -589,11 +589,11 @@ fn where_others_find_a_node_must_be_sayable() {
 }
 
 proptest! {
-    // No file of failures beside this one: what was found once is a test of its own above.
+    // Do not write a regression file: each failure that is found becomes a separate test above.
     #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn whatever_stands_in_a_file_the_environment_or_a_flag_is_answered_and_not_fatal(
+    fn arbitrary_files_variables_and_flags_never_cause_a_panic(
         text in "(\\[?(node|http|quorum|a)[.\\]= \n]{0,3}(name|r|\"é\"|'x'|1|-|\\{|\\[|\u{0})\n?){0,12}|\
                  \\PC{0,40}",
         key in "[a-z._]{0,20}|\\PC{0,20}",

@@ -1,4 +1,4 @@
-//! HTTP/1.1 by hand: requests are bytes, so that any of them can be wrong; answers are read strictly.
+//! A minimal HTTP/1.1 client. Requests are raw bytes, so tests can malform any part; responses are parsed strictly.
 
 use crate::server::within;
 use serde_json::{Value, json};
@@ -9,7 +9,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 
-/// What a node answered.
+/// An HTTP response from a node.
 #[derive(Debug)]
 pub(crate) struct Answer {
     pub(crate) status: u16,
@@ -23,7 +23,7 @@ impl Answer {
         found.map(|(_, value)| value.as_str())
     }
 
-    /// The body as JSON; null when it is none.
+    /// The body as JSON, or null if it is not valid JSON.
     pub(crate) fn json(&self) -> Value {
         serde_json::from_slice(&self.body).unwrap_or(Value::Null)
     }
@@ -45,8 +45,8 @@ impl Answer {
 pub(crate) struct Connection {
     reader: OwnedReadHalf,
     writer: OwnedWriteHalf,
-    /// Bytes that came and are not read yet.
-    came: Vec<u8>,
+    /// Bytes received but not yet parsed.
+    buffer: Vec<u8>,
 }
 
 impl Connection {
@@ -56,15 +56,15 @@ impl Connection {
 
     pub(crate) async fn try_open(address: SocketAddr) -> Result<Self> {
         let (reader, writer) = TcpStream::connect(address).await?.into_split();
-        Ok(Self { reader, writer, came: Vec::new() })
+        Ok(Self { reader, writer, buffer: Vec::new() })
     }
 
-    /// Sends bytes. That the node may have closed already is no failure here: its answer tells.
+    /// Sends bytes. Ignores write errors: the node may already have responded and closed the connection.
     pub(crate) async fn write(&mut self, bytes: &[u8]) {
         let _ = self.writer.write_all(bytes).await;
     }
 
-    /// Ends our direction: the node reads an end, and we still read its answer.
+    /// Shuts down the write half. The node sees EOF, and its response can still be read.
     pub(crate) async fn end(&mut self) {
         let _ = self.writer.shutdown().await;
     }
@@ -72,7 +72,7 @@ impl Connection {
     /// Sends bytes and reads one answer, at the same time: the node may answer before it has read everything.
     pub(crate) async fn exchange(&mut self, bytes: &[u8], then_end: bool) -> Result<Answer> {
         let bodiless = bytes.starts_with(b"HEAD ");
-        let Self { reader, writer, came } = self;
+        let Self { reader, writer, buffer } = self;
         let write = async {
             let _ = writer.write_all(bytes).await;
             if then_end {
@@ -81,7 +81,7 @@ impl Connection {
             std::future::pending::<()>().await;
         };
         tokio::select! {
-            answer = within("an answer", read_answer(reader, came, bodiless)) => answer,
+            answer = within("an answer", read_answer(reader, buffer, bodiless)) => answer,
             () = write => Err(ErrorKind::Other.into()),
         }
     }
@@ -90,43 +90,43 @@ impl Connection {
         self.exchange(&request("GET", target, &[], b""), false).await.expect("an answer to a GET")
     }
 
-    /// Sends a message without frills.
+    /// Sends a chat message with default options.
     pub(crate) async fn send(&mut self, user: &str, text: &str) -> Answer {
         self.exchange(&send(user, text), false).await.expect("an answer to a send")
     }
 
-    /// Reads the next answer to what was written before.
+    /// Reads the next response to requests that were already written.
     pub(crate) async fn answer(&mut self) -> Result<Answer> {
         let head = self.head().await?;
         self.body(head).await
     }
 
-    /// Reads the head of an answer and leaves its body.
+    /// Reads a response head and leaves the body unread.
     pub(crate) async fn head(&mut self) -> Result<Answer> {
-        read_head(&mut self.reader, &mut self.came).await
+        read_head(&mut self.reader, &mut self.buffer).await
     }
 
-    /// Reads the body to a head.
+    /// Reads the body that follows `head`.
     pub(crate) async fn body(&mut self, head: Answer) -> Result<Answer> {
-        read_body(&mut self.reader, &mut self.came, head).await
+        read_body(&mut self.reader, &mut self.buffer, head).await
     }
 
-    /// Reads the next chunk of a chunked body; none at its proper end.
+    /// Reads the next chunk of a chunked body. Returns `None` for the terminating chunk.
     pub(crate) async fn chunk(&mut self) -> Result<Option<Vec<u8>>> {
-        read_chunk(&mut self.reader, &mut self.came).await
+        read_chunk(&mut self.reader, &mut self.buffer).await
     }
 
-    /// Everything up to the end of the connection.
+    /// Reads until the connection closes and returns all unparsed bytes.
     pub(crate) async fn rest(&mut self) -> Vec<u8> {
-        let ended = async { while more(&mut self.reader, &mut self.came).await.is_ok() {} };
+        let ended = async { while more(&mut self.reader, &mut self.buffer).await.is_ok() {} };
         within("the end of the connection", ended).await;
-        std::mem::take(&mut self.came)
+        std::mem::take(&mut self.buffer)
     }
 
-    /// Sends these bytes again and again, one of them now and then, until the node has closed the connection, in
-    /// whichever way. No bytes are sent when there are none. Returns the status of the node's answer, if any.
+    /// Sends `bytes` in a loop, one byte per interval, until the node closes or resets the connection. Sends nothing if
+    /// `bytes` is empty. Returns the status of the response, if there was one.
     pub(crate) async fn trickle(&mut self, bytes: &[u8], every: Duration) -> Option<u16> {
-        let Self { reader, writer, came } = self;
+        let Self { reader, writer, buffer } = self;
         let write = async {
             for byte in bytes.iter().cycle() {
                 let _ = writer.write_all(&[*byte]).await;
@@ -134,7 +134,7 @@ impl Connection {
             }
             std::future::pending::<()>().await;
         };
-        let read = async { while more(reader, came).await.is_ok() {} };
+        let read = async { while more(reader, buffer).await.is_ok() {} };
         tokio::select! {
             () = write => {}
             () = read => {}
@@ -143,9 +143,9 @@ impl Connection {
     }
 }
 
-/// Reads some more; an end is an error.
-async fn more(reader: &mut OwnedReadHalf, came: &mut Vec<u8>) -> Result<()> {
-    match reader.read_buf(came).await? {
+/// Reads more bytes into the buffer. EOF is an error.
+async fn more(reader: &mut OwnedReadHalf, buffer: &mut Vec<u8>) -> Result<()> {
+    match reader.read_buf(buffer).await? {
         0 => Err(ErrorKind::UnexpectedEof.into()),
         _ => Ok(()),
     }
@@ -155,28 +155,28 @@ fn wrong(what: &str) -> Error {
     Error::new(ErrorKind::InvalidData, what.to_owned())
 }
 
-/// Takes what stands before `end`, and `end`.
-async fn read_through(reader: &mut OwnedReadHalf, came: &mut Vec<u8>, end: &[u8]) -> Result<Vec<u8>> {
+/// Consumes input through the delimiter `end` and returns the bytes before it.
+async fn read_through(reader: &mut OwnedReadHalf, buffer: &mut Vec<u8>, end: &[u8]) -> Result<Vec<u8>> {
     loop {
-        if let Some(at) = came.windows(end.len()).position(|window| window == end) {
-            let mut taken: Vec<u8> = came.drain(..at + end.len()).collect();
+        if let Some(at) = buffer.windows(end.len()).position(|window| window == end) {
+            let mut taken: Vec<u8> = buffer.drain(..at + end.len()).collect();
             taken.truncate(at);
             return Ok(taken);
         }
-        more(reader, came).await?;
+        more(reader, buffer).await?;
     }
 }
 
-async fn read_exactly(reader: &mut OwnedReadHalf, came: &mut Vec<u8>, bytes: usize) -> Result<Vec<u8>> {
-    while came.len() < bytes {
-        more(reader, came).await?;
+async fn read_exactly(reader: &mut OwnedReadHalf, buffer: &mut Vec<u8>, bytes: usize) -> Result<Vec<u8>> {
+    while buffer.len() < bytes {
+        more(reader, buffer).await?;
     }
-    Ok(came.drain(..bytes).collect())
+    Ok(buffer.drain(..bytes).collect())
 }
 
-async fn read_head(reader: &mut OwnedReadHalf, came: &mut Vec<u8>) -> Result<Answer> {
+async fn read_head(reader: &mut OwnedReadHalf, buffer: &mut Vec<u8>) -> Result<Answer> {
     loop {
-        let head = read_through(reader, came, b"\r\n\r\n").await?;
+        let head = read_through(reader, buffer, b"\r\n\r\n").await?;
         let head = String::from_utf8(head).map_err(|_| wrong("the head is not UTF-8"))?;
         let mut lines = head.split("\r\n");
         let first = lines.next().and_then(|line| line.strip_prefix("HTTP/1."));
@@ -193,37 +193,37 @@ async fn read_head(reader: &mut OwnedReadHalf, came: &mut Vec<u8>) -> Result<Ans
     }
 }
 
-async fn read_chunk(reader: &mut OwnedReadHalf, came: &mut Vec<u8>) -> Result<Option<Vec<u8>>> {
-    let size = read_through(reader, came, b"\r\n").await?;
+async fn read_chunk(reader: &mut OwnedReadHalf, buffer: &mut Vec<u8>) -> Result<Option<Vec<u8>>> {
+    let size = read_through(reader, buffer, b"\r\n").await?;
     let size = String::from_utf8(size).ok().and_then(|size| usize::from_str_radix(&size, 16).ok());
-    let chunk = read_exactly(reader, came, size.ok_or_else(|| wrong("no chunk size"))?).await?;
-    match read_through(reader, came, b"\r\n").await? {
+    let chunk = read_exactly(reader, buffer, size.ok_or_else(|| wrong("no chunk size"))?).await?;
+    match read_through(reader, buffer, b"\r\n").await? {
         rest if rest.is_empty() => Ok((!chunk.is_empty()).then_some(chunk)),
         _ => Err(wrong("a chunk longer than its size")),
     }
 }
 
-async fn read_answer(reader: &mut OwnedReadHalf, came: &mut Vec<u8>, bodiless: bool) -> Result<Answer> {
-    let head = read_head(reader, came).await?;
-    if bodiless { Ok(head) } else { read_body(reader, came, head).await }
+async fn read_answer(reader: &mut OwnedReadHalf, buffer: &mut Vec<u8>, bodiless: bool) -> Result<Answer> {
+    let head = read_head(reader, buffer).await?;
+    if bodiless { Ok(head) } else { read_body(reader, buffer, head).await }
 }
 
-async fn read_body(reader: &mut OwnedReadHalf, came: &mut Vec<u8>, mut answer: Answer) -> Result<Answer> {
+async fn read_body(reader: &mut OwnedReadHalf, buffer: &mut Vec<u8>, mut answer: Answer) -> Result<Answer> {
     if answer.status == 204 {
         return Ok(answer);
     }
     if answer.header("transfer-encoding").is_some() {
-        while let Some(chunk) = read_chunk(reader, came).await? {
+        while let Some(chunk) = read_chunk(reader, buffer).await? {
             answer.body.extend(chunk);
         }
     } else {
         let length = answer.header("content-length").and_then(|length| length.parse().ok());
-        answer.body = read_exactly(reader, came, length.ok_or_else(|| wrong("no length"))?).await?;
+        answer.body = read_exactly(reader, buffer, length.ok_or_else(|| wrong("no length"))?).await?;
     }
     Ok(answer)
 }
 
-/// A request with these headers, and a body where there is one.
+/// Builds a request. Adds `Content-Length` if the body is not empty.
 pub(crate) fn request(method: &str, target: &str, headers: &[(&str, &str)], body: &[u8]) -> Vec<u8> {
     let mut head = format!("{method} {target} HTTP/1.1\r\nHost: node\r\n");
     for (name, value) in headers {
@@ -235,7 +235,7 @@ pub(crate) fn request(method: &str, target: &str, headers: &[(&str, &str)], body
     [head.as_bytes(), b"\r\n", body].concat()
 }
 
-/// A body in chunks of some bytes, with its end.
+/// Encodes a body in chunks of `bytes` bytes, followed by the terminating chunk.
 pub(crate) fn chunked(body: &[u8], bytes: usize) -> Vec<u8> {
     let mut chunks = Vec::new();
     for chunk in body.chunks(bytes) {
@@ -253,7 +253,7 @@ pub(crate) fn message(text: &str) -> Vec<u8> {
     json!({ "text": text }).to_string().into_bytes()
 }
 
-/// A send without frills.
+/// Builds a request that sends a chat message with default options.
 pub(crate) fn send(user: &str, text: &str) -> Vec<u8> {
     request("POST", &format!("/chat/users/{user}/messages"), &[JSON], &message(text))
 }

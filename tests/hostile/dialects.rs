@@ -1,5 +1,5 @@
-//! HTTP as clients speak it who mean well: offers of other protocols, several requests at once, old versions, letters
-//! that nobody encoded.
+//! Unusual HTTP from legitimate clients: protocol upgrade offers, pipelining, HTTP/1.0, and characters that are not
+//! percent-encoded.
 
 use crate::client::{Connection, request, send};
 use crate::server::{TestServer, run, settings};
@@ -7,15 +7,15 @@ use crate::server::{TestServer, run, settings};
 const OBJECT: &str = "/buckets/dialects/keys/k";
 
 #[test]
-fn a_connection_goes_on_behind_the_offer_of_another_protocol() {
+fn a_connection_stays_usable_after_an_upgrade_offer() {
     let offers: [&[(&str, &str)]; 4] = [
-        // Java's own client.
+        // Java's built-in HTTP client.
         &[
             ("Connection", "Upgrade, HTTP2-Settings"),
             ("Upgrade", "h2c"),
             ("HTTP2-Settings", "AAEAAEAAAAIAAAABAAMAAABkAAQBAAAAAAUAAEAA"),
         ],
-        // nginx with its usual lines for web sockets, for a client that has not asked for one, and one that has.
+        // nginx with its usual WebSocket configuration, without and with an upgrade request from the client.
         &[("Connection", "upgrade")],
         &[("Connection", "upgrade"), ("Upgrade", "websocket")],
         &[("Connection", "keep-alive, Upgrade"), ("Upgrade", "h2c, h2c-14")],
@@ -38,7 +38,7 @@ fn a_connection_goes_on_behind_the_offer_of_another_protocol() {
 }
 
 #[test]
-fn requests_at_once_are_answered_each_on_its_own_terms() {
+fn pipelined_requests_are_answered_by_their_own_method_and_version() {
     run(async {
         let server = TestServer::start(settings());
         let mut client = Connection::open(server.address).await;
@@ -92,7 +92,7 @@ fn an_answer_to_an_old_client_comes_without_chunks_and_ends_with_the_connection(
 }
 
 #[test]
-fn letters_that_nobody_encoded_are_taken_for_what_they_are() {
+fn unencoded_utf8_in_the_target_is_accepted() {
     run(async {
         let server = TestServer::start(settings());
         let mut client = Connection::open(server.address).await;

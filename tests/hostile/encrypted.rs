@@ -1,5 +1,5 @@
-//! The same hostile requests to a closed node, over HTTPS and with a login, and those that only a closed node can get:
-//! half a handshake, pages of other sites, requests at the wrong address.
+//! Runs the table of invalid requests against a closed node (HTTPS, login required). Also tests incomplete TLS
+//! handshakes, cross-origin requests, and operator requests at the wrong address.
 
 use crate::client::{Connection, request};
 use crate::server::{TestServer, run, settings, within};
@@ -31,7 +31,7 @@ fn put(directory: &Path, authority: &Issued, issued: &Issued) {
     }
 }
 
-/// Settings of a closed node, and how an operator connects to it.
+/// Returns the settings of a closed node and an operator's TLS client configuration for it.
 fn closed() -> (Settings, Arc<ClientConfig>, TempDir) {
     let directory = tempfile::tempdir().unwrap();
     let now = Duration::from_millis(Clock::system().wall_ms());
@@ -46,13 +46,14 @@ fn closed() -> (Settings, Arc<ClientConfig>, TempDir) {
     (settings, for_client(&operator, []).unwrap(), directory)
 }
 
-/// Encrypts what comes and brings it to a node, with the login of an operator. Returns where.
-fn encrypting(node: SocketAddr, config: Arc<ClientConfig>) -> SocketAddr {
-    let (tell, told) = std::sync::mpsc::channel();
+/// Starts a proxy that forwards plain connections to `node` over TLS with an operator's certificate. Returns the
+/// proxy's address.
+fn start_tls_proxy(node: SocketAddr, config: Arc<ClientConfig>) -> SocketAddr {
+    let (sender, receiver) = std::sync::mpsc::channel();
     std::thread::spawn(move || {
         run(async move {
             let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-            tell.send(listener.local_addr().unwrap()).unwrap();
+            sender.send(listener.local_addr().unwrap()).unwrap();
             while let Ok((mut client, _)) = listener.accept().await {
                 let connector = TlsConnector::from(config.clone());
                 tokio::spawn(async move {
@@ -64,7 +65,7 @@ fn encrypting(node: SocketAddr, config: Arc<ClientConfig>) -> SocketAddr {
             }
         });
     });
-    told.recv().unwrap()
+    receiver.recv().unwrap()
 }
 
 #[test]
@@ -73,13 +74,13 @@ fn a_closed_node_answers_wrong_requests_over_https_as_an_open_one() {
         let (mut settings, operator, _files) = closed();
         settings.kv.object_bytes_max = "1MiB".parse().unwrap();
         let mut server = TestServer::start(settings);
-        server.address = encrypting(server.address, operator);
+        server.address = start_tls_proxy(server.address, operator);
         crate::table::check_all(&server).await;
     });
 }
 
 #[test]
-fn without_a_login_nothing_is_told_and_half_a_handshake_ends() {
+fn requests_without_a_login_get_401_and_incomplete_handshakes_are_closed() {
     run(async {
         let (mut settings, _, _files) = closed();
         settings.http.head_timeout = "1s".parse().unwrap();
@@ -98,15 +99,15 @@ fn without_a_login_nothing_is_told_and_half_a_handshake_ends() {
             let answer = Connection::open(server.address).await.get(target).await;
             assert_eq!((answer.status, answer.text("code").as_str()), (401, "login-needed"), "{target}");
         }
-        // The beginning of a handshake, rubbish that looks like one, and nothing at all.
+        // A truncated handshake, garbage that resembles one, and only the first byte of one.
         for begun in [&b"\x16\x03\x01\x02\x00\x01"[..], &[0x16; 5000], b"\x16"] {
             let mut stream = TcpStream::connect(server.address).await.unwrap();
             stream.write_all(begun).await.unwrap();
             let mut rest = Vec::new();
             let _ = within("it is closed", stream.read_to_end(&mut rest)).await;
-            let told = String::from_utf8_lossy(&rest);
-            // The deadline may be over before the first byte is seen.
-            assert!(rest.len() < 100 || told.starts_with("HTTP/1.1 408"), "an alert at the most: {told}");
+            let reply = String::from_utf8_lossy(&rest);
+            // The timeout may expire before the node sees the first byte.
+            assert!(rest.len() < 100 || reply.starts_with("HTTP/1.1 408"), "an alert at the most: {reply}");
         }
         assert_eq!(Connection::open(server.address).await.get("/ping").await.status, 200);
         assert_eq!(server.panics(), 0);
@@ -139,7 +140,7 @@ fn only_pages_of_allowed_sites_may_read_and_write() {
 }
 
 #[test]
-fn operators_have_an_address_of_their_own_if_they_want() {
+fn operator_routes_can_have_a_separate_address() {
     run(async {
         let free = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
         let mut settings = settings();

@@ -1,5 +1,5 @@
-//! Noise: random bytes, requests with random damage, and whatever text there is. Nothing of it may be answered
-//! with a 5xx, stop the node, or come back as something else.
+//! Random bytes, randomly mutated requests and arbitrary text. No input may cause a 5xx, stop the node, or be read back
+//! altered.
 
 use crate::client::{Connection, JSON, chunked, request, send};
 use crate::rows::keyed;
@@ -35,7 +35,7 @@ fn valid_requests() -> Vec<Vec<u8>> {
     ]
 }
 
-/// A blow that a request takes.
+/// One mutation of a request.
 #[derive(Clone, Debug)]
 enum Damage {
     Replace(Index, u8),
@@ -46,7 +46,7 @@ enum Damage {
 }
 
 impl Damage {
-    fn strike(&self, bytes: &mut Vec<u8>) {
+    fn apply(&self, bytes: &mut Vec<u8>) {
         let place = |index: &Index| index.index(bytes.len() + 1);
         match self {
             Self::Replace(at, byte) => {
@@ -74,11 +74,11 @@ impl Damage {
 }
 
 fn damage() -> impl Strategy<Value = Damage> {
-    let telling = || select(b"\r\n\0 :%&=?/{}[]\"\\,0159aZ-+\x80\xff".to_vec());
+    let special_byte = || select(b"\r\n\0 :%&=?/{}[]\"\\,0159aZ-+\x80\xff".to_vec());
     prop_oneof![
-        (any::<Index>(), prop_oneof![telling(), any::<u8>()])
+        (any::<Index>(), prop_oneof![special_byte(), any::<u8>()])
             .prop_map(|(at, byte)| Damage::Replace(at, byte)),
-        (any::<Index>(), vec(prop_oneof![telling(), any::<u8>()], 1..9))
+        (any::<Index>(), vec(prop_oneof![special_byte(), any::<u8>()], 1..9))
             .prop_map(|(at, more)| Damage::Insert(at, more)),
         (any::<Index>(), 1..20_usize).prop_map(|(at, count)| Damage::Remove(at, count)),
         (any::<Index>(), 1..60_usize).prop_map(|(at, count)| Damage::Repeat(at, count)),
@@ -87,8 +87,8 @@ fn damage() -> impl Strategy<Value = Damage> {
 }
 
 fn noise() -> impl Strategy<Value = Vec<u8>> {
-    let damaged = (select(valid_requests()), vec(damage(), 0..4)).prop_map(|(mut bytes, blows)| {
-        blows.iter().for_each(|blow| blow.strike(&mut bytes));
+    let damaged = (select(valid_requests()), vec(damage(), 0..4)).prop_map(|(mut bytes, mutations)| {
+        mutations.iter().for_each(|mutation| mutation.apply(&mut bytes));
         bytes
     });
     let random = vec(any::<u8>(), 0..600);
@@ -128,7 +128,7 @@ fn noise_is_never_answered_with_a_5xx() {
         Ok(())
     });
     assert!(result.is_ok(), "{}", result.unwrap_err());
-    // The noise is of use only if some of it gets somewhere.
+    // Check that some generated requests reach the handlers; otherwise the test proves little.
     let mut sample = TestRunner::deterministic();
     run(async {
         for _ in 0..100 {
@@ -151,7 +151,7 @@ fn every_text_is_refused_or_comes_back_as_it_was() {
     let strategy = (any::<String>(), any::<String>(), proptest::option::of(any::<String>()));
     let result = runner(1000).run(&strategy, |(user, text, from)| {
         let printable = |name: &str| (1..=128).contains(&name.len()) && !name.chars().any(char::is_control);
-        let lawful = printable(&user) && !text.is_empty() && from.as_deref().is_none_or(printable);
+        let is_valid = printable(&user) && !text.is_empty() && from.as_deref().is_none_or(printable);
         let path: String = user.bytes().map(|byte| format!("%{byte:02x}")).collect();
         let target = format!("/chat/users/{path}/messages");
         let body = json!({ "text": text, "from": from }).to_string();
@@ -159,8 +159,8 @@ fn every_text_is_refused_or_comes_back_as_it_was() {
             let mut client = Connection::open(server.address).await;
             let sent =
                 client.exchange(&request("POST", &target, &[JSON], body.as_bytes()), false).await.unwrap();
-            prop_assert_eq!(sent.status, if lawful { 201 } else { 400 });
-            if lawful {
+            prop_assert_eq!(sent.status, if is_valid { 201 } else { 400 });
+            if is_valid {
                 let page = client.get(&format!("{target}?before=end&limit=1")).await.json();
                 let newest = &page["messages"][0];
                 prop_assert_eq!(newest["text"].as_str(), Some(text.as_str()));

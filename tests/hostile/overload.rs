@@ -1,5 +1,5 @@
-//! Far more requests than there is room for. The excess is told so at once, memory keeps its bounds, nothing that
-//! was acknowledged is lost, and nothing that was refused is there.
+//! Sends far more requests than the node admits. Excess requests are refused immediately, memory stays bounded, no
+//! acknowledged write is lost, and no refused write is stored.
 
 use crate::client::{Answer, Connection, send};
 use crate::rows::keyed;
@@ -17,27 +17,28 @@ const CLIENTS_MIN: usize = 2_000;
 const USERS: usize = 50;
 const INSIDE_MAX: u64 = 256;
 const QUEUE_WRITES_MAX: u64 = 512;
-/// The queue's bound is asked before a turn and may be exceeded by one turn of each shard; a send writes one row.
+/// The queue limit is checked before a turn, so each shard can exceed it by one turn. A send writes one row.
 const QUEUE_WRITES_OVER_MAX: u64 = 8;
-/// What a client that waits may cost the node: buffers of 8 KiB for each direction and the connection's own state.
+/// Memory limit per waiting client: an 8 KiB buffer for each direction, plus the connection state.
 const CLIENT_BYTES_MAX: usize = 32 * 1024;
-/// What the work may cost beyond that, however many ask: 256 requests inside with bodies of up to 64 KiB and three
-/// copies of a text of up to 16 KiB make 28 MiB, and as much again for answers and the allocator's own pages. If
-/// each request was taken in, this would be ten times as much.
+/// Additional memory limit for request processing, independent of the number of clients. 256 requests in flight, each
+/// with a body of up to 64 KiB and three copies of a text of up to 16 KiB, take 28 MiB. The same amount again covers
+/// responses and allocator overhead. Admitting every request would take ten times as much.
 const WORK_BYTES_MAX: usize = 64 * 1024 * 1024;
 
-/// Says to this very program that it is to be the node.
+/// The environment variable that makes this test binary run as the node.
 const NODE_VARIABLE: &str = "RINGWORK_TEST_OVERLOADED_NODE";
 const NODE_TEST: &str = "overload::the_node_that_is_overloaded";
 const ADDRESS_WORD: &str = "the node listens on ";
 
-/// Each client is a socket here, and one at the node; some files more are open anyway.
+/// The number of clients that the open-file limit allows. Each takes one socket here and one in the node; some
+/// descriptors are reserved for other files.
 fn clients() -> usize {
     let files = open_files_max();
     let clients = CLIENTS.min(files.saturating_sub(600) as usize);
     assert!(clients >= CLIENTS_MIN, "{files} open files are too few: raise the limit (ulimit -n)");
     if clients < CLIENTS {
-        // Past the test harness, which would keep it for itself.
+        // Write to stderr directly to bypass the test harness's output capture.
         let note =
             format!("overload: ONLY {clients} CLIENTS INSTEAD OF {CLIENTS}: {files} files may be open");
         let _ = writeln!(std::io::stderr(), "{note}");
@@ -45,7 +46,8 @@ fn clients() -> usize {
     clients
 }
 
-/// The node in a process of its own: ten thousand sockets for each side, and memory that is the node's alone.
+/// The node as a child process, so that each side can open ten thousand sockets and the node's memory can be measured
+/// separately.
 struct NodeProcess {
     child: Child,
     address: SocketAddr,
@@ -65,7 +67,7 @@ impl NodeProcess {
         let lines = BufReader::new(child.stdout.take().expect("its output")).lines();
         let mut said = lines.map_while(Result::ok);
         let address = said.find_map(|line| line.split_once(ADDRESS_WORD)?.1.parse().ok());
-        // Whatever else it says must not fill the pipe.
+        // Drain further output so that the pipe does not fill up.
         std::thread::spawn(move || said.for_each(drop));
         Self { child, address: address.expect("the node listens"), _turn: turn }
     }
@@ -74,7 +76,7 @@ impl NodeProcess {
         writeln!(self.child.stdin.as_mut().expect("its input"), "fast").expect("the node is there");
     }
 
-    /// Ends it; it looks itself whether it has come to harm.
+    /// Stops the node. The child checks itself for panics and errors, and reports them in its exit status.
     fn end(mut self) {
         drop(self.child.stdin.take());
         let begun = std::time::Instant::now();
@@ -99,7 +101,7 @@ impl Drop for NodeProcess {
     }
 }
 
-/// The other half of the test below, in a process of its own; by itself it only shows that such a node stops.
+/// The child process of the test below. Run directly, it only checks that such a node starts and stops.
 #[test]
 fn the_node_that_is_overloaded() {
     let store = SlowStore::new(20);
@@ -107,14 +109,14 @@ fn the_node_that_is_overloaded() {
     settings.http.requests_in_flight_max = INSIDE_MAX as usize;
     settings.store.queue_writes_max = QUEUE_WRITES_MAX as usize;
     settings.http.workers = 2;
-    // All connect before anybody sends.
+    // All clients connect before the first one sends.
     settings.http.head_timeout = Span::from_secs(60);
     let server = TestServer::start_alone_over(settings, Arc::new(store.clone()));
     if std::env::var_os(NODE_VARIABLE).is_some() {
         let _ = writeln!(std::io::stdout(), "{ADDRESS_WORD}{}", server.address);
         for line in std::io::stdin().lines().map_while(Result::ok) {
             assert_eq!(line, "fast");
-            store.take_from_now_on(0);
+            store.set_commit_delay(0);
         }
     }
     run(server.assert_unharmed());
@@ -174,7 +176,7 @@ fn check_answer(text: &str, answer: &Answer) {
     }
 }
 
-/// To whom a text is sent.
+/// The recipient of a text.
 fn user_of(text: &str) -> String {
     format!("user{}", text.parse::<usize>().expect("a number") % USERS)
 }

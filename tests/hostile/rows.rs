@@ -1,5 +1,4 @@
-//! The rows of the table of wrong requests, by what is wrong with them. It knows what must be answered, not how
-//! that is checked.
+//! The table of invalid requests and their expected responses, grouped by kind of error. The checks are in `table`.
 
 mod admin;
 mod bodies;
@@ -13,36 +12,36 @@ use crate::client::{JSON, message, request};
 
 /// One request.
 pub(crate) struct Row {
-    /// What is special about it.
+    /// Describes the case.
     pub(crate) name: String,
     pub(crate) request: Vec<u8>,
-    /// Whether the client ends its direction behind it, so that the node need not wait for the rest.
+    /// Whether the client half-closes after the request, so that the node does not wait for more input.
     pub(crate) then_end: bool,
     pub(crate) expected: Expected,
 }
 
-/// What must be answered.
+/// The expected response.
 #[derive(Clone, Debug)]
 pub(crate) enum Expected {
-    /// Nothing is wrong.
+    /// The request is valid and gets this status.
     Status(u16),
-    /// The same, to HEAD.
+    /// A HEAD request gets this status and no body.
     Head(u16),
-    /// Nothing is wrong with this send to the user of this name.
+    /// A successful send to this user.
     Sent(String),
     /// A problem of this status and code, whose detail has this word.
     Problem(u16, &'static str, &'static str),
     /// A refusal of this status on Riak's routes, whose text has this word.
     Refused(u16, &'static str),
-    /// It is no request: a 4xx that says why, and the end of the connection.
+    /// The request cannot be parsed: the node sends a 4xx with the reason and closes the connection.
     Unreadable,
-    /// It never reaches a route: any 4xx, or the end of the connection.
+    /// The request never reaches a route: any 4xx or a closed connection is accepted.
     NotHttp,
 }
 
 pub(crate) use Expected::{Head, NotHttp, Problem, Refused, Sent, Status, Unreadable};
 
-/// What the node holds before the rows.
+/// Data stored on the node before the rows run.
 pub(crate) struct Given {
     /// A cursor of user `paged`, towards newer messages.
     pub(crate) forward: String,
@@ -52,7 +51,7 @@ pub(crate) struct Given {
     pub(crate) id: String,
     /// The node's time.
     pub(crate) now_ms: u64,
-    /// A key that user `taken` has used for the text "one", as the key "first".
+    /// A UUID that user `taken` has already used as an idempotency key for the text "one", like the key "first".
     pub(crate) uuid: String,
 }
 
@@ -90,7 +89,7 @@ fn row(name: impl Into<String>, request: Vec<u8>, expected: Expected) -> Row {
     Row { name: name.into(), request, then_end: false, expected }
 }
 
-/// A request behind which the client ends its direction.
+/// A request after which the client half-closes the connection.
 fn ended(name: impl Into<String>, request: Vec<u8>, expected: Expected) -> Row {
     Row { then_end: true, ..row(name, request, expected) }
 }

@@ -1,5 +1,5 @@
-//! A node of the test's own in this process: started on a free port, stopped when the test ends, and watched for
-//! panics on its threads.
+//! An in-process node for one test. It listens on a free port and stops when the test ends. Panics on its threads are
+//! recorded.
 
 use crate::client::Connection;
 use ringwork::core::module::store::memory::MemoryStore;
@@ -17,19 +17,19 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 use tokio::sync::oneshot;
 
-/// Beyond this nothing here may take; far more than anything needs, so that a slow machine is no failure.
+/// The timeout for every wait. It is generous so that a slow machine does not fail a test.
 pub(crate) const DEADLINE: Duration = Duration::from_secs(30);
 
-/// Ten thousand clients, the node's ends of their connections, and what else is open.
+/// Enough for both ends of ten thousand connections, plus other open files.
 const OPEN_FILES: u64 = 20_600;
 
 /// The panics on threads of nodes; each begins with the thread's name.
 static PANICKED: Mutex<Vec<String>> = Mutex::new(Vec::new());
 
-/// Who measures the whole process must be alone in it.
+/// A test that measures the whole process takes this lock exclusively.
 static TURNS: RwLock<()> = RwLock::new(());
 
-/// Leave to run while held, alone or beside others.
+/// A guard that lets a test run, either exclusively or alongside other tests.
 pub(crate) enum Turn {
     #[expect(dead_code, reason = "held, not read")]
     Shared(RwLockReadGuard<'static, ()>),
@@ -38,18 +38,18 @@ pub(crate) enum Turn {
 }
 
 impl Turn {
-    /// While no other test of this process runs.
+    /// Waits for exclusive access: no other test in this process runs while the guard is held.
     pub(crate) fn alone() -> Self {
         Self::Alone(TURNS.write().unwrap_or_else(PoisonError::into_inner))
     }
 }
 
-/// A node that listens. Dropped, it is stopped in peace.
+/// A running node. Dropping it stops the node gracefully.
 pub(crate) struct TestServer {
     pub(crate) address: SocketAddr,
     stop: Option<oneshot::Sender<()>>,
     thread: Option<JoinHandle<()>>,
-    /// How the names of its threads begin.
+    /// The name prefix of the node's threads.
     threads: String,
     _turn: Turn,
 }
@@ -69,7 +69,7 @@ impl TestServer {
         Self::start_with(settings, None, false)
     }
 
-    /// Starts a node over a store of the test's.
+    /// Starts a node on a store that the test provides.
     pub(crate) fn start_over(settings: Settings, store: Arc<dyn Store>) -> Self {
         Self::start_with(settings, Some(store), false)
     }
@@ -87,7 +87,7 @@ impl TestServer {
             false => Turn::Shared(TURNS.read().unwrap_or_else(PoisonError::into_inner)),
         };
         let (stop, stopped) = oneshot::channel();
-        let (tell, told) = std::sync::mpsc::channel();
+        let (sender, receiver) = std::sync::mpsc::channel();
         let thread = std::thread::Builder::new().name("test-server".into()).spawn(move || {
             actix_rt::System::new().block_on(async move {
                 let served: Served = match store {
@@ -96,12 +96,12 @@ impl TestServer {
                 }
                 .expect("the node starts");
                 let threads = format!("actix-rt|system:{}|", actix_rt::System::current().id());
-                tell.send((served.address(), threads)).expect("the test waits for the address");
+                sender.send((served.address(), threads)).expect("the test waits for the address");
                 let _ = stopped.await;
                 served.stop().await.expect("the node stops in peace");
             });
         });
-        let (address, threads) = told.recv_timeout(DEADLINE).expect("the node listens");
+        let (address, threads) = receiver.recv_timeout(DEADLINE).expect("the node listens");
         let (stop, thread) = (Some(stop), Some(thread.expect("a thread")));
         Self { address, stop, thread, threads, _turn: turn }
     }
@@ -113,12 +113,12 @@ impl TestServer {
         }
     }
 
-    /// Whether it has ended.
+    /// Whether the node has stopped.
     pub(crate) fn has_ended(&self) -> bool {
         self.thread.as_ref().is_none_or(JoinHandle::is_finished)
     }
 
-    /// What the node says of itself.
+    /// Fetches `/admin/status`.
     pub(crate) async fn status(&self) -> Value {
         Connection::open(self.address).await.get("/admin/status").await.json()
     }
@@ -132,7 +132,8 @@ impl TestServer {
         assert_eq!(self.panics(), 0, "a thread of the node panicked");
     }
 
-    /// How often a thread of this node's has panicked. Storage and pool threads do not say whose they are.
+    /// Counts panics on this node's threads. The names of storage and pool threads do not identify their node, so all
+    /// of those count.
     pub(crate) fn panics(&self) -> usize {
         let panicked = PANICKED.lock().unwrap_or_else(PoisonError::into_inner);
         panicked
@@ -150,14 +151,13 @@ impl Drop for TestServer {
     }
 }
 
-/// Raises the limit on open files as far as these tests have use for it, or as far as the machine allows, and
-/// says where it is.
+/// Raises the open-file limit to what these tests need, or as far as the machine allows. Returns the resulting limit.
 pub(crate) fn open_files_max() -> u64 {
     static LIMIT: OnceLock<u64> = OnceLock::new();
     *LIMIT.get_or_init(|| {
         let files = rlimit::Resource::NOFILE;
         let (soft, hard) = files.get().expect("the limit on open files can be read");
-        // Who may raise the hard limit raises it as well; nobody else needs to.
+        // Try to raise the hard limit too. Without that privilege, raise the soft limit up to the hard limit.
         if soft < OPEN_FILES && files.set(OPEN_FILES, hard.max(OPEN_FILES)).is_err() {
             return rlimit::increase_nofile_limit(OPEN_FILES).expect("anybody may go up to the hard limit");
         }
@@ -186,7 +186,7 @@ pub(crate) fn run<T>(clients: impl Future<Output = T>) -> T {
     runtime.block_on(clients)
 }
 
-/// Waits for what must end, and says what did not.
+/// Awaits `future`. Panics with `what` if the deadline passes first.
 pub(crate) async fn within<T>(what: &str, future: impl Future<Output = T>) -> T {
     match tokio::time::timeout(DEADLINE, future).await {
         Ok(value) => value,
@@ -204,7 +204,7 @@ pub(crate) async fn eventually(what: &str, mut holds: impl AsyncFnMut() -> bool)
     .await;
 }
 
-/// Memory that takes its time to commit, as a disk under load does, or commits nothing until it may.
+/// An in-memory store that delays commits, like a disk under load, or blocks them until released.
 #[derive(Clone)]
 pub(crate) struct SlowStore {
     inner: MemoryStore,
@@ -221,17 +221,17 @@ impl SlowStore {
         }
     }
 
-    pub(crate) fn take_from_now_on(&self, commit_ms: u64) {
+    pub(crate) fn set_commit_delay(&self, commit_ms: u64) {
         self.commit_ms.store(commit_ms, Ordering::SeqCst);
     }
 
-    /// Keeps every commit, and the thread that makes it, from now on until they are let go. A shard that commits would
-    /// be kept with all its connections: the node's durability must be `sync`, so that the storage thread commits.
+    /// Blocks every commit, and its thread, until the store is released. The node's durability must be `sync` so that
+    /// the storage thread commits: a blocked shard would stall all its connections.
     pub(crate) fn hold(&self) {
         *self.held() = true;
     }
 
-    pub(crate) fn let_go(&self) {
+    pub(crate) fn release(&self) {
         *self.held() = false;
         self.held.1.notify_all();
     }
@@ -250,7 +250,7 @@ impl Store for SlowStore {
     }
     fn commit(&self, writes: &mut Vec<Write>) -> Result<(), StoreError> {
         std::thread::sleep(Duration::from_millis(self.commit_ms.load(Ordering::SeqCst)));
-        // A test that failed meanwhile does not let go, and its node must still end.
+        // A failed test never releases the store, so time out to let its node stop.
         drop(self.held.1.wait_timeout_while(self.held(), DEADLINE, |held| *held));
         self.inner.commit(writes)
     }

@@ -1,5 +1,5 @@
-//! Clients that take their time, or never come to an end: each is closed by a deadline, and until then nobody
-//! waits for them but whose place they have.
+//! Clients that send slowly or never finish. A timeout closes each connection. Until then it only affects requests that
+//! need the slot it occupies.
 
 use crate::client::{Connection, JSON, message, request};
 use crate::server::{TestServer, eventually, run, settings, within};
@@ -7,12 +7,12 @@ use ringwork::settings::{Settings, Span};
 use std::time::Duration;
 use tokio::task::JoinSet;
 
-/// A name, how many there are, what is sent at once, what follows byte by byte, and the status of the answer.
+/// Name, number of clients, bytes sent at once, bytes then sent one by one, and the expected status.
 type Kind = (&'static str, usize, Vec<u8>, &'static [u8], u16);
 
 const EVERY: Duration = Duration::from_millis(100);
 
-fn impatient() -> Settings {
+fn short_timeouts() -> Settings {
     let mut settings = settings();
     settings.http.head_timeout = Span::from_millis(500);
     settings.http.request_timeout = Span::from_millis(1000);
@@ -31,7 +31,7 @@ fn half_a_body() -> Vec<u8> {
 
 #[test]
 fn slow_clients_are_closed_by_their_deadlines_and_the_others_are_served_meanwhile() {
-    // An answer may get lost: who goes on sending to a closed connection is told that it is closed, no more.
+    // A response can be lost: a client that keeps writing to a closed connection may only see the reset.
     let kinds: [Kind; 6] = [
         ("silence", 50, Vec::new(), b"", 408),
         ("a head that never ends", 200, b"GET /ping HTTP/1.1\r\nX: ".into(), b"x", 408),
@@ -41,7 +41,7 @@ fn slow_clients_are_closed_by_their_deadlines_and_the_others_are_served_meanwhil
         ("a body for nobody", 50, in_chunks("POST", "/nowhere"), b"1\r\n \r\n", 404),
     ];
     run(async {
-        let server = TestServer::start(impatient());
+        let server = TestServer::start(short_timeouts());
         let address = server.address;
         let mut slow = JoinSet::new();
         for (name, count, at_once, byte_by_byte, status) in &kinds {
@@ -77,9 +77,9 @@ fn slow_clients_are_closed_by_their_deadlines_and_the_others_are_served_meanwhil
 }
 
 #[test]
-fn slow_bodies_have_their_places_only_until_their_deadline() {
+fn slow_bodies_hold_their_slots_only_until_their_deadline() {
     run(async {
-        let mut settings = impatient();
+        let mut settings = short_timeouts();
         settings.http.requests_in_flight_max = 20;
         let server = TestServer::start(settings);
         let mut slow = Vec::new();
@@ -88,7 +88,7 @@ fn slow_bodies_have_their_places_only_until_their_deadline() {
             client.write(&half_a_body()).await;
             slow.push(client);
         }
-        // Who watches over the node gets in when the house is full.
+        // Monitoring requests are admitted even when all slots are taken.
         eventually("all are inside", async || server.status().await["http_requests_inside"] == 20).await;
         let refused = Connection::open(server.address).await.send("honest", "hello").await;
         assert_eq!((refused.status, refused.text("code").as_str()), (503, "overloaded"));
@@ -109,7 +109,7 @@ fn slow_bodies_have_their_places_only_until_their_deadline() {
 #[test]
 fn slow_heads_have_their_connections_only_until_their_deadline() {
     run(async {
-        let mut settings = impatient();
+        let mut settings = short_timeouts();
         settings.http.connections_max = 20;
         settings.http.workers = 1;
         let server = TestServer::start(settings);
@@ -119,7 +119,7 @@ fn slow_heads_have_their_connections_only_until_their_deadline() {
             client.write(b"GET /ping HTTP/1.1\r\n").await;
             slow.push(client);
         }
-        // It waits to be accepted, behind them.
+        // This connection waits in the accept queue behind the slow ones.
         let mut honest = Connection::open(server.address).await;
         assert_eq!(honest.send("honest", "hello").await.status, 201);
     });

@@ -1,17 +1,17 @@
-//! A node that stops while clients are at it: what is inside is finished, what comes is refused, and what was
-//! acknowledged is there when the node is back.
+//! Shutdown under load: requests in flight finish, new requests are refused, and acknowledged writes are present after
+//! a restart.
 
 use crate::client::{Connection, request};
 use crate::server::{SlowStore, TestServer, eventually, run, settings};
-use crate::stream::assert_put_off;
+use crate::stream::assert_retry_later;
 use ringwork::settings::Durability;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use tokio::task::JoinSet;
 
-/// How often each text is in the logs of these users, at a node that is started over the store again.
+/// Restarts a node on `store` and counts how often each text occurs in the users' logs.
 async fn kept(store: &SlowStore, users: usize) -> BTreeMap<String, usize> {
-    store.take_from_now_on(0);
+    store.set_commit_delay(0);
     let server = TestServer::start_over(settings(), Arc::new(store.clone()));
     let mut client = Connection::open(server.address).await;
     let mut kept = BTreeMap::new();
@@ -24,7 +24,7 @@ async fn kept(store: &SlowStore, users: usize) -> BTreeMap<String, usize> {
 }
 
 #[test]
-fn a_stopping_node_finishes_what_it_has_and_refuses_what_comes() {
+fn a_stopping_node_finishes_requests_in_flight_and_refuses_new_ones() {
     const INSIDE: usize = 20;
     run(async {
         let store = SlowStore::new(0);
@@ -62,9 +62,9 @@ fn a_stopping_node_finishes_what_it_has_and_refuses_what_comes() {
         assert_eq!((refused.status, refused.text("code").as_str()), (503, "stopping"));
         assert_eq!(refused.header("retry-after"), Some("1"));
         assert!(refused.text("detail").ends_with("; nothing was written"), "{}", refused.text("detail"));
-        assert_eq!(waiting_again(address).await, 503, "reads are refused, too");
+        assert_eq!(read_while_stopping(address).await, 503, "reads are refused, too");
         assert!(sends.try_join_next().is_none(), "what is not committed is not answered");
-        store.let_go();
+        store.release();
         assert_eq!(sends.join_all().await, [201; INSIDE], "what was inside is finished");
         eventually("the node has ended", async || server.has_ended()).await;
         assert!(Connection::try_open(address).await.is_err(), "nobody listens any more");
@@ -75,7 +75,7 @@ fn a_stopping_node_finishes_what_it_has_and_refuses_what_comes() {
     });
 }
 
-async fn waiting_again(address: std::net::SocketAddr) -> u16 {
+async fn read_while_stopping(address: std::net::SocketAddr) -> u16 {
     let mut client = Connection::open(address).await;
     let page = client.get("/chat/users/user0/messages").await;
     assert!(
@@ -86,12 +86,12 @@ async fn waiting_again(address: std::net::SocketAddr) -> u16 {
     let page = page.status;
     let mut client = Connection::open(address).await;
     let stream = client.exchange(&request("GET", "/chat/users/user0/stream", &[], b""), false).await.unwrap();
-    assert_put_off(&stream);
+    assert_retry_later(&stream);
     page
 }
 
 #[test]
-fn who_was_acknowledged_before_the_node_stopped_under_load_is_kept_once() {
+fn sends_acknowledged_before_a_stop_under_load_are_stored_once() {
     const CLIENTS: usize = 100;
     run(async {
         let store = SlowStore::new(2);
@@ -105,7 +105,7 @@ fn who_was_acknowledged_before_the_node_stopped_under_load_is_kept_once() {
                 loop {
                     let text = format!("{number}/{}", acknowledged.len());
                     let send = crate::client::send(&format!("user{}", number % 7), &text);
-                    // An end of the connection instead of an answer leaves the outcome open.
+                    // If the connection closes without a response, the outcome is unknown.
                     let Ok(answer) = client.exchange(&send, false).await else { break };
                     match (answer.status, answer.text("code").as_str()) {
                         (201, _) => acknowledged.push(text),
@@ -144,7 +144,7 @@ fn who_was_acknowledged_before_the_node_stopped_under_load_is_kept_once() {
 }
 
 #[test]
-fn an_answer_that_is_being_sent_is_sent_to_its_end() {
+fn a_response_in_progress_is_completed_before_the_node_stops() {
     const BYTES: usize = 30 << 20;
     run(async {
         let mut server = TestServer::start(settings());
@@ -160,7 +160,7 @@ fn an_answer_that_is_being_sent_is_sent_to_its_end() {
                 || Connection::open(server.address).await.get("/health/ready").await.status == 503
         })
         .await;
-        // Nobody has read on yet, and more is to come than the kernel keeps.
+        // The client has not read the body yet, and the body is larger than the kernel's socket buffers.
         assert_eq!(client.body(head).await.expect("the whole answer").body.len(), BYTES);
         eventually("the node has ended", async || server.has_ended()).await;
     });

@@ -1,4 +1,4 @@
-//! Streams of server-sent events: each message once, whatever it says, whoever is slow, and until the node stops.
+//! Server-sent event streams deliver each message exactly once, for any text and to slow readers, until the node stops.
 
 use crate::client::{Answer, Connection, request};
 use crate::server::{TestServer, eventually, run, settings, within};
@@ -8,11 +8,11 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use tokio::task::JoinSet;
 
-/// A stream, read as strictly as a browser would, and more.
+/// An event stream, parsed more strictly than by a browser.
 struct Events {
     connection: Connection,
     text: String,
-    /// Where it says that it begins.
+    /// The start position that the stream announced.
     begins: Option<String>,
 }
 
@@ -28,7 +28,7 @@ impl Event {
 }
 
 impl Events {
-    /// Opens a stream; it is open when its head is here.
+    /// Opens a stream and waits for the response head.
     async fn open(address: SocketAddr, user: &str, last: Option<&str>) -> Self {
         let mut connection = Connection::open(address).await;
         let headers: Vec<_> = last.iter().map(|last| ("Last-Event-ID", *last)).collect();
@@ -38,7 +38,7 @@ impl Events {
         Self { connection, text: String::new(), begins: None }
     }
 
-    /// The next event; none at the stream's proper end.
+    /// Returns the next event, or `None` if the stream ends cleanly.
     async fn next(&mut self) -> Option<Event> {
         within("an event", self.next_whenever()).await
     }
@@ -60,7 +60,7 @@ impl Events {
         }
     }
 
-    /// Events up to and with the first of this text.
+    /// Reads events up to and including the first one with this text.
     async fn through(&mut self, text: &str) -> Vec<Event> {
         let mut events = Vec::new();
         loop {
@@ -72,13 +72,13 @@ impl Events {
     }
 }
 
-/// The place where a stream begins, which is told without data and so is no event.
+/// Parses the start position of a stream. It is sent as an id without data, so it is not an event.
 fn greeting(block: &str) -> Option<String> {
     let id = block.strip_prefix("id: ").filter(|id| !id.contains('\n'))?;
     Some(id.to_owned())
 }
 
-/// One id and one line of data; none for a comment.
+/// Parses an event of one id line and one data line. Returns `None` for a comment.
 fn parse(block: &str) -> Option<Event> {
     if block.starts_with(':') {
         assert!(!block.contains('\n'), "a comment is one line: {block:?}");
@@ -184,7 +184,7 @@ fn a_stream_goes_on_where_the_last_one_ended() {
         });
         let mut seen = Vec::new();
         while seen.len() < MESSAGES {
-            // Longer and longer pieces, so that some end while others are sent, and some in the middle of a page.
+            // Read growing batches, so that some streams end during sends and some in the middle of a page.
             let piece = 1 + seen.len() / 3;
             for _ in 0..piece.min(MESSAGES - seen.len()) {
                 seen.push(stream.next().await.expect("the stream goes on"));
@@ -222,7 +222,7 @@ fn a_stream_that_broke_before_its_first_message_goes_on_from_where_it_began() {
 
 #[test]
 fn a_stream_that_cannot_keep_up_misses_nothing_and_repeats_nothing() {
-    // More than what sockets and the live feed hold between them, so that the feed is lost on the way.
+    // More than the socket buffers and the live feed hold together, so that the stream loses the feed.
     const MESSAGES: usize = 1200;
     run(async {
         let server = TestServer::start(settings());
@@ -257,8 +257,9 @@ fn a_stream_ends_when_the_node_stops() {
     });
 }
 
-/// Browsers come again after a stream that ends, and after no other status than 200.
-pub(crate) fn assert_put_off(answer: &Answer) {
+/// Asserts that the response asks the client to reconnect later. Browsers reconnect after a stream ends, but only if
+/// its status was 200.
+pub(crate) fn assert_retry_later(answer: &Answer) {
     assert_eq!((answer.status, answer.header("content-type")), (200, Some("text/event-stream")));
     let text = String::from_utf8_lossy(&answer.body);
     assert!(text.starts_with("retry: 2000\n: ") && text.ends_with("\n\n"), "{text}");
@@ -266,7 +267,7 @@ pub(crate) fn assert_put_off(answer: &Answer) {
 }
 
 #[test]
-fn more_streams_than_there_may_be_are_refused_and_the_others_go_on() {
+fn streams_beyond_the_limit_are_refused_and_open_ones_continue() {
     run(async {
         let server = TestServer::start(settings());
         let mut streams = Vec::new();
@@ -274,8 +275,8 @@ fn more_streams_than_there_may_be_are_refused_and_the_others_go_on() {
             streams.push(Events::open(server.address, "crowded", None).await);
         }
         let one_more = request("GET", "/chat/users/crowded/stream", &[], b"");
-        let put_off = Connection::open(server.address).await.exchange(&one_more, false).await.unwrap();
-        assert_put_off(&put_off);
+        let deferred = Connection::open(server.address).await.exchange(&one_more, false).await.unwrap();
+        assert_retry_later(&deferred);
         let mut client = Connection::open(server.address).await;
         assert_eq!(client.send("crowded", "hello").await.status, 201);
         for stream in &mut streams {

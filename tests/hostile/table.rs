@@ -1,5 +1,5 @@
-//! The table of wrong requests: each row is the bytes of one request and what must be answered. The rows are in
-//! `rows`; here is what holds for all of them.
+//! Runs the table of invalid requests. Each row has the bytes of one request and the expected response. The rows are in
+//! `rows`; this file has the checks common to all of them.
 
 use crate::client::{Answer, Connection, JSON, message, request, send};
 use crate::rows::{self, Expected, Given, Row};
@@ -7,10 +7,10 @@ use crate::server::{TestServer, run, settings};
 use ringwork::chat::MessageId;
 use std::net::SocketAddr;
 
-/// Refusals quote what was wrong, but never at length: a client must not choose how much is answered or logged.
+/// Errors quote only a short part of the bad input, so that a client cannot control the size of responses or logs.
 const PROBLEM_BYTES_MAX: usize = 2048;
 
-/// What the rows need to be there beforehand.
+/// Stores the data that the rows depend on.
 async fn given(server: &TestServer) -> Given {
     let mut client = Connection::open(server.address).await;
     for text in ["one", "two", "three"] {
@@ -32,7 +32,7 @@ async fn given(server: &TestServer) -> Given {
 }
 
 #[test]
-fn every_wrong_request_is_told_what_is_wrong_and_harms_nobody() {
+fn every_invalid_request_gets_its_error_and_the_node_stays_healthy() {
     run(async {
         let mut settings = settings();
         settings.kv.object_bytes_max = "1MiB".parse().unwrap();
@@ -44,13 +44,13 @@ fn every_wrong_request_is_told_what_is_wrong_and_harms_nobody() {
 pub(crate) async fn check_all(server: &TestServer) {
     let given = given(server).await;
     let rows = rows::all(&given);
-    let mut red = Vec::new();
+    let mut failures = Vec::new();
     for row in &rows {
         if let Err(why) = check(server.address, row).await {
-            red.push(format!("{}: {why}", row.name));
+            failures.push(format!("{}: {why}", row.name));
         }
     }
-    assert!(red.is_empty(), "{} of {} rows:\n{}", red.len(), rows.len(), red.join("\n"));
+    assert!(failures.is_empty(), "{} of {} rows:\n{}", failures.len(), rows.len(), failures.join("\n"));
     assert!(rows.len() >= 200, "{} rows", rows.len());
 
     let mut client = Connection::open(server.address).await;
@@ -70,30 +70,31 @@ async fn check(address: SocketAddr, row: &Row) -> Result<(), String> {
         (Err(error), _) => return Err(format!("no answer: {error}")),
         (Ok(answer), _) => answer,
     };
-    let told = || {
+    let describe = || {
         let body = String::from_utf8_lossy(&answer.body);
         format!("answered {} {}", answer.status, body.chars().take(300).collect::<String>())
     };
     match &row.expected {
         Expected::NotHttp if (400..500).contains(&answer.status) => Ok(()),
         Expected::Unreadable if (400..500).contains(&answer.status) => {
-            check_problem(&answer, "unreadable-request", " ").map_err(|why| format!("{why}, {}", told()))?;
+            check_problem(&answer, "unreadable-request", " ")
+                .map_err(|why| format!("{why}, {}", describe()))?;
             let ends = answer.header("connection") == Some("close") && client.rest().await.is_empty();
             if ends { Ok(()) } else { Err("the connection goes on".into()) }
         }
         Expected::Status(status) if answer.status == *status => Ok(()),
         Expected::Sent(user) if answer.status == 201 => read_back(&mut client, user, &answer).await,
         Expected::Problem(status, code, word) if answer.status == *status => {
-            check_problem(&answer, code, word).map_err(|why| format!("{why}, {}", told()))
+            check_problem(&answer, code, word).map_err(|why| format!("{why}, {}", describe()))
         }
         Expected::Refused(status, word) if answer.status == *status => {
-            check_refusal(&answer, word).map_err(|why| format!("{why}, {}", told()))
+            check_refusal(&answer, word).map_err(|why| format!("{why}, {}", describe()))
         }
         Expected::Head(status) if answer.status == *status => {
             let next = client.get("/ping").await;
             if next.body == b"OK" { Ok(()) } else { Err("an answer to HEAD has a body".into()) }
         }
-        expected => Err(format!("expected {expected:?}, {}", told())),
+        expected => Err(format!("expected {expected:?}, {}", describe())),
     }
 }
 
@@ -169,7 +170,7 @@ fn texts_come_back_as_they_were_sent() {
 
 #[test]
 fn names_that_only_look_alike_are_different_users() {
-    // Composed and decomposed, cases, and what a file system or a proxy would fold.
+    // Composed and decomposed forms, upper and lower case, and names that a file system or proxy would normalize.
     let users =
         ["%C3%A9", "e%CC%81", "A", "a", "a%20", "a%2Fb", "a%252Fb", "..", "..%2F..", ".", "%EF%BD%81"];
     run(async {
@@ -192,7 +193,7 @@ fn a_retry_under_its_key_is_the_same_message() {
         let now_ms = client.send("clock", "tick").await.text("id").parse::<MessageId>().unwrap().time_ms();
         for key in ["order 66".to_owned(), rows::uuid_v7(now_ms, 7), rows::ulid(now_ms, 7)] {
             let mut ids = Vec::new();
-            // With quotation marks, as the standard has it, the key is the same.
+            // The quoted form, which the standard specifies, is the same key.
             for sent in [key.clone(), format!("\"{key}\""), key.clone()] {
                 let answer = client.exchange(&rows::keyed("retries", &sent, &key), false).await.unwrap();
                 assert_eq!(answer.status, 201, "{key}");
@@ -226,9 +227,9 @@ fn a_request_that_waits_for_its_body_does_not_hold_others_up() {
     });
 }
 
-/// The library's parser panics at a header's name beyond 64 KiB. It must not see one.
+/// The HTTP library's parser panics on a header name longer than 64 KiB, so such a head must be rejected earlier.
 #[test]
-fn a_head_that_would_break_the_parser_is_refused_and_costs_nobody_else() {
+fn a_head_that_would_break_the_parser_is_refused_without_affecting_other_clients() {
     run(async {
         let mut settings = settings();
         settings.http.connections_max = 4;

@@ -4,11 +4,11 @@ use crate::node::{RunningNode, program};
 use std::io::{BufRead, BufReader, Write};
 use std::process::{Output, Stdio};
 
-fn said(output: &Output) -> String {
+fn stdout_of(output: &Output) -> String {
     String::from_utf8_lossy(&output.stdout).into_owned()
 }
 
-fn complained(output: &Output) -> String {
+fn stderr_of(output: &Output) -> String {
     String::from_utf8_lossy(&output.stderr).into_owned()
 }
 
@@ -17,17 +17,17 @@ fn send_get_tail_status_and_wait_do_what_their_help_says() {
     let directory = tempfile::tempdir().unwrap();
     let node = RunningNode::start(&directory.path().join("data"), &[]);
     let waited = node.run(&["wait", "ready", "--timeout", "60s"]);
-    assert_eq!(waited.status.code(), Some(0), "{}", complained(&waited));
+    assert_eq!(waited.status.code(), Some(0), "{}", stderr_of(&waited));
     let settled = node.run(&["wait", "settled"]);
-    assert_eq!(settled.status.code(), Some(0), "{}", complained(&settled));
+    assert_eq!(settled.status.code(), Some(0), "{}", stderr_of(&settled));
 
     let first = node.run(&["chat", "send", "ann", "zeroth", "--json"]);
-    let id = crate::node::text(&serde_json::from_str::<serde_json::Value>(&said(&first)).unwrap()["id"]);
+    let id = crate::node::text(&serde_json::from_str::<serde_json::Value>(&stdout_of(&first)).unwrap()["id"]);
     let sent = node.run(&["chat", "send", "ann", "hello\u{1b}[2J", "--from", "bob"]);
-    assert!(said(&sent).starts_with("sent "), "{}", said(&sent));
+    assert!(stdout_of(&sent).starts_with("sent "), "{}", stdout_of(&sent));
     let got = node.run(&["chat", "get", "ann"]);
-    assert!(said(&got).contains("zeroth") && said(&got).contains("bob"), "{}", said(&got));
-    assert!(!said(&got).contains('\u{1b}'), "a message cannot move the terminal's cursor");
+    assert!(stdout_of(&got).contains("zeroth") && stdout_of(&got).contains("bob"), "{}", stdout_of(&got));
+    assert!(!stdout_of(&got).contains('\u{1b}'), "a message cannot move the terminal's cursor");
 
     let mut tail = program()
         .args(["chat", "tail", "ann", "--json", "--after", &id, "--node", &node.url()])
@@ -44,7 +44,7 @@ fn send_get_tail_status_and_wait_do_what_their_help_says() {
     tail.wait().unwrap();
 
     let status = node.run(&["status", "--json"]);
-    let status: serde_json::Value = serde_json::from_str(&said(&status)).unwrap();
+    let status: serde_json::Value = serde_json::from_str(&stdout_of(&status)).unwrap();
     assert_eq!(status["ring_size"], 60);
     assert_eq!(status["ready"], true);
     node.stop();
@@ -62,37 +62,37 @@ fn a_dash_is_the_standard_input() {
         child.wait_with_output().unwrap()
     };
     let sent = fed(&["chat", "send", "ann", "-"], b"- milk\n- bread\n");
-    assert!(sent.status.success(), "{}", complained(&sent));
-    let got = said(&node.run(&["chat", "get", "ann", "--json"]));
+    assert!(sent.status.success(), "{}", stderr_of(&sent));
+    let got = stdout_of(&node.run(&["chat", "get", "ann", "--json"]));
     assert!(got.contains(r#""text":"- milk\n- bread""#), "{got}");
     for put in [&["kv", "put", "b", "k", "-"][..], &["kv", "put", "b", "k", "--file", "-"]] {
         let put = fed(put, b"\0\xffred\n");
-        assert!(put.status.success(), "{}", complained(&put));
+        assert!(put.status.success(), "{}", stderr_of(&put));
         assert_eq!(node.run(&["kv", "get", "b", "k"]).stdout, b"\0\xffred\n");
     }
     assert!(!node.log().contains("a large object"));
     let put = fed(&["kv", "put", "b", "large", "-"], &vec![b'v'; 5 * 1024 * 1024 + 1]);
-    assert!(put.status.success(), "{}", complained(&put));
+    assert!(put.status.success(), "{}", stderr_of(&put));
     assert!(node.log().contains("a large object"), "{}", node.log());
     node.stop();
 }
 
 #[test]
-fn a_refused_command_exits_one_and_wrong_usage_two_with_the_way_out() {
+fn a_refused_command_exits_with_1_and_wrong_usage_with_2() {
     let directory = tempfile::tempdir().unwrap();
     let node = RunningNode::start(&directory.path().join("data"), &[]);
     let refused = node.run(&["chat", "send", "ann", ""]);
     assert_eq!(refused.status.code(), Some(1));
-    assert!(complained(&refused).contains("text"), "{}", complained(&refused));
+    assert!(stderr_of(&refused).contains("text"), "{}", stderr_of(&refused));
     let strict = node.run(&["chat", "send", "ann", "x", "--node-confirms", "2"]);
     assert_eq!(strict.status.code(), Some(1));
-    assert!(complained(&strict).contains("2 distinct nodes are needed"), "{}", complained(&strict));
+    assert!(stderr_of(&strict).contains("2 distinct nodes are needed"), "{}", stderr_of(&strict));
     assert_eq!(node.run(&["chat", "sned"]).status.code(), Some(2));
     let url = node.url();
     node.stop();
     let gone = program().args(["chat", "get", "ann", "--node", &url]).output().unwrap();
     assert_eq!(gone.status.code(), Some(1));
-    assert!(complained(&gone).contains("ringwork start"), "{}", complained(&gone));
+    assert!(stderr_of(&gone).contains("ringwork start"), "{}", stderr_of(&gone));
 }
 
 #[test]
@@ -101,12 +101,12 @@ fn transfers_are_limited_paused_and_resumed_while_a_node_runs() {
     let node = RunningNode::start(&directory.path().join("data"), &["handoff.limit=2"]);
     let status = || {
         let shown = node.run(&["handoff", "status", "--json"]);
-        serde_json::from_str::<serde_json::Value>(&said(&shown)).unwrap()
+        serde_json::from_str::<serde_json::Value>(&stdout_of(&shown)).unwrap()
     };
     let done = |words: &[&str]| {
         let output = node.run(words);
-        assert_eq!(output.status.code(), Some(0), "{}", complained(&output));
-        said(&output)
+        assert_eq!(output.status.code(), Some(0), "{}", stderr_of(&output));
+        stdout_of(&output)
     };
     assert_eq!((&status()["limit"], &status()["bytes_per_second"]), (&2.into(), &serde_json::Value::Null));
     let limited = done(&["handoff", "limit", "8", "--bytes-per-second", "64MiB"]);
@@ -125,7 +125,7 @@ fn transfers_are_limited_paused_and_resumed_while_a_node_runs() {
     assert_eq!(status()["paused"], false);
     let refused = node.run(&["handoff", "repair", "60"]);
     assert_eq!(refused.status.code(), Some(1));
-    assert!(complained(&refused).contains("404 unknown-partition"), "{}", complained(&refused));
+    assert!(stderr_of(&refused).contains("404 unknown-partition"), "{}", stderr_of(&refused));
     assert!(done(&["handoff", "repair", "--all"]).starts_with("to be repaired: 60 partitions"));
     node.stop();
 }
@@ -147,15 +147,15 @@ fn bench_measures_a_node_and_its_cpu_time() {
         "0.2",
         "--json",
     ]);
-    assert_eq!(bench.status.code(), Some(0), "{}", complained(&bench));
-    let figures: serde_json::Value = serde_json::from_str(&said(&bench)).unwrap();
+    assert_eq!(bench.status.code(), Some(0), "{}", stderr_of(&bench));
+    let figures: serde_json::Value = serde_json::from_str(&stdout_of(&bench)).unwrap();
     let shown = figures.to_string();
     assert!(shown.contains("p99") && shown.contains("cpu"), "{shown}");
     assert!(!node.log_of("ann").iter().any(|_| true), "the bench writes to users of its own");
     node.stop();
 }
 
-/// Who waits to be asked expires nothing.
+/// A vnode that starts only on demand would not expire messages until then.
 #[test]
 fn with_retention_every_vnode_runs_without_being_asked() {
     let directory = tempfile::tempdir().unwrap();
@@ -220,7 +220,7 @@ fn every_command_explains_itself_with_an_example() {
     ] {
         let help = program().args(command).arg("--help").output().unwrap();
         assert!(help.status.success(), "{command:?}");
-        let text = said(&help);
+        let text = stdout_of(&help);
         assert!(text.contains("Usage: ringwork"), "{command:?}: {text}");
         if command.len() > 1 || command[0] != "chat" && command[0] != "config" {
             assert!(text.contains("xample"), "{command:?} shows an example: {text}");

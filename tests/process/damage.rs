@@ -1,4 +1,5 @@
-//! Damaged files: the start stops, and says which file it is and what to do. Never a silent new beginning.
+//! With a damaged file the node refuses to start, names the file and says what to do. It never silently starts with
+//! empty data.
 
 use crate::node::{Launch, RunningNode};
 use ringwork::core::wire::{self, Kind};
@@ -37,7 +38,7 @@ fn refusal(data: &Path) -> String {
 }
 
 #[test]
-fn a_damaged_ring_or_identity_file_stops_the_start_and_the_way_out_works() {
+fn a_damaged_ring_or_identity_file_stops_the_start_and_the_suggested_fix_works() {
     let directory = tempfile::tempdir().unwrap();
     let data = directory.path().join("data");
     let count = filled(&data);
@@ -55,7 +56,7 @@ fn a_damaged_ring_or_identity_file_stops_the_start_and_the_way_out_works() {
         assert!(refusal(&data).contains(&path.display().to_string()));
         fs::write(&path, &whole).unwrap();
     }
-    // The way out that the message names for an identity: the version before it.
+    // Apply the fix that the message suggests for the identity file: restore its previous version.
     flip(&data.join("identity"), 20);
     assert!(refusal(&data).contains("identity.previous"));
     fs::rename(data.join("identity.previous"), data.join("identity")).unwrap();
@@ -89,7 +90,7 @@ fn a_journal_that_was_cut_or_damaged_stops_the_start() {
     for at in places {
         flip(&path, at);
         match Launch::new(&data).attempt() {
-            // Some bytes of a batch's head mean nothing for its content, and the engine does not check them.
+            // Some bytes of a batch header do not affect its content, and the engine does not check them.
             Ok(node) => {
                 assert_eq!(node.log_of("ann").len(), count, "byte {at}: a node that starts has everything")
             }
@@ -100,7 +101,7 @@ fn a_journal_that_was_cut_or_damaged_stops_the_start() {
                 assert!(said.contains(&data.display().to_string()), "byte {at}: {said}");
             }
         }
-        // All of it: a node that started has written more, and its journal of before would end too early.
+        // Restore the whole directory: a node that started has written more, so the old journal would look truncated.
         fs::remove_dir_all(&data).unwrap();
         copy(&aside, &data);
     }
@@ -112,7 +113,7 @@ fn a_journal_that_was_cut_or_damaged_stops_the_start() {
     assert_eq!(node.log_of("ann").len(), count, "put back, everything is there");
 }
 
-/// Bytes as they are.
+/// Bytes that serialize without a length prefix.
 struct Plain(Vec<u8>);
 
 impl Serialize for Plain {
@@ -123,7 +124,7 @@ impl Serialize for Plain {
     }
 }
 
-/// Has a node that is not running believe that the machine was restarted since: it remembers another boot id.
+/// Simulates a reboot of the machine by changing the boot id in a stopped node's identity file.
 fn restart_machine(data: &Path) {
     let this = fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap();
     let path = data.join("identity");
@@ -135,7 +136,7 @@ fn restart_machine(data: &Path) {
     files::write_whole(&path, Kind::Identity, version, &Plain(body)).unwrap();
 }
 
-/// A page of the last writes that did not reach the disk, while others after it did.
+/// Simulates a torn write: one page of the last writes did not reach the disk, but later pages did.
 #[test]
 fn a_loss_of_power_stops_no_start_whatever_the_durability() {
     for durability in ["sync", "interval", "os"] {
@@ -145,7 +146,7 @@ fn a_loss_of_power_stops_no_start_whatever_the_durability() {
         let settings = settings.each_ref().map(String::as_str);
         let node = RunningNode::start(&data, &settings);
         let put = |key: &str| {
-            // Longer than a page, and nothing that is compressed.
+            // The value is longer than a page and does not compress.
             let mut state = 1u32;
             let noise = std::iter::repeat_with(|| {
                 state = state.wrapping_mul(1_664_525).wrapping_add(1_013_904_223);
@@ -165,7 +166,7 @@ fn a_loss_of_power_stops_no_start_whatever_the_durability() {
         assert!(torn[page..page + 4096].iter().any(|byte| *byte != 0));
         torn[page..page + 4096].fill(0);
         fs::write(&path, torn).unwrap();
-        // As long as the machine went on, nothing can do that.
+        // Without a reboot a torn write is impossible, so the node treats it as damage.
         let aside = directory.path().join("aside");
         copy(&data, &aside);
         assert!(refusal(&data).contains("Way out"), "{durability}");
@@ -184,7 +185,7 @@ fn a_loss_of_power_stops_no_start_whatever_the_durability() {
 }
 
 #[test]
-fn an_identity_or_a_ring_that_has_gone_is_no_reason_to_begin_anew() {
+fn a_missing_identity_or_ring_file_stops_the_start() {
     let directory = tempfile::tempdir().unwrap();
     let data = directory.path().join("data");
     let count = filled(&data);
@@ -203,7 +204,7 @@ fn an_identity_or_a_ring_that_has_gone_is_no_reason_to_begin_anew() {
     assert_eq!(node.log_of("ann").len(), count);
 }
 
-/// The way out of a damaged identity is an older one; its boot number was given before and must not be again.
+/// A damaged identity file is fixed by restoring an older one. The node must not reuse a boot number afterwards.
 #[test]
 fn an_older_identity_file_gives_no_boot_number_twice() {
     let directory = tempfile::tempdir().unwrap();
@@ -223,7 +224,7 @@ fn an_older_identity_file_gives_no_boot_number_twice() {
 }
 
 #[test]
-fn a_store_that_has_gone_is_no_reason_to_begin_anew() {
+fn a_missing_store_stops_the_start() {
     let directory = tempfile::tempdir().unwrap();
     let data = directory.path().join("data");
     filled(&data);

@@ -1,5 +1,5 @@
-//! `ringwork dev`: nodes that start, stop and end with the program that holds them. Where it does not matter how many
-//! they are there is one, which is a cluster by itself.
+//! Tests `ringwork dev`, whose nodes start and stop with the parent process. Tests use a single-node cluster unless the
+//! number of nodes matters.
 
 use crate::node::{ask, program, wait_until};
 use std::io::{BufRead, BufReader, Read};
@@ -8,7 +8,7 @@ use std::path::Path;
 use std::process::{Child, ChildStderr, ChildStdout, Command, Stdio};
 use std::sync::atomic::{AtomicU16, Ordering};
 
-/// A `dev` that runs; killed when dropped.
+/// A running `ringwork dev` process. Dropping it kills the process.
 struct Dev {
     child: Child,
     output: BufReader<ChildStdout>,
@@ -16,17 +16,17 @@ struct Dev {
     node: SocketAddr,
 }
 
-/// Below the ports that the system hands out by itself, which other tests and their connections take.
+/// Below the ephemeral port range, which other tests and their connections use.
 const PORTS: std::ops::Range<u16> = 10_000..30_000;
 /// Ports that one test may use.
 const PORTS_EACH: u16 = 40;
 
-/// A base port for that many nodes, up to three, whose ports were free a moment ago; another one for each test.
+/// Finds a base port for up to three nodes whose ports are currently free. Each test gets a different one.
 fn free_base_port(nodes: u16) -> u16 {
     static GIVEN: AtomicU16 = AtomicU16::new(0);
     let places = PORTS.len() as u32 / u32::from(PORTS_EACH);
     loop {
-        // Tests in other processes begin elsewhere.
+        // Tests in other processes start at a different offset.
         let place = (std::process::id() * 8 + u32::from(GIVEN.fetch_add(1, Ordering::Relaxed))) % places;
         let base = PORTS.start + u16::try_from(place).unwrap() * PORTS_EACH;
         let free = |port: u16| TcpListener::bind(("127.0.0.1", port)).is_ok();
@@ -49,7 +49,7 @@ fn command_for(nodes: u16, data: &Path, base_port: u16) -> Command {
 }
 
 impl Dev {
-    /// Starts one and waits until it says that its node serves.
+    /// Starts `ringwork dev` with one node and waits until it reports the node as ready.
     fn start(data: &Path) -> Self {
         Self::start_nodes(1, data, free_base_port(1), "one node serves:\n")
     }
@@ -78,7 +78,7 @@ impl Dev {
         u32::try_from(status["pid"].as_u64().unwrap()).unwrap()
     }
 
-    /// Waits for the end: exit code, and what was said.
+    /// Waits for the process to exit. Returns its exit code and output.
     fn end(mut self) -> (Option<i32>, String) {
         let (mut output, mut errors) = (String::new(), String::new());
         self.output.read_to_string(&mut output).unwrap();
@@ -101,7 +101,7 @@ fn signal(process: u32, name: &str) {
 }
 
 #[test]
-fn an_interrupted_cluster_stops_in_peace_and_has_everything_when_it_is_started_again() {
+fn an_interrupted_cluster_stops_gracefully_and_keeps_its_data() {
     let directory = tempfile::tempdir().unwrap();
     let data = directory.path().join("dev");
     let dev = Dev::start(&data);
@@ -116,7 +116,7 @@ fn an_interrupted_cluster_stops_in_peace_and_has_everything_when_it_is_started_a
     let dev = Dev::start(&data);
     let page = ask(dev.node, "GET", "/chat/users/ann/messages", &[], "").unwrap();
     assert_eq!(page.json()["messages"][0]["text"], "hello");
-    // As when the terminal's Ctrl-C reached the node as well, and first.
+    // Simulate a Ctrl-C in the terminal that reaches the node before its parent.
     signal(dev.node_process(), "INT");
     dev.signal("INT");
     let (code, said) = dev.end();
@@ -124,14 +124,14 @@ fn an_interrupted_cluster_stops_in_peace_and_has_everything_when_it_is_started_a
 }
 
 #[test]
-fn three_nodes_become_one_cluster_by_themselves_and_have_everything_when_they_are_started_again() {
+fn three_nodes_form_a_cluster_and_keep_their_data_across_restarts() {
     let _turn = crate::cluster::take_turn();
     let directory = tempfile::tempdir().unwrap();
     let data = directory.path().join("dev");
     let mut base_port = free_base_port(3);
     for run in 0..3 {
         if run == 2 {
-            base_port = free_base_port(3); // all are elsewhere at once, so none knows where any other is
+            base_port = free_base_port(3); // all addresses change at once, so no node knows another's address
         }
         let begun = std::time::Instant::now();
         let mut dev = Dev::start_nodes(3, &data, base_port, "three nodes serve:\n");
@@ -198,7 +198,7 @@ fn a_second_interrupt_ends_a_node_that_does_not_stop() {
 }
 
 #[test]
-fn a_node_that_dies_is_told_with_the_end_of_its_log_and_the_others_are_stopped() {
+fn the_death_of_the_only_node_is_reported_with_the_end_of_its_log() {
     let directory = tempfile::tempdir().unwrap();
     let data = directory.path().join("dev");
     let dev = Dev::start(&data);
@@ -216,7 +216,7 @@ fn a_node_that_dies_is_told_with_the_end_of_its_log_and_the_others_are_stopped()
 }
 
 #[test]
-fn when_a_node_dies_the_others_go_on_and_it_can_be_started_again_as_it_is_told() {
+fn when_a_node_dies_the_others_keep_serving_and_the_printed_command_restarts_it() {
     let _turn = crate::cluster::take_turn();
     let directory = tempfile::tempdir().unwrap();
     let data = directory.path().join("dev");
@@ -259,7 +259,7 @@ fn a_taken_port_and_a_wrong_number_of_nodes_start_nothing() {
 }
 
 #[test]
-fn a_lifeline_must_be_a_pipe() {
+fn until_stdin_closes_requires_a_pipe() {
     let directory = tempfile::tempdir().unwrap();
     let started = program()
         .args([

@@ -1,4 +1,4 @@
-//! kill -9 in the middle of a stream of sends: what was acknowledged is there exactly once and in order.
+//! After kill -9 during a stream of sends, every acknowledged message is present exactly once and in order.
 
 use crate::node::{RunningNode, ask};
 use std::collections::{BTreeMap, BTreeSet};
@@ -8,7 +8,7 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-/// What one sender knows: per text, the id if the send was acknowledged.
+/// One sender's texts, each with its id if the send was acknowledged.
 type Sent = Vec<(String, Option<String>)>;
 
 /// Sends numbered messages to the sender's own user until the node no longer answers.
@@ -31,7 +31,7 @@ fn send_until_the_end(address: SocketAddr, user: &str, round: usize, stop: &Atom
     sent
 }
 
-/// Kills the node three times under load and looks each time at everything that was ever acknowledged.
+/// Kills the node three times under load, and after each kill checks all messages acknowledged so far.
 fn killed_under_load(data: &Path, durability: &str) {
     let settings = [format!("store.durability={durability}")];
     let settings: Vec<&str> = settings.iter().map(String::as_str).collect();
@@ -49,7 +49,7 @@ fn killed_under_load(data: &Path, durability: &str) {
                     done.lock().unwrap().push((user, sent));
                 });
             }
-            // Until every sender has a good stretch behind it, then without a warning.
+            // Wait until the senders have made enough progress, then kill the node.
             let enough = |node: &RunningNode| {
                 let commits = node.ask("GET", "/admin/status", "").json();
                 commits["counters"]["storage_writes"].as_u64().unwrap_or(0) > 1500

@@ -1,4 +1,4 @@
-//! How a node ends: in peace by one signal, at once by two; and who may not begin.
+//! Shutdown (graceful after one signal, immediate after two), and conditions under which a node refuses to start.
 
 use crate::node::{Launch, PATIENCE, RunningNode, ask, program};
 use std::io::{Read, Write};
@@ -12,7 +12,7 @@ fn send(node: &RunningNode, user: &str, text: &str) {
 }
 
 #[test]
-fn one_signal_ends_a_node_in_peace_and_the_next_start_finds_everything() {
+fn one_signal_stops_a_node_gracefully_and_keeps_its_data() {
     for signal in ["TERM", "INT"] {
         let directory = tempfile::tempdir().unwrap();
         let data = directory.path().join("data");
@@ -31,7 +31,7 @@ fn one_signal_ends_a_node_in_peace_and_the_next_start_finds_everything() {
     }
 }
 
-/// Half a request is under way, so the node waits for it; a second signal does not.
+/// A partly sent request delays the graceful shutdown. A second signal ends the wait.
 #[test]
 fn a_second_signal_ends_a_node_at_once() {
     let directory = tempfile::tempdir().unwrap();
@@ -85,16 +85,16 @@ fn a_request_under_way_is_finished_before_the_end() {
     (&slow).write_all(second.as_bytes()).unwrap();
     let mut answer = String::new();
     (&slow).read_to_string(&mut answer).unwrap();
-    // It came in before the signal, its write after: "finished" may be an honest refusal, never silence.
+    // The request began before the signal and its write came after. It may be refused, but must get a response.
     assert!(answer.starts_with("HTTP/1.1 201") || answer.starts_with("HTTP/1.1 503"), "{answer}");
     assert_eq!(node.wait().and_then(|s| s.code()), Some(0), "{}", node.log());
     let node = RunningNode::start(&data, &[]);
     assert_eq!(node.log_of("ann").len(), usize::from(answer.starts_with("HTTP/1.1 201")));
 }
 
-/// An engine that gets no file takes no more writes, and the node ends.
+/// If the storage engine could not open a file, it would stop accepting writes and the node would exit.
 #[test]
-fn idle_connections_leave_the_store_its_files() {
+fn idle_connections_leave_file_descriptors_for_the_store() {
     let directory = tempfile::tempdir().unwrap();
     let launch = Launch::new(&directory.path().join("data")).set(&["http.head_timeout=60s"]);
     let node = launch.with_open_files(400).attempt().unwrap();
@@ -124,7 +124,7 @@ fn idle_connections_leave_the_store_its_files() {
 }
 
 #[test]
-fn a_second_node_on_the_same_data_or_port_is_refused_with_the_way_out() {
+fn a_second_node_on_the_same_data_or_port_is_refused_with_advice() {
     let directory = tempfile::tempdir().unwrap();
     let data = directory.path().join("data");
     let node = RunningNode::start(&data, &[]);

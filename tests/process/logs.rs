@@ -1,4 +1,4 @@
-//! Whatever becomes of a node's log, the node serves, ends when told to, and says afterwards what is missing.
+//! When its log output fails or blocks, a node still serves, stops on request, and later reports the dropped lines.
 
 use crate::node::{Launch, PATIENCE, RunningNode, ask, program, wait_until};
 use std::fs::{self, File};
@@ -7,7 +7,7 @@ use std::path::Path;
 use std::process::Stdio;
 use std::time::{Duration, Instant};
 
-/// Far less than it takes to end a node by force; more than the two seconds that its last lines have.
+/// Far less than the time until a forced exit, but more than the two seconds allowed for writing the last log lines.
 const END_WITHIN: Duration = Duration::from_secs(30);
 
 fn ready(node: &mut RunningNode) {
@@ -19,12 +19,12 @@ fn serves(node: &RunningNode) {
     assert_eq!(sent.status, 201, "{}", sent.body);
 }
 
-fn ends_in_peace(node: &mut RunningNode) {
+fn stops_gracefully(node: &mut RunningNode) {
     node.signal("TERM");
     assert_eq!(node.wait_within(END_WITHIN).and_then(|status| status.code()), Some(0));
 }
 
-/// Asks for something that is not there, whose name fills half a megabyte of a log at the level `debug`.
+/// Requests a long unknown path often enough to log half a megabyte at level `debug`.
 fn log_much(node: &RunningNode) {
     let path = format!("/nothing/{}", "x".repeat(30_000));
     (0..17).for_each(|_| drop(ask(node.address, "GET", &path, &[], "")));
@@ -48,17 +48,17 @@ fn a_node_goes_on_when_its_log_is_closed_or_its_disk_is_full() {
         let mut node = if log == "full" {
             launch.spawn_with(File::options().write(true).open("/dev/full").unwrap())
         } else {
-            // Closed before the first line, by whoever was to read it.
+            // The read end is closed before the first line is written.
             launch.spawn_with(std::io::pipe().unwrap().1)
         };
         ready(&mut node);
         serves(&node);
         wait_until("lines are missing and counted", || dropped(&node) > 2);
-        ends_in_peace(&mut node);
+        stops_gracefully(&mut node);
     }
 }
 
-/// Reads until these words were there.
+/// Reads from the pipe until `words` appears.
 fn read_until(pipe: &mut PipeReader, words: &str) {
     let (mut text, mut buffer) = (String::new(), [0; 65_536]);
     let begun = Instant::now();
@@ -71,7 +71,7 @@ fn read_until(pipe: &mut PipeReader, words: &str) {
 }
 
 #[test]
-fn a_node_serves_and_ends_although_the_reader_of_its_log_stands_still() {
+fn a_node_serves_and_stops_while_its_log_reader_is_stalled() {
     let directory = tempfile::tempdir().unwrap();
     let (mut reader, writer) = std::io::pipe().unwrap();
     let mut node = Launch::new(&directory.path().join("data")).set(&["log.level=debug"]).spawn_with(writer);
@@ -84,14 +84,14 @@ fn a_node_serves_and_ends_although_the_reader_of_its_log_stands_still() {
     read_until(&mut reader, "dropped here: more was logged than could be written");
     log_much(&node);
     serves(&node);
-    ends_in_peace(&mut node);
+    stops_gracefully(&mut node);
     drop(reader);
 }
 
 #[test]
-fn a_log_file_is_renamed_when_it_is_full_and_begun_anew_when_it_is_gone() {
+fn a_log_file_is_rotated_when_full_and_recreated_when_removed() {
     let directory = tempfile::tempdir().unwrap();
-    // Where many will want it: in the data directory, which does not exist yet.
+    // A common location: inside the data directory, which does not exist yet.
     let data = directory.path().join("data");
     let file = data.join("log/n1.log");
     let settings = [
@@ -116,22 +116,22 @@ fn a_log_file_is_renamed_when_it_is_full_and_begun_anew_when_it_is_gone() {
     });
     assert!(!old(3).exists());
 
-    // As logrotate does it: renamed, then the signal. No line has to come for the new one to be there.
+    // Rename the file and then signal, as logrotate does. The new file must appear even if nothing is logged.
     let moved = directory.path().join("moved");
-    // It may have been full and put aside just now.
+    // Retry, because the node may have just rotated the file.
     wait_until("the file is moved away", || fs::rename(&file, &moved).is_ok());
     node.signal("HUP");
     wait_until("a new file is begun", || file.exists());
     fs::remove_file(&file).unwrap();
     serves(&node);
     wait_until("a removed file is begun anew", || read(&file).contains("/chat/users/ann/messages"));
-    ends_in_peace(&mut node);
-    // Threads that end with the process may have logged after it, and the file may be full just then.
+    stops_gracefully(&mut node);
+    // Other threads may log after the "stopped" line, and the file may be rotated at that moment.
     let logged = read(&old(1)) + &read(&file);
     let last = r#""message":"stopped","target":"ringwork::start"}"#;
     assert!(logged.lines().any(|line| line.ends_with(last)), "{logged}");
 
-    // What keeps a node from starting is said where somebody looks, and stays in the log.
+    // A startup error goes to both standard error and the log file.
     let mut refused = launch.set(&["cluster.ring_size=128"]).spawn();
     assert_eq!(refused.wait().and_then(|status| status.code()), Some(1));
     for said in [refused.log(), read(&file)] {
@@ -153,19 +153,19 @@ fn a_log_file_that_cannot_be_written_stops_the_start_and_is_named() {
 }
 
 #[test]
-fn signals_for_logs_end_no_node() {
+fn log_signals_do_not_stop_a_node() {
     let directory = tempfile::tempdir().unwrap();
     let mut node = RunningNode::start(&directory.path().join("data"), &[]);
     for signal in ["HUP", "USR1", "USR2"] {
         node.signal(signal);
         serves(&node);
     }
-    ends_in_peace(&mut node);
+    stops_gracefully(&mut node);
 }
 
-/// A reader that stands still does not keep a node from saying that it cannot start, and from ending.
+/// A stalled log reader does not prevent a node from exiting after a failed start.
 #[test]
-fn a_start_that_fails_ends_although_nobody_reads_why() {
+fn a_failed_start_exits_even_if_stderr_is_blocked() {
     let directory = tempfile::tempdir().unwrap();
     let data = directory.path().join("data");
     RunningNode::start(&data, &[]).stop();
@@ -181,7 +181,7 @@ fn a_start_that_fails_ends_although_nobody_reads_why() {
 }
 
 #[test]
-fn commands_end_without_a_panic_when_nobody_reads_what_they_say() {
+fn commands_do_not_panic_when_their_output_is_closed() {
     let directory = tempfile::tempdir().unwrap();
     let node = RunningNode::start(&directory.path().join("data"), &[]);
     let url = node.url();
@@ -199,7 +199,7 @@ fn commands_end_without_a_panic_when_nobody_reads_what_they_say() {
         (&["config", "check", "--set", "log.level=[[["], 1),
         (&["chat", "get", "ann", "--node", "http://127.0.0.1:1"], 1),
     ] {
-        // What is said on one of them tells of a panic; the other one is closed.
+        // Close stdout first and check stderr for a panic message. Then close both.
         let output = program().args(words).stdout(std::io::pipe().unwrap().1).output().unwrap();
         let said = String::from_utf8_lossy(&output.stderr).into_owned();
         assert_eq!(output.status.code(), Some(code), "{words:?}: {said}");

@@ -1,5 +1,5 @@
-//! Programs with modules of their own, as three processes: a job queue and a rate limiter while a node is killed and
-//! another one joins, and a module whose items change from release to release.
+//! Runs programs with custom modules as three processes: a job queue and a rate limiter while one node is killed and
+//! another joins, and a module whose item type changes between releases.
 
 use crate::cluster::harness::{Cluster, launches, take_turn};
 use crate::node::{Answer, Launch, ask, wait_until};
@@ -71,7 +71,7 @@ impl Drop for SetOnDrop<'_> {
 #[derive(Default)]
 struct Job {
     is_added: bool,
-    /// Nobody else may have it before.
+    /// No other worker may get the job before this time.
     leased_until: Option<Instant>,
     may_be_done: bool,
     is_done: bool,
@@ -91,7 +91,7 @@ impl Jobs {
         let answer = ask(node, "POST", &path, &[], "").filter(|answer| answer.status == 200)?;
         let name = crate::node::text(&answer.json()["name"]);
         let wrong = self.of(&name, |job| {
-            // Who has it has it from some time between question and answer on.
+            // The lease starts at some point between the request and the response.
             let is_leased = job.leased_until.is_some_and(|until| Instant::now() < until) && !job.may_be_done;
             job.leased_until = Some(asked + LEASE);
             is_leased || job.is_done
@@ -124,7 +124,7 @@ fn no_job_is_lost_and_none_has_two_workers_while_nodes_come_and_go() {
             let added = ask(node, "PUT", &format!("/jobs/mail/{name}"), &[], "hello");
             jobs.of(&name, |job| job.is_added = added.is_some_and(|answer| answer.status == 204));
             if let Some(name) = jobs.claim(node) {
-                // Some workers die with their job.
+                // Some workers abandon their job, as if they had crashed.
                 if round % 5 > 0 {
                     jobs.done(node, &name);
                 }
@@ -163,7 +163,7 @@ fn a_limit_counts_what_it_has_allowed_while_nodes_come_and_go() {
     });
     assert_eq!(refused.load(Ordering::Relaxed), 0, "nobody has used up so many");
     assert!(allowed.load(Ordering::Relaxed) > 100);
-    // A limit of five is used up after five, whichever nodes are asked: unless the minute ends meanwhile.
+    // A limit of five admits five requests across all nodes. Retry, because the minute may roll over meanwhile.
     let limited = |user: &str| {
         let take = |round: usize| {
             std::thread::sleep(Duration::from_millis(100));
@@ -198,7 +198,7 @@ fn an_item_gains_a_field_and_loses_one_while_clients_go_on() {
                     if ended.load(Ordering::Relaxed) {
                         return;
                     }
-                    // A balancer asks nobody who is being replaced.
+                    // Skip the node that is being upgraded, as a load balancer would.
                     let number = (worker + round) % 3;
                     if number != away.load(Ordering::Relaxed) {
                         let (node, path) = (nodes[number as usize], format!("/visits/{worker}"));
@@ -240,7 +240,7 @@ fn an_item_gains_a_field_and_loses_one_while_clients_go_on() {
 }
 
 #[test]
-fn a_module_has_settings_metrics_commands_and_a_start_and_an_end() {
+fn a_module_has_settings_metrics_commands_and_start_and_stop_hooks() {
     let (program, directory) = (example("two_releases"), tempfile::tempdir().unwrap());
     let launch = Launch::new(directory.path()).by(&program);
     let node = launch.clone().set(&["module.visits.level=7"]).attempt().unwrap();

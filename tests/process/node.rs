@@ -1,4 +1,4 @@
-//! A node as a child process, and a way to ask it.
+//! Runs a node as a child process and sends HTTP requests to it.
 
 use serde_json::Value;
 use std::io::{Read, Write};
@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 /// Long enough for a loaded machine; a test that waits this long has failed.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
 
-/// The program under test, with nothing of this process's environment that could change its settings.
+/// The program under test, without inherited environment variables that could change its settings.
 pub(crate) fn program() -> Command {
     command_of(Path::new(env!("CARGO_BIN_EXE_ringwork")))
 }
@@ -25,7 +25,7 @@ fn command_of(program: &Path) -> Command {
     command
 }
 
-/// A node that runs; killed when dropped.
+/// A running node. Dropping it kills the process.
 pub(crate) struct RunningNode {
     child: Child,
     pub(crate) address: SocketAddr,
@@ -43,7 +43,7 @@ pub(crate) struct Launch {
     program: PathBuf,
     data: PathBuf,
     pub(crate) http: SocketAddr,
-    /// Several nodes run on one machine, so each listens for others where it finds room unless told otherwise.
+    /// The cluster address. Defaults to any free port, because several nodes run on one machine.
     pub(crate) cluster: SocketAddr,
     name: Option<String>,
     seeds: Vec<SocketAddr>,
@@ -55,7 +55,7 @@ pub(crate) struct Launch {
 }
 
 impl Launch {
-    /// Over `data`, on any free ports of this machine.
+    /// Uses `data` as the data directory, and free local ports.
     pub(crate) fn new(data: &Path) -> Self {
         Self {
             program: env!("CARGO_BIN_EXE_ringwork").into(),
@@ -76,7 +76,7 @@ impl Launch {
         Self { http, cluster, ..self }
     }
 
-    /// By another program than the one under test.
+    /// Runs `program` instead of the program under test.
     pub(crate) fn by(self, program: &Path) -> Self {
         Self { program: program.to_owned(), ..self }
     }
@@ -95,32 +95,32 @@ impl Launch {
         self
     }
 
-    /// With an empty store in place of one that is lost.
+    /// Passes `--rebuild`, which replaces a lost store with an empty one.
     pub(crate) fn rebuilding(self) -> Self {
         Self { rebuild: true, ..self }
     }
 
-    /// With this environment variable.
+    /// Sets an environment variable.
     pub(crate) fn variable(self, name: &'static str, value: &'static str) -> Self {
         Self { variable: Some((name, value)), ..self }
     }
 
-    /// The same over another directory.
+    /// Uses another data directory.
     pub(crate) fn over(self, data: &Path) -> Self {
         Self { data: data.to_owned(), ..self }
     }
 
-    /// Where it keeps its data.
+    /// The data directory.
     pub(crate) fn data(&self) -> &Path {
         &self.data
     }
 
-    /// In a network namespace of that name.
+    /// Runs the node in the given network namespace.
     pub(crate) fn inside(self, namespace: &str) -> Self {
         Self { namespace: Some(namespace.to_owned()), ..self }
     }
 
-    /// On a system that allows it so many open files.
+    /// Limits the node to `count` open files.
     pub(crate) fn with_open_files(self, count: u32) -> Self {
         Self { open_files: Some(count), ..self }
     }
@@ -156,7 +156,7 @@ impl Launch {
         command
     }
 
-    /// Starts it and waits for nothing. What it logs goes behind what it has logged before.
+    /// Starts the node without waiting for it. Its output is appended to its log file.
     pub(crate) fn spawn(&self) -> RunningNode {
         let errors = std::fs::File::options().create(true).append(true).open(self.log()).unwrap();
         self.spawn_with(errors)
@@ -172,7 +172,7 @@ impl Launch {
         self.data.with_extension(format!("{}.log", self.http.port()))
     }
 
-    /// A node that serves, or the exit code and last words of one that did not come up.
+    /// Starts the node and waits until it is ready. Returns its exit code and log if it exits instead.
     pub(crate) fn attempt(&self) -> Result<RunningNode, (Option<i32>, String)> {
         let mut node = self.spawn();
         match node.wait_until_answers("/health/ready") {
@@ -191,7 +191,7 @@ impl RunningNode {
         }
     }
 
-    /// Waits until 200 is answered there; the exit code of a node that ends instead.
+    /// Waits until `path` returns 200. Returns the exit code if the node exits first.
     pub(crate) fn wait_until_answers(&mut self, path: &str) -> Option<Option<i32>> {
         let begun = Instant::now();
         while ask(self.address, "GET", path, &[], "").is_none_or(|answer| answer.status != 200) {
@@ -204,7 +204,7 @@ impl RunningNode {
         None
     }
 
-    /// Tries to start a node that must not start: its exit code and what it said.
+    /// Starts a node that is expected to fail. Returns its exit code and log.
     pub(crate) fn refused(data: &Path, settings: &[&str]) -> (Option<i32>, String) {
         match Launch::new(data).set(settings).attempt() {
             Ok(node) => panic!("a node that must not start has started: {}", node.log()),
@@ -220,17 +220,17 @@ impl RunningNode {
         format!("http://{}", self.address)
     }
 
-    /// What it has in memory, as the system counts it.
+    /// The current resident set size.
     pub(crate) fn resident_mib(&self) -> u64 {
         self.memory_mib("VmRSS:")
     }
 
-    /// The most that it ever had in memory.
+    /// The peak resident set size.
     pub(crate) fn most_resident_mib(&self) -> u64 {
         self.memory_mib("VmHWM:")
     }
 
-    /// From now on the most that it has is asked for.
+    /// Resets the peak resident set size.
     pub(crate) fn forget_most_resident(&self) {
         std::fs::write(format!("/proc/{}/clear_refs", self.child.id()), "5").unwrap();
     }
@@ -255,17 +255,17 @@ impl RunningNode {
         assert!(sent.success());
     }
 
-    /// Waits for the end.
+    /// Waits for the process to exit.
     pub(crate) fn wait(&mut self) -> Option<ExitStatus> {
         self.wait_within(PATIENCE)
     }
 
-    /// Waits for the end that long at most.
+    /// Waits for the process to exit, with the given timeout.
     pub(crate) fn wait_within(&mut self, patience: Duration) -> Option<ExitStatus> {
         wait_for_end(&mut self.child, patience)
     }
 
-    /// Ends it in peace.
+    /// Stops the node gracefully.
     pub(crate) fn stop(mut self) {
         self.signal("TERM");
         let status = self.wait().expect("the node does not stop");
@@ -276,7 +276,7 @@ impl RunningNode {
         ask(self.address, method, path, &[], body).expect("the node does not answer")
     }
 
-    /// Every message of a user: (id, text), by pages.
+    /// Reads all pages of a user's messages as (id, text).
     pub(crate) fn log_of(&self, user: &str) -> Vec<(String, String)> {
         let (mut all, mut after) = (Vec::new(), String::new());
         loop {
@@ -321,7 +321,7 @@ pub(crate) fn text(value: &Value) -> String {
     value.as_str().unwrap_or_default().to_owned()
 }
 
-/// What a node answered.
+/// An HTTP response from a node.
 #[derive(Debug)]
 pub(crate) struct Answer {
     pub(crate) status: u16,
@@ -335,17 +335,17 @@ impl Answer {
     }
 }
 
-/// Waits for a condition, and says how long that took.
+/// Waits for a condition and returns the elapsed time. Panics on timeout.
 pub(crate) fn wait_until(what: &str, holds: impl FnMut() -> bool) -> Duration {
     waited_for(holds).unwrap_or_else(|patience| panic!("not within {patience:?}: {what}"))
 }
 
-/// Waits for a condition, and says how long that took; an error is how long it was waited for in vain.
+/// Waits for a condition and returns the elapsed time. On timeout, the error is the time waited.
 pub(crate) fn waited_for(holds: impl FnMut() -> bool) -> Result<Duration, Duration> {
     waited_for_within(PATIENCE, holds)
 }
 
-/// As [`waited_for`], with a patience of one's own.
+/// Like [`waited_for`], with a custom timeout.
 pub(crate) fn waited_for_within(
     patience: Duration,
     holds: impl FnMut() -> bool,
@@ -353,7 +353,7 @@ pub(crate) fn waited_for_within(
     waited_for_at(Duration::from_millis(20), patience, holds)
 }
 
-/// As [`waited_for_within`], looking so often.
+/// Like [`waited_for_within`], with a custom polling interval.
 pub(crate) fn waited_for_at(
     every: Duration,
     patience: Duration,
@@ -369,7 +369,7 @@ pub(crate) fn waited_for_at(
     Ok(begun.elapsed())
 }
 
-/// One request over a connection of its own; none when there was no whole answer.
+/// Sends one request on a new connection. Returns `None` if no complete response arrives.
 pub(crate) fn ask(
     address: SocketAddr,
     method: &str,

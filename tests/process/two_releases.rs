@@ -1,5 +1,5 @@
-//! A program in two releases, for the test of a rolling upgrade: in the later one an item has a field more, and lacks
-//! one of the earlier one. `RELEASE=2` starts the later one.
+//! Two releases of one program, for the rolling upgrade test. The later release adds one field to the item and removes
+//! another. `RELEASE=2` selects it.
 
 use actix_web::{HttpResponse, web};
 use ringwork::core::prelude::*;
@@ -29,7 +29,7 @@ struct Later {
 #[derive(Serialize, Deserialize)]
 struct Visit {
     text: String,
-    /// Tells visits apart, so that one that is counted by two replicas counts once.
+    /// Identifies the visit, so that it counts once even if two replicas record it.
     number: u64,
 }
 
@@ -92,11 +92,11 @@ where
     Ok(item.map_or_else(|| HttpResponse::NotFound().finish(), |item| M::shown(&item)))
 }
 
-/// The section `[module.visits]` of the node's file.
+/// The `[module.visits]` section of the configuration file.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct VisitSettings {
-    /// What the metric shows.
+    /// The value of the `visits_level` metric.
     #[serde(default)]
     level: f64,
 }

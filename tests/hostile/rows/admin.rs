@@ -1,5 +1,5 @@
-//! Wrong requests to the admin routes: parameters, bodies, and who may send what changes something. The node is
-//! the only member of its cluster, so that nothing here finds anything to do.
+//! Invalid requests to the admin routes: parameters, bodies, and the origin of modifying requests. The node is the only
+//! member of its cluster, so no request has anything to act on.
 
 use super::{Expected, Problem, Row, Status, ended, row};
 use crate::client::{JSON, chunked, request};
@@ -19,7 +19,7 @@ fn post(verb: &str, body: &[u8], expected: Expected) -> Row {
     row(named("POST", &path, body), request("POST", &path, headers, body), expected)
 }
 
-/// What only looks.
+/// Read-only routes.
 pub(super) fn reading() -> Vec<Row> {
     let unknown = |word| Problem(400, "unknown-parameter", word);
     let value = |word| Problem(400, "bad-parameter", word);
@@ -74,7 +74,7 @@ pub(super) fn reading() -> Vec<Row> {
     rows
 }
 
-/// What would change something.
+/// Routes that change the cluster.
 pub(super) fn changing() -> Vec<Row> {
     let wrong = |word| Problem(400, "bad-body", word);
     let too_large = || Problem(413, "too-large", "65536");
@@ -168,7 +168,7 @@ pub(super) fn changing() -> Vec<Row> {
     rows
 }
 
-/// What would change transfers. The node holds all 60 partitions.
+/// Routes that control transfers. The node holds all 60 partitions.
 pub(super) fn transfers() -> Vec<Row> {
     let wrong = |word| Problem(400, "bad-body", word);
     let limit = |word| Problem(400, "bad-limit", word);
@@ -236,7 +236,7 @@ pub(super) fn transfers() -> Vec<Row> {
     rows
 }
 
-/// A browser that a page of somebody else's makes send.
+/// Cross-origin requests from a browser.
 pub(super) fn origins() -> Vec<Row> {
     let foreign = || Problem(403, "foreign-origin", "nothing was changed");
     let sent = |headers: &[(&str, &str)]| request("POST", "/admin/cluster/clear", headers, b"");

@@ -1,4 +1,4 @@
-//! Wrong bodies of a send: too long, cut off, of another type, and JSON that is none.
+//! Invalid bodies of a send: too long, truncated, of the wrong content type, or malformed JSON.
 
 use super::{Expected, Problem, Row, Sent, ended, row};
 use crate::client::{JSON, chunked, message, request};
@@ -18,7 +18,7 @@ fn in_chunks(chunks: Vec<u8>) -> Vec<u8> {
     [post(&[JSON, ("Transfer-Encoding", "chunked")], b""), chunks].concat()
 }
 
-/// How long a text may be.
+/// Limits on the length of a text.
 pub(super) fn texts() -> Vec<Row> {
     let escaped = |count| format!("{{\"text\": \"{}\"}}", "\\u0001".repeat(count)).into_bytes();
     let cases = [
@@ -37,7 +37,7 @@ pub(super) fn texts() -> Vec<Row> {
     cases.into_iter().map(|(name, body, expected)| row(name, post(&[JSON], &body), expected)).collect()
 }
 
-/// How long a body may be, and how it is announced.
+/// Limits on the length of a body, and the headers that describe it.
 pub(super) fn lengths() -> Vec<Row> {
     let padded = |bytes: usize| {
         let mut body = message("hello");
@@ -100,7 +100,7 @@ pub(super) fn lengths() -> Vec<Row> {
     ]
 }
 
-/// What is no message.
+/// Bodies that are not a valid JSON message, and some unusual ones that are.
 pub(super) fn json() -> Vec<Row> {
     let deep = |open: &str| open.repeat(10_000);
     let cases: Vec<(&str, Vec<u8>, &'static str)> = vec![

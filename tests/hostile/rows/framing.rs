@@ -1,11 +1,11 @@
-//! Wrong routes, and bytes that are no HTTP/1.1 or mean to be two requests at once.
+//! Unknown routes, malformed HTTP/1.1, and request smuggling.
 
 use super::{Head, NotHttp, Problem, Row, Sent, Unreadable, ended, row};
 use crate::client::{JSON, chunked, message, request};
 
 const LOG: &str = "/chat/users/ann/messages";
 
-/// Paths and methods that are not there.
+/// Unknown paths and unsupported methods.
 pub(super) fn routes() -> Vec<Row> {
     let nowhere = |word| Problem(404, "no-such-route", word);
     let method = |word| Problem(405, "method-not-allowed", word);
@@ -87,7 +87,7 @@ pub(super) fn routes() -> Vec<Row> {
     rows
 }
 
-/// Heads that are none.
+/// Malformed request heads.
 pub(super) fn heads() -> Vec<Row> {
     let with = |head: &[u8]| [b"POST ".to_vec(), LOG.into(), head.to_vec()].concat();
     let sent = |head: &str| {
@@ -138,7 +138,7 @@ pub(super) fn heads() -> Vec<Row> {
     cases.into_iter().map(|(name, bytes)| ended(name, bytes, expected(name))).collect()
 }
 
-/// One request to whom, in another reading, is two. The second would write to user `smuggled`.
+/// Ambiguous requests that could be parsed as two. The second would write to user `smuggled`.
 pub(super) fn smuggling() -> Vec<Row> {
     let inner = request("POST", "/chat/users/smuggled/messages", &[JSON], &message("smuggled"));
     let outer = |version: &str, head: &str, body: &[u8]| {

@@ -1,5 +1,5 @@
-//! Wrong requests to Riak's routes: names, headers, contexts, quorums, bodies and properties that cannot be, and some
-//! that look as if they could not. Riak's clients expect refusals as text.
+//! Requests to Riak's routes with invalid names, headers, contexts, quorums, bodies and properties, and some that only
+//! look invalid. Riak's clients expect errors as text.
 
 use super::{Expected, Head, NotHttp, Refused, Row, Status, ended, row};
 use crate::client::{chunked, request};
@@ -81,7 +81,7 @@ pub(super) fn names() -> Vec<Row> {
     rows
 }
 
-/// What describes a value, and conditions.
+/// Metadata headers and conditional headers.
 pub(super) fn headers() -> Vec<Row> {
     let text = |of: &str| of.repeat(1001);
     let (links, terms) = (text("</buckets/b/keys/k>; riaktag=\"t\", "), text("1, ") + "1");
@@ -241,7 +241,7 @@ pub(super) fn headers() -> Vec<Row> {
     rows
 }
 
-/// What stands behind the question mark.
+/// Query parameters.
 pub(super) fn queries() -> Vec<Row> {
     let words = || Refused(400, "'one', 'quorum' or 'all'");
     let invalid = || Refused(400, "values invalid for bucket n value of 3");

@@ -1,11 +1,11 @@
-//! Wrong names: of users, of senders, of messages (idempotency keys).
+//! Invalid user names, sender names and idempotency keys.
 
 use super::{Expected, Given, NotHttp, Problem, Row, Sent, keyed, row, ulid, uuid_v7};
 use crate::client::{JSON, message, request, send};
 use ringwork::chat::MessageId;
 use serde_json::json;
 
-/// What is refused in the path, and what is nothing but a strange name.
+/// User names in the path: invalid ones, and unusual but valid ones.
 pub(super) fn users() -> Vec<Row> {
     let user = |name: &str| Problem(400, "bad-user", if name == "empty" { "empty" } else { "control" });
     let path = |word| Problem(400, "bad-path", word);
@@ -62,7 +62,7 @@ fn escaped_route() -> Vec<u8> {
     request("POST", "/%63hat/users/ann/m%65ssages", &[JSON], &message("hello"))
 }
 
-/// What may stand in `from`.
+/// Values of `from`.
 pub(super) fn senders() -> Vec<Row> {
     let wrong = |word| Problem(400, "bad-from", word);
     let cases = [

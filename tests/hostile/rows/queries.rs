@@ -1,4 +1,4 @@
-//! Wrong queries: parameters, quorums, places in a log.
+//! Invalid queries: parameters, quorums and log positions.
 
 use super::{Expected, Given, NotHttp, Problem, Row, Sent, Status, row};
 use crate::client::{JSON, message, request};
@@ -20,7 +20,7 @@ fn queried(method: &str, path: &str, cases: Vec<(String, Expected)>) -> Vec<Row>
     cases.into_iter().map(of).collect()
 }
 
-/// What is no parameter, and no number.
+/// Unknown or malformed parameters, and invalid numbers.
 pub(super) fn parameters() -> Vec<Row> {
     let unknown = |word| Problem(400, "unknown-parameter", word);
     let value = |word| Problem(400, "bad-parameter", word);
@@ -119,7 +119,7 @@ pub(super) fn quorums() -> Vec<Row> {
     rows
 }
 
-/// The character at a place of a text replaced by another one of its alphabet.
+/// Replaces the character at index `at` with another one from the same alphabet.
 fn flipped(text: &str, at: usize) -> String {
     let other = if text.as_bytes()[at] == b'B' { "C" } else { "B" };
     format!("{}{other}{}", &text[..at], &text[at + 1..])
@@ -163,7 +163,7 @@ pub(super) fn places(given: &Given) -> Vec<Row> {
     rows
 }
 
-/// What is to be deleted.
+/// The parameters of a delete.
 pub(super) fn deletes(given: &Given) -> Vec<Row> {
     let wrong = |word| Problem(400, "bad-position", word);
     let far = MessageId::at_ms(given.now_ms + 10 * 60_000);
@@ -189,7 +189,7 @@ pub(super) fn deletes(given: &Given) -> Vec<Row> {
     queried("DELETE", "/chat/users/deletes/messages", cases)
 }
 
-/// Streams that do not begin.
+/// Stream requests that are rejected.
 pub(super) fn streams() -> Vec<Row> {
     let path = "/chat/users/streams/stream";
     let wrong = |word| Problem(400, "bad-position", word);

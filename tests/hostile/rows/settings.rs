@@ -1,4 +1,4 @@
-//! Wrong requests to the routes of settings that can be changed while nodes run.
+//! Invalid requests to the routes for run-time settings.
 
 use super::{Expected, Problem, Row, Status, row};
 use crate::client::{JSON, request};
@@ -11,7 +11,7 @@ fn sent(method: &str, path: &str, body: &[u8], expected: Expected) -> Row {
     row(name, request(method, &path, headers, body), expected)
 }
 
-/// Reading, setting, and taking back what cannot be. What is set in the end is what was.
+/// Invalid requests to get, set and unset a setting. The last rows restore the original value.
 pub(super) fn settings() -> Vec<Row> {
     let wrong = |word| Problem(400, "bad-body", word);
     let bad = |word| Problem(400, "bad-setting", word);

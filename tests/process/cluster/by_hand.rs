@@ -1,5 +1,5 @@
-//! The first cluster by the command line alone, as docs/cluster.md says, with every wrong step on the way: each is
-//! refused in one line that says what to do, and changes nothing.
+//! Builds a first cluster with the command line only, following docs/cluster.md, and tries the wrong steps on the way.
+//! Each must fail with a one-line error that says what to do, and must change nothing.
 
 use super::harness::{Cluster, take_turn};
 use crate::node::{Launch, RunningNode, wait_until};
@@ -8,27 +8,27 @@ use std::collections::BTreeSet;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::path::Path;
 
-/// Below the ports that the system gives to connections.
+/// Below the ephemeral port range.
 const PORTS: std::ops::Range<u32> = 30_000..32_000;
 
-/// Two neighbouring ports, for HTTP and for the cluster, that are free on six loopback addresses; others in each
-/// process.
+/// Finds two adjacent ports, for HTTP and for the cluster, that are free on six loopback addresses. Each process starts
+/// its search at a different port.
 fn two_free_ports() -> u16 {
     let is_free = |host, port| TcpListener::bind((Ipv4Addr::new(127, 0, 0, host), port)).is_ok();
-    let places = PORTS.len() as u32 / 2;
-    (0..places)
-        .map(|step| PORTS.start + 2 * ((std::process::id() * 7 + step) % places))
+    let pairs = PORTS.len() as u32 / 2;
+    (0..pairs)
+        .map(|step| PORTS.start + 2 * ((std::process::id() * 7 + step) % pairs))
         .map(|port| u16::try_from(port).unwrap())
         .find(|port| (1..=6).all(|host| is_free(host, *port) && is_free(host, *port + 1)))
         .expect("no free ports")
 }
 
-/// The addresses of three nodes and of some that do everything wrong.
-struct Places {
+/// The addresses of the three members and of the misconfigured nodes.
+struct Addresses {
     port: u16,
 }
 
-impl Places {
+impl Addresses {
     fn http(&self, host: u8) -> SocketAddr {
         SocketAddr::from(([127, 0, 0, host], self.port))
     }
@@ -43,7 +43,7 @@ impl Places {
     }
 }
 
-/// Runs a command that is to succeed: what it says.
+/// Runs a command that must succeed and returns its output.
 fn run(node: &RunningNode, arguments: &[&str]) -> String {
     let output = node.run(arguments);
     let complaint = String::from_utf8_lossy(&output.stderr);
@@ -60,7 +60,7 @@ fn status(node: &RunningNode) -> Value {
     run_json(node, &["cluster", "status"])
 }
 
-/// The cluster as a node tells it, without what nobody decides: who is seen by whom, and who has heard what.
+/// A node's cluster status without the fields that depend on failure detection and gossip progress.
 fn decided(node: &RunningNode) -> Value {
     let mut status = status(node);
     let whole = status.as_object_mut().unwrap();
@@ -74,8 +74,7 @@ fn decided(node: &RunningNode) -> Value {
     status
 }
 
-/// Runs a command that is to be refused, with words of the reason and of the way out, and looks that nobody's state
-/// has changed by it.
+/// Runs a command that must fail with an error that contains `words`, and checks that no node's state has changed.
 fn refused(asked: &RunningNode, arguments: &[&str], words: &[&str], watched: &[&RunningNode]) {
     let all: Vec<&RunningNode> = watched.iter().copied().chain([asked]).collect();
     let before: Vec<Value> = all.iter().map(|node| decided(node)).collect();
@@ -92,7 +91,7 @@ fn refused(asked: &RunningNode, arguments: &[&str], words: &[&str], watched: &[&
     assert_eq!(before, after, "{arguments:?} changed something");
 }
 
-/// A node that must not come up with these seeds: it ends by itself with code 1 and a word why.
+/// Asserts that a node with these seeds exits with code 1 and logs the reason.
 fn does_not_start(launch: &Launch, words: &[&str], watched: &RunningNode) {
     let before = decided(watched);
     let mut node = launch.spawn();
@@ -106,7 +105,7 @@ fn does_not_start(launch: &Launch, words: &[&str], watched: &RunningNode) {
     assert_eq!(decided(watched), before);
 }
 
-/// Waits until all have heard of everything: what is decided travels by gossip.
+/// Waits until gossip has brought all nodes to the same cluster state.
 fn wait_alike(nodes: &[&RunningNode]) {
     wait_until("all members know the same", || {
         let views = nodes.iter().map(|node| {
@@ -135,9 +134,9 @@ fn start_all<const COUNT: usize>(launches: [&Launch; COUNT]) -> [RunningNode; CO
 fn three_nodes_by_hand_become_one_cluster_and_wrong_steps_change_nothing() {
     let _turn = take_turn();
     let directory = tempfile::tempdir().unwrap();
-    let places = Places { port: two_free_ports() };
-    let launch = |host| places.launch(directory.path(), host);
-    let seed = places.cluster(1);
+    let addresses = Addresses { port: two_free_ports() };
+    let launch = |host| addresses.launch(directory.path(), host);
+    let seed = addresses.cluster(1);
     let wrong = [
         (launch(4), &["holds data", "empty data directory"][..]),
         (launch(5).set(&["cluster.ring_size=128"]), &["60", "128", "cluster.ring_size=60"]),
@@ -149,7 +148,7 @@ fn three_nodes_by_hand_become_one_cluster_and_wrong_steps_change_nothing() {
     refused(&n1, &["cluster", "plan"], &["nothing is staged", "ringwork cluster"], &[]);
     refused(&n1, &["cluster", "commit"], &["ringwork cluster"], &[]);
     refused(&n1, &["cluster", "leave", "n9"], &["n9", "n1"], &[]);
-    wrong_seeds(&places, &alone, &n1);
+    wrong_seeds(&addresses, &alone, &n1);
     run(&alone, &["chat", "send", "ann", "a message of another cluster"]);
     for ((launch, words), node) in wrong.into_iter().zip([alone, size, name]) {
         refused(&node, &["cluster", "join", &seed.to_string()], words, &[&n1]);
@@ -188,13 +187,13 @@ fn three_nodes_by_hand_become_one_cluster_and_wrong_steps_change_nothing() {
     }
 }
 
-/// A node that is by itself and asks at wrong places.
-fn wrong_seeds(places: &Places, alone: &RunningNode, n1: &RunningNode) {
-    let nothing = places.cluster(3).to_string();
+/// Makes a standalone node try to join through wrong addresses.
+fn wrong_seeds(addresses: &Addresses, alone: &RunningNode, n1: &RunningNode) {
+    let nothing = addresses.cluster(3).to_string();
     refused(alone, &["cluster", "join", &nothing], &[&nothing, "its cluster address"], &[n1]);
-    let http = places.http(1).to_string();
+    let http = addresses.http(1).to_string();
     refused(alone, &["cluster", "join", &http], &[&http, "cluster"], &[n1]);
-    let itself = places.cluster(4).to_string();
+    let itself = addresses.cluster(4).to_string();
     refused(alone, &["cluster", "join", &itself], &["itself", "another"], &[n1]);
 }
 
@@ -221,16 +220,17 @@ fn everyone_serves_everything(nodes: &[&RunningNode]) {
     }
 }
 
-/// Wrong seeds of a node that is started with them: it goes on asking, serves nobody meanwhile, and says why.
+/// A node started with an unreachable seed keeps retrying, is not ready meanwhile, and logs the reason.
 #[test]
 fn a_node_whose_seed_does_not_answer_says_so_and_joins_when_it_does() {
     let _turn = take_turn();
     let directory = tempfile::tempdir().unwrap();
     let launch = |name: &str| Launch::new(&directory.path().join(name)).named(name);
-    let places = Places { port: two_free_ports() };
-    let seed = launch("first").at(places.http(1), places.cluster(1));
-    let second = start(&launch("second").at(places.http(2), places.cluster(2)).join(places.cluster(1)));
-    wait_until("it says whom it cannot reach", || second.log().contains(&places.cluster(1).to_string()));
+    let addresses = Addresses { port: two_free_ports() };
+    let seed = launch("first").at(addresses.http(1), addresses.cluster(1));
+    let second =
+        start(&launch("second").at(addresses.http(2), addresses.cluster(2)).join(addresses.cluster(1)));
+    wait_until("it says whom it cannot reach", || second.log().contains(&addresses.cluster(1).to_string()));
     let refused = second.ask("GET", "/health/ready", "");
     assert_eq!(refused.status, 503, "{}", refused.body);
     let first = start(&seed);
@@ -241,13 +241,13 @@ fn a_node_whose_seed_does_not_answer_says_so_and_joins_when_it_does() {
     first.stop();
 }
 
-/// Members hear of a new one a moment after each other, which is as it should be.
+/// Members learn of a new node at slightly different times. That is normal and must not cause warnings.
 #[test]
-fn a_join_that_takes_its_course_logs_no_warning() {
+fn a_normal_join_logs_no_warning() {
     let cluster = Cluster::start(3, &["log.format=pretty"]);
     for number in cluster.running() {
         let log = cluster.node(number).log();
-        // A busy machine makes nodes late, and may allow few open files; neither has to do with joining.
+        // A busy machine delays nodes and may have a low open-file limit. Neither warning is related to joining.
         let of_machine = ["is suspect", "open files"];
         let mut lines = log.lines().filter(|line| !of_machine.iter().any(|words| line.contains(words)));
         let loud = lines.find(|line| line.contains(" WARN ") || line.contains(" ERROR "));

@@ -1,4 +1,4 @@
-//! Changes of a cluster that runs: it grows, members get locations, leave, are marked down and come back.
+//! Changes to a running cluster: members join, get locations, leave, are marked down and return.
 
 use super::harness::Cluster;
 use crate::node::wait_until;
@@ -27,7 +27,7 @@ fn an_empty_cluster_grows_at_once_gets_locations_and_lets_a_member_go() {
 
     for (number, location) in ["rack 1", "rack 2", "rack 3"].into_iter().enumerate() {
         let body = format!(r#"{{"location": "{location}", "node": "n{}"}}"#, number + 1);
-        // Staged through another node than the one it is about.
+        // Stage the change through a node other than the one it affects.
         done(&cluster, (number + 1) % 3, "location", &body);
         assert_ne!(cluster.seen(0, number, "location"), location, "staged only");
     }
@@ -54,7 +54,7 @@ fn an_empty_cluster_grows_at_once_gets_locations_and_lets_a_member_go() {
     for by in 0..2 {
         assert_eq!(shares(&cluster, by), [30, 30], "what n3 had is theirs");
     }
-    // Its directory is that of a removed node for good: it does not serve a view of its own.
+    // The directory permanently records the removal, so a restart must not serve as a separate cluster.
     let mut again = cluster.launches[2].spawn();
     let ended = again.wait().and_then(|status| status.code());
     assert!(ended.is_some(), "a removed node runs on: {}", again.log());
@@ -67,7 +67,7 @@ fn a_killed_member_that_was_marked_down_comes_back_as_a_member() {
     let mut cluster = Cluster::start(3, &["cluster.ring_size=16"]);
     cluster.kill(2);
     let early = cluster.ask(0, "POST", "/admin/cluster/down", r#"{"node": "n3"}"#);
-    // Refused until it is seen as down, at which any moment may be.
+    // The request is refused until the node is detected as down, which can happen at any moment.
     assert!(early.status == 200 || early.json()["code"] == "node-is-up", "{}", early.body);
     cluster.wait_seen(2, "down");
     let marked = done(&cluster, 1, "down", r#"{"node": "n3"}"#);
@@ -76,7 +76,7 @@ fn a_killed_member_that_was_marked_down_comes_back_as_a_member() {
         wait_until("all know the mark", || cluster.seen(by, 2, "status") == "down");
         wait_until("nobody waits for it", || cluster.members(by)["ring_ready"] == true);
     }
-    // Changes go on without it.
+    // Cluster changes proceed without the down node.
     done(&cluster, 0, "location", r#"{"location": "rack 1", "node": "n1"}"#);
     done(&cluster, 0, "plan", "");
     done(&cluster, 0, "commit", "");

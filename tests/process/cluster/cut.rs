@@ -1,5 +1,5 @@
-//! A node that is cut off from the others: both sides serve, and when the cut is healed there is one cluster with
-//! everything that either side has promised.
+//! Network partitions: both sides keep serving, and after healing there is one cluster with all writes that either side
+//! acknowledged.
 
 use super::harness::{Cluster, send, take_turn, texts};
 use super::namespaces::Namespaces;
@@ -13,7 +13,7 @@ fn user(number: usize) -> String {
     format!("user-{number}")
 }
 
-/// Sends one message to every user; each must be taken, and the answer have that word.
+/// Sends one message to every user. Each must be accepted, with the expected `alone` flag in the response.
 fn send_to_all(node: SocketAddr, what: &str, alone: bool, sent: &mut [BTreeSet<String>]) {
     for (number, texts) in sent.iter_mut().enumerate() {
         let text = format!("{what} {number}");
@@ -24,7 +24,7 @@ fn send_to_all(node: SocketAddr, what: &str, alone: bool, sent: &mut [BTreeSet<S
     }
 }
 
-/// Whether a node shows just what was sent to everybody.
+/// Whether a node returns exactly the sent messages for every user.
 fn shows_all(node: SocketAddr, query: &str, sent: &[BTreeSet<String>]) -> bool {
     sent.iter().enumerate().all(|(number, expected)| {
         let found = texts(node, &user(number), query).unwrap_or_default();
@@ -34,8 +34,8 @@ fn shows_all(node: SocketAddr, query: &str, sent: &[BTreeSet<String>]) -> bool {
     })
 }
 
-/// Whether a node says of its reads that they are complete; each that is shows just what was sent. Before, the node may
-/// not even know who has what.
+/// Whether a node reports all its reads as complete. Asserts that each complete read returns exactly the sent messages.
+/// Until then the node may not know which nodes have which data.
 fn complete_reads_show_all(node: SocketAddr, sent: &[BTreeSet<String>]) -> bool {
     sent.iter().enumerate().all(|(number, expected)| {
         let path = format!("/chat/users/{}/messages?limit=1000&r=2", user(number));
@@ -58,7 +58,7 @@ fn repairs(cluster: &Cluster) -> u64 {
     (0..3).map(|number| count(number)["counters"]["read_repairs"].as_u64().unwrap()).sum()
 }
 
-/// Nodes with networks that can be cut. `None` where that is not possible.
+/// Starts a cluster in network namespaces. Returns `None` if this machine cannot create them.
 fn in_namespaces(count: u8) -> Option<(Namespaces, Cluster)> {
     let turn = take_turn();
     let namespaces = match Namespaces::create(count) {
@@ -92,7 +92,7 @@ fn requests_that_are_under_way_when_the_network_is_cut_are_served_by_who_is_left
     let node = SocketAddr::new(namespaces.reached_at(3), 8098);
     assert_eq!(ask(node, "PUT", "/buckets/b/keys/before", &[], "here").unwrap().status, 204);
     namespaces.cut_off(3);
-    // Nobody has noticed the cut yet. Each request needs two replicas, and this node has one.
+    // No node has detected the cut yet. Each request needs two replicas, and this node has one.
     serves_everything(node, 8);
     namespaces.heal(3);
     cluster.wait_whole();
@@ -191,12 +191,12 @@ fn a_node_cut_off_serves_as_the_others_do_and_healed_all_have_everything() {
         wait_until("reads are complete, and show everything", || {
             complete_reads_show_all(node(number), &sent)
         });
-        // Two replicas make a complete read; the third may be behind a connection that TCP has not tried again yet.
+        // Two replicas suffice for a complete read. The connection to the third may still wait for a TCP retry.
         let after =
             wait_until("reads of all replicas show everything", || shows_all(node(number), "&r=all", &sent));
         println!("n{}: reads of all replicas after {after:.1?} more", number + 1);
     }
-    // Repairs are sent and not waited for: when a whole round of reads finds nothing to repair, they have arrived.
+    // Read repair is asynchronous. It is finished when a full round of reads triggers no more repairs.
     wait_until("reads find nothing to repair any more", || {
         let before = repairs(&cluster);
         assert!((0..3).all(|number| shows_all(node(number), "&r=all", &sent)));
@@ -208,7 +208,7 @@ fn a_node_cut_off_serves_as_the_others_do_and_healed_all_have_everything() {
     alone_has_everything(&mut cluster, 1, &[0], &sent);
 }
 
-/// One node's own log, seen by asking it when nobody else is there.
+/// Checks one node's own data by reading from it while all other nodes are down.
 fn alone_has_everything(cluster: &mut Cluster, number: usize, others: &[usize], sent: &[BTreeSet<String>]) {
     if !cluster.running().contains(&number) {
         cluster.spawn_again(number);

@@ -1,4 +1,4 @@
-//! One of five dies or stops under load: the others serve on, and nothing that was promised is missed by anybody.
+//! One of five nodes is killed or paused under load. The others keep serving, and no read misses an acknowledged write.
 
 use super::harness::{Cluster, send};
 use super::load::{Acknowledged, Load, check_all_there};
@@ -7,11 +7,11 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
-/// The aim is 6 s at the 99th percentile; twice that leaves room for a machine that does other things too.
+/// The target is 6 s at the 99th percentile. Twice that allows for a busy machine.
 const DETECTED_WITHIN: Duration = Duration::from_secs(12);
 const LAST: usize = 4;
 
-/// How long each of the four needs to see the last as down.
+/// Measures how long each of the other four nodes takes to detect the last one as down.
 fn detection(cluster: &Cluster) -> Vec<Duration> {
     let begun = Instant::now();
     let mut seen = BTreeMap::new();
@@ -47,7 +47,7 @@ fn lose_the_last(cluster: &mut Cluster, what: &str, lose: impl FnOnce(&mut Clust
     load
 }
 
-/// Sends to many users, each with as many copies as there can be, all of them on different nodes.
+/// Sends to many users with `w=3`, and checks that the three copies are on different nodes.
 fn send_with_all_copies(cluster: &Cluster, what: &str) -> Vec<Acknowledged> {
     let number_of_users = 120;
     (0..number_of_users)
@@ -71,7 +71,7 @@ fn four_of_five_serve_on_when_one_is_killed_and_when_one_is_stopped() {
     check_all_there(&[cluster.address(0), cluster.address(3)], &killed.acknowledged());
     let copied = send_with_all_copies(&cluster, "copied");
     cluster.start_again(LAST);
-    // The one that was away must not pass off what it missed as never written.
+    // The restarted node must not report the writes that it missed as absent.
     let back = Load::run(&everybody(&cluster), "back", |load| {
         cluster.wait_whole();
         load.go_on_for(Duration::from_secs(3));
@@ -92,10 +92,10 @@ fn four_of_five_serve_on_when_one_is_killed_and_when_one_is_stopped() {
     check_all_there(&everybody(&cluster), &killed.acknowledged());
 }
 
-/// Where two of a key's three holders are dead its acknowledged copies lie with stand-ins. Back again, these two would
-/// be enough to say "not found" at r = 2, and must not.
+/// While two of a key's three primaries are down, fallbacks store their copies. After a restart those two would satisfy
+/// r = 2, but they must not answer "not found".
 #[test]
-fn what_stand_ins_took_for_two_dead_nodes_is_seen_at_once_when_these_are_back() {
+fn writes_to_fallbacks_are_visible_as_soon_as_two_dead_primaries_return() {
     let mut cluster = Cluster::start(5, &[]);
     let before = send_with_all_copies(&cluster, "before");
     for number in [LAST - 1, LAST] {
@@ -109,7 +109,7 @@ fn what_stand_ins_took_for_two_dead_nodes_is_seen_at_once_when_these_are_back() 
     for number in [LAST - 1, LAST] {
         cluster.start_again(number);
     }
-    // First these two: reads at the others would mend them.
+    // Read from these two first, because reads at the other nodes would repair them.
     check_all_there(&[cluster.address(LAST - 1), cluster.address(LAST)], &meanwhile);
     check_all_there(&everybody(&cluster), &meanwhile);
     cluster.wait_whole();

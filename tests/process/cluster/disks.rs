@@ -1,4 +1,4 @@
-//! What lies on the disks of nodes that have stopped: whose it is, and whether replicas are the same.
+//! Inspects the stores of stopped nodes: checks that data is on its owner and that replicas are equal.
 
 use super::harness::Cluster;
 use ringwork::chat::Chat;
@@ -14,10 +14,10 @@ use std::path::Path;
 const REPLICAS: usize = 3;
 const CACHE_BYTES: u64 = 16 << 20;
 
-/// Items of one keyspace, as text: by the first partition of their replicas, then by their own key.
+/// The items of one keyspace as text, indexed by the first partition of their preference list and then by key.
 type Items = BTreeMap<Partition, BTreeMap<Vec<u8>, String>>;
 
-/// By node and partition, whatever generation it is in.
+/// Items by node and partition, regardless of data generation.
 struct Disks {
     size: RingSize,
     items: BTreeMap<(usize, Partition), Items>,
@@ -50,8 +50,8 @@ pub(super) fn counted(directory: &Path, size: RingSize) -> Vec<usize> {
     read(directory, size).into_iter().map(|(_, items)| count(items)).collect()
 }
 
-/// Everything is on its owner and nowhere else, and the replicas of every key are the same. Stops all nodes, and says
-/// how many items there are, replicas counted once.
+/// Stops all nodes and checks that every partition is stored only on its owner and that all replicas of each key are
+/// equal. Returns the number of distinct items.
 pub(super) fn check_disks(mut cluster: Cluster) -> usize {
     let answer = cluster.ask(cluster.running()[0], "GET", "/admin/ring/partitions", "").json();
     let holders: Vec<String> = answer["partitions"]

@@ -1,4 +1,4 @@
-//! Many messages, quickly: over few connections that stay open, and what became of each.
+//! Loads many messages quickly over a few persistent connections and records which were acknowledged.
 
 use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader, Read, Write};
@@ -10,24 +10,24 @@ use std::time::Duration;
 const CONNECTIONS: usize = 16;
 const MESSAGES_PER_USER: usize = 50;
 const ANSWER_WITHIN: Duration = Duration::from_secs(30);
-/// Answers other than 201 that a fill may meet before the test gives up.
+/// The number of failed sends that a fill tolerates before the test fails.
 const FAILURES_MAX: usize = 100;
 
-/// Texts that were confirmed, by user.
+/// Acknowledged texts, by user.
 pub(super) type Filled = BTreeMap<String, Vec<String>>;
 
-/// How many messages a test works with: `few` in the suite, `many` where `RINGWORK_TEST_SCALE=full` asks for what the
-/// bars are about.
+/// Selects the size of a test: `few` by default, or `many` with `RINGWORK_TEST_SCALE=full`, the scale that the quality
+/// targets refer to.
 pub(super) fn scaled(few: usize, many: usize) -> usize {
     if is_full_scale() { many } else { few }
 }
 
-/// Whether as much is asked for as the bars are about.
+/// Whether `RINGWORK_TEST_SCALE=full` is set.
 pub(super) fn is_full_scale() -> bool {
     std::env::var("RINGWORK_TEST_SCALE").is_ok_and(|scale| scale == "full")
 }
 
-/// Sends that many messages to the nodes in turn.
+/// Sends `count` messages, spread over the nodes.
 pub(super) fn fill(nodes: &[SocketAddr], prefix: &str, count: usize) -> Filled {
     let (next, failures) = (AtomicUsize::new(0), AtomicUsize::new(0));
     let filled: Mutex<Filled> = Mutex::default();
@@ -62,7 +62,7 @@ pub(super) fn fill(nodes: &[SocketAddr], prefix: &str, count: usize) -> Filled {
     filled.into_inner().unwrap()
 }
 
-/// Sends each of so many users a message, confirmed by all replicas: whichever of them is asked has it.
+/// Sends one message to each of `users` users with `w=3`, so that every replica has it.
 pub(super) fn send_to_all(nodes: &[SocketAddr], users: usize, name: fn(usize) -> String) {
     let next = AtomicUsize::new(0);
     std::thread::scope(|scope| {
@@ -91,8 +91,8 @@ pub(super) fn send_to_all(nodes: &[SocketAddr], users: usize, name: fn(usize) ->
     });
 }
 
-/// Asks one node for every log, with r = 3: each confirmed message is there once. What a replica lacks is mended by
-/// that.
+/// Reads every log through one node with r = 3 and checks that each acknowledged message occurs once. This triggers
+/// read repair.
 pub(super) fn check_filled(node: SocketAddr, filled: &Filled) {
     let users: Vec<(&String, &Vec<String>)> = filled.iter().collect();
     let next = AtomicUsize::new(0);

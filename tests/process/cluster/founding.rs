@@ -1,11 +1,11 @@
-//! How nodes that have the same seeds become a cluster: exactly one, whoever is silent when.
+//! Nodes with the same seeds form exactly one cluster, regardless of which nodes are unreachable at which time.
 
 use super::harness::{own_loopback, take_turn};
 use crate::node::{Launch, RunningNode, free_address, wait_until};
 use std::net::SocketAddr;
 use std::path::Path;
 
-/// Nodes that all have the same seeds, as they are written.
+/// Configures nodes that all have `seeds` as their `cluster.seeds` setting.
 fn launches(directory: &Path, clusters: &[SocketAddr], seeds: &str) -> Vec<Launch> {
     let named = clusters.iter().zip(1..).map(|(cluster, number)| (cluster, format!("n{number}")));
     let launch = |(cluster, name): (&SocketAddr, String)| {
@@ -24,7 +24,7 @@ fn is_ready(node: &RunningNode) -> bool {
     node.ask("GET", "/health/ready", "").status == 200
 }
 
-/// Admits whoever waits.
+/// Commits the staged joins and waits until the cluster has settled.
 fn commit(node: &RunningNode) {
     wait_until("the joins are committed", || {
         let planned = node.ask("POST", "/admin/cluster/plan", "").status == 200;
@@ -51,9 +51,9 @@ fn nodes_that_start_at_once_with_host_names_for_seeds_found_one_cluster() {
     assert_eq!(founders, 1);
 }
 
-/// The site was without power, and the node that leads the seeds comes back first, with a new disk.
+/// After a power outage, the first node in the seed list starts before the others, with an empty disk.
 #[test]
-fn who_has_founded_in_silence_joins_the_others_with_what_it_has_stored() {
+fn a_node_that_founded_a_cluster_alone_joins_the_old_one_with_its_data() {
     let _turn = take_turn();
     let directory = tempfile::tempdir().unwrap();
     let clusters: Vec<SocketAddr> = (0..2).map(|_| SocketAddr::new(own_loopback(), 8099)).collect();
@@ -87,7 +87,7 @@ fn who_has_founded_in_silence_joins_the_others_with_what_it_has_stored() {
             texts == ["before", "apart"] && stored("before") && stored("apart")
         });
     }
-    // Started again it has the name that it was given, and still one cluster.
+    // After a restart the node keeps its assigned name and stays in the same cluster.
     first.stop();
     let first = launches[0].attempt().unwrap_or_else(|(_, log)| panic!("{log}"));
     assert_eq!(cluster_of(&first), old);

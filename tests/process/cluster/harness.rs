@@ -1,5 +1,5 @@
-//! A cluster of real nodes, and ways to ask and to hurt it. Each node has a loopback address of its own, so that no
-//! connection of this machine takes its ports while it is down.
+//! A cluster of real nodes, with helpers for requests and fault injection. Each node has its own loopback address, so
+//! that no other local connection takes its ports while it is down.
 
 use crate::node::{Answer, Launch, RunningNode, ask, wait_until, waited_for};
 use serde_json::Value;
@@ -15,14 +15,14 @@ const CLUSTER_PORT: u16 = 8099;
 /// Lines of each node's log that a failed test shows.
 const LOG_LINES_SHOWN: usize = 25;
 
-/// Clusters load the machine, and side by side they would only measure each other: one after the other.
+/// Cluster tests run one at a time, because their load would distort each other's measurements.
 static TURN: Mutex<()> = Mutex::new(());
 
 pub(crate) fn take_turn() -> MutexGuard<'static, ()> {
     TURN.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// A loopback address on which nobody listens, distinct between tests that run at the same time.
+/// Returns an unused loopback address that differs between concurrent tests.
 pub(crate) fn own_loopback() -> IpAddr {
     static NEXT: AtomicU32 = AtomicU32::new(0);
     loop {
@@ -36,7 +36,7 @@ pub(crate) fn own_loopback() -> IpAddr {
     }
 }
 
-/// That many nodes, all but the first with the first as their seed; n1 has its data in `n1`.
+/// Configures `count` nodes, with the first as the seed of the others. Node n1 has its data in `n1`.
 pub(crate) fn launches(directory: &Path, count: usize, settings: &[&str]) -> Vec<Launch> {
     let mut launches: Vec<Launch> = Vec::new();
     for number in 1..=count {
@@ -50,7 +50,7 @@ pub(crate) fn launches(directory: &Path, count: usize, settings: &[&str]) -> Vec
     launches
 }
 
-/// Several nodes that are one cluster, named n1, n2, … and counted from 0.
+/// The nodes of one cluster. They are named n1, n2, … and indexed from 0.
 pub(crate) struct Cluster {
     nodes: Vec<Option<RunningNode>>,
     pub(crate) launches: Vec<Launch>,
@@ -60,18 +60,18 @@ pub(crate) struct Cluster {
 }
 
 impl Cluster {
-    /// That many nodes, started but for the first with a seed, each still by itself.
+    /// Starts `count` nodes, with the first as the seed of the others, but does not commit their joins.
     pub(crate) fn apart(count: usize, settings: &[&str]) -> Self {
         Self::over(tempfile::tempdir().unwrap(), count, settings)
     }
 
-    /// The same over what is in `directory`, where n1 has its data in `n1`.
+    /// Like [`Self::apart`], on the data in `directory`. Node n1 has its data in `n1`.
     pub(crate) fn over(directory: TempDir, count: usize, settings: &[&str]) -> Self {
         let turn = take_turn();
         Self::of(launches(directory.path(), count, settings), directory, turn)
     }
 
-    /// Nodes that start as said.
+    /// Starts the given nodes and waits until they are live.
     pub(crate) fn of(launches: Vec<Launch>, directory: TempDir, turn: MutexGuard<'static, ()>) -> Self {
         let nodes = launches.iter().map(|launch| Some(launch.spawn())).collect();
         let mut cluster = Self { nodes, launches, directory, _turn: turn };
@@ -81,20 +81,20 @@ impl Cluster {
         cluster
     }
 
-    /// That many nodes as one settled cluster.
+    /// Starts `count` nodes and forms a settled cluster.
     pub(crate) fn start(count: usize, settings: &[&str]) -> Self {
         let cluster = Self::apart(count, settings);
         cluster.form();
         cluster
     }
 
-    /// Makes them one cluster through the first; the time from the commit until all are settled.
+    /// Commits all joins through the first node. Returns the time from the commit until all nodes have settled.
     pub(crate) fn form(&self) -> Duration {
         let joins = self.launches.len() - 1;
         wait_until("all joins are staged", || {
             self.members(0)["staged"].as_array().is_some_and(|s| s.len() == joins)
         });
-        // What the seed staged may reach the claimant, which is any of them by its id, a moment later.
+        // The claimant is chosen by id and can be any node, so joins staged at the seed may reach it a little later.
         wait_until("the joins are committed", || {
             let planned = self.ask(0, "POST", "/admin/cluster/plan", "");
             let whole = planned.status == 200 && planned.json()["changes"].as_array().unwrap().len() == joins;
@@ -105,12 +105,12 @@ impl Cluster {
         committed.elapsed()
     }
 
-    /// Starts one node more, with the first as its seed, and waits until its join is staged. Its number.
+    /// Starts another node with the first as its seed, and waits until its join is staged. Returns its index.
     pub(crate) fn add(&mut self, settings: &[&str]) -> usize {
         self.add_by(Path::new(env!("CARGO_BIN_EXE_ringwork")), settings)
     }
 
-    /// The same with a node that another program runs.
+    /// Like [`Self::add`], but the node runs `program`.
     pub(crate) fn add_by(&mut self, program: &Path, settings: &[&str]) -> usize {
         let (number, address) = (self.launches.len(), own_loopback());
         let name = format!("n{}", number + 1);
@@ -138,7 +138,7 @@ impl Cluster {
         self.nodes[number].as_mut().expect("that node does not run")
     }
 
-    /// The numbers of the nodes that run.
+    /// The indexes of the running nodes.
     pub(crate) fn running(&self) -> Vec<usize> {
         (0..self.nodes.len()).filter(|number| self.nodes[*number].is_some()).collect()
     }
@@ -152,7 +152,7 @@ impl Cluster {
             .unwrap_or_else(|| panic!("n{} does not answer {method} {path}", number + 1))
     }
 
-    /// Ends all that run in peace; where each has its data.
+    /// Stops all running nodes gracefully. Returns their indexes and data directories.
     pub(crate) fn stop_all(&mut self) -> Vec<(usize, PathBuf)> {
         let running = self.running();
         for number in &running {
@@ -161,22 +161,22 @@ impl Cluster {
         running.into_iter().map(|number| (number, self.launches[number].data().to_owned())).collect()
     }
 
-    /// Ends one in peace.
+    /// Stops one node gracefully.
     pub(crate) fn stop(&mut self, number: usize) {
         self.nodes[number].take().expect("that node does not run").stop();
     }
 
-    /// kill -9 of one.
+    /// Kills one node with SIGKILL.
     pub(crate) fn kill(&mut self, number: usize) {
         self.nodes[number].take().expect("that node does not run").kill();
     }
 
-    /// Of one that has ended by itself.
+    /// Drops the handle of a node that has exited by itself.
     pub(crate) fn forget(&mut self, number: usize) {
         self.nodes[number] = None;
     }
 
-    /// Starts one again as before, and waits until it serves.
+    /// Restarts a node with the same options and waits until it is ready.
     pub(crate) fn start_again(&mut self, number: usize) {
         self.spawn_again(number);
         let node = self.node_mut(number);
@@ -188,7 +188,7 @@ impl Cluster {
         self.nodes[number] = Some(self.launches[number].spawn());
     }
 
-    /// What a node says about the members.
+    /// Fetches `/admin/members` from a node.
     pub(crate) fn members(&self, number: usize) -> Value {
         let answer = self.ask(number, "GET", "/admin/members", "");
         assert_eq!(answer.status, 200, "{}", answer.body);
@@ -203,13 +203,13 @@ impl Cluster {
         member.and_then(|member| member[field].as_str()).unwrap_or("absent").to_owned()
     }
 
-    /// Waits until every node that runs sees that node so.
+    /// Waits until every running node reports the given availability for node `number`.
     pub(crate) fn wait_seen(&self, number: usize, available: &str) -> Duration {
         let what = format!("n{} is seen as {available} by all", number + 1);
         wait_until(&what, || self.running().iter().all(|by| self.seen(*by, number, "available") == available))
     }
 
-    /// Waits until every node sees every other as up, as members of one ring that all know.
+    /// Waits until all running nodes agree on the ring and see each other as valid members that are up.
     pub(crate) fn wait_whole(&self) -> Duration {
         let mut views: Vec<Value> = Vec::new();
         let whole = waited_for(|| {
@@ -228,7 +228,7 @@ impl Cluster {
         })
     }
 
-    /// Waits until the cluster is whole and every partition where it is to be.
+    /// Like [`Self::wait_whole`], and also waits until every partition is on its target node.
     pub(crate) fn wait_settled(&self) -> Duration {
         let whole = self.wait_whole();
         whole
@@ -237,7 +237,7 @@ impl Cluster {
             })
     }
 
-    /// Who answers for a user as a node sees it: (node's number, role), in ring order.
+    /// A user's preference list as node `by` sees it: (node index, role), in ring order.
     pub(crate) fn preflist(&self, by: usize, user: &str) -> Vec<(usize, String)> {
         let answer = self.ask(by, "GET", &format!("/admin/ring/preflist?service=chat&key={user}"), "");
         let places = answer.json()["places"].as_array().unwrap().clone();
@@ -263,13 +263,13 @@ impl Drop for Cluster {
     }
 }
 
-/// A send, and what came of it.
+/// Sends a chat message and returns the response, if any.
 pub(crate) fn send(address: SocketAddr, user: &str, text: &str, query: &str) -> Option<Answer> {
     let path = format!("/chat/users/{user}/messages{query}");
     ask(address, "POST", &path, &[], &format!(r#"{{"text": "{text}"}}"#))
 }
 
-/// The texts of a user's first page at a node, for up to a thousand messages; none without a 200.
+/// Reads the texts of a user's first page, up to a thousand messages. Returns `None` unless the status is 200.
 pub(crate) fn texts(address: SocketAddr, user: &str, query: &str) -> Option<Vec<String>> {
     let path = format!("/chat/users/{user}/messages?limit=1000{query}");
     let answer = ask(address, "GET", &path, &[], "").filter(|answer| answer.status == 200)?;

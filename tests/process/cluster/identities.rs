@@ -1,5 +1,5 @@
-//! Data directories that were copied: run beside the original, started at another address, and put back when the
-//! cluster has gone on.
+//! Copied data directories: run alongside the original, started at another address, or restored after the cluster has
+//! accepted newer writes.
 
 use super::harness::{Cluster, own_loopback};
 use crate::node::{Launch, wait_until};
@@ -12,7 +12,7 @@ fn copy(from: &Path, to: &Path) {
     assert!(copied.success());
 }
 
-/// Gives a directory the content of another one. Files that both have stay the same files.
+/// Overwrites `to` with the contents of `from`. Files that exist in both keep their inodes.
 fn write_over(from: &Path, to: &Path) {
     for entry in std::fs::read_dir(to).unwrap().map(Result::unwrap) {
         if !from.join(entry.file_name()).exists() {
@@ -38,7 +38,7 @@ fn elsewhere(launch: &Launch) -> Launch {
 }
 
 #[test]
-fn a_copy_ends_beside_the_original_and_goes_on_for_it_when_that_is_gone() {
+fn a_copy_exits_while_the_original_runs_and_replaces_it_once_it_has_stopped() {
     let mut cluster = Cluster::start(2, &[]);
     cluster.stop(1);
     let (data, copied) =
@@ -58,8 +58,8 @@ fn a_copy_ends_beside_the_original_and_goes_on_for_it_when_that_is_gone() {
     cluster.wait_whole();
 }
 
-/// The copy is whole, so nothing in it says how old it is: what was written since has to come from the others, and
-/// nothing that is written next may pass for what they have seen already.
+/// The copy is consistent, so nothing in it reveals its age. The node must get newer writes from the other nodes, and
+/// they must not mistake its next writes for ones they have already seen.
 #[test]
 fn an_old_copy_that_is_put_back_loses_nothing_that_was_acknowledged() {
     let mut cluster = Cluster::start(3, &["cluster.ring_size=16"]);
@@ -101,7 +101,7 @@ fn an_old_copy_that_is_put_back_loses_nothing_that_was_acknowledged() {
     assert!(all(), "an acknowledged value was lost");
 }
 
-/// The files are the same ones to the file system, so nothing shows that they are old until another member is reached.
+/// The files keep their inodes, so the node cannot detect the rollback until it reaches another member.
 #[test]
 fn additions_to_an_old_copy_that_is_alone_are_counted() {
     let mut cluster = Cluster::start(3, &["cluster.ring_size=16"]);

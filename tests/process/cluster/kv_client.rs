@@ -1,5 +1,5 @@
-//! A client of the object store over HTTP: one connection that stays open, what was answered, and the values with the
-//! context that a read showed. It decides nothing about what must be there.
+//! An HTTP client for the object store, with one persistent connection. It returns responses, values and causal
+//! contexts; the tests decide what is correct.
 
 use super::harness::Cluster;
 use std::collections::BTreeMap;
@@ -9,7 +9,7 @@ use std::time::Duration;
 
 const ANSWER_WITHIN: Duration = Duration::from_secs(60);
 
-/// What a node answered. Names of headers are lower case.
+/// An HTTP response. Header names are in lower case.
 #[derive(Clone, Debug)]
 pub(super) struct Reply {
     pub(super) status: u16,
@@ -22,24 +22,24 @@ impl Reply {
         self.headers.get(name).map_or("", String::as_str)
     }
 
-    /// Whether the node said that nothing was done and nothing will be.
+    /// Whether the node reported that the request had no effect and will have none.
     pub(super) fn is_refused(&self) -> bool {
         self.header("x-ringwork-outcome") == "refused"
     }
 }
 
-/// What a read showed.
+/// The result of a read.
 #[derive(Clone, Debug)]
 pub(super) struct Found {
     /// In ascending order.
     pub(super) values: Vec<String>,
-    /// To be handed back with a write over it.
+    /// The causal context for a write that replaces these values.
     pub(super) context: String,
-    /// Something that was acknowledged may be missing.
+    /// Whether acknowledged writes may be missing.
     pub(super) degraded: bool,
 }
 
-/// A client with a connection that is made anew when it breaks.
+/// A client that reconnects after a connection failure.
 pub(super) struct Client {
     node: SocketAddr,
     connection: Option<BufReader<TcpStream>>,
@@ -50,7 +50,7 @@ impl Client {
         Self { node, connection: None }
     }
 
-    /// None where no whole answer came: what was asked may have been done.
+    /// Sends a request. Returns `None` if no complete response arrives; the request may still have taken effect.
     pub(super) fn ask(
         &mut self,
         method: &str,
@@ -65,7 +65,7 @@ impl Client {
         reply
     }
 
-    /// Sends a request and reads the head of its answer. What follows is the caller's to read.
+    /// Sends a request and reads the response head. The caller reads the body.
     pub(super) fn begin(
         &mut self,
         method: &str,
@@ -112,7 +112,7 @@ impl Client {
         Some(reply)
     }
 
-    /// Writes a value; under no context where none is given.
+    /// Writes a value. An empty `context` is not sent.
     pub(super) fn put(&mut self, path: &str, value: &str, context: &str, query: &str) -> Option<Reply> {
         let mut headers = vec![("content-type", "text/plain")];
         if !context.is_empty() {
@@ -121,7 +121,7 @@ impl Client {
         self.ask("PUT", &format!("{path}{query}"), &headers, value)
     }
 
-    /// Reads all values; none where the node does not say what there is.
+    /// Reads all siblings. Returns `None` if the read fails.
     pub(super) fn get(&mut self, path: &str, query: &str) -> Option<Found> {
         let reply =
             self.ask("GET", &format!("{path}{query}"), &[("accept", "multipart/mixed, */*;q=0.5")], "")?;
@@ -137,7 +137,7 @@ impl Client {
     }
 }
 
-/// The next piece of a body that comes in pieces: `Some(None)` at its end, none where the connection broke before.
+/// Reads the next chunk of a body. Returns `Some(None)` at the end of the body, and `None` if the connection broke.
 pub(super) fn chunk(connection: &mut BufReader<TcpStream>) -> Option<Option<String>> {
     let mut line = String::new();
     connection.read_line(&mut line).ok()?;
@@ -157,7 +157,7 @@ fn parts(reply: &Reply) -> Vec<String> {
     reply.body.split(&format!("--{boundary}")).filter_map(part).collect()
 }
 
-/// Has a bucket keep siblings, for all to know.
+/// Sets `allow_mult` on a bucket and waits until all nodes have the change.
 pub(super) fn keep_siblings(cluster: &Cluster, bucket: &str) {
     let path = format!("/buckets/{bucket}/props");
     let set = cluster.ask(0, "PUT", &path, r#"{"props": {"allow_mult": true}}"#);

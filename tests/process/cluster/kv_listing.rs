@@ -1,5 +1,5 @@
-//! The keys of a bucket, whole and as a stream, while writes go on and a node dies: all of them, or an error that says
-//! so, never some that look like all. `RINGWORK_TEST_SCALE=full` lists a million.
+//! Lists a bucket's keys, in one response and as a stream, while writes continue and a node is killed. A listing must
+//! be complete or report an error. `RINGWORK_TEST_SCALE=full` lists a million keys.
 
 use super::fill::scaled;
 use super::harness::Cluster;
@@ -51,7 +51,7 @@ fn fill(nodes: &[SocketAddr], count: usize) {
     });
 }
 
-/// Writes keys that are there, again and again; how often that was confirmed.
+/// Overwrites existing keys until `stop` is set, and counts the acknowledged writes.
 fn write_on(node: SocketAddr, stop: &AtomicBool, confirmed: &AtomicUsize) {
     let mut client = Client::of(node);
     for number in (0..100).cycle() {
@@ -64,10 +64,10 @@ fn write_on(node: SocketAddr, stop: &AtomicBool, confirmed: &AtomicUsize) {
     }
 }
 
-/// How a list ended.
+/// The outcome of a listing.
 enum Listed {
     All(BTreeSet<String>),
-    /// With an error that the client was told.
+    /// The client saw an error.
     Failed(String),
 }
 
@@ -112,7 +112,7 @@ fn whole(node: SocketAddr) -> Listed {
     Listed::All(keys)
 }
 
-/// Calls `after_first` when the first piece is there.
+/// Streams the keys. Calls `after_first` when the first chunk has arrived.
 fn streamed(node: SocketAddr, after_first: impl FnOnce(usize)) -> Listed {
     let mut client = Client::of(node);
     let (reply, connection) = client.begin("GET", STREAM, &[], "").unwrap();
@@ -138,7 +138,7 @@ fn streamed(node: SocketAddr, after_first: impl FnOnce(usize)) -> Listed {
 }
 
 #[test]
-fn a_list_of_keys_is_whole_while_writes_go_on_and_a_node_dies_or_says_that_it_is_not() {
+fn a_key_listing_is_complete_or_fails_when_a_node_dies_during_writes() {
     let count = scaled(20_000, 1_000_000);
     let mut cluster = Cluster::start(4, &[]);
     let nodes: Vec<SocketAddr> = (0..4).map(|number| cluster.address(number)).collect();
@@ -148,7 +148,7 @@ fn a_list_of_keys_is_whole_while_writes_go_on_and_a_node_dies_or_says_that_it_is
     std::thread::scope(|scope| {
         let _end = SetOnDrop(&stop);
         scope.spawn(|| write_on(nodes[1], &stop, &confirmed));
-        // A million names are too long for one answer, and that is said, too.
+        // A million keys do not fit into one response, which must be reported as an error.
         let fits = count * key(0).len() < 30 << 20;
         if fits {
             assert!(whole(nodes[0]).check(&expected, "whole, all up"));
@@ -172,7 +172,7 @@ fn a_list_of_keys_is_whole_while_writes_go_on_and_a_node_dies_or_says_that_it_is
             cluster.wait_settled();
             if fits {
                 let asker = scope.spawn(|| whole(nodes[0]));
-                // Somewhere into the list, another moment each time.
+                // Kill the node at a different point of the listing in each round.
                 std::thread::sleep(Duration::from_millis(10 << round));
                 cluster.kill(victim);
                 let listed = asker.join().unwrap();
@@ -185,7 +185,7 @@ fn a_list_of_keys_is_whole_while_writes_go_on_and_a_node_dies_or_says_that_it_is
     });
     assert!(confirmed.load(Ordering::Relaxed) > 0, "nothing was written meanwhile");
 
-    // With one of four left nobody can answer for everything, and nothing looks as if it were all.
+    // One node of four cannot cover the ring, so no listing may appear complete.
     for dead in [1, 2, 3] {
         cluster.kill(dead);
     }

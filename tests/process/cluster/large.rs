@@ -1,5 +1,5 @@
-//! Objects of 50 MiB over real nodes: read bit for bit from each, beside small requests that go on meanwhile; kept over
-//! the death of a node, a node that joins, and a disk that has lost them.
+//! Objects of 50 MiB on real nodes. Every node returns them unchanged while small requests continue, and they survive a
+//! killed node, a join and a lost disk.
 
 use super::harness::Cluster;
 use super::kv_client::{Client, keep_siblings};
@@ -21,13 +21,12 @@ const MIB: usize = 1 << 20;
 const LARGEST: usize = 50 * MIB;
 const CACHE_BYTES: u64 = 16 << 20;
 const RING_SIZE: u16 = 8;
-/// Such objects are taken as a node is installed.
+/// The default size limits already allow such objects.
 const SETTINGS: [&str; 2] = ["cluster.ring_size=8", "repair.interval=2s"];
-/// What one node may have in memory. The most that was seen was 1400, at a node that was asked for twenty writes at a
-/// time.
+/// The memory limit for one node. The highest observed value was 1400 MiB, with twenty concurrent writes.
 const RESIDENT_MIB_MAX: u64 = 2000;
 
-/// Letters without a pattern that would shrink.
+/// Generates pseudo-random characters that do not compress.
 fn value(length: usize, seed: u64) -> String {
     let mut state = seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1;
     let letters = std::iter::repeat_with(|| {
@@ -51,7 +50,7 @@ fn put(cluster: &Cluster, node: usize, key: &str, value: &str, query: &str) {
     assert_eq!(reply.status, 204, "{key}: {}", reply.body);
 }
 
-/// Every node that runs shows just these values.
+/// Checks that every running node returns exactly these values.
 fn check_everywhere(cluster: &Cluster, key: &str, values: &[&str]) {
     let mut expected = values.to_vec();
     expected.sort_unstable();
@@ -62,7 +61,7 @@ fn check_everywhere(cluster: &Cluster, key: &str, values: &[&str]) {
     }
 }
 
-/// Of each node now, and at most since this was asked last.
+/// Prints each node's current memory, and checks its peak since the previous call.
 fn check_memory(cluster: &Cluster, when: &str) {
     for node in cluster.running() {
         let (now, most) = (cluster.node(node).resident_mib(), cluster.node(node).most_resident_mib());
@@ -72,7 +71,7 @@ fn check_memory(cluster: &Cluster, when: &str) {
     }
 }
 
-/// Copies of each object on a disk, as checksums.
+/// Returns the checksums of all copies of each object in a data directory.
 fn copies(data: &Path) -> BTreeMap<Vec<u8>, Vec<u32>> {
     let options = DiskOptions { directory: data.join("store"), cache_bytes: CACHE_BYTES };
     let store = DiskStore::open(&options, true).unwrap();
@@ -93,7 +92,7 @@ fn copies(data: &Path) -> BTreeMap<Vec<u8>, Vec<u32>> {
     found
 }
 
-/// Stops all, and looks whether there are three equal copies of so many objects.
+/// Stops all nodes and checks that each of `objects` objects has three equal copies.
 fn check_copies(mut cluster: Cluster, objects: usize) {
     let mut all: BTreeMap<Vec<u8>, Vec<u32>> = BTreeMap::new();
     for (_, data) in cluster.stop_all() {
@@ -130,7 +129,7 @@ fn objects_of_50_mib_are_read_from_each_node_and_small_requests_go_on_meanwhile(
     assert_eq!(third.status, 413, "{}", third.body);
     assert!(third.body.contains("with 3 values: at most 52428800 are allowed"), "{}", third.body);
 
-    // Large objects one after the other at two nodes, small ones at all, until the last large one is done.
+    // Write large objects sequentially at two nodes. Meanwhile write small ones at all nodes.
     let (done, rounds) = (AtomicBool::new(false), 3);
     let answered: Vec<usize> = std::thread::scope(|scope| {
         let (cluster, done, first) = (&cluster, &done, &first);
@@ -166,7 +165,7 @@ fn objects_of_50_mib_are_read_from_each_node_and_small_requests_go_on_meanwhile(
     assert!(answered.iter().all(|answered| *answered > rounds), "{answered:?}");
     check_memory(&cluster, "after large and small ones");
 
-    // More at a time than there is room for: what is answered is whole, the rest is refused at once.
+    // Exceed the node's capacity: admitted requests get complete responses, and the rest are refused immediately.
     let many = 20;
     let at_a_time = |ask: &(dyn Fn(usize) -> u16 + Sync)| {
         let statuses: Vec<u16> = std::thread::scope(|scope| {
@@ -185,7 +184,7 @@ fn objects_of_50_mib_are_read_from_each_node_and_small_requests_go_on_meanwhile(
     check_memory(&cluster, &format!("after {many} reads at n1 at a time, of which {shown} were answered"));
     let (stored, refused) = at_a_time(&|number| {
         let key = format!("many-{number}");
-        // Who is refused before the body was read may be hung up on while it still sends.
+        // If the node refuses before reading the body, it may close the connection while the client is still sending.
         Client::of(cluster.address(0)).put(&path(&key), &first, "", "?w=2").map_or(503, |reply| reply.status)
     });
     assert!(stored > 0 && stored + refused == many, "{stored} and {refused}");
@@ -193,7 +192,7 @@ fn objects_of_50_mib_are_read_from_each_node_and_small_requests_go_on_meanwhile(
 }
 
 #[test]
-fn objects_of_50_mib_are_kept_over_a_death_a_join_and_a_lost_disk() {
+fn objects_of_50_mib_survive_a_kill_a_join_and_a_lost_disk() {
     let mut cluster = Cluster::start(3, &SETTINGS);
     let values: Vec<String> = (0..4).map(|seed| value(LARGEST - seed, 10 + seed as u64)).collect();
     let check = |cluster: &Cluster| {
@@ -206,7 +205,7 @@ fn objects_of_50_mib_are_kept_over_a_death_a_join_and_a_lost_disk() {
     put(&cluster, 1, "1", &values[1], "?w=3");
     cluster.kill(2);
     cluster.wait_seen(2, "down");
-    // Stand-ins take in what is its, and give it back.
+    // Fallbacks store the writes for the dead node and hand them off when it returns.
     put(&cluster, 0, "2", &values[2], "?w=3");
     put(&cluster, 1, "3", &values[3], "?w=3");
     cluster.start_again(2);

@@ -1,5 +1,5 @@
-//! Who has messages, over the whole cluster: by page, as a stream, and while nodes die under it. A list is whole or
-//! says that it is not.
+//! Lists the chat users of a cluster: by page, as a stream, and while nodes are killed. A listing is complete or
+//! reports that it is not.
 
 use super::fill::{Connection, scaled, send_to_all};
 use super::harness::Cluster;
@@ -10,17 +10,17 @@ use std::net::{SocketAddr, TcpStream};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-/// What a node may take for all users beyond what it takes for a tenth of them: its memtables grow by what is sent
-/// meanwhile, a list keeps 4 MiB waiting at most, and both are taken from the system in larger pieces.
+/// How much more memory a node may use to list all users than to list a tenth of them. Concurrent sends grow the
+/// memtables, a listing buffers up to 4 MiB, and both are allocated from the system in larger blocks.
 const RESIDENT_MIB_MORE_MAX: u64 = 24;
 const ANSWER_WITHIN: Duration = Duration::from_secs(60);
 
-/// Long names, so that a stream of them does not fit into what lies between the node and a client that does not read.
+/// Names are long so that the stream does not fit into the buffers between the node and a stalled client.
 fn name(number: usize) -> String {
     format!("user-{number:08}-{}", "x".repeat(100))
 }
 
-/// Goes on sending until told to stop; how many were confirmed.
+/// Sends messages until `stop` is set. Returns the number acknowledged.
 fn send_on(node: SocketAddr, stop: &AtomicBool) -> usize {
     let mut connection = Connection::to(node);
     let mut confirmed = 0;
@@ -34,12 +34,12 @@ fn send_on(node: SocketAddr, stop: &AtomicBool) -> usize {
     confirmed
 }
 
-/// What all nodes that run have in memory, in MiB, by number.
+/// The resident memory of each running node in MiB, in node order.
 fn resident(cluster: &Cluster) -> Vec<u64> {
     cluster.running().into_iter().map(|number| cluster.node(number).resident_mib()).collect()
 }
 
-/// Looks until told to stop: the most that each of these had in memory.
+/// Samples the resident memory of these nodes until `stop` is set. Returns the peak of each.
 fn most_resident(cluster: &Cluster, numbers: &[usize], stop: &AtomicBool) -> Vec<u64> {
     let mut most = vec![0; numbers.len()];
     while !stop.load(Ordering::Relaxed) {
@@ -51,7 +51,7 @@ fn most_resident(cluster: &Cluster, numbers: &[usize], stop: &AtomicBool) -> Vec
     most
 }
 
-/// A stream of users that is read as slowly as a test wants.
+/// A stream of users that the test reads at its own pace.
 struct Stream(BufReader<TcpStream>);
 
 impl Stream {
@@ -74,7 +74,7 @@ impl Stream {
         Self(reader)
     }
 
-    /// The next chunk of the body; none at its end, or where the connection broke.
+    /// Reads the next chunk. Returns `None` at the end of the body or if the connection broke.
     fn chunk(&mut self) -> Option<String> {
         let mut line = String::new();
         self.0.read_line(&mut line).ok()?;
@@ -86,7 +86,7 @@ impl Stream {
     }
 }
 
-/// A list of all users while it is read: each of them once, in order, none left out; and how it ended.
+/// Reads a listing of all users, checks that each occurs once and in order, and keeps the final status line.
 struct Reading {
     stream: Stream,
     listed: usize,
@@ -99,7 +99,7 @@ impl Reading {
         Self { stream: Stream::open(node, ""), listed: 0, rest: String::new(), last: None }
     }
 
-    /// Reads on until so many are listed, or to the end, which is none of them where the connection broke.
+    /// Reads until `until` users are listed, the stream ends, or the connection breaks.
     fn on(&mut self, until: usize) {
         while self.listed < until
             && let Some(chunk) = self.stream.chunk()
@@ -121,7 +121,7 @@ impl Reading {
         }
     }
 
-    /// Reads to the end: how many were listed, and the line that says how it ended, where there is one.
+    /// Reads to the end. Returns the number of users and the final status line, if any.
     fn finish(mut self) -> (usize, Option<Value>) {
         self.on(usize::MAX);
         (self.listed, self.last)
@@ -149,34 +149,34 @@ fn metric(node: SocketAddr, name: &str) -> u64 {
     line.and_then(|line| line.rsplit(' ').next()?.parse().ok()).unwrap_or_else(|| panic!("no {name}"))
 }
 
-/// What the nodes had in memory around something that was done, in MiB of each.
+/// Each node's resident memory before, during and after an operation, in MiB.
 #[derive(Debug)]
-struct Taken {
+struct MemoryUse {
     before: Vec<u64>,
     most: Vec<u64>,
     after: Vec<u64>,
 }
 
-impl Taken {
-    /// Does it while somebody looks.
-    fn by<T>(cluster: &Cluster, what: &str, deed: impl FnOnce() -> T) -> (T, Self) {
+impl MemoryUse {
+    /// Runs the operation while another thread samples memory.
+    fn by<T>(cluster: &Cluster, what: &str, operation: impl FnOnce() -> T) -> (T, Self) {
         let (stop, numbers) = (AtomicBool::new(false), cluster.running());
         let before = resident(cluster);
         let begun = Instant::now();
         let (done, most) = std::thread::scope(|scope| {
-            let looker = scope.spawn(|| most_resident(cluster, &numbers, &stop));
-            let done = deed();
+            let sampler = scope.spawn(|| most_resident(cluster, &numbers, &stop));
+            let done = operation();
             stop.store(true, Ordering::Relaxed);
-            (done, looker.join().unwrap())
+            (done, sampler.join().unwrap())
         });
-        let taken = Self { before, most, after: resident(cluster) };
-        let Self { before, most, after } = &taken;
+        let memory = Self { before, most, after: resident(cluster) };
+        let Self { before, most, after } = &memory;
         println!("{what}, {:.1?}: before {before:?}, at most {most:?}, after {after:?}", begun.elapsed());
-        (done, taken)
+        (done, memory)
     }
 }
 
-/// Reads a stream to its end and keeps none of it but the last line: how many lines came before that.
+/// Reads a stream to its end without keeping it. Returns the number of lines before the last one, and the last line.
 fn count_listed(node: SocketAddr, prefix: &str) -> (usize, String) {
     let mut stream = Stream::open(node, prefix);
     let (mut listed, mut last) = (0, String::new());
@@ -188,9 +188,9 @@ fn count_listed(node: SocketAddr, prefix: &str) -> (usize, String) {
     (listed, last)
 }
 
-/// With a million users their names alone are 116 MB. The cache of the store is as small as it may be, nearly: what it
-/// takes, and keeps, is a setting and not the list's. What sends take is shown first, without any list; then a small
-/// list, for what each thread keeps to work with; and then it is as much for all users as for a tenth of them.
+/// The names of a million users alone take 116 MB. The store's cache is set near its minimum, because its size is a
+/// setting and not a cost of the listing. The test first measures sends without a listing, then a small listing to
+/// allocate each thread's working memory. Listing all users must then take no more memory than listing a tenth.
 #[test]
 fn a_list_takes_no_memory_of_its_own_while_sends_go_on() {
     let users = scaled(20_000, 1_000_000);
@@ -199,7 +199,7 @@ fn a_list_takes_no_memory_of_its_own_while_sends_go_on() {
     let nodes: Vec<SocketAddr> = (0..3).map(|number| cluster.address(number)).collect();
     send_to_all(&nodes, users, name);
     let sends = scaled(200, 20_000);
-    Taken::by(&cluster, &format!("{sends} sends and no list"), || {
+    MemoryUse::by(&cluster, &format!("{sends} sends and no list"), || {
         let mut connection = Connection::to(nodes[1]);
         for number in 0..sends {
             let path = format!("/chat/users/{}/messages", name(number % 100));
@@ -208,7 +208,7 @@ fn a_list_takes_no_memory_of_its_own_while_sends_go_on() {
     });
     let list = |what: &str, prefix: &str, expected: usize| {
         let stop = AtomicBool::new(false);
-        let ((sent, (listed, last)), taken) = Taken::by(&cluster, what, || {
+        let ((sent, (listed, last)), memory) = MemoryUse::by(&cluster, what, || {
             std::thread::scope(|scope| {
                 let sender = scope.spawn(|| send_on(nodes[1], &stop));
                 let counted = count_listed(nodes[0], prefix);
@@ -219,7 +219,7 @@ fn a_list_takes_no_memory_of_its_own_while_sends_go_on() {
         println!("meanwhile {sent} messages were sent");
         assert!(last.contains(r#""complete":true"#) && sent > 0, "{last}, {sent} sent");
         assert_eq!(listed, expected);
-        taken
+        memory
     };
     let few = list(&format!("a list of {few}"), prefix, few);
     for what in ["a list of all", "another of all"] {
@@ -245,7 +245,7 @@ fn a_list_is_whole_while_a_node_dies_under_it_or_says_that_it_is_not() {
     assert!(output.status.success() && shown.lines().eq(&expected[100..200]), "{shown}");
 
     let whole = Some(serde_json::json!({"complete": true, "users": users}));
-    // After each of them there is more to come than lies between the node and its client.
+    // At each kill, more of the listing remains than fits into the buffers between the node and the client.
     let moments = scaled(1, 4);
     for (moment, dead) in [3, 2, 3, 2].into_iter().enumerate().take(moments) {
         let replaced = metric(nodes[0], "listing_parts_replaced");
@@ -266,14 +266,14 @@ fn a_list_is_whole_while_a_node_dies_under_it_or_says_that_it_is_not() {
         assert_eq!((listed, &last), (users, &whole));
         assert!(metric(nodes[0], "listing_parts_replaced") > replaced, "nobody had to take anybody's place");
 
-        // What it has missed it does not know yet, so others answer for it, or it says so.
+        // The restarted node does not yet know what it missed. It must use other replicas or report an incomplete list.
         cluster.start_again(dead);
         let (listed, last) = Reading::open(nodes[dead]).finish();
         assert!(last == whole || last.as_ref().unwrap()["complete"] == false, "{listed} listed, {last:?}");
         cluster.wait_settled();
     }
 
-    // Whoever reads from a node that is killed is not told that the list is whole.
+    // If the node that serves the stream is killed, the client gets no completion line.
     let mut read = Reading::open(nodes[2]);
     read.on(1);
     cluster.kill(2);

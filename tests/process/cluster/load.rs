@@ -1,4 +1,4 @@
-//! A constant load of sends and gets, begun by the clock and not by the answers, with a record of what was promised.
+//! An open-loop load of sends and gets at a constant rate. It records all acknowledged messages.
 
 use super::harness::{send, texts};
 use crate::node::{PATIENCE, text, wait_until};
@@ -11,14 +11,14 @@ use std::time::{Duration, Instant};
 const RATE_PER_S: u32 = 100;
 const SENDERS: usize = 24;
 
-/// A message that a node has confirmed.
+/// A message that a node has acknowledged.
 #[derive(Clone, Debug)]
 pub(super) struct Acknowledged {
     pub(super) user: String,
     pub(super) text: String,
 }
 
-/// How one request went.
+/// The timing and outcome of one request.
 #[derive(Clone, Debug)]
 struct Request {
     due: Duration,
@@ -26,12 +26,12 @@ struct Request {
     failure: Option<String>,
 }
 
-/// What is known of a load, while it runs and after.
+/// The state and results of a load.
 #[derive(Default)]
 pub(super) struct Load {
     requests: Mutex<Vec<Request>>,
     acknowledged: Mutex<Vec<Acknowledged>>,
-    /// Gets that did not show what was acknowledged before they were sent.
+    /// Gets that missed a message acknowledged before they were sent.
     missed: Mutex<Vec<String>>,
     /// Acknowledgements of fewer copies than asked for.
     thin: Mutex<Vec<String>>,
@@ -40,7 +40,7 @@ pub(super) struct Load {
 }
 
 impl Load {
-    /// Keeps the load up on all of `targets` for as long as `during` runs.
+    /// Runs the load against all `targets` until `during` returns.
     pub(super) fn run(targets: &[SocketAddr], prefix: &str, during: impl FnOnce(&Self)) -> Self {
         let load = Self::default();
         let begun = Instant::now();
@@ -48,7 +48,7 @@ impl Load {
             for _ in 0..SENDERS {
                 scope.spawn(|| load.work(targets, prefix, begun));
             }
-            // The senders end even where the rest of the test fails.
+            // Stop the senders even if `during` panics.
             let _end = SetOnDrop(&load.ended);
             during(&load);
         });
@@ -59,7 +59,7 @@ impl Load {
         loop {
             let slot = self.slots.fetch_add(1, Ordering::Relaxed);
             let due = Duration::from_secs(1) * u32::try_from(slot).unwrap() / RATE_PER_S;
-            std::thread::sleep(due.saturating_sub(begun.elapsed())); // the rate itself, not a wait for anything
+            std::thread::sleep(due.saturating_sub(begun.elapsed())); // paces the load
             if self.ended.load(Ordering::Relaxed) {
                 return;
             }
@@ -122,7 +122,7 @@ impl Load {
         self.requests.lock().unwrap().push(Request { due, took, failure });
     }
 
-    /// Waits until so much of the timetable is worked off.
+    /// Waits until the load has advanced by `time` on its schedule.
     pub(super) fn go_on_for(&self, time: Duration) {
         let slots = usize::try_from(time.as_millis() * u128::from(RATE_PER_S) / 1000).unwrap();
         let until = self.slots.load(Ordering::Relaxed) + slots;
@@ -130,12 +130,12 @@ impl Load {
         wait_until("the load goes on", || self.slots.load(Ordering::Relaxed) >= until);
     }
 
-    /// Everything that was confirmed.
+    /// All acknowledged messages.
     pub(super) fn acknowledged(&self) -> Vec<Acknowledged> {
         self.acknowledged.lock().unwrap().clone()
     }
 
-    /// The 99th percentile of what requests took, from when they were due.
+    /// The 99th percentile of latency, measured from each request's scheduled start.
     pub(super) fn p99(&self) -> Duration {
         let mut times: Vec<Duration> =
             self.requests.lock().unwrap().iter().map(|request| request.took).collect();
@@ -187,7 +187,7 @@ impl Drop for SetOnDrop<'_> {
     }
 }
 
-/// Every acknowledged message is there, whichever of `nodes` is asked.
+/// Checks that each of `nodes` returns every acknowledged message.
 pub(super) fn check_all_there(nodes: &[SocketAddr], acknowledged: &[Acknowledged]) {
     assert!(!acknowledged.is_empty());
     std::thread::scope(|scope| {

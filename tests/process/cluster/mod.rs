@@ -1,5 +1,5 @@
-//! Several nodes on one machine, as an operator would run them: how they become a cluster, what they serve when some
-//! of them are dead, stopped or cut off, and what is there afterwards.
+//! Several nodes on one machine, run as an operator would. Tests cluster formation, service while nodes are killed,
+//! paused or cut off, and the stored data afterwards.
 
 mod by_hand;
 mod changes;

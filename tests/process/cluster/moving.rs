@@ -1,5 +1,5 @@
-//! Data goes where it belongs, under load and over deaths: what a change of members moves, what stand-ins took, what
-//! was on a disk that is lost. `RINGWORK_TEST_SCALE=full` runs them with as many messages as the bars are about.
+//! Data transfers under load and while nodes are killed: ownership handoff, hinted handoff, and the rebuild of a lost
+//! disk. `RINGWORK_TEST_SCALE=full` uses the message counts that the quality targets refer to.
 
 use super::changes::done;
 use super::disks::{check_disks, counted};
@@ -20,14 +20,13 @@ fn addresses(cluster: &Cluster) -> Vec<SocketAddr> {
     cluster.running().into_iter().map(|number| cluster.address(number)).collect()
 }
 
-/// How often it is asked whether everything is home: each time costs the nodes as much as a few sends, and the load
-/// beside it is what is measured.
-const ASKED_EVERY: Duration = Duration::from_millis(250);
+/// The polling interval for the end of handoff. Each poll costs as much as a few sends and disturbs the measured load.
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
-/// Waits until nothing is pending anywhere, no node has data of another's, and nothing is being repaired.
+/// Waits until no node has pending transfers, hinted partitions or running rebuilds.
 pub(super) fn wait_home(cluster: &Cluster) -> Duration {
     let mut last = String::new();
-    let home = waited_for_at(ASKED_EVERY, MOVED_WITHIN, || {
+    let home = waited_for_at(POLL_INTERVAL, MOVED_WITHIN, || {
         cluster.running().iter().all(|by| {
             let (ring, handoff) =
                 (cluster.ask(*by, "GET", "/admin/ring", ""), cluster.ask(*by, "GET", "/admin/handoff", ""));
@@ -52,7 +51,7 @@ pub(super) fn commit(cluster: &Cluster, by: usize) {
     });
 }
 
-/// A load before a change and one while it goes on, at all nodes but one; both promise what every load does.
+/// Runs one load before a change and one during it, at all nodes except `but`. Both must pass the usual load checks.
 fn under_load(
     cluster: &mut Cluster,
     what: &str,
@@ -81,7 +80,7 @@ fn under_load(
 }
 
 #[test]
-fn what_members_hold_moves_under_load_when_nodes_join_leave_and_are_replaced() {
+fn data_moves_under_load_when_nodes_join_leave_and_are_replaced() {
     let mut cluster = Cluster::start(5, &[]);
     let count = scaled(4_000, 200_000);
     let filled = fill(&addresses(&cluster), "first", count);
@@ -107,7 +106,7 @@ fn what_members_hold_moves_under_load_when_nodes_join_leave_and_are_replaced() {
     println!("{} items, each on three disks, and nothing else", check_disks(cluster));
 }
 
-/// Whoever leaves is no target of the load: it ends by itself, and says so.
+/// Commits a node's departure under load on the other nodes. The leaving node must exit by itself and log why.
 fn leave(cluster: &mut Cluster, leaver: usize, what: &str) -> Vec<Load> {
     under_load(cluster, what, Some(leaver), |cluster| {
         let ended = cluster.node_mut(leaver).wait_within(MOVED_WITHIN);
@@ -118,7 +117,7 @@ fn leave(cluster: &mut Cluster, leaver: usize, what: &str) -> Vec<Load> {
     })
 }
 
-/// How many items a node has on its disk, and how many in the partition that has most. Stops all nodes.
+/// Stops all nodes. Returns the number of items on one node's disk and the number in its largest partition.
 fn items_on(mut cluster: Cluster, number: usize) -> (u64, usize) {
     let holds = cluster.ask(number, "GET", "/admin/ring/partitions", "").json();
     let size = RingSize::try_from(holds["partitions"].as_array().unwrap().len() as u32).unwrap();
@@ -135,7 +134,7 @@ fn check_whole(nodes: &[SocketAddr], filled: &Filled) {
 }
 
 #[test]
-fn what_stand_ins_took_goes_home_when_the_holder_is_back() {
+fn fallbacks_hand_off_their_hints_when_the_primary_returns() {
     for restarted in [false, true] {
         let mut cluster = Cluster::start(5, &[]);
         let last = 4;
@@ -145,7 +144,7 @@ fn what_stand_ins_took_goes_home_when_the_holder_is_back() {
         if restarted {
             // Two replicas confirm a message; the third copy may still be on its way to a node that is killed now.
             std::thread::sleep(Duration::from_secs(1));
-            // What a former life took in is offered by the next.
+            // A restarted fallback must hand off the hints that it stored before the restart.
             for fallback in [0, 1] {
                 cluster.kill(fallback);
                 cluster.start_again(fallback);
@@ -153,7 +152,7 @@ fn what_stand_ins_took_goes_home_when_the_holder_is_back() {
         }
         cluster.start_again(last);
         println!("restarted: {restarted}: all its data is home {:.1?} after its return", wait_home(&cluster));
-        // Nobody has read anything that could have mended it.
+        // There were no reads, so read repair cannot have delivered the data.
         check_disks_have(cluster, &filled);
     }
 }
@@ -165,8 +164,8 @@ fn check_disks_have(cluster: Cluster, filled: &Filled) {
 }
 
 #[test]
-fn a_transfer_goes_on_over_deaths_of_source_target_and_claimant() {
-    // Slowed down, so that deaths meet transfers.
+fn a_transfer_survives_kills_of_source_target_and_claimant() {
+    // Throttle handoff so that the kills happen during transfers.
     let settings = ["handoff.bytes_per_second=256KiB"];
     let mut cluster = Cluster::start(4, &settings);
     let filled = fill(&addresses(&cluster), "first", scaled(12_000, 200_000));
@@ -185,7 +184,7 @@ fn a_transfer_goes_on_over_deaths_of_source_target_and_claimant() {
             1 => new,
             _ => claimant,
         };
-        // Some way into a transfer, another one each time.
+        // Kill at a different point of a transfer in each round.
         let far = (round as u64 * 37) % 60;
         wait_until("a transfer has come so far, or all is done", || {
             let handoff = cluster.ask(new, "GET", "/admin/handoff", "").json();
@@ -210,7 +209,7 @@ fn a_transfer_goes_on_over_deaths_of_source_target_and_claimant() {
     check_disks_have(cluster, &filled);
 }
 
-/// What one node has sent for changes of ownership since it was started: items, by its own word.
+/// The number of items that a node reports as sent in ownership transfers since it started.
 fn items_given(cluster: &Cluster, by: usize) -> u64 {
     let handoff = cluster.ask(by, "GET", "/admin/handoff", "").json();
     let mut totals = handoff["totals"].as_array().unwrap().iter();
@@ -218,8 +217,8 @@ fn items_given(cluster: &Cluster, by: usize) -> u64 {
     given["items_sent"].as_u64().unwrap()
 }
 
-/// One node gives half of all it has to another, which dies again and again. The giver never dies, so that its count of
-/// what it has sent is whole.
+/// One node transfers half of its data to another, which is killed repeatedly. The sender is never killed, so its count
+/// of sent items is complete.
 #[test]
 fn a_death_of_the_target_costs_no_more_than_a_window_sent_twice() {
     let settings = ["handoff.bytes_per_second=256KiB", "handoff.limit=1"];
@@ -270,7 +269,7 @@ fn a_lost_disk_is_rebuilt_from_the_other_replicas() {
                 false => std::fs::remove_file(file.path()).unwrap(),
             }
         }
-        // Not by mistake: a node does not begin anew because its disk was not mounted.
+        // A rebuild must be requested: a node must not start empty just because its disk was not mounted.
         let (code, said) = cluster.launches[lost].clone().attempt().err().expect("it must not start");
         assert_eq!(code, Some(1), "{said}");
         assert!(said.contains("--rebuild"), "{said}");

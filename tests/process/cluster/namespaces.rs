@@ -1,10 +1,10 @@
-//! Network namespaces joined by two bridges: one between the nodes, where a node can be cut off, and one for those who
-//! ask them, which stays whole. Needs root and `ip`; everything is taken apart again, also after a failure.
+//! Network namespaces joined by two bridges: one between the nodes, which tests can cut, and one for clients, which
+//! stays connected. Needs root and `ip`. Everything is removed afterwards, even if the test fails.
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::process::Command;
 
-/// Namespaces on bridges of their own.
+/// A set of namespaces and their bridges.
 pub(super) struct Namespaces {
     /// Distinct between tests that run at the same time, and short: names of links have at most 15 bytes.
     tag: String,
@@ -21,7 +21,7 @@ fn ip(arguments: &str) -> Result<(), String> {
 }
 
 impl Namespaces {
-    /// Makes them; or says why this machine cannot.
+    /// Creates the namespaces, or returns the reason why this machine cannot.
     pub(super) fn create(count: u8) -> Result<Self, String> {
         let process = std::process::id();
         let made = Self { tag: format!("rw{process}"), subnet: process.to_le_bytes()[0] & !1, count };
@@ -62,12 +62,12 @@ impl Namespaces {
         format!("{}-{number}", self.tag)
     }
 
-    /// Where the other nodes reach it.
+    /// The node's address on the cluster network.
     pub(super) fn among_nodes(&self, number: u8) -> IpAddr {
         self.address(0, number)
     }
 
-    /// Where this process reaches it, also when it is cut off.
+    /// The node's address on the client network, reachable even while the node is cut off.
     pub(super) fn reached_at(&self, number: u8) -> IpAddr {
         self.address(1, number)
     }
@@ -83,12 +83,12 @@ impl Namespaces {
         }
     }
 
-    /// Pulls a node's plug out of the bridge between the nodes: what it sends and is sent vanishes, and nobody is told.
+    /// Detaches a node from the cluster bridge. Packets in both directions are dropped silently.
     pub(super) fn cut_off(&self, number: u8) {
         ip(&format!("link set {}cl{number} nomaster", self.tag)).unwrap();
     }
 
-    /// Puts it back.
+    /// Reattaches a node to the cluster bridge.
     pub(super) fn heal(&self, number: u8) {
         ip(&format!("link set {0}cl{number} master {0}cl", self.tag)).unwrap();
     }
@@ -98,7 +98,7 @@ impl Drop for Namespaces {
     fn drop(&mut self) {
         for number in 1..=self.count {
             let _ = ip(&format!("netns del {}", self.name(number)));
-            // A namespace takes its links along; without it they are still there.
+            // Deleting a namespace also deletes its links. Remove any links that remain.
             let _ = ip(&format!("link del {}cl{number}", self.tag));
             let _ = ip(&format!("link del {}mg{number}", self.tag));
         }

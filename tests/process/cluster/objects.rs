@@ -1,6 +1,6 @@
-//! Objects over real nodes: what is written under one context stands side by side and nothing else does, a vnode that
-//! has lost its rows swallows nothing, and what is acknowledged while members come, go and die is there.
-//! `RINGWORK_TEST_SCALE=full` runs as many rounds as the bars are about.
+//! Objects on real nodes. Only concurrent writes become siblings, a vnode that has lost its rows causes no lost writes,
+//! and acknowledged writes survive joins, leaves and kills. `RINGWORK_TEST_SCALE=full` runs the number of rounds that
+//! the quality targets refer to.
 
 use super::changes::done;
 use super::fill::scaled;
@@ -26,7 +26,7 @@ fn path(bucket: &str, key: &str) -> String {
     format!("/buckets/{bucket}/keys/{key}")
 }
 
-/// Takes all rows of one partition of kv from a node's disk, and leaves everything else. How many there were.
+/// Deletes all rows of one kv partition from a node's disk, and nothing else. Returns the number of rows.
 pub(super) fn wipe(directory: &Path, partition: u16) -> usize {
     let options = DiskOptions { directory: directory.join("store"), cache_bytes: CACHE_BYTES };
     let store = DiskStore::open(&options, true).unwrap();
@@ -52,12 +52,12 @@ pub(super) fn wipe(directory: &Path, partition: u16) -> usize {
     rows
 }
 
-/// riak_kv#679: such a vnode counted anew under its old name, and what it then acknowledged was, to the other replicas,
-/// something they had seen and replaced long ago. Counting on under the old name is no better: its first write then
-/// claims to have seen those that it has lost.
+/// riak_kv#679: such a vnode restarted its counter under its old actor id, so the other replicas discarded its
+/// acknowledged writes as already superseded. Continuing the counter under the old actor id is also wrong: the first
+/// write would claim to have seen the lost ones.
 #[test]
-fn a_vnode_that_has_lost_its_rows_swallows_no_write_and_no_write_of_others() {
-    // Nothing mends what was lost but the writes themselves.
+fn a_vnode_that_has_lost_its_rows_causes_no_lost_writes() {
+    // Disable anti-entropy, so that only the writes themselves restore the lost data.
     let settings = [&format!("cluster.ring_size={RING_SIZE}") as &str, "repair.exchanges=0"];
     let mut cluster = Cluster::start(3, &settings);
     keep_siblings(&cluster, "wiped");
@@ -65,7 +65,7 @@ fn a_vnode_that_has_lost_its_rows_swallows_no_write_and_no_write_of_others() {
     let held =
         partitions["partitions"].as_array().unwrap().iter().find(|held| held["holder"] == "n1").unwrap();
     let partition = u16::try_from(held["partition"].as_u64().unwrap()).unwrap();
-    // Keys whose writes that node's vnode coordinates: it is the first of their replicas.
+    // Choose keys for which that vnode is the first replica, so that it coordinates their writes.
     let size = RingSize::try_from(RING_SIZE).unwrap();
     let is_first = |key: &String| {
         let name = ObjectName::new("default", b"wiped", key.as_bytes()).unwrap();
@@ -76,7 +76,7 @@ fn a_vnode_that_has_lost_its_rows_swallows_no_write_and_no_write_of_others() {
     let mut before = BTreeMap::new();
     for key in &keys {
         let of_key = path("wiped", key);
-        // Of several writes each, so that what counts anew would be far behind.
+        // Write each key several times, so that a restarted counter would be far behind.
         for number in 0..5 {
             let seen = client.get(&of_key, "?r=3").unwrap();
             let put = client.put(&of_key, &format!("before-{number}"), &seen.context, "?w=3").unwrap();
@@ -91,7 +91,7 @@ fn a_vnode_that_has_lost_its_rows_swallows_no_write_and_no_write_of_others() {
     cluster.start_again(0);
     cluster.wait_settled();
 
-    // No read comes before the first writes: it would mend the vnode. A third of these has seen what was there.
+    // Do not read before writing, which would repair the vnode. A third of the writes carry the earlier context.
     let mut client = Client::of(cluster.address(0));
     let knows = |number: usize| number.is_multiple_of(3);
     for (number, key) in keys.iter().enumerate() {
@@ -129,7 +129,7 @@ fn five_clients_with_one_old_context_make_five_siblings_and_never_more() {
     let mut reader = Client::of(nodes[2]);
     for round in 0..rounds {
         let of_key = path("crowd", &format!("key-{}", round % KEYS));
-        // With those of the last round under this key, which all of them replace.
+        // The context covers this key's values from its previous round, so every client's write replaces them.
         let seen = reader.get(&of_key, "").unwrap();
         std::thread::scope(|scope| {
             for (number, client) in clients.iter_mut().enumerate() {
@@ -143,7 +143,7 @@ fn five_clients_with_one_old_context_make_five_siblings_and_never_more() {
         let found = reader.get(&of_key, "").unwrap();
         let expected: Vec<String> = (0..CLIENTS).map(|number| format!("{round}-{number}")).collect();
         assert_eq!(found.values, expected, "round {round}; the context was of {:?}", seen.values);
-        // Whoever has read all of them leaves one.
+        // A write with the context of all siblings replaces them with one value.
         if round.is_multiple_of(4) {
             assert_eq!(reader.put(&of_key, "one", &found.context, "").unwrap().status, 204);
             assert_eq!(reader.get(&of_key, "").unwrap().values, ["one"], "round {round}");
@@ -152,22 +152,22 @@ fn five_clients_with_one_old_context_make_five_siblings_and_never_more() {
     println!("{rounds} rounds of {CLIENTS} clients");
 }
 
-/// What one writer knows of its key: nobody else writes it.
+/// The write history of one key. Each key has a single writer.
 #[derive(Default)]
 struct Written {
-    /// By number: which values the read before it had shown, and whether it was acknowledged.
+    /// For each write number: the values that the preceding read returned, and whether the write was acknowledged.
     attempts: BTreeMap<usize, (BTreeSet<usize>, bool)>,
     refused: BTreeSet<usize>,
 }
 
 impl Written {
-    /// Whether somebody who had seen `one` wrote `other`, at once or over others.
+    /// Whether write `other` supersedes write `one`, directly or transitively.
     fn replaced(&self, one: usize, other: usize) -> bool {
         let Some((seen, _)) = self.attempts.get(&other) else { return false };
         seen.contains(&one) || seen.iter().any(|between| self.replaced(one, *between))
     }
 
-    /// What of a read cannot be, if anything.
+    /// Describes how a read contradicts the history, if it does.
     fn wrong(&self, found: &Found, acknowledged_before: usize) -> Option<String> {
         let shown: BTreeSet<usize> = found.values.iter().map(|value| value.parse().unwrap()).collect();
         if found.values.len() != shown.len() {
@@ -177,7 +177,7 @@ impl Written {
             return Some(format!("{number} had been refused"));
         }
         for one in &shown {
-            // One that was not acknowledged may be on a replica that was not asked when the next was written.
+            // An unacknowledged write may be on a replica that was not consulted for the next write.
             let acknowledged = self.attempts.get(one).is_some_and(|(_, acknowledged)| *acknowledged);
             let by = shown.iter().find(|other| acknowledged && self.replaced(*one, **other));
             if let Some(by) = by {
@@ -195,8 +195,8 @@ impl Written {
     }
 }
 
-/// Writers, each with keys of its own: reads, writes one value more under the context of that read, and reads again
-/// elsewhere.
+/// Writers with disjoint keys. Each reads a key, writes a new value with that read's context, and reads again, usually
+/// at another node.
 struct Writers<'a> {
     nodes: &'a [SocketAddr],
     begun: Instant,
@@ -284,7 +284,7 @@ impl<'a> Writers<'a> {
         }
     }
 
-    /// Waits until so many more were acknowledged.
+    /// Waits until `more` further writes are acknowledged.
     fn go_on(&self, more: usize) {
         let enough = self.acknowledged.load(Ordering::Relaxed) + more;
         wait_until("the load goes on", || self.acknowledged.load(Ordering::Relaxed) >= enough);
@@ -300,11 +300,11 @@ impl Drop for SetOnDrop<'_> {
 }
 
 #[test]
-fn what_is_acknowledged_while_members_come_go_and_die_is_there_and_nothing_stands_beside_it() {
+fn acknowledged_writes_survive_joins_leaves_and_kills_without_false_siblings() {
     let more = scaled(150, 5_000);
     let mut cluster = Cluster::start(4, &[]);
     keep_siblings(&cluster, "moved");
-    // Not at the one that leaves.
+    // Send no requests to the node that will leave.
     let nodes: Vec<SocketAddr> = (0..3).map(|number| cluster.address(number)).collect();
     let writers = Writers::of(&nodes);
     std::thread::scope(|scope| {
@@ -319,7 +319,7 @@ fn what_is_acknowledged_while_members_come_go_and_die_is_there_and_nothing_stand
         commit(&cluster);
         note("the join is committed");
         writers.go_on(more);
-        // In the midst of what moves to the one that joins.
+        // Kill a node during handoff to the joining node.
         cluster.kill(1);
         note("n2 is killed");
         writers.go_on(more);

@@ -1,9 +1,9 @@
-//! What a request gets for the quorums it asks for, over which of five nodes are up: a table.
+//! A table of expected responses by quorum parameters and by which of five nodes are up.
 
 use super::harness::Cluster;
 use crate::node::wait_until;
 
-/// Which request, and what is expected: status, and the code of a problem or a word of the answer.
+/// Method, query, expected status, and the expected problem code or substring of the response.
 type Row = (&'static str, &'static str, u16, &'static str);
 
 const SEND: &str = "POST";
@@ -20,7 +20,7 @@ const ALL_UP: &[Row] = &[
     (GET, "?sloppy=false&r=3", 200, ""),
 ];
 
-/// Each is asked when a primary has just been stopped, and ends before anybody can have noticed that.
+/// Each request is sent right after a primary is paused, and times out before any node can detect the failure.
 const ONE_PRIMARY_STOPPED_AND_NOT_YET_NOTICED: &[Row] = &[
     (SEND, "?w=3&timeout=300", 504, "unknown"),
     (SEND, "?sloppy=false&w=3&timeout=300", 504, "unknown"),
@@ -29,7 +29,7 @@ const ONE_PRIMARY_STOPPED_AND_NOT_YET_NOTICED: &[Row] = &[
     (GET, "?pr=3&r=3&timeout=300", 504, "unknown"),
 ];
 
-/// Those who need its answer wait until another node takes its place.
+/// Requests that need the paused primary's reply wait until another node replaces it.
 const ONE_PRIMARY_STOPPED: &[Row] =
     &[(SEND, "", 201, ""), (GET, "?r=2", 200, ""), (SEND, "?w=3&node_confirms=3", 201, r#""acks":3"#)];
 
@@ -85,7 +85,7 @@ const ONE_FALLBACK_LEFT: &[Row] = &[
     (GET, "?pr=1", 503, "too-few-primaries"),
 ];
 
-/// Asks through `by`; wrong rows are collected, so that one run shows all.
+/// Sends the rows through node `by`. Collects mismatches so that one run reports all of them.
 fn check(cluster: &Cluster, by: usize, what: &str, rows: &[Row]) {
     let mut wrong = Vec::new();
     for (number, (method, query, status, word)) in rows.iter().enumerate() {

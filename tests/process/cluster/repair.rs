@@ -1,5 +1,5 @@
-//! Replicas that differ become equal without a read: two of three nodes are killed, their stores are damaged behind
-//! their backs, and nobody asks for anything afterwards.
+//! Anti-entropy makes replicas equal without reads. Two of three nodes are killed, their stores are modified offline,
+//! and no client reads the data afterwards.
 
 use super::disks::check_disks;
 use super::fill::{scaled, send_to_all};
@@ -11,12 +11,12 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 const CACHE_BYTES: u64 = 16 << 20;
-/// From the moment on in which all nodes serve again.
+/// The time allowed for convergence, measured from when all nodes serve again.
 const EQUAL_WITHIN: Duration = Duration::from_secs(60);
-/// Where a stored message's text begins: its version, then its length.
+/// The offset of the text in a stored message, after its version and length.
 const TEXT_AT: usize = 2;
 
-/// Changes one in so many rows of all vnodes: to other texts, or to nothing.
+/// Alters the text of every `one_in`-th vnode row, or deletes the row if `lose` is set. Returns the number of rows.
 fn damage(data: &Path, one_in: usize, lose: bool) -> usize {
     let options = DiskOptions { directory: data.join("store"), cache_bytes: CACHE_BYTES };
     let store = DiskStore::open(&options, true).unwrap();
@@ -43,8 +43,8 @@ fn damage(data: &Path, one_in: usize, lose: bool) -> usize {
     count
 }
 
-/// Of all nodes: whether every tree is built, differences found so far, and how old the oldest comparison is that found
-/// a pair equal; none before every pair was.
+/// Returns, across all nodes: whether every hash tree is built, the number of differences found so far, and the age of
+/// the oldest comparison that found a pair equal. The age is `None` until every pair has been found equal.
 pub(super) fn compared(cluster: &Cluster, service: &str) -> (bool, u64, Option<u64>) {
     let (mut built, mut differed, mut oldest) = (true, 0, Some(0));
     for number in cluster.running() {
@@ -59,7 +59,7 @@ pub(super) fn compared(cluster: &Cluster, service: &str) -> (bool, u64, Option<u
     (built, differed, oldest)
 }
 
-/// Until every pair of replicas was found equal after the last difference was found, all of it after `since`.
+/// Waits until every pair of replicas has been found equal, later than both `since` and the last difference.
 pub(super) fn wait_equal(cluster: &Cluster, service: &str, since: Instant) {
     let (mut last, mut changed) = (0, since);
     let waited = waited_for(|| {
@@ -98,9 +98,9 @@ fn lost_and_changed_items_are_found_and_mended_without_a_read() {
     assert_eq!(check_disks(cluster), users);
 }
 
-/// Trees are kept over a stop in peace: the start reads them, and builds none.
+/// Hash trees survive a graceful stop: the next start loads them and builds none.
 #[test]
-fn a_node_that_stopped_in_peace_finds_its_trees_again() {
+fn a_node_reloads_its_hash_trees_after_a_graceful_stop() {
     let mut cluster = Cluster::start(3, &["repair.interval=2s"]);
     for number in 0..60 {
         let answer = send(cluster.address(number % 3), &format!("user-{number}"), "text", "?w=3").unwrap();

@@ -1,5 +1,5 @@
-//! Machines that go: one that still runs is replaced by its own hand; one that is gone for good is removed, or another
-//! takes its place without its data. And what a node finds that was given up and comes back.
+//! Replacing and removing nodes. A running node hands off its own data; a lost node is removed or replaced by force. A
+//! node that was removed by force is rejected if it returns.
 
 use super::changes::done;
 use super::harness::{Cluster, send, texts};
@@ -15,7 +15,7 @@ fn held(cluster: &Cluster, by: usize, name: &str) -> BTreeMap<u64, u64> {
     of_name.map(|held| (held["partition"].as_u64().unwrap(), held["fence"].as_u64().unwrap())).collect()
 }
 
-/// The last is gone, all know it, and another acts for the cluster if it was the claimant.
+/// Kills a node, marks it down, and waits until all nodes know. If it was the claimant, another node takes over.
 fn lose(cluster: &mut Cluster, number: usize) {
     cluster.kill(number);
     cluster.wait_seen(number, "down");
@@ -30,7 +30,7 @@ fn warnings(plan: &serde_json::Value) -> String {
     warnings.map(|warning| warning.as_str().unwrap()).collect::<Vec<_>>().join("\n")
 }
 
-/// Over its old data: it ends by itself, says why and what to do, and touches nothing.
+/// Restarts a removed node on its old data. It must exit and log the reason, what to do, and that its data is kept.
 fn is_turned_away(cluster: &mut Cluster, number: usize) {
     cluster.spawn_again(number);
     let ended = cluster.node_mut(number).wait();
@@ -97,7 +97,7 @@ fn a_member_that_was_killed_is_removed_by_force_and_is_turned_away_when_it_comes
 }
 
 #[test]
-fn another_takes_the_place_of_a_member_that_is_lost_with_its_data_and_what_others_have_is_found() {
+fn a_lost_member_is_replaced_by_force_and_its_data_is_read_from_other_replicas() {
     let mut cluster = Cluster::start(3, SMALL);
     let users: Vec<String> = (0..40).map(|number| format!("user-{number}")).collect();
     for user in &users {

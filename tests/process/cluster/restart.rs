@@ -1,11 +1,11 @@
-//! All nodes die at once: what was acknowledged is there when they are started again.
+//! All nodes are killed at once. Acknowledged writes are present after they restart.
 
 use super::harness::Cluster;
 use super::load::{Load, check_all_there};
 use std::time::Duration;
 
 #[test]
-fn all_killed_at_once_and_started_again_have_everything_that_was_acknowledged() {
+fn acknowledged_writes_survive_killing_all_nodes_at_once() {
     let mut cluster = Cluster::start(3, &["cluster.ring_size=16"]);
     let addresses: Vec<_> = (0..3).map(|number| cluster.address(number)).collect();
     let load = Load::run(&addresses, "before", |load| {
@@ -22,7 +22,7 @@ fn all_killed_at_once_and_started_again_have_everything_that_was_acknowledged() 
         let node = cluster.node_mut(number);
         assert_eq!(node.wait_until_answers("/health/ready"), None, "{}", node.log());
     }
-    // At once, before anybody has heard from anybody.
+    // Check immediately, without waiting for the nodes to contact each other.
     check_all_there(&addresses, &load.acknowledged());
     let after = Load::run(&addresses, "after", |load| {
         cluster.wait_settled();

@@ -1,5 +1,5 @@
-//! Searches over a cluster: the table of queries of `ringwork-index` must find the same everywhere, and what was
-//! acknowledged must be found once, whatever happens to the nodes meanwhile.
+//! Search in a cluster. The query table of `ringwork-index` must give the same results on every node, and each
+//! acknowledged document must be found exactly once despite node failures and membership changes.
 
 use super::changes::done;
 use super::harness::Cluster;
@@ -57,14 +57,14 @@ fn check_table(nodes: &[SocketAddr]) {
     let added = update(nodes[0], &json!(documents()), "?commit=true").unwrap();
     assert_eq!(added.status, 200, "{}", added.body);
     let (corpus, mut wrong) = (Corpus::new(), Vec::new());
-    // The plain implementation has a time of its own.
+    // The plain implementation has a different value for `NOW`.
     let queries: Vec<&str> = QUERIES.lines().filter(|query| !query.contains("NOW")).collect();
     assert!(queries.len() >= 200);
     for (number, query) in queries.into_iter().enumerate() {
         let (found, expected) = (found(nodes[number % nodes.len()], query), corpus.find(query));
         let near = |one: f64, other: f64| (one - other).abs() <= 1e-3 * other.abs().max(1e-3);
         let same = |((id, score), (other, expected)): (&(String, f64), &(String, f64))| {
-            // Among equal ones the order is free.
+            // Documents with equal scores may come in any order.
             near(*score, *expected)
                 && (id == other || found.iter().any(|(id, score)| id == other && near(*score, *expected)))
         };
@@ -88,12 +88,12 @@ fn every_query_finds_the_same_on_one_node_and_on_three() {
     check_table(&nodes);
 }
 
-/// What writers know of their documents.
+/// The writers' record of their documents.
 #[derive(Default)]
 struct Written {
-    /// Acknowledged, and not deleted by anybody.
+    /// Documents that were acknowledged and never deleted.
     there: Mutex<BTreeSet<String>>,
-    /// Deleted, and acknowledged.
+    /// Documents whose deletion was acknowledged.
     gone: Mutex<BTreeSet<String>>,
     /// How long it took until another node found a document.
     waits: Mutex<Vec<Duration>>,
@@ -113,7 +113,7 @@ impl Written {
             let document = json!([{ "id": id, "writer_i": writer, "title": format!("title {id}") }]);
             let added = update(node, &document, "");
             if added.as_ref().is_none_or(|answer| answer.status != 200) {
-                // Nobody knows whether it is there.
+                // The outcome of the write is unknown.
                 assert!(added.is_none_or(|answer| answer.status >= 500));
                 continue;
             }
@@ -128,7 +128,7 @@ impl Written {
                 self.wait_found(nodes[(writer + number + 1) % nodes.len()], &id);
             }
             self.there.lock().unwrap().insert(id);
-            // The rate of writes, not a wait for anything.
+            // Limits the write rate.
             std::thread::sleep(Duration::from_millis(5));
         }
     }
@@ -192,7 +192,7 @@ fn all_ids(node: SocketAddr) -> BTreeMap<String, usize> {
     }
 }
 
-/// Writes at nodes that stay while something happens, and checks what is found afterwards.
+/// Writes to the `writable` nodes while `happens` runs, then checks the search results.
 fn while_writing(cluster: &mut Cluster, writable: &[usize], what: &str, happens: impl FnOnce(&mut Cluster)) {
     let targets: Vec<SocketAddr> = writable.iter().map(|number| cluster.address(*number)).collect();
     let written = Written::default();
@@ -221,7 +221,7 @@ fn while_writing(cluster: &mut Cluster, writable: &[usize], what: &str, happens:
         at(99),
         at(100)
     );
-    // The next ones begin with the same names.
+    // Empty the index, because the next call reuses the ids.
     let emptied = update(targets[0], &json!({ "delete": { "query": "*:*" } }), "?commit=true").unwrap();
     assert_eq!(emptied.status, 200, "{}", emptied.body);
 }
@@ -288,7 +288,7 @@ fn a_new_schema_is_built_while_the_old_one_answers() {
     };
     wait_until("all are found", || (found("title:ring"), found("year:1992")) == (2000, 400));
 
-    // Until now the year is text, and no range of numbers.
+    // So far `year` is a text field and does not support numeric ranges.
     let schema = node.ask("GET", "/search/schema/_yz_default", "").body;
     let year = r#"<field name="year" type="long"/><field name="price""#;
     let schema = schema.replace(r#"<field name="price""#, year);

@@ -1,5 +1,5 @@
-//! Settings that are changed while nodes run, by the command line: they reach every node, count before the
-//! configuration, are kept over a kill, and one node may differ.
+//! Run-time settings changed from the command line. They reach every node, override the configuration, survive a kill,
+//! and can be set for a single node.
 
 use super::harness::Cluster;
 use crate::node::{RunningNode, wait_until};

@@ -1,5 +1,5 @@
-//! Data directories that released programs have left (tests/process/stored): today's program serves all that is in
-//! them, and goes on from there. scripts/stored-sample.py makes such a sample, with the list of what must be found.
+//! Data directories written by earlier releases (tests/process/stored). The current program must serve all their data
+//! and accept new writes. scripts/stored-sample.py creates a sample and the list of its expected contents.
 
 use super::harness::{Cluster, take_turn};
 use crate::node::{Answer, Launch, RunningNode, ask, waited_for};
@@ -9,14 +9,14 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 const RELEASED: &str = "53a7b6e";
-/// What the samples' nodes were started with; and what was deleted then is remembered for as long as the samples are.
+/// The settings that the samples were created with, plus a tombstone retention that outlasts the samples.
 const SETTINGS: [&str; 3] = ["cluster.ring_size=8", "kv.delete_mode=keep", "kv.tombstone_keep=3650d"];
 
 fn sample(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/process/stored").join(format!("{RELEASED}-{name}"))
 }
 
-/// Unpacks a sample; what must be found in it.
+/// Unpacks a sample and returns its expected contents.
 fn unpack(name: &str, into: &Path) -> Value {
     let packed = sample(name).with_extension("tar.gz");
     let unpacked = Command::new("tar").arg("-xzf").arg(packed).arg("-C").arg(into).status().unwrap();
@@ -30,7 +30,7 @@ fn entries<'a>(list: &'a Value, what: &str) -> impl Iterator<Item = (&'a String,
     entries.iter()
 }
 
-/// Whether `now` says all that `before` said; of an object it may say more.
+/// Whether `now` matches `before`. JSON objects in `now` may have additional fields.
 fn says_as_much(now: &Value, before: &Value) -> bool {
     match before {
         Value::Object(before) => before.iter().all(|(name, value)| says_as_much(&now[name], value)),
@@ -59,7 +59,7 @@ fn values(node: SocketAddr, path: &str) -> Vec<String> {
     }
 }
 
-/// What a node does not show as it was; nothing where all is there.
+/// Lists the differences between a node's responses and the expected contents.
 fn missing(node: SocketAddr, list: &Value) -> Vec<String> {
     let mut missing = Vec::new();
     let mut compare = |what: &str, now: Value, before: &Value| {
@@ -101,7 +101,7 @@ fn missing(node: SocketAddr, list: &Value) -> Vec<String> {
 }
 
 fn check_found(node: SocketAddr, list: &Value) {
-    // Replicas that take their places meanwhile are read as degraded for a moment.
+    // Retry, because reads are briefly degraded while replicas move into place.
     let mut lacks = Vec::new();
     let found = waited_for(|| {
         lacks = missing(node, list);
@@ -110,7 +110,7 @@ fn check_found(node: SocketAddr, list: &Value) {
     assert!(found.is_ok(), "{node} does not serve all that was stored:\n{}", lacks.join("\n"));
 }
 
-/// What clients were given before is worth as much as it was: cursors, ids, idempotency keys, causal contexts.
+/// Checks that cursors, ids, idempotency keys and causal contexts from the earlier release still work.
 fn check_goes_on(node: SocketAddr, list: &Value) {
     let cursor = &list["cursor"];
     let (user, after) = (cursor["user"].as_str().unwrap(), cursor["after"].as_str().unwrap());
@@ -137,7 +137,7 @@ fn check_goes_on(node: SocketAddr, list: &Value) {
 }
 
 #[test]
-fn a_node_that_was_stopped_in_peace_is_served_whole() {
+fn all_data_of_a_gracefully_stopped_node_is_served() {
     let _turn = take_turn();
     let directory = tempfile::tempdir().unwrap();
     let list = unpack("alone", directory.path());
@@ -150,17 +150,17 @@ fn a_node_that_was_stopped_in_peace_is_served_whole() {
     assert!(boot > list["boot"].as_u64().unwrap(), "a boot number is never given twice");
     check_goes_on(node.address, &list);
     node.stop();
-    // What it has written itself it reads, too.
+    // The node also reads back its own writes after a restart.
     let node: RunningNode = start();
     assert_eq!(values(node.address, "/types/carts/buckets/b/keys/siblings"), ["one of them"]);
     node.stop();
 }
 
 #[test]
-fn a_cluster_that_was_killed_with_hints_and_a_transfer_under_way_is_served_whole() {
+fn all_data_of_a_cluster_killed_with_hints_and_a_running_transfer_is_served() {
     let directory = tempfile::tempdir().unwrap();
     let list = unpack("cluster", directory.path());
-    // At other addresses than before: each finds the others by its seeds.
+    // The nodes have new addresses and find each other through their seeds.
     let cluster = Cluster::over(directory, 3, &SETTINGS);
     cluster.wait_settled();
     for number in 0..3 {

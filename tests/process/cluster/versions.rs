@@ -1,4 +1,4 @@
-//! Messages of a later release at a node's cluster port: they are refused in words that name the version.
+//! A node rejects cluster messages from a later release with an error that names the version.
 
 use super::harness::Cluster;
 use crate::node::PATIENCE;
@@ -12,7 +12,7 @@ use ringwork_runtime::net::families;
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
 
-/// A node that is no member, with a bare socket.
+/// A non-member peer on a raw socket.
 struct Guest {
     socket: TcpStream,
     read: BytesMut,
@@ -61,7 +61,7 @@ impl Guest {
         }
     }
 
-    /// The answer to a request with a body of that version.
+    /// Sends a request with the given body version and returns the reply.
     fn ask(&mut self, family: u16, version: u16) -> Frame {
         let header =
             FrameHeader { kind: FrameKind::Request, family, version, request: 5, remaining_ms: 10_000 };
@@ -84,7 +84,7 @@ fn a_message_of_a_later_release_is_refused_with_its_version() {
         let said = String::from_utf8_lossy(&answer.body);
         assert_eq!((answer.header.kind, answer.header.version), (FrameKind::Reply, families::VERSION));
         assert!(said.contains("version 999") && said.contains("Upgrade"), "{said}");
-        // What is of this release's version and makes no sense is refused for that.
+        // A malformed body of the current version is rejected without mention of the version.
         let answer = Guest::greet(cluster.launches[0].cluster).ask(family, families::VERSION);
         assert!(!String::from_utf8_lossy(&answer.body).contains("version"));
     }
