@@ -1,8 +1,8 @@
-//! `ringwork bench`: loads nodes and prints what came of it, beside a bare echo server if one is named. It
-//! decides the order of rounds, and refuses runs that could not mean anything. It does not know how a request
-//! is sent (`load`), what it says (`request`), or how figures are shown (`report`).
+//! `ringwork bench`: puts load on nodes and prints the results, optionally compared with a bare echo server. This
+//! module orders the rounds and rejects arguments that would give meaningless results. `request` builds the requests,
+//! `load` sends them, and `report` prints the results.
 //!
-//! Everything runs on the one thread it is called on, apart from one that only waits (`timetable`).
+//! Everything runs on the calling thread, except for a timer thread (`timetable`).
 
 use crate::command::access;
 use crate::command::client::{
@@ -29,8 +29,8 @@ use processor::Processes;
 use report::{Gatherer, Report};
 use request::{Mixture, Sizes, Texts, UNIQUE_BYTES, USERS_MAX};
 
-/// The clock that everything is measured with: time since some fixed moment, never running backwards. Handed
-/// in, because only one place of the house reads the machine's.
+/// The clock for all measurements: monotonic time since a fixed instant. The caller passes it in, because only one
+/// module of the project reads the system clock.
 #[derive(Debug, Clone, Copy)]
 pub struct Monotonic(pub fn() -> Duration);
 
@@ -85,7 +85,7 @@ Examples:
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Example:\n  ringwork bench chat --duration 5s --connections 16")]
 pub struct BenchArguments {
-    /// What to load.
+    /// The workload to run.
     #[command(subcommand)]
     pub command: BenchCommand,
 }
@@ -93,15 +93,15 @@ pub struct BenchArguments {
 /// The workloads.
 #[derive(Debug, clap::Subcommand)]
 pub enum BenchCommand {
-    /// Chat messages, sent and read.
+    /// Send and read chat messages.
     Chat(ChatBenchArguments),
-    /// Objects, put and read.
+    /// Put and get objects.
     Kv(KvBenchArguments),
-    /// An echo server, which is what nodes are compared with, alone.
+    /// Measure only an echo server, the baseline for nodes.
     Echo(EchoBenchArguments),
 }
 
-/// How to load and what to load, whatever the workload is.
+/// Options common to all workloads.
 #[derive(Debug, clap::Args)]
 pub struct LoadArguments {
     /// How long each round is measured.
@@ -114,10 +114,10 @@ pub struct LoadArguments {
     #[arg(long, value_name = "N", default_value_t = 64,
           value_parser = clap::value_parser!(u32).range(1..=50_000))]
     pub connections: u32,
-    /// Operations per second over all connections; without it, as many as come back.
+    /// Operations per second over all connections; by default as fast as responses arrive.
     #[arg(long, value_name = "R", value_parser = parse_rate)]
     pub rate: Option<f64>,
-    /// How often to measure; figures are medians over the rounds, latencies over all of them.
+    /// Number of rounds; results are medians over the rounds, latencies cover all rounds.
     #[arg(long, value_name = "N", default_value_t = 1,
           value_parser = clap::value_parser!(u32).range(1..=1000))]
     pub rounds: u32,
@@ -140,25 +140,24 @@ pub struct LoadArguments {
 #[derive(Debug, clap::Args)]
 #[command(after_help = CHAT_HELP)]
 pub struct ChatBenchArguments {
-    /// How to load.
+    /// Load options.
     #[command(flatten)]
     pub load: LoadArguments,
-    /// Bytes of a message's text.
+    /// Size of a message's text in bytes.
     #[arg(long, value_name = "BYTES", default_value_t = 100,
           value_parser = clap::value_parser!(u32).range(UNIQUE_BYTES as i64..=1_048_576))]
     pub value_size: u32,
-    /// Users that messages are sent to, at random.
+    /// Number of users; each message goes to a random one.
     #[arg(long, value_name = "N", default_value_t = 1000,
           value_parser = clap::value_parser!(u64).range(1..=USERS_MAX))]
     pub users: u64,
     /// Share of operations that read a user's messages.
     #[arg(long, value_name = "0.0..1.0", default_value_t = 0.0, value_parser = parse_share)]
     pub read_share: f64,
-    /// Most messages that a read asks for.
+    /// Maximum number of messages per read.
     #[arg(long, value_name = "N", default_value_t = 20)]
     pub limit: u32,
-    /// Messages sent to each user beforehand; by default as many as a read asks for, and none if nothing is
-    /// read.
+    /// Messages sent to each user before the run; defaults to --limit, or to 0 if there are no reads.
     #[arg(long, value_name = "N")]
     pub prefill: Option<u32>,
 }
@@ -167,18 +166,18 @@ pub struct ChatBenchArguments {
 #[derive(Debug, clap::Args)]
 #[command(after_help = KV_HELP)]
 pub struct KvBenchArguments {
-    /// How to load.
+    /// Load options.
     #[command(flatten)]
     pub load: LoadArguments,
-    /// Bytes of a value.
+    /// Size of a value in bytes.
     #[arg(long, value_name = "BYTES", default_value_t = 100,
           value_parser = clap::value_parser!(u32).range(UNIQUE_BYTES as i64..=1_048_576))]
     pub value_size: u32,
-    /// Keys that are put and read, at random.
+    /// Number of keys; each operation uses a random one.
     #[arg(long, value_name = "N", default_value_t = 1000,
           value_parser = clap::value_parser!(u64).range(1..=USERS_MAX))]
     pub keys: u64,
-    /// Share of operations that read an object. If there is any, each key is put once beforehand.
+    /// Share of operations that read an object. If it is above 0, each key is put once before the run.
     #[arg(long, value_name = "0.0..1.0", default_value_t = 0.0, value_parser = parse_share)]
     pub read_share: f64,
 }
@@ -187,10 +186,10 @@ pub struct KvBenchArguments {
 #[derive(Debug, clap::Args)]
 #[command(after_help = ECHO_HELP)]
 pub struct EchoBenchArguments {
-    /// How to load.
+    /// Load options.
     #[command(flatten)]
     pub load: LoadArguments,
-    /// Bytes of a message's text.
+    /// Size of a message's text in bytes.
     #[arg(long, value_name = "BYTES", default_value_t = 100,
           value_parser = clap::value_parser!(u32).range(UNIQUE_BYTES as i64..=1_048_576))]
     pub value_size: u32,
@@ -237,7 +236,7 @@ pub async fn run(
     }
 }
 
-/// What nodes are asked for.
+/// The requests that a run sends to nodes.
 struct Workload {
     name: &'static str,
     mixture: Mixture,
@@ -247,7 +246,7 @@ struct Workload {
     beforehand: u32,
 }
 
-/// Servers that are loaded together, and how they are called in what is printed.
+/// Servers that are loaded together, and their label in the output.
 struct Group {
     name: &'static str,
     mixture: Mixture,
@@ -261,8 +260,7 @@ impl Group {
         let (mut targets, mut clients) = (Vec::new(), Vec::new());
         for url in urls {
             let ((address, is_https), client) = (NodeUrl::with_scheme(url)?, NodeClient::new(url)?);
-            // Asked first by the client of all commands: what it says of a server that is not there is worth
-            // reading.
+            // Ping with the regular client first, because it gives a helpful error if the server is unreachable.
             client.request(Method::GET, "/ping", &[], None).await?;
             let reached = load::reach(&address.host, address.port).await;
             let reached = reached
@@ -307,7 +305,7 @@ async fn measure(
     }
     let nodes = Group::reach(report::loaded(workload.name), workload.mixture, &arguments.node).await?;
 
-    // Another run is to send other texts, even one of the same process.
+    // Each run must send different texts, even within one process.
     let nonce =
         (u64::from(std::process::id()) << 40) ^ u64::try_from(clock.now().as_nanos()).unwrap_or(u64::MAX);
     let load = Load {
@@ -326,7 +324,7 @@ async fn measure(
     let spans = (arguments.warmup, arguments.duration);
     for round in 1..=u64::from(arguments.rounds) {
         for group in &mut groups {
-            // Asked each time: a node that was restarted in between is another process.
+            // Fetch the process ids in each round, because a node may have restarted.
             let processes = Processes::of(&group.clients).await;
             let mut phase =
                 load::measure(&load, &group.targets, &processes, group.mixture, spans, round).await?;

@@ -1,5 +1,5 @@
-//! What commands share: they ask a node over HTTP ([`client`]), read what they are given, and print tables. None opens
-//! a node's data.
+//! Code shared by the commands: the HTTP [`client`], reading input, and printing tables. No command opens a node's
+//! data.
 
 pub mod access;
 pub mod client;

@@ -1,5 +1,5 @@
-//! `ringwork new`: a project with a module, its tests and a cluster on this machine. It writes the example that the
-//! guide for authors of modules builds.
+//! `ringwork new`: creates a project with a module, its tests and a script for a local cluster. The module is the
+//! example from the guide for module authors.
 
 use crate::command::client::{CliError, write_line};
 use crate::settings::toml_value;
@@ -9,7 +9,7 @@ use std::io::Write;
 use std::path::{Path, PathBuf};
 
 const MODULE: &str = include_str!("../examples/notes.rs");
-/// What the module of the example is called.
+/// The name of the example's module.
 const EXAMPLE: &str = "notes";
 
 const NEW_HELP: &str = "\
@@ -34,7 +34,7 @@ pub struct NewArguments {
 
 fn checked_name(name: &str) -> Result<String, String> {
     let is_name = is_service_name(name) && name.starts_with(|first: char| first.is_ascii_lowercase());
-    // A project cannot be called like something that it depends on.
+    // A project cannot have the same name as one of its dependencies.
     let is_taken = ["test", "core", "std", "alloc", "ringwork", "serde"].contains(&name);
     match (is_name, is_taken) {
         (true, false) => Ok(name.to_owned()),
@@ -43,7 +43,7 @@ fn checked_name(name: &str) -> Result<String, String> {
     }
 }
 
-/// Creates the project in a directory of its name.
+/// Creates the project in a directory with the same name.
 pub fn run(arguments: NewArguments, output: &mut impl Write) -> Result<(), CliError> {
     let NewArguments { name, ringwork } = arguments;
     let ringwork = match ringwork.canonicalize() {

@@ -1,6 +1,6 @@
-//! `ringwork dev`: a cluster on this machine, one process for each node, joined and settled, for trying things
-//! out. It decides names, ports and directories, and the order in which nodes start and stop. How a process is
-//! held is in `children`, how nodes become a cluster in `formation`, how a node notices our end in `lifeline`.
+//! `ringwork dev`: runs a local cluster for experiments, with one process per node. This module chooses names, ports
+//! and directories, and the order in which nodes start and stop. `children` manages the processes, `formation` joins
+//! them into a settled cluster, and `lifeline` stops a node when this process exits.
 
 use crate::command::client::{CliError, NodeClient, write_line};
 use crate::command::table::{counted, in_words};
@@ -20,17 +20,17 @@ pub use crate::command::lifeline::{LIFELINE_FLAG, Lifeline};
 
 use children::{Children, Ended};
 
-/// Nodes of one cluster: each has ports of its own, ten apart, and threads.
+/// Maximum number of nodes. Each needs its own ports and threads.
 const NODES_MAX: u16 = 16;
-/// The directory with certificates, of the cluster and of each node.
+/// The name of the certificate directory, both for the cluster and for each node.
 const CERTIFICATES: &str = "certificates";
-/// They are created anew with each start.
+/// Validity of the certificates. They are reissued at every start.
 const CERTIFICATE_DAYS: u32 = 365;
-/// How far the ports of two nodes lie apart.
+/// The distance between the ports of consecutive nodes.
 const PORT_STEP: u16 = 10;
-/// How long nodes may take to stop in peace: longer than `http.shutdown_timeout`, which counts twice.
+/// Timeout for a graceful shutdown. It exceeds twice `http.shutdown_timeout`, which a node may wait for two times.
 const STOP_TIMEOUT: Duration = Duration::from_secs(75);
-/// A Ctrl-C may reach a node before it reaches us; so long its end is not yet a failure.
+/// A Ctrl-C may reach a node before this process. A node's exit is no failure if a signal follows within this time.
 const SIGNAL_GRACE: Duration = Duration::from_millis(500);
 
 const DEV_HELP: &str = "\
@@ -45,15 +45,15 @@ Example:
 #[derive(Debug, clap::Args)]
 #[command(after_help = DEV_HELP)]
 pub struct DevArguments {
-    /// How many nodes.
+    /// Number of nodes.
     #[arg(long, value_name = "N", default_value_t = 3,
           value_parser = clap::value_parser!(u16).range(1..=i64::from(NODES_MAX)))]
     pub nodes: u16,
-    /// Where ports begin: node 1 has this plus 10 for HTTP, plus 11 for the cluster.
+    /// Base port: node 1 uses this plus 10 for HTTP and plus 11 for the cluster.
     #[arg(long, value_name = "PORT", default_value_t = 8100,
           value_parser = clap::value_parser!(u16).range(1..=i64::from(u16::MAX - PORT_STEP * NODES_MAX - 1)))]
     pub base_port: u16,
-    /// The directory below which each node has its own.
+    /// The parent of the nodes' data directories.
     #[arg(long, value_name = "DIR", default_value = "./dev-data")]
     pub data_dir: PathBuf,
     /// A setting for all nodes, such as store.durability=sync. May be given more than once.
@@ -69,9 +69,9 @@ struct DevNode {
     cluster: SocketAddr,
     directory: PathBuf,
     log: PathBuf,
-    /// Whether it has never been started, so that it is no member of anything.
+    /// Whether the node has never been started, and so belongs to no cluster.
     is_new: bool,
-    /// The certificate with which it is asked, if it takes no others.
+    /// The directory with the client certificate, if the node requires authentication.
     access: Option<PathBuf>,
 }
 
@@ -109,7 +109,7 @@ fn layout(arguments: &DevArguments, is_closed: bool) -> Vec<DevNode> {
     (1..=arguments.nodes).map(node).collect()
 }
 
-/// Says which port is taken before any node is started, rather than let one of them fail.
+/// Checks that all ports are free before any node starts.
 fn refuse_taken_ports(nodes: &[DevNode]) -> Result<(), CliError> {
     for node in nodes {
         for (what, address) in [("HTTP", node.http), ("the cluster", node.cluster)] {
@@ -134,8 +134,8 @@ fn prepare(data_dir: &Path) -> Result<(), CliError> {
     })
 }
 
-/// Creates the certificates of these nodes, and puts them where each looks for its own.
-fn close(nodes: &[DevNode], data_dir: &Path) -> Result<(), CliError> {
+/// Issues certificates for the nodes and installs them in their data directories.
+fn install_certificates(nodes: &[DevNode], data_dir: &Path) -> Result<(), CliError> {
     let store = Store::open(&data_dir.join(CERTIFICATES), None, false)?;
     store.issue_for_operators(CERTIFICATE_DAYS)?;
     for node in nodes {
@@ -152,7 +152,7 @@ fn close(nodes: &[DevNode], data_dir: &Path) -> Result<(), CliError> {
     Ok(())
 }
 
-/// What ends a program from outside.
+/// The termination signals: SIGINT, SIGTERM and SIGHUP.
 struct Signals([Signal; 3]);
 
 impl Signals {
@@ -176,8 +176,8 @@ impl Signals {
     }
 }
 
-/// Runs the cluster until it is interrupted or no node runs any more. What it serves at goes to `output`, what is going
-/// on to `errors`.
+/// Runs the cluster until it is interrupted or all nodes have exited. Prints the URLs to `output` and progress to
+/// `errors`.
 pub async fn run(
     arguments: DevArguments,
     output: &mut dyn Write,
@@ -186,7 +186,7 @@ pub async fn run(
     run_closed(arguments, false, output, errors).await
 }
 
-/// As [`run`]; if `is_closed`, with certificates and without access for others.
+/// Like [`run`]. If `is_closed`, the nodes use certificates and require authentication.
 pub async fn run_closed(
     mut arguments: DevArguments,
     is_closed: bool,
@@ -197,7 +197,7 @@ pub async fn run_closed(
     refuse_taken_ports(&nodes)?;
     prepare(&arguments.data_dir)?;
     if is_closed {
-        close(&nodes, &arguments.data_dir)?;
+        install_certificates(&nodes, &arguments.data_dir)?;
         arguments.set.push("security.required=true".to_owned());
     }
     let program = std::env::current_exe()
@@ -230,7 +230,7 @@ pub async fn run_closed(
             let _ = writeln!(errors, "not stopped within {} s, so ended at once", STOP_TIMEOUT.as_secs());
         }
     }
-    // Whoever still runs is killed, and waited for, by this.
+    // This kills and reaps any remaining processes.
     drop(children);
     outcome
 }
@@ -240,7 +240,7 @@ async fn after_end(ended: Ended, signals: &mut Signals) -> Result<(), CliError> 
     if by_signal { Ok(()) } else { Err(CliError::Failed(ended.to_string())) }
 }
 
-/// Until it is interrupted: says when a node has ended, and how to start it again. The others go on.
+/// Until interrupted, reports each node that exits and how to restart it. The other nodes keep running.
 async fn watch(
     arguments: &DevArguments,
     nodes: &[DevNode],
@@ -254,8 +254,8 @@ async fn watch(
             () = signals.next() => return Ok(()),
         };
         let name = ended.name.clone();
-        let told = after_end(ended, signals).await;
-        let Err(error) = told else { return Ok(()) };
+        let exit = after_end(ended, signals).await;
+        let Err(error) = exit else { return Ok(()) };
         if children.none_runs() {
             return Err(error);
         }
@@ -266,10 +266,10 @@ async fn watch(
     }
 }
 
-/// What starts one of the nodes by hand.
+/// The command line that starts one of the nodes manually.
 fn start_command(arguments: &DevArguments, nodes: &[DevNode], name: &str) -> Option<String> {
     let node = nodes.iter().find(|node| node.name == name)?;
-    // A program with modules of its own has to be started again, not another one.
+    // Name this executable, because it may have its own modules.
     let program = std::env::args().next().unwrap_or_else(|| "ringwork".to_owned());
     let mut command = format!(
         "{program} start --name {name} --data-dir {} --http {} --cluster {}",
@@ -286,10 +286,10 @@ fn start_command(arguments: &DevArguments, nodes: &[DevNode], name: &str) -> Opt
     Some(command)
 }
 
-/// Makes the nodes one cluster, and says where it is.
+/// Joins the nodes into one cluster and prints their URLs.
 async fn form(nodes: &[DevNode], output: &mut dyn Write, errors: &mut dyn Write) -> Result<(), CliError> {
-    if let Some(doubt) = formation::form(nodes, errors).await? {
-        let _ = writeln!(errors, "{doubt}");
+    if let Some(warning) = formation::form(nodes, errors).await? {
+        let _ = writeln!(errors, "{warning}");
     }
     greet(nodes, output)
 }

@@ -1,9 +1,9 @@
-//! The log of a program that is a node. Whoever logs never waits: lines go through a bounded queue to a thread of their
-//! own, which writes them to standard error or to a file. What is dropped is counted and told; lines that repeat are
-//! grouped. Only such a program starts it: a node inside another program leaves that program's log alone.
+//! Logging for a node process. Logging never blocks: lines pass through a bounded queue to a dedicated thread, which
+//! writes them to standard error or a file. Dropped lines are counted and reported, and repeated lines are grouped. A
+//! node embedded in another program does not start this logger.
 //!
-//! Reading order: `repeats` (the rule of what is grouped), `grouping` (asks it for every line), `queue`, `writer` (the
-//! thread), `output` (standard error, files and their rotation), `style` (the lines that the log writes about itself).
+//! Reading order: `repeats` (the grouping rule), `grouping` (applies it to every line), `queue`, `writer` (the thread),
+//! `output` (standard error, files and rotation), `style` (the format of the logger's own lines).
 
 mod grouping;
 mod output;
@@ -31,13 +31,13 @@ use tracing_subscriber::util::SubscriberInitExt;
 use tracing_subscriber::{EnvFilter, Layer, reload};
 use writer::{Lost, Writer};
 
-/// How long the end of the program waits for its last lines to be written. A disk takes milliseconds; a reader that
-/// stands still must not keep a node from ending.
+/// How long shutdown waits for the last lines to be written. A disk takes milliseconds, and a stalled reader must not
+/// keep a node from exiting.
 const LAST_LINES_WITHIN: Duration = Duration::from_secs(2);
-/// How long a thread that panics waits for the lines about it: should the process abort, they say why.
+/// How long a panicking thread waits for its message to be written, so that the log explains a subsequent abort.
 const PANIC_WITHIN: Duration = Duration::from_millis(100);
 
-// A process has one log, so these are the process's, too.
+// A process has one logger, so these counters are global.
 static DROPPED: AtomicU64 = AtomicU64::new(0);
 static REPEATED: AtomicU64 = AtomicU64::new(0);
 
@@ -49,7 +49,7 @@ fn count_repeated(is_repeated: bool) {
     REPEATED.fetch_add(is_repeated.into(), Ordering::Relaxed);
 }
 
-/// What the log counts, as Prometheus text.
+/// The logger's counters in Prometheus text format.
 pub(crate) fn prometheus() -> String {
     let counters = [
         ("log_lines_dropped", "Log lines that could not be written, or not fast enough.", &DROPPED),
@@ -64,7 +64,7 @@ pub(crate) fn prometheus() -> String {
     text.concat()
 }
 
-/// Why there is no log.
+/// Why the logger could not start.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum LogError {
     #[error("log.level: {0}")]
@@ -77,7 +77,7 @@ pub(crate) enum LogError {
     Taken(#[from] tracing_subscriber::util::TryInitError),
 }
 
-/// The log, once it was started. Dropped, it finishes.
+/// The running logger. Dropping it flushes the queue.
 pub(crate) struct Log {
     queue: Arc<Queue>,
     grouping: Arc<Grouping>,
@@ -85,7 +85,7 @@ pub(crate) struct Log {
 }
 
 impl Log {
-    /// Starts the log of this process. What comes back beside it changes what is logged while the node runs.
+    /// Starts the logger of this process. Also returns the run-time setting `log.level`.
     pub(crate) fn start(settings: &LogSettings) -> Result<(Self, RunTimeSetting), LogError> {
         let filter = EnvFilter::try_new(&settings.level)?;
         let is_file = !settings.file.as_os_str().is_empty();
@@ -109,15 +109,15 @@ impl Log {
         let style = Style { json, clock: Clock::system() };
         let queue = Arc::new(Queue::default());
         let grouping = Arc::new(Grouping::new(style.clone()));
-        let lines = tracing_subscriber::fmt::layer().with_writer(Waiting(queue.clone()));
+        let lines = tracing_subscriber::fmt::layer().with_writer(MakeQueueWriter(queue.clone()));
         let lines = if json {
             lines.json().flatten_event(true).with_target(true).boxed()
         } else {
             lines.with_ansi(is_terminal).with_target(false).boxed()
         };
         let (filter, handle) = reload::Layer::new(filter);
-        let asks = GroupingLayer { grouping: grouping.clone(), queue: queue.clone() };
-        tracing_subscriber::registry().with(filter).with(lines).with(asks).try_init()?;
+        let grouping_layer = GroupingLayer { grouping: grouping.clone(), queue: queue.clone() };
+        tracing_subscriber::registry().with(filter).with(lines).with(grouping_layer).try_init()?;
         let writer =
             Writer { queue: queue.clone(), grouping: grouping.clone(), output, style, lost: Lost::default() };
         std::thread::Builder::new().name("ringwork-log".to_owned()).spawn(move || writer.run())?;
@@ -133,7 +133,7 @@ impl Log {
         Ok((Self { queue, grouping, is_file }, level))
     }
 
-    /// Makes each panic a line like any other, with its place.
+    /// Installs a hook that logs each panic with its source location.
     pub(crate) fn log_panics(&self) {
         let queue = self.queue.clone();
         std::panic::set_hook(Box::new(move |info| {
@@ -147,18 +147,18 @@ impl Log {
         }));
     }
 
-    /// Whether lines go to a file, and standard error has none of them.
+    /// Whether lines go to a file instead of standard error.
     pub(crate) fn is_file(&self) -> bool {
         self.is_file
     }
 
-    /// Opens the log file anew.
+    /// Reopens the log file.
     pub(crate) fn reopen(&self) {
         self.queue.reopen();
     }
 
-    /// Tells at once what was repeated so far.
-    pub(crate) fn tell_repeats(&self) {
+    /// Logs all pending summaries of repeated lines now.
+    pub(crate) fn flush_repeats(&self) {
         for line in self.grouping.rest() {
             count_dropped(!self.queue.offer(line));
         }
@@ -166,7 +166,7 @@ impl Log {
 
     /// Waits until the last lines are written, for two seconds at most.
     pub(crate) fn finish(&self) {
-        self.tell_repeats();
+        self.flush_repeats();
         self.queue.wait_until_written(LAST_LINES_WITHIN);
     }
 }
@@ -177,35 +177,35 @@ impl Drop for Log {
     }
 }
 
-/// Says something on standard error after the log has ended, and does not wait for a reader that stands still.
-pub(crate) fn last_words(words: Vec<u8>) {
-    let (said, hears) = mpsc::channel();
-    let speak = move || {
-        // With standard error gone there is nobody left to tell; the exit code still does.
+/// Writes to standard error after the logger has finished, with a timeout in case the reader is stalled.
+pub(crate) fn print_final_message(words: Vec<u8>) {
+    let (sender, receiver) = mpsc::channel();
+    let print = move || {
+        // If standard error is closed, the exit code still reports the failure.
         let _ = io::stderr().write_all(&words);
-        let _ = said.send(());
+        let _ = sender.send(());
     };
-    if std::thread::Builder::new().spawn(speak).is_ok() {
-        let _ = hears.recv_timeout(LAST_LINES_WITHIN);
+    if std::thread::Builder::new().spawn(print).is_ok() {
+        let _ = receiver.recv_timeout(LAST_LINES_WITHIN);
     }
 }
 
-/// Hands each line over as tracing-subscriber writes it: whole, with one call.
-struct Waiting(Arc<Queue>);
+/// Queues the lines from tracing-subscriber, which writes each line in a single call.
+struct MakeQueueWriter(Arc<Queue>);
 
-impl MakeWriter<'_> for Waiting {
-    type Writer = Handover;
+impl MakeWriter<'_> for MakeQueueWriter {
+    type Writer = QueueWriter;
 
-    fn make_writer(&self) -> Handover {
-        Handover(self.0.clone())
+    fn make_writer(&self) -> QueueWriter {
+        QueueWriter(self.0.clone())
     }
 }
 
-struct Handover(Arc<Queue>);
+struct QueueWriter(Arc<Queue>);
 
-impl Write for Handover {
-    /// Never an error: tracing-subscriber would say so with `eprintln!`, which panics where standard error is closed,
-    /// and a panic is logged.
+impl Write for QueueWriter {
+    /// Never fails. tracing-subscriber would report an error with `eprintln!`, which panics if standard error is
+    /// closed, and that panic would be logged in turn.
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
         count_dropped(!self.0.offer(line.to_vec()));
         Ok(line.len())
@@ -223,8 +223,8 @@ mod tests {
 
     const FILE: &str = "LOG_OF_A_PROCESS_THAT_ABORTS";
 
-    /// A process has one log and one way to panic, so this test starts itself once more and looks at what that one
-    /// leaves behind.
+    /// The logger and the panic hook are global, so this test runs itself in a child process and checks the child's
+    /// log.
     #[test]
     fn a_panic_of_any_thread_is_in_the_log_even_when_the_process_aborts_after_it() {
         if let Some(file) = std::env::var_os(FILE) {

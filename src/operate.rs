@@ -1,4 +1,4 @@
-//! What operators ask of a node and change in it: the routes (`health`, `admin`) and the commands that use them.
+//! The operator interface: the routes (`health`, `admin`) and the commands that use them.
 
 pub(crate) mod admin;
 pub mod certificate;

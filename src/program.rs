@@ -1,5 +1,5 @@
-//! The commands of the `ringwork` program, and of every program that is a node with modules of its own: it has the same
-//! ones, and those that its modules add.
+//! The commands of the `ringwork` program. A program with custom modules has the same commands, plus those that its
+//! modules add.
 
 use crate::bench::{self, BenchArguments, Monotonic};
 use crate::command::client::{CliError, conclude};
@@ -39,7 +39,7 @@ pub(crate) struct Arguments {
 
 #[derive(Subcommand)]
 pub(crate) enum Command {
-    /// Runs a node in the foreground; Ctrl-C stops it in peace, a second Ctrl-C at once.
+    /// Runs a node in the foreground; Ctrl-C stops it gracefully, a second Ctrl-C immediately.
     #[command(
         after_help = "Example: ringwork start --name n1 --data-dir data/n1 --set store.durability=sync"
     )]
@@ -48,17 +48,17 @@ pub(crate) enum Command {
     Dev {
         #[command(flatten)]
         arguments: DevArguments,
-        /// Closes the cluster, and creates a certificate for you.
+        /// Require TLS and authentication, and create an operator certificate.
         #[arg(long)]
         tls: bool,
     },
     /// Creates a project with a module of your own.
     New(NewArguments),
-    /// Checks the settings, shows those in force, prints their reference.
+    /// Checks the settings, shows their effective values, or prints their reference.
     Config {
         #[command(flatten)]
         sources: SettingsArguments,
-        /// Answer in JSON.
+        /// Print JSON.
         #[arg(long, global = true)]
         json: bool,
         #[command(subcommand)]
@@ -68,32 +68,32 @@ pub(crate) enum Command {
     Module(ModuleCommand),
     /// Joins nodes to a cluster, and changes it: stage, plan, commit.
     Cluster(ClusterArguments),
-    /// Shows who holds what, and who answers for a key.
+    /// Shows partition ownership and preference lists.
     Ring(RingArguments),
-    /// Shows what moves between nodes, and sets how much of it may at a time.
+    /// Shows and limits transfers between nodes.
     Handoff(HandoffArguments),
     /// Changes a setting while nodes run.
     Set(SetArguments),
     /// Shows the settings that can be changed while nodes run.
     Get(GetArguments),
-    /// Takes back what was set.
+    /// Removes a value that was set while nodes run.
     Unset(UnsetArguments),
-    /// Shows how replicas are compared with each other, and what that has found.
+    /// Shows the status of anti-entropy.
     Repair(RepairArguments),
     /// Manages users, roles and grants.
     User(UserArguments),
-    /// Creates the certificates that close a cluster to others, and shows them.
+    /// Creates and shows the certificates that secure a cluster.
     Cert(CertificateArguments),
-    /// Shows the cluster and the node that is asked, on one screen.
+    /// Shows an overview of the cluster and one node.
     Status(StatusArguments),
-    /// Waits until a node serves, or until nothing is pending.
+    /// Waits until a node is ready or the cluster is settled.
     Wait(WaitArguments),
     /// Prints a generated page of the manual.
     Reference {
-        /// Which.
+        /// The page to print.
         page: Page,
     },
-    /// Loads nodes and measures throughput, latency and CPU time.
+    /// Puts load on nodes and measures throughput, latency and CPU time.
     Bench(BenchArguments),
 }
 

@@ -72,7 +72,7 @@ fn in_code(words: &[&str]) -> String {
     words.iter().map(|word| format!("`{word}`")).collect::<Vec<_>>().join(", ")
 }
 
-/// The page of metrics, as a node in memory answers. Must run in an actix system.
+/// The page of metrics, taken from an in-memory node. Must run in an actix system.
 pub async fn metrics() -> Result<String, String> {
     let overrides =
         ["http.address=127.0.0.1:0", "cluster.address=127.0.0.1:0"].map(Override::from_assignment);

@@ -1,9 +1,8 @@
-//! A node's settings: which there are, where their values come from, whether they make sense together.
-//! Decided once, before anything starts. It does not know the environment or the command line: both are
-//! handed in.
+//! A node's settings: their definitions, sources and validation. They are loaded once, before anything starts. The
+//! caller passes in the environment and the command line.
 //!
-//! Reading order: `schema` (every setting), `keys`, `table` (made of it), `kind`, `values`, `endpoint` (what one may
-//! be), `sources`, `file`, `layer` (where values come from), `problem` (what can be wrong), `reference`.
+//! Reading order: `schema` (every setting), `keys`, `table` (lookup), `kind`, `values`, `endpoint` (value types),
+//! `sources`, `file`, `layer` (where values come from), `problem` (errors), `reference`.
 
 mod endpoint;
 mod file;
@@ -40,8 +39,8 @@ use problem::Problems;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// Everything an operator may decide about a node. The fields' ranges and relations hold for settings that
-/// [`Settings::load`] gave out; nothing checks those built by hand.
+/// All settings of a node. Ranges and relations between fields are guaranteed only for values from [`Settings::load`];
+/// values built manually are not checked.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Settings {
@@ -76,7 +75,7 @@ pub struct Settings {
     pub module: BTreeMap<String, serde_json::Value>,
 }
 
-/// Settings in force, and where each value came from.
+/// The effective settings and the origin of each value.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Loaded {
     /// The settings.
@@ -86,8 +85,8 @@ pub struct Loaded {
 }
 
 impl Settings {
-    /// Reads all layers, lays them over one another and checks the result. Either everything is right, or all
-    /// that is wrong is told at once, including values that a stronger layer would have replaced.
+    /// Reads and merges all layers and validates the result. All problems are reported together, including invalid
+    /// values that a higher layer overrides.
     pub fn load(sources: &Sources) -> Result<Loaded, SettingsError> {
         let mut problems = Problems::default();
         let layers = sources::read(sources, &mut problems);
@@ -111,7 +110,7 @@ impl Settings {
         problems.into_result().map(|()| loaded)
     }
 
-    /// The value of a key, as a number, a string or a list of strings; nothing if there is no such key.
+    /// The value of a key as JSON, or `None` if there is no such key.
     pub fn value(&self, key: &str) -> Option<serde_json::Value> {
         let tree = serde_json::to_value(self).ok()?;
         key.split('.').try_fold(&tree, |table, part| table.get(part)).cloned()
@@ -127,7 +126,7 @@ impl Loaded {
         })
     }
 
-    /// Adds what is wrong between values that are each right alone.
+    /// Reports conflicts between values that are individually valid.
     fn contradictions(&self, problems: &mut Problems) {
         let Settings { http, cluster, quorum, chat, kv, .. } = &self.settings;
         let n_val = quorum.n_val;
@@ -155,7 +154,7 @@ impl Loaded {
             (kv.siblings_warn < kv.siblings_max, "kv.siblings_warn", "less than", "kv.siblings_max"),
         ];
         for (holds, key, relation, other) in rules {
-            // A value that was refused left the weaker layer's in its place, and that one contradicts nobody.
+            // A rejected value leaves the lower layer's value in place, which must not be reported as a conflict.
             if !holds && !problems.concern(key) && !problems.concern(other) {
                 problems.add(|| Problem::Contradiction {
                     stated: self.stated(key),

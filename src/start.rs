@@ -1,5 +1,5 @@
-//! Running a node in the foreground: its flags, its signals. It decides what ends it; what it serves is in
-//! [`crate::server`]. Every program runs it as `start`.
+//! The `start` command of every node program: runs a node in the foreground and handles its flags, signals and
+//! shutdown. The server itself is in [`crate::server`].
 
 use crate::command::client::{CliError, conclude};
 use crate::command::lifeline::{LIFELINE_FLAG, Lifeline};
@@ -23,12 +23,12 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 pub struct StartArguments {
     #[command(flatten)]
     settings: SettingsArguments,
-    /// The store of this node is lost: begin with an empty one, as the same node, and fetch what it holds from the
-    /// other nodes. The data directory must have the node's file 'identity' and no store; without the file 'ring' a
-    /// member has to be named with --join.
+    /// Recover from a lost store: start as the same node with an empty store and fetch its data from the other nodes.
+    /// The data directory must have the node's file 'identity' and no store; if the file 'ring' is missing, name a
+    /// member with --join.
     #[arg(long)]
     rebuild: bool,
-    /// Stops in peace when the pipe on standard input is closed: for programs that start nodes.
+    /// Stop gracefully when the pipe on standard input closes; for programs that start nodes.
     #[arg(long = LIFELINE_FLAG, hide = true)]
     lifeline: bool,
 }
@@ -39,7 +39,7 @@ pub struct SettingsArguments {
     /// A settings file (TOML); `ringwork config reference` prints one with every key.
     #[arg(long, value_name = "FILE", global = true)]
     config: Option<PathBuf>,
-    /// The node's name, for people (node.name).
+    /// The node's display name (node.name).
     #[arg(long, value_name = "NAME", global = true)]
     name: Option<String>,
     /// Where the node keeps its data (node.data_dir).
@@ -60,7 +60,7 @@ pub struct SettingsArguments {
 }
 
 impl SettingsArguments {
-    /// What the flags say, over the environment and the file.
+    /// The sources of settings. Flags override the environment and the file.
     pub fn sources(&self) -> Result<Sources, CliError> {
         let mut overrides = self.set.clone();
         if let Some(name) = &self.name {
@@ -85,20 +85,20 @@ impl SettingsArguments {
     }
 }
 
-/// A node with modules of its own: all that `ringwork start` takes and does.
+/// A node with custom modules. It takes the same flags as `ringwork start`.
 #[derive(Parser)]
 pub(crate) struct Program {
     #[command(flatten)]
     pub(crate) start: StartArguments,
 }
 
-/// The exit code of a program that was a node. Where it has failed, standard error says why; a reader that stands still
-/// does not keep it from ending.
+/// Returns the exit code of a node process and prints any error to standard error. A stalled reader does not prevent
+/// the exit.
 pub fn end(outcome: Result<(), CliError>) -> ExitCode {
     let mut words = Vec::new();
     let code = conclude(outcome, &mut words);
     if !words.is_empty() {
-        logging::last_words(words);
+        logging::print_final_message(words);
     }
     ExitCode::from(code)
 }
@@ -107,12 +107,12 @@ fn failed(text: impl Into<String>) -> CliError {
     CliError::Failed(text.into())
 }
 
-/// Runs a node until it is told to stop: with `modules` beside those that every node has.
+/// Runs a node with the built-in modules and `modules` until it is asked to stop.
 pub async fn run(arguments: &StartArguments, modules: Modules) -> Result<(), CliError> {
     let sources = arguments.settings.sources()?;
     let settings = Settings::load(&sources).map_err(|e| failed(e.to_string()))?.settings;
     let Signals { mut stop, mut reopen } =
-        Signals::hear().map_err(|e| failed(format!("signals cannot be heard: {e}")))?;
+        Signals::install().map_err(|e| failed(format!("signals cannot be heard: {e}")))?;
     let (log, log_level) = Log::start(&settings.log).map_err(|e| failed(e.to_string()))?;
     log.log_panics();
     engine_log::listen();
@@ -134,17 +134,16 @@ pub async fn run(arguments: &StartArguments, modules: Modules) -> Result<(), Cli
     outcome
 }
 
-/// What a node does not die of without a word.
+/// The signals that a node handles. Unhandled, they would kill it silently.
 struct Signals {
-    /// These end it in peace.
+    /// Signals for a graceful shutdown.
     stop: [Signal; 2],
-    /// These open the log file anew: the first when a terminal is closed, all of them by the customs of programs that
-    /// rotate logs.
+    /// Signals that reopen the log file. Log rotation tools use all three; SIGHUP also arrives when a terminal closes.
     reopen: [Signal; 3],
 }
 
 impl Signals {
-    fn hear() -> std::io::Result<Self> {
+    fn install() -> std::io::Result<Self> {
         Ok(Self {
             stop: [signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?],
             reopen: [
@@ -199,7 +198,7 @@ async fn serve(
         () = any(stop_signals) => {
             tracing::warn!("stopped at once by a second signal");
             log.finish();
-            // What was acknowledged is with the operating system already.
+            // Acknowledged writes have already reached the operating system.
             std::process::exit(130);
         }
     }
@@ -207,12 +206,12 @@ async fn serve(
 
 async fn stop(served: Served, log: &Log) -> Result<(), CliError> {
     served.stop().await.map_err(|e| failed(e.to_string()))?;
-    log.tell_repeats();
+    log.flush_repeats();
     tracing::info!("stopped");
     Ok(())
 }
 
-/// Ends with the program that started this one, where it asked for that.
+/// Waits until the lifeline closes, or forever if there is none.
 async fn cut(lifeline: Option<&mut Lifeline>) {
     match lifeline {
         Some(lifeline) => lifeline.cut().await,
@@ -220,7 +219,8 @@ async fn cut(lifeline: Option<&mut Lifeline>) {
     }
 }
 
-/// Each connection is an open file; the usual soft limit of 1024 would have clients wait long before the node does.
+/// Raises the limit of open files. Each connection needs one, and the usual soft limit of 1024 would make clients wait
+/// long before the node's own limit is reached.
 fn raise_open_files(settings: &Settings) {
     let wanted = settings.http.connections_max;
     match open_files::raise_for(wanted) {

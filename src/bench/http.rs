@@ -1,21 +1,19 @@
-//! HTTP/1.1 as the load generator needs it: requests are bytes made beforehand, answers are read for status,
-//! length and, of a refusal, its code. It does not know what is asked, over what, nor when.
+//! Minimal HTTP/1.1 for the load generator. Requests are prebuilt bytes. Responses are parsed for status, length and,
+//! for errors, the problem code. This module does no I/O.
 //!
-//! It is written by hand and does not use `awc`, which the other commands do: that client spends about as
-//! much CPU on a request as a node does, and on a machine of two cores the node would be measured with half
-//! of its machine gone.
+//! Unlike the other commands, it does not use `awc`. That client spends about as much CPU time per request as a node
+//! does, so on two cores it would take half of the machine from the node being measured.
 
 use serde_json::Value;
 
-/// Most bytes of an answer's head.
+/// Maximum size of a response head.
 const HEAD_BYTES_MAX: usize = 16 * 1024;
-/// Most bytes that an answer may announce. They are counted and thrown away, so this bounds time and not
-/// memory.
+/// Maximum `Content-Length` of a response. The body is counted and discarded, so this limits time, not memory.
 const BODY_BYTES_MAX: u64 = 64 * 1024 * 1024;
-/// Bytes of a refusal's body that are kept for its code.
+/// Bytes of an error body that are kept to extract the problem code.
 const KEPT_BYTES_MAX: usize = 4096;
 
-/// Why an answer cannot be followed; the connection is useless after it.
+/// Why a response cannot be parsed. The connection is unusable afterwards.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub(super) enum Malformed {
     #[error("its first line is not HTTP/1.1's")]
@@ -41,7 +39,7 @@ enum State {
     Done,
 }
 
-/// Reads one answer after another of one connection, in whatever pieces they come.
+/// An incremental parser for the responses on one connection.
 #[derive(Debug)]
 pub(super) struct ResponseParser {
     state: State,
@@ -57,7 +55,7 @@ impl ResponseParser {
         Self { state: State::Head, head: Vec::new(), kept: Vec::new(), status: 0, closes: false, bytes: 0 }
     }
 
-    /// Forgets the last answer. Its buffers stay, so the next one allocates nothing.
+    /// Resets the parser. It keeps its buffers, so the next response needs no allocation.
     pub(super) fn begin(&mut self) {
         self.state = State::Head;
         self.head.clear();
@@ -67,7 +65,7 @@ impl ResponseParser {
         self.bytes = 0;
     }
 
-    /// Takes the next bytes; true when the answer is complete with them.
+    /// Consumes the next bytes. Returns true if they complete the response.
     pub(super) fn feed(&mut self, mut bytes: &[u8]) -> Result<bool, Malformed> {
         self.bytes += bytes.len() as u64;
         while !bytes.is_empty() {
@@ -90,10 +88,10 @@ impl ResponseParser {
         Ok(self.state == State::Done)
     }
 
-    /// Collects the head and returns what comes after it.
+    /// Buffers the head and returns the bytes after it.
     fn feed_head<'a>(&mut self, bytes: &'a [u8]) -> Result<&'a [u8], Malformed> {
         const END: &[u8] = b"\r\n\r\n";
-        // Bytes of an end that may already be there.
+        // The terminator may begin in the bytes that are already buffered.
         let before = self.head.len();
         let room = HEAD_BYTES_MAX - before;
         let (taken, _) = bytes.split_at(bytes.len().min(room));
@@ -129,7 +127,7 @@ impl ResponseParser {
             }
             if name.eq_ignore_ascii_case(b"content-length") {
                 let announced = read_number(value).ok_or(Malformed::Length)?;
-                // Two lengths are how requests are smuggled past proxies; an honest node sends one.
+                // Conflicting lengths are used for request smuggling; a node sends only one.
                 if length.is_some_and(|earlier| earlier != announced) {
                     return Err(Malformed::Length);
                 }
@@ -141,7 +139,7 @@ impl ResponseParser {
             }
         }
         if status < 200 {
-            // Interim; the answer itself follows.
+            // An interim response; the final one follows.
             self.head.clear();
             return Ok(());
         }
@@ -157,7 +155,7 @@ impl ResponseParser {
         Ok(())
     }
 
-    /// Whether the answer says that it was done.
+    /// Whether the status is 2xx.
     pub(super) fn is_success(&self) -> bool {
         (200..300).contains(&self.status)
     }
@@ -172,13 +170,13 @@ impl ResponseParser {
         self.bytes
     }
 
-    /// Whether anything of the answer has come.
+    /// The status, or 0 until the head is parsed.
     #[cfg(test)]
     pub(super) fn status(&self) -> u16 {
         self.status
     }
 
-    /// What kind of refusal this is: the status and, from a problem document, its code.
+    /// A label for an error response: the status and, for a problem document, its code.
     pub(super) fn refusal(&self) -> String {
         let problem: Value = serde_json::from_slice(&self.kept).unwrap_or_default();
         let code = problem.get("code").and_then(Value::as_str).unwrap_or_default();
@@ -203,7 +201,7 @@ fn read_status_line(line: &[u8]) -> Result<(u16, bool), Malformed> {
     Ok((status, is_persistent))
 }
 
-/// A number of nothing but digits: no sign, no blank, as RFC 9110 has it.
+/// Parses a number as RFC 9110 defines it: digits only, without sign or spaces.
 fn read_number(digits: &[u8]) -> Option<u64> {
     if digits.is_empty() || !digits.iter().all(u8::is_ascii_digit) {
         return None;
@@ -294,7 +292,7 @@ mod tests {
     }
 
     #[test]
-    fn of_a_long_refusal_only_the_beginning_is_kept() {
+    fn a_long_error_body_is_truncated() {
         let mut parser = ResponseParser::new();
         assert_eq!(parser.feed(b"HTTP/1.1 500 Oh\r\ncontent-length: 1000000\r\n\r\n"), Ok(false));
         assert_eq!(parser.feed(&vec![b'x'; 999_999]), Ok(false));
@@ -304,7 +302,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_cuts_of_an_answer_give_the_same_result(
+        fn splitting_a_response_does_not_change_the_result(
             status in prop::sample::select(vec!["200 OK", "201", "204 No", "503 Busy", "103 Early", "9"]),
             headers in prop::collection::vec(prop::sample::select(vec![
                 "content-length: 17", "Content-Length:17", "connection: close", "x: y", "broken",
@@ -323,7 +321,7 @@ mod tests {
         }
 
         #[test]
-        fn no_bytes_make_it_panic(bytes in prop::collection::vec(any::<u8>(), 0..200), cut in 0usize..200) {
+        fn arbitrary_bytes_do_not_panic(bytes in prop::collection::vec(any::<u8>(), 0..200), cut in 0usize..200) {
             let cut = cut.min(bytes.len());
             prop_assert_eq!(read(&[&bytes[..cut], &bytes[cut..]]).is_ok(), read(&[&bytes]).is_ok());
         }

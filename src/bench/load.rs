@@ -1,6 +1,5 @@
-//! The load itself: connections that send, wait and count, for one phase against one set of servers. It
-//! decides when a connection sends, when it gives up on an answer, and what counts as what. It does not know
-//! what a request says, nor what is made of the figures.
+//! Runs one phase of load against one set of servers. This module decides when a connection sends, when a request times
+//! out, and how each outcome is counted.
 
 use super::Monotonic;
 use super::http::ResponseParser;
@@ -24,20 +23,20 @@ use tokio::task::JoinSet;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
-/// How long a connection may take to come about.
+/// Timeout for establishing a connection.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
-/// Pause after a connection that failed: a dead node is not hammered, a restarted one is met soon.
+/// Back-off after a failed connection. It avoids flooding a dead node, yet reconnects soon after a restart.
 const BACK_OFF_MIN: Duration = Duration::from_millis(10);
 const BACK_OFF_MAX: Duration = Duration::from_millis(500);
-/// What is read at once. A page of twenty short messages fits, so most answers are one read.
+/// Size of the read buffer. A page of twenty short messages fits, so most responses take one read.
 const READ_BYTES: usize = 16 * 1024;
 
-/// A server that is loaded.
+/// A server under load.
 #[derive(Debug, Clone)]
 pub(super) struct Target {
-    /// What the `Host` header says.
+    /// The value of the `Host` header.
     pub(super) authority: String,
-    /// Where it was reached when it was first asked.
+    /// The address that accepted the first connection.
     pub(super) address: SocketAddr,
     /// For HTTPS.
     pub(super) encryption: Option<Encryption>,
@@ -62,7 +61,7 @@ enum Stream {
     Encrypted(Box<TlsStream<TcpStream>>),
 }
 
-/// How to load, whatever is loaded.
+/// Load parameters common to all workloads.
 #[derive(Debug, Clone)]
 pub(super) struct Load {
     pub(super) clock: Monotonic,
@@ -74,7 +73,7 @@ pub(super) struct Load {
     pub(super) texts: Rc<Texts>,
 }
 
-/// What came of one measured phase.
+/// The results of one measured phase.
 #[derive(Debug)]
 pub(super) struct Phase {
     pub(super) tally: Tally,
@@ -88,12 +87,12 @@ pub(super) struct Phase {
     pub(super) not_started: u64,
 }
 
-/// What the connections of a phase share.
+/// State shared by the connections of a phase.
 struct Shared {
     load: Load,
     timetable: Option<Timetable>,
     stopped: Cell<bool>,
-    /// How many operations may still begin, where their number and not the time ends the phase.
+    /// Operations left to start, if the phase is limited by count instead of time.
     remaining: Cell<Option<u64>>,
     tally: RefCell<Tally>,
 }
@@ -105,7 +104,7 @@ impl Shared {
         Ok(Rc::new(Self { load: load.clone(), timetable, stopped, remaining, tally }))
     }
 
-    /// Whether another operation may begin; if so, it has.
+    /// Returns whether another operation may start, and counts it as started.
     fn may_begin(&self) -> bool {
         let left = self.remaining.get();
         self.remaining.set(left.map(|left| left.saturating_sub(1)));
@@ -139,7 +138,7 @@ fn connect_all(
     tasks
 }
 
-/// Sends `operations` as fast as the connections allow, and measures nothing but what failed.
+/// Sends `operations` requests as fast as the connections allow. The tally serves only to report failures.
 pub(super) async fn fill(
     load: &Load,
     targets: &[Target],
@@ -181,11 +180,11 @@ pub(super) async fn measure(
 
     shared.stopped.set(true);
     drop(pacer);
-    // Permits are left only where no connection of the lane waits for one.
+    // A lane has permits left only if none of its connections is waiting for one.
     let not_started = lanes.iter().map(|lane| lane.due.available_permits() as u64).sum();
     lanes.iter().for_each(|lane| lane.due.close());
-    // Requests under way are waited for: those of a node that stalls at the end are the slowest of all, and
-    // leaving them out would hide just that.
+    // Wait for requests in flight. If a node stalls at the end they are the slowest, and omitting them would hide the
+    // stall.
     let drain = load.answer_timeout.saturating_add(Duration::from_secs(1));
     let _ = tokio::time::timeout(drain, async { while tasks.join_next().await.is_some() {} }).await;
 
@@ -214,13 +213,13 @@ struct Connection {
     buffer: Box<[u8]>,
 }
 
-/// Why a connection is not used further.
+/// Why a connection is no longer used.
 enum Broken {
-    /// The server closed it between two requests, as servers may.
+    /// The server closed it between two requests, which HTTP allows.
     Idle,
-    /// After an answer that said so.
+    /// A response announced that the server closes it.
     Announced,
-    /// With a request under way, or before the first.
+    /// It failed during a request or while connecting.
     Failed,
     /// The phase is over.
     Stopped,
@@ -231,7 +230,7 @@ impl Connection {
         let mut back_off = BACK_OFF_MIN;
         while !self.shared.stopped.get() {
             let broken = match self.connect().await {
-                Ok(mut stream) => self.use_up(&mut stream, &mut back_off).await,
+                Ok(mut stream) => self.send_until_broken(&mut stream, &mut back_off).await,
                 Err(reason) => {
                     self.shared.tally.borrow_mut().failed(&format!("cannot connect: {reason}"));
                     Broken::Failed
@@ -240,7 +239,7 @@ impl Connection {
             match broken {
                 Broken::Stopped => return,
                 Broken::Idle | Broken::Announced => self.shared.tally.borrow_mut().reconnected(),
-                // A phase that ends by number and not by time would wait for ever for a node that is gone.
+                // Otherwise a phase limited by count would wait forever for a dead node.
                 Broken::Failed if back_off == BACK_OFF_MAX && self.shared.remaining.get().is_some() => return,
                 Broken::Failed => {
                     tokio::time::sleep(back_off).await;
@@ -261,7 +260,7 @@ impl Connection {
         greeted.map(|stream| Stream::Encrypted(Box::new(stream))).map_err(|error| error.to_string())
     }
 
-    async fn use_up(&mut self, stream: &mut Stream, back_off: &mut Duration) -> Broken {
+    async fn send_until_broken(&mut self, stream: &mut Stream, back_off: &mut Duration) -> Broken {
         loop {
             let scheduled = match self.turn(stream).await {
                 Ok(scheduled) => scheduled,
@@ -269,13 +268,13 @@ impl Connection {
             };
             let operation = self.maker.next();
             let clock = self.shared.load.clock;
-            // In an open loop the clock runs from when the request was due: had it to wait for a free
-            // connection, so would a user have had to. In a closed loop there is no such moment.
+            // In an open loop, latency counts from when the request was due, because a user would also have waited for
+            // a free connection. A closed loop has no due time.
             let began = scheduled.unwrap_or_else(|| clock.now());
             match tokio::time::timeout(self.shared.load.answer_timeout, self.exchange(stream)).await {
                 Ok(Ok(())) => {}
                 Ok(Err(reason)) => {
-                    // The request may have been carried out or not.
+                    // The request may or may not have taken effect.
                     self.shared.tally.borrow_mut().failed(&format!("{reason} (unknown)"));
                     return Broken::Failed;
                 }
@@ -299,7 +298,7 @@ impl Connection {
         }
     }
 
-    /// Waits until this connection is to send; says since when, if that was not just now.
+    /// Waits until this connection may send. In an open loop, returns when the operation was due.
     async fn turn(&mut self, stream: &Stream) -> Result<Option<Duration>, Broken> {
         let Some(timetable) = self.shared.timetable else {
             return if self.shared.may_begin() { Ok(None) } else { Err(Broken::Stopped) };
@@ -311,8 +310,8 @@ impl Connection {
                 Ok(permit) => permit.forget(),
                 Err(_) => return Err(Broken::Stopped),
             },
-            // Nothing is to be read now but the end: a server closes connections that were idle for long,
-            // and noticing it only when sending would count its housekeeping as a failure.
+            // Only end of file can arrive now. Servers close idle connections, and detecting that only on the next send
+            // would count it as a failure.
             () = ended(stream) => return Err(Broken::Idle),
         }
         let scheduled = timetable.due(self.lane.take());
@@ -323,7 +322,7 @@ impl Connection {
         Ok(Some(scheduled))
     }
 
-    /// One request in one write, and its answer.
+    /// Sends one request in a single write and reads the response.
     async fn exchange(&mut self, stream: &mut Stream) -> Result<(), String> {
         match stream {
             Stream::Plain(stream) => self.exchange_over(stream).await,
@@ -352,8 +351,8 @@ impl Connection {
     }
 }
 
-/// Waits until the server closes an idle connection. An encrypted one may bring other bytes, and is used until it
-/// fails.
+/// Waits until the server closes an idle connection. A TLS connection may receive other bytes while idle, so it is used
+/// until it fails.
 async fn ended(stream: &Stream) {
     let Stream::Plain(stream) = stream else { return std::future::pending().await };
     loop {
@@ -369,13 +368,13 @@ async fn connect(address: SocketAddr) -> Result<TcpStream, String> {
     let connecting = tokio::time::timeout(CONNECT_TIMEOUT, TcpStream::connect(address));
     let stream =
         connecting.await.map_err(|_| "timed out".to_owned())?.map_err(|error| error.kind().to_string())?;
-    // Nagle's algorithm would hold small requests back for answers to earlier ones.
+    // Nagle's algorithm would delay small requests until earlier ones are acknowledged.
     stream.set_nodelay(true).map_err(|error| error.kind().to_string())?;
     Ok(stream)
 }
 
-/// The first address of `host` that takes a connection: a name may stand for several, and not all need to
-/// listen.
+/// Returns the first address of `host` that accepts a connection. A name may resolve to several addresses, and the
+/// server need not listen on all of them.
 pub(super) async fn reach(host: &str, port: u16) -> Result<SocketAddr, String> {
     let addresses = tokio::net::lookup_host((host, port)).await.map_err(|error| error.kind().to_string())?;
     let mut reason = "the name has no address".to_owned();

@@ -1,5 +1,5 @@
-//! How much CPU time processes of this machine have used, out of `/proc`. It decides what is believed of
-//! those files, and what cannot be known. It does not know which process is a node: the node says its number.
+//! Reads the CPU time of local processes from `/proc`, or reports why it is unavailable. Each node reports its own
+//! process id.
 
 use crate::command::client::{NodeClient, NodeUrl};
 use std::collections::BTreeSet;
@@ -34,12 +34,12 @@ pub(super) fn own_time() -> Option<Duration> {
     process_time("self").ok()
 }
 
-/// The processes behind some URLs, each once.
+/// The distinct processes that serve a list of URLs.
 #[derive(Debug, Clone)]
 pub(super) struct Processes(Result<BTreeSet<u32>, String>);
 
 impl Processes {
-    /// Asks each node for the number of its process.
+    /// Asks each node for its process id.
     pub(super) async fn of(urls: &[(NodeUrl, NodeClient)]) -> Self {
         let mut numbers = BTreeSet::new();
         for (url, client) in urls {
@@ -58,7 +58,7 @@ impl Processes {
         Self(Ok(numbers))
     }
 
-    /// What they have used together since they started.
+    /// The total CPU time of the processes since they started.
     pub(super) fn time(&self) -> Result<Duration, String> {
         self.0.as_ref().map_err(Clone::clone)?.iter().map(|number| process_time(&number.to_string())).sum()
     }
@@ -80,7 +80,7 @@ mod tests {
     }
 
     #[test]
-    fn a_name_that_looks_like_fields_deceives_nobody() {
+    fn a_process_name_that_looks_like_fields_is_skipped() {
         for name in ["a b", ") S 1 2 3", "((", "a) R 9 9 9 (b", "", "\u{fffd}"] {
             assert_eq!(parse_stat(&stat(name, 1, 2)), Some(Duration::from_millis(30)), "{name}");
         }
@@ -90,7 +90,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_a_stat_line_is_nothing() {
+    fn a_malformed_stat_line_gives_none() {
         for text in ["", ")", "1 (a) S 1 2", "1 (a) S 1 2 3 4 5 6 7 8 9 10 x y"] {
             assert_eq!(parse_stat(text.as_bytes()), None, "{text}");
         }
@@ -98,14 +98,14 @@ mod tests {
     }
 
     #[test]
-    fn our_own_time_and_that_of_a_process_that_is_not_there() {
+    fn own_time_is_known_and_a_missing_process_is_an_error() {
         assert!(own_time().is_some());
         assert!(process_time("4294967295").unwrap_err().contains("cannot read /proc/4294967295/stat"));
     }
 
     proptest! {
         #[test]
-        fn no_bytes_make_it_panic(bytes in prop::collection::vec(any::<u8>(), 0..80)) {
+        fn arbitrary_bytes_do_not_panic(bytes in prop::collection::vec(any::<u8>(), 0..80)) {
             let _ = parse_stat(&bytes);
         }
     }

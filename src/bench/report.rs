@@ -1,5 +1,5 @@
-//! What is shown of the figures: a table for people, JSON for scripts. It decides the medians and the ratio,
-//! and says beside a figure what makes it doubtful. It does not know how the figures came about.
+//! Formats benchmark results as a table or as JSON. It computes medians and ratios, and adds a remark where a result
+//! may be unreliable.
 
 use super::load::Phase;
 use super::tally::Tally;
@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use std::io::Write;
 use std::time::Duration;
 
-/// Above this share of a core the generator is what limits the run.
+/// Above this share of a core, the load generator is the bottleneck.
 const GENERATOR_SHARE_MAX: f64 = 0.9;
 
 /// Latencies of one kind of operation, in microseconds.
@@ -26,7 +26,7 @@ pub(super) struct Latency {
 }
 
 impl Latency {
-    /// None of an operation that did not occur.
+    /// Returns `None` if the histogram is empty.
     fn of(histogram: &Histogram<u64>) -> Option<Self> {
         (!histogram.is_empty()).then(|| Self {
             count: histogram.len(),
@@ -46,9 +46,9 @@ pub(super) struct Round {
     seconds: f64,
     pub(super) answered_per_second: f64,
     pub(super) cpu_us_per_operation: Option<f64>,
-    /// Of whichever kind of operation is slower.
+    /// The 99th percentile of the slower kind of operation.
     p99_us: Option<u64>,
-    /// Of each tenth of a second, whichever kind of operation; of an open loop.
+    /// The 99th percentiles per tenth of a second, over all kinds of operation. Open loop only.
     #[serde(skip_serializing_if = "Option::is_none")]
     p99_of_tenths: Option<OfTenths>,
     generator_cpu_us_per_operation: Option<f64>,
@@ -61,9 +61,9 @@ impl Round {
         let seconds = phase.elapsed.as_secs_f64();
         let per_operation =
             |time: Duration| (phase.answered > 0).then(|| time.as_secs_f64() * 1e6 / phase.answered as f64);
-        let (cpu, doubt) = match &phase.server_time {
-            // A thousand answers cannot cost nothing: the number is that of another process, say outside of
-            // the container that the node runs in.
+        let (cpu, unavailable_reason) = match &phase.server_time {
+            // A thousand responses cannot take zero CPU time, so the id belongs to another process, for example one
+            // outside the node's container.
             Ok(time) if time.is_zero() && phase.answered > 1000 => {
                 (None, Some("the process that it names used none; is it in a container?".to_owned()))
             }
@@ -85,7 +85,7 @@ impl Round {
             generator_cpu_share: phase.own_time.map(|time| time.as_secs_f64() / seconds.max(f64::EPSILON)),
             not_started: phase.not_started,
         };
-        (round, doubt)
+        (round, unavailable_reason)
     }
 }
 
@@ -96,12 +96,12 @@ pub(super) struct Series {
     /// Medians over the rounds.
     answered_per_second: f64,
     cpu_us_per_operation: Option<f64>,
-    /// Of the slower kind of operation in each round.
+    /// The median of each round's 99th percentile for the slower kind of operation.
     p99_us: Option<f64>,
     generator_cpu_us_per_operation: Option<f64>,
     /// Why there is no CPU time.
     cpu_unavailable: Option<String>,
-    /// Over all rounds together. Of kv: of puts.
+    /// Write latency over all rounds: sends for chat, puts for kv.
     send: Option<Latency>,
     get: Option<Latency>,
     generator_lateness: Option<Latency>,
@@ -127,9 +127,9 @@ impl Gatherer {
 
     /// Adds a round and returns its figures.
     pub(super) fn add(&mut self, phase: &mut Phase) -> Result<Round, CliError> {
-        let (round, doubt) = Round::of(phase);
+        let (round, unavailable_reason) = Round::of(phase);
         self.tally.add(&phase.tally)?;
-        self.cpu_unavailable = self.cpu_unavailable.take().or(doubt);
+        self.cpu_unavailable = self.cpu_unavailable.take().or(unavailable_reason);
         self.rounds.push(round.clone());
         Ok(round)
     }
@@ -157,7 +157,7 @@ impl Gatherer {
     }
 }
 
-/// The node's CPU time per operation as a multiple of the reference's, of the same round each.
+/// The node's CPU time per operation divided by the reference's in the same round.
 #[derive(Debug, Serialize)]
 pub(super) struct Ratio {
     median: f64,
@@ -176,14 +176,14 @@ pub(super) struct Report {
     pub(super) seconds: f64,
     pub(super) warm_up_seconds: f64,
     pub(super) value_bytes: usize,
-    /// Of chat.
+    /// Chat only.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) users: Option<u64>,
-    /// Of kv.
+    /// kv only.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) keys: Option<u64>,
     pub(super) read_share: f64,
-    /// Of chat.
+    /// Chat only.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) limit: Option<u32>,
     pub(super) node: Series,
@@ -192,7 +192,7 @@ pub(super) struct Report {
     pub(super) p99_ratio: Option<f64>,
 }
 
-/// None when not every round has both.
+/// Returns `None` unless every round has both CPU times.
 pub(super) fn cpu_ratio(node: &Series, reference: &Series) -> Option<Ratio> {
     let pairs = node.rounds.iter().zip(&reference.rounds);
     let rounds: Option<Vec<f64>> = pairs
@@ -205,8 +205,8 @@ pub(super) fn cpu_ratio(node: &Series, reference: &Series) -> Option<Ratio> {
     Some(Ratio { median: median(rounds.clone())?, rounds })
 }
 
-/// The node's median 99th percentile as a multiple of the reference's. Not round by round as CPU time: a tail has
-/// little to do with another server's in the same round, so the median of their ratios would be the less steady one.
+/// The node's median 99th percentile divided by the reference's. Unlike CPU time, it is not compared per round: the
+/// tail latencies of two servers hardly correlate within a round, so the median of ratios would be noisier.
 pub(super) fn p99_ratio(node: &Series, reference: &Series) -> Option<f64> {
     let reference = reference.p99_us.filter(|p99| *p99 > 0.0)?;
     Some(node.p99_us? / reference)
@@ -219,13 +219,13 @@ pub(super) fn median(mut figures: Vec<f64>) -> Option<f64> {
     Some(f64::midpoint(lower, upper))
 }
 
-/// What is loaded, for people; in JSON it is `node` whatever it is.
+/// The label of the measured server in the table. JSON always uses `node`.
 pub(super) fn loaded(workload: &str) -> &'static str {
     if workload == "echo" { "echo" } else { "node" }
 }
 
 impl Report {
-    /// The table.
+    /// Writes the report as a table.
     pub(super) fn write(&self, output: &mut dyn Write) -> Result<(), CliError> {
         let mut line = |text: &str| write_line(output, text);
         line(&format!(
@@ -248,7 +248,7 @@ impl Report {
                 rounds.join(", ")
             ))?;
         }
-        // In a closed loop a percentile says as much of the number of connections as of the servers.
+        // In a closed loop, percentiles depend on the number of connections as much as on the servers.
         if let Some(ratio) = self.p99_ratio.filter(|_| self.rate_per_second.is_some()) {
             line(&format!(
                 "p99, {loaded} / reference: {ratio:.2} (of the medians of {} rounds)",
@@ -276,7 +276,7 @@ impl Series {
         self.rounds.iter().all(|round| round.answered == 0)
     }
 
-    /// A row per kind of operation; what belongs to all of them stands in the first.
+    /// One row per kind of operation. Figures that cover all kinds go in the first row.
     fn rows(&self, name: &str, write: &str) -> Vec<String> {
         let kinds = [(write, &self.send), ("get", &self.get)];
         let mut present: Vec<(&str, Option<&Latency>)> =
@@ -336,7 +336,7 @@ impl Series {
     }
 }
 
-/// Microseconds in the unit that a person would choose.
+/// Formats microseconds in a readable unit.
 fn shown(microseconds: u64) -> String {
     let figure = microseconds as f64;
     match microseconds {
@@ -381,14 +381,14 @@ mod tests {
     }
 
     #[test]
-    fn each_round_is_compared_with_the_reference_of_its_own() {
+    fn cpu_time_is_compared_round_by_round() {
         let ratio = cpu_ratio(&series(&[30, 44, 90]), &series(&[20, 20, 30])).unwrap();
         assert_eq!(ratio.rounds, [1.5, 2.2, 3.0]);
         assert!((ratio.median - 2.2).abs() < 1e-9);
     }
 
     #[test]
-    fn of_percentiles_the_medians_are_compared_so_one_bad_round_on_either_side_says_nothing() {
+    fn the_p99_ratio_uses_medians_and_ignores_one_bad_round() {
         let series = |latencies_us: &[u64]| {
             let mut gatherer = Gatherer::new(Vec::new()).unwrap();
             for latency in latencies_us {

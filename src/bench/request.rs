@@ -1,17 +1,17 @@
-//! The bytes of each request: to whom, what, and whether it reads or writes. It decides what is sent at
-//! random, so that every message is new and none compresses to nothing. It does not know where the bytes go.
+//! Builds the bytes of each request, choosing its user or key, its content, and whether it reads or writes. Content is
+//! random, so that every message is unique and compresses poorly.
 
 use crate::command::access::authorization;
 use std::cell::Cell;
 use std::rc::Rc;
 
-/// Every text begins with this many digits that no other text has.
+/// Length of the unique hexadecimal prefix of every text.
 pub(super) const UNIQUE_BYTES: usize = 16;
 /// Digits of a user's number; a fixed count keeps every request of a kind the same length.
 const USER_DIGITS: usize = 7;
-/// Most users that the digits can name.
+/// The number of users that fit in `USER_DIGITS` digits.
 pub(super) const USERS_MAX: u64 = 10_000_000;
-/// What texts are cut from, at a random place each: copying is cheaper than drawing each character.
+/// Size of the pool from which texts are copied at random offsets. Copying is cheaper than generating each character.
 const POOL_BYTES: usize = 64 * 1024;
 
 /// SplitMix64 (Steele, Lea and Flood, 2014): enough to choose users with, and reproducible.
@@ -34,21 +34,21 @@ impl Random {
         ((u128::from(self.next()) * u128::from(end)) >> 64) as u64
     }
 
-    /// Whether something of probability `share` happens.
+    /// Returns true with probability `share`.
     fn happens(&mut self, share: f64) -> bool {
-        // 53 bits are what an f64 holds exactly.
+        // An f64 represents 53 bits exactly.
         ((self.next() >> 11) as f64) < share * (1_u64 << 53) as f64
     }
 }
 
-/// A permutation of the 64-bit numbers: different ones stay different.
+/// A permutation of the 64-bit numbers: distinct inputs give distinct outputs.
 fn mix(mut number: u64) -> u64 {
     number = (number ^ (number >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     number = (number ^ (number >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
     number ^ (number >> 31)
 }
 
-/// What is asked of a server.
+/// The mix of requests sent to a server.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(super) enum Mixture {
     /// Sends and gets to random users, of which this share are gets.
@@ -59,12 +59,12 @@ pub(super) enum Mixture {
     Kv { read_share: f64 },
     /// Puts of one key after another.
     KvFill,
-    /// The bodies of sends to `/echo`.
+    /// Chat message bodies posted to `/echo`.
     Echo,
 }
 
 impl Mixture {
-    /// What fills a server before this is measured.
+    /// The mixture that prefills a server for this workload.
     pub(super) fn filling(self) -> Self {
         match self {
             Self::Kv { .. } => Self::KvFill,
@@ -100,11 +100,11 @@ pub(super) struct Sizes {
     pub(super) value: usize,
     /// How many users or keys there are.
     pub(super) users: u64,
-    /// Most messages of a page.
+    /// Maximum number of messages per page.
     pub(super) limit: u32,
 }
 
-/// What the makers of all connections share.
+/// The source of texts, shared by all connections.
 #[derive(Debug)]
 pub(super) struct Texts {
     pool: Vec<u8>,
@@ -113,7 +113,7 @@ pub(super) struct Texts {
 }
 
 impl Texts {
-    /// Texts of `value_bytes`; another `nonce` gives other texts.
+    /// Creates texts of `value_bytes` bytes. Different nonces give different texts.
     pub(super) fn new(nonce: u64, value_bytes: usize) -> Rc<Self> {
         const CHARACTERS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
         let mut random = Random::new(nonce);
@@ -134,10 +134,10 @@ pub(super) struct RequestMaker {
     sizes: Sizes,
     texts: Rc<Texts>,
     random: Random,
-    /// `Host` and what follows it, up to the body's text.
+    /// The request from the HTTP version up to the text in the body.
     send_tail: Vec<u8>,
     get_tail: Vec<u8>,
-    /// What follows the text.
+    /// The bytes after the text.
     body_end: &'static [u8],
     request: Vec<u8>,
 }
@@ -162,7 +162,7 @@ impl RequestMaker {
         Self { mixture, sizes, texts, random, send_tail, get_tail, body_end, request: Vec::new() }
     }
 
-    /// Makes the next request; [`RequestMaker::bytes`] has it.
+    /// Builds the next request, which [`RequestMaker::bytes`] then returns.
     pub(super) fn next(&mut self) -> Operation {
         self.request.clear();
         let read_share = self.mixture.read_share();
@@ -198,7 +198,7 @@ impl RequestMaker {
         Operation::Send
     }
 
-    /// The request made last, to be written at once.
+    /// The latest request, to be sent in one write.
     pub(super) fn bytes(&self) -> &[u8] {
         &self.request
     }
@@ -226,7 +226,7 @@ impl RequestMaker {
 
     fn push_text(&mut self, number: u64) {
         const HEXADECIMAL: &[u8; 16] = b"0123456789abcdef";
-        // Mixed, so that texts made after one another do not begin alike: that too would compress.
+        // Mix the counter, so that consecutive texts have no common prefix that would compress.
         let unique = mix(self.texts.nonce.wrapping_add(number));
         self.request
             .extend((0..UNIQUE_BYTES).map(|place| HEXADECIMAL[(unique >> (4 * place)) as usize & 15]));
@@ -269,7 +269,7 @@ mod tests {
     }
 
     #[test]
-    fn reads_take_their_share_and_users_their_turn() {
+    fn reads_match_their_share_and_all_users_are_used() {
         let mut maker = maker(Mixture::Chat { read_share: 0.25 });
         let mut users: BTreeMap<String, u32> = BTreeMap::new();
         let gets = (0..10_000).filter(|_| maker.next() == Operation::Get).count();
@@ -284,7 +284,7 @@ mod tests {
     }
 
     #[test]
-    fn a_get_asks_for_a_page_and_an_echo_for_nothing_else() {
+    fn gets_request_a_page_and_echoes_post_to_echo() {
         let mut reader = maker(Mixture::Chat { read_share: 1.0 });
         reader.next();
         let get = String::from_utf8(reader.bytes().to_vec()).unwrap();

@@ -1,5 +1,5 @@
-//! What is counted while the load runs, and how phases add up. It decides which operations have a latency. It
-//! does not know how figures are shown.
+//! Counters and latency histograms of a phase, and their sums over phases. This module decides which operations have
+//! their latency recorded.
 
 use super::request::Operation;
 use super::tenths::Tenths;
@@ -8,10 +8,10 @@ use hdrhistogram::Histogram;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// Latencies from 1 µs to a minute, to three digits; what is longer counts as a minute.
+/// Histograms cover 1 µs to one minute with three significant digits. Longer latencies count as one minute.
 const LATENCY_US_MAX: u64 = 60_000_000;
 const DIGITS: u8 = 3;
-/// Kinds of failures that are told apart. Their names come from outside, and memory is not to depend on it.
+/// Maximum number of distinct failure kinds. The server supplies their names, so this bounds memory.
 const KINDS_MAX: usize = 32;
 
 /// The counts of one phase, or of several together.
@@ -19,12 +19,12 @@ const KINDS_MAX: usize = 32;
 pub(super) struct Tally {
     pub(super) sends: Histogram<u64>,
     pub(super) gets: Histogram<u64>,
-    /// How late the generator itself was, where no backlog was the reason.
+    /// How late the generator sent requests when there was no backlog.
     pub(super) lateness: Histogram<u64>,
     pub(super) failures: BTreeMap<String, u64>,
     pub(super) reconnects: u64,
     pub(super) answered_bytes: u64,
-    /// Of one phase of an open loop.
+    /// Latencies per tenth of a second. Set only for a single phase of an open loop.
     pub(super) tenths: Option<Tenths>,
     answered: u64,
 }
@@ -52,12 +52,12 @@ impl Tally {
         self.answered
     }
 
-    /// Operations that did not, and connections that did not come about.
+    /// Failed operations and failed connection attempts.
     pub(super) fn failed_count(&self) -> u64 {
         self.failures.values().sum()
     }
 
-    /// Of what began, or was due, `at`.
+    /// Records a successful operation. `at` is when it began or was due.
     pub(super) fn answered_after(
         &mut self,
         operation: Operation,
@@ -70,7 +70,8 @@ impl Tally {
         self.record(operation, at, latency);
     }
 
-    /// A refusal or a lost connection has no latency: a node that refuses at once would look fast by it.
+    /// Counts an error response or a lost connection. It records no latency, because a node that rejects requests
+    /// immediately would look fast.
     pub(super) fn failed(&mut self, kind: &str) {
         let mut kind = explanation(kind);
         if self.failures.len() >= KINDS_MAX && !self.failures.contains_key(&kind) {
@@ -79,8 +80,8 @@ impl Tally {
         *self.failures.entry(kind).or_default() += 1;
     }
 
-    /// What got no answer in time has one, of at least the time waited: leaving it out would cut off just the
-    /// end that the high percentiles are there to show.
+    /// Counts a timeout and records the time waited as its latency. Omitting it would cut off the tail that the high
+    /// percentiles measure.
     pub(super) fn timed_out(&mut self, operation: Operation, at: Duration, waited: Duration) {
         self.failed("timeout (unknown)");
         self.record(operation, at, waited);
@@ -105,7 +106,7 @@ impl Tally {
         }
     }
 
-    /// Adds another phase to this one; tenths of a second stay those of this.
+    /// Adds the counts of another phase. `tenths` is left unchanged.
     pub(super) fn add(&mut self, other: &Tally) -> Result<(), CliError> {
         let pairs = [
             (&mut self.sends, &other.sends),
@@ -125,7 +126,7 @@ impl Tally {
     }
 }
 
-/// Rounded up, so that nothing takes no time at all.
+/// Rounds up, so that no latency is zero.
 fn microseconds(duration: Duration) -> u64 {
     u64::try_from(duration.as_nanos().div_ceil(1000)).unwrap_or(u64::MAX).clamp(1, LATENCY_US_MAX)
 }
@@ -146,7 +147,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_was_answered_or_waited_for_has_a_latency() {
+    fn timeouts_have_a_latency_and_other_failures_do_not() {
         let mut tally = Tally::new().unwrap();
         tally.failed("503 overload");
         tally.timed_out(Operation::Get, Duration::ZERO, Duration::from_secs(10));
@@ -157,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn a_server_that_invents_failures_fills_no_memory_and_moves_no_cursor() {
+    fn failure_kinds_are_bounded_and_escaped() {
         let mut tally = Tally::new().unwrap();
         for number in 0..1000 {
             tally.failed(&format!("500 \u{1b}[2J{number}{}", "x".repeat(10_000)));

@@ -1,54 +1,55 @@
-//! Percentiles of each tenth of a second of an open loop, by when operations were due. A percentile of a whole round is
-//! its one or two longest stalls, and differs severalfold from round to round; how often there are stalls, and how long
-//! they are, is steadier. It decides which tenth an operation belongs to, and how many tenths are kept open for answers
-//! to come. It does not know what is asked, nor what is made of the figures.
+//! Latency percentiles for each tenth of a second of an open loop, grouped by when operations were due.
+//!
+//! The percentile of a whole round reflects its one or two longest stalls and varies severalfold between rounds. The
+//! frequency and length of stalls are steadier. A limited number of tenths stay open for late responses.
 
 use serde::Serialize;
 use std::collections::VecDeque;
 use std::time::Duration;
 
 const TENTH: Duration = Duration::from_millis(100);
-/// Two seconds: what is answered later counts in the oldest that is open. Latencies of so many are kept one by one.
+/// Maximum number of open tenths (two seconds), whose latencies are stored individually. A later response counts in the
+/// oldest open tenth.
 const OPEN_MAX: usize = 20;
 
 /// Latencies of a phase, by the tenth of a second in which operations were due.
 #[derive(Debug)]
 pub(super) struct Tenths {
     began: Duration,
-    /// How many lie wholly within the phase; the rest of it is not looked at.
+    /// The number of whole tenths in the phase. The remainder is ignored.
     count: u64,
-    /// Which is the first that is open.
+    /// The index of the first open tenth.
     first_open: u64,
     open: VecDeque<Vec<u32>>,
-    /// Of those closed, in microseconds.
+    /// The 99th percentile of each closed tenth, in microseconds.
     p99s_us: Vec<u32>,
 }
 
-/// What tenths of a second have as their 99th percentile, in microseconds.
+/// A summary of the 99th percentiles of all tenths, in microseconds.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub(super) struct OfTenths {
-    /// How many had an operation due in them that has a latency.
+    /// The number of tenths with at least one recorded latency.
     count: usize,
     mean_us: f64,
     median_us: f64,
 }
 
 impl Tenths {
-    /// Of a phase that lasts for `duration` from `began` on.
+    /// Covers a phase that starts at `began` and lasts for `duration`.
     pub(super) fn new(began: Duration, duration: Duration) -> Self {
         let count = u64::try_from(duration.as_nanos() / TENTH.as_nanos()).unwrap_or(u64::MAX);
         Self { began, count, first_open: 0, open: VecDeque::new(), p99s_us: Vec::new() }
     }
 
-    /// Counts a latency of what was `due` then. What was due before the phase or after its last whole tenth is none
-    /// of it.
+    /// Records the latency of an operation scheduled for `due`. Ignores operations due before the phase or after its
+    /// last whole tenth.
     pub(super) fn record(&mut self, due: Duration, latency_us: u32) {
         let Some(after) = due.checked_sub(self.began) else { return };
         let tenth = u64::try_from(after.as_nanos() / TENTH.as_nanos()).unwrap_or(u64::MAX);
         if tenth >= self.count {
             return;
         }
-        // However long nothing was due, no more than all that are open are closed.
+        // The loop is bounded by the number of open tenths, however long the gap was.
         let first = tenth.saturating_sub(OPEN_MAX as u64 - 1);
         while self.first_open < first && !self.open.is_empty() {
             self.close_first();
@@ -67,14 +68,14 @@ impl Tenths {
     fn close_first(&mut self) {
         let Some(mut latencies_us) = self.open.pop_front() else { return };
         self.first_open += 1;
-        // As many as one in a hundred are slower, at most.
+        // At most 1 % of the latencies are above this rank.
         let rank = (latencies_us.len() * 99).div_ceil(100).saturating_sub(1);
         if rank < latencies_us.len() {
             self.p99s_us.push(*latencies_us.select_nth_unstable(rank).1);
         }
     }
 
-    /// None when nothing had a latency.
+    /// Returns `None` if no latency was recorded.
     pub(super) fn finish(mut self) -> Option<OfTenths> {
         while !self.open.is_empty() {
             self.close_first();
@@ -104,7 +105,7 @@ mod tests {
         tenths.record(after_ms(5), 900);
         tenths.record(after_ms(99), 1000);
         tenths.record(after_ms(100), 7);
-        // Neither the warm-up, nor a part of a tenth at the end.
+        // The warm-up and a partial tenth at the end are ignored.
         tenths.record(BEGAN - Duration::from_millis(1), 1_000_000);
         tenths.record(after_ms(320), 1_000_000);
         assert_eq!(tenths.finish(), Some(OfTenths { count: 3, mean_us: 1012.0 / 3.0, median_us: 7.0 }));
@@ -112,14 +113,14 @@ mod tests {
     }
 
     #[test]
-    fn of_a_hundred_one_may_be_slower() {
+    fn the_p99_of_100_samples_is_the_second_slowest() {
         let mut tenths = Tenths::new(BEGAN, Duration::from_secs(1));
         (1..=100).for_each(|latency_us| tenths.record(BEGAN, latency_us));
         assert_eq!(tenths.finish().unwrap().median_us, 99.0);
     }
 
     #[test]
-    fn what_is_answered_after_two_seconds_counts_in_the_oldest_that_is_open() {
+    fn a_response_after_two_seconds_counts_in_the_oldest_open_tenth() {
         let mut tenths = Tenths::new(BEGAN, Duration::from_secs(10));
         tenths.record(after_ms(0), 1);
         tenths.record(after_ms(2500), 2);
@@ -130,7 +131,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn few_are_open_and_each_tenth_has_the_percentile_of_its_own(
+        fn open_tenths_are_bounded_and_each_has_its_own_percentile(
             mut due_ms in prop::collection::vec(0_u64..20_000, 1..300), from_ms in 0_u64..1_000_000_000,
         ) {
             due_ms.sort_unstable();
@@ -139,7 +140,8 @@ mod tests {
             for (latency_us, due_ms) in (1..).zip(&due_ms) {
                 tenths.record(after_ms(from_ms + due_ms), latency_us);
                 prop_assert!(tenths.open.len() <= OPEN_MAX);
-                // Of fewer than a hundred it is the slowest, which here is the last; of more it may be the one before.
+                // With fewer than 100 samples the p99 is the slowest, here the last. With more it may be the one
+                // before.
                 expected.insert((from_ms + due_ms) / 100, latency_us);
             }
             let found = tenths.finish().unwrap();

@@ -1,5 +1,5 @@
-//! Whole runs of the load tool, against a fake node and against servers that misbehave as scripted. How fast
-//! they are is not tested; that what happened is counted is.
+//! Complete runs of the load generator against a fake node and against scripted faulty servers. The tests check the
+//! counts, not the speed.
 
 use super::*;
 use crate::command::client::fake_node::FakeNode;
@@ -33,7 +33,7 @@ async fn bench_of(workload: &str, words: &[&str]) -> (Result<(), CliError>, Stri
     (outcome, String::from_utf8(output).unwrap(), String::from_utf8(errors).unwrap())
 }
 
-/// A server that answers like `answer` says, given the number of the request: bytes, or None to close.
+/// Starts a scripted server. `answer` maps the request number to the response, or to `None` to close the connection.
 async fn scripted(answer: fn(usize) -> Option<&'static [u8]>) -> String {
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let url = format!("http://{}", listener.local_addr().unwrap());
@@ -154,7 +154,7 @@ async fn rounds_alternate_with_the_reference_and_give_a_ratio() {
         order,
         ["round 1 of 2, reference", "round 1 of 2, node", "round 2 of 2, reference", "round 2 of 2, node"]
     );
-    // The scripted reference tells no process number, which is said and not guessed.
+    // The scripted reference reports no process id, so the output says that CPU time is unavailable.
     assert!(
         output.contains("reference: CPU time not available") && !output.contains("node / reference"),
         "{output}"
@@ -162,7 +162,7 @@ async fn rounds_alternate_with_the_reference_and_give_a_ratio() {
 }
 
 #[actix_rt::test]
-async fn failures_are_told_apart() {
+async fn failures_are_counted_by_kind() {
     let url = scripted(|number| match number {
         0 => Some(OK),
         1 => Some(b"HTTP/1.1 503 Busy\r\ncontent-length: 19\r\n\r\n{\"code\":\"overload\"}"),
@@ -210,7 +210,7 @@ async fn a_node_that_stalls_at_the_end_is_in_the_latencies() {
 }
 
 #[actix_rt::test]
-async fn what_was_due_and_found_no_connection_is_not_started() {
+async fn operations_without_a_free_connection_count_as_not_started() {
     let url = scripted(|number| if number < 10 { Some(OK) } else { Some(b"") }).await;
     let words =
         ["--duration", "500ms", "--connections", "2", "--rate", "400", "--timeout", "1s", "--node", &url];
@@ -242,7 +242,7 @@ async fn a_connection_that_the_server_closes_while_idle_is_no_failure() {
 }
 
 #[actix_rt::test]
-async fn runs_that_mean_nothing_are_wrong_usage() {
+async fn meaningless_arguments_are_usage_errors() {
     let node = FakeNode::start().await;
     let (outcome, ..) = bench(&["--duration", "10ms", "--node", &node.url]).await;
     assert_eq!(outcome.unwrap_err().exit_code(), 2);
@@ -258,7 +258,7 @@ async fn runs_that_mean_nothing_are_wrong_usage() {
 }
 
 #[actix_rt::test]
-async fn filling_a_node_that_goes_away_ends() {
+async fn prefill_ends_when_the_node_fails() {
     let url = scripted(|_| None).await;
     let (outcome, ..) =
         bench(&["--connections", "2", "--prefill", "1000", "--users", "1000", "--node", &url]).await;
@@ -286,7 +286,7 @@ async fn objects_are_put_once_beforehand_then_put_and_read() {
 }
 
 #[actix_rt::test]
-async fn an_echo_is_loaded_alone_and_called_one() {
+async fn the_echo_workload_runs_alone_and_is_labelled_echo() {
     let url = scripted(|_| Some(OK)).await;
     let words = ["--duration", "300ms", "--connections", "2", "--node", &url];
     let (outcome, output, errors) = bench_of("echo", &[&words[..], &["--json"]].concat()).await;
@@ -299,7 +299,7 @@ async fn an_echo_is_loaded_alone_and_called_one() {
     let (outcome, output, _) = bench_of("echo", &words).await;
     outcome.unwrap();
     assert!(output.contains("\necho  ") && !output.contains("\nnode  "), "{output}");
-    // A node has no such route, which is said.
+    // A node has no echo route, so the report shows 404s.
     let node = FakeNode::start().await;
     let words = ["--duration", "300ms", "--connections", "2", "--node", &node.url];
     let (outcome, output, _) = bench_of("echo", &words).await;

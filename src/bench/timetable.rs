@@ -1,6 +1,5 @@
-//! When the operations of an open loop are due, and who tells the connections. It decides the moments only
-//! from rate and number. It does not know what an operation is, nor whether the last one has ended: that is
-//! the point of it.
+//! Schedules the operations of an open loop and wakes the connections. By design, a due time depends only on the rate
+//! and the operation's number, not on whether earlier operations have finished.
 
 use super::Monotonic;
 use std::rc::Rc;
@@ -16,7 +15,7 @@ const SCALE: u128 = 1_000_000_000_000;
 /// costs.
 const TICK_MIN: Duration = Duration::from_micros(100);
 
-/// A fixed rate, counted from a beginning.
+/// A fixed rate from a start time.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Timetable {
     began: Duration,
@@ -24,15 +23,14 @@ pub(super) struct Timetable {
 }
 
 impl Timetable {
-    /// `rate` operations per second from `began` on, between one in a thousand seconds and a million.
+    /// Schedules `rate` operations per second from `began`. The rate is clamped to between 0.001 and one million.
     pub(super) fn new(began: Duration, rate: f64) -> Self {
-        // `as` saturates, and makes 0 of what is not a number. The upper end keeps `count_due` within 128
-        // bits.
+        // `as` saturates and converts NaN to 0. The upper limit keeps `count_due` within 128 bits.
         let rate_thousandths = u128::from((rate * 1000.0).round() as u64).clamp(1, 1_000_000_000);
         Self { began, rate_thousandths }
     }
 
-    /// When operation `number`, from 0, is due. Computed anew each time, so that rounding never adds up.
+    /// When operation `number`, counted from 0, is due. Computed from the start, so rounding errors do not accumulate.
     pub(super) fn due(&self, number: u64) -> Duration {
         let nanoseconds = u128::from(number) * SCALE / self.rate_thousandths;
         self.began.saturating_add(Duration::from_nanos(u64::try_from(nanoseconds).unwrap_or(u64::MAX)))
@@ -46,12 +44,12 @@ impl Timetable {
     }
 }
 
-/// The operations of one node that are due and not started: what the permits of the semaphore count. The
-/// backlog is a number, so it takes no memory however far the node falls behind.
+/// The operations for one node that are due but not started, counted as semaphore permits. The backlog therefore takes
+/// no memory, however far the node falls behind.
 #[derive(Debug)]
 pub(super) struct Lane {
     pub(super) due: Semaphore,
-    /// Which of the operations, and of how many lanes, these are.
+    /// This lane gets the operations whose number modulo `lanes` is `index`.
     index: u64,
     lanes: u64,
     taken: std::cell::Cell<u64>,
@@ -62,25 +60,25 @@ impl Lane {
         Self { due: Semaphore::new(0), index, lanes: lanes.max(1), taken: std::cell::Cell::new(0) }
     }
 
-    /// The number of the operation that is taken with a permit: the earliest of this lane that nobody took.
+    /// Takes this lane's earliest remaining operation and returns its number. Call it once per permit.
     pub(super) fn take(&self) -> u64 {
         let taken = self.taken.get();
         self.taken.set(taken + 1);
         taken.saturating_mul(self.lanes).saturating_add(self.index)
     }
 
-    /// How many of the first `released` operations of all lanes are this one's.
+    /// How many of the first `released` operations belong to this lane.
     fn share_of(&self, released: u64) -> u64 {
         released.saturating_sub(self.index).div_ceil(self.lanes)
     }
 }
 
-/// Releases operations when they are due; stops when it is dropped.
+/// Releases operations when they are due. Stops when dropped.
 ///
-/// The runtime's own timer counts milliseconds, which is more than an answer takes: at 5 000 operations per
-/// second it would send five at once, and the millisecond that the first of them waited would be shown as the
-/// node's latency. Spinning until the moment would take a core from the node. So a thread waits, with the
-/// kernel's timer and its 50 microseconds, and wakes the runtime.
+/// The runtime's timer has a resolution of one millisecond, which is longer than a response takes. At 5 000 operations
+/// per second it would send five at once, and the delay of the first would count as node latency. Spinning would take a
+/// core from the node. So a thread sleeps on the kernel's timer, which is accurate to 50 microseconds, and wakes the
+/// runtime.
 pub(super) struct Pacer {
     _stop: Sender<()>,
     task: tokio::task::JoinHandle<()>,
@@ -145,13 +143,13 @@ mod tests {
     }
 
     #[test]
-    fn a_rate_that_divides_no_second_does_not_drift() {
+    fn a_fractional_interval_does_not_drift() {
         let timetable = Timetable::new(BEGAN, 3.0);
         assert_eq!(timetable.due(3_000_000), BEGAN + Duration::from_secs(1_000_000));
     }
 
     #[test]
-    fn rates_that_mean_nothing_do_no_harm() {
+    fn invalid_rates_do_not_panic() {
         for rate in [0.0, -1.0, f64::NAN, f64::INFINITY, 1e-9] {
             let timetable = Timetable::new(BEGAN, rate);
             let _ = timetable.count_due(Duration::MAX);
@@ -161,7 +159,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_is_due_has_been_counted_and_what_is_not_has_not(
+        fn count_due_agrees_with_due(
             rate in 0.001_f64..1e6, nanoseconds in 0_u64..100_000_000_000,
         ) {
             let timetable = Timetable::new(BEGAN, rate);
@@ -173,7 +171,7 @@ mod tests {
         }
 
         #[test]
-        fn the_lanes_share_every_operation_and_none_twice(lanes in 1_u64..7, released in 0_u64..100) {
+        fn every_operation_belongs_to_exactly_one_lane(lanes in 1_u64..7, released in 0_u64..100) {
             let lanes: Vec<Lane> = (0..lanes).map(|index| Lane::new(index, lanes)).collect();
             let mut taken: Vec<u64> = Vec::new();
             for lane in &lanes {

@@ -1,5 +1,5 @@
-//! How commands prove to a node who they are, and which nodes they trust. Both come from the environment, so that no
-//! secret is on a command line, where others on the machine could read it.
+//! The credentials of commands and the certificate authorities they trust. Both come from the environment, because
+//! other users of the machine can read a command line.
 
 use super::client::CliError;
 use base64::Engine;
@@ -12,7 +12,8 @@ use std::sync::Arc;
 
 /// The environment variable with a token, or with name and password as `NAME:PASSWORD`.
 pub const LOGIN_VARIABLE: &str = "RINGWORK_LOGIN";
-/// The environment variable with a directory: the authority of the cluster and, for operators, their certificate.
+/// The environment variable that names the directory with the cluster's CA certificate and, for operators, their client
+/// certificate.
 pub const CERTIFICATES_VARIABLE: &str = "RINGWORK_CERTIFICATES";
 
 /// The header `Authorization` of requests, if there is a login.
@@ -24,8 +25,8 @@ pub(crate) fn authorization() -> Option<String> {
     })
 }
 
-/// How to connect over HTTPS. The authorities of the system are trusted, too: nodes may show clients a certificate of
-/// theirs.
+/// The TLS configuration for HTTPS. It also trusts the system's certificate authorities, because a node may present a
+/// certificate issued by one of them.
 pub(crate) fn encryption() -> Result<Arc<ClientConfig>, CliError> {
     let trusted = rustls_native_certs::load_native_certs().certs;
     if let Some(directory) = var_os(CERTIFICATES_VARIABLE).filter(|directory| !directory.is_empty()) {

@@ -1,6 +1,5 @@
-//! How every command asks a node over HTTP: which URLs it takes, how long it waits, how much it reads, and
-//! how a refusal becomes one line that says what to do next. It does not know what the answers mean, nor
-//! where the output goes.
+//! The HTTP client of all commands. It validates node URLs, limits waiting time and response size, and turns an error
+//! response into one line that says what to do next.
 
 use super::access::{self, CERTIFICATES_VARIABLE, LOGIN_VARIABLE};
 use awc::error::{ConnectError, PayloadError, SendRequestError};
@@ -26,45 +25,44 @@ mod text;
 pub(crate) use text::explanation;
 pub use text::{json_line, percent_encode, printable, query_string};
 
-/// Where a node is asked unless `--node` or `RINGWORK_NODE` says otherwise.
+/// The node URL used unless `--node` or `RINGWORK_NODE` is set.
 pub const DEFAULT_NODE_URL: &str = "http://127.0.0.1:8098";
 /// The environment variable that names the node to ask.
 pub const NODE_VARIABLE: &str = "RINGWORK_NODE";
 
-/// How long a connection may take to come about. Longer than any healthy network needs, short for a person.
+/// Timeout for connecting. Ample for a healthy network, yet short enough for interactive use.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long an answer may take. Above the node's own deadlines, so that its explanation arrives and not ours.
+/// Timeout for a response. It exceeds the node's own deadlines, so that the user sees the node's error message.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(30);
-/// Most bytes of one answer: a full page of 1 000 long messages fits, a node that never ends does not fill
-/// memory.
+/// Maximum size of a response. A full page of 1 000 long messages fits, and an endless response cannot exhaust memory.
 const ANSWER_BYTES_MAX: usize = 64 * 1024 * 1024;
 
-/// Why a command did not succeed. Its text is one line, safe to show, and says the way out.
+/// Why a command failed. The message is one line, is safe to print, and says what to do.
 #[derive(Debug, thiserror::Error)]
 pub enum CliError {
-    /// The node answered, and said no.
+    /// The node responded with an error.
     #[error("{message}")]
     Refused {
         /// The HTTP status.
         status: u16,
         /// The stable code of the problem, if the node gave one.
         code: Option<String>,
-        /// What to tell the user.
+        /// The message for the user.
         message: String,
     },
-    /// No answer, or none that makes sense.
+    /// There was no valid response.
     #[error("{0}")]
     Failed(String),
-    /// The command was given something that it cannot mean.
+    /// The arguments are invalid.
     #[error("{0}")]
     Usage(String),
-    /// Nobody reads the output any more, as with `| head`: the work is done, quietly.
+    /// The output was closed, as with `| head`. The command ends silently with success.
     #[error("the output was closed")]
     OutputClosed,
 }
 
 impl CliError {
-    /// What became of writing the command's own output.
+    /// Converts an error from writing the command's output.
     pub fn writing(error: io::Error) -> Self {
         match error.kind() {
             io::ErrorKind::BrokenPipe => Self::OutputClosed,
@@ -72,7 +70,7 @@ impl CliError {
         }
     }
 
-    /// What the process exits with: 1 for a refused or failed request, 2 for wrong usage.
+    /// The exit code: 1 for a refused or failed request, 2 for a usage error.
     pub fn exit_code(&self) -> u8 {
         match self {
             Self::Refused { .. } | Self::Failed(_) => 1,
@@ -82,11 +80,11 @@ impl CliError {
     }
 }
 
-/// Says on `errors` why a command failed, and returns the exit code.
+/// Prints the error, if any, to `errors` and returns the exit code.
 pub fn conclude(outcome: Result<(), CliError>, errors: &mut dyn io::Write) -> u8 {
     let Err(error) = outcome else { return 0 };
     if error.exit_code() != 0 {
-        // With standard error gone too there is nobody left to tell; the exit code still does.
+        // If standard error is closed too, the exit code still reports the failure.
         let _ = writeln!(errors, "error: {error}");
     }
     error.exit_code()
@@ -115,23 +113,23 @@ impl NodeArguments {
     }
 }
 
-/// Where a node listens, out of its URL.
+/// The host and port of a node's URL.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NodeUrl {
     /// Host name or address, an IPv6 address without its brackets.
     pub host: String,
-    /// The port, 80 when the URL has none.
+    /// The port. Defaults to 80, or 443 for `https`.
     pub port: u16,
 }
 
 impl NodeUrl {
-    /// Reads `http://host[:port]` or the same with `https`. Nothing else is taken, so that no part of a URL is silently
-    /// ignored.
+    /// Parses `http://host[:port]` or `https://host[:port]`. Anything else is rejected, so that no part of a URL is
+    /// silently ignored.
     pub fn parse(url: &str) -> Result<Self, CliError> {
         Self::with_scheme(url).map(|(address, _)| address)
     }
 
-    /// The same, and whether it is `https`.
+    /// Like `parse`, but also returns whether the scheme is `https`.
     pub(crate) fn with_scheme(url: &str) -> Result<(Self, bool), CliError> {
         let shown = explanation(url);
         let wrong = |what: &str| CliError::Usage(format!("`{shown}` is no node's URL: {what}"));
@@ -151,8 +149,7 @@ impl NodeUrl {
         }
         let host = uri.host().unwrap_or_default();
         let host = host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(host);
-        // `Uri` takes a port that it cannot read for none at all, so the host's length decides whether there
-        // is one.
+        // `Uri` treats an invalid port as absent, so compare lengths to see whether a port was given.
         let has_port = uri.host().is_some_and(|host| host.len() < authority.len());
         let port = match uri.port_u16() {
             Some(port @ 1..) => port,
@@ -171,12 +168,12 @@ impl NodeUrl {
         Ok((Self { host: host.to_owned(), port }, is_https))
     }
 
-    /// Whether this is surely the machine the command runs on.
+    /// Whether the host is `localhost` or a loopback address.
     pub fn is_loopback(&self) -> bool {
         self.host == "localhost" || self.host.parse::<IpAddr>().is_ok_and(|address| address.is_loopback())
     }
 
-    /// Host and port as a `Host` header and a URL have them.
+    /// Host and port, formatted for a `Host` header or a URL.
     pub fn authority(&self) -> String {
         if self.host.contains(':') {
             format!("[{}]:{}", self.host, self.port)
@@ -186,7 +183,7 @@ impl NodeUrl {
     }
 }
 
-/// What a node answered, whatever it was.
+/// A node's response, with any status.
 #[derive(Debug)]
 pub struct Answer {
     /// The HTTP status.
@@ -198,7 +195,7 @@ pub struct Answer {
 }
 
 impl Answer {
-    /// A header, where it is text.
+    /// The value of a header, if it is present and valid text.
     pub fn header(&self, name: &str) -> Option<&str> {
         self.headers.get(name).and_then(|value| value.to_str().ok())
     }
@@ -207,7 +204,7 @@ impl Answer {
         self.header("content-type").is_some_and(|found| found.starts_with(kind))
     }
 
-    /// Whether the request was done.
+    /// Whether the status is 2xx.
     pub fn is_success(&self) -> bool {
         (200..300).contains(&self.status)
     }
@@ -217,7 +214,7 @@ impl Answer {
 pub struct NodeStream(LocalBoxStream<'static, Result<Bytes, PayloadError>>);
 
 impl NodeStream {
-    /// The next bytes, or None when the node ended the stream. Silence of `idle_timeout` is an error.
+    /// Returns the next bytes, or `None` at the end of the stream. Fails if nothing arrives within `idle_timeout`.
     pub async fn next(&mut self, idle_timeout: Duration) -> Result<Option<Bytes>, CliError> {
         match tokio::time::timeout(idle_timeout, self.0.next()).await {
             Ok(Some(Ok(bytes))) => Ok(Some(bytes)),
@@ -232,13 +229,13 @@ impl NodeStream {
     }
 }
 
-/// Whether the other side has answered with something that is no TLS.
+/// Whether the peer responded with something other than TLS.
 fn is_not_tls(error: &io::Error) -> bool {
     let error = error.get_ref().and_then(|inner| inner.downcast_ref::<rustls::Error>());
     matches!(error, Some(rustls::Error::InvalidMessage(rustls::InvalidMessage::InvalidContentType)))
 }
 
-/// Asks one node. Needs to be used on an actix runtime, as `awc` does.
+/// An HTTP client for one node. Like `awc`, it requires an actix runtime.
 pub struct NodeClient {
     base: String,
     http: awc::Client,
@@ -246,7 +243,7 @@ pub struct NodeClient {
 }
 
 impl NodeClient {
-    /// A client of the node at `url`. Connects when first asked.
+    /// Creates a client for the node at `url`. It connects on the first request.
     pub fn new(url: &str) -> Result<Self, CliError> {
         Self::over(url, |is_https| if is_https { access::encryption().map(Some) } else { Ok(None) })
     }
@@ -262,8 +259,7 @@ impl NodeClient {
         }
         let mut http = awc::Client::builder()
             .connector(connector)
-            // Deadlines are kept below, per request: awc's own would also end a stream that is meant to go
-            // on.
+            // Timeouts are applied per request below, because awc's would also end long-lived streams.
             .disable_timeout()
             .disable_redirects()
             .add_default_header(("user-agent", concat!("ringwork/", env!("CARGO_PKG_VERSION"))))
@@ -282,14 +278,14 @@ impl NodeClient {
         Ok(Self { base, http: http.finish(), answer_timeout: ANSWER_TIMEOUT })
     }
 
-    /// A client that proves who it is with the certificates in a directory.
+    /// Creates a client that authenticates with the certificates in `directory`.
     pub(crate) fn with_certificates(url: &str, directory: &Path) -> Result<Self, CliError> {
         let config =
             certificates::for_client(directory, []).map_err(|error| CliError::Failed(error.to_string()))?;
         Self::over(url, |_| Ok(Some(config)))
     }
 
-    /// The same client with another patience.
+    /// Sets the response timeout.
     #[must_use]
     pub fn with_answer_timeout(mut self, answer_timeout: Duration) -> Self {
         self.answer_timeout = answer_timeout;
@@ -311,7 +307,7 @@ impl NodeClient {
         self.ask(Method::POST, path, &[], body).await
     }
 
-    /// Any request that is to be answered with JSON or nothing. A refusal is an error; no body is `null`.
+    /// Sends a request and parses the response as JSON. An error status gives an error; an empty body gives `null`.
     pub async fn ask(
         &self,
         method: Method,
@@ -334,7 +330,7 @@ impl NodeClient {
         })
     }
 
-    /// Any request, with whatever the node answered to it.
+    /// Sends a request with an optional JSON body and returns the response, whatever its status.
     pub async fn request(
         &self,
         method: Method,
@@ -349,7 +345,7 @@ impl NodeClient {
         self.request_with(method, path, &headers, Some(bytes.into())).await
     }
 
-    /// Any request with any body, or none.
+    /// Like `request`, but with a raw body.
     pub async fn request_with(
         &self,
         method: Method,
@@ -369,8 +365,7 @@ impl NodeClient {
         })
     }
 
-    /// Begins a `GET` whose answer is read as it comes. None when the node says that there is nothing to
-    /// come.
+    /// Sends a `GET` and returns the body as a stream, or `None` for 204 No Content.
     pub async fn open_stream(
         &self,
         path: &str,
@@ -479,15 +474,15 @@ impl NodeClient {
     }
 
     fn lost(&self, reason: &str, reading: bool) -> CliError {
-        let way_out = if reading { "try again" } else { "the request may still have taken effect" };
+        let advice = if reading { "try again" } else { "the request may still have taken effect" };
         let reason = explanation(reason);
         CliError::Failed(format!(
-            "the connection to {} was lost before the answer ({reason}); {way_out}",
+            "the connection to {} was lost before the answer ({reason}); {advice}",
             self.base
         ))
     }
 
-    /// What a refusal means to the user. Every part of it came from outside.
+    /// Converts an error response to a message for the user. All parts of the response are untrusted.
     pub fn refusal(&self, answer: &Answer) -> CliError {
         let status = answer.status;
         let problem = if answer.is_of_kind("application/problem+json") {
@@ -505,15 +500,15 @@ impl NodeClient {
             }
             None => {
                 let reason = StatusCode::from_u16(status).ok().and_then(|status| status.canonical_reason());
-                let doubt = if status < 500 { "; is this a ringwork node?" } else { "" };
-                format!("{}, and gave no reason{doubt}", reason.unwrap_or("a status that nobody knows"))
+                let suggestion = if status < 500 { "; is this a ringwork node?" } else { "" };
+                format!("{}, and gave no reason{suggestion}", reason.unwrap_or("a status that nobody knows"))
             }
         };
         let coded = code.as_ref().map(|code| format!(" {code}")).unwrap_or_default();
         let after = answer.header("retry-after").and_then(|after| after.parse::<u16>().ok());
         let again = after.map_or("try again later".to_owned(), |seconds| format!("try again in {seconds} s"));
-        let way_out = match status {
-            // Riak's status for both; this tells them apart.
+        let advice = match status {
+            // Riak's routes use 503 for both rejected writes and unknown outcomes; this header distinguishes them.
             503 if answer.header("x-ringwork-outcome") == Some("unknown") => String::new(),
             429 | 503 if answer.reading || said.contains("nothing was written") => format!("; {again}"),
             429 | 503 => format!("; nothing was written, {again}"),
@@ -532,7 +527,7 @@ impl NodeClient {
         CliError::Refused {
             status,
             code,
-            message: format!("{} refused ({status}{coded}): {said}{way_out}", self.base),
+            message: format!("{} refused ({status}{coded}): {said}{advice}", self.base),
         }
     }
 }

@@ -1,12 +1,12 @@
-//! A pipe that ties a node's life to that of the program that started it: when the other end is closed, by
-//! whatever end of that program, even kill -9, the node ends in peace. It decides nothing else.
+//! A pipe that ties a node to its parent process. When the parent closes the pipe or exits, even by kill -9, the node
+//! shuts down gracefully.
 
 use std::io;
 use std::os::fd::AsFd;
 use tokio::io::AsyncReadExt;
 use tokio::net::unix::pipe::Receiver;
 
-/// The flag of `start` under which a node ends when its standard input does.
+/// The flag of `start` that makes a node stop when its standard input closes.
 pub const LIFELINE_FLAG: &str = "until-stdin-closes";
 
 /// Standard input, as a lifeline.
@@ -19,7 +19,7 @@ impl Lifeline {
         Receiver::from_owned_fd(descriptor).map(Self)
     }
 
-    /// Ends when the other end is closed. What is written into the pipe is thrown away.
+    /// Waits until the other end is closed. Data written to the pipe is discarded.
     pub async fn cut(&mut self) {
         let mut thrown_away = [0; 64];
         while let Ok(1..) = self.0.read(&mut thrown_away).await {}

@@ -1,5 +1,4 @@
-//! What a command reads from a file, or from the standard input, which is written `-`, and does not take from its line.
-//! It decides how much is read; it does not know what for.
+//! Reads a command's input, up to a size limit, from a file or from standard input (`-`).
 
 use super::client::{CliError, printable};
 use bytes::Bytes;
@@ -9,7 +8,7 @@ use std::path::Path;
 /// The name of the standard input.
 pub(crate) const STANDARD_INPUT: &str = "-";
 
-/// All of a file, at most `bytes_max`.
+/// Reads a whole file. Fails if it is larger than `bytes_max`.
 pub(crate) fn read(file: &Path, bytes_max: u64) -> Result<Bytes, CliError> {
     let is_input = file == Path::new(STANDARD_INPUT);
     let shown = match is_input {
@@ -29,7 +28,7 @@ pub(crate) fn read(file: &Path, bytes_max: u64) -> Result<Bytes, CliError> {
     Ok(bytes.into())
 }
 
-/// A file's text, without the line's end behind it, which its writer did not mean.
+/// Reads a file as UTF-8 and strips one trailing line ending.
 pub(crate) fn read_text(file: &Path, bytes_max: u64) -> Result<String, CliError> {
     let bytes = read(file, bytes_max)?;
     let text = std::str::from_utf8(&bytes).map_err(|error| {

@@ -1,23 +1,22 @@
-//! Tables on a terminal: aligned columns, every cell on one line and harmless to show. It does not know what is
-//! in them.
+//! Prints tables with aligned columns. Every cell is one line and is escaped for the terminal.
 
 use crate::command::client::{CliError, explanation, write_line};
 use std::io::Write;
 
-/// Where a column's cells stand.
+/// The alignment of a column.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Align {
-    /// Words.
+    /// For text.
     Left,
-    /// Figures.
+    /// For numbers.
     Right,
 }
 
-/// Rows under a head.
+/// A table with a header row.
 #[derive(Debug)]
 pub(crate) struct Table {
     aligns: Vec<Align>,
-    /// The head is the first.
+    /// The first row is the header.
     rows: Vec<Vec<String>>,
 }
 
@@ -34,7 +33,7 @@ impl Table {
         self.rows.push(cells.iter().map(shown).collect());
     }
 
-    /// Writes it, columns two spaces apart.
+    /// Writes the table with two spaces between columns.
     pub(crate) fn write(&self, output: &mut dyn Write) -> Result<(), CliError> {
         let mut widths = vec![0; self.aligns.len()];
         for row in &self.rows {
@@ -56,12 +55,12 @@ impl Table {
     }
 }
 
-/// A share of the ring.
+/// Formats a share of the ring as a percentage.
 pub(crate) fn percent(share: f64) -> String {
     format!("{:.1} %", share * 100.0)
 }
 
-/// A number of bytes for people: three or four figures and a unit.
+/// Formats a byte count with a binary unit.
 pub(crate) fn bytes(bytes: u64) -> String {
     const UNITS: [&str; 6] = ["KiB", "MiB", "GiB", "TiB", "PiB", "EiB"];
     if bytes < 1024 {
@@ -69,7 +68,7 @@ pub(crate) fn bytes(bytes: u64) -> String {
     }
     let (mut value, mut unit) = (bytes as f64, "B");
     for next in UNITS {
-        // What would be rounded to 1024 is one of the next unit.
+        // A value that would round to 1024 uses the next unit.
         if value < 1023.95 {
             break;
         }
@@ -78,7 +77,7 @@ pub(crate) fn bytes(bytes: u64) -> String {
     format!("{value:.1} {unit}")
 }
 
-/// A number of things, the word in the plural where that is due.
+/// Formats a count with the singular or plural noun.
 pub(crate) fn counted(count: usize, one: &str, many: &str) -> String {
     if count == 1 { format!("1 {one}") } else { format!("{count} {many}") }
 }
@@ -97,7 +96,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn columns_are_aligned_and_nothing_in_them_moves_a_cursor() {
+    fn columns_are_aligned_and_cells_are_escaped() {
         let mut table = Table::new(&[("node", Align::Left), ("share", Align::Right), ("at", Align::Left)]);
         table.row(["n1".to_owned(), percent(1.0 / 3.0), "Zürich".to_owned()]);
         table.row(["n\u{1b}[2J".to_owned(), percent(0.05), String::new()]);

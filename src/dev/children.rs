@@ -1,5 +1,5 @@
-//! The processes of a cluster on this machine: started each in a group of its own, so that a Ctrl-C at the
-//! terminal is ours to pass on, and held by a pipe that they end with. It knows no HTTP.
+//! The node processes of a local cluster. Each runs in its own process group, so that Ctrl-C reaches only the parent,
+//! and stops when its pipe from the parent closes.
 
 use super::{DevNode, LIFELINE_FLAG};
 use crate::command::client::{CliError, explanation};
@@ -11,9 +11,9 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::Duration;
 
-/// How often it is looked whether a process has ended.
-const LOOK_INTERVAL: Duration = Duration::from_millis(50);
-/// What is read of a log to tell why its node ended, and how much of that is told.
+/// Interval between checks for exited processes.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// How much of a log is read, and how many lines are shown, to explain why a node exited.
 const LOG_TAIL_BYTES: u64 = 8 * 1024;
 const LOG_TAIL_LINES: usize = 12;
 
@@ -26,11 +26,11 @@ struct Running {
     /// Where this run's part of the log begins.
     log_start: u64,
     status: Option<ExitStatus>,
-    /// Its end was told.
+    /// Whether the exit has been reported.
     reported: bool,
 }
 
-/// A node that ended by itself.
+/// A node that exited unexpectedly.
 pub(super) struct Ended {
     pub(super) name: String,
     status: ExitStatus,
@@ -51,7 +51,7 @@ impl fmt::Display for Ended {
 }
 
 impl Children {
-    /// Starts all; if one cannot be started, those before it are killed.
+    /// Starts all nodes. If one fails to start, those already started are killed.
     pub(super) fn start(program: &Path, nodes: &[DevNode], settings: &[String]) -> Result<Self, CliError> {
         let mut children = Self(Vec::new());
         let seed = nodes.first().map(|node| node.cluster.to_string()).unwrap_or_default();
@@ -69,7 +69,7 @@ impl Children {
             command.args(["start", "--name", &node.name, "--data-dir"]).arg(&node.directory);
             command.args(["--http", &node.http.to_string(), "--cluster", &node.cluster.to_string()]);
             command.arg(format!("--{LIFELINE_FLAG}"));
-            // Who is a member already finds the others by it when all have moved to other ports.
+            // Existing members also need the seed to find each other after all ports have changed.
             if position > 0 {
                 command.args(["--join", &seed]);
             }
@@ -82,7 +82,7 @@ impl Children {
             for setting in settings {
                 command.args(["--set", setting]);
             }
-            // What would be right for one node and wrong for all of them together.
+            // These settings are specific to one node, so the nodes must not all inherit them.
             for variable in [
                 "RINGWORK__CLUSTER__ADVERTISE",
                 "RINGWORK__CLUSTER__SEEDS",
@@ -102,7 +102,7 @@ impl Children {
         Ok(children)
     }
 
-    /// Waits until one ends that was not asked to, and has not been reported yet.
+    /// Waits for the next unexpected exit that has not been reported yet.
     pub(super) async fn next_end(&mut self) -> Ended {
         loop {
             for running in &mut self.0 {
@@ -111,11 +111,11 @@ impl Children {
                     return running.report();
                 }
             }
-            tokio::time::sleep(LOOK_INTERVAL).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
-    /// Whether no node runs any more.
+    /// Whether all nodes have exited.
     pub(super) fn none_runs(&mut self) -> bool {
         self.0.iter_mut().all(Running::has_ended)
     }
@@ -125,10 +125,10 @@ impl Children {
         self.0.iter_mut().for_each(|running| drop(running.child.stdin.take()));
     }
 
-    /// Waits until all have ended.
+    /// Waits until all nodes have exited.
     pub(super) async fn all_ended(&mut self) {
         while !self.0.iter_mut().all(Running::has_ended) {
-            tokio::time::sleep(LOOK_INTERVAL).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 }
@@ -137,7 +137,7 @@ impl Drop for Children {
     fn drop(&mut self) {
         for running in &mut self.0 {
             if !running.has_ended() {
-                // Crash-only: what was acknowledged is there at the next start.
+                // Killing is safe: acknowledged writes survive a crash.
                 let _ = running.child.kill();
                 let _ = running.child.wait();
             }
@@ -148,7 +148,7 @@ impl Drop for Children {
 impl Running {
     fn has_ended(&mut self) -> bool {
         if self.status.is_none() {
-            // That it cannot be looked at means that it is no child of ours any more.
+            // An error means that the process is no longer our child.
             self.status = self.child.try_wait().unwrap_or_else(|_| Some(ExitStatus::default()));
         }
         self.status.is_some()
@@ -164,13 +164,13 @@ impl Running {
     }
 }
 
-/// Threads for HTTP of each of so many nodes, which share this machine's cores.
+/// HTTP threads per node when `nodes` nodes share this machine's cores.
 fn workers(nodes: usize) -> usize {
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
     (cores / nodes.max(1)).max(1)
 }
 
-/// The last lines of what a run wrote into its log. What cannot be read is not told: the log's place is.
+/// The last lines that this run logged. Empty if the log is unreadable; the error still gives the log's path.
 fn last_lines(log: &Path, start: u64) -> Vec<String> {
     let read = || {
         let mut file = File::open(log)?;
@@ -192,7 +192,7 @@ mod tests {
     use std::io::Write;
 
     #[test]
-    fn of_a_log_the_end_of_this_run_is_told() {
+    fn last_lines_returns_the_tail_of_the_current_run() {
         let mut log = tempfile::NamedTempFile::new().unwrap();
         writeln!(log, "an earlier run").unwrap();
         let start = log.as_file().metadata().unwrap().len();

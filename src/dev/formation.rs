@@ -1,5 +1,5 @@
-//! How nodes that serve become one cluster: asked through the first, as an operator would. It stages, plans and
-//! commits what is missing and nothing else, and waits until all is in its place.
+//! Joins running nodes into one cluster through the admin routes of the first node. It stages, plans and commits only
+//! the missing joins, then waits until the cluster is settled.
 
 use super::DevNode;
 use crate::command::client::CliError;
@@ -10,16 +10,16 @@ use serde_json::{Value, json};
 use std::io::Write;
 use std::time::Duration;
 
-/// How long nodes may take to serve, to become members, and to settle; each by itself.
+/// Timeout for each step: becoming ready, joining and settling.
 const STEP_TIMEOUT: Duration = Duration::from_secs(60);
-/// How often is asked.
+/// The polling interval.
 const POLL: Duration = Duration::from_millis(100);
-/// How long one question may take, so that a node that hangs is asked again.
+/// Timeout for one poll, so that a request to a hung node is retried.
 const POLL_ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
-/// How many polls a new node has to stage its own join, which it was started for, before it is told to.
+/// Number of polls to wait for a new node to stage its own join before requesting the join explicitly.
 const OWN_JOIN_POLLS: usize = 30;
 
-/// Makes them one cluster. What is not as it should be, though all serve, is returned in words.
+/// Joins the nodes into one cluster. Returns a warning if all nodes serve but the cluster is not as expected.
 pub(super) async fn form(nodes: &[DevNode], errors: &mut dyn Write) -> Result<Option<String>, CliError> {
     let Some(first) = nodes.first() else { return Ok(None) };
     for node in nodes {
@@ -29,9 +29,9 @@ pub(super) async fn form(nodes: &[DevNode], errors: &mut dyn Write) -> Result<Op
     }
     let mut obstacle = String::new();
     let joining = tokio::time::timeout(STEP_TIMEOUT, join(nodes, first, errors, &mut obstacle)).await;
-    let doubt = joining.map_err(|_| late("the nodes are not one cluster", &obstacle))??;
-    if doubt.is_some() {
-        return Ok(doubt);
+    let warning = joining.map_err(|_| late("the nodes are not one cluster", &obstacle))??;
+    if warning.is_some() {
+        return Ok(warning);
     }
     let settling = tokio::time::timeout(STEP_TIMEOUT, until_settled(nodes, &mut obstacle)).await;
     Ok(match settling {
@@ -56,16 +56,16 @@ async fn until_ready(node: &DevNode, obstacle: &mut String) -> Result<(), CliErr
     }
 }
 
-/// What a look at the cluster says is to be done next.
+/// The next action, derived from the cluster status.
 #[derive(Debug, PartialEq, Eq)]
 enum Step<'a> {
-    /// All are members.
+    /// All nodes are members.
     Done,
-    /// These have not staged their joins.
+    /// These nodes have not staged their joins.
     Stage(Vec<&'a DevNode>),
-    /// Every join that is missing is staged, and nothing else.
+    /// Exactly the missing joins are staged.
     Commit,
-    /// Somebody staged something else, which is not ours to commit.
+    /// Other changes are staged, which this command must not commit.
     Foreign,
 }
 
@@ -130,7 +130,7 @@ async fn join(
             }
             Step::Commit => {
                 let _ = writeln!(errors, "joining {}", names(&cluster.staged));
-                // Refused where something has changed since; the next look finds out what.
+                // This fails if the cluster has changed meanwhile. The next poll sees the new state.
                 let committed = async {
                     client.post("/admin/cluster/plan", None).await?;
                     client.post("/admin/cluster/commit", None).await
@@ -163,7 +163,7 @@ async fn until_settled(nodes: &[DevNode], obstacle: &mut String) -> Result<(), C
     for node in nodes {
         let client = node.client()?.with_answer_timeout(POLL_ANSWER_TIMEOUT);
         loop {
-            // A node that was just committed may answer before it knows that it is a member of all this.
+            // A node may respond before it learns that its join was committed.
             let status = client.get("/admin/members").await;
             let (settled, members) = match &status {
                 Ok(status) => {
@@ -203,7 +203,7 @@ mod tests {
     use std::path::PathBuf;
     use std::sync::Arc;
 
-    /// Three nodes that are all asked at one place, as new as can be.
+    /// Three new nodes that all use the same URL.
     fn nodes(url: &str) -> Vec<DevNode> {
         let data_dir = PathBuf::from("/nowhere");
         let mut nodes = layout(&DevArguments { nodes: 3, base_port: 8100, data_dir, set: Vec::new() }, false);
@@ -213,7 +213,7 @@ mod tests {
     }
 
     #[actix_rt::test]
-    async fn what_is_missing_is_committed_once_and_then_nothing_is() {
+    async fn missing_joins_are_committed_only_once() {
         let cluster: Arc<FakeCluster> = Arc::default();
         let nodes = nodes(&cluster.clone().serve().await);
         cluster.state().cluster.staged = vec![staged("join", "n3", None), staged("join", "n2", None)];
@@ -226,7 +226,7 @@ mod tests {
     }
 
     #[actix_rt::test]
-    async fn a_node_that_does_not_stage_its_join_is_told_to() {
+    async fn a_join_is_requested_if_the_node_does_not_stage_it() {
         let cluster: Arc<FakeCluster> = Arc::default();
         let nodes = nodes(&cluster.clone().serve().await);
         let mut nodes = nodes;
@@ -237,7 +237,7 @@ mod tests {
     }
 
     #[actix_rt::test]
-    async fn what_somebody_else_staged_is_not_committed() {
+    async fn other_staged_changes_are_not_committed() {
         let cluster: Arc<FakeCluster> = Arc::default();
         let nodes = nodes(&cluster.clone().serve().await);
         cluster.state().cluster.staged = vec![staged("join", "n2", None), staged("leave", "n1", None)];
@@ -246,7 +246,7 @@ mod tests {
     }
 
     #[test]
-    fn the_next_step_follows_from_what_is_seen() {
+    fn the_next_step_follows_from_the_cluster_status() {
         let cluster = FakeCluster::default().state().cluster.clone();
         let nodes = nodes("http://127.0.0.1:1");
         let staging = |step: Step<'_>| match step {

@@ -1,4 +1,4 @@
-//! What `ringwork dev` is asked for and refuses; whole clusters are in `tests/process`.
+//! Tests of the arguments and messages of `ringwork dev`. Tests with whole clusters are in `tests/process`.
 
 use super::*;
 use clap::Parser;
@@ -36,7 +36,7 @@ fn nodes_have_names_ports_and_directories_of_their_own() {
 }
 
 #[test]
-fn a_taken_port_is_named_with_its_node_and_the_way_out() {
+fn a_port_in_use_is_reported_with_its_node_and_a_remedy() {
     let mut nodes = layout(&parsed(&["--nodes", "1"]).unwrap(), false);
     let taken = TcpListener::bind("127.0.0.1:0").unwrap();
     nodes[0].http = "127.0.0.1:0".parse().unwrap();

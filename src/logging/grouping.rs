@@ -1,5 +1,5 @@
-//! Asks for each line, before it is made, whether it is written or only counted ([`super::repeats`]), and makes the
-//! lines that tell the counts. Nobody who logs has to think of it.
+//! Decides for each event, before it is formatted, whether to write it or only count it ([`super::repeats`]), and
+//! formats the summaries. This is transparent to code that logs.
 
 use super::queue::Queue;
 use super::repeats::{Line, Repeats, Summary};
@@ -14,28 +14,28 @@ use tracing::{Event, Level, Subscriber};
 use tracing_subscriber::Layer;
 use tracing_subscriber::layer::Context;
 
-/// Fields that say why something failed. Figures in them differ from one time to the next and are no news: who and what
-/// it is about stands in other fields.
+/// Fields that give the reason for a failure. Digits in them vary between occurrences and are ignored when lines are
+/// compared; other fields identify the subject.
 const REASONS: [&str; 3] = ["error", "reason", "why"];
-/// The target of lines that say who changed how the cluster is run.
+/// The target of audit lines, which record who made an administrative change.
 const AUDIT: &str = "ringwork::audit";
-/// Partitions, or rows of them, that a summary names.
+/// Maximum number of partitions or partition ranges in a summary.
 const PARTITIONS_SHOWN_MAX: usize = 20;
 
-/// Lines that repeat, on their way from all threads.
+/// Tracks repeated lines from all threads.
 pub(super) struct Grouping {
     repeats: Mutex<Repeats<Words>>,
     style: Style,
 }
 
-/// What a summary takes over from the line that it is about.
+/// The parts of a line that its summary repeats.
 struct Words {
     level: Level,
     target: &'static str,
     message: String,
 }
 
-/// The part of tracing's machinery that asks.
+/// The tracing layer that suppresses repeated lines.
 pub(super) struct GroupingLayer {
     pub(super) grouping: Arc<Grouping>,
     pub(super) queue: Arc<Queue>,
@@ -50,31 +50,31 @@ impl Grouping {
         self.repeats.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The counts whose time has come, as lines.
+    /// The summaries that are due, as lines.
     pub(super) fn due(&self) -> Vec<Vec<u8>> {
         let due = self.locked().due(self.style.clock.moment());
-        due.into_iter().map(|summary| self.told(summary)).collect()
+        due.into_iter().map(|summary| self.formatted(summary)).collect()
     }
 
-    /// All counts, as lines.
+    /// All pending summaries, as lines.
     pub(super) fn rest(&self) -> Vec<Vec<u8>> {
         let rest = self.locked().rest();
-        rest.into_iter().map(|summary| self.told(summary)).collect()
+        rest.into_iter().map(|summary| self.formatted(summary)).collect()
     }
 
-    /// How long until there is a count to tell; nothing while there is none.
+    /// The time until the next summary is due, or `None` if none is pending.
     pub(super) fn due_in(&self) -> Option<Duration> {
         self.locked().due_in(self.style.clock.moment())
     }
 
-    fn told(&self, summary: Summary<Words>) -> Vec<u8> {
+    fn formatted(&self, summary: Summary<Words>) -> Vec<u8> {
         let Summary { words, count, partitions, within } = summary;
         let times = if count == 1 { "once".to_owned() } else { format!("{count} times") };
         let seconds = within.as_secs().max(1);
         let mut message = format!("repeated {times} in {seconds} s: {}", words.message);
         if !partitions.is_empty() {
             let plural = if partitions.len() == 1 { "" } else { "s" };
-            let _ = write!(message, " (partition{plural} {})", rows(&partitions));
+            let _ = write!(message, " (partition{plural} {})", ranges(&partitions));
         }
         self.style.line(words.level, words.target, &message, Some(("repeated", count)))
     }
@@ -83,12 +83,11 @@ impl Grouping {
 impl<S: Subscriber> Layer<S> for GroupingLayer {
     fn event_enabled(&self, event: &Event<'_>, _: Context<'_, S>) -> bool {
         let about = event.metadata();
-        // Whoever asks for more than INFO looks for something and wants every line. Who changed the cluster is always
-        // written.
+        // Debug and trace lines are never grouped, because debugging needs every line. Neither are audit lines.
         if *about.level() > Level::INFO || about.target() == AUDIT {
             return true;
         }
-        // Before anything is locked: a value that panics while it is shown is logged by the same thread.
+        // Format before locking: if formatting a value panics, the same thread logs the panic.
         let mut contents = Contents::default();
         event.record(&mut contents);
         let line = Line {
@@ -100,31 +99,31 @@ impl<S: Subscriber> Layer<S> for GroupingLayer {
         let now = self.grouping.style.clock.moment();
         let (summary, is_written) = self.grouping.locked().line(line, now);
         if let Some(summary) = summary {
-            super::count_dropped(!self.queue.offer(self.grouping.told(summary)));
+            super::count_dropped(!self.queue.offer(self.grouping.formatted(summary)));
         }
         super::count_repeated(!is_written);
         is_written
     }
 }
 
-/// The numbers, those that follow each other as `3-7`.
-fn rows(partitions: &BTreeSet<u64>) -> String {
-    let mut rows: Vec<(u64, u64)> = Vec::new();
+/// Formats partition numbers, with consecutive ones as a range such as `3-7`.
+fn ranges(partitions: &BTreeSet<u64>) -> String {
+    let mut ranges: Vec<(u64, u64)> = Vec::new();
     for number in partitions {
-        match rows.last_mut() {
+        match ranges.last_mut() {
             Some((_, last)) if *last + 1 == *number => *last = *number,
-            _ => rows.push((*number, *number)),
+            _ => ranges.push((*number, *number)),
         }
     }
-    let shown = rows.iter().take(PARTITIONS_SHOWN_MAX).map(|(first, last)| match first == last {
+    let shown = ranges.iter().take(PARTITIONS_SHOWN_MAX).map(|(first, last)| match first == last {
         true => first.to_string(),
         false => format!("{first}-{last}"),
     });
-    let more = if rows.len() > PARTITIONS_SHOWN_MAX { " and more" } else { "" };
+    let more = if ranges.len() > PARTITIONS_SHOWN_MAX { " and more" } else { "" };
     shown.collect::<Vec<_>>().join(", ") + more
 }
 
-/// What a line says, as far as it matters to whether another one says the same.
+/// The parts of a line that determine whether it repeats another.
 #[derive(Default)]
 struct Contents {
     sum: DefaultHasher,
@@ -137,14 +136,14 @@ struct Contents {
 impl Contents {
     fn add(&mut self, name: &str, text: &str) {
         self.sum.write(text.as_bytes());
-        // No text has these, so that no two rows of fields give the same sum by where they are divided.
+        // UTF-8 never contains 0xff, so it separates names and values unambiguously.
         self.sum.write_u8(0xff);
         self.sum.write(name.as_bytes());
         self.sum.write_u8(0xff);
     }
 
-    /// Two requests that meet the same trouble differ in their numbers and mostly in their paths. The path of a file is
-    /// what a line is about.
+    /// Hashes the line. The id and path of a request are excluded, because they differ between requests that fail for
+    /// the same reason. The path of a file is the subject of its line, so it is included.
     fn fingerprint(&mut self) -> u64 {
         if !self.is_of_request {
             let path = std::mem::take(&mut self.path);
@@ -157,7 +156,7 @@ impl Contents {
 impl Visit for Contents {
     fn record_debug(&mut self, field: &Field, value: &dyn fmt::Debug) {
         let mut text = String::new();
-        // A value that says it cannot be shown counts as what it has shown.
+        // If formatting fails, use the partial output.
         let _ = write!(text, "{value:?}");
         match field.name() {
             "request" => self.is_of_request = true,
@@ -195,7 +194,7 @@ mod tests {
         }
     }
 
-    /// What is told of the lines that were only counted while `log` ran.
+    /// Runs `log` and returns the summaries of the suppressed lines.
     fn summaries(log: impl FnOnce()) -> Vec<String> {
         let grouping = Arc::new(Grouping::new(Style { json: false, clock: Clock::of(Arc::new(Still)) }));
         let queue = Arc::new(Queue::default());
@@ -208,7 +207,7 @@ mod tests {
 
     #[test]
     fn a_dead_member_costs_a_line_and_a_summary_for_each_kind_of_trouble() {
-        let told = summaries(|| {
+        let formatted = summaries(|| {
             for number in 0..450u64 {
                 let (partition, error) = (number % 64, format!("n2 is silent for {number} ms"));
                 tracing::warn!(request = number, path = format!("/k{number}"), status = 504, "not served");
@@ -217,27 +216,30 @@ mod tests {
                 tracing::info!(target: "ringwork::audit", "a change");
             }
         });
-        assert_eq!(told.len(), 2, "{told:?}");
-        assert!(told[0].contains(" WARN repeated 447 times in 1 s: not "), "{told:?}");
-        assert!(told.iter().any(|line| line.ends_with("not repaired (partitions 0-63)")), "{told:?}");
+        assert_eq!(formatted.len(), 2, "{formatted:?}");
+        assert!(formatted[0].contains(" WARN repeated 447 times in 1 s: not "), "{formatted:?}");
+        assert!(
+            formatted.iter().any(|line| line.ends_with("not repaired (partitions 0-63)")),
+            "{formatted:?}"
+        );
     }
 
     #[test]
     fn lines_about_different_nodes_or_files_are_all_written() {
-        let told = summaries(|| {
+        let formatted = summaries(|| {
             for node in ["n1", "n2", "n3"] {
                 tracing::warn!(node, "a node is down");
                 tracing::warn!(path = node, "a file cannot be read");
                 tracing::warn!("{node} is late");
             }
         });
-        assert_eq!(told, [""; 0]);
+        assert_eq!(formatted, [""; 0]);
     }
 
     #[test]
-    fn partitions_are_named_in_rows_and_not_without_end() {
-        assert_eq!(rows(&BTreeSet::from([1, 2, 3, 7, 9, 10])), "1-3, 7, 9-10");
-        let many = rows(&(0..1000).map(|number| number * 2).collect());
+    fn partitions_are_listed_as_a_bounded_number_of_ranges() {
+        assert_eq!(ranges(&BTreeSet::from([1, 2, 3, 7, 9, 10])), "1-3, 7, 9-10");
+        let many = ranges(&(0..1000).map(|number| number * 2).collect());
         assert!(many.starts_with("0, 2, 4, ") && many.ends_with(", 38 and more"), "{many}");
     }
 }

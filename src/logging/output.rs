@@ -1,5 +1,5 @@
-//! Where lines go: standard error, or a file that is begun anew when it has grown. Everything here may wait for a disk
-//! or a reader, so only the thread that writes calls it. What fails is an answer and never a panic.
+//! The log destination: standard error, or a file that is rotated by size. These functions may block on a disk or a
+//! reader, so only the writer thread calls them. They return errors and never panic.
 
 use std::fs::{self, File, Metadata};
 use std::io::{self, ErrorKind, Write};
@@ -8,25 +8,24 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// How long to wait before writing again to a pipe that takes nothing now and was told, by whoever shares it, to say so
-/// instead of waiting.
+/// Delay before retrying a write to a full pipe that another process has made non-blocking.
 const FULL_PIPE_PAUSE: Duration = Duration::from_millis(10);
 
-/// Where lines go.
+/// The log destination.
 pub(super) enum Output {
     StandardError(Lines),
     File(LogFile),
 }
 
 impl Output {
-    /// Standard error by a descriptor of its own: the library's handle is locked while it writes, and whoever else
-    /// wants to say something there would wait with it.
+    /// Duplicates the descriptor of standard error. The standard library's handle is locked during a write, so a
+    /// blocked write would block its other users too.
     pub(super) fn standard_error() -> io::Result<Self> {
         let descriptor = io::stderr().as_fd().try_clone_to_owned()?;
         Ok(Self::StandardError(Lines { file: File::from(descriptor), torn: false }))
     }
 
-    /// Writes a whole line. An error means that it is lost, or a part of it.
+    /// Writes a whole line. After an error, all or part of the line is lost.
     pub(super) fn write(&mut self, line: &[u8]) -> io::Result<()> {
         match self {
             Self::StandardError(lines) => lines.write(line),
@@ -34,7 +33,7 @@ impl Output {
         }
     }
 
-    /// What is wrong with the log file although lines are written, said once.
+    /// Takes the pending warning about the log file, for a problem that does not prevent writing.
     pub(super) fn trouble(&mut self) -> Option<String> {
         match self {
             Self::StandardError(_) => None,
@@ -42,7 +41,7 @@ impl Output {
         }
     }
 
-    /// Opens the log file anew, because somebody else has moved it away.
+    /// Reopens the log file after another program has moved it.
     pub(super) fn reopen(&mut self) -> io::Result<()> {
         match self {
             Self::StandardError(_) => Ok(()),
@@ -51,7 +50,7 @@ impl Output {
     }
 }
 
-/// Writes whole lines. After one that broke off the next begins at the beginning of a line.
+/// Writes whole lines. After a partial write, it inserts a newline before the next line.
 pub(super) struct Lines {
     file: File,
     torn: bool,
@@ -90,21 +89,21 @@ impl Lines {
     }
 }
 
-/// A log file, and those before it: `FILE.1` is the newest of them.
+/// A log file and its rotated predecessors, of which `FILE.1` is the newest.
 pub(super) struct LogFile {
     path: PathBuf,
     bytes_max: u64,
     old_max: u64,
     lines: Lines,
-    /// Which file is open, by device and number.
+    /// The device and inode of the open file.
     identity: (u64, u64),
-    /// How long it may get. Above `bytes_max` when it could not be put aside, so that this is not tried for every line.
+    /// The size at which to rotate. Raised above `bytes_max` after a failed rotation, to avoid retrying for every line.
     full_at: u64,
     trouble: Option<String>,
 }
 
 impl LogFile {
-    /// Opens the file, or begins it, with the directories that lead to it. With `old_max` = 0 it grows without end.
+    /// Opens or creates the file and its parent directories. With `old_max` = 0 the file is never rotated.
     pub(super) fn open(path: &Path, bytes_max: u64, old_max: u64) -> io::Result<Self> {
         let (lines, identity) = open(path)?;
         let path = path.to_owned();
@@ -122,7 +121,7 @@ impl LogFile {
         match there {
             Some(there) if self.old_max > 0 && there.len() + line.len() as u64 > self.full_at => {
                 if there.len() > 0
-                    && let Err(error) = self.put_aside().and_then(|()| self.open_anew())
+                    && let Err(error) = self.rotate().and_then(|()| self.open_anew())
                 {
                     self.full_at = there.len() + self.bytes_max;
                     let path = self.path.display();
@@ -130,8 +129,8 @@ impl LogFile {
                 }
             }
             Some(_) => {}
-            // Removed or moved away. What is open is still good when it has a name, whichever; otherwise the line would
-            // be lost without a word.
+            // The file was removed or renamed. If reopening fails, keep the open file as long as it has a link; writing
+            // to an unlinked file would lose the line silently.
             None => match self.open_anew() {
                 Err(error) if self.lines.file.metadata()?.nlink() == 0 => return Err(error),
                 _ => {}
@@ -140,8 +139,8 @@ impl LogFile {
         self.lines.write(line)
     }
 
-    /// Gives every file the next number; the one with the highest is replaced.
-    fn put_aside(&self) -> io::Result<()> {
+    /// Renames every file to the next number, replacing the oldest.
+    fn rotate(&self) -> io::Result<()> {
         for number in (1..self.old_max).rev() {
             match fs::rename(self.old(number), self.old(number + 1)) {
                 Err(error) if error.kind() != ErrorKind::NotFound => return Err(error),
@@ -163,7 +162,7 @@ fn identity(file: &Metadata) -> (u64, u64) {
 }
 
 fn open(path: &Path) -> io::Result<(Lines, (u64, u64))> {
-    // To open a pipe would wait for its reader.
+    // Opening a FIFO would block until it has a reader.
     if fs::metadata(path).is_ok_and(|there| !there.is_file()) {
         return Err(io::Error::other("it is no regular file"));
     }
@@ -185,7 +184,7 @@ mod tests {
     }
 
     #[test]
-    fn a_full_file_is_put_aside_and_only_so_many_are_kept() {
+    fn a_full_file_is_rotated_and_old_files_are_limited() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("deep/er/n.log");
         let mut log = LogFile::open(&path, 10, 2).unwrap();
@@ -202,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_that_cannot_be_put_aside_is_written_on_and_tried_again_later() {
+    fn a_failed_rotation_keeps_writing_and_is_retried() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("n.log");
         let mut log = LogFile::open(&path, 10, 1).unwrap();
@@ -218,7 +217,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_that_was_removed_or_moved_away_is_begun_anew_with_the_next_line() {
+    fn a_removed_or_renamed_file_is_recreated_for_the_next_line() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("logs/n.log");
         let mut log = LogFile::open(&path, 1000, 0).unwrap();
@@ -230,7 +229,7 @@ mod tests {
         fs::rename(&path, &moved).unwrap();
         log.write(b"three\n").unwrap();
         assert_eq!((read(&path).as_str(), read(&moved).as_str()), ("three\n", "two\n"));
-        // Nothing can be begun here: what is open has a name yet, then none.
+        // The file cannot be recreated. The open file is first renamed, then unlinked.
         fs::rename(&path, &moved).unwrap();
         fs::create_dir(&path).unwrap();
         log.write(b"four\n").unwrap();
@@ -243,7 +242,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_file_is_refused_and_not_waited_for() {
+    fn only_regular_files_are_opened() {
         let directory = tempfile::tempdir().unwrap();
         for path in [directory.path(), Path::new("/dev/null"), Path::new("/proc/nothing/n.log")] {
             assert!(LogFile::open(path, 10, 0).is_err(), "{}", path.display());
@@ -251,7 +250,7 @@ mod tests {
     }
 
     #[test]
-    fn after_a_line_that_broke_off_the_next_begins_a_line() {
+    fn a_partial_line_is_followed_by_a_newline() {
         let (mut reader, writer) = io::pipe().unwrap();
         let mut lines = Lines { file: File::from(std::os::fd::OwnedFd::from(writer)), torn: true };
         lines.write(b"whole\n").unwrap();

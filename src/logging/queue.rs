@@ -1,27 +1,27 @@
-//! The lines that wait for the thread that writes them. Whoever logs leaves a line here and goes on: when too much
-//! waits, the line is dropped and counted, in its place.
+//! The bounded queue of lines for the writer thread. Adding a line never blocks: if the queue is full, the line is
+//! dropped and a count is queued in its place.
 
 use std::collections::VecDeque;
 use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-/// Lines that wait at most.
+/// Maximum number of queued lines.
 const LINES_MAX: usize = 16_384;
-/// Bytes of them at most.
+/// Maximum total size of queued lines.
 const BYTES_MAX: usize = 4 * 1024 * 1024;
 
-/// What the thread that writes is given.
+/// An entry for the writer thread.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Entry {
-    /// A line, with its end.
+    /// A line, including its newline.
     Line(Vec<u8>),
-    /// So many lines would stand here, and were dropped.
+    /// The number of lines dropped at this position.
     Dropped(u64),
-    /// The log file is to be opened anew.
+    /// A request to reopen the log file.
     Reopen,
 }
 
-/// See the module's head.
+/// The queue between logging threads and the writer thread.
 #[derive(Default)]
 pub(super) struct Queue {
     state: Mutex<State>,
@@ -34,10 +34,10 @@ struct State {
     entries: VecDeque<Entry>,
     lines: usize,
     bytes: usize,
-    /// It was full, and has not yet become half empty. Without this, every line that leaves would let one in, and each
-    /// of those would bring along the number of the lines dropped before it.
+    /// Set from when the queue fills until it is half empty. Without this hysteresis, each written line would admit one
+    /// new line, each with its own count of dropped lines.
     full: bool,
-    /// The thread that writes is awake: it writes what it was handed, or counts of its own.
+    /// Whether the writer thread is busy with an entry or with its own summaries.
     writing: bool,
 }
 
@@ -46,7 +46,7 @@ impl Queue {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Leaves a line. False when it was dropped.
+    /// Queues a line. Returns false if it was dropped.
     pub(super) fn offer(&self, line: Vec<u8>) -> bool {
         let mut state = self.locked();
         let share = if state.full { 2 } else { 1 };
@@ -66,7 +66,7 @@ impl Queue {
         fits
     }
 
-    /// Has the log file opened anew, before anything that waits is written.
+    /// Requests that the log file be reopened before any queued line is written.
     pub(super) fn reopen(&self) {
         let mut state = self.locked();
         if state.entries.front() != Some(&Entry::Reopen) {
@@ -76,8 +76,8 @@ impl Queue {
         self.arrived.notify_one();
     }
 
-    /// The next entry, for which it is waited; nothing when none comes `within` that time. Whoever asks has written
-    /// what was handed out before.
+    /// Waits for the next entry. Returns `None` after the timeout `within`. A call also signals that the previous entry
+    /// has been written.
     pub(super) fn next(&self, within: Option<Duration>) -> Option<Entry> {
         let mut state = self.locked();
         state.writing = false;
@@ -101,7 +101,7 @@ impl Queue {
         entry
     }
 
-    /// Waits until all that was left here is written, `within` that time at most. False when it is not.
+    /// Waits until all queued lines are written. Returns false after the timeout `within`.
     pub(super) fn wait_until_written(&self, within: Duration) -> bool {
         let unwritten = |state: &mut State| state.writing || !state.entries.is_empty();
         let waited = self.written.wait_timeout_while(self.locked(), within, unwritten);
@@ -147,7 +147,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_left_is_waited_for_and_what_hangs_is_not() {
+    fn waiting_ends_when_all_is_written_or_times_out() {
         let queue = Queue::default();
         assert!(queue.wait_until_written(Duration::ZERO), "nothing was left");
         queue.offer(b"a\n".to_vec());
@@ -162,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn the_file_is_opened_anew_before_what_waits_is_written_and_once_for_many_signals() {
+    fn reopen_requests_are_coalesced_and_precede_queued_lines() {
         let queue = Queue::default();
         queue.offer(b"a\n".to_vec());
         (0..1000).for_each(|_| queue.reopen());

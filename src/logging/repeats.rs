@@ -1,44 +1,45 @@
-//! Which lines are written, and which are only counted, when one place in the program logs again and again. A pure
-//! rule: time is handed in, and what it decides somebody else carries out.
+//! Decides which lines are written and which are only counted when one call site logs repeatedly. The logic is pure:
+//! the caller passes in the time and does the writing.
 
 use ringwork_runtime::platform::time::Moment;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-/// How long lines of one place are grouped before their number is told.
+/// How long lines from one call site are grouped before a summary is written.
 pub(super) const WINDOW: Duration = Duration::from_secs(10);
-/// Lines of one place that are written within a window: more than a person reads, enough to name every node of a rack
-/// that has lost its power.
+/// Maximum lines written per call site and window. It is more than a person reads, and enough to name every node of a
+/// rack that has lost power.
 pub(super) const WRITTEN_MAX: u32 = 50;
-/// Of these, lines with the same contents. More than one, because news may be true again: a node is down, up, and down.
+/// Maximum identical lines written per window. It is above one because events recur: a node goes down, up and down
+/// again.
 pub(super) const SAME_MAX: u32 = 3;
 
-/// A line that somebody logs.
+/// A logged line.
 pub(super) struct Line<W> {
-    /// Where in the program.
+    /// The call site.
     pub(super) place: &'static str,
-    /// A sum of its contents, without the partition that it is about: what is true of many partitions is told once.
+    /// A hash of the contents. It excludes the partition, so that the same message for many partitions is grouped.
     pub(super) fingerprint: u64,
-    /// The partition that it is about.
+    /// The partition that the line refers to.
     pub(super) partition: Option<u64>,
-    /// What a summary needs to know of it.
+    /// The data needed for a summary.
     pub(super) words: W,
 }
 
-/// Lines that were not written: how many, within what time, and what to call them.
+/// A summary of suppressed lines.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Summary<W> {
-    /// Of the line with which the window began.
+    /// Taken from the first line of the window.
     pub(super) words: W,
-    /// How many lines.
+    /// The number of suppressed lines.
     pub(super) count: u64,
-    /// The partitions that they were about.
+    /// The partitions that the lines referred to.
     pub(super) partitions: BTreeSet<u64>,
-    /// From the first line of the window, which was written, to the last that was not.
+    /// The time from the first line of the window to the last suppressed line.
     pub(super) within: Duration,
 }
 
-/// What was logged lately, by the place in the program. There are as many places as the program has, so it is bounded.
+/// Recent lines by call site. The number of call sites in the program bounds its size.
 pub(super) struct Repeats<W> {
     places: BTreeMap<&'static str, Window<W>>,
 }
@@ -46,7 +47,7 @@ pub(super) struct Repeats<W> {
 struct Window<W> {
     words: W,
     since: Moment,
-    /// How many lines were written, by their contents.
+    /// The number of lines written, by fingerprint.
     written: BTreeMap<u64, u32>,
     written_in_all: u32,
     counted: u64,
@@ -71,7 +72,7 @@ impl<W> Repeats<W> {
         Self { places: BTreeMap::new() }
     }
 
-    /// Whether a line is to be written; and before it, what the window that ended with it has counted.
+    /// Returns the summary of the call site's expired window, if any, and whether to write the line after it.
     pub(super) fn line(&mut self, line: Line<W>, now: Moment) -> (Option<Summary<W>>, bool) {
         let Line { place, fingerprint, partition, words } = line;
         if let Some(window) = self.places.get_mut(place).filter(|window| !window.is_over(now)) {
@@ -99,17 +100,17 @@ impl<W> Repeats<W> {
         (self.places.insert(place, window).and_then(Window::summary), true)
     }
 
-    /// Ends the windows whose time is over, and says what they have counted.
+    /// Closes the expired windows and returns their summaries.
     pub(super) fn due(&mut self, now: Moment) -> Vec<Summary<W>> {
         self.end(|window| window.is_over(now))
     }
 
-    /// Ends all windows: the program is about to end.
+    /// Closes all windows and returns their summaries. Used at shutdown.
     pub(super) fn rest(&mut self) -> Vec<Summary<W>> {
         self.end(|_| true)
     }
 
-    /// How long until something is due; nothing while nothing was counted.
+    /// The time until the next summary is due, or `None` if no line was suppressed.
     pub(super) fn due_in(&self, now: Moment) -> Option<Duration> {
         let counted = self.places.values().filter(|window| window.counted > 0);
         counted.map(|window| (window.since + WINDOW).saturating_sub(now)).min()
@@ -136,7 +137,7 @@ mod tests {
         Line { place, fingerprint, partition: None, words }
     }
 
-    fn told<W>(words: W, count: u64, within: Moment) -> Summary<W> {
+    fn summary_of<W>(words: W, count: u64, within: Moment) -> Summary<W> {
         Summary { words, count, partitions: BTreeSet::new(), within }
     }
 
@@ -152,7 +153,7 @@ mod tests {
         }
         assert_eq!(repeats.line(line("b", 1, "other"), s(102)), (None, true), "another place is by itself");
         assert_eq!((repeats.due_in(s(104)), repeats.due(s(109))), (Some(s(6)), vec![]));
-        assert_eq!(repeats.due(s(110)), [told("late", 3, s(2))]);
+        assert_eq!(repeats.due(s(110)), [summary_of("late", 3, s(2))]);
         assert_eq!(repeats.due_in(s(110)), None);
         assert_eq!(
             repeats.line(line("a", 1, "late"), s(110)),
@@ -162,13 +163,13 @@ mod tests {
     }
 
     #[test]
-    fn a_line_that_comes_before_the_count_was_told_brings_it_along() {
+    fn a_line_after_an_expired_window_returns_its_summary() {
         let mut repeats = Repeats::new();
         (0..SAME_MAX).for_each(|_| drop(repeats.line(line("a", 1, "late"), s(0))));
         repeats.line(line("a", 1, "late"), s(9));
-        assert_eq!(repeats.line(line("a", 2, "again"), s(30)), (Some(told("late", 1, s(9))), true));
+        assert_eq!(repeats.line(line("a", 2, "again"), s(30)), (Some(summary_of("late", 1, s(9))), true));
         (0..SAME_MAX).for_each(|_| drop(repeats.line(line("a", 2, "again"), s(31))));
-        assert_eq!(repeats.rest(), [told("again", 1, s(1))]);
+        assert_eq!(repeats.rest(), [summary_of("again", 1, s(1))]);
     }
 
     #[test]
@@ -176,11 +177,11 @@ mod tests {
         let mut repeats = Repeats::new();
         let written = (0..450).filter(|node| repeats.line(line("a", *node, "down"), s(1)).1).count();
         assert_eq!(written, WRITTEN_MAX as usize);
-        assert_eq!(repeats.due(s(11)), [told("down", 400, s(0))]);
+        assert_eq!(repeats.due(s(11)), [summary_of("down", 400, s(0))]);
     }
 
     #[test]
-    fn what_is_true_of_many_partitions_is_told_once_with_their_numbers() {
+    fn lines_about_many_partitions_share_a_summary_that_lists_them() {
         let mut repeats = Repeats::new();
         for partition in [3, 2, 1, 9, 4, 9] {
             repeats.line(Line { partition: Some(partition), ..line("a", 1, "not repaired") }, s(1));
@@ -189,7 +190,7 @@ mod tests {
     }
 
     proptest! {
-        /// Whatever comes when: each line is either written or counted in a summary.
+        /// For any order and timing, each line is either written or counted in a summary.
         #[test]
         fn no_line_is_forgotten(
             lines in proptest::collection::vec((0..3usize, 0..80u64, 0..3000u64, any::<bool>()), 0..400)

@@ -1,15 +1,15 @@
-//! How a line looks that the log writes about itself. It cannot go the way of other lines: it has to come out although
-//! the queue is full and whatever `log.level` lets through. It looks like those that tracing-subscriber makes.
+//! Formats the logger's own lines like those of tracing-subscriber. They bypass tracing, because they must appear even
+//! if the queue is full and regardless of `log.level`.
 
 use ringwork_runtime::platform::time::Clock;
 use serde_json::{Map, Value};
 use std::time::{Duration, UNIX_EPOCH};
 use tracing::Level;
 
-/// The end of the year 9999: a wrong clock may say more, and no time is written with five digits for the year.
+/// The end of the year 9999. A wrong clock may report a later time, but five-digit years cannot be formatted.
 const LAST_MS: u64 = 253_402_300_799_999;
 
-/// Whether lines are JSON, and what time it is.
+/// The line format and the clock for timestamps.
 #[derive(Clone)]
 pub(super) struct Style {
     pub(super) json: bool,
@@ -17,7 +17,7 @@ pub(super) struct Style {
 }
 
 impl Style {
-    /// A line with its end. `number` is the figure in the message, under a name that scripts find it by.
+    /// Formats a line, including its newline. `number` repeats the count from the message as a JSON field for scripts.
     pub(super) fn line(
         &self,
         level: Level,
@@ -36,7 +36,7 @@ impl Style {
             object.insert("target".to_owned(), target.into());
             Value::Object(object).to_string()
         } else {
-            // What is quoted from a line may come from outside; a line stays one line, and moves no cursor.
+            // The message may quote untrusted text, so replace newlines and other control characters.
             let shown: String = message.chars().map(|c| if c.is_control() { ' ' } else { c }).collect();
             format!("{time} {:>5} {shown}", level.as_str())
         };

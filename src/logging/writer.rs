@@ -1,5 +1,5 @@
-//! The thread that writes the log. It alone waits for a disk or a reader. What it cannot write is counted and told as
-//! soon as something can be written again.
+//! The writer thread, the only one that blocks on a disk or a reader. It counts the lines that it cannot write and
+//! reports the count as soon as writing works again.
 
 use super::grouping::Grouping;
 use super::output::Output;
@@ -8,7 +8,7 @@ use super::style::Style;
 use std::sync::Arc;
 use tracing::Level;
 
-/// Who speaks when the log writes about itself.
+/// The target of the logger's own lines.
 const TARGET: &str = "ringwork::logging";
 
 pub(super) struct Writer {
@@ -19,7 +19,7 @@ pub(super) struct Writer {
     pub(super) lost: Lost,
 }
 
-/// Lines that nobody will read, and that nobody was told of yet.
+/// Lost lines that have not been reported yet.
 #[derive(Default)]
 pub(super) struct Lost {
     lines: u64,
@@ -27,7 +27,7 @@ pub(super) struct Lost {
 }
 
 impl Writer {
-    /// Goes on until the process ends.
+    /// Runs until the process exits.
     pub(super) fn run(mut self) {
         loop {
             match self.queue.next(self.grouping.due_in()) {
@@ -35,11 +35,11 @@ impl Writer {
                 Some(Entry::Dropped(lines)) => {
                     self.lost.lines += lines;
                     "more was logged than could be written".clone_into(&mut self.lost.why);
-                    self.tell_lost();
+                    self.report_lost();
                 }
                 Some(Entry::Reopen) => {
                     if let Err(error) = self.output.reopen() {
-                        self.tell(&format!("the log file cannot be opened anew: {error}"));
+                        self.warn(&format!("the log file cannot be opened anew: {error}"));
                     }
                 }
                 None => {}
@@ -51,14 +51,14 @@ impl Writer {
     }
 
     fn write(&mut self, line: &[u8]) {
-        if !self.tell_lost() {
+        if !self.report_lost() {
             return self.lose(None);
         }
         if let Err(error) = self.output.write(line) {
             return self.lose(Some(error));
         }
         if let Some(trouble) = self.output.trouble() {
-            self.tell(&trouble);
+            self.warn(&trouble);
         }
     }
 
@@ -70,8 +70,8 @@ impl Writer {
         }
     }
 
-    /// Says how many lines are missing here. False when not even that can be written.
-    fn tell_lost(&mut self) -> bool {
+    /// Logs the number of lost lines, if any. Returns false if that write fails too.
+    fn report_lost(&mut self) -> bool {
         let Lost { lines, why } = &self.lost;
         if *lines == 0 {
             return true;
@@ -79,14 +79,14 @@ impl Writer {
         let were = if *lines == 1 { "line was" } else { "lines were" };
         let message = format!("{lines} {were} dropped here: {why}");
         let line = self.style.line(Level::WARN, TARGET, &message, Some(("dropped", *lines)));
-        let told = self.output.write(&line).is_ok();
-        if told {
+        let is_written = self.output.write(&line).is_ok();
+        if is_written {
             self.lost = Lost::default();
         }
-        told
+        is_written
     }
 
-    fn tell(&mut self, message: &str) {
+    fn warn(&mut self, message: &str) {
         let line = self.style.line(Level::WARN, TARGET, message, None);
         if let Err(error) = self.output.write(&line) {
             self.lose(Some(error));

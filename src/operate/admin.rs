@@ -1,5 +1,5 @@
-//! The admin routes: the cluster's members and ring, and what operators change. Each parses, bounds, asks the
-//! node's [`Administration`] and translates its refusals; who carries a request out is not known here.
+//! The admin routes for members, the ring and cluster changes. Each handler parses and validates its input, calls the
+//! node's [`Administration`], and converts refusals to HTTP errors.
 
 use crate::front::changes::{answer, needed, nothing, optional};
 use crate::front::input::Query;
@@ -22,7 +22,7 @@ mod handoff;
 mod setting;
 mod user;
 
-/// Bytes of a name, an id or a `host:port` that a client sends; the longest host has 253.
+/// Maximum size of a name, id or `host:port` from a client. A host name has at most 253 bytes.
 const NAME_BYTES_MAX: usize = 320;
 
 const JOIN_EXAMPLE: &str = r#"{"seed": "10.0.0.1:8099"}"#;
@@ -49,7 +49,7 @@ struct LeaveBody {
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct LocationBody {
-    // Must be there: to forget a location takes a null, not an omission.
+    // Required: clearing a location takes an explicit null.
     #[serde(deserialize_with = "present")]
     location: Option<String>,
     node: Option<String>,
@@ -78,7 +78,7 @@ fn present<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<String>,
     Option::deserialize(deserializer)
 }
 
-/// Adds the routes below `/admin/`, but for the status.
+/// Adds the routes below `/admin/`, except `/admin/status`.
 pub(super) fn routes(config: &mut web::ServiceConfig) {
     config
         .service(only_get("/admin/members", web::get().to(members)))
@@ -164,7 +164,7 @@ fn try_preflist(
         }
         return administration.preflist(service, key.as_bytes(), n).map_err(refused);
     };
-    // Where an object lies follows from all three, and a key alone would name the wrong nodes.
+    // An object's partition depends on its bucket type, bucket and key. The key alone would give the wrong nodes.
     let Some(bucket) = bucket else {
         let detail = "an object of kv has a bucket; ask for ?service=kv&bucket=fruit&key=apple, for example, and with \
                       &type= where its bucket has one";
@@ -209,7 +209,7 @@ async fn leave(state: web::Data<AppState>, request: HttpRequest, payload: Payloa
 async fn location(state: web::Data<AppState>, request: HttpRequest, payload: Payload) -> HttpResponse {
     let change = async {
         let LocationBody { location, node } = needed(&state, &request, payload, LOCATION_EXAMPLE).await?;
-        // What a location may be called is the cluster's to say; this is only about what is passed on.
+        // The cluster validates location names. This check only bounds the text that is forwarded.
         if let Some(location) = &location {
             must_be_short("location", location, NAME_BYTES_MAX, "bad-location")?;
         }

@@ -1,5 +1,5 @@
-//! `ringwork cert`: creates the certificates of a cluster, as files. It decides where they are put; what they contain
-//! is decided in the runtime's `net::authority`.
+//! `ringwork cert`: creates the certificate files of a cluster. This module defines the directory layout; the runtime's
+//! `net::authority` defines their contents.
 
 use crate::command::client::{CliError, NodeArguments, printable, write_line};
 use crate::command::table::{Align, Table};
@@ -28,7 +28,7 @@ Examples:
 const END_OF_CERTIFICATE: &str = "-----END CERTIFICATE-----";
 /// The private key of the authority.
 const AUTHORITY_KEY_FILE: &str = "authority-key.pem";
-/// The directory of the certificate for operators, and its name.
+/// The name of the operator certificate and of its directory.
 const OPERATOR: &str = "operator";
 
 /// Arguments of `ringwork cert`.
@@ -43,13 +43,13 @@ enum CertificateCommand {
     /// Creates or renews the certificates of nodes.
     #[command(after_help = HELP)]
     Create {
-        /// The nodes with their hosts, such as n1=10.0.0.1; none for the members of the cluster that --node is in.
+        /// Nodes and their hosts, such as n1=10.0.0.1; by default the members of the cluster of --node.
         #[arg(value_name = "NODE=HOST[,HOST]")]
         nodes: Vec<String>,
-        /// Where to put them.
+        /// The output directory.
         #[arg(long, value_name = "DIR", default_value = "certificates")]
         out: PathBuf,
-        /// For how many days.
+        /// Validity in days.
         #[arg(long, value_name = "DAYS", default_value_t = 365,
               value_parser = clap::value_parser!(u32).range(1..=3650))]
         days: u32,
@@ -66,7 +66,7 @@ enum CertificateCommand {
         #[command(flatten)]
         node: NodeArguments,
     },
-    /// Shows whose certificates are in files or directories, and until when they are valid.
+    /// Shows the subject and expiry of the certificates in files or directories.
     Show {
         /// Files or directories.
         #[arg(default_value = "certificates")]
@@ -102,7 +102,7 @@ impl NodeHosts {
 }
 
 impl NodeHosts {
-    /// Adds the host names of the certificate that the node has: clients may use names that the cluster does not know.
+    /// Adds the host names from the node's existing certificate, because clients may use names unknown to the cluster.
     fn keep_names(&mut self, out: &Path) {
         let text = std::fs::read(out.join(&self.name).join(CERTIFICATE_FILE)).ok();
         let before = text.and_then(|text| Details::of_pem(&text).ok());
@@ -122,7 +122,7 @@ fn of_authority(error: AuthorityError) -> CliError {
     CliError::Failed(error.to_string())
 }
 
-/// Writes a file that only its owner can read, completely or not at all.
+/// Atomically writes a file that only its owner can read.
 fn write_private(path: &Path, text: &str) -> Result<(), CliError> {
     let next = path.with_extension("next");
     let written = || {
@@ -139,17 +139,17 @@ fn make_directory(path: &Path) -> Result<(), CliError> {
     std::fs::DirBuilder::new().recursive(true).mode(0o700).create(path).map_err(failed(path))
 }
 
-/// A directory with an authority, and one for each node.
+/// A directory with a certificate authority and a subdirectory for each node.
 pub(crate) struct Store {
     directory: PathBuf,
     authority: Authority,
-    /// The certificates that everybody trusts: of this authority and of those before it.
+    /// The trusted certificates: this authority's and those of its predecessors.
     trusted: String,
 }
 
 impl Store {
-    /// Opens the authority in a directory, or creates one for the cluster of this name. With `renew`, a new one takes
-    /// its place, and the old one is trusted still.
+    /// Opens the authority in `directory`, or creates one for `cluster`. With `renew`, a new authority replaces the old
+    /// one, which remains trusted.
     pub(crate) fn open(directory: &Path, cluster: Option<&str>, renew: bool) -> Result<Self, CliError> {
         make_directory(directory)?;
         let (file, key_file) = (directory.join(AUTHORITY_FILE), directory.join(AUTHORITY_KEY_FILE));
@@ -206,7 +206,7 @@ impl Store {
         self.put(OPERATOR, &issued)
     }
 
-    /// Only the new authority is sent to nodes; their certificates stay.
+    /// Updates the trusted authorities in a node's directory and keeps its certificate. Returns false if it has none.
     fn announce(&self, name: &str) -> Result<bool, CliError> {
         let directory = self.directory.join(name);
         if !directory.join(CERTIFICATE_FILE).exists() {
@@ -231,7 +231,7 @@ pub async fn run(arguments: CertificateArguments, output: &mut dyn Write) -> Res
         } => {
             let (nodes, cluster) = if nodes.is_empty() {
                 let (mut members, id) = members(&node).await?;
-                // A node that speaks HTTPS has certificates, and would not accept those of another authority.
+                // A node that serves HTTPS already has certificates and would reject those of another authority.
                 if node.node.starts_with("https:") && !out.join(AUTHORITY_FILE).exists() {
                     return Err(CliError::Usage(format!(
                         "the cluster has an authority already, and it is not in {}: name its directory with --out",
@@ -239,7 +239,7 @@ pub async fn run(arguments: CertificateArguments, output: &mut dyn Write) -> Res
                     )));
                 }
                 members.iter_mut().for_each(|member| member.keep_names(&out));
-                // An authority that exists keeps the name of its cluster, unless another one is asked for.
+                // An existing authority keeps its cluster name unless --cluster is given.
                 (members, cluster.or(id.filter(|_| !out.join(AUTHORITY_FILE).exists())))
             } else {
                 (nodes.iter().map(|text| NodeHosts::read(text)).collect::<Result<_, _>>()?, cluster)
@@ -253,7 +253,7 @@ pub async fn run(arguments: CertificateArguments, output: &mut dyn Write) -> Res
     }
 }
 
-/// The members of a cluster that runs, and its id.
+/// Fetches the members and the id of a running cluster.
 async fn members(node: &NodeArguments) -> Result<(Vec<NodeHosts>, Option<String>), CliError> {
     let answer = node.client()?.get("/admin/members").await?;
     let host = |address: &str| {
@@ -272,7 +272,7 @@ async fn members(node: &NodeArguments) -> Result<(Vec<NodeHosts>, Option<String>
     Ok((members, Some(text(&answer, "cluster")).filter(|id| !id.is_empty())))
 }
 
-/// Leaves only the newest authority among those that are trusted. It stands first.
+/// Removes all trusted authorities except the newest, which is first in the file.
 fn forget_old(out: &Path) -> Result<(), CliError> {
     let file = out.join(AUTHORITY_FILE);
     let text = std::fs::read_to_string(&file).map_err(failed(&file))?;
@@ -315,7 +315,7 @@ fn create(
     write_line(output, &format!("keep {} where no node and nobody else can read it", key.display()))
 }
 
-/// The files with certificates that are meant by these paths.
+/// Expands files and directories to a list of certificate files.
 fn files(paths: &[PathBuf]) -> Result<Vec<PathBuf>, CliError> {
     let mut files = Vec::new();
     for path in paths {
@@ -418,7 +418,7 @@ mod tests {
     }
 
     #[test]
-    fn the_names_of_hosts_stay_when_the_members_are_asked_for() {
+    fn renewal_from_the_member_list_keeps_host_names() {
         let directory = tempfile::tempdir().unwrap();
         create_for(directory.path(), &["n1=10.0.0.1,n1.example"], false);
         let mut member = NodeHosts::read("n1=10.0.0.9").unwrap();

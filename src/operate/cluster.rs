@@ -1,6 +1,5 @@
-//! `ringwork cluster`: stages changes of the cluster, shows what a commit would do, does it, and shows who the
-//! members are. It decides what an operator is told and what to type next; it asks one node, and does not know
-//! which node carries a request out.
+//! `ringwork cluster`: stages, plans and commits cluster changes, and lists the members. Each command sends its request
+//! to one node, which may forward it, then prints the result and suggests the next command.
 
 use crate::command::client::{
     CliError, DEFAULT_NODE_URL, NodeArguments, NodeClient, explanation, json_line, write_line,
@@ -21,7 +20,7 @@ mod violations;
 pub(crate) use members::{availability, claimant, members_table, obstacles, ring_line};
 pub(crate) use violations::{Alike, violations};
 
-/// What a request to the claimant may take, its own deadlines included: longer than the node's.
+/// Timeout for a request that involves the claimant. It exceeds the node's own deadlines.
 pub(crate) const ANSWER_TIMEOUT: Duration = Duration::from_secs(60);
 
 const CLUSTER_HELP: &str = "\
@@ -111,41 +110,41 @@ Example:
 #[derive(Debug, clap::Args)]
 #[command(after_help = CLUSTER_HELP)]
 pub struct ClusterArguments {
-    /// What to do.
+    /// The subcommand.
     #[command(subcommand)]
     pub command: ClusterCommand,
 }
 
-/// The cluster verbs.
+/// Subcommands of `ringwork cluster`.
 #[derive(Debug, clap::Subcommand)]
 pub enum ClusterCommand {
-    /// Stages that the asked node joins the cluster of a seed.
+    /// Stages a join of the node given by --node to the cluster of a seed.
     Join(JoinArguments),
-    /// Stages that a member gives away what it has and leaves.
+    /// Stages a leave: the member hands off its partitions and leaves the cluster.
     Leave(LeaveArguments),
-    /// Stages that a node takes the place of a member that runs.
+    /// Stages the replacement of a running member by another node.
     Replace(ReplaceArguments),
-    /// Stages that a node takes the place of a member that is lost with its data.
+    /// Stages the replacement of a member that is lost with its data.
     ForceReplace(ForceReplaceArguments),
-    /// Stages that a member that is lost with its data is removed.
+    /// Stages the removal of a member that is lost with its data.
     ForceRemove(ForceRemoveArguments),
-    /// Marks a member that does not answer as down, at once.
+    /// Marks an unreachable member as down, with immediate effect.
     Down(DownArguments),
     /// Stages a member's location.
     Location(LocationArguments),
-    /// Stages that partitions are claimed anew, to even out shares.
+    /// Stages a reassignment of partitions to even out the shares.
     #[command(after_help = "Example:\n  ringwork cluster rebalance && ringwork cluster plan")]
     Rebalance(NodeArguments),
     /// Shows what a commit would do.
     #[command(after_help = PLAN_HELP)]
     Plan(NodeArguments),
-    /// Does what the last plan showed.
+    /// Commits the last plan.
     #[command(after_help = "Example:\n  ringwork cluster commit && ringwork wait settled")]
     Commit(NodeArguments),
-    /// Forgets what is staged.
+    /// Discards the staged changes.
     #[command(after_help = "Example:\n  ringwork cluster clear")]
     Clear(NodeArguments),
-    /// Shows the members, who is waited for, and what is staged.
+    /// Shows the members, the state of the ring and the staged changes.
     #[command(after_help = "Example:\n  ringwork cluster status --node http://10.0.0.2:8098")]
     Status(NodeArguments),
 }
@@ -177,7 +176,7 @@ pub struct LeaveArguments {
 #[derive(Debug, clap::Args)]
 #[command(after_help = REPLACE_HELP)]
 pub struct ReplaceArguments {
-    /// Who is replaced by whom.
+    /// The old and the new node.
     #[command(flatten)]
     pub pair: PairArguments,
 }
@@ -186,15 +185,15 @@ pub struct ReplaceArguments {
 #[derive(Debug, clap::Args)]
 #[command(after_help = FORCE_REPLACE_HELP)]
 pub struct ForceReplaceArguments {
-    /// Who is replaced by whom.
+    /// The old and the new node.
     #[command(flatten)]
     pub pair: PairArguments,
 }
 
-/// One node in the place of another.
+/// A member and its replacement.
 #[derive(Debug, clap::Args)]
 pub struct PairArguments {
-    /// The name or id of the member that goes.
+    /// The name or id of the member to replace.
     pub old: String,
     /// The name or id of the node that takes its place.
     pub new: String,
@@ -241,7 +240,7 @@ pub struct LocationArguments {
     pub node: NodeArguments,
 }
 
-/// Runs a verb.
+/// Runs a subcommand.
 pub async fn run(arguments: ClusterArguments, output: &mut dyn Write) -> Result<(), CliError> {
     match arguments.command {
         ClusterCommand::Join(JoinArguments { seed, node }) => {
@@ -284,7 +283,7 @@ fn client(node: &NodeArguments) -> Result<NodeClient, CliError> {
     Ok(node.client()?.with_answer_timeout(ANSWER_TIMEOUT))
 }
 
-/// An answer in the form that this release knows. A node of another release may answer otherwise.
+/// Deserializes a response. This can fail if the node runs another release.
 pub(crate) fn understood<T: DeserializeOwned>(answer: &Value, url: &str) -> Result<T, CliError> {
     T::deserialize(answer).map_err(|error| {
         CliError::Failed(format!(
@@ -295,7 +294,7 @@ pub(crate) fn understood<T: DeserializeOwned>(answer: &Value, url: &str) -> Resu
     })
 }
 
-/// A command to type next, at the same node.
+/// Formats a suggested next command for the same node.
 pub(crate) fn next_command(command: &str, node: &NodeArguments) -> String {
     let url = node.node.trim_end_matches('/');
     if url == DEFAULT_NODE_URL {
@@ -319,7 +318,7 @@ async fn stage(
     let staged: Vec<StagedChange> = understood(answer.get("staged").unwrap_or(&Value::Null), client.url())?;
     write_staged(&staged, output)?;
     if verb == "join" {
-        // The asked node is no member yet, so it is another that is to be asked next.
+        // The joining node is not a member yet, so the next command must go to another node.
         return write_line(output, "see what a commit would do, at any member: ringwork cluster plan");
     }
     write_line(

@@ -1,5 +1,4 @@
-//! `ringwork handoff`: what moves between a node and others, how far it is, and how much of it may move at a time. It
-//! decides how that is shown and how often it is asked again; when a transfer runs it does not know.
+//! `ringwork handoff`: shows the progress of a node's transfers, limits or pauses them, and requests rebuilds.
 
 use crate::command::client::{CliError, NodeArguments, NodeClient, json_line, write_line};
 use crate::command::table::{bytes, counted};
@@ -16,13 +15,13 @@ mod screen;
 #[cfg(test)]
 mod tests;
 
-/// How often `--watch` asks.
+/// The polling interval of `--watch`.
 const WATCH_INTERVAL: Duration = Duration::from_secs(1);
-/// How long one question of `--watch` may take, so that a node that hangs is seen to hang.
+/// Timeout for one request of `--watch`, so that a hung node is reported.
 const WATCH_ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
-/// Puts the cursor at the top of the screen and removes what is below it.
+/// Moves the cursor to the top and clears the screen.
 const CLEAR: &str = "\u{1b}[H\u{1b}[J";
-/// Partitions that are named one by one after `repair`.
+/// Maximum number of partitions listed in the output of `repair`.
 const NAMED_MAX: usize = 20;
 
 const HANDOFF_HELP: &str = "\
@@ -69,25 +68,25 @@ Examples:
 #[derive(Debug, clap::Args)]
 #[command(after_help = HANDOFF_HELP)]
 pub struct HandoffArguments {
-    /// What to do.
+    /// The subcommand.
     #[command(subcommand)]
     pub command: HandoffCommand,
 }
 
-/// The verbs of transfers.
+/// Subcommands of `ringwork handoff`.
 #[derive(Debug, clap::Subcommand)]
 pub enum HandoffCommand {
     /// Shows the transfers of a node.
     Status(StatusArguments),
-    /// Sets how many transfers run at a time, and how fast each may be; or shows it.
+    /// Sets or shows the number of concurrent transfers and their rate limit.
     Limit(LimitArguments),
-    /// Lets transfers rest.
+    /// Pauses transfers.
     #[command(after_help = PAUSE_HELP)]
     Pause(NodeArguments),
-    /// Ends a pause.
+    /// Resumes transfers.
     #[command(after_help = "Example:\n  ringwork handoff resume && ringwork handoff status --watch")]
     Resume(NodeArguments),
-    /// Has a node fetch from other replicas what it has lost.
+    /// Rebuilds a node's partitions from the other replicas.
     Repair(RepairArguments),
 }
 
@@ -95,7 +94,7 @@ pub enum HandoffCommand {
 #[derive(Debug, clap::Args)]
 #[command(after_help = STATUS_HELP)]
 pub struct StatusArguments {
-    /// Show it again every second.
+    /// Refresh every second.
     #[arg(long)]
     pub watch: bool,
     /// Which node to ask.
@@ -107,10 +106,10 @@ pub struct StatusArguments {
 #[derive(Debug, clap::Args)]
 #[command(after_help = LIMIT_HELP)]
 pub struct LimitArguments {
-    /// Transfers at a time, 1 to 64.
+    /// Concurrent transfers, 1 to 64.
     #[arg(value_name = "N", value_parser = limit)]
     pub limit: Option<u32>,
-    /// Bytes that each transfer out of the node may send in a second, such as 64MiB; or none.
+    /// Rate limit of each outgoing transfer in bytes per second, such as 64MiB; or none.
     #[arg(long, value_name = "RATE", value_parser = rate)]
     pub bytes_per_second: Option<Rate>,
     /// Which node to ask.
@@ -125,7 +124,7 @@ pub struct RepairArguments {
     /// The partitions' numbers.
     #[arg(value_name = "PARTITION", group = "which")]
     pub partitions: Vec<u16>,
-    /// All partitions that the asked node holds.
+    /// All partitions that the node holds.
     #[arg(long, group = "which")]
     pub all: bool,
     /// Which node to ask.
@@ -150,7 +149,7 @@ fn rate(text: &str) -> Result<Rate, String> {
     })
 }
 
-/// Runs a verb. `terminal`: whether `output` is a screen on which something can be shown in place.
+/// Runs a subcommand. `terminal` says whether `output` is a terminal that can be redrawn.
 pub async fn run(
     arguments: HandoffArguments,
     terminal: bool,
@@ -173,7 +172,7 @@ pub async fn run(
     }
 }
 
-/// The screen of an answer, or the answer itself in JSON.
+/// Formats a status response as text or JSON.
 fn shown(answer: &Value, node: &NodeArguments, client: &NodeClient) -> Result<String, CliError> {
     if node.json {
         return Ok(format!("{}\n", json_line(answer)));
@@ -190,7 +189,7 @@ async fn status(node: &NodeArguments, output: &mut dyn Write) -> Result<(), CliE
     output.write_all(shown(&answer, node, &client)?.as_bytes()).map_err(CliError::writing)
 }
 
-/// Shows the status again and again. What cannot be asked at first is an error; later the node may be away for a while.
+/// Prints the status repeatedly. A failure of the first request is fatal; later failures are reported and retried.
 async fn watch(
     node: &NodeArguments,
     terminal: bool,
@@ -209,7 +208,7 @@ async fn watch(
                     (true, false) => (CLEAR, ""),
                     (false, false) => ("", "\n"),
                 };
-                // In one piece, so that a screen is never seen half drawn.
+                // Use a single write, so that the screen is never half drawn.
                 let screen = format!("{above}{screen}{below}");
                 output
                     .write_all(screen.as_bytes())

@@ -1,5 +1,4 @@
-//! What operators and their programs ask: is it alive, does it serve, how does it do. It decides nothing; it
-//! shows what the node counts.
+//! Read-only routes for monitoring: liveness, readiness, metrics and status.
 
 use crate::front::AppState;
 use crate::services;
@@ -24,7 +23,7 @@ pub(super) async fn ready(state: web::Data<AppState>) -> HttpResponse {
             (false, false) => "starting",
         };
         let mut answer = json!({ "ready": false, "why": why });
-        // What the seeds say, or why they say nothing.
+        // Add each seed's reply, or the reason why it has not replied.
         let seeds = state.core.founding.waits_for();
         if state.core.is_outside() && !seeds.is_empty() {
             answer["seeds"] = json!(*seeds);
@@ -71,7 +70,7 @@ pub(crate) fn prometheus(state: &AppState) -> String {
              ringwork_clock_offset_milliseconds {offset_ms}\n"
         ));
     }
-    text.push_str(&of_security(state));
+    text.push_str(&security_metrics(state));
     text.push_str(&ringwork_runtime::operator::handoff_metrics::prometheus(&state.core.handoff.snapshot()));
     text.push_str(&state.core.repair.prometheus());
     text.push_str(&crate::logging::prometheus());
@@ -79,7 +78,7 @@ pub(crate) fn prometheus(state: &AppState) -> String {
     text
 }
 
-fn of_security(state: &AppState) -> String {
+fn security_metrics(state: &AppState) -> String {
     let security = &state.security;
     let own = security.certificates().and_then(|certificates| certificates.current());
     let expires = own.map_or("NaN".to_owned(), |own| own.details.expires.as_secs().to_string());
@@ -111,7 +110,7 @@ fn of_security(state: &AppState) -> String {
     text
 }
 
-/// How far the node is closed, in a sentence.
+/// Describes the node's security mode in one sentence.
 fn security(state: &AppState) -> &'static str {
     let has_certificate =
         state.security.certificates().is_some_and(|certificates| certificates.current().is_some());

@@ -1,5 +1,4 @@
-//! `ringwork repair`: whether the replicas on a node are compared with the others, and what that has found. It decides
-//! how that is shown; when two are compared it does not know.
+//! `ringwork repair`: shows whether anti-entropy runs on a node and what it has found.
 
 use crate::command::client::{CliError, NodeArguments, json_line, write_line};
 use crate::command::table::counted;
@@ -34,7 +33,7 @@ pub struct RepairArguments {
 
 #[derive(Subcommand)]
 enum RepairCommand {
-    /// Shows how old comparisons are and what they found.
+    /// Shows the age and the results of replica comparisons.
     #[command(after_help = STATUS_HELP)]
     Status {
         #[command(flatten)]

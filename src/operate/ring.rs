@@ -1,5 +1,4 @@
-//! `ringwork ring`: who holds what and what is pending, who answers for a key. It decides how that is shown;
-//! what a ring should look like it does not know.
+//! `ringwork ring`: shows partition ownership, pending moves and preference lists.
 
 use crate::command::client::{CliError, NodeArguments, explanation, json_line, query_string, write_line};
 use crate::command::table::{Align, Table, counted};
@@ -13,7 +12,7 @@ pub mod simulate;
 #[cfg(test)]
 mod tests;
 
-/// Lines of each list on the screen of the ring; `ring partitions` shows all.
+/// Maximum lines per list in `ring status`. `ring partitions` shows all.
 const LISTED_MAX: usize = 20;
 
 const STATUS_HELP: &str = "\
@@ -38,22 +37,22 @@ Examples:
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Example:\n  ringwork ring status && ringwork ring preflist chat ann")]
 pub struct RingArguments {
-    /// What to show.
+    /// The subcommand.
     #[command(subcommand)]
     pub command: RingCommand,
 }
 
-/// What can be shown of a ring.
+/// Subcommands of `ringwork ring`.
 #[derive(Debug, clap::Subcommand)]
 pub enum RingCommand {
-    /// Shows what is pending, and how well copies are spread.
+    /// Shows pending moves and how well replicas are spread.
     #[command(after_help = STATUS_HELP)]
     Status(NodeArguments),
-    /// Shows every partition, who holds it and who is to.
+    /// Shows every partition with its current and its target owner.
     Partitions(PartitionsArguments),
-    /// Shows who answers for a key.
+    /// Shows the preference list of a key.
     Preflist(PreflistArguments),
-    /// Tries out how partitions would be claimed, without a cluster.
+    /// Simulates the assignment of partitions, without a cluster.
     Simulate(simulate::SimulateArguments),
 }
 
@@ -61,7 +60,7 @@ pub enum RingCommand {
 #[derive(Debug, clap::Args)]
 #[command(after_help = PARTITIONS_HELP)]
 pub struct PartitionsArguments {
-    /// Only what this member holds or is to hold; its name or id.
+    /// Only partitions that this member holds or will hold; its name or id.
     #[arg(long, value_name = "NODE")]
     pub of: Option<String>,
     /// Which node to ask.
@@ -77,13 +76,13 @@ pub struct PreflistArguments {
     pub service: String,
     /// The key; for chat, the user.
     pub key: String,
-    /// The bucket of an object of kv.
+    /// The bucket of a kv object.
     #[arg(long, value_name = "BUCKET")]
     pub bucket: Option<String>,
-    /// The bucket's type, where it has one.
+    /// The bucket type, if any.
     #[arg(long = "type", value_name = "TYPE", requires = "bucket")]
     pub bucket_type: Option<String>,
-    /// How many places; by default the service's number of copies.
+    /// Length of the list; by default the service's number of replicas.
     #[arg(short, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=N_VAL_MAX as i64))]
     pub n: Option<u16>,
     /// Which node to ask.
@@ -91,7 +90,7 @@ pub struct PreflistArguments {
     pub node: NodeArguments,
 }
 
-/// Runs a verb.
+/// Runs a subcommand.
 pub async fn run(arguments: RingArguments, output: &mut dyn Write) -> Result<(), CliError> {
     match arguments.command {
         RingCommand::Status(node) => status(&node, output).await,
@@ -128,7 +127,7 @@ async fn status(node: &NodeArguments, output: &mut dyn Write) -> Result<(), CliE
     ] {
         write_line(output, &format!("{name:<10}  {}", explanation(&value)))?;
     }
-    // How many nodes there are is not told here, so nothing is called unavoidable.
+    // The response does not include the number of nodes, so no violation is marked as unavoidable.
     let alike = Alike::Node { nodes: usize::MAX };
     for sentence in [
         violations(&ring.node_violations, ring.ring_size, alike),

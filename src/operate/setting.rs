@@ -1,5 +1,5 @@
-//! `ringwork set`, `get` and `unset`: settings that can be changed while nodes run. It decides how they are shown;
-//! which there are, what they take and whom they reach, the node that is asked knows.
+//! `ringwork set`, `get` and `unset`: show and change run-time settings. The node defines the settings, validates the
+//! values and distributes them.
 
 use crate::command::client::{
     CliError, NodeArguments, json_line, percent_encode, printable, query_string, write_line,
@@ -51,7 +51,7 @@ pub struct SetArguments {
     /// Its value.
     #[arg(value_name = "VALUE", allow_hyphen_values = true)]
     pub value: String,
-    /// The node that is to differ, by name or id.
+    /// Set it only for this node, by name or id.
     #[arg(long, value_name = "NODE")]
     pub of: Option<String>,
     /// Which node to ask.
@@ -78,7 +78,7 @@ pub struct UnsetArguments {
     /// The setting's name.
     #[arg(value_name = "KEY")]
     pub key: String,
-    /// The node that is to differ no more, by name or id.
+    /// Remove only this node's override, by name or id.
     #[arg(long, value_name = "NODE")]
     pub of: Option<String>,
     /// Which node to ask.
@@ -161,7 +161,7 @@ fn of_nodes(setting: &ClusterSetting) -> String {
     each.join(", ")
 }
 
-/// A setting as a person reads it.
+/// Formats a setting as lines of text.
 fn lines(setting: &ClusterSetting) -> Vec<String> {
     let source = match setting.source.as_str() {
         "node" => "set for this node".to_owned(),

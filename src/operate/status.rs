@@ -1,6 +1,5 @@
-//! `ringwork status` and `ringwork wait`: one screen about the cluster and the node that is asked, and a block
-//! until it serves or is settled. It decides how values are laid out and how often to ask. It does not know all
-//! that a node tells: fields that it never heard of are shown like the others.
+//! `ringwork status` prints an overview of the cluster and one node. `ringwork wait` blocks until the node is ready or
+//! the cluster is settled. Unknown fields in a node's status are printed like the known ones.
 
 use crate::command::client::{
     CliError, NodeArguments, NodeClient, explanation, json_line, printable, write_line,
@@ -16,7 +15,7 @@ use std::time::Duration;
 #[cfg(test)]
 mod tests;
 
-/// What is shown first, in this order; the rest follows in the order of its names.
+/// Fields printed first, in this order. The rest follow sorted by name.
 const FIRST: [&str; 10] = [
     "node",
     "id",
@@ -29,16 +28,16 @@ const FIRST: [&str; 10] = [
     "ring_size",
     "vnodes_running",
 ];
-/// What the first part of the screen says in its own way.
-const OF_THE_CLUSTER: [&str; 5] = ["members", "claimant", "ring_ready", "waiting_for", "handoff"];
-/// A screen: whatever a node sends, not more lines than this.
+/// Fields that the cluster summary covers, and that the generic list omits.
+const CLUSTER_FIELDS: [&str; 5] = ["members", "claimant", "ring_ready", "waiting_for", "handoff"];
+/// Maximum number of fields printed, whatever the node sends.
 const LINES_MAX: usize = 200;
-/// Objects inside objects are unfolded down to here.
+/// Maximum depth to which nested objects are flattened.
 const DEPTH_MAX: usize = 4;
-/// How often `wait` asks: at first often, because most waits are short.
+/// The polling interval of `wait`. It starts short, because most waits are short.
 const POLL_MIN: Duration = Duration::from_millis(50);
 const POLL_MAX: Duration = Duration::from_millis(500);
-/// How long one question of `wait` may take, so that a node that hangs is asked again within the wait.
+/// Timeout for one request of `wait`, so that a request to a hung node is retried.
 const POLL_ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 
 const WAIT_HELP: &str = "\
@@ -64,7 +63,7 @@ pub struct WaitArguments {
     /// What to wait for.
     #[arg(value_enum)]
     pub until: WaitFor,
-    /// How long.
+    /// How long to wait.
     #[arg(long, value_name = "DURATION", default_value = "60s", value_parser = humantime::parse_duration)]
     pub timeout: Duration,
     /// Which node to ask.
@@ -72,7 +71,7 @@ pub struct WaitArguments {
     pub node: NodeArguments,
 }
 
-/// What can be waited for.
+/// The conditions of `ringwork wait`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 pub enum WaitFor {
     /// The node serves requests.
@@ -90,7 +89,7 @@ impl WaitFor {
     }
 }
 
-/// What a node's status says about its transfers; more is no harm.
+/// The transfer fields of a node's status. Other fields are ignored.
 #[derive(Deserialize)]
 struct HandoffPart {
     running_in: usize,
@@ -99,7 +98,7 @@ struct HandoffPart {
     paused: bool,
 }
 
-/// What a node's status says about the cluster; more is no harm.
+/// The cluster fields of a node's status. Other fields are ignored.
 #[derive(Deserialize)]
 struct ClusterPart {
     members: Vec<MemberStatus>,
@@ -107,22 +106,22 @@ struct ClusterPart {
     ring_ready: bool,
     waiting_for: Vec<String>,
     settled: bool,
-    /// A node of an earlier release has none.
+    /// Absent in earlier releases.
     handoff: Option<HandoffPart>,
 }
 
-/// Shows the cluster as a node sees it, and what the node says about itself.
+/// Prints a node's view of the cluster and its own status.
 pub async fn status(arguments: StatusArguments, output: &mut dyn Write) -> Result<(), CliError> {
     let answer = arguments.node.client()?.get("/admin/status").await?;
     if arguments.node.json {
         return write_line(output, &json_line(&answer));
     }
     let mut answer = answer;
-    // A node of another release may tell it differently; then it is shown like all the rest.
+    // Another release may use a different format. In that case these fields go in the generic list.
     if let Ok(cluster) = ClusterPart::deserialize(&answer) {
         write_cluster(&cluster, output)?;
         if let Value::Object(fields) = &mut answer {
-            OF_THE_CLUSTER.iter().for_each(|name| drop(fields.remove(*name)));
+            CLUSTER_FIELDS.iter().for_each(|name| drop(fields.remove(*name)));
         }
     }
     let lines = lines(&answer);
@@ -155,7 +154,7 @@ fn write_cluster(cluster: &ClusterPart, output: &mut dyn Write) -> Result<(), Cl
     write_line(output, "")
 }
 
-/// Blocks until the node is what is asked for.
+/// Blocks until the condition holds or the timeout expires.
 pub async fn wait(arguments: WaitArguments, output: &mut dyn Write) -> Result<(), CliError> {
     let client = arguments.node.client()?.with_answer_timeout(POLL_ANSWER_TIMEOUT);
     let what = arguments.until;
@@ -186,7 +185,7 @@ async fn poll(client: &NodeClient, what: WaitFor, obstacle: &mut String) {
     }
 }
 
-/// What still stands in the way, or None.
+/// Returns why the condition does not hold yet, or `None` if it holds.
 async fn obstacle_to(client: &NodeClient, what: WaitFor) -> Option<String> {
     match what {
         WaitFor::Ready => match client.request(Method::GET, "/health/ready", &[], None).await {

@@ -1,4 +1,4 @@
-//! `ringwork user`: users, their roles and grants. It decides how they are shown; what they may do, the nodes decide.
+//! `ringwork user`: manages users, roles and grants. The nodes enforce the permissions.
 
 use crate::command::client::{CliError, NodeArguments, json_line, percent_encode, printable, write_line};
 use crate::command::table::{Align, Table};
@@ -22,7 +22,7 @@ Examples:
   ringwork user grant bob chat.read --on self
   ringwork user revoke bob kv.put --on default/fruit";
 
-/// Bytes of standard input that are read.
+/// Maximum bytes read from standard input.
 const INPUT_BYTES_MAX: u64 = 4096;
 
 /// Arguments of `ringwork user`.
@@ -35,7 +35,7 @@ pub struct UserArguments {
 
 #[derive(Debug, clap::Subcommand)]
 enum UserCommand {
-    /// Creates a user, and prints a random password or a token. It is shown only now.
+    /// Creates a user and prints a random password or a token, which is shown only once.
     Add {
         /// The name.
         name: String,
@@ -62,7 +62,7 @@ enum UserCommand {
     Roles {
         /// The user.
         name: String,
-        /// The roles; none takes all away.
+        /// The roles; give none to remove all.
         role: Vec<String>,
         /// Which node to ask.
         #[command(flatten)]
@@ -95,7 +95,7 @@ enum UserCommand {
     },
     /// Gives permissions to a user, or to a role as role:NAME.
     Grant(GrantArguments),
-    /// Takes permissions away again.
+    /// Revokes permissions.
     Revoke(GrantArguments),
     /// Removes a user, or a role as role:NAME.
     Remove {
@@ -125,10 +125,10 @@ impl UserCommand {
 struct GrantArguments {
     /// The user, or role:NAME.
     name: String,
-    /// Permissions, with commas between.
+    /// Permissions, separated by commas.
     #[arg(value_delimiter = ',', required = true)]
     permissions: Vec<String>,
-    /// What for: TYPE or TYPE/BUCKET of kv, a user of chat, an index; 'self' is the user's own name.
+    /// The resource: TYPE or TYPE/BUCKET for kv, a chat user, or an index; 'self' is the user's own name.
     #[arg(long, value_name = "THING", default_value = "any")]
     on: String,
     /// Which node to ask.

@@ -186,7 +186,7 @@ pub(super) const REQUESTS: &[Row] = &[
     ("404", &["no-such-module"], "the node does not run the module of this route", ""),
 ];
 
-/// Changes of the cluster that are refused. Nothing was changed then, but for `deadline`.
+/// Errors for cluster changes. Nothing was changed, except possibly after `deadline`.
 pub(super) const CHANGES: &[Row] = &[
     ("409", &["not-the-claimant"], "the claimant has changed while it was asked", "try again"),
     ("400", &["seed-is-self"], "the seed is the asked node", "name another member; `--node` is who joins"),

@@ -1,20 +1,19 @@
-//! Where a node is reached by others: a host and a port as one text. It decides what such a text looks like; it
-//! asks nobody whether the host is there.
+//! Syntax checks for `host:port` endpoints and web origins. No names are resolved.
 
 use std::net::{IpAddr, Ipv6Addr};
 
-/// Bytes of a host's name, as in DNS.
+/// Maximum length of a host name, as in DNS.
 const HOST_BYTES_MAX: usize = 253;
 
-/// Whether the text is `host:port`, with an IPv6 address in brackets, and others could reach something there:
-/// neither port 0 nor the address that stands for all of a machine's own.
+/// Whether the text is `host:port`, with an IPv6 address in brackets. Port 0 and unspecified addresses are rejected,
+/// because other nodes cannot connect to them.
 pub(super) fn is_endpoint(text: &str) -> bool {
     let Some((host, port)) = text.rsplit_once(':') else { return false };
     let digits = !port.is_empty() && port.bytes().all(|byte| byte.is_ascii_digit());
     digits && port.parse::<u16>().is_ok_and(|port| port > 0) && is_host(host)
 }
 
-/// Whether the text is a web site as browsers name it: scheme, host and, unless it is the usual one, the port.
+/// Whether the text is a web origin: scheme, host and optional port.
 pub(super) fn is_origin(text: &str) -> bool {
     let Some((scheme, authority)) = text.split_once("://") else { return false };
     let has_port = !authority.ends_with(']') && authority.contains(':');
@@ -34,7 +33,7 @@ fn is_host(host: &str) -> bool {
             && !label.ends_with('-')
             && label.bytes().all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_'))
     };
-    // A last part of digits only is an address with an error in it, and no resolver takes it for a name.
+    // An all-digit last label indicates a mistyped IP address. No resolver accepts it as a name.
     let last = host.rsplit('.').next().unwrap_or_default();
     host.len() <= HOST_BYTES_MAX
         && host.split('.').all(label)
@@ -99,14 +98,14 @@ mod tests {
 
     proptest! {
         #[test]
-        fn every_socket_address_that_can_be_reached_is_one(address: std::net::SocketAddr) {
+        fn every_reachable_socket_address_is_an_endpoint(address: std::net::SocketAddr) {
             let reachable = address.port() > 0 && !address.ip().is_unspecified();
             let scoped = matches!(address, std::net::SocketAddr::V6(v6) if v6.scope_id() != 0);
             prop_assert_eq!(is_endpoint(&address.to_string()), reachable && !scoped);
         }
 
         #[test]
-        fn any_text_is_taken_or_refused(text: String) {
+        fn arbitrary_text_does_not_panic(text: String) {
             let _ = is_endpoint(&text);
         }
     }

@@ -1,5 +1,5 @@
-//! Reads a configuration file: bounded, as text, as TOML, and then as one flat list of values with the line
-//! of each. It trusts nothing about the file, and does not know the other layers.
+//! Reads an untrusted configuration file. It checks the size, the encoding and the TOML syntax, then flattens the file
+//! into values with line numbers.
 
 use super::kind::Given;
 use super::layer::Layer;
@@ -12,11 +12,11 @@ use std::path::Path;
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 
-/// Bytes of a configuration file. The whole reference is about 16 KiB; this keeps a device or a data file
-/// that was named by mistake out of memory.
+/// Maximum size of a configuration file. The full reference is about 16 KiB. The limit protects memory if a device or a
+/// data file is named by mistake.
 pub const CONFIG_FILE_BYTES_MAX: u64 = 1024 * 1024;
 
-/// The values of a file. What is wrong with the file or in it is added to the problems.
+/// Reads the values of a file and adds any errors to `problems`.
 pub(super) fn read(path: &Path, problems: &mut Problems) -> Layer {
     let mut layer = Layer::default();
     let Some(text) = read_text(path, problems) else { return layer };
@@ -46,7 +46,7 @@ fn read_text(path: &Path, problems: &mut Problems) -> Option<String> {
             problems.add(|| Problem::FileUnreadable { path: path.to_owned(), reason });
             None
         }
-        // One byte more than allowed was asked for, so this tells a file at the bound from one beyond it.
+        // One extra byte was requested, to distinguish a file at the limit from a larger one.
         Ok(bytes) if bytes.len() as u64 > CONFIG_FILE_BYTES_MAX => {
             let bytes_max = CONFIG_FILE_BYTES_MAX;
             problems.add(|| Problem::FileTooLong { path: path.to_owned(), bytes_max });
@@ -66,13 +66,13 @@ fn read_text(path: &Path, problems: &mut Problems) -> Option<String> {
 }
 
 fn read_bounded(path: &Path) -> io::Result<Vec<u8>> {
-    // Not the size the file system tells: pipes and devices have none.
+    // Do not rely on the file size: pipes and devices have none.
     let mut bytes = Vec::new();
     File::open(path)?.take(CONFIG_FILE_BYTES_MAX + 1).read_to_end(&mut bytes)?;
     Ok(bytes)
 }
 
-/// Where the lines of a text begin, to find the line of a place without reading the text again for each.
+/// The start offset of each line, to map offsets to line numbers without rescanning the text.
 struct Lines {
     starts: Vec<usize>,
 }
@@ -83,13 +83,13 @@ impl Lines {
         Self { starts: std::iter::once(0).chain(after_breaks).collect() }
     }
 
-    /// The line, from 1, of the byte at this place.
-    fn line_at(&self, place: usize) -> usize {
-        self.starts.partition_point(|start| *start <= place)
+    /// The 1-based line number of a byte offset.
+    fn line_at(&self, offset: usize) -> usize {
+        self.starts.partition_point(|start| *start <= offset)
     }
 }
 
-/// A way through the tables of a file. How deep they lie in each other is bounded by the parser.
+/// A traversal of a file's tables. The parser limits their nesting depth.
 struct Walk<'a> {
     path: &'a Path,
     lines: Lines,
@@ -100,7 +100,7 @@ struct Walk<'a> {
 
 impl<'a> Walk<'a> {
     fn table(&mut self, table: &'a DeTable<'a>) {
-        // In the order of the file, so that problems are told from top to bottom.
+        // Sort by position, so that problems are reported from top to bottom.
         let mut entries: Vec<_> = table.iter().collect();
         entries.sort_by_key(|(key, _)| key.span().start);
         for (key, value) in entries {
@@ -110,8 +110,8 @@ impl<'a> Walk<'a> {
         }
     }
 
-    fn value(&mut self, place: usize, value: &'a Spanned<DeValue<'a>>) {
-        let origin = Origin::File { path: self.path.to_owned(), line: self.lines.line_at(place) };
+    fn value(&mut self, offset: usize, value: &'a Spanned<DeValue<'a>>) {
+        let origin = Origin::File { path: self.path.to_owned(), line: self.lines.line_at(offset) };
         if is_of_module(&self.trail)
             && let Some(value) = plain(value.get_ref())
         {
@@ -124,7 +124,7 @@ impl<'a> Walk<'a> {
                 stated: Stated { key: section.name.to_owned(), value: given(value).to_string(), origin },
                 expected: section_expected(section),
             }),
-            // The names inside an unknown table say better what was meant than the table's own.
+            // The keys inside an unknown table give better suggestions than the table's name.
             (Named::Nothing, DeValue::Table(table)) if !table.is_empty() => self.table(table),
             (Named::Nothing, _) => {
                 let trail = &self.trail;
@@ -140,7 +140,7 @@ fn unknown(trail: &[&str], origin: Origin) -> Problem {
     Problem::UnknownKey { key: shown(&key), origin, nearest }
 }
 
-/// A value that a module may have; `None` for tables, whose values have names of their own.
+/// Converts the value of a module's setting. Returns `None` for tables, whose entries are separate keys.
 fn plain(value: &DeValue<'_>) -> Option<ValueKind> {
     Some(match value {
         DeValue::String(text) => text.clone().into_owned().into(),
@@ -196,8 +196,8 @@ mod tests {
         Settings::load(&sources).map_or_else(|error| error.problems, |_| Vec::new())
     }
 
-    /// The problems as they are shown, with the name of the temporary file made readable.
-    fn told(text: impl AsRef<[u8]>) -> Vec<String> {
+    /// The error messages for a file, with its path replaced by `F`.
+    fn messages(text: impl AsRef<[u8]>) -> Vec<String> {
         let file = written(text);
         let name = file.path().display().to_string();
         problems(file.path()).iter().map(|problem| problem.to_string().replace(&name, "F")).collect()
@@ -230,23 +230,23 @@ mod tests {
     }
 
     #[test]
-    fn a_file_that_is_not_text_or_not_toml_is_told_with_the_line() {
+    fn invalid_utf8_or_toml_is_reported_with_its_line() {
         assert_eq!(
-            told(b"[node]\nname = \"n\xff1\"\n"),
+            messages(b"[node]\nname = \"n\xff1\"\n"),
             ["configuration file F:2: is not UTF-8 text from byte 16 on"]
         );
-        let lines = told("[node]\nname = \n");
+        let lines = messages("[node]\nname = \n");
         assert!(lines[0].starts_with("configuration file F:2: is not TOML: "), "{lines:?}");
         assert!(
-            told("[node]\nname = \"a\"\nname = \"b\"\n")[0]
+            messages("[node]\nname = \"a\"\nname = \"b\"\n")[0]
                 .starts_with("configuration file F:3: is not TOML")
         );
     }
 
     #[test]
-    fn a_file_of_nonsense_is_answered_briefly() {
+    fn errors_for_a_garbage_file_are_bounded() {
         let many = (0..60_000).map(|i| format!("k{i} = 1\n")).collect::<String>();
-        let lines = told(&many);
+        let lines = messages(&many);
         assert_eq!(lines.len(), PROBLEMS_MAX + 1);
         assert_eq!(lines.last().unwrap(), &format!("and {} more", 60_000 - PROBLEMS_MAX));
         let long_table = format!("[{}]\n{}", "a".repeat(500_000), many);
@@ -255,14 +255,14 @@ mod tests {
         let deep_table = format!("a = {}", "{a=".repeat(300_000));
         let long_value = format!("[node]\nname = \"{}\"", "a".repeat(1_000_000));
         for hostile in [long_table, deep_header, deep_value, deep_table, long_value] {
-            let bytes: usize = told(&hostile).iter().map(String::len).sum();
+            let bytes: usize = messages(&hostile).iter().map(String::len).sum();
             assert!((1..50_000).contains(&bytes), "{bytes} bytes for {}", &hostile[..20]);
         }
     }
 
     #[test]
-    fn a_byte_order_mark_and_the_line_ends_of_windows_are_read_over() {
-        assert_eq!(told("\u{feff}[node]\r\nname = \"n1\"\r\n"), Vec::<String>::new());
-        assert!(told("[node]\r\n\r\nnome = 1\r\n")[0].starts_with("node.nome (file F:3)"));
+    fn a_byte_order_mark_and_crlf_are_accepted() {
+        assert_eq!(messages("\u{feff}[node]\r\nname = \"n1\"\r\n"), Vec::<String>::new());
+        assert!(messages("[node]\r\n\r\nnome = 1\r\n")[0].starts_with("node.nome (file F:3)"));
     }
 }

@@ -1,12 +1,11 @@
-//! What is written down about one setting and about one section, and the form in which `schema` declares
-//! them. It does not know which settings there are, nor what anybody set.
+//! The descriptions of settings and sections, and the macro with which `schema` declares them.
 
 use super::kind::Kind;
 
-/// What the names of environment variables that set something begin with. `RINGWORK_` followed by anything
-/// else is not a setting: `RINGWORK_NODE` tells the command line whom to ask.
+/// The prefix of environment variables that are settings. Other `RINGWORK_` variables are not settings; for example,
+/// `RINGWORK_NODE` selects the node for commands.
 pub const ENVIRONMENT_PREFIX: &str = "RINGWORK__";
-/// What stands between the levels of a key in the name of an environment variable.
+/// The separator between the levels of a key in the name of an environment variable.
 pub const ENVIRONMENT_SEPARATOR: &str = "__";
 
 /// One setting.
@@ -14,9 +13,9 @@ pub const ENVIRONMENT_SEPARATOR: &str = "__";
 pub struct Key {
     /// The key with its section: `http.address`.
     pub name: &'static str,
-    /// What it takes.
+    /// Its type and range.
     pub kind: Kind,
-    /// Its meaning, relation to others, and a sane value with the reason, line by line.
+    /// Its documentation lines: meaning, relation to other settings, and how to choose a value.
     pub doc: &'static [&'static str],
     /// Its default, as a number, a string or a list of strings.
     pub default: fn() -> serde_json::Value,
@@ -34,20 +33,20 @@ impl Key {
     }
 }
 
-/// Settings that belong together, a table of the file.
+/// A group of related settings, which is one table in the file.
 #[derive(Debug)]
 pub struct Section {
-    /// Its name, with the sections it lies in: `chat.retention`.
+    /// Its full name, such as `chat.retention`.
     pub name: &'static str,
-    /// What it is about, line by line.
+    /// Its documentation lines.
     pub doc: &'static [&'static str],
-    /// Its settings, without those of sections that lie in it.
+    /// Its settings, excluding those of subsections.
     pub keys: &'static [Key],
 }
 
-/// Declares a section: the struct that holds its values, their defaults, and its part of the table. The
-/// comments above a field become both its documentation and the comments of the reference file, so the two
-/// cannot drift apart. Sections that lie in it follow after `with`.
+/// Declares a section: the struct that holds its values, their defaults, and its part of the table. The comments above
+/// a field become both its documentation and the comments of the reference file, so the two cannot drift apart.
+/// Subsections follow after `with`.
 macro_rules! section {
     (
         $(#[doc = $section_doc:literal])*

@@ -1,5 +1,4 @@
-//! What a setting takes: its type, its range, the words that say so to an operator, and the check of one
-//! given value against them. It does not know which settings exist, nor how their values relate.
+//! The types and ranges of settings, their descriptions for operators, and the validation of a single value.
 
 use super::endpoint::{is_endpoint, is_origin};
 use super::problem::quoted;
@@ -9,43 +8,43 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::net::SocketAddr;
 
-/// Characters of a node's name: it stands in log lines, tables and on command lines.
+/// Maximum length of a node's name, which appears in logs, tables and command lines.
 pub const NODE_NAME_CHARACTERS_MAX: usize = 64;
-/// Characters of a location: a rack's or a room's name, which stands in tables.
+/// Maximum length of a location, such as a rack's or a room's name, which appears in tables.
 pub const LOCATION_CHARACTERS_MAX: usize = 64;
-/// Bytes of a path: what Linux takes at most.
+/// Maximum length of a path, as on Linux.
 pub const PATH_BYTES_MAX: usize = 4096;
-/// Bytes of a log filter: far more than anyone writes by hand, and compiling one costs with its length.
+/// Maximum length of a log filter. It is ample for handwritten filters and bounds the cost of compiling one.
 pub const LOG_FILTER_BYTES_MAX: usize = 1024;
 
-/// Items of a wrong list that are told: one of them is enough to find the place.
+/// Maximum number of items of an invalid list quoted in an error. A few suffice to identify the list.
 const LIST_ITEMS_SHOWN_MAX: usize = 3;
 
-/// What a setting takes.
+/// The type and range of a setting.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
     /// A node's name.
     Name,
-    /// A location's name, or nothing.
+    /// A location's name, or empty.
     Location,
-    /// A path of the file system, not looked at here: it may not exist yet.
+    /// A file system path. It need not exist yet.
     Path,
-    /// A path, or nothing.
+    /// A path, or empty.
     OptionalPath,
     /// An IP address and a port.
     Address,
-    /// An IP address and a port, or nothing.
+    /// An IP address and a port, or empty.
     OptionalAddress,
-    /// A host, by name or address, and a port; or nothing.
+    /// A host name or address with a port, or empty.
     Endpoint,
-    /// Such hosts and ports, each once.
+    /// A list of distinct endpoints.
     Endpoints {
-        /// The most allowed.
+        /// The maximum number of items.
         max: usize,
     },
-    /// Web sites, each once.
+    /// A list of distinct web origins.
     Origins {
-        /// The most allowed.
+        /// The maximum number of items.
         max: usize,
     },
     /// A directive for the log filter.
@@ -61,7 +60,7 @@ pub enum Kind {
         /// The largest allowed.
         max: u64,
     },
-    /// A whole number, or 0 for what the node finds out itself.
+    /// A whole number, or 0 to let the node choose.
     CountOrZero {
         /// The smallest allowed besides 0.
         min: u64,
@@ -103,24 +102,24 @@ pub enum Kind {
         /// The fastest allowed besides `none`.
         max: Size,
     },
-    /// A number of replicas, or a word for one.
+    /// A number of replicas, or `one`, `quorum` or `all`.
     Quorum {
         /// The largest number allowed.
         max: u64,
     },
 }
 
-/// A value as somebody wrote it, before anything is known of it.
+/// A raw value before validation.
 pub(super) enum Given {
     /// A whole number in a file.
     Integer(i64),
     /// A string in a file.
     Text(String),
-    /// A value of the environment or of a flag, where numbers and words look alike.
+    /// A value from the environment or a flag, where numbers and strings are not distinguished.
     Untyped(String),
     /// A list of strings in a file.
     List(Vec<String>),
-    /// Anything that no setting takes; says what it is.
+    /// Any other value, with a description for errors. Booleans are `true` and `false`.
     Other(&'static str),
 }
 
@@ -149,8 +148,8 @@ impl Given {
         }
     }
 
-    /// The items of a list, which the environment and flags write with commas, blanks or line breaks between. None of
-    /// the items has any of these within.
+    /// The items of a list. In the environment and in flags they are separated by commas or whitespace, which no item
+    /// contains.
     fn list(&self) -> Option<Vec<&str>> {
         match self {
             Self::List(items) => Some(items.iter().map(|item| item.trim()).collect()),
@@ -181,8 +180,8 @@ impl fmt::Display for Given {
 }
 
 impl Kind {
-    /// The value in the one form in which the settings' own types read it, or nothing if it is not allowed.
-    /// The `config` crate would also round fractions and read `yes` as 1; strictness here keeps that out.
+    /// Returns the value in the canonical form that the settings' types deserialize, or `None` if it is invalid. This
+    /// is stricter than the `config` crate, which would round fractions and read `yes` as 1.
     pub(super) fn accept(&self, given: &Given) -> Option<ValueKind> {
         match self {
             Self::Name => given.text().filter(|name| is_node_name(name)).map(ValueKind::from),
@@ -311,14 +310,13 @@ fn in_range(given: &Given, min: u64, max: u64) -> Option<ValueKind> {
 }
 
 fn is_node_name(name: &str) -> bool {
-    // A hyphen in front would be taken for a flag where the command line asks for a node, and a name of dots
-    // for a directory.
+    // On a command line, a leading hyphen would be mistaken for a flag, and a name of dots for a directory.
     name.len() <= NODE_NAME_CHARACTERS_MAX
         && name.starts_with(|first: char| first.is_ascii_alphanumeric())
         && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'.' | b'_' | b'-'))
 }
 
-/// Whether a location may be called so.
+/// Whether this is a valid location name.
 fn is_location(location: &str) -> bool {
     location.chars().count() <= LOCATION_CHARACTERS_MAX
         && location.trim() == location
@@ -330,8 +328,8 @@ fn is_path(path: &str) -> bool {
 }
 
 fn is_log_filter(filter: &str) -> bool {
-    // tracing-subscriber 0.3.23 counts from the first character that is not a space but cuts from the very
-    // first: behind a space it takes `info` for the name of a module, and beside letters such as ä it panics.
+    // tracing-subscriber 0.3.23 computes offsets in the trimmed text but slices the untrimmed text. After a space it
+    // reads `info` as a module name, and with characters such as ä it panics.
     filter.bytes().all(|byte| byte.is_ascii_graphic())
         && (1..=LOG_FILTER_BYTES_MAX).contains(&filter.len())
         && tracing_subscriber::EnvFilter::try_new(filter).is_ok()

@@ -1,5 +1,4 @@
-//! One layer of settings: values that are each fit for their key, and where each came from. What is not fit
-//! does not get in. It does not know which layer it is, nor what the others hold.
+//! One layer of settings: validated values and the origin of each. Invalid values are never stored.
 
 use super::keys::Key;
 use super::kind::Given;
@@ -8,14 +7,14 @@ use config::{ConfigError, Map, Source, Value, ValueKind};
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 
-/// Values of one layer, each fit for its key.
+/// The validated values of one layer.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Layer {
     values: BTreeMap<Cow<'static, str>, (ValueKind, Origin)>,
 }
 
 impl Layer {
-    /// Takes a value for a key if it is fit, and otherwise says why not.
+    /// Stores a value if it is valid for the key, and reports a problem otherwise.
     pub(super) fn offer(
         &mut self,
         key: &'static Key,
@@ -34,18 +33,18 @@ impl Layer {
         }
     }
 
-    /// Takes a setting of a module that a program adds. The module decides whether it is fit.
+    /// Stores a setting of a custom module. The module validates it.
     pub(super) fn take(&mut self, key: String, value: ValueKind, origin: Origin) {
         self.values.insert(key.into(), (value, origin));
     }
 
-    /// What the layer holds and where each came from.
+    /// The keys in this layer with their origins.
     pub(super) fn origins(&self) -> impl Iterator<Item = (&str, &Origin)> {
         self.values.iter().map(|(key, (_, origin))| (key.as_ref(), origin))
     }
 }
 
-/// The `config` crate asks a layer for its values and lays them over those of the layers before it.
+/// Lets the `config` crate merge this layer over the preceding ones.
 impl Source for Layer {
     fn clone_into_box(&self) -> Box<dyn Source + Send + Sync> {
         Box::new(self.clone())

@@ -1,19 +1,19 @@
-//! What can be wrong with a node's settings, and how it is told: one line each, with the key, what was given,
-//! where it stands and what would be right. It does not know how problems are found.
+//! Errors in a node's settings. Each prints as one line with the key, the given value, its origin and the expected
+//! value.
 
 use std::fmt;
 use std::path::{Path, PathBuf};
 
-/// Problems that are reported one by one; of further ones only the number is. A file full of nonsense would
-/// otherwise answer with a screenful for each of its lines.
+/// Maximum number of problems reported individually; the rest are only counted. Otherwise a garbage file would flood
+/// the screen.
 pub const PROBLEMS_MAX: usize = 100;
-/// Characters of a key or value shown in a problem; what is beyond says nothing more.
+/// Maximum number of characters of a key or value quoted in a problem.
 const SHOWN_CHARACTERS_MAX: usize = 80;
 
 /// Where the value of a setting comes from.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Origin {
-    /// Nobody set it.
+    /// The default value.
     Default,
     /// The configuration file.
     File {
@@ -45,14 +45,14 @@ impl fmt::Display for Origin {
     }
 }
 
-/// A value that somebody gave a key, and where. Displayed as `key = value (origin)`.
+/// A key with its given value and origin. Displayed as `key = value (origin)`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Stated {
     /// The key, with its section.
     pub key: String,
-    /// The value, fit for one line.
+    /// The value, formatted for one line.
     pub value: String,
-    /// Where it stands.
+    /// Where it was set.
     pub origin: Origin,
 }
 
@@ -62,8 +62,7 @@ impl fmt::Display for Stated {
     }
 }
 
-/// One thing wrong with the settings. Whatever it is, no settings come out and the node does not start; the
-/// operator changes what is named and tries again.
+/// One error in the settings. Any problem makes loading fail, so the node does not start until the operator fixes it.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum Problem {
@@ -72,15 +71,15 @@ pub enum Problem {
     FileUnreadable {
         /// The file as it was named.
         path: PathBuf,
-        /// What the operating system says.
+        /// The operating system's error message.
         reason: String,
     },
-    /// The configuration file is longer than any is; it was not parsed.
+    /// The configuration file exceeds the size limit; it was not parsed.
     #[error("configuration file {}: exceeds {bytes_max} bytes; is it the right one?", shown_path(.path))]
     FileTooLong {
         /// The file as it was named.
         path: PathBuf,
-        /// The most that is read.
+        /// The size limit.
         bytes_max: u64,
     },
     /// The configuration file is not text; it was not parsed.
@@ -90,63 +89,62 @@ pub enum Problem {
         path: PathBuf,
         /// The line with the first wrong byte, from 1.
         line: usize,
-        /// The place of the first wrong byte in the file, from 0.
+        /// The offset of the first invalid byte, from 0.
         byte: usize,
     },
-    /// The configuration file is not TOML; none of its values were looked at.
+    /// The configuration file is not TOML; none of its values were checked.
     #[error("configuration file {}:{line}: is not TOML: {}", shown_path(.path), shown(.reason))]
     FileNotToml {
         /// The file as it was named.
         path: PathBuf,
         /// The line where the parser stopped, from 1.
         line: usize,
-        /// What the parser says.
+        /// The parser's error message.
         reason: String,
     },
-    /// No setting has this name, so whoever wrote it expects something that will not happen.
-    #[error("{key} ({origin}): there is no such setting; {}", way_out(.nearest))]
+    /// No setting has this name. It is an error because the value would silently have no effect.
+    #[error("{key} ({origin}): there is no such setting; {}", suggestion(.nearest))]
     UnknownKey {
         /// The key, with its section.
         key: String,
-        /// Where it stands.
+        /// Where it was set.
         origin: Origin,
-        /// The setting that was probably meant, in the spelling of that place.
+        /// The setting that was probably meant, spelled as its source requires.
         nearest: Option<String>,
     },
     /// The value has the wrong type or is out of range.
     #[error("{stated}: must be {expected}")]
     WrongValue {
-        /// What was given.
+        /// The given value.
         stated: Stated,
-        /// What would be right.
+        /// A description of the valid values.
         expected: String,
     },
     /// Two values, each fine alone, contradict each other.
     #[error("{stated}: must be {relation} {other}")]
     Contradiction {
-        /// The value that is wrong beside the other.
+        /// The value that conflicts with `other`.
         stated: Stated,
-        /// How it ought to relate, as words that fit between the two.
+        /// The required relation, such as "at most".
         relation: &'static str,
         /// The other value.
         other: Stated,
     },
-    /// A value that is fine alone, but not beside the others as they are.
+    /// A value that is valid alone but cannot work with the other settings.
     #[error("{stated}: {why}")]
     Impractical {
         /// The value.
         stated: Stated,
-        /// Why not, and the way out.
+        /// The reason and the remedy.
         why: &'static str,
     },
-    /// The layers were each accepted, but did not make a whole. That is an error of ringwork, not of the
-    /// operator.
+    /// Each layer was valid, but merging them failed. This is a bug in ringwork, not an operator error.
     #[error("the settings do not fit together, a defect of ringwork; please report it: {}", shown(.reason))]
     NotAssembled {
-        /// What the layering said.
+        /// The error from merging.
         reason: String,
     },
-    /// There were more problems than are worth telling one by one.
+    /// There were more problems than are reported individually.
     #[error("and {count} more")]
     More {
         /// How many more.
@@ -154,43 +152,42 @@ pub enum Problem {
     },
 }
 
-/// Everything wrong with the settings, at once, so that an operator corrects it in one go. Displayed one line
-/// each. No settings came out.
+/// All problems in the settings, so that an operator can fix them in one pass. Displayed as one line each.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{}", lines(.problems))]
 pub struct SettingsError {
-    /// The problems: file, environment, flags, then what contradicts what. Never empty.
+    /// The problems in this order: file, environment, flags, conflicts. Never empty.
     pub problems: Vec<Problem>,
 }
 
 /// Collects problems up to a bound and counts those beyond it.
 #[derive(Default)]
 pub(super) struct Problems {
-    told: Vec<Problem>,
-    untold: usize,
+    reported: Vec<Problem>,
+    omitted: usize,
 }
 
 impl Problems {
-    /// Adds a problem. It is only worked out if it will be told: naming one costs more than finding one.
+    /// Adds a problem. It is built only if it will be reported, because describing it costs more than detecting it.
     pub(super) fn add(&mut self, problem: impl FnOnce() -> Problem) {
-        if self.told.len() < PROBLEMS_MAX { self.told.push(problem()) } else { self.untold += 1 }
+        if self.reported.len() < PROBLEMS_MAX { self.reported.push(problem()) } else { self.omitted += 1 }
     }
 
-    /// Whether the key already has a problem, so that nothing further may be concluded from its value.
+    /// Whether the key may already have a problem, in which case its value must not be used in further checks.
     pub(super) fn concern(&self, key: &str) -> bool {
-        self.untold > 0
+        self.omitted > 0
             || self
-                .told
+                .reported
                 .iter()
                 .any(|problem| matches!(problem, Problem::WrongValue { stated, .. } if stated.key == key))
     }
 
     /// The problems as an error, unless there were none.
     pub(super) fn into_result(mut self) -> Result<(), SettingsError> {
-        if self.untold > 0 {
-            self.told.push(Problem::More { count: self.untold });
+        if self.omitted > 0 {
+            self.reported.push(Problem::More { count: self.omitted });
         }
-        if self.told.is_empty() { Ok(()) } else { Err(SettingsError { problems: self.told }) }
+        if self.reported.is_empty() { Ok(()) } else { Err(SettingsError { problems: self.reported }) }
     }
 }
 
@@ -198,14 +195,14 @@ fn lines(problems: &[Problem]) -> String {
     problems.iter().map(Problem::to_string).collect::<Vec<_>>().join("\n")
 }
 
-fn way_out(nearest: &Option<String>) -> String {
+fn suggestion(nearest: &Option<String>) -> String {
     match nearest {
         Some(name) => format!("did you mean {name}?"),
         None => "`ringwork config reference` lists all there are".to_owned(),
     }
 }
 
-/// The text on one line of bounded length, with nothing a terminal or a log could be misled by.
+/// Truncates and escapes text, so that it is safe in one line of a terminal or a log.
 pub(super) fn shown(text: &str) -> String {
     let mut line: String = text.chars().take(SHOWN_CHARACTERS_MAX).flat_map(shown_character).collect();
     if text.chars().nth(SHOWN_CHARACTERS_MAX).is_some() {
@@ -214,18 +211,18 @@ pub(super) fn shown(text: &str) -> String {
     line
 }
 
-/// The same in quotation marks, so that spaces and emptiness are seen.
+/// Like `shown`, but quoted, so that spaces and empty strings are visible.
 pub(super) fn quoted(text: &str) -> String {
     format!("\"{}\"", shown(text))
 }
 
 fn shown_path(path: &Path) -> String {
-    // A path may be longer than other texts and is worth nothing cut; only its characters are made safe.
+    // A truncated path is useless, so only escape it.
     path.to_string_lossy().chars().flat_map(shown_character).collect()
 }
 
 fn shown_character(character: char) -> impl Iterator<Item = char> {
-    // `escape_debug` also escapes quotation marks and backslashes, which mislead nobody.
+    // `escape_debug` also escapes quotation marks and backslashes, which are harmless.
     let plain = matches!(character, '"' | '\'' | '\\');
     plain
         .then_some(character)

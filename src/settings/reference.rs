@@ -1,5 +1,4 @@
-//! Writes settings as TOML: the reference file, which documents every key, and single values. It does not
-//! know where the text goes.
+//! Formats settings as TOML: the reference file, which documents every key, and single values.
 
 use super::keys::{Key, Section};
 use super::table::sections;
@@ -50,8 +49,8 @@ fn write_comments(lines: &[&str], text: &mut String) {
     }
 }
 
-/// A number, a string or a list of strings as TOML writes it.
+/// Formats a number, a string or a list of strings as TOML.
 pub fn toml_value(value: &serde_json::Value) -> String {
-    // JSON's strings are TOML's, but for one character that TOML wants escaped.
+    // JSON strings are valid TOML, except that TOML requires DEL to be escaped.
     value.to_string().replace('\u{7f}', "\\u007f")
 }

@@ -1,6 +1,5 @@
-//! The layers of settings: defaults, file, environment, flags, each checked by itself against the table of
-//! keys. It reads neither the environment nor the command line, which are handed in, and does not know how
-//! values of different keys relate.
+//! Reads the layers of settings (defaults, file, environment, flags) and validates each against the table of keys. The
+//! caller passes in the environment and the command line. Relations between keys are checked later.
 
 use super::file;
 use super::keys::{ENVIRONMENT_PREFIX, ENVIRONMENT_SEPARATOR, Key};
@@ -13,14 +12,14 @@ use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::path::PathBuf;
 
-/// Where settings are to come from.
+/// The sources of settings.
 #[derive(Clone, Debug, Default)]
 pub struct Sources {
     /// The file named with `--config`, if any.
     pub file: Option<PathBuf>,
     /// Environment variables; those that do not begin with `RINGWORK__` are ignored.
     pub environment: BTreeMap<String, String>,
-    /// What the command line sets; of two for one key the later counts.
+    /// Settings from the command line. If a key repeats, the last value wins.
     pub overrides: Vec<Override>,
 }
 
@@ -36,12 +35,12 @@ pub struct Override {
 }
 
 impl Override {
-    /// What a flag of its own, such as `--http`, gives.
+    /// An override from a dedicated flag, such as `--http`.
     pub fn new(key: &str, value: impl Into<String>, flag: &str) -> Self {
         Self { key: key.to_owned(), value: value.into(), origin: flag.to_owned() }
     }
 
-    /// What `--set key=value` gives, to be used by clap. The key and the value are not yet checked.
+    /// Parses `--set key=value` for clap. The key and the value are validated later.
     pub fn from_assignment(assignment: &str) -> Result<Self, String> {
         match assignment.split_once('=') {
             Some((key, value)) if !key.is_empty() => Ok(Self::new(key, value, "--set")),
@@ -50,8 +49,8 @@ impl Override {
     }
 }
 
-/// The environment variables that are settings, of all those a process has. What is not UTF-8 in a value is
-/// replaced and then refused by the value's check, where reading it through `std::env::vars` would panic.
+/// Selects the environment variables that are settings. Invalid UTF-8, on which `std::env::vars` would panic, is
+/// replaced and left to the value's check.
 pub fn environment(variables: impl IntoIterator<Item = (OsString, OsString)>) -> BTreeMap<String, String> {
     variables
         .into_iter()
@@ -83,7 +82,7 @@ fn read_environment(variables: &BTreeMap<String, String>, problems: &mut Problem
         let Some(rest) = variable.strip_prefix(ENVIRONMENT_PREFIX) else { continue };
         let origin = Origin::Environment { variable: variable.clone() };
         let name = rest.replace(ENVIRONMENT_SEPARATOR, ".").to_ascii_lowercase();
-        // Compared in full: were small letters taken as well, two variables could set one key.
+        // Compare case-sensitively, or two variables could set the same key.
         match keys().find(|key| key.variable() == *variable) {
             Some(key) => layer.offer(key, &Given::Untyped(value.clone()), origin, problems),
             None if is_of_module(&name.split('.').collect::<Vec<_>>()) => {
@@ -110,7 +109,7 @@ fn read_flags(overrides: &[Override], problems: &mut Problems) -> Layer {
     layer
 }
 
-/// A value for a module as it would stand in a file, or else a text.
+/// Parses the value of a module's setting as TOML, falling back to a string.
 fn untyped(value: &str) -> ValueKind {
     let parsed = format!("value = {value}").parse::<toml::Table>().ok();
     match parsed.as_ref().filter(|table| table.len() == 1).and_then(|table| table.get("value")) {
@@ -122,7 +121,7 @@ fn untyped(value: &str) -> ValueKind {
     }
 }
 
-/// Says what is wrong with a name that is not a setting's, suggesting one in the spelling of its layer.
+/// Reports a name that is not a setting, with a suggestion spelled for its layer.
 fn refuse(name: &str, value: &str, origin: Origin, spelling: fn(&Key) -> String, problems: &mut Problems) {
     problems.add(|| match look_up(&name.split('.').collect::<Vec<_>>()) {
         Named::Section(section) => Problem::WrongValue {
@@ -140,7 +139,7 @@ fn refuse(name: &str, value: &str, origin: Origin, spelling: fn(&Key) -> String,
     });
 }
 
-/// All layers, from the weakest to the strongest.
+/// All layers, from the lowest precedence to the highest.
 pub(super) fn read(sources: &Sources, problems: &mut Problems) -> [Layer; 4] {
     let defaults = read_defaults(problems);
     let file = sources.file.as_deref().map(|path| file::read(path, problems)).unwrap_or_default();

@@ -1,10 +1,9 @@
-//! The table of settings, made of what `schema` declares: finds a setting by its name, and the one that was
-//! probably meant by a name that is none. It does not know the layers, nor what anybody set.
+//! The table of the settings that `schema` declares. It looks up settings by name and suggests one for an unknown name.
 
 use super::keys::{Key, Section};
 use super::schema;
 
-/// Bytes of an unknown key up to which a similar known one is looked for; the search costs with its length.
+/// Maximum length of an unknown key for which a suggestion is searched. The cost grows with the length.
 const SIMILAR_BYTES_MAX: usize = 128;
 
 /// All sections, in the order of the reference file.
@@ -17,17 +16,17 @@ pub fn keys() -> impl Iterator<Item = &'static Key> {
     sections().iter().flat_map(|section| section.keys)
 }
 
-/// What a name stands for, given as its parts.
+/// The result of looking up a name.
 pub(super) enum Named {
     /// A setting.
     Key(&'static Key),
     /// A section, which has no value of its own.
     Section(&'static Section),
-    /// Nothing.
+    /// An unknown name.
     Nothing,
 }
 
-/// Looks a name up. Parts are compared one by one, so a quoted part with a dot inside stands for nothing.
+/// Looks up a name. Parts are compared individually, so a quoted part that contains a dot never matches.
 pub(super) fn look_up(parts: &[&str]) -> Named {
     let is_named = |name: &str| name.split('.').eq(parts.iter().copied());
     if let Some(key) = keys().find(|key| is_named(key.name)) {
@@ -45,15 +44,15 @@ pub(super) fn is_of_module(parts: &[&str]) -> bool {
     parts.len() > 2 && parts[0] == "module" && parts.iter().all(is_plain)
 }
 
-/// What is right where a section's name stands instead of a setting's.
+/// Describes what is expected when a value is assigned to a section.
 pub(super) fn section_expected(section: &Section) -> String {
     let inside = |key: &&Key| key.name.strip_prefix(section.name).is_some_and(|rest| rest.starts_with('.'));
     let names: Vec<_> = keys().filter(inside).map(|key| key.name).collect();
     format!("a section, with {}", names.join(", "))
 }
 
-/// The setting that was probably meant by an unknown name: one with few letters wrong, or else the only one
-/// whose last part is the same, as far as the sections before it are right.
+/// Suggests a setting for an unknown name: one within a small edit distance, or else the only one with the same last
+/// part. If the name's section exists, that second search is limited to it.
 pub(super) fn nearest(unknown: &str) -> Option<&'static Key> {
     if unknown.len() > SIMILAR_BYTES_MAX {
         return None;

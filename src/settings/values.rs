@@ -1,6 +1,5 @@
-//! The kinds of value a setting can have beyond numbers and words: durations, sizes, quorums, choices. Each
-//! is read from text, printed in the form it is read, and exact: what is printed reads back as the same
-//! value. It does not know which setting uses which, nor the range a setting allows.
+//! Value types of settings: durations, sizes, quorums and choices. Each is parsed from text, and its printed form
+//! parses back to the same value. Ranges are checked elsewhere.
 
 use serde::de::{self, Deserializer, Visitor};
 use serde::{Deserialize, Serialize, Serializer};
@@ -8,11 +7,11 @@ use std::fmt;
 use std::str::FromStr;
 use std::time::Duration;
 
-/// A text that is not a value of the wanted kind. Nothing was changed; it says what would have been right.
+/// An error from parsing a value.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("expected {expected}")]
 pub struct ValueError {
-    /// What would have been right, with an example.
+    /// The expected format, with an example.
     pub expected: &'static str,
 }
 
@@ -23,9 +22,8 @@ const EXPECTED_SIZE: ValueError =
 const EXPECTED_QUORUM: ValueError =
     ValueError { expected: "a whole number from 1 up, or one, quorum or all" };
 
-/// A length of time, in whole milliseconds. Written as one number and one unit: `500ms`, `1s`, `30d`. What is
-/// read prints as something that reads the same; one made from more milliseconds than 584 years have does
-/// not.
+/// A duration in whole milliseconds, written as one number and one unit: `500ms`, `1s`, `30d`. A parsed span
+/// round-trips through text; one constructed from more than 584 years in milliseconds does not.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Span(Duration);
 
@@ -34,17 +32,17 @@ const SPAN_UNITS: [(&str, u128); 5] =
     [("d", 86_400_000), ("h", 3_600_000), ("m", 60_000), ("s", 1_000), ("ms", 1)];
 
 impl Span {
-    /// A span of so many milliseconds.
+    /// Creates a span from milliseconds.
     pub const fn from_millis(milliseconds: u64) -> Self {
         Self(Duration::from_millis(milliseconds))
     }
 
-    /// A span of so many seconds.
+    /// Creates a span from seconds.
     pub const fn from_secs(seconds: u64) -> Self {
         Self(Duration::from_secs(seconds))
     }
 
-    /// The span as the standard library counts it.
+    /// The span as a `Duration`.
     pub const fn duration(self) -> Duration {
         self.0
     }
@@ -60,8 +58,8 @@ impl FromStr for Span {
     type Err = ValueError;
 
     fn from_str(text: &str) -> Result<Self, ValueError> {
-        // Only one number and one unit reach humantime. It takes sums as well, where `1M` (a month) beside
-        // `1m` is a trap, and where a carry at the very end of the range makes `Duration::new` panic.
+        // Pass only one number and one unit to humantime. It also accepts sums, where `1M` (a month) is easily confused
+        // with `1m`, and where a carry at the end of the range makes `Duration::new` panic.
         let unit = unit_after_whole_number(text).ok_or(EXPECTED_SPAN)?;
         if !SPAN_UNITS.iter().any(|(name, _)| *name == unit) {
             return Err(EXPECTED_SPAN);
@@ -95,7 +93,7 @@ const SIZE_UNITS: [(&str, u64); 5] = [
 ];
 
 impl Size {
-    /// A size of so many bytes.
+    /// Creates a size from bytes.
     pub const fn from_bytes(bytes: u64) -> Self {
         Self(bytes)
     }
@@ -105,7 +103,7 @@ impl Size {
         self.0
     }
 
-    /// The size in bytes as an index type; on a machine with narrower addresses, at most what it can address.
+    /// The size in bytes, saturating at `usize::MAX`.
     pub fn bytes_usize(self) -> usize {
         usize::try_from(self.0).unwrap_or(usize::MAX)
     }
@@ -122,7 +120,7 @@ impl FromStr for Size {
             return Err(EXPECTED_SIZE);
         }
         match bytesize::ByteSize::from_str(text) {
-            // What does not fit comes back as the largest number; nobody means that one.
+            // bytesize saturates on overflow, so reject the maximum.
             Ok(size) if size.as_u64() != u64::MAX => Ok(Self(size.as_u64())),
             _ => Err(EXPECTED_SIZE),
         }
@@ -138,7 +136,7 @@ impl fmt::Display for Size {
     }
 }
 
-/// What follows the digits that begin the text (one space between is fine), if it does begin with digits.
+/// The text after the leading digits and one optional space. `None` if there are no leading digits.
 fn unit_after_whole_number(text: &str) -> Option<&str> {
     let digits = text.bytes().take_while(u8::is_ascii_digit).count();
     let rest = text.get(digits..)?;
@@ -148,9 +146,9 @@ fn unit_after_whole_number(text: &str) -> Option<&str> {
 /// How many replicas must answer: a number, or a word that is resolved against the number of replicas.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum QuorumSetting {
-    /// Exactly so many.
+    /// A fixed number.
     Count(usize),
-    /// One: fastest, and the first answer may be an old one.
+    /// One replica: fastest, but the reply may be stale.
     One,
     /// More than half.
     Quorum,
@@ -159,8 +157,8 @@ pub enum QuorumSetting {
 }
 
 impl QuorumSetting {
-    /// The number of answers wanted of `n` replicas. A count is returned as it is, also when it is above `n`:
-    /// settings are checked against `quorum.n_val`, and a request that lowers its own `n_val` must refuse.
+    /// The number of replies required from `n` replicas. A count is returned unchanged even if it exceeds `n`: settings
+    /// are checked against `quorum.n_val`, and a request that lowers its `n_val` below the count must be refused.
     pub const fn resolve(self, n: usize) -> usize {
         match self {
             Self::Count(count) => count,
@@ -240,17 +238,17 @@ impl<'de> Deserialize<'de> for QuorumSetting {
     }
 }
 
-/// How old something may become before it may be dropped. Written as a span or as `forever`.
+/// The age after which data may be dropped. Written as a span or as `forever`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum RetentionAge {
-    /// Age never is a reason to drop anything.
+    /// No age limit.
     Forever,
-    /// What is older may be dropped.
+    /// Older data may be dropped.
     For(Span),
 }
 
 impl RetentionAge {
-    /// The longest age kept, or nothing when age does not matter.
+    /// The age limit, if any.
     pub const fn limit(self) -> Option<Span> {
         match self {
             Self::Forever => None,
@@ -276,17 +274,17 @@ impl fmt::Display for RetentionAge {
     }
 }
 
-/// How many bytes may pass in a second. Written as a size or as `none`.
+/// A rate limit in bytes per second. Written as a size or as `none`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Rate {
-    /// As many as can.
+    /// No limit.
     Unlimited,
-    /// At most this many.
+    /// At most this many bytes per second.
     PerSecond(Size),
 }
 
 impl Rate {
-    /// The bytes of a second, or nothing when it is not limited.
+    /// The limit in bytes per second, if any.
     pub const fn bytes_per_second(self) -> Option<u64> {
         match self {
             Self::Unlimited => None,
@@ -312,7 +310,7 @@ impl fmt::Display for Rate {
     }
 }
 
-/// serde as text, through `Display` and `FromStr`: the form an operator writes is the only one there is.
+/// Implements serde through `Display` and `FromStr`, so the text that operators write is the only format.
 macro_rules! serde_as_text {
     ($($type:ty),*) => { $(
         impl Serialize for $type {
@@ -331,7 +329,7 @@ macro_rules! serde_as_text {
 
 serde_as_text!(Span, Size, RetentionAge, Rate);
 
-/// What keeps a vnode's state.
+/// The storage engine for vnode state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Engine {
@@ -349,35 +347,35 @@ pub enum Durability {
     Sync,
     /// After the operating system has it; flushed to the disk at a fixed interval.
     Interval,
-    /// After the operating system has it; flushed when that sees fit.
+    /// After the operating system has it; the operating system decides when to flush.
     Os,
 }
 
-/// How long a deleted object is seen to have been deleted.
+/// How long clients can see the tombstone of a deleted object.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum DeleteMode {
-    /// A while.
+    /// For `kv.delete_delay`.
     Delayed,
     /// Not at all.
     Immediate,
-    /// As long as it is remembered.
+    /// For `kv.tombstone_keep`.
     Keep,
 }
 
-/// Who goes first where requests and transfers want the same machine.
+/// The priority of transfers relative to requests on the same machine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum TransferPriority {
     /// Transfers give way in proportion to the load.
     Balanced,
-    /// Transfers take the least share as soon as somebody is served.
+    /// Transfers drop to their minimum share as soon as the node serves requests.
     Requests,
-    /// Transfers do not rest.
+    /// Transfers do not pause for requests.
     Transfers,
 }
 
-/// How log lines look.
+/// The format of log lines.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum LogFormat {
@@ -460,7 +458,7 @@ mod tests {
 
     proptest! {
            #[test]
-           fn what_was_read_is_printed_as_something_that_reads_the_same(
+           fn parsed_spans_and_sizes_round_trip(
     number: u64, of_spans in 0..5usize, of_sizes in 0..5usize) {
                for number in [number, number >> 16, number >> 32, number >> 48] {
                    let span = format!("{number}{}", SPAN_UNITS[of_spans].0).parse::<Span>();

@@ -1,5 +1,5 @@
-//! A node small enough to see through, for the tests of the command line: it speaks the chat routes as a node
-//! does, keeps everything in memory, and fails when told to. It decides nothing about replicas.
+//! A minimal fake node for tests of the commands. It serves the chat routes from memory, without replication, and
+//! returns errors on demand.
 
 use actix_web::http::StatusCode;
 use actix_web::{App, HttpRequest, HttpResponse, HttpServer, web};
@@ -8,15 +8,15 @@ use serde_json::{Value, json};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard};
 
-/// What the tests see and set.
+/// State that tests inspect and modify.
 #[derive(Default)]
 pub(crate) struct State {
     pub(crate) messages: BTreeMap<String, Vec<Value>>,
     pub(crate) requests: Vec<String>,
     pub(crate) headers: Vec<BTreeMap<String, String>>,
-    /// Answers that come before anything else: status, content type, body.
+    /// Responses for the next requests, on any route: status, content type, body.
     pub(crate) refusals: VecDeque<(u16, &'static str, String)>,
-    /// What each connection to the stream sends before it ends.
+    /// The body that each stream connection sends before it ends.
     pub(crate) streams: VecDeque<String>,
     pub(crate) ready_after_probes: usize,
     pub(crate) probes: usize,

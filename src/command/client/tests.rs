@@ -1,12 +1,12 @@
-//! What the client makes of answers, good, bad and hostile. It knows no command.
+//! Tests of the HTTP client with valid, malformed and hostile responses.
 
 use super::fake_node::FakeNode;
 use super::*;
 use proptest::prelude::*;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-/// A server that answers every connection with the same bytes and closes it. None: it accepts and says
-/// nothing.
+/// Starts a server that sends the same bytes on every connection and closes it. With `None` it accepts but never
+/// responds.
 async fn canned(answer: Option<Vec<u8>>) -> NodeClient {
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let url = format!("http://{}", listener.local_addr().unwrap());
@@ -26,7 +26,7 @@ async fn canned(answer: Option<Vec<u8>>) -> NodeClient {
 }
 
 fn unused_url() -> String {
-    // Bound and closed again: nobody listens there for the moment of a test.
+    // Bind a port and release it, so that nothing listens there during the test.
     let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     format!("http://{}", listener.local_addr().unwrap())
 }
@@ -50,7 +50,7 @@ fn urls_of_nodes_are_understood() {
 }
 
 #[test]
-fn what_is_no_url_of_a_node_is_wrong_usage_and_says_how_to_write_it() {
+fn an_invalid_url_is_a_usage_error_that_shows_the_format() {
     for (url, expected) in [
         ("127.0.0.1:8098", "http://127.0.0.1:8098"),
         ("localhost", "http://localhost"),
@@ -85,7 +85,7 @@ fn everything_but_the_unreserved_is_encoded() {
 }
 
 #[test]
-fn text_that_would_move_a_cursor_is_spelled_out() {
+fn control_characters_are_escaped() {
     assert_eq!(printable("plain, grün, 日本"), "plain, grün, 日本");
     assert_eq!(printable("a\u{1b}[2Jb\nc\td\r\u{7f}\u{9b}31m\0"), r"a\u{1b}[2Jb\nc\td\r\u{7f}\u{9b}31m\u{0}");
     assert_eq!(printable("\u{202e}txt.exe\u{2066}"), r"\u{202e}txt.exe\u{2066}");
@@ -111,7 +111,7 @@ fn exit_codes_tell_refusals_from_wrong_usage_and_a_closed_pipe_is_no_failure() {
 }
 
 #[actix_rt::test]
-async fn a_node_that_does_not_run_is_said_to_be_startable() {
+async fn a_refused_connection_suggests_starting_the_node() {
     let url = unused_url();
     let error = NodeClient::new(&url).unwrap().get("/ping").await.unwrap_err().to_string();
     assert!(error.contains(&format!("cannot reach {url}: connection refused")), "{error}");
@@ -119,7 +119,7 @@ async fn a_node_that_does_not_run_is_said_to_be_startable() {
 }
 
 #[actix_rt::test]
-async fn a_host_that_nobody_knows_is_not_said_to_be_down() {
+async fn an_unknown_host_suggests_checking_the_url() {
     let client = NodeClient::new("http://no-such-host.invalid:8098").unwrap();
     let error = client.get("/ping").await.unwrap_err().to_string();
     assert!(
@@ -151,7 +151,7 @@ async fn a_refusal_becomes_one_line_with_its_code() {
 }
 
 #[actix_rt::test]
-async fn an_answer_of_something_else_is_doubted() {
+async fn an_unexpected_response_suggests_a_wrong_server() {
     let node = FakeNode::start().await;
     let error = node.client().get("/nothing/here").await.unwrap_err().to_string();
     assert!(error.contains("404") && error.contains("is this a ringwork node?"), "{error}");
@@ -160,7 +160,7 @@ async fn an_answer_of_something_else_is_doubted() {
 }
 
 #[actix_rt::test]
-async fn hostile_answers_end_in_an_error_and_not_in_memory() {
+async fn hostile_responses_give_a_short_error() {
     let head = "HTTP/1.1 200 OK\r\n";
     let endless = format!("{head}x: {}\r\n\r\n", "x".repeat(1 << 20));
     for answer in [
@@ -190,7 +190,7 @@ async fn an_answer_larger_than_the_limit_is_given_up() {
 }
 
 #[actix_rt::test]
-async fn a_node_that_says_nothing_is_waited_for_only_so_long() {
+async fn requests_to_a_silent_node_time_out() {
     let client = canned(None).await.with_answer_timeout(Duration::from_millis(100));
     let error = client.get("/ping").await.unwrap_err().to_string();
     assert!(error.contains("within 0.1 s"), "{error}");
@@ -232,7 +232,7 @@ proptest! {
     }
 
     #[test]
-    fn nothing_printable_commands_a_terminal(text in any::<String>()) {
+    fn printable_text_has_no_control_characters(text in any::<String>()) {
         prop_assert!(!printable(&text).contains(char::is_control));
         let line = json_line(&Value::from(text.as_str()));
         prop_assert!(!line.contains(char::is_control));
@@ -240,7 +240,7 @@ proptest! {
     }
 
     #[test]
-    fn no_text_makes_the_reading_of_urls_panic(text in any::<String>()) {
+    fn url_parsing_never_panics(text in any::<String>()) {
         let _ = NodeUrl::parse(&text);
         let _ = NodeUrl::parse(&format!("http://{text}"));
     }

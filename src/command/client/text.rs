@@ -1,16 +1,15 @@
-//! Text on its way into a request and out to a terminal: what has to be encoded, and what must not be shown
-//! as it is, because a terminal obeys what it is sent. It does not know where the text comes from, and so
-//! trusts none.
+//! Encodes text for URLs and escapes it for terminals, which interpret control characters. All text is treated as
+//! untrusted.
 
 use serde_json::Value;
 use std::borrow::Cow;
 use std::fmt::Write as _;
 
-/// Most characters of somebody else's explanation that are passed on.
+/// Maximum number of characters quoted from an external message.
 const EXPLANATION_CHARS_MAX: usize = 400;
 
-/// `text` as one segment of a path or one value of a query: every byte but RFC 3986's unreserved is encoded.
-/// So is a segment of nothing but one or two dots, which proxies would take for "here" and "up".
+/// Encodes `text` as a path segment or query value. Every byte except RFC 3986's unreserved characters is encoded. So
+/// are `.` and `..`, which proxies would resolve as relative paths.
 pub fn percent_encode(text: &str) -> String {
     if matches!(text, "." | "..") {
         return "%2E".repeat(text.len());
@@ -26,7 +25,7 @@ pub fn percent_encode(text: &str) -> String {
     encoded
 }
 
-/// A query string of `parameters`, with its question mark; nothing when there are none.
+/// Builds a query string with its leading `?`. Returns an empty string if there are no parameters.
 pub fn query_string(parameters: &[(&str, String)]) -> String {
     let mut query = String::new();
     for (name, value) in parameters {
@@ -38,22 +37,22 @@ pub fn query_string(parameters: &[(&str, String)]) -> String {
     query
 }
 
-/// Whether a terminal would act on `character`, or a reader be deceived by it: controls (C0, DEL, C1), line
-/// separators, and the marks that turn the direction of text or hide in it.
-fn is_treacherous(character: char) -> bool {
+/// Whether `character` could control a terminal or mislead a reader: control characters (C0, DEL, C1), line separators,
+/// and bidirectional or zero-width marks.
+fn needs_escaping(character: char) -> bool {
     let hides = matches!(character, '\u{200b}'..='\u{200f}' | '\u{2060}'..='\u{206f}' | '\u{feff}');
     let turns = matches!(character, '\u{2028}'..='\u{202e}');
     character.is_control() || hides || turns
 }
 
-/// `text` on one line that moves no cursor: what a terminal would act upon is spelled out instead.
+/// Escapes `text` so that it prints on one line and cannot control a terminal.
 pub fn printable(text: &str) -> Cow<'_, str> {
-    if !text.contains(is_treacherous) {
+    if !text.contains(needs_escaping) {
         return Cow::Borrowed(text);
     }
     let mut shown = String::with_capacity(text.len() + 16);
     for character in text.chars() {
-        if is_treacherous(character) {
+        if needs_escaping(character) {
             shown.extend(character.escape_default());
         } else {
             shown.push(character);
@@ -62,17 +61,17 @@ pub fn printable(text: &str) -> Cow<'_, str> {
     Cow::Owned(shown)
 }
 
-/// `value` as one line of JSON. JSON leaves DEL and the C1 controls as they are, and some terminals obey
-/// those too, so they are escaped here; it stays the same JSON.
+/// Formats `value` as one line of JSON. JSON allows DEL and the C1 controls unescaped, but some terminals interpret
+/// them, so they are escaped too. The value is unchanged.
 pub fn json_line(value: &Value) -> String {
     let line = value.to_string();
-    if !line.contains(is_treacherous) {
+    if !line.contains(needs_escaping) {
         return line;
     }
     let mut shown = String::with_capacity(line.len() + 16);
     for character in line.chars() {
-        if is_treacherous(character) {
-            // All of these lie below 2¹⁶, so four digits do.
+        if needs_escaping(character) {
+            // All of these are below 2¹⁶, so four digits suffice.
             let _ = write!(shown, "\\u{:04x}", u32::from(character));
         } else {
             shown.push(character);
@@ -81,7 +80,7 @@ pub fn json_line(value: &Value) -> String {
     shown
 }
 
-/// Somebody else's words inside one of our lines: printable, and not longer than a line bears.
+/// Escapes and truncates external text for use in a one-line message.
 pub(crate) fn explanation(text: &str) -> String {
     let short: String = text.chars().take(EXPLANATION_CHARS_MAX).collect();
     let mut shown = printable(&short).into_owned();

@@ -1,5 +1,5 @@
-//! A cluster that exists in a test's memory only, behind the real admin routes: three nodes of which one asks,
-//! with changes that are staged, planned and committed as an operator expects. It refuses what it is told to.
+//! An in-memory fake cluster behind the real admin routes. It has three nodes, stages, plans and commits changes, and
+//! returns refusals on demand.
 
 use crate::front::{AppState, Door, ModuleStates, nowhere};
 use crate::operate::routes;
@@ -20,18 +20,18 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// What the tests see and set.
+/// State that tests inspect and modify.
 pub(crate) struct State {
     pub(crate) cluster: ClusterStatus,
     pub(crate) ring: RingStatus,
     pub(crate) plan: PlanStatus,
     pub(crate) is_planned: bool,
     pub(crate) handoff: HandoffStatus,
-    /// The one setting there is.
+    /// The only setting.
     pub(crate) setting: ClusterSetting,
-    /// What was asked for, in order.
+    /// The requests received, in order.
     pub(crate) asked: Vec<String>,
-    /// Answers every further request for a change.
+    /// If set, every request for a change gets this refusal.
     pub(crate) refusal: Option<AdministrationRefusal>,
 }
 
@@ -66,7 +66,7 @@ pub(crate) fn replaced(kind: &str, old: &str, new: &str) -> StagedChange {
 }
 
 impl Default for FakeCluster {
-    /// n1 is a member, n2 and n3 want to be.
+    /// n1 is a member; n2 and n3 are joining.
     fn default() -> Self {
         let share = |node: &str, before, after| PlannedShare {
             node: node.to_owned(),
@@ -151,11 +151,11 @@ impl FakeCluster {
         self.0.lock().unwrap()
     }
 
-    /// Puts the admin routes in front of it, and says where.
+    /// Serves the admin routes for this cluster and returns the URL.
     pub(crate) async fn serve(self: Arc<Self>) -> String {
         let options = crate::server::trial_options(Placement::Here);
         let node = Node::builder(options).service::<Chat>(ChatConfig::default()).start().await.unwrap();
-        // Dropped, it would end the streams; there are none.
+        // Dropping the sender would end open streams, but there are none.
         let (_, closing) = watch::channel(false);
         let state = web::Data::new(AppState {
             core: node.core().clone(),
@@ -391,7 +391,7 @@ impl Administration for FakeCluster {
     }
 }
 
-/// A transfer of which nothing but its way is special: half of a MiB is done.
+/// A transfer of 1 MiB that is half done.
 pub(crate) fn transfer(direction: &str, partition: u16, peer: &str) -> TransferStatus {
     TransferStatus {
         direction: direction.to_owned(),
@@ -413,7 +413,7 @@ pub(crate) fn transfer(direction: &str, partition: u16, peer: &str) -> TransferS
     }
 }
 
-/// Data in the wrong place.
+/// A hinted partition.
 pub(crate) fn hinted(node: &str, partition: u16, holder: &str) -> HintedStatus {
     HintedStatus { node: node.to_owned(), partition, holder: holder.to_owned() }
 }

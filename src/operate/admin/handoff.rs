@@ -1,5 +1,5 @@
-//! The admin routes of transfers: what moves, how much of it at a time, and what is to be repaired. They parse and
-//! bound as the others do; what a limit or a partition may be, the node says.
+//! The admin routes for transfers: status, limits, pausing and rebuilds. They parse and bound the input; the node
+//! validates limits and partitions.
 
 use super::refused;
 use crate::front::changes::{answer, needed, nothing};
@@ -22,7 +22,7 @@ const REPAIR_EXAMPLE: &str = r#"{"partitions": [3, 4]} or {"all": true}"#;
 struct LimitBody {
     #[serde(default, deserialize_with = "given")]
     limit: Option<u32>,
-    // A null that is there is no rate; nothing leaves the rate as it is.
+    // An explicit null removes the rate limit. An absent field leaves it unchanged.
     #[serde(default, deserialize_with = "given")]
     bytes_per_second: Option<Option<u64>>,
 }
@@ -41,7 +41,7 @@ struct Repaired {
     partitions: Vec<u16>,
 }
 
-/// What stands there, a null included where one is allowed.
+/// Wraps a present field in `Some`, to distinguish an explicit null from an absent field.
 fn given<'de, D: Deserializer<'de>, T: Deserialize<'de>>(deserializer: D) -> Result<Option<T>, D::Error> {
     T::deserialize(deserializer).map(Some)
 }

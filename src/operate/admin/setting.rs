@@ -1,5 +1,4 @@
-//! The admin routes of settings that can be changed while nodes run. They parse and bound as the others do; which
-//! settings there are and what they take, the node says.
+//! The admin routes for run-time settings. They parse and bound the input; the node validates keys and values.
 
 use super::{NAME_BYTES_MAX, must_be_short, named, refused};
 use crate::front::AppState;
@@ -17,7 +16,7 @@ use serde_json::json;
 
 const EXAMPLE: &str =
     r#"{"value": "8", "of": "n3"}, where "of" names a node that is to differ and may be left out"#;
-/// Where the setting's name stands in the path.
+/// The index of the path segment with the setting's name.
 const KEY_SEGMENT: usize = 2;
 
 #[derive(Deserialize)]
@@ -69,13 +68,13 @@ async fn try_set(
     must_be_short("value", &value, SETTING_VALUE_BYTES_MAX, "bad-body")?;
     let of = named(of)?;
     if key == SECURITY_REQUIRED && value == "true" {
-        may_be_closed(state)?;
+        check_security_can_be_required(state)?;
     }
     state.administration.change_setting(&key, Some(&value), of.as_deref()).await.map_err(refused)
 }
 
-/// Closing the cluster must neither part its nodes nor lock everybody out.
-fn may_be_closed(state: &AppState) -> Result<(), Problem> {
+/// Checks that enabling `security.required` would neither disconnect members nor lock out all users.
+fn check_security_can_be_required(state: &AppState) -> Result<(), Problem> {
     let not_yet = |why: String| Err(Problem::conflict("not-ready-to-close", why));
     let own = state.security.certificates().and_then(|certificates| certificates.current());
     if own.is_none() {

@@ -1,5 +1,5 @@
-//! The admin routes in front of a fake cluster: what is asked for arrives, what comes back is shown, what is
-//! refused keeps its code. Bytes that mean harm are in `tests/hostile`.
+//! Tests of the admin routes with a fake cluster: requests reach it, results are returned, and refusals keep their
+//! codes. Tests with malicious input are in `tests/hostile`.
 
 use super::fake_cluster::FakeCluster;
 use super::*;
@@ -35,7 +35,7 @@ impl Harness {
 }
 
 #[actix_rt::test]
-async fn what_can_be_seen_has_the_names_that_scripts_rely_on() {
+async fn status_routes_have_stable_field_names() {
     let harness = Harness::new().await;
     let (status, members) = harness.get("/admin/members").await;
     assert_eq!((status, &members["claimant"], &members["ring_ready"]), (200, &json!("n1"), &json!(true)));
@@ -78,7 +78,7 @@ async fn a_change_is_staged_planned_and_committed() {
 }
 
 #[actix_rt::test]
-async fn every_change_arrives_as_it_was_meant() {
+async fn every_change_reaches_the_cluster_with_its_arguments() {
     let harness = Harness::new().await;
     for (path, body, asked) in [
         ("leave", None, "Leave { node: None }"),
@@ -109,7 +109,7 @@ async fn every_change_arrives_as_it_was_meant() {
 }
 
 #[actix_rt::test]
-async fn transfers_are_shown_and_what_is_set_for_them_arrives() {
+async fn handoff_routes_show_transfers_and_forward_changes() {
     let harness = Harness::new().await;
     harness.cluster.state().handoff.running = vec![super::fake_cluster::transfer("in", 17, "n2")];
     let (status, handoff) = harness.get("/admin/handoff").await;
@@ -202,7 +202,7 @@ async fn every_refusal_has_its_status_and_keeps_its_code() {
 }
 
 #[actix_rt::test]
-async fn a_page_of_somebody_elses_changes_nothing_and_ours_may() {
+async fn changes_from_a_foreign_origin_are_refused() {
     let harness = Harness::new().await;
     let host = harness.client.url().to_owned();
     let post = async |origin: &str| {

@@ -1,5 +1,5 @@
-//! The admin routes of users, roles and grants. They parse and bound, and keep accounts in the cluster's metadata.
-//! What an account may do, the module `security` decides.
+//! The admin routes for users, roles and grants. They validate the input and store accounts in the cluster metadata.
+//! The `security` module enforces permissions.
 
 use super::{must_be_short, refused};
 use crate::front::changes::{answer, needed, nothing, optional};
@@ -21,9 +21,9 @@ const PASSWORD_EXAMPLE: &str = r#"{"password": "correct horse"}, or no body for 
 const TOKEN_EXAMPLE: &str = r#"{"name": "app"}"#;
 const GRANT_EXAMPLE: &str =
     r#"{"permissions": ["kv.get"], "on": "default/fruit"}, where "on" may be left out for everything"#;
-/// Roles, tokens or permissions in one request.
+/// Maximum number of roles or tokens per user, and of permissions per request.
 const ITEMS_MAX: usize = 100;
-/// Where the name stands in the path.
+/// The index of the path segment with the account's name.
 const NAME_SEGMENT: usize = 2;
 const TOKEN_SEGMENT: usize = 4;
 
@@ -32,7 +32,7 @@ const TOKEN_SEGMENT: usize = 4;
 struct AccountBody {
     #[serde(default)]
     roles: BTreeSet<String>,
-    /// Refuses to change an account that is there.
+    /// Fail if the account already exists.
     #[serde(default)]
     create: bool,
 }
@@ -90,7 +90,7 @@ fn name(request: &HttpRequest) -> Result<String, Problem> {
     Ok(name)
 }
 
-/// An account as it is shown: without its secrets.
+/// An account as JSON, without its secrets.
 fn shown(name: &str, account: &Account) -> Value {
     json!({
         "name": name,
@@ -101,7 +101,7 @@ fn shown(name: &str, account: &Account) -> Value {
     })
 }
 
-/// Changes an account in the metadata, and shows it. `None` as the result of `change` removes it.
+/// Changes an account in the metadata and returns it as JSON. If `change` returns `None`, the account is removed.
 async fn changed(
     state: &AppState,
     name: &str,
@@ -128,7 +128,7 @@ async fn changed(
         return Err(problem);
     }
     let accounts = Accounts::of(&*stored.map_err(refused)?);
-    // The node itself follows a moment later, and must not refuse the next request of the same operator.
+    // The node applies the change a moment later; it must not refuse the same operator's next request.
     let account = accounts.all().find(|(known, _)| *known == name).map(|(_, account)| shown(name, account));
     Ok(account.unwrap_or_else(|| json!({ "name": name, "removed": true })))
 }
@@ -305,7 +305,7 @@ async fn grant(state: web::Data<AppState>, request: HttpRequest, payload: Payloa
         let (permissions, on) = permissions(&state, &request, payload).await?;
         let is_role = name.starts_with(ROLE_PREFIX);
         changed(&state, &name, move |known| {
-            // A role begins with its first grant.
+            // The first grant to a role creates it.
             let mut account = if is_role { known.unwrap_or_default() } else { existing(known)? };
             account.grant(&permissions, &on);
             Ok(Some(account))

@@ -1,13 +1,12 @@
-//! The members of a cluster as a person sees them: the table, the lines below it, and what stands between the
-//! cluster and peace. It decides the words; what they say comes from a node.
+//! Formats the cluster status: the member table, the summary below it, and the reasons why the cluster is not settled.
 
 use crate::command::table::{Align, Table, counted, percent};
 use ringwork_runtime::context::administration::{Availability, ClusterStatus, MemberStatus};
 
-/// Members that are named one by one where something stands in the way.
+/// Maximum number of members listed by name in one line.
 const NAMED_MAX: usize = 8;
 
-/// How a member can be reached, in a word.
+/// A member's availability as a word.
 pub(crate) fn availability(available: Availability) -> &'static str {
     match available {
         Availability::Up => "up",
@@ -16,7 +15,7 @@ pub(crate) fn availability(available: Availability) -> &'static str {
     }
 }
 
-/// The table of members, in the order they come in.
+/// The table of members, in the given order.
 pub(crate) fn members_table(members: &[MemberStatus]) -> Table {
     let mut table = Table::new(&[
         ("node", Align::Left),
@@ -43,14 +42,14 @@ pub(crate) fn members_table(members: &[MemberStatus]) -> Table {
     table
 }
 
-/// Names in one line, not more than fit.
+/// Joins up to `NAMED_MAX` names and counts the rest.
 fn named(names: &[String]) -> String {
     let shown: Vec<&str> = names.iter().take(NAMED_MAX).map(String::as_str).collect();
     let rest = names.len().saturating_sub(NAMED_MAX);
     if rest == 0 { shown.join(", ") } else { format!("{} and {rest} more", shown.join(", ")) }
 }
 
-/// Whether everybody knows the newest state, in words.
+/// Describes whether all members have the latest cluster state.
 pub(crate) fn ring_line(ring_ready: bool, waiting_for: &[String]) -> String {
     match (ring_ready, waiting_for) {
         (true, _) => "ready".to_owned(),
@@ -75,12 +74,12 @@ pub(super) fn cluster_lines(cluster: &ClusterStatus) -> Vec<(&'static str, Strin
     ]
 }
 
-/// Who may change the target.
+/// The claimant's name, or the reason why there is none.
 pub(crate) fn claimant(claimant: Option<&str>) -> String {
     claimant.map_or_else(|| "none: every member is marked down".to_owned(), str::to_owned)
 }
 
-/// What stands between the cluster and being settled.
+/// Describes why the cluster is not settled.
 pub(crate) fn obstacles(members: &[MemberStatus], ring_ready: bool, waiting_for: &[String]) -> String {
     let mut found = Vec::new();
     let due = |member: &MemberStatus| member.pending_partitions.saturating_sub(member.partitions);

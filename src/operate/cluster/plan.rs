@@ -1,5 +1,5 @@
-//! A plan as a person reads it before committing. It decides the order: what was asked for, what it means for
-//! each member, what moves, what will not be ideal.
+//! Formats a plan for review before a commit: the staged changes, each member's share, the moves, and then violations
+//! and warnings.
 
 use super::violations::{Alike, violations};
 use super::{change_line, explanation};

@@ -1,5 +1,5 @@
-//! The cluster verbs against the real admin routes with a fake cluster behind them: what a person reads, what a
-//! script reads, and what to type next.
+//! Tests of `ringwork cluster` against the real admin routes and a fake cluster: text output, JSON output and suggested
+//! commands.
 
 use super::*;
 use crate::operate::admin::fake_cluster::{FakeCluster, member, staged};
@@ -13,7 +13,7 @@ struct Line {
     cluster: ClusterArguments,
 }
 
-/// What a command line writes, with the node's URL made readable.
+/// Runs a command and returns its output, with the node's URL replaced by `URL`.
 async fn said(url: &str, words: &[&str]) -> Result<String, CliError> {
     let node = ["--node", url];
     let words = ["cluster"].iter().chain(words).chain(&node);
@@ -73,7 +73,7 @@ forget what is staged: ringwork cluster clear --node URL
 }
 
 #[actix_rt::test]
-async fn the_members_are_a_table_and_what_is_not_in_order_is_said_below() {
+async fn status_prints_the_members_and_then_any_problems() {
     let (cluster, url) = harness().await;
     {
         let status = &mut cluster.state().cluster;
@@ -111,7 +111,7 @@ see what a commit would do: ringwork cluster plan --node URL
 }
 
 #[actix_rt::test]
-async fn every_verb_asks_for_what_it_says() {
+async fn every_subcommand_sends_its_request() {
     let (cluster, url) = harness().await;
     for (words, asked, output) in [
         (&["leave"][..], "Leave { node: None }", "  n1 leaves\n"),
@@ -163,7 +163,7 @@ async fn every_verb_asks_for_what_it_says() {
 }
 
 #[actix_rt::test]
-async fn a_refusal_is_one_line_with_the_way_out() {
+async fn a_refusal_is_one_line_with_advice() {
     let (cluster, url) = harness().await;
     for (code, ending) in [
         ("different-ring-size", "(409 different-ring-size): why"),
@@ -180,7 +180,7 @@ async fn a_refusal_is_one_line_with_the_way_out() {
 }
 
 #[actix_rt::test]
-async fn what_is_taken_is_not_said_to_be_on_the_way() {
+async fn forced_moves_are_not_reported_as_transfers() {
     let (cluster, url) = harness().await;
     said(&url, &["force-replace", "n1", "n2"]).await.unwrap();
     {
@@ -228,7 +228,7 @@ fn violations_are_sentences() {
 }
 
 #[test]
-fn what_stands_in_the_way_is_named() {
+fn obstacles_to_settling_are_listed() {
     let many: Vec<_> = (1..=12).map(|i| member(&format!("n{i}"), "valid", 1, 2)).collect();
     let said = obstacles(&many, true, &[]);
     assert!(

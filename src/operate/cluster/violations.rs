@@ -1,21 +1,22 @@
-//! Neighbours on the ring that are too much alike, in words. What a ring should be like, core decides.
+//! Describes placement violations: neighbouring partitions that share a node or a location. The rules are in core.
 
 use crate::command::table::{counted, in_words};
 
-/// What occurs twice among neighbours.
+/// The property that neighbouring partitions share.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Alike {
     /// A node.
     Node {
-        /// How many nodes have partitions: among more neighbours than that, one must occur twice.
+        /// The number of nodes with partitions. In a longer window, a repeated node is unavoidable.
         nodes: usize,
     },
     /// A location.
     Location,
 }
 
-/// A sentence for each length of window that has a repetition; one that says so when none has. `counts` are of
-/// windows of two, three, … neighbours, of as many as there are partitions. Nothing when nothing was counted.
+/// Returns one sentence per window length that has violations, or a single sentence if there are none. `counts` has the
+/// violations for windows of two, three, … consecutive partitions, out of `partitions` windows each. Returns nothing if
+/// `counts` is empty.
 pub(crate) fn violations(counts: &[usize], partitions: usize, alike: Alike) -> Vec<String> {
     let (what, possible) = match alike {
         Alike::Node { nodes } => ("node", nodes),

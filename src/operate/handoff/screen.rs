@@ -1,5 +1,4 @@
-//! The transfers of a node as a person sees them: what runs as a table with bars, what waits and what has ended as
-//! sentences. It decides the words; all that they say comes from a node.
+//! Formats a node's transfers: running ones as a table with progress bars, waiting and finished ones as lists.
 
 use crate::command::client::{CliError, NodeArguments, explanation, write_line};
 use crate::command::table::{Align, Table, bytes, counted};
@@ -10,14 +9,14 @@ use ringwork_runtime::context::administration::{
 use std::io::Write;
 use std::time::Duration;
 
-/// Lines of each list: with all lists full it still is about one screen. `--json` has everything.
+/// Maximum lines per list, so that the output fits on about one screen. `--json` has everything.
 const LISTED_MAX: usize = 10;
-/// Characters of a bar.
+/// Width of a progress bar.
 const BAR_CHARACTERS: usize = 10;
-/// Transfers that have not moved for so long get a word about it.
+/// A transfer that is idle for longer than this gets a remark.
 const IDLE_S_MAX: u64 = 10;
 
-/// Everything about the transfers of the node that was asked with `node`.
+/// Writes the full transfer status of the node that `node` selects.
 pub(super) fn write(
     status: &HandoffStatus,
     node: &NodeArguments,
@@ -48,7 +47,7 @@ pub(super) fn write(
     Ok(())
 }
 
-/// What is set.
+/// Describes the current limits.
 pub(super) fn limit_line(status: &HandoffStatus) -> String {
     let rate = match status.bytes_per_second {
         Some(rate) => format!("each out at most {} a second", bytes(rate)),
@@ -114,7 +113,7 @@ fn running(transfers: &[TransferStatus]) -> Table {
     table
 }
 
-/// A share of 0 to 1 as a bar, whatever a node says.
+/// Formats a share as a progress bar. Values outside 0 to 1 are clamped.
 pub(super) fn bar(share: f64) -> String {
     let share = if share.is_finite() { share.clamp(0.0, 1.0) } else { 0.0 };
     let full = (share * BAR_CHARACTERS as f64) as usize;

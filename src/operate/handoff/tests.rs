@@ -1,5 +1,5 @@
-//! The verbs of transfers against the real admin routes with a fake cluster behind them: what a person reads, what a
-//! script reads, what is asked for.
+//! Tests of `ringwork handoff` against the real admin routes and a fake cluster: text output, JSON output and the
+//! requests sent.
 
 use super::*;
 use crate::command::client::fake_node::FakeNode;
@@ -22,7 +22,7 @@ fn line(url: &str, words: &[&str]) -> Result<HandoffArguments, clap::Error> {
     Line::try_parse_from(words).map(|line| line.handoff)
 }
 
-/// What a command line writes, with the node's URL made readable.
+/// Runs a command and returns its output, with the node's URL replaced by `URL`.
 async fn said(url: &str, words: &[&str]) -> Result<String, CliError> {
     let mut output = Vec::new();
     run(line(url, words).unwrap(), false, &mut output, &mut Vec::new()).await?;
@@ -113,7 +113,7 @@ since the node's start:
 }
 
 #[test]
-fn a_bar_is_as_long_as_it_is_whatever_a_node_says() {
+fn a_progress_bar_has_a_fixed_width_for_any_share() {
     for (share, shown) in [
         (0.0, "[..........]   0 %"),
         (0.529, "[#####.....]  52 %"),
@@ -128,7 +128,7 @@ fn a_bar_is_as_long_as_it_is_whatever_a_node_says() {
 }
 
 #[actix_rt::test]
-async fn every_verb_asks_for_what_it_says() {
+async fn every_subcommand_sends_its_request() {
     let (cluster, url) = harness().await;
     for (words, asked, output) in [
         (
@@ -187,7 +187,7 @@ async fn every_verb_asks_for_what_it_says() {
 }
 
 #[test]
-fn what_cannot_be_meant_is_refused_with_the_way_out() {
+fn invalid_arguments_are_refused_with_advice() {
     for (words, word) in [
         (&["limit", "0"][..], "ringwork handoff pause"),
         (&["limit", "65"], "1 to 64"),
@@ -203,7 +203,7 @@ fn what_cannot_be_meant_is_refused_with_the_way_out() {
     }
 }
 
-/// Takes so many writes; then nobody reads any more.
+/// Accepts `left` writes, then fails with a broken pipe.
 struct Reader {
     text: String,
     left: usize,
@@ -225,7 +225,7 @@ impl Write for Reader {
 }
 
 #[actix_rt::test]
-async fn a_watch_shows_it_again_in_place_or_block_by_block() {
+async fn watch_redraws_on_a_terminal_and_appends_elsewhere() {
     let (_, url) = harness().await;
     let watched = async |terminal, json| {
         let node = NodeArguments { node: url.clone(), json };
@@ -243,7 +243,7 @@ async fn a_watch_shows_it_again_in_place_or_block_by_block() {
 }
 
 #[actix_rt::test]
-async fn a_watch_outlasts_a_node_that_is_away_for_a_while_but_not_one_that_never_was() {
+async fn watch_retries_errors_except_on_the_first_request() {
     let node = FakeNode::start().await;
     let arguments = NodeArguments { node: node.url.clone(), json: false };
     let status = json!({
@@ -256,7 +256,7 @@ async fn a_watch_outlasts_a_node_that_is_away_for_a_while_but_not_one_that_never
     node.state().refusals.push_back(ok());
     let (mut reader, mut errors) = (Reader { text: String::new(), left: 2 }, Vec::new());
     let watching = watch(&arguments, false, Duration::from_millis(5), &mut reader, &mut errors);
-    // In the end the node answers something else for ever.
+    // After the scripted responses the node returns only errors, so the watch never ends by itself.
     let _ = tokio::time::timeout(Duration::from_millis(500), watching).await;
     assert_eq!(reader.text.matches("transfers of n1").count(), 2);
     let errors = String::from_utf8(errors).unwrap();

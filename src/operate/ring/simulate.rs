@@ -1,5 +1,5 @@
-//! `ringwork ring simulate`: what claim would do to a ring as nodes join and leave, without a cluster and without
-//! asking a node. It decides how the steps are laid out; it does not know how they are decided.
+//! `ringwork ring simulate`: prints how the claim algorithm would change a ring as nodes join and leave. It needs no
+//! running node.
 
 use crate::command::client::{CliError, json_line, write_line};
 use ringwork_core::limits::{N_VAL_DEFAULT, RING_SIZE_DEFAULT};
@@ -27,13 +27,13 @@ Examples:
 #[derive(Debug, clap::Args)]
 #[command(after_help = HELP)]
 pub struct SimulateArguments {
-    /// How many partitions.
+    /// Number of partitions.
     #[arg(long, value_name = "Q", default_value_t = RING_SIZE_DEFAULT, value_parser = ring_size)]
     pub ring_size: u32,
-    /// How many nodes there are, step by step, beginning with a ring of one.
+    /// The number of nodes at each step, starting from a ring with one node.
     #[arg(long, value_name = "PATH", default_value = "1..8")]
     pub nodes: Path,
-    /// In how many locations they are, in turn; with fewer than two, locations do not count.
+    /// Number of locations, assigned round-robin; fewer than two disables locations.
     #[arg(long, value_name = "L", default_value_t = 1)]
     pub locations: usize,
     /// How many consecutive partitions should be on distinct nodes.
@@ -42,10 +42,10 @@ pub struct SimulateArguments {
     /// How many consecutive partitions should be in distinct locations.
     #[arg(long, value_name = "N", default_value_t = N_VAL_DEFAULT, value_parser = location_n)]
     pub location_n: usize,
-    /// One node at a time between the counts named.
+    /// Add or remove one node at a time between the given counts.
     #[arg(long)]
     pub each: bool,
-    /// Answer in JSON, one object per step.
+    /// Print JSON, one object per step.
     #[arg(long)]
     pub json: bool,
 }
@@ -70,7 +70,7 @@ fn location_n(text: &str) -> Result<usize, String> {
     window(text, LOCATION_N_MAX)
 }
 
-/// Shows every step of the path, each as soon as it is decided.
+/// Prints each step as soon as it is computed.
 pub fn run(arguments: SimulateArguments, out: &mut dyn Write) -> Result<(), CliError> {
     let usage = |error: &dyn std::error::Error| CliError::Usage(error.to_string());
     let path = if arguments.each {
@@ -126,7 +126,7 @@ fn line(ring_size: u32, row: &SimulationRow) -> String {
     format!("{}  {locations}{more}", columns(&texts))
 }
 
-/// Windows that repeat, by length; and beside it what could not be fewer, where that differs.
+/// Formats the violations by window length, followed by their lower bounds if those differ.
 fn windows(found: &[usize], least: &[usize]) -> String {
     let list = |counts: &[usize]| counts.iter().map(usize::to_string).collect::<Vec<_>>().join(",");
     match (found.is_empty(), found == least) {

@@ -1,4 +1,4 @@
-//! The ring verbs against the real admin routes with a fake cluster behind them.
+//! Tests of `ringwork ring` against the real admin routes and a fake cluster.
 
 use super::*;
 use crate::operate::admin::fake_cluster::{FakeCluster, hinted};

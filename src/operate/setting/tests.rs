@@ -1,4 +1,4 @@
-//! Settings against the real admin routes with a fake cluster behind them: what a person reads, what is asked for.
+//! Tests of `set`, `get` and `unset` against the real admin routes and a fake cluster.
 
 use super::*;
 use crate::operate::admin::fake_cluster::FakeCluster;
@@ -13,7 +13,7 @@ enum Line {
     Unset(UnsetArguments),
 }
 
-/// What a command line writes.
+/// Runs a command and returns its output.
 async fn said(url: &str, words: &[&str]) -> Result<String, CliError> {
     let node = ["--node", url];
     let words = ["ringwork"].iter().chain(words).chain(&node).copied();

@@ -1,11 +1,11 @@
-//! The status screen and the wait against a fake node. Nothing here knows why a node is ready.
+//! Tests of `ringwork status` and `ringwork wait` against a fake node.
 
 use super::*;
 use crate::command::client::fake_node::FakeNode;
 use crate::operate::admin::fake_cluster::{FakeCluster, member};
 use std::sync::Arc;
 
-fn asks(node: &FakeNode, json: bool) -> NodeArguments {
+fn node_arguments(node: &FakeNode, json: bool) -> NodeArguments {
     NodeArguments { node: node.url.clone(), json }
 }
 
@@ -19,7 +19,7 @@ async fn wait_for(node: NodeArguments, until: WaitFor, timeout: Duration) -> (Re
 async fn the_screen_shows_known_fields_first_and_unknown_ones_too() {
     let node = FakeNode::start().await;
     let mut output = Vec::new();
-    status(StatusArguments { node: asks(&node, false) }, &mut output).await.unwrap();
+    status(StatusArguments { node: node_arguments(&node, false) }, &mut output).await.unwrap();
     let screen = String::from_utf8(output).unwrap();
     let expected = format!(
         "node               node1\nid                 3f\nversion            0.1.0\npid                {}\n\
@@ -32,29 +32,29 @@ async fn the_screen_shows_known_fields_first_and_unknown_ones_too() {
 }
 
 #[actix_rt::test]
-async fn for_scripts_the_status_is_what_the_node_said() {
+async fn json_output_is_the_unchanged_response() {
     let node = FakeNode::start().await;
     let mut output = Vec::new();
-    status(StatusArguments { node: asks(&node, true) }, &mut output).await.unwrap();
+    status(StatusArguments { node: node_arguments(&node, true) }, &mut output).await.unwrap();
     let value: Value = serde_json::from_slice(&output).unwrap();
     assert_eq!(value["transfers"]["peers"][1], "n\u{1b}3");
 }
 
 #[actix_rt::test]
-async fn a_status_without_end_stays_on_a_screen() {
+async fn a_huge_status_is_truncated() {
     let node = FakeNode::start().await;
     let fields: serde_json::Map<String, Value> =
         (0..1000).map(|n| (format!("f{n}\n"), json!("x".repeat(5000)))).collect();
     node.state().refusals.push_back((200, "application/json", Value::Object(fields).to_string()));
     let mut output = Vec::new();
-    status(StatusArguments { node: asks(&node, false) }, &mut output).await.unwrap();
+    status(StatusArguments { node: node_arguments(&node, false) }, &mut output).await.unwrap();
     let screen = String::from_utf8(output).unwrap();
     assert_eq!(screen.lines().count(), LINES_MAX + 1);
     assert!(screen.ends_with("and 800 more; see --json\n") && screen.lines().all(|line| line.len() < 500));
 }
 
 #[test]
-fn anything_can_be_a_status() {
+fn any_json_value_can_be_formatted() {
     for (value, expected) in [
         (json!(null), "status null"),
         (json!([1, 2]), "status [1,2]"),
@@ -76,7 +76,8 @@ fn anything_can_be_a_status() {
 async fn waiting_ends_when_the_node_serves() {
     let node = FakeNode::start().await;
     node.state().ready_after_probes = 3;
-    let (outcome, output) = wait_for(asks(&node, false), WaitFor::Ready, Duration::from_secs(20)).await;
+    let (outcome, output) =
+        wait_for(node_arguments(&node, false), WaitFor::Ready, Duration::from_secs(20)).await;
     outcome.unwrap();
     assert_eq!(output, format!("{} is ready\n", node.url));
     assert_eq!(node.state().probes, 4);
@@ -86,16 +87,18 @@ async fn waiting_ends_when_the_node_serves() {
 async fn waiting_ends_when_nothing_is_pending() {
     let node = FakeNode::start().await;
     node.state().ready_after_probes = 2;
-    let (outcome, output) = wait_for(asks(&node, true), WaitFor::Settled, Duration::from_secs(20)).await;
+    let (outcome, output) =
+        wait_for(node_arguments(&node, true), WaitFor::Settled, Duration::from_secs(20)).await;
     outcome.unwrap();
     assert_eq!(output, format!("{{\"node\":\"{}\",\"settled\":true}}\n", node.url));
 }
 
 #[actix_rt::test]
-async fn waiting_in_vain_says_what_stood_in_the_way() {
+async fn a_timeout_reports_the_last_obstacle() {
     let node = FakeNode::start().await;
     node.state().ready_after_probes = usize::MAX;
-    let (outcome, output) = wait_for(asks(&node, false), WaitFor::Ready, Duration::from_millis(200)).await;
+    let (outcome, output) =
+        wait_for(node_arguments(&node, false), WaitFor::Ready, Duration::from_millis(200)).await;
     let error = outcome.unwrap_err();
     assert_eq!((error.exit_code(), output.as_str()), (1, ""));
     assert!(
@@ -105,10 +108,12 @@ async fn waiting_in_vain_says_what_stood_in_the_way() {
     node.state()
         .refusals
         .extend(vec![(503, "application/json", r#"{"why":"starting\u001b"}"#.to_owned()); 50]);
-    let (outcome, _) = wait_for(asks(&node, false), WaitFor::Ready, Duration::from_millis(200)).await;
+    let (outcome, _) =
+        wait_for(node_arguments(&node, false), WaitFor::Ready, Duration::from_millis(200)).await;
     assert!(outcome.unwrap_err().to_string().ends_with(r"it says that it is starting\u{1b}"));
     node.state().refusals.clear();
-    let (outcome, _) = wait_for(asks(&node, false), WaitFor::Settled, Duration::from_millis(200)).await;
+    let (outcome, _) =
+        wait_for(node_arguments(&node, false), WaitFor::Settled, Duration::from_millis(200)).await;
     assert!(outcome.unwrap_err().to_string().contains("transfers are pending"));
     let nobody = NodeArguments { node: "http://127.0.0.1:1".to_owned(), json: false };
     let (outcome, _) = wait_for(nobody, WaitFor::Ready, Duration::from_millis(200)).await;
@@ -139,7 +144,7 @@ async fn the_cluster_comes_first_and_the_node_after_it() {
     assert!(lines[8].starts_with("node ") && !screen.contains("members"), "{screen}");
     assert!(!screen.contains("handoff."), "{screen}");
 
-    // And what stands in the way is what a wait says in the end.
+    // A wait that times out reports the obstacles.
     (cluster.state().cluster.settled, cluster.state().cluster.ring_ready) = (false, false);
     cluster.state().cluster.waiting_for = vec!["n2".to_owned()];
     let (outcome, _) = wait_for(node, WaitFor::Settled, Duration::from_millis(200)).await;
@@ -152,19 +157,19 @@ async fn the_cluster_comes_first_and_the_node_after_it() {
 #[actix_rt::test]
 async fn transfers_have_a_line_and_a_pause_is_not_overlooked() {
     let node = FakeNode::start().await;
-    let mut told = json!({
+    let mut reply = json!({
         "node": "n1", "members": [], "claimant": null, "ring_ready": true, "waiting_for": [], "settled": true,
         "handoff": {"running_in": 2, "running_out": 1, "waiting": 30, "paused": true},
     });
-    let shown = async |told: &Value| {
-        node.state().refusals.push_back((200, "application/json", told.to_string()));
+    let shown = async |reply: &Value| {
+        node.state().refusals.push_back((200, "application/json", reply.to_string()));
         let mut output = Vec::new();
-        status(StatusArguments { node: asks(&node, false) }, &mut output).await.unwrap();
+        status(StatusArguments { node: node_arguments(&node, false) }, &mut output).await.unwrap();
         String::from_utf8(output).unwrap()
     };
     let line = "transfers  2 in, 1 out, 30 waiting; paused, 'ringwork handoff resume' lets them go on\n";
-    assert!(shown(&told).await.contains(line), "{}", shown(&told).await);
-    told.as_object_mut().unwrap().remove("handoff");
-    let screen = shown(&told).await;
+    assert!(shown(&reply).await.contains(line), "{}", shown(&reply).await);
+    reply.as_object_mut().unwrap().remove("handoff");
+    let screen = shown(&reply).await;
     assert!(screen.contains("claimant") && !screen.contains("transfers"), "an earlier release: {screen}");
 }

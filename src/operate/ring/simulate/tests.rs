@@ -1,4 +1,4 @@
-//! What `ringwork ring simulate` reads and shows.
+//! Tests of the arguments and output of `ringwork ring simulate`.
 
 use super::*;
 use clap::Parser;
@@ -35,7 +35,7 @@ fn every_step_is_a_line_with_moves_beside_their_bound() {
 }
 
 #[test]
-fn unless_asked_otherwise_three_to_six_nodes_share_equally_and_no_three_neighbours_repeat_one() {
+fn the_default_ring_is_balanced_with_distinct_replicas_on_three_to_six_nodes() {
     for (line, nodes) in shown(&["--nodes", "3..6,3"])[1..].iter().zip([3, 4, 5, 6, 3]) {
         let (share, windows) = (60 / nodes, if nodes == 3 { "0,0,60" } else { "0,0,0" });
         let [size, _, owned, _, _, found, _] = words(line)[..] else { panic!("{line}") };
@@ -62,7 +62,7 @@ fn locations_have_a_column() {
 }
 
 #[test]
-fn what_makes_no_sense_is_refused_with_what_would() {
+fn invalid_arguments_are_refused_with_the_valid_range() {
     for (wrong, says) in [
         (&["--ring-size", "7"][..], "from 8 to 65536"),
         (&["--nodes", "0"], "1..8"),
@@ -76,7 +76,7 @@ fn what_makes_no_sense_is_refused_with_what_would() {
 }
 
 #[test]
-fn a_closed_output_ends_the_walk() {
+fn a_closed_output_ends_the_simulation() {
     struct Closed(usize);
     impl Write for Closed {
         fn write(&mut self, bytes: &[u8]) -> std::io::Result<usize> {
