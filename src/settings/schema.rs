@@ -1,6 +1,5 @@
-//! Every setting of a node: its type, default, range and documentation, and nothing else. The comments here
-//! are what `config/reference.toml` shows; after changing one, run `cargo run -- config reference >
-//! config/reference.toml`. It does not know where values come from.
+//! Every setting of a node with its type, default, range and documentation. The comments here appear in
+//! `config/reference.toml`; after changing one, run `cargo run -- config reference > config/reference.toml`.
 
 use super::keys::{Section, section};
 use super::kind::Kind;
@@ -12,9 +11,9 @@ use ringwork_core::limits;
 use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4};
 use std::path::{Path, PathBuf};
 
-/// Seeds of one node: the first that answers suffices, and each that does not costs a wait.
+/// Maximum number of seeds. One that responds suffices, and each that does not adds a delay.
 const SEEDS_MAX: usize = 32;
-/// Web sites whose pages may send requests.
+/// Maximum number of allowed web origins.
 const ORIGINS_MAX: usize = 32;
 const KIB: u64 = 1024;
 const MIB: u64 = 1024 * KIB;
@@ -40,111 +39,110 @@ pub(super) const SECTIONS: &[Section] = &[
 ];
 
 section! {
-    /// Which node this is, and where it keeps what it must not forget.
+    /// The node's name, data directory and location.
     NodeSettings at "node" {
-        /// What people call this node, in logs and on the command line. It may change between two runs: other
-        /// nodes know this one by the identity in its data directory. Give each node of a cluster its own
-        /// name, or you will not know which one a line is about.
+        /// The node's name in logs and on the command line. It may change between runs, because other nodes
+        /// identify this one by the identity in its data directory. Give each node of a cluster a unique
+        /// name, so that log lines are unambiguous.
         name: String = "node1".to_owned(), Kind::Name;
-        /// The directory with this node's identity and state, made if it does not exist. A relative path
-        /// starts at the directory the node is started in. It belongs to one running node and must outlive
-        /// it: who deletes it has a new node, without any data, under the old name. On a local disk: requests
-        /// wait for it.
+        /// The directory with this node's identity and state, created if missing. A relative path starts at
+        /// the working directory. Only one running node may use it, and it must persist: deleting it gives a
+        /// new, empty node under the old name. Use a local disk, because requests wait for it.
         data_dir: PathBuf = PathBuf::from("./data"), Kind::Path;
-        /// Where this node stands, such as a rack or a room: whatever fails together. Copies of one thing are
-        /// put at different locations where there are enough. Empty for none. It counts when the node joins;
-        /// `ringwork cluster location` changes it later.
+        /// The node's failure domain, such as a rack or a room. Replicas are placed in different locations if
+        /// there are enough. Empty for none. It applies when the node joins; `ringwork cluster location`
+        /// changes it later.
         location: String = String::new(), Kind::Location;
     }
 }
 
 section! {
-    /// The HTTP interface for clients and operators, and what one client may cost before it is turned away.
+    /// The HTTP interface for clients and operators, and its resource limits.
     HttpSettings at "http" {
-        /// Where it listens. The default is reached from this machine only. Before opening it wider, set
-        /// `security.required`: without it nobody asks a client who it is. The port takes HTTP and, if the node has a
-        /// certificate, HTTPS. Port 0 takes any free port, which the log then names.
+        /// The address to listen on. The default is reachable from this machine only. Set `security.required`
+        /// before exposing it, or clients are not authenticated. The port accepts HTTP and, if the node has a
+        /// certificate, HTTPS. Port 0 picks a free port, which is logged.
         address: SocketAddr = SocketAddr::V4(SocketAddrV4::new(Ipv4Addr::LOCALHOST, 8098)), Kind::Address;
-        /// Threads that parse requests and write answers. 0 takes one less than there are cores, but at least
-        /// one, which leaves a core to the storage; more threads than cores only take turns.
+        /// Threads that parse requests and write responses. 0 means the number of cores minus one, but at
+        /// least one, which leaves a core for storage. More threads than cores do not help.
         workers: usize = 0, Kind::Count { min: 0, max: 1024 };
-        /// Connections held open at once, over all workers; more wait to be accepted. An idle connection
-        /// costs some KiB and one open file. Where the system allows fewer open files than this and 2048 for
-        /// the store and the other nodes, there are fewer connections.
+        /// Maximum open connections over all workers; more wait to be accepted. An idle connection costs a
+        /// few KiB and one open file. The limit is lowered if the system allows fewer open files than this
+        /// plus 2048 for the store and the other nodes.
         connections_max: usize = 16_384, Kind::Count { min: 1, max: 1_048_576 };
-        /// Requests worked on at once; further ones are answered 503 and have changed nothing. Together with
-        /// `http.body_bytes_max` it bounds the memory of requests: the defaults allow 256 MiB. Well above
-        /// what the disk can do in `http.request_timeout` it only makes everybody wait longer.
+        /// Maximum concurrent requests; further ones get 503 and change nothing. Together with
+        /// `http.body_bytes_max` it bounds the memory for requests: the defaults allow 256 MiB. A value far
+        /// above what the disk can handle within `http.request_timeout` only adds latency.
         requests_in_flight_max: usize = 4096, Kind::Count { min: 1, max: 1_048_576 };
-        /// The longest request body; a longer one is answered 413. Must be larger than
-        /// `chat.text_bytes_max`, since the text comes wrapped in JSON, where it takes more room: a quotation
-        /// mark two bytes, a control character six. The default is four times the longest chat text.
+        /// Maximum size of a request body; a larger one gets 413. Must exceed `chat.text_bytes_max`, because
+        /// text grows in JSON: a quotation mark takes two bytes, a control character six. The default is four
+        /// times the longest chat text.
         body_bytes_max: Size = Size::from_bytes(64 * KIB),
             Kind::Size { min: Size::from_bytes(32 * KIB), max: Size::from_bytes(16 * MIB) };
-        /// How long a client may take to send the head of a request. Shorter turns slow networks away, longer
-        /// lets a client that sends a byte now and then hold a connection for nothing.
+        /// How long a client may take to send the head of a request. A shorter timeout rejects slow networks;
+        /// a longer one lets a client hold a connection by sending an occasional byte.
         head_timeout: Span = Span::from_secs(5),
             Kind::Span { min: Span::from_millis(100), max: Span::from_secs(60) };
-        /// How long a request without `?timeout=` may take. Then it is answered 504: its outcome is unknown,
-        /// a write may still appear. Below about 100ms a busy disk already ends requests.
+        /// How long a request without `?timeout=` may take. After that it gets 504 and its outcome is
+        /// unknown: a write may still take effect. Below about 100ms, a busy disk is enough to cause
+        /// timeouts.
         request_timeout: Span = Span::from_secs(10),
             Kind::Span { min: Span::from_millis(10), max: Span::from_secs(600) };
-        /// How long a connection without requests stays open. Longer than the 60s for which common proxies
-        /// keep theirs: the side that closes first should be the one that knows whether a request is on its
-        /// way.
+        /// How long an idle connection stays open. Keep it above the 60s of common proxies: the proxy should
+        /// close first, because only it knows whether a request is in transit.
         keep_alive: Span = Span::from_secs(75),
             Kind::Span { min: Span::from_secs(1), max: Span::from_secs(3600) };
-        /// How long a stopping node waits for requests it has begun; then it cuts them off, and their clients
-        /// do not know the outcome. Longer than `http.request_timeout`, and shorter than what the service
-        /// manager waits before it kills.
+        /// How long a stopping node waits for requests in progress. After that it aborts them, and their
+        /// clients do not learn the outcome. Set it above `http.request_timeout` and below the service
+        /// manager's kill timeout.
         shutdown_timeout: Span = Span::from_secs(30),
             Kind::Span { min: Span::from_secs(1), max: Span::from_secs(600) };
-        /// An IP address and port of their own for operators: `/admin/…` and `/metrics` are served there and no longer
-        /// at `http.address`. Empty for one address.
+        /// A separate IP address and port for operators: `/admin/…` and `/metrics` are served there instead
+        /// of at `http.address`. Empty to use one address.
         operators_address: String = String::new(), Kind::OptionalAddress;
-        /// Web sites whose pages may send requests from browsers, such as `https://shop.example`. Browsers keep all
-        /// others out.
+        /// Web origins whose pages may send requests from browsers, such as `https://shop.example`. Browsers
+        /// block all others.
         allowed_origins: Vec<String> = Vec::new(), Kind::Origins { max: ORIGINS_MAX };
     }
 }
 
 section! {
-    /// Who may connect, and what a client may do: see docs/security.md.
+    /// Encryption, authentication and permissions: see docs/security.md.
     SecuritySettings at "security" {
-        /// Takes encrypted connections only: from nodes that have a certificate of the cluster, and from clients that
-        /// log in. The node does not start without a certificate then. On its own machine, clients may log in without
-        /// encryption. `ringwork set` closes a cluster that runs.
+        /// Accept only encrypted connections, from nodes with a certificate of the cluster and from clients
+        /// that log in. The node then needs a certificate to start. Clients on the same machine may log in
+        /// without encryption. Use `ringwork set` to enable it on a running cluster.
         required: bool = false, Kind::Flag;
-        /// The directory with the certificates of this node, as `ringwork cert create` makes it. They are read again
-        /// when they change. Empty for `certificates` in `node.data_dir`.
+        /// The directory with this node's certificates, as created by `ringwork cert create`. They are
+        /// reloaded when they change. Empty for `certificates` in `node.data_dir`.
         certificates: PathBuf = PathBuf::new(), Kind::OptionalPath;
     }
 }
 
 section! {
-    /// The cluster: where this node is found by others, how it finds them, and what all have in common.
+    /// The node's cluster address, its seeds, and the size of the ring.
     ClusterSettings at "cluster" {
-        /// Where it listens for other nodes. Without `security.required` it takes every node that knows the protocol:
-        /// only the nodes of the cluster may reach it then. Port 0 takes any free port, which serves for trials only:
-        /// others remember where a node was.
+        /// The address to listen on for other nodes. Without `security.required` it accepts any peer that
+        /// speaks the protocol, so make it reachable only for the cluster's nodes. Port 0 picks a free port;
+        /// use that only for experiments, because other nodes remember the address.
         address: SocketAddr = SocketAddr::V4(SocketAddrV4::new(Ipv4Addr::LOCALHOST, 8099)), Kind::Address;
-        /// Where the other nodes reach this one, when that is not what it listens on: behind a translated
-        /// address, or when it listens on all addresses (0.0.0.0). Empty for `cluster.address`.
+        /// The address at which other nodes reach this one, if it differs from the listening address: behind
+        /// NAT, or when listening on all addresses (0.0.0.0). Empty for `cluster.address`.
         advertise: String = String::new(), Kind::Endpoint;
-        /// Cluster addresses of members, `cluster.advertise` or `cluster.address` of theirs. A node that is no
-        /// member yet asks them one after the other and stages its join; it becomes a member with the next
-        /// `ringwork cluster plan` and `commit`. A member asks them only when it finds nobody by the addresses it
-        /// knows. Two or three suffice. A host name may stand for several addresses. All nodes may have the same
-        /// list: the first of it founds the cluster when no other is a member of one. It does not wait longer than
-        /// 10 s for seeds that are silent; if they turn out to have a cluster, it joins that with all it has
-        /// stored. In the environment and in flags they are separated by commas.
+        /// Cluster addresses of members (their `cluster.advertise` or `cluster.address`). A node that is not
+        /// a member yet tries them in order and stages its join; it becomes a member with the next `ringwork
+        /// cluster plan` and `commit`. A member uses them only if it reaches no node at the addresses it
+        /// knows. Two or three suffice. A host name may resolve to several addresses. All nodes may have the
+        /// same list: the first seed creates the cluster if no other seed belongs to one. It waits at most 10
+        /// s for unresponsive seeds; if they turn out to have a cluster, it joins that cluster with all its
+        /// data. In the environment and in flags, separate seeds with commas.
         seeds: Vec<String> = Vec::new(), Kind::Endpoints { max: SEEDS_MAX };
-        /// How many partitions the cluster's keys are divided into. It is fixed when the cluster is founded. 0 takes
-        /// the size that the node's own ring has, or that of the cluster it joins; a cluster that it founds gets 60
-        /// partitions, which three to six nodes share equally and which suits up to ten. Another number is for the
-        /// node that founds a larger cluster: about ten partitions for each node it may grow to, best a multiple of
-        /// the number of nodes, and not less than `quorum.n_val`. Each partition costs every node some memory and
-        /// files. A node with a number here refuses to start with a ring of another size, and to join one.
+        /// The number of partitions, fixed when the cluster is created. With 0 the node uses the size of its
+        /// existing ring or of the cluster it joins; a new cluster gets 60 partitions, which three to six
+        /// nodes share equally and which suits up to ten. For a larger cluster, set it on the founder: about
+        /// ten partitions per node at the largest expected size, preferably a multiple of the number of
+        /// nodes, and at least `quorum.n_val`. Each partition costs every node some memory and files. If it
+        /// is not 0, the node refuses to start with or join a ring of another size.
         ring_size: u32 = 0,
             Kind::CountOrZero { min: limits::RING_SIZE_MIN as u64, max: limits::RING_SIZE_MAX as u64 };
     }
@@ -153,31 +151,30 @@ section! {
 section! {
     /// How this node keeps its share of the data.
     StoreSettings at "store" {
-        /// `disk` keeps the data in files below `node.data_dir`. `memory` forgets everything when the process
-        /// ends: for tests and for trying things out, never for data that anyone wants back.
+        /// `disk` keeps the data in files below `node.data_dir`. `memory` loses all data when the process
+        /// exits; use it only for tests and experiments.
         engine: Engine = Engine::Disk, Kind::Choice(&["disk", "memory"]);
-        /// What a write waits for before this node calls it done. `sync`: the disk has it; survives power
-        /// loss, and costs the time of a flush. `interval`: the operating system has it, flushed every
-        /// `store.sync_interval`; a crash of the node loses nothing, power loss up to one interval of this
-        /// node's copy. `os`: flushed when the operating system pleases, often after half a minute. Take
-        /// `sync` where the last second must not be lost either: all copies of a node alone share its plug.
+        /// When this node acknowledges a write. `sync`: after a flush to disk; this survives power loss and
+        /// costs the time of the flush. `interval`: once the operating system has it, with a flush every
+        /// `store.sync_interval`; a crash of the node loses nothing, and power loss up to one interval of
+        /// this node's copy. `os`: the operating system decides when to flush, often after half a minute. Use
+        /// `sync` if even the last second must survive: on a single node, one power failure hits all copies.
         durability: Durability = Durability::Interval, Kind::Choice(&["sync", "interval", "os"]);
-        /// How often written data is flushed to the disk when `store.durability` is `interval`; without
-        /// meaning otherwise. It is the most that power loss takes away. Below about 100ms `sync` costs
-        /// hardly more.
+        /// How often data is flushed to disk if `store.durability` is `interval`; ignored otherwise. A power
+        /// failure loses at most this much. Below about 100ms, `sync` costs hardly more.
         sync_interval: Span = Span::from_secs(1),
             Kind::Span { min: Span::from_millis(10), max: Span::from_secs(60) };
-        /// Memory for blocks read from the disk, over all partitions. Large enough for what is read again and
-        /// again; the operating system caches the files as well, so more than a quarter of the machine's
-        /// memory rarely helps.
+        /// Size of the block cache, shared by all partitions. Make it large enough for frequently read data.
+        /// The operating system caches the files too, so more than a quarter of the machine's memory rarely
+        /// helps.
         cache_bytes: Size = Size::from_bytes(64 * MIB),
             Kind::Size { min: Size::from_bytes(MIB), max: Size::from_bytes(TIB) };
-        /// Writes that wait for the storage thread; further ones are refused as overload. About a second's
-        /// worth for a fast disk: a longer queue makes writes late, not more of them.
+        /// Maximum writes queued for the storage thread; further ones are refused as overload. The default is
+        /// about one second of work for a fast disk. A longer queue adds latency, not throughput.
         queue_writes_max: usize = 65_536, Kind::Count { min: 1, max: 1_048_576 };
-        /// Bytes of the writes that wait for the storage thread; whichever of this and
-        /// `store.queue_writes_max` is reached first refuses. A write is taken in while less than this waits, however
-        /// large it is itself, so with large objects some more can wait: one of them for each worker.
+        /// Maximum bytes queued for the storage thread. Writes are refused once this or
+        /// `store.queue_writes_max` is reached. A write of any size is accepted while the queue is below the
+        /// limit, so the queue can exceed it by one large object per worker.
         queue_bytes_max: Size = Size::from_bytes(64 * MIB),
             Kind::Size {
                 min: Size::from_bytes(8 * MIB),
@@ -187,85 +184,86 @@ section! {
 }
 
 section! {
-    /// How many copies there are of everything, and how many of them a request waits for. A request may ask
-    /// for other numbers.
+    /// The number of replicas, and how many of them a request waits for. A request may override these
+    /// numbers.
     QuorumSettings at "quorum" {
-        /// In how many vnodes everything is kept, on as many nodes where there are that many; a node alone keeps
-        /// them all. 1 keeps no second copy; each further one costs its share of disk and time. Not more than
-        /// `cluster.ring_size`.
+        /// The number of vnodes that store each item, on distinct nodes if there are enough; a single node
+        /// stores all replicas. 1 means no redundancy; each further replica costs disk space and time. At
+        /// most `cluster.ring_size`.
         n_val: usize = limits::N_VAL_DEFAULT, Kind::Count { min: 1, max: limits::N_VAL_MAX as u64 };
-        /// How many copies a read waits for: a number up to `quorum.n_val`, or `one`, `quorum` (more than
-        /// half) or `all`. When `quorum.r` and `quorum.w` together exceed `quorum.n_val`, a read sees what
-        /// was last written as long as the nodes asked are the same; fewer are faster and may show an older
-        /// state.
+        /// How many replicas a read waits for: a number up to `quorum.n_val`, or `one`, `quorum` (more than
+        /// half) or `all`. If `quorum.r` plus `quorum.w` exceeds `quorum.n_val`, a read sees the latest write
+        /// as long as both use the same nodes. Lower values are faster but may return stale data.
         r: QuorumSetting = QuorumSetting::Quorum, Kind::Quorum { max: limits::N_VAL_MAX as u64 };
-        /// How many copies a write waits for, in the same words. The write goes to all of them anyway: this
-        /// is what the client may rely on when it is told that its write was done. With `all`, one slow node
-        /// slows every write.
+        /// How many replicas a write waits for, with the same values as `quorum.r`. The write is always sent
+        /// to all replicas; this is how many are guaranteed to have it when it is acknowledged. With `all`,
+        /// one slow node slows every write.
         w: QuorumSetting = QuorumSetting::Quorum, Kind::Quorum { max: limits::N_VAL_MAX as u64 };
     }
 }
 
 section! {
-    /// Transfers of partitions between this node and others. All settings can be changed while the node runs, with
-    /// `ringwork set`; its next start takes what stands here.
+    /// Transfers of partitions between this node and others. `ringwork set` changes all these settings while
+    /// the node runs, and overrides the values given here.
     HandoffSettings at "handoff" {
-        /// Transfers into this node at a time, and as many out of it; the others wait. Each reads and writes the
-        /// disk beside requests: more of them settle a cluster sooner, until disk or network is full, and make
-        /// requests slower. To stop transfers for a while there is `ringwork handoff pause`.
+        /// Maximum concurrent transfers in each direction; the others wait. Transfers compete with requests
+        /// for the disk: more of them settle a cluster sooner, until disk or network is saturated, but slow
+        /// down requests. Use `ringwork handoff pause` to stop transfers temporarily.
         limit: u32 = limits::HANDOFF_LIMIT_DEFAULT,
             Kind::Count { min: 1, max: limits::HANDOFF_LIMIT_MAX as u64 };
-        /// Bytes that each transfer out of this node may send in a second; together they may send
-        /// `handoff.limit` times as much. `none` sends as fast as the slower of the two disks. Set it where
-        /// transfers take the network from clients.
+        /// The rate limit of each outgoing transfer; the total may be `handoff.limit` times as much. `none`
+        /// sends as fast as the slower of the two disks allows. Set it if transfers leave too little
+        /// bandwidth for clients.
         bytes_per_second: Rate = Rate::Unlimited,
             Kind::Rate {
                 min: Size::from_bytes(limits::HANDOFF_BYTES_PER_SECOND_MIN),
                 max: Size::from_bytes(limits::HANDOFF_BYTES_PER_SECOND_MAX),
             };
-        /// Who goes first where requests and transfers want the same machine. `balanced`: the more requests this
-        /// node serves, the longer transfers rest. `requests`: transfers take a fortieth of the machine as soon as
-        /// somebody is served. `transfers`: they do not rest, and requests wait longer.
+        /// The priority of transfers relative to requests. `balanced`: the more requests this node serves,
+        /// the longer transfers pause. `requests`: transfers get a fortieth of the machine as soon as there
+        /// are requests. `transfers`: transfers never pause, and requests wait longer.
         priority: TransferPriority = TransferPriority::Balanced,
             Kind::Choice(&["balanced", "requests", "transfers"]);
     }
 }
 
 section! {
-    /// Anti-entropy: replicas compare what they have, without a read, and send each other what differs.
+    /// Anti-entropy: replicas compare their data in the background and exchange the differences.
     RepairSettings at "repair" {
-        /// Pairs of replicas that a first look did not find equal, and that this node compares closely at a time,
-        /// for each service. 0 turns anti-entropy off on this node: it keeps no trees, and other nodes cannot
-        /// compare with it. What differs is then mended by reads alone.
+        /// Maximum concurrent exchanges per service on this node. An exchange is the detailed comparison of
+        /// two replicas whose hash tree roots differ. 0 turns anti-entropy off on this node: it keeps no
+        /// trees, and other nodes cannot compare with it. Only read repair then fixes differences.
         exchanges: u32 = 2, Kind::Count { min: 0, max: limits::REPAIR_EXCHANGES_MAX as u64 };
-        /// How often each pair of replicas is compared while the node has time. Two that are equal cost some
+        /// How often each pair of replicas is compared, load permitting. Comparing equal replicas costs about
         /// thirty bytes; a shorter interval finds differences sooner.
         interval: Span = Span::from_secs(15), Kind::Span {
                 min: Span::from_millis(limits::REPAIR_INTERVAL_MS_MIN),
                 max: Span::from_millis(limits::REPAIR_INTERVAL_MS_MAX),
             };
-        /// Items that one comparison sends in a second when it finds differences. More of them make replicas
-        /// equal sooner, and requests slower meanwhile.
+        /// Maximum items per second that one exchange sends. A higher rate makes replicas converge sooner but
+        /// slows down requests meanwhile.
         items_per_second: u32 = 5000, Kind::Count { min: 1, max: limits::REPAIRS_EXCHANGE_MAX };
-        /// How old trees may become before they are built anew from what is stored, at times between half of it
-        /// and all. That finds what changed on a disk without anybody's writing it, and costs one scan.
+        /// Maximum age of a hash tree. It is rebuilt from the stored data after between half and all of this
+        /// time. That detects silent changes on disk and costs one scan.
         rebuild_interval: Span = Span::from_secs(7 * 86_400),
             Kind::Span { min: Span::from_secs(60), max: Span::from_secs(365 * 86_400) };
     }
 }
 
 section! {
-    /// The machinery between requests and storage. The defaults fit unless measurements say otherwise.
+    /// Queues and threads between requests and storage. Keep the defaults unless measurements suggest
+    /// otherwise.
     RuntimeSettings at "runtime" {
-        /// Commands that wait at one vnode before it refuses further ones as overload. There are up to
-        /// `cluster.ring_size` vnodes on a node, so a single hot key is refused long before
-        /// `http.requests_in_flight_max` stops everybody. At 50µs a command, the default is 50ms of work.
+        /// Maximum commands queued at one vnode; further ones are refused as overload. A node has up to
+        /// `cluster.ring_size` vnodes, so requests for a single hot key are refused long before
+        /// `http.requests_in_flight_max` affects all clients. At 50µs per command, the default is 50ms of
+        /// work.
         vnode_in_flight_max: usize = 1000, Kind::Count { min: 1, max: 1_000_000 };
-        /// Threads for long work that must not stop a vnode: folds over a partition, such as listings. Two
-        /// let a short one pass a long one; more compete with requests for the disk.
+        /// Threads for long jobs that must not block a vnode: folds over a partition, such as listings. With
+        /// two, a short job can overtake a long one; more compete with requests for the disk.
         pool_threads: usize = 2, Kind::Count { min: 1, max: 64 };
-        /// Long pieces of work that wait for one of `runtime.pool_threads`; further ones are refused as
-        /// overload. Each may take seconds, so a long queue is answered after its clients have gone.
+        /// Maximum jobs queued for `runtime.pool_threads`; further ones are refused as overload. Each may
+        /// take seconds, so with a long queue clients give up before their jobs finish.
         pool_queue_max: usize = 256, Kind::Count { min: 1, max: 65_536 };
     }
 }
@@ -275,9 +273,9 @@ section! {
     ChatSettings at "chat" {
         /// Whether the node runs the chat module. The same on all nodes of a cluster.
         enabled: bool = true, Kind::Flag;
-        /// The longest text of one message, in bytes of UTF-8; a longer one is answered 413. Must be smaller
-        /// than `http.body_bytes_max`, in which it arrives. The default is some pages of writing; what is
-        /// longer is better kept elsewhere and linked, since every reader of the conversation fetches it.
+        /// Maximum size of a message's text in bytes of UTF-8; a longer one gets 413. Must be smaller than
+        /// `http.body_bytes_max`. The default allows several pages. Store longer content elsewhere and link
+        /// to it, because every reader of the conversation fetches the text.
         text_bytes_max: Size = Size::from_bytes(16 * KIB),
             Kind::Size { min: Size::from_bytes(1), max: Size::from_bytes(MIB) };
     }
@@ -285,16 +283,15 @@ section! {
 }
 
 section! {
-    /// How long messages are kept. Both limits apply, whichever is reached first. The same on all nodes: a
-    /// node that keeps less drops what others still show.
+    /// How long messages are kept. Both limits apply, whichever is reached first. Use the same values on all
+    /// nodes, or one node drops messages that others still return.
     RetentionSettings at "chat.retention" {
-        /// Messages older than this are dropped, some time after. `forever` drops none for their age. The
-        /// clocks of the nodes differ and a node may be away for a while: below an hour, use it for tests
-        /// only.
+        /// Messages older than this are eventually dropped. `forever` disables the limit. Use values below an
+        /// hour only for tests, because clocks differ and nodes may be down for a while.
         age: RetentionAge = RetentionAge::Forever,
             Kind::Age { min: Span::from_secs(1), max: Span::from_secs(36_500 * 86_400) };
-        /// Each user keeps this many of their newest messages; 0 keeps all. It bounds what one busy user can
-        /// take of the disk.
+        /// Each user keeps this many of their newest messages; 0 keeps all. It bounds the disk space of one
+        /// busy user.
         count: u64 = 0, Kind::Count { min: 0, max: 1_000_000_000 };
     }
 }
@@ -304,40 +301,42 @@ section! {
     KvSettings at "kv" {
         /// Whether the node runs the object store. The same on all nodes of a cluster.
         enabled: bool = true, Kind::Flag;
-        /// The longest body of a write, and the most that the siblings of an object may have together, with what
-        /// describes them; what is larger is answered 413. Every read, write and repair moves the whole object and has
-        /// it in memory several times, on each node that takes part: see *Large objects* in docs/kv.md, and lower it
-        /// where memory is scarce. A body has `http.request_timeout`, and a second more for each 256 KiB that have
-        /// come. Riak's default.
+        /// Maximum size of a write's body, and of all siblings of an object together with their metadata;
+        /// larger writes get 413. Every read, write and repair moves the whole object and holds several
+        /// copies in memory on each node involved: see *Large objects* in docs/kv.md, and lower it if memory
+        /// is scarce. A body must arrive within `http.request_timeout` plus one second per 256 KiB received.
+        /// Riak's default.
         object_bytes_max: Size = Size::from_bytes(ringwork_kv::limits::OBJECT_BYTES_DEFAULT as u64),
             Kind::Size {
                 min: Size::from_bytes(4 * KIB),
                 max: Size::from_bytes(ringwork_kv::limits::OBJECT_BYTES_MAX as u64),
             };
-        /// Objects above which the log tells of each that is written. Riak's default.
+        /// Each write of an object larger than this is logged. Riak's default.
         object_bytes_warn: Size = Size::from_bytes(ringwork_kv::limits::OBJECT_BYTES_WARN_DEFAULT as u64),
             Kind::Size {
                 min: Size::from_bytes(KIB),
                 max: Size::from_bytes(ringwork_kv::limits::OBJECT_BYTES_MAX as u64),
             };
-        /// Siblings above which a write that adds one is refused: somebody writes without handing back the causal
-        /// context of what was read, and each read would carry all of it. Must be larger than `kv.siblings_warn`.
+        /// Maximum siblings of an object; a write that would add more is refused. Siblings pile up when a
+        /// client writes without the causal context from its read, and every read returns them all. Must be
+        /// larger than `kv.siblings_warn`.
         siblings_max: usize = ringwork_kv::limits::SIBLINGS_MAX_DEFAULT, Kind::Count { min: 2, max: 10_000 };
-        /// Siblings above which a write is told that there are many. Fewer than `kv.siblings_max`.
+        /// A write that leaves more siblings than this gets a warning. Must be smaller than
+        /// `kv.siblings_max`.
         siblings_warn: usize = ringwork_kv::limits::SIBLINGS_WARN_DEFAULT, Kind::Count { min: 1, max: 10_000 };
-        /// How long clients see that an object was deleted, and the causal context with it. `delayed`: for
-        /// `kv.delete_delay`. `immediate`: not at all. `keep`: for `kv.tombstone_keep`. In each of them what was
-        /// deleted stays deleted.
+        /// How long clients see the tombstone of a deleted object and its causal context. `delayed`: for
+        /// `kv.delete_delay`. `immediate`: not at all. `keep`: for `kv.tombstone_keep`. Deleted objects stay
+        /// deleted in every mode.
         delete_mode: DeleteMode = DeleteMode::Delayed, Kind::Choice(&["delayed", "immediate", "keep"]);
-        /// See `kv.delete_mode`. Long enough for a client to write again what it has just deleted.
+        /// See `kv.delete_mode`. Make it long enough for a client to rewrite an object that it has just
+        /// deleted.
         delete_delay: Span = Span::from_secs(3),
             Kind::Span { min: Span::from_millis(10), max: Span::from_secs(86_400) };
-        /// How long nodes remember that an object was deleted. A node that was away for longer and comes back with its
-        /// data brings deleted objects back: rebuild it instead. Each deleted object costs some hundred bytes for as
-        /// long.
+        /// How long nodes keep tombstones. A node that returns with its data after a longer absence brings
+        /// deleted objects back, so rebuild it instead. Each tombstone takes a few hundred bytes.
         tombstone_keep: Span = Span::from_secs(10 * 86_400),
             Kind::Span { min: Span::from_secs(60), max: Span::from_secs(3650 * 86_400) };
-        /// How often each vnode looks for what was deleted longer than `kv.tombstone_keep` ago.
+        /// How often each vnode looks for tombstones older than `kv.tombstone_keep`.
         sweep_interval: Span = Span::from_secs(60),
             Kind::Span { min: Span::from_secs(1), max: Span::from_secs(86_400) };
     }
@@ -347,38 +346,39 @@ section! {
     /// Full-text search.
     SearchSettings at "search" {
         /// Whether the node runs the search module. The same on all nodes of a cluster. Without an index it
-        /// takes next to nothing.
+        /// uses almost no resources.
         enabled: bool = true, Kind::Flag;
     }
 }
 
 section! {
-    /// What the node tells about itself while it runs.
+    /// The level, format and destination of the node's log.
     LogSettings at "log" {
-        /// What is logged: `error`, `warn`, `info`, `debug` or `trace`, or such words for parts of the
-        /// program: `info,ringwork_runtime=debug`. `debug` writes lines for single requests and costs speed;
-        /// keep `info` unless looking for something.
+        /// The log level: `error`, `warn`, `info`, `debug` or `trace`, optionally per module, as in
+        /// `info,ringwork_runtime=debug`. `debug` logs individual requests and slows the node; keep `info`
+        /// unless you are troubleshooting.
         level: String = "info,actix_server=warn".to_owned(), Kind::LogFilter;
         /// `pretty` for people, `json` with one object a line for machines, `auto` for `pretty` on a terminal
         /// and `json` elsewhere.
         format: LogFormat = LogFormat::Auto, Kind::Choice(&["auto", "pretty", "json"]);
-        /// The file to write the log to, made if it does not exist; a relative path starts at the directory the
-        /// node is started in. Empty for standard error. Each node needs its own. A file that was moved or removed
-        /// is begun anew with the next line, or at once after SIGHUP.
+        /// The log file, created if missing; a relative path starts at the working directory. Empty for
+        /// standard error. Each node needs its own. A moved or removed file is recreated for the next line,
+        /// or immediately after SIGHUP.
         file: PathBuf = PathBuf::new(), Kind::OptionalPath;
-        /// How long `log.file` may get. Then it is renamed to `FILE.1`, what was called so to `FILE.2` and so on,
-        /// and a new one is begun.
+        /// The size at which `log.file` is rotated: it is renamed to `FILE.1`, the previous `FILE.1` to
+        /// `FILE.2` and so on, and a new file is created.
         file_bytes_max: Size = Size::from_bytes(64 * MIB),
             Kind::Size { min: Size::from_bytes(64 * KIB), max: Size::from_bytes(TIB) };
-        /// How many of the renamed files are kept, so that the log takes `log.file_bytes_max` once more often than
-        /// this. 0 renames none and lets `log.file` grow: for logrotate and the like.
+        /// The number of rotated files to keep. The log takes up to this number plus one times
+        /// `log.file_bytes_max`. 0 disables rotation and lets `log.file` grow, for use with tools such as
+        /// logrotate.
         old_files_max: u32 = 5, Kind::Count { min: 0, max: 1000 };
     }
 }
 
 impl HttpSettings {
-    /// The number of worker threads on a machine with so many cores: what was set, or one less than the
-    /// cores.
+    /// The number of worker threads on a machine with `cores` cores: the configured value, or else `cores -
+    /// 1` but at least one.
     pub fn workers_on(&self, cores: usize) -> usize {
         if self.workers == 0 { cores.saturating_sub(1).max(1) } else { self.workers }
     }
@@ -403,7 +403,7 @@ impl NodeSettings {
 }
 
 impl ClusterSettings {
-    /// What other nodes are told to reach this one at, when it listens at `bound`.
+    /// The address advertised to other nodes when this node listens at `bound`.
     pub fn advertised(&self, bound: SocketAddr) -> String {
         if self.advertise.is_empty() { bound.to_string() } else { self.advertise.clone() }
     }
