@@ -171,7 +171,7 @@ pub(crate) struct KnownHead {
     /// while point look-ups of missing keys are answered by filters. So the end is looked up only at the second write
     /// to a log.
     pub(crate) tail: Option<Option<MessageId>>,
-    /// The last turn that wrote any of it. Who is told of it waits until that is committed.
+    /// The last turn that wrote any of it. A reply that depends on it waits until that turn is committed.
     pub(crate) written: Sequence,
 }
 
@@ -444,7 +444,7 @@ impl Vnode for Chat {
 
     fn needs_full_read(command: &ChatCommand, replies: &[ChatReply]) -> Vec<usize> {
         match command {
-            ChatCommand::Page(_) => digest::unseen(replies),
+            ChatCommand::Page(_) => digest::needs_full_read(replies),
             _ => Vec::new(),
         }
     }

@@ -70,7 +70,7 @@ impl PageDigest {
 
 /// The indexes of replies whose digest matches none of the returned pages: one for each distinct digest, and at least
 /// one if no page was returned.
-pub(crate) fn unseen(replies: &[ChatReply]) -> Vec<usize> {
+pub(crate) fn needs_full_read(replies: &[ChatReply]) -> Vec<usize> {
     let mut seen: Vec<PageDigest> = Vec::new();
     let mut digests: Vec<(usize, PageDigest)> = Vec::new();
     for (place, reply) in replies.iter().enumerate() {
@@ -80,14 +80,14 @@ pub(crate) fn unseen(replies: &[ChatReply]) -> Vec<usize> {
             _ => {}
         }
     }
-    let mut unseen = Vec::new();
+    let mut to_read = Vec::new();
     for (place, digest) in digests {
         if !seen.iter().any(|other| other.same(digest)) {
             seen.push(digest);
-            unseen.push(place);
+            to_read.push(place);
         }
     }
-    unseen
+    to_read
 }
 
 /// The page of each replica, with the index of its reply. For a digest, this is the returned page that it matches.
@@ -98,7 +98,7 @@ pub(crate) fn pages(replies: &[ChatReply]) -> Vec<(usize, &PageReply)> {
             _ => None,
         })
         .collect();
-    // If there is only one page, all digests match it, because `unseen` has checked that.
+    // If there is only one page, all digests match it, because `needs_full_read` has checked that.
     let sums: Vec<PageDigest> = match wholes.as_slice() {
         [] | [_] => Vec::new(),
         several => several.iter().map(|(_, page)| PageDigest::of_page(page)).collect(),

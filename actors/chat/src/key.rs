@@ -77,10 +77,10 @@ impl IdempotencyKey {
         if let Some(at) = control_at(text) {
             return Err(KeyError::ControlCharacter { at });
         }
-        let told = text.strip_prefix(ID_PREFIX).and_then(|id| id.parse::<MessageId>().ok());
+        let parsed = text.strip_prefix(ID_PREFIX).and_then(|id| id.parse::<MessageId>().ok());
         // With an id from a client, this is an ordinary text. Such ids are keys in their own form, with the limit of
         // five minutes.
-        if let Some(id) = told.filter(|id| !id.is_client_minted()) {
+        if let Some(id) = parsed.filter(|id| !id.is_client_minted()) {
             let off_ms = id.time_ms().saturating_sub(now_ms);
             if off_ms > CLOCK_AHEAD_MS_MAX {
                 return Err(KeyError::TooFarOff { off_ms, ahead: true });

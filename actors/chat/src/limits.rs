@@ -34,7 +34,7 @@ pub(crate) const RECENT_PIECE_BYTES_MAX: usize = 32 * 1024;
 pub(crate) const REMOVED_ROWS_MAX: usize = 1000;
 /// Rows that one run of the retention scan reads, which takes about 20 ms on a worker thread.
 pub(crate) const SCAN_ROWS_MAX: u64 = 20_000;
-/// Delete marks that one run of the retention scan returns. They are touched in one turn.
+/// Delete marks that one run of the retention scan returns. They are replicated in one turn.
 pub(crate) const SCAN_MARKS_MAX: usize = 1000;
 
 const _: () = {

@@ -1,5 +1,5 @@
 //! Merges items into the store. This module decides which rows are written, what a delete mark hides, and what the
-//! sender is told.
+//! sender gets as a reply.
 //!
 //! An item is only joined with items of the same type. A delete mark is applied when items are read: a message at or
 //! below it is not returned, and a keyed message at or below it has no content. This holds for all reads and folds from

@@ -88,12 +88,12 @@ mod tests {
         let shared = vec![SharedItem::from(item.clone())];
         let encoded = encode(&vec![item.clone()]).unwrap();
         assert_eq!(encode(&shared).unwrap(), encoded);
-        let told: Vec<SharedItem> = decode(&encoded).unwrap();
-        assert_eq!(told, shared);
+        let decoded: Vec<SharedItem> = decode(&encoded).unwrap();
+        assert_eq!(decoded, shared);
         let sum = PageDigest::sum_of(&item);
-        assert_eq!((told[0].sum(), shared[0].clone().sum()), (sum, sum));
+        assert_eq!((decoded[0].sum(), shared[0].clone().sum()), (sum, sum));
         let other = ChatItem::Mark { user: "u".into(), through: MessageId([7; 20]) };
-        assert!(told[0] != other);
-        assert_ne!(told[0], SharedItem::from(other));
+        assert!(decoded[0] != other);
+        assert_ne!(decoded[0], SharedItem::from(other));
     }
 }

@@ -40,7 +40,7 @@ pub enum DeleteMode {
 pub struct KvConfig {
     /// The maximum size of an object with all of its siblings; at most [`OBJECT_BYTES_MAX`].
     pub object_bytes_max: usize,
-    /// A write that leaves more siblings than this is told that there are many.
+    /// A write that leaves more siblings than this gets a warning.
     pub siblings_warn: usize,
     /// A write that adds a sibling beyond this number is refused.
     pub siblings_max: usize,
@@ -350,7 +350,7 @@ fn joined(replies: &[KvReply]) -> Option<Resolution<Kv>> {
 
 /// The indexes of replies with only a clock that show more than the full replies: a single one if it includes all
 /// others, otherwise each one that adds something.
-fn clocks_unseen(replies: &[KvReply]) -> Vec<usize> {
+fn clocks_needing_full_read(replies: &[KvReply]) -> Vec<usize> {
     let wholes = joined_wholes(replies);
     let mut seen = wholes.as_ref().and_then(|all| Some(all.as_ref()?.object.outline())).unwrap_or_default();
     let clocks: Vec<(usize, &Outline)> = (replies.iter().enumerate())
@@ -365,18 +365,18 @@ fn clocks_unseen(replies: &[KvReply]) -> Vec<usize> {
     {
         return vec![*place];
     }
-    let mut unseen = Vec::new();
+    let mut to_read = Vec::new();
     for (place, clock) in clocks {
         if !seen.includes(clock) {
             seen.join(clock);
-            unseen.push(place);
+            to_read.push(place);
         }
     }
     // No replica has the object, but none was asked for the full reply. Any of them can give it.
-    if unseen.is_empty() && wholes.is_none() {
-        unseen.extend(replies.iter().position(|reply| matches!(reply, KvReply::Outline(_))));
+    if to_read.is_empty() && wholes.is_none() {
+        to_read.extend(replies.iter().position(|reply| matches!(reply, KvReply::Outline(_))));
     }
-    unseen
+    to_read
 }
 
 impl Vnode for Kv {
@@ -541,7 +541,7 @@ impl Vnode for Kv {
 
     fn needs_full_read(command: &KvCommand, replies: &[KvReply]) -> Vec<usize> {
         match command {
-            KvCommand::Get(_) => clocks_unseen(replies),
+            KvCommand::Get(_) => clocks_needing_full_read(replies),
             _ => Vec::new(),
         }
     }

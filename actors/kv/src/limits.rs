@@ -27,7 +27,7 @@ pub const ENTRIES_MAX: usize = 1000;
 pub const DESCRIPTION_BYTES_MAX: usize = 256 * 1024;
 /// Length of the name of an index or a metadata entry, or of the tag of a link.
 pub const ENTRY_NAME_BYTES_MAX: usize = 256;
-/// A write that leaves more siblings than this is told that there are many, as in Riak.
+/// A write that leaves more siblings than this gets a warning, as in Riak.
 pub const SIBLINGS_WARN_DEFAULT: usize = 25;
 /// A write that adds a sibling beyond this number is refused, as in Riak.
 pub const SIBLINGS_MAX_DEFAULT: usize = 100;

@@ -190,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn where_not_found_does_not_count_more_are_asked_before_it_is_told() {
+    fn where_not_found_does_not_count_more_replicas_are_asked_before_it_is_returned() {
         let again = |notfound_ok, basic, r| {
             let quorums = Quorums {
                 notfound_ok: Some(notfound_ok),

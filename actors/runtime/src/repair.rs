@@ -52,7 +52,7 @@ const NEXT_AFTER: Duration = Duration::from_millis(40);
 const ANSWER_WITHIN: Duration = Duration::from_secs(14);
 /// Time limit for a whole exchange: several times what the largest one needs.
 const EXCHANGE_WITHIN: Duration = Duration::from_secs(600);
-/// Trees that were just built and are in doubt again are only rebuilt after this time.
+/// Trees that were just built and are invalid again are only rebuilt after this time.
 const BUILD_PAUSE: Duration = Duration::from_secs(30);
 /// Pause after a vnode could not be started, or its items could not be read.
 const FAILED_BUILD_PAUSE: Duration = Duration::from_secs(5);
@@ -273,7 +273,7 @@ impl<V: Vnode> AntiEntropy<V> {
                 "hash trees differ although the items are equal; rebuilding them"
             );
             for partition in [Some(pair.mine), (partner == node.id).then_some(pair.theirs)] {
-                partition.into_iter().for_each(|partition| self.tell(partition, TreeTask::Doubt));
+                partition.into_iter().for_each(|partition| self.tell(partition, TreeTask::Invalidate));
             }
         }
     }
@@ -286,7 +286,7 @@ impl<V: Vnode> AntiEntropy<V> {
         });
     }
 
-    /// Builds the next trees that are missing, in doubt or too old.
+    /// Builds the next trees that are missing, invalid or too old.
     fn build_next(&mut self, held: &BTreeSet<Partition>, ctx: &mut Context<Self>) {
         let now_ms = self.now_ms();
         self.builds.retain(|partition, _| held.contains(partition));
@@ -336,7 +336,7 @@ impl<V: Vnode> AntiEntropy<V> {
                     // If the vnode could not be started, nothing was built, and trees that it finds at its next start
                     // are correct.
                     if standing.is_some() {
-                        actor.tell(partition, TreeTask::Doubt);
+                        actor.tell(partition, TreeTask::Invalidate);
                     }
                 }
             }
@@ -350,7 +350,7 @@ impl<V: Vnode> AntiEntropy<V> {
         let counted = self.counted.take().filter(|(at, of, _)| *at == changes && Arc::ptr_eq(of, held));
         let counts = counted.map_or_else(|| self.service.trees.count(held), |(_, _, counts)| counts);
         self.counted = Some((changes, held.clone(), counts));
-        let [not_running, in_doubt, building, ready] = counts;
+        let [not_running, invalid, building, ready] = counts;
         self.service.node.repair.show(
             V::SERVICE,
             RepairLine {
@@ -360,7 +360,7 @@ impl<V: Vnode> AntiEntropy<V> {
                 oldest_ms: self.schedule.oldest_ms(self.now_ms()),
                 trees_ready: ready,
                 trees_building: building,
-                trees_in_doubt: in_doubt + not_running,
+                trees_in_doubt: invalid + not_running,
                 ..RepairLine::default()
             },
         );
@@ -419,13 +419,13 @@ async fn build<V: Vnode>(
         };
     }
     let (done, begun) = oneshot::channel();
-    let told = |task| {
+    let post_task = |task| {
         service.routes.find(partition, |postbox| match postbox {
             Some(postbox) => postbox.post_control(task),
             None => drop(task),
         });
     };
-    told(TreeTask::Build(done));
+    post_task(TreeTask::Build(done));
     let (building, snapshot, groups) = begun.await.map_err(|_| "the vnode has ended".to_owned())?;
     let mut summing = Summing::new(snapshot, KeyRange::all(), groups);
     loop {
@@ -448,7 +448,7 @@ async fn build<V: Vnode>(
             break;
         }
     }
-    told(TreeTask::Built(building, Some(summing.finish())));
+    post_task(TreeTask::Built(building, Some(summing.finish())));
     Ok(true)
 }
 

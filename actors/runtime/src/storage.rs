@@ -442,20 +442,20 @@ mod tests {
         let (storage, slot) = start(Panics(MemoryStore::new()), Durability::Os, Clock::system());
         // Receives whether the write was committed. If the callback is dropped, the channel is closed.
         let submit = || {
-            let (told, hears) = std::sync::mpsc::channel();
+            let (sender, receiver) = std::sync::mpsc::channel();
             let write = Write { tree: slot, key: Bytes::from_static(b"k"), value: Some(Bytes::new()) };
             storage.submit(vec![write], false, move |result| {
-                let _ = told.send(result.is_ok());
+                let _ = sender.send(result.is_ok());
             });
-            hears
+            receiver
         };
         let waiting: Vec<_> = (0..50).map(|_| submit()).collect();
         let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
         let failure = runtime.block_on(storage.failure());
         assert!(failure.to_string().contains("panic"), "{failure}");
-        let nobody = |hears: std::sync::mpsc::Receiver<bool>| {
+        let nobody = |receiver: std::sync::mpsc::Receiver<bool>| {
             // Long enough to be sure that no answer will come.
-            let heard = hears.recv_timeout(Duration::from_secs(20));
+            let heard = receiver.recv_timeout(Duration::from_secs(20));
             matches!(heard, Ok(false) | Err(std::sync::mpsc::RecvTimeoutError::Disconnected))
         };
         assert!(waiting.into_iter().all(nobody), "who waited is told or dropped");
@@ -470,17 +470,17 @@ mod tests {
             let spawner = Spawner::start(Placement::Adopted(1), 1, 1).unwrap();
             spawner.adopt_current_thread();
             let submit = || {
-                let (told, hears) = oneshot::channel();
+                let (sender, receiver) = oneshot::channel();
                 let write = Write { tree: slot, key: Bytes::from_static(b"k"), value: Some(Bytes::new()) };
                 storage.submit(vec![write], false, move |result| {
-                    let _ = told.send(result.is_ok());
+                    let _ = sender.send(result.is_ok());
                 });
-                hears
+                receiver
             };
             let waiting: Vec<_> = (0..5).map(|_| submit()).collect();
-            for hears in waiting {
+            for receiver in waiting {
                 // Long enough to be sure that no answer will come.
-                let heard = tokio::time::timeout(Duration::from_secs(20), hears).await;
+                let heard = tokio::time::timeout(Duration::from_secs(20), receiver).await;
                 assert_ne!(heard.expect("who waited is told or dropped"), Ok(true));
             }
             let failure = tokio::time::timeout(Duration::from_secs(20), storage.failure()).await;
@@ -494,21 +494,21 @@ mod tests {
     #[test]
     fn what_a_thread_was_going_to_commit_when_it_ended_is_committed_by_the_storage_thread() {
         let (storage, slot) = start(MemoryStore::new(), Durability::Os, Clock::system());
-        let (told, hears) = std::sync::mpsc::channel();
+        let (sender, receiver) = std::sync::mpsc::channel();
         let system = actix_rt::System::new();
         system.block_on(async {
             let spawner = Spawner::start(Placement::Adopted(1), 1, 1).unwrap();
             spawner.adopt_current_thread();
             let write = Write { tree: slot, key: Bytes::from_static(b"k"), value: Some(Bytes::new()) };
             storage.submit(vec![write], false, move |_| {
-                let _ = told.send(std::thread::current().id());
+                let _ = sender.send(std::thread::current().id());
             });
             spawner.stop();
         });
         assert_eq!(GOING_TO_COMMIT.get(), Arc::as_ptr(&storage.0) as usize, "it has not come to it");
         drop(system);
         assert_eq!(GOING_TO_COMMIT.get(), 0);
-        let by = hears.recv_timeout(Duration::from_secs(20)).unwrap();
+        let by = receiver.recv_timeout(Duration::from_secs(20)).unwrap();
         assert_ne!(by, std::thread::current().id());
     }
 
@@ -547,16 +547,16 @@ mod tests {
 
     /// The thread on which a write of this size was committed.
     async fn committed_on(storage: &Storage, slot: TreeSlot, bytes: usize, sync: bool) -> ThreadId {
-        let (told, hears) = oneshot::channel();
+        let (sender, receiver) = oneshot::channel();
         let value = Some(Bytes::from(vec![7; bytes]));
         storage.submit(
             vec![Write { tree: slot, key: Bytes::from_static(b"k"), value }],
             sync,
             move |result| {
-                let _ = told.send(result.map(|_| std::thread::current().id()));
+                let _ = sender.send(result.map(|_| std::thread::current().id()));
             },
         );
-        hears.await.unwrap().unwrap()
+        receiver.await.unwrap().unwrap()
     }
 
     #[test]

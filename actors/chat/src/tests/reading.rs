@@ -44,7 +44,7 @@ fn any_change(draw: &mut Draw) -> ChatItem {
 
 #[test]
 fn a_page_from_memory_is_the_page_of_the_store() {
-    let mut told_from_memory = 0;
+    let mut served_from_memory = 0;
     for seed in 0..400 {
         let mut draw = Draw::from_seed(seed);
         let mut harness = Harness::new();
@@ -55,16 +55,16 @@ fn a_page_from_memory_is_the_page_of_the_store() {
             }
             let query = any_query(&mut draw);
             let bounds = PageBounds::default();
-            told_from_memory += usize::from(harness.vnode.recent.page(&query, bounds).is_some());
+            served_from_memory += usize::from(harness.vnode.recent.page(&query, bounds).is_some());
             let store = read_page(&harness.keyspace.snapshot(), &query, bounds).unwrap();
             assert_eq!(page(&mut harness, &query), store, "seed {seed}, step {step}: {query:?}");
         }
     }
-    assert!(told_from_memory > 2000, "{told_from_memory}");
+    assert!(served_from_memory > 2000, "{served_from_memory}");
 }
 
 #[test]
-fn what_was_read_is_told_from_memory_with_what_has_come_since() {
+fn a_page_that_was_read_is_served_from_memory_with_later_messages() {
     let mut harness = Harness::new();
     for ms in 1..=30 {
         harness.merge(message("a", id_at(ms), "x"));
@@ -74,12 +74,12 @@ fn what_was_read_is_told_from_memory_with_what_has_come_since() {
     };
     let (first, last) = (of("a"), PageQuery { backward: true, ..of("a") });
     assert_eq!(memory(&harness, &first), None);
-    let told = page(&mut harness, &first);
-    assert_eq!((told.items.len(), told.more), (20, true));
-    assert_eq!(memory(&harness, &first), Some(told));
+    let returned = page(&mut harness, &first);
+    assert_eq!((returned.items.len(), returned.more), (20, true));
+    assert_eq!(memory(&harness, &first), Some(returned));
     assert_eq!(memory(&harness, &last), None, "the end was not read");
-    let told = page(&mut harness, &last);
-    assert_eq!(memory(&harness, &last), Some(told));
+    let returned = page(&mut harness, &last);
+    assert_eq!(memory(&harness, &last), Some(returned));
     harness.merge(message("a", id_at(31), "new"));
     assert_eq!(memory(&harness, &last).unwrap().items.last().unwrap(), &message("a", id_at(31), "new"));
     // A message outside of the cached range changes nothing in the cache.
@@ -98,8 +98,8 @@ fn an_answer_from_memory_waits_for_the_commit_of_what_it_shows() {
     harness.vnode.merge(message("a", id_at(2), "y")).unwrap();
     let under_way = harness.keyspace.seal();
     assert!(under_way.sequence > Sequence(0));
-    let told = harness.vnode.recent.page(&of("a"), PageBounds::default());
-    assert_eq!(told.unwrap().0.items.len(), 2, "it is told from memory");
+    let returned = harness.vnode.recent.page(&of("a"), PageBounds::default());
+    assert_eq!(returned.unwrap().0.items.len(), 2, "it is told from memory");
     let place = harness.place();
     let harness = &mut *harness;
     let mut turn = ringwork_core::module::vnode::Turn::new(&mut harness.host, place);
@@ -147,8 +147,8 @@ fn what_is_kept_is_bounded() {
             page(&mut harness, &of(&user));
             assert!(harness.vnode.recent.bytes() <= RECENT_BYTES_MAX);
         }
-        let told = page(&mut harness, &of(&user));
-        assert_eq!((told.items.len(), told.more), (20, true), "what is too large to be kept is read");
+        let returned = page(&mut harness, &of(&user));
+        assert_eq!((returned.items.len(), returned.more), (20, true), "what is too large to be kept is read");
     }
     let few = "user-with-few";
     harness.merge(message(few, id_at(1), "x"));
@@ -181,22 +181,22 @@ fn sums_of_pages_lead_to_what_the_pages_would() {
             let mut replies: Vec<ChatReply> =
                 (0..3).map(|place| ask(place, if place == first { &command } else { &digest })).collect();
             for round in 0.. {
-                let unseen = Chat::needs_full_read(&command, &replies);
-                alike += usize::from(round == 0 && unseen.is_empty());
-                if unseen.is_empty() {
+                let to_read = Chat::needs_full_read(&command, &replies);
+                alike += usize::from(round == 0 && to_read.is_empty());
+                if to_read.is_empty() {
                     break;
                 }
                 assert!(round < 3);
-                for place in unseen {
+                for place in to_read {
                     assert!(matches!(replies[place], ChatReply::Digest(_)));
                     replies[place] = ask(place, &command);
                     asked_whole += 1;
                 }
             }
-            let (told, expected) = (Chat::resolve(&command, &replies), Chat::resolve(&command, &pages));
-            let (told, expected) = (told.unwrap(), expected.unwrap());
-            assert_eq!(told.reply, expected.reply, "seed {seed}: {query:?}");
-            assert_eq!(told.repairs, expected.repairs, "seed {seed}: {query:?}");
+            let (actual, expected) = (Chat::resolve(&command, &replies), Chat::resolve(&command, &pages));
+            let (actual, expected) = (actual.unwrap(), expected.unwrap());
+            assert_eq!(actual.reply, expected.reply, "seed {seed}: {query:?}");
+            assert_eq!(actual.repairs, expected.repairs, "seed {seed}: {query:?}");
         }
     }
     assert!(alike > 200 && asked_whole > 200, "{alike} {asked_whole}");
@@ -207,13 +207,13 @@ fn a_sum_tells_any_difference_of_two_pages() {
     let mut harness = Harness::new();
     harness.merge(message("a", id_at(1), "x"));
     harness.merge(keyed("a", "k", id_at(2), Some("y")));
-    let told = page(&mut harness, &of("a"));
-    let sum = PageDigest::of_page(&told);
-    assert!(sum.same(PageDigest::of_page(&told)));
+    let returned = page(&mut harness, &of("a"));
+    let sum = PageDigest::of_page(&returned);
+    assert!(sum.same(PageDigest::of_page(&returned)));
     let differ = |change: &dyn Fn(&mut PageReply)| {
-        let mut other = told.clone();
+        let mut other = returned.clone();
         change(&mut other);
-        assert_ne!(other, told);
+        assert_ne!(other, returned);
         assert!(!sum.same(PageDigest::of_page(&other)), "{other:?}");
     };
     differ(&|page| page.mark = Some(id_at(0)));

@@ -108,7 +108,7 @@ fn deleting_through_an_id_leaves_what_is_later_and_takes_what_comes_late() {
 }
 
 #[test]
-fn the_same_id_with_another_text_is_told_and_ends_alike_everywhere() {
+fn the_same_id_with_another_text_is_reported_and_replicas_converge() {
     let id = id_at(5);
     let (mut one, mut two) = (Harness::new(), Harness::new());
     assert_eq!(one.merge(message(USER, id, "a")), Merged::Changed);
@@ -446,7 +446,7 @@ fn two_replicas_that_are_asked_for_one_send_give_it_one_id() {
 
 /// A turn that writes nothing, because what it was asked for is there already, is answered when that is committed.
 #[test]
-fn what_is_known_from_a_turn_that_is_not_committed_is_told_after_its_commit() {
+fn a_reply_that_depends_on_an_uncommitted_turn_waits_for_its_commit() {
     let mut harness = Harness::new();
     harness.merge(message(USER, id_at(2), "hello"));
     assert_eq!(harness.vnode.merge(mark(USER, id_at(3))).unwrap(), Merged::Changed);

@@ -20,7 +20,7 @@ fn left(harness: &Harness, user: &str) -> usize {
 }
 
 #[test]
-fn messages_expire_by_age_and_the_replicas_are_told() {
+fn messages_expire_by_age_and_the_expiry_is_replicated() {
     let user = first_user(true);
     let mut harness = Harness::with(config(Some(10_000), None), 1);
     harness.start();

@@ -8,7 +8,7 @@ use ringwork_core::module::testing::Draw;
 use std::time::Duration;
 
 #[test]
-fn a_mark_over_more_rows_than_a_turn_removes_is_told_whole() {
+fn a_mark_over_more_rows_than_a_turn_removes_is_reported_in_full() {
     let (mut swept, mut unswept) = (Harness::new(), Harness::with(ChatConfig::default(), 2));
     swept.start();
     let rows = REMOVED_ROWS_MAX as u64 + 50;
@@ -40,7 +40,7 @@ fn a_mark_over_more_rows_than_a_turn_removes_is_told_whole() {
 }
 
 #[test]
-fn every_course_of_merges_and_commands_tells_what_it_changes() {
+fn every_sequence_of_merges_and_commands_reports_its_changes() {
     let config = ChatConfig {
         retention_age: Some(Duration::from_millis(400_000)),
         retention_count: Some(6),

@@ -243,7 +243,7 @@ mod tests {
         }
 
         #[test]
-        fn increment_strictly_dominates_and_returns_an_unseen_dot(x in clocks(), actor in 0..4u64) {
+        fn increment_strictly_dominates_and_returns_a_new_dot(x in clocks(), actor in 0..4u64) {
             let mut next = x.clone();
             let dot = next.increment(ActorId(actor), 7);
             prop_assert_eq!(dot.counter, x.counter(ActorId(actor)) + 1);

@@ -160,13 +160,13 @@ impl Completeness {
         let said = self.waited_for(state).map(|node| self.answered.get(&node).copied().unwrap_or(0)).min();
         // No other member is waited for, so no other node can have data that this one lacks.
         let said = said.unwrap_or(u64::MAX);
-        let strayed: BTreeSet<Partition> =
+        let hinted_elsewhere: BTreeSet<Partition> =
             state.hinted().filter(|(node, _)| *node != self.me).map(|(_, partition)| partition).collect();
         self.held
             .iter()
             .filter(|partition| {
                 let need = self.needs.get(partition).copied().unwrap_or(self.base);
-                need > said || strayed.contains(partition)
+                need > said || hinted_elsewhere.contains(partition)
             })
             .copied()
             .collect()
@@ -237,7 +237,7 @@ mod tests {
     }
 
     #[test]
-    fn everything_is_in_doubt_until_every_member_has_spoken() {
+    fn all_replicas_are_incomplete_until_every_member_has_answered() {
         let state = state();
         let mut ours = Completeness::new(id(1), &state);
         assert_eq!(ours.incomplete(&state).len(), 8);
@@ -250,7 +250,7 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_from_before_the_doubt_does_not_count() {
+    fn an_answer_from_an_earlier_epoch_does_not_count() {
         let state = state();
         let mut ours = Completeness::new(id(1), &state);
         let old = ours.round();
@@ -331,7 +331,7 @@ mod tests {
     }
 
     #[test]
-    fn what_comes_here_is_in_doubt_unless_it_was_complete_where_it_was() {
+    fn a_received_partition_is_incomplete_unless_it_was_complete_at_its_former_holder() {
         let mut state = state();
         let mut theirs = Completeness::new(id(2), &state);
         for n in [1, 3] {

@@ -121,8 +121,8 @@ pub struct FailureDetector {
     /// most, because these members have only a short time to answer.
     awaited: Awaited,
     awaited_ms: u64,
-    /// For each suspect the member that said so, until the suspect objects.
-    told_by: BTreeMap<NodeId, NodeId>,
+    /// For each suspect the member that reported it, until the suspect objects.
+    suspected_by: BTreeMap<NodeId, NodeId>,
     left: bool,
     irregularities: u64,
 }
@@ -174,7 +174,7 @@ impl FailureDetector {
             probed: None,
             awaited: Awaited::default(),
             awaited_ms: 0,
-            told_by: BTreeMap::new(),
+            suspected_by: BTreeMap::new(),
             left: false,
             irregularities: 0,
         }
@@ -218,7 +218,7 @@ impl FailureDetector {
         }
         let gone = std::mem::replace(&mut self.members, named);
         self.awaited.retain(|node| self.members.contains_key(&node));
-        self.told_by.retain(|node, _| self.members.contains_key(node));
+        self.suspected_by.retain(|node, _| self.members.contains_key(node));
         self.lacking = self.members.values().filter(|known| known.availability == Availability::Down).count();
         let mut outbox = Outbox::default();
         let mut effects = self.forget(&gone, &mut outbox);
@@ -288,9 +288,9 @@ impl FailureDetector {
         if overtaken_by > me.generation {
             self.renew_above(overtaken_by, &mut outbox);
         }
-        let mut touched = vec![from];
-        touched.extend(datagram.members.iter().map(|member| member.id().node));
-        touched.sort_unstable();
+        let mut affected = vec![from];
+        affected.extend(datagram.members.iter().map(|member| member.id().node));
+        affected.sort_unstable();
         let feed_members_max = match datagram.header.message {
             Message::Announce => (datagram.remark as usize).max(FEED_MEMBERS_MIN),
             _ => FEED_MEMBERS_MIN,
@@ -307,7 +307,7 @@ impl FailureDetector {
             // The sender does not know this generation yet, and would find this node silent and then down.
             self.announce(vec![from], &mut outbox);
         }
-        let mut effects = self.absorb_with(outbox, &touched, feed_members_max);
+        let mut effects = self.absorb_with(outbox, &affected, feed_members_max);
         self.pass_on(from, &mut effects);
         Ok(effects)
     }
@@ -401,8 +401,8 @@ impl FailureDetector {
         let mut outbox = Outbox::default();
         let suspect = Member::new(id, incarnation, State::Suspect);
         let applied = self.foca.apply_many(std::iter::once(suspect), true, &mut outbox);
-        let told = self.foca.gossip(&mut outbox);
-        self.irregularities += u64::from(applied.is_err()) + u64::from(told.is_err());
+        let gossiped = self.foca.gossip(&mut outbox);
+        self.irregularities += u64::from(applied.is_err()) + u64::from(gossiped.is_err());
         let timer = Timer::ChangeSuspectToDown { member_id: id, incarnation, token: self.epoch };
         outbox.timers.push((timer, self.config.suspicion_ms));
         self.absorb(outbox, &[node])
@@ -415,8 +415,8 @@ impl FailureDetector {
         let mut outbox = Outbox::default();
         let down = Member::new(*suspect.id(), suspect.incarnation(), State::Down);
         let applied = self.foca.apply_many(std::iter::once(down), true, &mut outbox);
-        let told = self.foca.gossip(&mut outbox);
-        self.irregularities += u64::from(applied.is_err()) + u64::from(told.is_err());
+        let gossiped = self.foca.gossip(&mut outbox);
+        self.irregularities += u64::from(applied.is_err()) + u64::from(gossiped.is_err());
         self.absorb(outbox, &[node])
     }
 
@@ -462,7 +462,7 @@ impl FailureDetector {
                 return Vec::new();
             }
         }
-        let touched = match &timer {
+        let affected = match &timer {
             Timer::ProbeRandomMember(_) => self.probed,
             Timer::ChangeSuspectToDown { member_id, .. } => Some(member_id.node),
             _ => None,
@@ -471,7 +471,7 @@ impl FailureDetector {
         if self.foca.handle_timer(timer, &mut outbox).is_err() {
             self.irregularities += 1;
         }
-        self.absorb(outbox, touched.as_slice())
+        self.absorb(outbox, affected.as_slice())
     }
 
     /// When the next tick is due in the caller's time. At least every half of `clock_step_ms_max`, so that the
@@ -508,15 +508,15 @@ impl FailureDetector {
         }
     }
 
-    /// Converts foca's requests to effects. Only the members in `touched` can have changed.
-    fn absorb(&mut self, outbox: Outbox, touched: &[NodeId]) -> Vec<DetectorEffect> {
-        self.absorb_with(outbox, touched, FEED_MEMBERS_MIN)
+    /// Converts foca's requests to effects. Only the members in `affected` can have changed.
+    fn absorb(&mut self, outbox: Outbox, affected: &[NodeId]) -> Vec<DetectorEffect> {
+        self.absorb_with(outbox, affected, FEED_MEMBERS_MIN)
     }
 
     fn absorb_with(
         &mut self,
         outbox: Outbox,
-        touched: &[NodeId],
+        affected: &[NodeId],
         feed_members_max: usize,
     ) -> Vec<DetectorEffect> {
         for (timer, after_ms) in outbox.timers {
@@ -532,7 +532,7 @@ impl FailureDetector {
             effects.push(DetectorEffect::Renewed { generation: self.generation() });
             self.suspect_anew(&mut effects);
         }
-        self.report(touched, &mut effects);
+        self.report(affected, &mut effects);
         for (to, packet) in outbox.packets {
             if let Some(known) = self.members.get(&to.node) {
                 let suspect = (known.availability == Availability::Suspect).then(|| self.suspicion(to.node));

@@ -123,7 +123,7 @@ pub struct Spread<S: Shared> {
     config: SpreadConfig,
     random: Xoshiro256PlusPlus,
     /// The digest that was pushed last, or the initial one.
-    told: S::Digest,
+    last_pushed: S::Digest,
     rounds_left: u32,
     push_at_ms: u64,
     exchange_at_ms: u64,
@@ -142,7 +142,7 @@ impl<S: Shared> Spread<S> {
         Self {
             config,
             random,
-            told: state.digest(),
+            last_pushed: state.digest(),
             rounds_left: 0,
             push_at_ms: now_ms,
             exchange_at_ms: now_ms + first_ms,
@@ -155,8 +155,8 @@ impl<S: Shared> Spread<S> {
     /// interval are pushed together.
     pub fn changed(&mut self, now_ms: u64, state: &S) {
         let digest = state.digest();
-        if digest != self.told {
-            self.told = digest;
+        if digest != self.last_pushed {
+            self.last_pushed = digest;
             if self.rounds_left == 0 {
                 self.push_at_ms = self.push_at_ms.max(now_ms);
             }
@@ -222,7 +222,7 @@ impl<S: Shared> Spread<S> {
             self.push_at_ms = now_ms + self.config.push_interval_ms.max(1);
             let some = peers.available.iter().copied().sample(&mut self.random, self.config.push_fanout);
             effects.extend(some.into_iter().map(|to| {
-                let message = GossipMessage::News(self.told.clone());
+                let message = GossipMessage::News(self.last_pushed.clone());
                 SpreadEffect::Send { to, message }
             }));
         }

@@ -236,10 +236,10 @@ pub enum Fate {
 pub fn fate_of(inbound: Ownership, me: NodeId, partition: Partition, state: &ClusterState) -> Fate {
     let place = usize::from(partition.0);
     let ours = state.ownership().get(place).copied();
-    let wished = state.target().owners().get(place) == Some(&me);
+    let is_target = state.target().owners().get(place) == Some(&me);
     match ours {
         Some(ours) if ours.holder == me && ours > inbound => Fate::Inherit,
-        Some(ours) if ours == inbound && wished => Fate::Keep,
+        Some(ours) if ours == inbound && is_target => Fate::Keep,
         _ => Fate::Seal,
     }
 }

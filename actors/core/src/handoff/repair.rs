@@ -56,9 +56,10 @@ pub struct Repairs {
 /// Whether a repair may be requested, or a source on this node be merged: all members must have answered which hinted
 /// data they have, and none may have any for the source. Otherwise the source may lack writes that only a hint has, and
 /// the hint will go to the source but not to the partition that was rebuilt from it (found by model checking).
-/// `in_doubt` has this node's partitions for which other nodes may have hinted data.
-pub fn may_be_asked(state: &ClusterState, in_doubt: &BTreeSet<Partition>, repair: Repair) -> bool {
-    !in_doubt.contains(&repair.partition) && !state.hinted().any(|(_, partition)| partition == repair.source)
+/// `maybe_hinted` has this node's partitions for which other nodes may have hinted data.
+pub fn may_be_asked(state: &ClusterState, maybe_hinted: &BTreeSet<Partition>, repair: Repair) -> bool {
+    !maybe_hinted.contains(&repair.partition)
+        && !state.hinted().any(|(_, partition)| partition == repair.source)
 }
 
 /// The partitions with replicas of items that `partition` has, for n replicas of each item.

@@ -168,9 +168,9 @@ impl Schedule {
     /// Decides what to do now. Also removes pauses of transfers that are no longer needed.
     pub fn decide(&mut self, now_ms: u64, around: &Surroundings<'_>) -> Decisions {
         let (me, state) = (around.me, around.state);
-        let wishes = wishes(around);
+        let candidates = candidates(around);
         self.pauses.retain(|(partition, to), _| {
-            wishes.iter().any(|wish| wish.partition == *partition && wish.to == *to)
+            candidates.iter().any(|candidate| candidate.partition == *partition && candidate.to == *to)
         });
         self.busy.retain(|_, pause| pause.until_ms.saturating_add(PAUSE_MS_MAX) > now_ms);
         let mut decisions = Decisions {
@@ -179,14 +179,14 @@ impl Schedule {
         };
         let mut running: Vec<Running> = Vec::new();
         for transfer in around.running {
-            let wished = wishes.contains(&Start {
+            let is_candidate = candidates.contains(&Start {
                 kind: transfer.kind,
                 partition: transfer.partition,
                 to: transfer.to,
             });
             let reason = match () {
                 () if !transfer.revocable => None,
-                () if !still_right(transfer, around, wished) => Some(CancelReason::Moved),
+                () if !still_right(transfer, around, is_candidate) => Some(CancelReason::Moved),
                 () if around.paused => Some(CancelReason::Paused),
                 // The oldest transfers continue, because they are closest to their end.
                 () if running.len() >= around.limit as usize => Some(CancelReason::Paused),
@@ -209,7 +209,7 @@ impl Schedule {
             .map(|(partition, _)| *partition)
             .collect();
         if !around.paused {
-            self.start(now_ms, around, wishes, running, &mut decisions);
+            self.start(now_ms, around, candidates, running, &mut decisions);
         }
         decisions
     }
@@ -218,20 +218,20 @@ impl Schedule {
         &self,
         now_ms: u64,
         around: &Surroundings<'_>,
-        wishes: Vec<Start>,
+        candidates: Vec<Start>,
         running: Vec<Running>,
         decisions: &mut Decisions,
     ) {
-        let taken = |wish: &Start| {
-            around.running.iter().any(|transfer| match (transfer.kind, wish.kind) {
+        let taken = |candidate: &Start| {
+            around.running.iter().any(|transfer| match (transfer.kind, candidate.kind) {
                 // One source after the other, because the receiver keeps only one record for each sender to resume
                 // from.
                 (Kind::Repair { .. }, Kind::Repair { .. }) => {
-                    transfer.partition == wish.partition && transfer.to == wish.to
+                    transfer.partition == candidate.partition && transfer.to == candidate.to
                 }
                 (Kind::Repair { .. }, _) | (_, Kind::Repair { .. }) => false,
                 // Only one transfer of a partition at a time: a sealed generation, the next one, or ownership.
-                _ => transfer.partition == wish.partition,
+                _ => transfer.partition == candidate.partition,
             })
         };
         let mut load: BTreeMap<NodeId, usize> = BTreeMap::new();
@@ -239,30 +239,40 @@ impl Schedule {
             *load.entry(transfer.to).or_default() += 1;
         }
         let mut ready: Vec<Start> = Vec::new();
-        for wish in wishes {
-            if taken(&wish) || decisions.absorb.contains(&wish.partition) || !around.up.contains(&wish.to) {
+        for candidate in candidates {
+            if taken(&candidate)
+                || decisions.absorb.contains(&candidate.partition)
+                || !around.up.contains(&candidate.to)
+            {
                 continue;
             }
-            let pauses = [self.pauses.get(&(wish.partition, wish.to)), self.busy.get(&wish.to)];
+            let pauses =
+                [self.pauses.get(&(candidate.partition, candidate.to)), self.busy.get(&candidate.to)];
             match pauses.into_iter().flatten().map(|pause| pause.until_ms).max() {
                 Some(until) if until > now_ms => {
                     decisions.wake_at_ms = Some(decisions.wake_at_ms.map_or(until, |at| at.min(until)));
                 }
-                _ => ready.push(wish),
+                _ => ready.push(candidate),
             }
         }
         let room = (around.limit as usize).saturating_sub(running.len());
         while decisions.start.len() < room {
-            let rank = |wish: &Start| {
-                (rank(wish.kind), load.get(&wish.to).copied().unwrap_or(0), wish.partition, *wish)
+            let rank = |candidate: &Start| {
+                (
+                    rank(candidate.kind),
+                    load.get(&candidate.to).copied().unwrap_or(0),
+                    candidate.partition,
+                    *candidate,
+                )
             };
             let Some(next) = ready.iter().copied().min_by_key(rank) else { break };
             // The next repair of the same partition has to wait for this one, because its offer would end it.
-            let follows = |wish: &Start| {
-                let repairs = matches!((wish.kind, next.kind), (Kind::Repair { .. }, Kind::Repair { .. }));
-                repairs && (wish.partition, wish.to) == (next.partition, next.to)
+            let follows = |candidate: &Start| {
+                let repairs =
+                    matches!((candidate.kind, next.kind), (Kind::Repair { .. }, Kind::Repair { .. }));
+                repairs && (candidate.partition, candidate.to) == (next.partition, next.to)
             };
-            ready.retain(|wish| *wish != next && !follows(wish));
+            ready.retain(|candidate| *candidate != next && !follows(candidate));
             *load.entry(next.to).or_default() += 1;
             decisions.start.push(next);
         }
@@ -278,12 +288,12 @@ fn rank(kind: Kind) -> u8 {
 }
 
 /// All transfers that are needed, whether or not they are possible at present.
-fn wishes(around: &Surroundings<'_>) -> Vec<Start> {
+fn candidates(around: &Surroundings<'_>) -> Vec<Start> {
     let (me, state) = (around.me, around.state);
-    let mut wishes = Vec::new();
+    let mut candidates = Vec::new();
     for partition in around.hints {
         match state.holder(*partition) {
-            Some(to) if to != me => wishes.push(Start { kind: Kind::Hinted, partition: *partition, to }),
+            Some(to) if to != me => candidates.push(Start { kind: Kind::Hinted, partition: *partition, to }),
             _ => {}
         }
     }
@@ -292,7 +302,7 @@ fn wishes(around: &Surroundings<'_>) -> Vec<Start> {
             state.holder(repair.partition) == Some(repair.to) && state.holder(repair.source) == Some(me);
         if holds && repair.to != me {
             let kind = Kind::Repair { source: repair.source };
-            wishes.push(Start { kind, partition: repair.partition, to: repair.to });
+            candidates.push(Start { kind, partition: repair.partition, to: repair.to });
         }
     }
     let hinted: BTreeSet<(Partition, NodeId)> =
@@ -302,22 +312,22 @@ fn wishes(around: &Surroundings<'_>) -> Vec<Start> {
     for partition in around.filled.iter().copied() {
         match state.ownership_notice(me, partition) {
             Some(to) if !hinted.contains(&(partition, to)) => {
-                wishes.push(Start { kind: Kind::Ownership, partition, to });
+                candidates.push(Start { kind: Kind::Ownership, partition, to });
             }
             _ => {}
         }
     }
-    wishes
+    candidates
 }
 
 /// Whether a running transfer may continue. That is also the case if it would not begin now (because the new owner has
 /// reported hinted data, which it will offer), but not if the receiver is no longer the right one.
-fn still_right(transfer: &Running, around: &Surroundings<'_>, wished: bool) -> bool {
+fn still_right(transfer: &Running, around: &Surroundings<'_>, is_candidate: bool) -> bool {
     match transfer.kind {
         Kind::Ownership => around.state.ownership_notice(around.me, transfer.partition) == Some(transfer.to),
         // The last generation may just be dropped, or was empty when it was sealed, so that it is no longer
         // listed.
         Kind::Hinted => around.state.holder(transfer.partition) == Some(transfer.to),
-        Kind::Repair { .. } => wished,
+        Kind::Repair { .. } => is_candidate,
     }
 }

@@ -31,7 +31,7 @@ pub(crate) const ITEM_BYTES: u64 = 9;
 
 /// The events that may happen.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Course {
+pub(crate) struct Scenario {
     /// The number of steps before all failures end.
     pub(crate) steps: usize,
     /// The number of keys in each service.
@@ -71,7 +71,7 @@ pub(crate) struct World {
     next_connection: u64,
     random: Xoshiro256PlusPlus,
     now_ms: u64,
-    course: Course,
+    scenario: Scenario,
     /// The side of a split network on which each node is.
     sides: Vec<u8>,
     /// The acknowledged writes as place and bit.
@@ -99,7 +99,7 @@ fn number(id: NodeId) -> usize {
 
 impl World {
     /// A cluster in which the first node holds the partition.
-    pub(crate) fn new(seed: u64, nodes: usize, course: Course) -> Self {
+    pub(crate) fn new(seed: u64, nodes: usize, scenario: Scenario) -> Self {
         let mut random = Xoshiro256PlusPlus::seed_from_u64(seed);
         let member =
             |n: usize| Member::new(&format!("n{n}"), "127.0.0.1:1", None, Status::Valid, id(n)).unwrap();
@@ -116,7 +116,7 @@ impl World {
             next_connection: 0,
             random,
             now_ms: 1000,
-            course,
+            scenario,
             sides,
             acknowledged: BTreeSet::new(),
             next_bit: BTreeMap::new(),
@@ -156,7 +156,7 @@ impl World {
     /// Writes a value for every key at the holder, and syncs.
     pub(crate) fn fill(&mut self) {
         for stream in 0..SERVICES.len() as u8 {
-            for key in 0..self.course.keys {
+            for key in 0..self.scenario.keys {
                 self.write_at(0, Place { stream, key: vec![key] }, true);
             }
         }
@@ -181,14 +181,14 @@ impl World {
     fn write(&mut self) {
         let via = self.any(self.nodes.len());
         let stream = self.any(SERVICES.len()) as u8;
-        let place = Place { stream, key: vec![self.any(usize::from(self.course.keys)) as u8] };
+        let place = Place { stream, key: vec![self.any(usize::from(self.scenario.keys)) as u8] };
         let sync = self.any(3) > 0;
         if !self.nodes[via].up {
             return;
         }
         let shown = self.nodes[via].ownership();
         let holder = number(shown.holder);
-        let alarm = self.course.false_alarms && self.any(20) == 0;
+        let alarm = self.scenario.false_alarms && self.any(20) == 0;
         if self.reach(via, holder) && !alarm {
             let ours = self.nodes[holder].ownership();
             if ours.max(shown).holder != id(holder) {
@@ -236,8 +236,8 @@ impl World {
     /// Applies a change of the cluster state to the data on disk.
     fn settle(&mut self, n: usize) {
         let ownership = self.nodes[n].ownership();
-        let wished = self.nodes[n].state.target().owners()[usize::from(PARTITION.0)];
-        self.note(|| format!("n{n} settles {ownership:?} target {wished}"));
+        let target_owner = self.nodes[n].state.target().owners()[usize::from(PARTITION.0)];
+        self.note(|| format!("n{n} settles {ownership:?} target {target_owner}"));
         if self.nodes[n].settle() {
             // The generation that was being filled is hinted data now.
             let ended: Vec<SessionId> = self.nodes[n]
@@ -251,13 +251,13 @@ impl World {
             }
         }
         let holds = self.nodes[n].ownership().holder == id(n);
-        let astray: Vec<SessionId> = self.nodes[n]
+        let misdirected: Vec<SessionId> = self.nodes[n]
             .receiving
             .iter()
             .filter(|incoming| incoming.into == Into::Live && !holds)
             .map(|incoming| incoming.machine.session())
             .collect();
-        for session in astray {
+        for session in misdirected {
             self.receive(n, session, ReceivingEvent::Moved);
         }
     }
@@ -408,7 +408,7 @@ impl World {
         if self.nodes[n].up {
             self.cut_all(|_, connection| connection.sender == n || connection.receiver == n);
             let choice = self.random.random();
-            self.nodes[n].crash((!self.course.kills).then_some(choice));
+            self.nodes[n].crash((!self.scenario.kills).then_some(choice));
             self.note(|| format!("n{n} crashes"));
         }
     }
@@ -454,7 +454,7 @@ impl World {
         self.now_ms += waits;
         let n = self.any(self.nodes.len());
         let m = self.any(self.nodes.len());
-        let course = self.course;
+        let scenario = self.scenario;
         match self.any(100) {
             0..=39 => {
                 self.deliver();
@@ -465,29 +465,29 @@ impl World {
             70..=77 => self.decide(n),
             78..=81 => self.gossip(n, m),
             82..=83 => self.tick(n),
-            84..=90 if course.writes && !calm => self.write(),
-            91 if course.plans && !calm => {
+            84..=90 if scenario.writes && !calm => self.write(),
+            91 if scenario.plans && !calm => {
                 let claimant = self.any(2);
                 if self.nodes[claimant].up && self.any(3) == 0 {
                     self.plan(claimant, m);
                 }
             }
-            92 if course.cuts && !calm => {
+            92 if scenario.cuts && !calm => {
                 let open: Vec<u64> = self.connections.keys().copied().collect();
                 if !open.is_empty() {
                     let chosen = open[self.any(open.len())];
                     self.cut(chosen);
                 }
             }
-            93 if (course.crashes || course.kills) && !calm && self.any(3) == 0 => self.crash(n),
+            93 if (scenario.crashes || scenario.kills) && !calm && self.any(3) == 0 => self.crash(n),
             94 => self.restart(n),
-            95 if course.parts && !calm && self.any(4) == 0 => {
+            95 if scenario.parts && !calm && self.any(4) == 0 => {
                 self.sides[n] ^= 1;
                 self.cut_all(|world, c| world.sides[c.sender] != world.sides[c.receiver]);
             }
             96 if !calm && self.any(2) == 0 => self.sides.fill(0),
             97 if self.nodes[n].up => self.nodes[n].sync(),
-            99 if course.wipes && !calm && self.any(4) == 0 => self.wipe(n),
+            99 if scenario.wipes && !calm && self.any(4) == 0 => self.wipe(n),
             // Time passes without an event, for deadlines and pauses.
             98 if calm => self.now_ms += 300,
             _ => {}
@@ -558,7 +558,7 @@ impl World {
     /// Runs all steps, ends all failures, and runs up to `calm_steps` more until the final state is reached. Returns
     /// what went wrong.
     pub(crate) fn run(&mut self, calm_steps: usize) -> Vec<String> {
-        for _ in 0..self.course.steps {
+        for _ in 0..self.scenario.steps {
             self.step(false);
         }
         self.sides.fill(0);

@@ -1,12 +1,12 @@
 //! Properties of transfers in random simulations, and tests that violations of the rules would be found.
 
-use super::simulation::{BATCH_ITEMS, Course, ITEM_BYTES, PARTITION, WINDOW, World};
+use super::simulation::{BATCH_ITEMS, ITEM_BYTES, PARTITION, Scenario, WINDOW, World};
 use crate::mutant::{Mutant, plant};
 
 const CALM_STEPS: usize = 60_000;
 
-fn everything() -> Course {
-    Course {
+fn everything() -> Scenario {
+    Scenario {
         steps: 4000,
         keys: 6,
         writes: true,
@@ -26,9 +26,9 @@ fn nothing_acknowledged_is_lost_nothing_dropped_too_early_and_it_ends() {
     for seed in 0..300 {
         let nodes = 2 + seed as usize % 3;
         // Some have fewer kinds of events, so that more transfers are completed.
-        let calmer = Course { crashes: seed % 4 < 2, parts: seed % 8 < 4, ..everything() };
-        let course = Course { false_alarms: seed % 5 == 0, ..calmer };
-        let mut world = World::new(seed, nodes, course);
+        let calmer = Scenario { crashes: seed % 4 < 2, parts: seed % 8 < 4, ..everything() };
+        let scenario = Scenario { false_alarms: seed % 5 == 0, ..calmer };
+        let mut world = World::new(seed, nodes, scenario);
         world.fill();
         let broken = world.run(CALM_STEPS);
         assert!(broken.is_empty(), "seed {seed}: {broken:#?}");
@@ -42,8 +42,8 @@ fn nothing_acknowledged_is_lost_nothing_dropped_too_early_and_it_ends() {
 #[test]
 fn without_faults_a_plan_is_followed_under_a_load_that_never_pauses() {
     for seed in 0..40 {
-        let course = Course { steps: 0, keys: 6, writes: true, ..Course::default() };
-        let mut world = World::new(seed, 3, course);
+        let scenario = Scenario { steps: 0, keys: 6, writes: true, ..Scenario::default() };
+        let mut world = World::new(seed, 3, scenario);
         world.fill();
         world.plan(0, 1);
         let mut steps = 0;
@@ -64,8 +64,8 @@ fn an_interruption_costs_no_more_than_a_window() {
     let (mut resumed, mut interrupted) = (0, 0);
     for seed in 0..200 {
         let keys = 40;
-        let course = Course { steps: 2500, keys, cuts: true, kills: true, ..Course::default() };
-        let mut world = World::new(seed, 2, course);
+        let scenario = Scenario { steps: 2500, keys, cuts: true, kills: true, ..Scenario::default() };
+        let mut world = World::new(seed, 2, scenario);
         world.fill();
         world.plan(0, 1);
         let broken = world.run(CALM_STEPS);
@@ -82,10 +82,10 @@ fn an_interruption_costs_no_more_than_a_window() {
 }
 
 /// The failure that a deliberate fault causes, if it shows with any seed.
-fn found(mutant: Mutant, course: Course, seeds: u64) -> Option<String> {
+fn found(mutant: Mutant, scenario: Scenario, seeds: u64) -> Option<String> {
     plant(Some(mutant));
     let found = (0..seeds).find_map(|seed| {
-        let mut world = World::new(seed, 2 + seed as usize % 3, course);
+        let mut world = World::new(seed, 2 + seed as usize % 3, scenario);
         world.fill();
         let broken = world.run(CALM_STEPS / 4);
         broken.last().cloned()
@@ -103,9 +103,9 @@ fn to_drop_before_the_receiver_has_confirmed_is_found() {
 /// Node 0 has sent all data to node 1, whose acknowledgements are still under way. Node 1 then gets another claimant's
 /// target, according to which the partition stays where it is. So node 1 returns the data, and drops it after the
 /// confirmation. Only then do the acknowledgements arrive.
-fn an_heir_gives_back_what_it_was_sent() -> World {
-    let course = Course { keys: 1, ..Course::default() };
-    let mut world = World::new(1, 3, course);
+fn new_owner_offers_back_its_copy() -> World {
+    let scenario = Scenario { keys: 1, ..Scenario::default() };
+    let mut world = World::new(1, 3, scenario);
     world.fill();
     world.plan(0, 1);
     world.gossip(0, 1);
@@ -134,14 +134,14 @@ fn an_heir_gives_back_what_it_was_sent() -> World {
 }
 
 #[test]
-fn to_go_on_sending_to_an_heir_that_offers_is_found() {
-    let mut world = an_heir_gives_back_what_it_was_sent();
+fn ignoring_an_offer_from_the_new_owner_is_found() {
+    let mut world = new_owner_offers_back_its_copy();
     assert_eq!(world.flips, 0);
     let broken = world.run(CALM_STEPS);
     assert!(broken.is_empty(), "{broken:#?}");
 
     plant(Some(Mutant::IgnoreHeirsOffer));
-    let world = an_heir_gives_back_what_it_was_sent();
+    let world = new_owner_offers_back_its_copy();
     plant(None);
     let how = world.broken.last().cloned().unwrap_or_default();
     assert!(how.contains("lacks"), "{how}");

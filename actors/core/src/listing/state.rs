@@ -154,7 +154,7 @@ struct Stretch<R> {
     floor: Option<Vec<u8>>,
     rows: VecDeque<R>,
     bytes: usize,
-    asked: Option<Asked>,
+    asked: Option<PendingPage>,
     /// When the vnode may be asked again, or the next plan be made.
     rests_until: Duration,
     overloads: u8,
@@ -163,7 +163,7 @@ struct Stretch<R> {
     ended: bool,
 }
 
-struct Asked {
+struct PendingPage {
     ask: u64,
     bounds: PageBounds,
 }
@@ -395,7 +395,7 @@ impl<R: Row> ListingState<R> {
         };
         let (ask, until) = (self.next_ask, (now + PAGE_WITHIN).min(self.options.deadline));
         self.next_ask += 1;
-        stretch.asked = Some(Asked { ask, bounds: bounds.clone() });
+        stretch.asked = Some(PendingPage { ask, bounds: bounds.clone() });
         self.low.remove(&id);
         if self.asks.is_empty() {
             self.looked_at = now;

@@ -42,10 +42,10 @@ impl World {
     }
 
     /// Reports a complete read that did not return writes which were acknowledged before it began.
-    pub(super) fn look_at_read(&mut self, key: u8, missing: u64, told: &str) {
+    pub(super) fn look_at_read(&mut self, key: u8, missing: u64, description: &str) {
         let missing = missing & !self.hurt[usize::from(key)];
         if missing != 0 {
-            self.complain(format!("a complete read of key {key} does not show {missing:b}: {told}"));
+            self.complain(format!("a complete read of key {key} does not show {missing:b}: {description}"));
         }
     }
 
@@ -228,8 +228,8 @@ impl World {
                     seen | self.nodes[number(other.node)].disk.at(other.partition).served(key)
                 });
                 let without = entry.partition;
-                let told = format!("in the end, by n{n}, of {holders:?} without {without:?}");
-                self.look_at_read(key, due & !seen, &told);
+                let description = format!("in the end, by n{n}, of {holders:?} without {without:?}");
+                self.look_at_read(key, due & !seen, &description);
             }
         }
     }

@@ -147,13 +147,13 @@ impl Node {
     }
 
     /// The partitions for which other nodes may have hinted data.
-    pub(super) fn in_doubt(&self) -> BTreeSet<Partition> {
+    pub(super) fn maybe_hinted(&self) -> BTreeSet<Partition> {
         self.completeness.in_doubt(&self.state)
     }
 
     /// See [`may_be_asked`].
     pub(super) fn may_repair(&self, repair: Repair) -> bool {
-        may_be_asked(&self.state, &self.in_doubt(), repair)
+        may_be_asked(&self.state, &self.maybe_hinted(), repair)
     }
 
     /// Treats only the two adjacent partitions as sources.

@@ -106,7 +106,7 @@ pub(super) struct Read {
     /// The writes acknowledged before the read began. Empty if a node was seen as down without knowing it.
     due: u64,
     pub(super) ended: bool,
-    told: String,
+    description: String,
 }
 
 fn rules(durable: bool) -> Rules {
@@ -136,7 +136,7 @@ impl World {
         self.next_bit[usize::from(key)] += 1;
         let write = self.writes.len();
         let partitions = list.iter().map(|entry| entry.partition).collect();
-        self.note(|| format!("n{via} writes {bit} of key {key} at {}", told(&list)));
+        self.note(|| format!("n{via} writes {bit} of key {key} at {}", describe(&list)));
         self.writes.push(Write {
             key,
             bit,
@@ -161,12 +161,13 @@ impl World {
         let list = self.nodes[via].view().preflist(SERVICE, &hash_of_key(key), N_VAL_DEFAULT);
         let Ok(quorum) = ReadQuorum::new(rules(false), &list, id(via)) else { return };
         let due = if self.unaware.is_empty() { self.acknowledged[usize::from(key)] } else { 0 };
-        let told = format!("n{via} reads key {key} at {}", told(&list));
-        self.note(|| told.clone());
+        let description = format!("n{via} reads key {key} at {}", describe(&list));
+        self.note(|| description.clone());
         let read = self.next_read;
         self.next_read += 1;
         let relocations = vec![0; list.len()];
-        let begun = Read { key, via, quorum, entries: list, relocations, seen: 0, due, ended: false, told };
+        let begun =
+            Read { key, via, quorum, entries: list, relocations, seen: 0, due, ended: false, description };
         self.reads.insert(read, begun);
         self.go_on(read);
     }
@@ -196,12 +197,12 @@ impl World {
                 ReadStep::Done { degraded } => {
                     read.ended = true;
                     let (key, seen, due) = (read.key, read.seen, read.due);
-                    let told = std::mem::take(&mut read.told);
+                    let description = std::mem::take(&mut read.description);
                     if degraded {
                         self.counts.degraded += 1;
                     } else {
                         self.counts.complete += 1;
-                        self.look_at_read(key, due & !seen, &told);
+                        self.look_at_read(key, due & !seen, &description);
                     }
                 }
                 ReadStep::Ended(_) => read.ended = true,
@@ -267,7 +268,7 @@ impl World {
                 let Some(read) = self.reads.get_mut(&at).filter(|read| !read.ended) else { return };
                 read.seen |= bits;
                 let what = if complete { "complete" } else { "incomplete" };
-                read.told.push_str(&format!("; n{from} as {replica:?}, {what}, shows {bits:b}"));
+                read.description.push_str(&format!("; n{from} as {replica:?}, {what}, shows {bits:b}"));
                 match replica {
                     Some(replica) if complete => read.quorum.answer(replica, ReadAnswer::Complete),
                     Some(replica) => read.quorum.answer(replica, ReadAnswer::Incomplete),
@@ -413,8 +414,9 @@ impl World {
         if self.scenario.without == Some(Omission::AllSources) {
             node.ask_neighbours_only();
         }
-        let (in_doubt, at_once) = (node.in_doubt(), self.scenario.without == Some(Omission::WordsFirst));
-        let may = |repair| at_once || may_be_asked(&node.state, &in_doubt, repair);
+        let (maybe_hinted, at_once) =
+            (node.maybe_hinted(), self.scenario.without == Some(Omission::WordsFirst));
+        let may = |repair| at_once || may_be_asked(&node.state, &maybe_hinted, repair);
         let wanted = node.repairs.to_ask(self.now_ms, &node.state, node.id, &up, may);
         for member in asks {
             let says = Says::AskHinted { round, life };
@@ -452,7 +454,7 @@ fn answer_repair(node: &mut Node, repair: Repair, refuses_lost: bool) -> Option<
     Some(RepairAnswer::Taken)
 }
 
-fn told(list: &[PreflistEntry]) -> String {
+fn describe(list: &[PreflistEntry]) -> String {
     let each =
         list.iter().map(|entry| format!("{:?}@n{} {:?}", entry.partition, number(entry.node), entry.role));
     each.collect::<Vec<_>>().join(", ")

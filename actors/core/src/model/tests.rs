@@ -10,7 +10,7 @@ use rand::rngs::Xoshiro256PlusPlus;
 use rand::{RngExt, SeedableRng};
 
 /// The kinds of events for a seed. With all kinds in one run little would be completed, so most runs leave some out.
-fn course_of(seed: u64) -> Scenario {
+fn scenario_of(seed: u64) -> Scenario {
     let mut random = Xoshiro256PlusPlus::seed_from_u64(seed.rotate_left(32));
     let members = random.random_range(3..=5);
     let others = random.random_range(0..=5 - members);
@@ -23,7 +23,7 @@ fn course_of(seed: u64) -> Scenario {
 }
 
 /// Describes a failure with as few steps as possible.
-fn told(seed: u64, scenario: Scenario) -> String {
+fn describe_failure(seed: u64, scenario: Scenario) -> String {
     let steps = shrink(draw(seed, &scenario), |steps| run(seed, scenario, steps).0.is_some());
     let broken = run(seed, scenario, &steps).0.unwrap_or_default();
     let steps: Vec<String> = steps.iter().map(|step| format!("{step:?}")).collect();
@@ -35,9 +35,9 @@ fn nothing_acknowledged_is_lost_or_missed_and_all_comes_to_rest() {
     let mut sum = Counts::default();
     let seeds = u64::from(Config::default().cases);
     for seed in 0..seeds {
-        let scenario = course_of(seed);
+        let scenario = scenario_of(seed);
         let (broken, counts) = run(seed, scenario, &draw(seed, &scenario));
-        assert!(broken.is_none(), "{}", told(seed, scenario));
+        assert!(broken.is_none(), "{}", describe_failure(seed, scenario));
         sum.add(counts);
     }
     let each = |count: u64| count / seeds;
@@ -46,16 +46,16 @@ fn nothing_acknowledged_is_lost_or_missed_and_all_comes_to_rest() {
 }
 
 /// The failure that appears in any of these seeds if a rule is left out or a deliberate fault is active.
-fn found(seeds: u64, course_of: impl Fn(u64) -> Scenario) -> Option<String> {
+fn found(seeds: u64, scenario_of: impl Fn(u64) -> Scenario) -> Option<String> {
     let last = |broken: String| broken.lines().last().unwrap_or_default().to_owned();
-    (0..seeds).find_map(|seed| run(seed, course_of(seed), &draw(seed, &course_of(seed))).0.map(last))
+    (0..seeds).find_map(|seed| run(seed, scenario_of(seed), &draw(seed, &scenario_of(seed))).0.map(last))
 }
 
 /// Checks that a deliberate fault is found, and which property it violates.
 #[track_caller]
 fn is_found(mutant: Mutant, seeds: u64, law: &str) {
     plant(Some(mutant));
-    let how = found(seeds, course_of);
+    let how = found(seeds, scenario_of);
     plant(None);
     assert!(how.as_ref().is_some_and(|how| how.contains(law)), "{mutant:?}: {how:?}");
 }
@@ -76,8 +76,8 @@ fn is_missed(rule: Omission, seeds: u64) {
     let how = found(seeds, |seed| Scenario {
         without: Some(rule),
         // Unsynced data matters only if it is confirmed.
-        durable: course_of(seed).durable && rule != Omission::UncleanIsLost,
-        ..course_of(seed)
+        durable: scenario_of(seed).durable && rule != Omission::UncleanIsLost,
+        ..scenario_of(seed)
     });
     assert!(how.is_some(), "{rule:?} can be left out");
 }
@@ -196,7 +196,7 @@ fn a_read_from_an_empty_disk() -> World {
     for step in words.into_iter().filter(|step| matches!(step.what, What::Deliver | What::Look)) {
         world.apply(step);
     }
-    assert_eq!((world.nodes[0].in_doubt().len(), world.counts.repaired), (0, 0), "{:#?}", world.log);
+    assert_eq!((world.nodes[0].maybe_hinted().len(), world.counts.repaired), (0, 0), "{:#?}", world.log);
     world.read(2, 0);
     (0..20).for_each(|_| world.deliver(0));
     world

@@ -55,7 +55,7 @@ impl World {
         let useless = if self.scenario.without == Some(Omission::LostSource) {
             node.incomplete()
         } else {
-            node.in_doubt()
+            node.maybe_hinted()
         };
         let (me, state) = (node.id, &node.state);
         node.asked.retain(|repair| {
@@ -164,7 +164,7 @@ impl World {
         let (no_source, at_once) = (self.without(Omission::OwnSource), self.without(Omission::WordsFirst));
         let refuses_lost = self.without(Omission::LostSource);
         let node = &mut self.nodes[n];
-        let (in_doubt, lacking) = (node.in_doubt(), node.lacking());
+        let (maybe_hinted, lacking) = (node.maybe_hinted(), node.lacking());
         for repair in node.repairs.own(&node.state, node.id) {
             let Repair { partition, source, .. } = repair;
             // A source that was lost has the data that it got since then, including hinted data.
@@ -172,7 +172,7 @@ impl World {
                 node.repairs.received(partition, source);
                 continue;
             }
-            let waits = in_doubt.contains(&source) || !(at_once || node.may_repair(repair));
+            let waits = maybe_hinted.contains(&source) || !(at_once || node.may_repair(repair));
             if waits || node.frozen.contains(&partition) {
                 continue;
             }
@@ -213,14 +213,14 @@ impl World {
         for partition in partitions {
             let sealed = self.nodes[n].settle(partition);
             let holds = self.nodes[n].holds(partition);
-            let astray = |incoming: &&Incoming| {
+            let misdirected = |incoming: &&Incoming| {
                 let live = incoming.into == Into::Live;
                 incoming.partition == partition && if live { !holds } else { sealed }
             };
             let ended: Vec<SessionId> = self.nodes[n]
                 .receiving
                 .iter()
-                .filter(astray)
+                .filter(misdirected)
                 .map(|incoming| incoming.machine.session())
                 .collect();
             for session in ended {
@@ -521,14 +521,14 @@ impl World {
     fn flip(&mut self, n: usize, partition: Partition, outbound: &Outbound) -> Option<Flip> {
         let new_owner = number(outbound.heir);
         let node = &self.nodes[n];
-        let wished = node
+        let is_target = node
             .state
             .ownership_notices(node.id)
             .any(|ownership_notice| ownership_notice == (partition, outbound.heir));
         let lacks = self.stays(n).contains(&partition);
         let up = node.up().contains(&outbound.heir);
         let same = node.ownership(partition) == outbound.possession;
-        if !same || !wished || lacks || !up || node.disk.at(partition).live != outbound.source {
+        if !same || !is_target || lacks || !up || node.disk.at(partition).live != outbound.source {
             return None;
         }
         let complete = !node.incomplete().contains(&partition);

@@ -335,9 +335,9 @@ impl<V: Vnode> Case<'_, V> {
         }
         let expected = self.ok(Told::as_folded::<V>(&harness.snapshot()), "a fold works")?;
         self.require(
-            harness.told == expected,
+            harness.reported == expected,
             "what turns say of the items they change adds up to what a fold shows",
-            (&harness.told, expected, &self.items),
+            (&harness.reported, expected, &self.items),
         )?;
         Ok(items)
     }
@@ -348,7 +348,7 @@ struct Harness<V: Vnode> {
     vnode: V,
     host: KeyspaceHost,
     store: MemoryStore,
-    told: Told,
+    reported: Told,
 }
 
 impl<V: Vnode> Harness<V> {
@@ -356,9 +356,9 @@ impl<V: Vnode> Harness<V> {
         let open = case.ok(store.open(&KeyspaceId::Node), "the store opens")?;
         let (keyspace, host) = Keyspace::new(open);
         host.listen(told::groups::<V>());
-        let told = case.ok(Told::as_folded::<V>(&host.snapshot()), "a fold works")?;
+        let reported = case.ok(Told::as_folded::<V>(&host.snapshot()), "a fold works")?;
         let vnode = case.ok(V::init(Partition(0), case.config, keyspace), "init works")?;
-        let mut harness = Self { vnode, host, store, told };
+        let mut harness = Self { vnode, host, store, reported };
         harness.end_turn(case)?;
         Ok(harness)
     }
@@ -371,8 +371,8 @@ impl<V: Vnode> Harness<V> {
 
     fn end_turn(&mut self, case: &Case<'_, V>) -> Checked {
         let mut sealed = self.host.seal();
-        let told = self.told.add::<V>(sealed.changes, &self.host.snapshot());
-        case.ok(told, "a fold works")?;
+        let added = self.reported.add::<V>(sealed.changes, &self.host.snapshot());
+        case.ok(added, "a fold works")?;
         case.ok(self.store.commit(&mut sealed.writes), "the store commits")?;
         self.host.committed(sealed.sequence);
         Ok(())

@@ -58,12 +58,16 @@ pub fn check(
         }
     }
     let named: BTreeSet<&str> = nodes.iter().filter_map(|node| node.location.as_deref()).collect();
-    let places: BTreeMap<NodeId, Place<'_>> = nodes
+    let places: BTreeMap<NodeId, NodeLocation<'_>> = nodes
         .iter()
-        .map(|node| (node.node, node.location.as_deref().map_or(Place::Alone(node.node), Place::Named)))
+        .map(|node| {
+            (node.node, node.location.as_deref().map_or(NodeLocation::Alone(node.node), NodeLocation::Named))
+        })
         .collect();
-    let located: Vec<Place<'_>> =
-        owners.iter().map(|owner| places.get(owner).copied().unwrap_or(Place::Alone(*owner))).collect();
+    let located: Vec<NodeLocation<'_>> = owners
+        .iter()
+        .map(|owner| places.get(owner).copied().unwrap_or(NodeLocation::Alone(*owner)))
+        .collect();
     let windows = |n: usize, of: &dyn Fn(usize) -> usize| (2..=n).map(of).collect::<Vec<usize>>();
     Violations {
         nodes: windows(target_n, &|k| repeating(owners, k)),
@@ -80,7 +84,7 @@ pub fn check(
 
 /// The location of a node.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Place<'a> {
+enum NodeLocation<'a> {
     Named(&'a str),
     Alone(NodeId),
 }

@@ -7,7 +7,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
 /// The penalty for a partition outside its intended location. It is higher than that of any neighbours.
-const ASTRAY: usize = 1 << 20;
+const WRONG_LOCATION_PENALTY: usize = 1 << 20;
 
 /// Balanced owners close to `owners`, which may include [`NOBODY`]. If `locations` is given, partitions are in these as
 /// far as the quotas allow.
@@ -152,7 +152,7 @@ fn disturbance(
     let q = problem.partitions;
     let location = problem.location[usize::from(node)];
     let mut disturbs = match locations {
-        Some(locations) if locations[partition] != location => ASTRAY,
+        Some(locations) if locations[partition] != location => WRONG_LOCATION_PENALTY,
         _ => 0,
     };
     for distance in 1..problem.node_window.max(problem.location_window) {

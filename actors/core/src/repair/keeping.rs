@@ -309,7 +309,7 @@ mod tests {
     }
 
     #[test]
-    fn what_nobody_told_is_found_when_the_trees_are_built_anew() {
+    fn an_unreported_change_is_found_when_the_trees_are_built_again() {
         let mut keeper = Keeper::empty(groups(1));
         let mut tree = Tree::default();
         tree.change(7, None, Some(Fingerprint(7)));

@@ -50,7 +50,7 @@ pub enum Sight {
 
 /// The indexes of trees for which the other side has sent a root. This side computes only the roots for these.
 pub fn rooted(theirs: &[TreeTold]) -> impl Iterator<Item = usize> + '_ {
-    theirs.iter().enumerate().filter(|(_, told)| matches!(told, TreeTold::Root(_))).map(|(at, _)| at)
+    theirs.iter().enumerate().filter(|(_, reply)| matches!(reply, TreeTold::Root(_))).map(|(at, _)| at)
 }
 
 /// Compares each pair. `theirs` has the other side's answers for all trees, `mine` has this side's for the [`rooted`]
@@ -83,7 +83,7 @@ mod tests {
     }
 
     #[test]
-    fn equal_roots_are_equal_and_whoever_takes_no_part_says_why() {
+    fn equal_roots_are_equal_and_a_side_that_declines_gives_a_reason() {
         let (busy, moving) = (TreeTold::NotNow(NotNow::Busy), TreeTold::NotNow(NotNow::Moving));
         let theirs = [root(1, 1), root(2, 1), moving, root(1, 2), root(1, 1), moving, root(3, 3)];
         assert_eq!(rooted(&theirs).collect::<Vec<_>>(), [0, 1, 3, 4, 6]);
@@ -114,10 +114,10 @@ mod tests {
         let trees: Vec<_> = (0..ROOT_COMPARISON_TREES_MAX as u16)
             .map(|n| TreeOf { vnode: Partition(u16::MAX - n), group: Partition(u16::MAX - n) })
             .collect();
-        let told = vec![root(u64::MAX, u64::from(u32::MAX)); ROOT_COMPARISON_TREES_MAX];
+        let replies = vec![root(u64::MAX, u64::from(u32::MAX)); ROOT_COMPARISON_TREES_MAX];
         let bytes = |encoded: Result<Vec<u8>, _>| -> usize { encoded.map(|bytes| bytes.len()).unwrap() };
         assert!(bytes(codec::encode(&trees)) <= 2000);
-        assert!(bytes(codec::encode(&told)) <= 5000);
+        assert!(bytes(codec::encode(&replies)) <= 5000);
     }
 
     #[test]

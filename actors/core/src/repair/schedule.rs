@@ -90,7 +90,7 @@ pub struct Decisions {
 
 /// The state of one pair.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-struct Course {
+struct PairState {
     /// An exchange is running.
     running: bool,
     /// Its roots are being compared.
@@ -136,7 +136,7 @@ enum Rest {
     Of(u64),
 }
 
-impl Course {
+impl PairState {
     fn is_at_rest(&self) -> bool {
         !self.running && !self.in_root_comparison
     }
@@ -176,7 +176,7 @@ struct Soon {
 /// See the module documentation. Times are in milliseconds of a monotonic clock.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Schedule {
-    courses: BTreeMap<Pair, Course>,
+    states: BTreeMap<Pair, PairState>,
     /// The nodes with which a root comparison is running.
     comparing_roots: BTreeSet<NodeId>,
 }
@@ -203,7 +203,7 @@ fn pairs_with(size: RingSize, n: usize, mine: Partition) -> impl Iterator<Item =
 impl Schedule {
     /// Decides what must begin now. Removes pairs that no longer belong to this node.
     pub fn decide(&mut self, now_ms: u64, around: &Surroundings<'_>) -> Decisions {
-        let wished: BTreeMap<Pair, NodeId> = around
+        let wanted: BTreeMap<Pair, NodeId> = around
             .ready
             .iter()
             .flat_map(|mine| pairs_of(around.size, around.n, *mine))
@@ -215,9 +215,9 @@ impl Schedule {
             )
             .filter_map(|pair| Some((pair, (around.holder)(pair.theirs)?)))
             .collect();
-        self.courses.retain(|pair, course| !course.is_at_rest() || wished.contains_key(pair));
-        for pair in wished.keys() {
-            self.courses.entry(*pair).or_default();
+        self.states.retain(|pair, state| !state.is_at_rest() || wanted.contains_key(pair));
+        for pair in wanted.keys() {
+            self.states.entry(*pair).or_default();
         }
         let limit = match around.pressure {
             PRESSURE_STOP.. => 0,
@@ -230,22 +230,22 @@ impl Schedule {
             _ => usize::MAX,
         };
         let root_comparisons =
-            self.root_comparisons(now_ms, around.interval_ms, &wished, root_comparisons_max);
-        let mut due: Vec<(Option<u64>, u64, Pair, NodeId)> = wished
+            self.root_comparisons(now_ms, around.interval_ms, &wanted, root_comparisons_max);
+        let mut due: Vec<(Option<u64>, u64, Pair, NodeId)> = wanted
             .iter()
-            .filter_map(|(pair, partner)| Some((pair, partner, self.courses.get(pair)?)))
-            .filter(|(_, _, course)| course.is_at_rest() && course.next != Next::RootComparison)
-            .map(|(pair, partner, course)| {
-                (course.compared_ms, course.due_ms(pair, around.interval_ms), *pair, *partner)
+            .filter_map(|(pair, partner)| Some((pair, partner, self.states.get(pair)?)))
+            .filter(|(_, _, state)| state.is_at_rest() && state.next != Next::RootComparison)
+            .map(|(pair, partner, state)| {
+                (state.compared_ms, state.due_ms(pair, around.interval_ms), *pair, *partner)
             })
             .filter(|(_, due_ms, ..)| *due_ms <= now_ms)
             .collect();
         due.sort();
         let mut starts = Vec::new();
         for (_, _, pair, partner) in due.into_iter().take(limit.saturating_sub(self.running())) {
-            let Some(course) = self.courses.get_mut(&pair) else { continue };
-            course.running = true;
-            starts.push(Start { pair, partner, before: course.before.take() });
+            let Some(state) = self.states.get_mut(&pair) else { continue };
+            state.running = true;
+            starts.push(Start { pair, partner, before: state.before.take() });
         }
         Decisions { surveys: root_comparisons, starts }
     }
@@ -255,26 +255,26 @@ impl Schedule {
         &mut self,
         now_ms: u64,
         interval_ms: u64,
-        wished: &BTreeMap<Pair, NodeId>,
+        wanted: &BTreeMap<Pair, NodeId>,
         root_comparisons_max: usize,
     ) -> Vec<RootComparison> {
         let mut soon: BTreeMap<NodeId, Soon> = BTreeMap::new();
-        for (pair, partner) in wished {
-            let Some(course) = self.courses.get(pair) else { continue };
-            if !course.is_at_rest()
-                || course.next != Next::RootComparison
+        for (pair, partner) in wanted {
+            let Some(state) = self.states.get(pair) else { continue };
+            if !state.is_at_rest()
+                || state.next != Next::RootComparison
                 || self.comparing_roots.contains(partner)
             {
                 continue;
             }
-            let due_ms = course.due_ms(pair, interval_ms);
+            let due_ms = state.due_ms(pair, interval_ms);
             // Includes pairs that are due within the range of the spread. A pair with a pause for another reason is
             // never early.
-            let early_ms = if course.rest == Rest::Interval { interval_ms / 8 } else { 0 };
+            let early_ms = if state.rest == Rest::Interval { interval_ms / 8 } else { 0 };
             if due_ms <= now_ms.saturating_add(early_ms) {
                 let soon = soon.entry(*partner).or_default();
                 soon.one_is_due |= due_ms <= now_ms;
-                soon.pairs.push((course.compared_ms, due_ms, *pair));
+                soon.pairs.push((state.compared_ms, due_ms, *pair));
             }
         }
         let mut root_comparisons = Vec::new();
@@ -284,8 +284,8 @@ impl Schedule {
             let pairs: Vec<Pair> =
                 pairs.into_iter().map(|(.., pair)| pair).take(ROOT_COMPARISON_TREES_MAX).collect();
             for pair in &pairs {
-                if let Some(course) = self.courses.get_mut(pair) {
-                    course.in_root_comparison = true;
+                if let Some(state) = self.states.get_mut(pair) {
+                    state.in_root_comparison = true;
                 }
             }
             self.comparing_roots.insert(partner);
@@ -297,8 +297,8 @@ impl Schedule {
     /// When the next comparison is due, in the past if it is overdue. `None` if there are no pairs, or if all are being
     /// compared.
     pub fn due_ms(&self, interval_ms: u64) -> Option<u64> {
-        let resting = self.courses.iter().filter(|(_, course)| course.is_at_rest());
-        resting.map(|(pair, course)| course.due_ms(pair, interval_ms)).min()
+        let resting = self.states.iter().filter(|(_, state)| state.is_at_rest());
+        resting.map(|(pair, state)| state.due_ms(pair, interval_ms)).min()
     }
 
     /// Records the end of a root comparison, with the result of each pair, or `None` if it failed. Returns the results
@@ -317,8 +317,8 @@ impl Schedule {
                 Some(Sight::NotNow(side, why)) => Ending::NotNow(*side, *why, Repaired::default()),
                 // The exchange will report the reason if there is a problem.
                 Some(Sight::Unequal) | None => {
-                    if let Some(course) = self.courses.get_mut(pair) {
-                        (course.in_root_comparison, course.next) = (false, Next::ExchangeNow);
+                    if let Some(state) = self.states.get_mut(pair) {
+                        (state.in_root_comparison, state.next) = (false, Next::ExchangeNow);
                     }
                     continue;
                 }
@@ -331,39 +331,39 @@ impl Schedule {
 
     /// Records the end of a comparison, by an exchange or a root comparison.
     pub fn ended(&mut self, now_ms: u64, pair: Pair, ending: &Ending) -> Consequence {
-        let Some(course) = self.courses.get_mut(&pair) else { return Consequence::Nothing };
-        (course.running, course.in_root_comparison) = (false, false);
-        course.was_compared |=
+        let Some(state) = self.states.get_mut(&pair) else { return Consequence::Nothing };
+        (state.running, state.in_root_comparison) = (false, false);
+        state.was_compared |=
             matches!(ending, Ending::Equal | Ending::Repaired { more: false, .. } | Ending::TreesDiffer);
-        course.next = match ending {
+        state.next = match ending {
             Ending::Unsettled(_) | Ending::GaveUp { .. } => Next::Exchange,
             _ => Next::RootComparison,
         };
         // A first look has no consequences yet.
         if !matches!(ending, Ending::TreesDiffer | Ending::Unsettled(_)) {
-            course.trees_differed = 0;
+            state.trees_differed = 0;
         }
         let mut consequence = Consequence::Nothing;
-        course.rest = match ending {
+        state.rest = match ending {
             Ending::Equal => {
-                course.compared_ms = Some(now_ms);
-                course.failures = 0;
+                state.compared_ms = Some(now_ms);
+                state.failures = 0;
                 Rest::Interval
             }
             // Other pairs are compared in the meantime. Under constant writes every first look ends like this.
             Ending::Unsettled(leaves) => {
-                course.before = Some(leaves.clone());
+                state.before = Some(leaves.clone());
                 Rest::Of(SETTLE_MS_SPREAD)
             }
             Ending::Repaired { .. } => {
-                course.failures = 0;
+                state.failures = 0;
                 Rest::AtMostInterval(AGAIN_MS)
             }
             // A single case may be caused by a write in between.
             Ending::TreesDiffer => {
-                course.trees_differed += 1;
-                if course.trees_differed >= 2 {
-                    course.trees_differed = 0;
+                state.trees_differed += 1;
+                if state.trees_differed >= 2 {
+                    state.trees_differed = 0;
                     consequence = Consequence::Doubt;
                 }
                 Rest::AtMostInterval(AGAIN_MS)
@@ -373,38 +373,38 @@ impl Schedule {
                 Rest::AtMostInterval(AGAIN_MS)
             }
             Ending::NotNow(..) | Ending::GaveUp { .. } => {
-                course.failures = course.failures.saturating_add(1);
-                Rest::Of(PAUSE_MS.saturating_mul(1 << course.failures.min(16)).min(PAUSE_MS_MAX))
+                state.failures = state.failures.saturating_add(1);
+                Rest::Of(PAUSE_MS.saturating_mul(1 << state.failures.min(16)).min(PAUSE_MS_MAX))
             }
         };
-        course.ended_ms = Some(now_ms);
+        state.ended_ms = Some(now_ms);
         consequence
     }
 
     /// Whether a partition that was unverified has been compared with all other replicas since.
     pub fn is_verified(&self, size: RingSize, n: usize, partition: Partition) -> bool {
-        let was_compared = |pair| self.courses.get(&pair).is_some_and(|course| course.was_compared);
+        let was_compared = |pair| self.states.get(&pair).is_some_and(|state| state.was_compared);
         pairs_with(size, n, partition).all(was_compared)
     }
 
     /// The number of pairs that this node begins.
     pub fn pairs(&self) -> usize {
-        self.courses.len()
+        self.states.len()
     }
 
     /// The number of exchanges that are running.
     pub fn running(&self) -> usize {
-        self.courses.values().filter(|course| course.running).count()
+        self.states.values().filter(|state| state.running).count()
     }
 
     /// The number of pairs that have not been found equal since they were added.
     pub fn never_equal(&self) -> usize {
-        self.courses.values().filter(|course| course.compared_ms.is_none()).count()
+        self.states.values().filter(|state| state.compared_ms.is_none()).count()
     }
 
     /// The age of the oldest result among pairs that were found equal.
     pub fn oldest_ms(&self, now_ms: u64) -> Option<u64> {
-        let oldest = self.courses.values().filter_map(|course| course.compared_ms).min()?;
+        let oldest = self.states.values().filter_map(|state| state.compared_ms).min()?;
         Some(now_ms.saturating_sub(oldest))
     }
 }

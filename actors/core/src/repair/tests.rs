@@ -470,7 +470,7 @@ fn a_write_that_has_reached_one_of_the_two_is_no_difference_a_second_later() {
 }
 
 #[test]
-fn damage_that_nobody_told_is_found_after_a_rebuild_and_trees_that_are_wrong_show() {
+fn unreported_damage_is_found_after_a_tree_build_and_wrong_trees_are_detected() {
     let mut world = World::new(1, 0);
     let (group, within, _) = names(500);
     for name in &within {

@@ -30,7 +30,7 @@ pub enum CoordinationStep {
 
 /// The state of one replica.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Place {
+enum ReplicaState {
     /// It can be asked.
     Free,
     /// It was asked and has not replied.
@@ -45,7 +45,7 @@ pub struct Coordination {
     /// In the order in which replicas are asked: the index of a replica, whether it must refuse if it is incomplete,
     /// and whether this step was taken.
     candidates: SmallVec<[(usize, bool, bool); 8]>,
-    places: SmallVec<[Place; 5]>,
+    places: SmallVec<[ReplicaState; 5]>,
     /// A replica is late, so another one may be asked.
     hurry: bool,
     may_have_run: bool,
@@ -67,7 +67,7 @@ impl Coordination {
         }
         Self {
             candidates,
-            places: preflist.iter().map(|_| Place::Free).collect(),
+            places: preflist.iter().map(|_| ReplicaState::Free).collect(),
             hurry: false,
             may_have_run: false,
             refusal: Refusal::Replicas { needed: 1, up: 0 },
@@ -81,7 +81,7 @@ impl Coordination {
 
     /// The next step. After an `Ask` it must be called again.
     pub fn step(&mut self) -> CoordinationStep {
-        let waiting = self.places.contains(&Place::Asked);
+        let waiting = self.places.contains(&ReplicaState::Asked);
         if waiting && !self.hurry {
             return CoordinationStep::Wait;
         }
@@ -102,13 +102,13 @@ impl Coordination {
         let (replica, complete_only, asked) = self
             .candidates
             .iter_mut()
-            .find(|(replica, _, asked)| !asked && places.get(*replica) == Some(&Place::Free))?;
+            .find(|(replica, _, asked)| !asked && places.get(*replica) == Some(&ReplicaState::Free))?;
         *asked = true;
-        *places.get_mut(*replica)? = Place::Asked;
+        *places.get_mut(*replica)? = ReplicaState::Asked;
         Some((*replica, *complete_only))
     }
 
-    fn answered(&mut self, replica: usize, now: Place) {
+    fn answered(&mut self, replica: usize, now: ReplicaState) {
         if let Some(place) = self.places.get_mut(replica) {
             *place = now;
         }
@@ -121,7 +121,10 @@ impl Coordination {
 
     /// Whether a replica other than `answered` was asked as well and may still run the command.
     pub fn is_unsettled(&self, answered: usize) -> bool {
-        self.places.iter().enumerate().any(|(place, known)| place != answered && *known == Place::Asked)
+        self.places
+            .iter()
+            .enumerate()
+            .any(|(place, known)| place != answered && *known == ReplicaState::Asked)
     }
 
     /// Whether a replica other than `answered` may have run the command, or may still run it.
@@ -132,13 +135,13 @@ impl Coordination {
     /// A replica found that there was nothing to do, but others were asked, too. No further replicas are asked; the
     /// outstanding replies are awaited.
     pub fn did_nothing(&mut self, replica: usize) {
-        self.answered(replica, Place::Spent);
+        self.answered(replica, ReplicaState::Spent);
         self.candidates.clear();
     }
 
     /// Whether another replica could be asked if one is late.
     pub fn has_another(&self) -> bool {
-        let free = |replica: &usize| self.places.get(*replica) == Some(&Place::Free);
+        let free = |replica: &usize| self.places.get(*replica) == Some(&ReplicaState::Free);
         self.candidates.iter().any(|(replica, _, asked)| !asked && free(replica))
     }
 
@@ -146,7 +149,7 @@ impl Coordination {
     pub fn refused(&mut self, replica: usize, refusal: Refusal) {
         // An incomplete replica may be asked again when no complete one is left.
         let incomplete = refusal == Refusal::Incomplete;
-        self.answered(replica, if incomplete { Place::Free } else { Place::Spent });
+        self.answered(replica, if incomplete { ReplicaState::Free } else { ReplicaState::Spent });
         if !incomplete {
             self.refusal = refusal;
         }
@@ -154,17 +157,17 @@ impl Coordination {
 
     /// Ownership of the replica's partition changed too often to be followed. The command has not run there.
     pub fn moved(&mut self, replica: usize) {
-        self.answered(replica, Place::Free);
+        self.answered(replica, ReplicaState::Free);
         self.refusal = Refusal::Unavailable("the partition is moving".to_owned());
     }
 
     /// No reply will come from this replica, and it may have run the command. If the command is not `repeatable`, no
     /// other replica is asked.
     pub fn failed(&mut self, replica: usize, repeatable: bool) {
-        self.answered(replica, Place::Spent);
+        self.answered(replica, ReplicaState::Spent);
         self.may_have_run = true;
         if !repeatable {
-            self.places.iter_mut().for_each(|place| *place = Place::Spent);
+            self.places.iter_mut().for_each(|place| *place = ReplicaState::Spent);
         }
     }
 }
@@ -194,73 +197,77 @@ mod tests {
 
     #[test]
     fn one_replica_is_asked_and_a_late_one_gets_company() {
-        let mut course = Coordination::new(&preflist(&HOLDERS), |_| false);
-        assert_eq!((course.step(), course.step()), (ask(0, true, false), CoordinationStep::Wait));
-        course.late();
-        assert_eq!((course.step(), course.step()), (ask(1, true, true), CoordinationStep::Wait));
-        course.late();
-        assert_eq!((course.step(), course.has_another()), (ask(2, true, true), false));
-        course.late();
-        assert_eq!(course.step(), CoordinationStep::Wait, "nobody is left, and three may still answer");
-        assert!(course.is_unsettled(0));
-        course.refused(1, Refusal::Overloaded);
-        course.refused(2, Refusal::Overloaded);
-        assert!(!course.is_unsettled(0) && course.is_unsettled(1));
+        let mut coordination = Coordination::new(&preflist(&HOLDERS), |_| false);
+        assert_eq!((coordination.step(), coordination.step()), (ask(0, true, false), CoordinationStep::Wait));
+        coordination.late();
+        assert_eq!((coordination.step(), coordination.step()), (ask(1, true, true), CoordinationStep::Wait));
+        coordination.late();
+        assert_eq!((coordination.step(), coordination.has_another()), (ask(2, true, true), false));
+        coordination.late();
+        assert_eq!(coordination.step(), CoordinationStep::Wait, "nobody is left, and three may still answer");
+        assert!(coordination.is_unsettled(0));
+        coordination.refused(1, Refusal::Overloaded);
+        coordination.refused(2, Refusal::Overloaded);
+        assert!(!coordination.is_unsettled(0) && coordination.is_unsettled(1));
     }
 
     #[test]
     fn one_that_did_nothing_speaks_for_itself_alone() {
-        let mut course = Coordination::new(&preflist(&HOLDERS), |_| false);
-        assert_eq!(course.step(), ask(0, true, false));
-        assert!(!course.may_be_done(0), "nobody else was asked");
-        course.late();
-        assert_eq!(course.step(), ask(1, true, true));
-        assert!(course.may_be_done(1));
-        course.did_nothing(1);
-        course.late();
-        assert_eq!(course.step(), CoordinationStep::Wait, "the first may still do it");
-        course.refused(0, Refusal::Overloaded);
-        assert_eq!(course.step(), CoordinationStep::Ended(Verdict::Refused(Refusal::Overloaded)));
+        let mut coordination = Coordination::new(&preflist(&HOLDERS), |_| false);
+        assert_eq!(coordination.step(), ask(0, true, false));
+        assert!(!coordination.may_be_done(0), "nobody else was asked");
+        coordination.late();
+        assert_eq!(coordination.step(), ask(1, true, true));
+        assert!(coordination.may_be_done(1));
+        coordination.did_nothing(1);
+        coordination.late();
+        assert_eq!(coordination.step(), CoordinationStep::Wait, "the first may still do it");
+        coordination.refused(0, Refusal::Overloaded);
+        assert_eq!(coordination.step(), CoordinationStep::Ended(Verdict::Refused(Refusal::Overloaded)));
     }
 
     #[test]
     fn a_node_that_is_late_elsewhere_is_asked_after_those_that_would_do_as_well() {
         let late = NodeId([1; 16]);
         let roles = [Role::Primary, Role::Primary, Role::Fallback];
-        let mut course = Coordination::new(&preflist(&roles), |node| node == late);
+        let mut coordination = Coordination::new(&preflist(&roles), |node| node == late);
         for (replica, complete_only) in [(1, true), (0, true), (1, false), (0, false), (2, false)] {
-            assert_eq!(course.step(), ask(replica, complete_only, false));
-            course.refused(replica, Refusal::Incomplete);
+            assert_eq!(coordination.step(), ask(replica, complete_only, false));
+            coordination.refused(replica, Refusal::Incomplete);
         }
     }
 
     #[test]
     fn refusals_lead_on_and_all_of_them_are_a_refusal() {
-        let mut course = Coordination::new(&preflist(&[Role::Primary, Role::Fallback]), |_| false);
-        assert_eq!(course.step(), ask(0, true, false));
-        course.refused(0, Refusal::Incomplete);
-        assert_eq!(course.step(), ask(0, false, false), "an incomplete holder comes before a stand-in");
-        course.refused(0, Refusal::Overloaded);
-        assert_eq!(course.step(), ask(1, false, false));
-        course.refused(1, Refusal::Stopping);
-        assert_eq!(course.step(), CoordinationStep::Ended(Verdict::Refused(Refusal::Stopping)));
+        let mut coordination = Coordination::new(&preflist(&[Role::Primary, Role::Fallback]), |_| false);
+        assert_eq!(coordination.step(), ask(0, true, false));
+        coordination.refused(0, Refusal::Incomplete);
+        assert_eq!(coordination.step(), ask(0, false, false), "an incomplete holder comes before a stand-in");
+        coordination.refused(0, Refusal::Overloaded);
+        assert_eq!(coordination.step(), ask(1, false, false));
+        coordination.refused(1, Refusal::Stopping);
+        assert_eq!(coordination.step(), CoordinationStep::Ended(Verdict::Refused(Refusal::Stopping)));
     }
 
     #[test]
     fn what_may_have_run_is_repeated_only_where_that_does_no_harm() {
-        let mut course = Coordination::new(&preflist(&HOLDERS), |_| false);
-        assert_eq!(course.step(), ask(0, true, false));
-        course.failed(0, false);
-        assert_eq!(course.step(), CoordinationStep::Ended(Verdict::Unknown));
+        let mut coordination = Coordination::new(&preflist(&HOLDERS), |_| false);
+        assert_eq!(coordination.step(), ask(0, true, false));
+        coordination.failed(0, false);
+        assert_eq!(coordination.step(), CoordinationStep::Ended(Verdict::Unknown));
 
-        let mut course = Coordination::new(&preflist(&HOLDERS), |_| false);
-        assert_eq!(course.step(), ask(0, true, false));
-        course.failed(0, true);
-        assert_eq!(course.step(), ask(1, true, true));
-        course.refused(1, Refusal::Overloaded);
-        assert_eq!(course.step(), ask(2, true, true));
-        course.refused(2, Refusal::Overloaded);
-        assert_eq!(course.step(), CoordinationStep::Ended(Verdict::Unknown), "one of them may have run it");
+        let mut coordination = Coordination::new(&preflist(&HOLDERS), |_| false);
+        assert_eq!(coordination.step(), ask(0, true, false));
+        coordination.failed(0, true);
+        assert_eq!(coordination.step(), ask(1, true, true));
+        coordination.refused(1, Refusal::Overloaded);
+        assert_eq!(coordination.step(), ask(2, true, true));
+        coordination.refused(2, Refusal::Overloaded);
+        assert_eq!(
+            coordination.step(),
+            CoordinationStep::Ended(Verdict::Unknown),
+            "one of them may have run it"
+        );
     }
 
     proptest! {
@@ -273,11 +280,11 @@ mod tests {
         ) {
             let mut roles = HOLDERS.to_vec();
             roles.iter_mut().take(fallbacks).for_each(|role| *role = Role::Fallback);
-            let mut course = Coordination::new(&preflist(&roles), |_| false);
+            let mut coordination = Coordination::new(&preflist(&roles), |_| false);
             let (mut waiting, mut may_have_run, mut late) = (Vec::new(), false, false);
             let mut answers = answers.into_iter().chain(std::iter::repeat(1));
             for _ in 0..100 {
-                match course.step() {
+                match coordination.step() {
                     CoordinationStep::Ask { replica, again, .. } => {
                         prop_assert!(waiting.is_empty() || late);
                         prop_assert_eq!(again, may_have_run || !waiting.is_empty());
@@ -292,11 +299,11 @@ mod tests {
                     CoordinationStep::Wait => {
                         prop_assert!(!waiting.is_empty());
                         match answers.next().unwrap_or_default() {
-                            0 => { course.late(); late = true; }
-                            1 | 2 => course.refused(waiting.remove(0), Refusal::Overloaded),
-                            3 => course.refused(waiting.remove(0), Refusal::Incomplete),
-                            4 => course.moved(waiting.remove(0)),
-                            _ => { course.failed(waiting.remove(0), true); may_have_run = true; }
+                            0 => { coordination.late(); late = true; }
+                            1 | 2 => coordination.refused(waiting.remove(0), Refusal::Overloaded),
+                            3 => coordination.refused(waiting.remove(0), Refusal::Incomplete),
+                            4 => coordination.moved(waiting.remove(0)),
+                            _ => { coordination.failed(waiting.remove(0), true); may_have_run = true; }
                         }
                     }
                 }

@@ -245,13 +245,13 @@ pub enum Verdict {
 
 /// The node and role of a replica.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-struct Place {
+struct ReplicaNode {
     node: NodeId,
     primary: bool,
 }
 
-fn places(preflist: &Preflist) -> SmallVec<[Place; 5]> {
-    preflist.iter().map(|e| Place { node: e.node, primary: e.role == Role::Primary }).collect()
+fn places(preflist: &Preflist) -> SmallVec<[ReplicaNode; 5]> {
+    preflist.iter().map(|e| ReplicaNode { node: e.node, primary: e.role == Role::Primary }).collect()
 }
 
 fn distinct(nodes: impl Iterator<Item = NodeId>) -> usize {
@@ -269,7 +269,7 @@ fn distinct(nodes: impl Iterator<Item = NodeId>) -> usize {
 pub struct WriteQuorum {
     rules: Rules,
     node_confirms: usize,
-    places: SmallVec<[Place; 5]>,
+    places: SmallVec<[ReplicaNode; 5]>,
     answers: SmallVec<[Option<Answer>; 5]>,
     ended: bool,
 }
@@ -299,7 +299,7 @@ impl WriteQuorum {
     /// was replaced. If fewer distinct nodes are left than a write asks for by default, they are enough.
     pub fn relocate(&mut self, replica: usize, node: NodeId, primary: bool) {
         if let Some(place) = self.places.get_mut(replica) {
-            *place = Place { node, primary };
+            *place = ReplicaNode { node, primary };
         }
         if self.rules.node_confirms.is_none() {
             self.node_confirms = self.rules.w.min(distinct(self.places.iter().map(|place| place.node)));
@@ -426,7 +426,7 @@ pub enum ReadAnswer {
 #[derive(Clone, Debug)]
 pub struct ReadQuorum {
     rules: Rules,
-    places: SmallVec<[Place; 5]>,
+    places: SmallVec<[ReplicaNode; 5]>,
     /// Replicas in the order in which they are asked: this node, then other primaries, then fallbacks.
     order: SmallVec<[usize; 5]>,
     asked: SmallVec<[bool; 5]>,
@@ -485,7 +485,7 @@ impl ReadQuorum {
         let answered = |answer: Option<&ReadAnswer>| {
             matches!(answer, Some(ReadAnswer::Complete | ReadAnswer::Incomplete))
         };
-        let (told, primaries) = self.count(|_, answer| answered(answer));
+        let (replied, primaries) = self.count(|_, answer| answered(answer));
         if complete >= self.rules.r && primaries >= self.rules.pr && self.confirmed_by_nodes(answered) {
             return ReadStep::Done { degraded: false };
         }
@@ -507,9 +507,9 @@ impl ReadQuorum {
             let up = self.nodes_of(|answer| answer.is_none() || answered(answer));
             return ReadStep::Ended(self.last_refusal.clone().unwrap_or(Refusal::Nodes { needed, up }));
         }
-        if told + waiting < self.rules.r || hopeful_primaries < self.rules.pr {
+        if replied + waiting < self.rules.r || hopeful_primaries < self.rules.pr {
             let needed = self.rules.r.max(self.rules.pr);
-            let too_few = Refusal::Replicas { needed, up: told + waiting };
+            let too_few = Refusal::Replicas { needed, up: replied + waiting };
             return ReadStep::Ended(self.last_refusal.clone().unwrap_or(too_few));
         }
         match self.hinted {
@@ -527,10 +527,10 @@ impl ReadQuorum {
         };
         let hoped_for = |answer: Option<&ReadAnswer>| answer.is_none() || answered(answer);
         // The counts below are at least as strict as those in `step`.
-        let (told, _) = self.count(|_, answer| answered(answer));
+        let (replied, _) = self.count(|_, answer| answered(answer));
         let (promising, primaries) =
             self.count(|asked, answer| asked && matches!(answer, None | Some(ReadAnswer::Complete)));
-        told < self.rules.r
+        replied < self.rules.r
             && promising >= self.rules.r
             && primaries >= self.rules.pr
             && self.confirmed_by_nodes(hoped_for)
@@ -567,7 +567,7 @@ impl ReadQuorum {
     /// A replica was asked at another node than the preference list says, because its partition has moved.
     pub fn relocate(&mut self, replica: usize, node: NodeId, primary: bool) {
         if let Some(place) = self.places.get_mut(replica) {
-            *place = Place { node, primary };
+            *place = ReplicaNode { node, primary };
         }
     }
 
@@ -611,10 +611,10 @@ impl ReadQuorum {
     /// Treats the outstanding replicas of a degraded read as unreachable. Returns whether the answers so far are enough
     /// for a degraded reply.
     pub fn give_up_on_the_rest(&mut self) -> bool {
-        let told = self.count(|_, a| matches!(a, Some(ReadAnswer::Complete | ReadAnswer::Incomplete)));
+        let replied = self.count(|_, a| matches!(a, Some(ReadAnswer::Complete | ReadAnswer::Incomplete)));
         let nodes =
             self.confirmed_by_nodes(|a| matches!(a, Some(ReadAnswer::Complete | ReadAnswer::Incomplete)));
-        self.hinted.is_some() && told.0 >= self.rules.r && told.1 >= self.rules.pr && nodes
+        self.hinted.is_some() && replied.0 >= self.rules.r && replied.1 >= self.rules.pr && nodes
     }
 }
 

@@ -165,9 +165,9 @@ proptest! {
         let forged: CausalContext = claimed.iter().map(|(actor, counter)| dot(*actor, *counter)).collect();
         let mut object = x.clone();
         prop_assert!(object.put(content("new", 99), &forged, dot(11, 1), Conflicts::Siblings));
-        let unseen = y.siblings().filter(|s| !x.context().contains(s.dot)).map(|s| s.content.value.to_vec());
-        let unseen: BTreeSet<_> = unseen.collect();
-        prop_assert!(written(&joined(&object, &y)).is_superset(&unseen));
+        let concurrent = y.siblings().filter(|s| !x.context().contains(s.dot)).map(|s| s.content.value.to_vec());
+        let concurrent: BTreeSet<_> = concurrent.collect();
+        prop_assert!(written(&joined(&object, &y)).is_superset(&concurrent));
         // All later writes are accepted.
         prop_assert!(object.put(content("later", 100), &forged, dot(11, 2), Conflicts::Siblings));
     }

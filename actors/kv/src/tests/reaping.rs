@@ -38,8 +38,8 @@ fn a_tombstone_is_seen_as_long_as_the_mode_says_and_the_history_is_kept() {
             assert_eq!((object.len(), object.is_dead()), (expected, true), "{mode:?} after {waited_ms}");
             assert_eq!(object.context(), context);
         }
-        let touched = harness.replicated.last().unwrap().object.clone();
-        assert_eq!(touched, harness.get("k"), "the replicas are told");
+        let replicated = harness.replicated.last().unwrap().object.clone();
+        assert_eq!(replicated, harness.get("k"), "the replicas are told");
         // A replica that has missed the delete does not bring the object back.
         let mut late = Harness::with(KvConfig::default(), 1);
         late.stored(put("k", "a"));

@@ -189,8 +189,8 @@ fn a_client_that_repeats_a_write_under_its_key_writes_once() {
 
 fn add(harness: &mut Harness, amount: i64, operation: Operation) {
     stored(run(harness, KvCommand::Add(Box::new(Add { name: name("n"), amount, operation }))));
-    let told = harness.replicated.last().unwrap().object.clone();
-    assert_eq!(told, harness.get("n"), "it is read back as it was told");
+    let replicated = harness.replicated.last().unwrap().object.clone();
+    assert_eq!(replicated, harness.get("n"), "it is read back as it was told");
 }
 
 fn sum(harness: &mut Harness) -> i128 {

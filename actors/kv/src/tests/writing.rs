@@ -29,8 +29,8 @@ fn a_write_that_has_seen_what_is_there_replaces_it_and_another_stands_beside_it(
     assert_eq!(values(&harness.get("k")), some(&["b"]));
     harness.stored(Put { seen: context, ..put("k", "c") });
     assert_eq!(values(&harness.get("k")), some(&["b", "c"]));
-    let touched = harness.replicated.last().unwrap().object.clone();
-    assert_eq!(touched, harness.get("k"));
+    let replicated = harness.replicated.last().unwrap().object.clone();
+    assert_eq!(replicated, harness.get("k"));
     assert_eq!(harness.fold().len(), 1);
 }
 
@@ -186,7 +186,7 @@ fn a_read_joins_what_replicas_have_and_mends_who_has_less() {
 }
 
 #[test]
-fn a_read_fetches_values_only_from_who_has_more_than_was_told() {
+fn a_read_fetches_values_only_from_replicas_that_have_more_than_the_full_replies() {
     let mut harnesses = [1, 2, 3].map(|id| Harness::with(KvConfig::default(), id));
     let get = KvCommand::Get(name("k"));
     let head = Kv::digest(&get).unwrap();

@@ -61,7 +61,7 @@ pub(crate) enum Command {
 pub(crate) type Outcome = Result<Option<PlanStatus>, AdministrationRefusal>;
 
 #[derive(Serialize, Deserialize)]
-struct Asked {
+struct ClaimantRequest {
     state: ClusterState,
     command: Command,
 }
@@ -144,7 +144,7 @@ pub(crate) async fn administer(
     let Some(network) = node.network() else {
         return Err(unreachable("this node has no cluster address".to_owned()));
     };
-    let asked = Asked { state: ClusterState::clone(&state), command };
+    let asked = ClaimantRequest { state: ClusterState::clone(&state), command };
     let encode = |out: &mut Vec<u8>| codec::encode_into(&asked, out);
     let (channel, family) = (Channel::Control, families::ADMINISTRATION);
     let answer = network.call(claimant, channel, family, families::VERSION, CLAIMANT_WITHIN, encode).await;
@@ -187,11 +187,11 @@ pub(crate) async fn serve(
     body: &[u8],
     respond: Responder,
 ) {
-    let outcome = match codec::decode::<Asked>(body) {
+    let outcome = match codec::decode::<ClaimantRequest>(body) {
         Err(error) => {
             Err(AdministrationRefusal::new("unreadable", format!("the request cannot be read: {error}")))
         }
-        Ok(Asked { state, command }) => {
+        Ok(ClaimantRequest { state, command }) => {
             // If the mailbox is full, the claimant acts on the state that it has. The reply shows that.
             let _ = ring_manager.post(RingMessage::MergeState(Box::new(state)));
             // This change is processed after the merge, so it returns the merged state.

@@ -390,13 +390,13 @@ async fn bring_along(
         }
         let encode = |out: &mut Vec<u8>| codec::encode_into(address, out);
         let (channel, family, version) = (Channel::Control, families::GOING_OVER, families::VERSION);
-        let told = network.call(other, channel, family, version, GOING_OVER_WITHIN, encode).await;
-        let told = told.map_err(|error| error.to_string()).and_then(|answer| {
+        let response = network.call(other, channel, family, version, GOING_OVER_WITHIN, encode).await;
+        let response = response.map_err(|error| error.to_string()).and_then(|answer| {
             codec::decode::<Result<(), AdministrationRefusal>>(&answer.body)
                 .map_err(|error| error.to_string())
         });
         let name = member.name.value();
-        match told {
+        match response {
             Ok(Ok(())) => {
                 tracing::info!(member = name, "a member has joined the cluster of the other seeds")
             }
@@ -414,14 +414,14 @@ pub(crate) async fn serve_going_over(
     body: &[u8],
     respond: Responder,
 ) {
-    let told: Result<(), AdministrationRefusal> = match codec::decode::<String>(body) {
+    let response: Result<(), AdministrationRefusal> = match codec::decode::<String>(body) {
         Ok(address) if address.len() <= ADDRESS_BYTES_MAX => {
             let entered = enter(&node, &ring_manager, &address, Brings::ItsShare).await;
             entered.map_err(|not_joined| not_joined.refusal)
         }
         _ => Err(AdministrationRefusal::new("bad-request", "this is no address")),
     };
-    let _ = respond.reply(families::VERSION, |out| codec::encode_into(&told, out));
+    let _ = respond.reply(families::VERSION, |out| codec::encode_into(&response, out));
 }
 
 /// Makes sure that other members know this node while it waits to be admitted: the seed that accepted it may have

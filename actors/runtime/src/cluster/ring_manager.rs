@@ -325,10 +325,10 @@ impl RingManager {
 
     fn begin_completeness_epoch(&mut self) {
         self.node.completeness_epoch.fetch_add(1, Ordering::SeqCst);
-        self.doubt_everything();
+        self.mark_all_incomplete();
     }
 
-    fn doubt_everything(&mut self) {
+    fn mark_all_incomplete(&mut self) {
         let counted = self.node.completeness_epoch.load(Ordering::SeqCst);
         self.completeness.doubt_everything();
         self.completeness_epoch = counted;
@@ -563,7 +563,7 @@ impl Handler<Posted<RingMessage>> for RingManager {
                 }
             }
             RingMessage::Doubt => {
-                self.doubt_everything();
+                self.mark_all_incomplete();
                 self.settle(ctx);
             }
             RingMessage::Services(services) => {

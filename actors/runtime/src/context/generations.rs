@@ -171,7 +171,7 @@ impl Generations {
         for (id, lost) in store.missing() {
             let KeyspaceId::Vnode { partition, generation, .. } = id else { continue };
             let held = found.held.get(&partition);
-            let is_live = || held.is_none() && birth.untouched(partition).live.number == generation;
+            let is_live = || held.is_none() && birth.initial_record(partition).live.number == generation;
             if held.is_some_and(|held| held.names(generation) && !held.dropping.contains(&generation))
                 || is_live()
             {
@@ -230,11 +230,11 @@ impl Generations {
             if planted(Mutant::ForgetStrays) {
                 now.sealed.clear();
             }
-            let untouched = before.is_none() && now == birth.untouched(partition);
-            if !untouched && before.as_ref() != Some(&now) {
+            let is_initial = before.is_none() && now == birth.initial_record(partition);
+            if !is_initial && before.as_ref() != Some(&now) {
                 writes.push(write_of(own.slot, partition, &now));
             }
-            if !untouched {
+            if !is_initial {
                 held.put(partition, now);
             }
         }
@@ -246,7 +246,7 @@ impl Generations {
         if !writes.is_empty() {
             store.commit(&mut writes)?;
         }
-        let sealed = held.touched().map(|(_, held)| held.sealed.len()).sum();
+        let sealed = held.modified().map(|(_, held)| held.sealed.len()).sum();
         let generations = Arc::new(Self {
             store,
             storage,
@@ -307,7 +307,7 @@ impl Generations {
         if table.census.outbound == 0 {
             return BTreeMap::new();
         }
-        table.held.touched().filter_map(|(of, held)| Some((of, held.outbound.as_ref()?.heir))).collect()
+        table.held.modified().filter_map(|(of, held)| Some((of, held.outbound.as_ref()?.heir))).collect()
     }
 
     /// Partitions with a generation that collects an ownership transfer.
@@ -333,7 +333,7 @@ impl Generations {
         if table.census.lost == 0 {
             return BTreeSet::new();
         }
-        table.held.touched().filter(|(_, held)| held.lost).map(|(partition, _)| partition).collect()
+        table.held.modified().filter(|(_, held)| held.lost).map(|(partition, _)| partition).collect()
     }
 
     /// Whether a partition was passed on and the new owner has not confirmed it yet.
@@ -342,7 +342,7 @@ impl Generations {
         if table.census.intents == 0 {
             return false;
         }
-        table.held.touched().any(|(partition, held)| {
+        table.held.modified().any(|(partition, held)| {
             let now = state.ownership().get(usize::from(partition.0));
             let intent = held.intent.as_ref().zip(now);
             intent.is_some_and(|(intent, now)| intent.passed_on(*now).is_some())
@@ -351,7 +351,7 @@ impl Generations {
 
     fn those(&self, which: impl Fn(&Held) -> bool) -> BTreeSet<Partition> {
         let table = self.table();
-        table.held.touched().filter(|(_, held)| which(held)).map(|(of, _)| of).collect()
+        table.held.modified().filter(|(_, held)| which(held)).map(|(of, _)| of).collect()
     }
 
     /// Whether this generation collects an ownership transfer. Such data is not hinted.

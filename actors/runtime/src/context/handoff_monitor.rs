@@ -228,7 +228,7 @@ struct State {
     /// In order of their ends, the latest last.
     ended: VecDeque<EndedLine>,
     repairing: Vec<RepairLine>,
-    wished: BTreeSet<Partition>,
+    requested_repairs: BTreeSet<Partition>,
     totals: BTreeMap<(Direction, &'static str), Totals>,
     changed: Option<Changed>,
     foreground: Foreground,
@@ -340,15 +340,15 @@ impl HandoffMonitor {
     /// Requests a repair of these partitions of this node.
     pub fn wish_repair(&self, partitions: BTreeSet<Partition>) {
         self.change(|state| {
-            let before = state.wished.len();
-            state.wished.extend(partitions);
-            state.wished.len() > before
+            let before = state.requested_repairs.len();
+            state.requested_repairs.extend(partitions);
+            state.requested_repairs.len() > before
         });
     }
 
     /// Returns the requested repairs and clears the list. The caller has to carry them out.
     pub fn take_wished_repairs(&self) -> BTreeSet<Partition> {
-        std::mem::take(&mut self.state().wished)
+        std::mem::take(&mut self.state().requested_repairs)
     }
 
     /// Replaces the list of repairs that have begun.
@@ -446,7 +446,7 @@ impl HandoffMonitor {
             waiting: state.waiting.clone(),
             ended: state.ended.iter().rev().cloned().collect(),
             repairing: state.repairing.clone(),
-            wished: state.wished.clone(),
+            wished: state.requested_repairs.clone(),
             totals,
         }
     }
@@ -486,10 +486,10 @@ mod tests {
     }
 
     #[test]
-    fn what_an_operator_sets_is_bounded_and_told_once_for_each_change() {
+    fn operator_settings_are_bounded_and_each_change_notifies_once() {
         let (progress, _) = progress();
-        let told = Arc::new(AtomicUsize::new(0));
-        let heard = told.clone();
+        let notifications = Arc::new(AtomicUsize::new(0));
+        let heard = notifications.clone();
         progress.on_change(Box::new(move || {
             heard.fetch_add(1, Ordering::Relaxed);
         }));
@@ -511,21 +511,21 @@ mod tests {
             (64, None),
             "nothing of what was refused is set"
         );
-        assert_eq!(told.load(Ordering::Relaxed), 2);
+        assert_eq!(notifications.load(Ordering::Relaxed), 2);
         progress.set(Some(64), None).unwrap();
         progress.set_paused(false);
-        assert_eq!(told.load(Ordering::Relaxed), 2, "nothing is different");
+        assert_eq!(notifications.load(Ordering::Relaxed), 2, "nothing is different");
         progress.set_paused(true);
         assert!(progress.paused());
         progress.wish_repair([Partition(1), Partition(2)].into());
         progress.wish_repair([Partition(2)].into());
-        assert_eq!(told.load(Ordering::Relaxed), 4);
+        assert_eq!(notifications.load(Ordering::Relaxed), 4);
         assert_eq!(progress.take_wished_repairs(), [Partition(1), Partition(2)].into());
         assert_eq!(progress.take_wished_repairs(), BTreeSet::new());
     }
 
     #[test]
-    fn who_hears_of_a_change_may_ask_the_board() {
+    fn a_change_listener_may_query_the_monitor() {
         let (progress, _) = progress();
         let progress = Arc::new(progress);
         let (weak, seen) = (Arc::downgrade(&progress), Arc::new(AtomicUsize::new(0)));

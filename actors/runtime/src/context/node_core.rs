@@ -286,7 +286,7 @@ impl NodeCore {
     }
 
     /// Handles an ownership that another node has sent: if it is newer than the one known here, the ring manager is
-    /// told.
+    /// notified.
     pub(crate) fn learn(&self, partition: Partition, ownership: Ownership) {
         if self.ring.load().ownership(partition).is_some_and(|ours| ours < ownership)
             && let Some(started) = self.started.load().as_ref()

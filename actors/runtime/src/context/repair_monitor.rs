@@ -142,8 +142,8 @@ impl RepairMonitor {
         self.lines().entry(service).or_default().last_problem = Some(problem);
     }
 
-    /// Counts an exchange that has ended; `told` turns the text of a problem into a sentence.
-    pub(crate) fn ended(&self, service: &'static str, ending: &Ending, told: impl Fn(&str) -> String) {
+    /// Counts an exchange that has ended; `describe` turns the text of a problem into a sentence.
+    pub(crate) fn ended(&self, service: &'static str, ending: &Ending, describe: impl Fn(&str) -> String) {
         let mut lines = self.lines();
         let line = lines.entry(service).or_default();
         let (repaired, problem) = match ending {
@@ -176,7 +176,7 @@ impl RepairMonitor {
         line.items_sent += repaired.sent;
         line.items_fetched += repaired.fetched;
         if let Some(problem) = problem {
-            line.last_problem = Some(told(&problem));
+            line.last_problem = Some(describe(&problem));
         }
     }
 
@@ -236,13 +236,13 @@ mod tests {
     #[test]
     fn what_is_counted_stays_when_what_is_seen_changes() {
         let progress = RepairMonitor::new(RepairSettings::default());
-        let told = |problem: &str| format!("group 1: {problem}");
+        let describe = |problem: &str| format!("group 1: {problem}");
         let repaired = Repaired { sent: 3, fetched: 2 };
-        progress.ended("chat", &Ending::Equal, told);
-        progress.ended("chat", &Ending::Repaired { repaired, more: false }, told);
-        progress.ended("chat", &Ending::NotNow(Side::Theirs, NotNow::Busy, repaired), told);
+        progress.ended("chat", &Ending::Equal, describe);
+        progress.ended("chat", &Ending::Repaired { repaired, more: false }, describe);
+        progress.ended("chat", &Ending::NotNow(Side::Theirs, NotNow::Busy, repaired), describe);
         let why = "planted".to_owned();
-        progress.ended("chat", &Ending::GaveUp { side: Side::Theirs, why, repaired }, told);
+        progress.ended("chat", &Ending::GaveUp { side: Side::Theirs, why, repaired }, describe);
         progress.show("chat", RepairLine { pairs: 9, oldest_ms: Some(70), ..RepairLine::default() });
         progress.grow_older("chat", Some(570));
         assert_eq!(progress.snapshot()["chat"].oldest_ms, Some(570));

@@ -78,7 +78,7 @@ pub(super) struct Carrier {
     last_heard: Moment,
     last_wrote: Moment,
     /// End of the additional time after a silence was noticed.
-    doubted: Option<Moment>,
+    grace_until: Option<Moment>,
     next_sweep: Moment,
     /// The time for which `alarm` is set.
     armed: Moment,
@@ -138,7 +138,7 @@ impl Carrier {
             unflushed: false,
             last_heard: now,
             last_wrote: now,
-            doubted: None,
+            grace_until: None,
             next_sweep: now,
             armed: Moment::MAX,
             alarm: Box::pin(tokio::time::sleep(Duration::ZERO)),
@@ -374,7 +374,7 @@ impl Carrier {
                 }
             }
             self.last_heard = now;
-            self.doubted = None;
+            self.grace_until = None;
         }
         if std::mem::take(&mut self.wrote) {
             self.last_wrote = now;
@@ -391,7 +391,7 @@ impl Carrier {
         let revived = elsewhere.filter(|again| *again >= self.last_heard + silence_noticed);
         let mut wake_at = revived.map_or(silent_until, |again| silent_until.min(again + REVIVAL_GRACE));
         if now >= wake_at {
-            wake_at = *self.doubted.get_or_insert(now + SILENCE_GRACE);
+            wake_at = *self.grace_until.get_or_insert(now + SILENCE_GRACE);
             if now >= wake_at {
                 return Err(LinkEnd::because(if now >= silent_until {
                     format!("nothing was heard from it for {} ms", limits.silence_max.as_millis())

@@ -431,8 +431,8 @@ fn wake(mut state: MutexGuard<'_, State>) {
 
 /// Calls a callback. A panic in it does not affect the connection.
 pub(super) fn tell(callback: Callback, what: Result<Incoming, LinkError>) {
-    let told = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| callback(what)));
-    if told.is_err() {
+    let called = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| callback(what)));
+    if called.is_err() {
         tracing::error!("the callback of a request to another node panicked");
     }
 }

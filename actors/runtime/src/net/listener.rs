@@ -296,6 +296,6 @@ async fn welcome(inner: &Inner, socket: &mut Socket, agreed: Agreed) -> bool {
         boot: inner.options.boot,
         features: agreed.features,
     };
-    let told = timeout(inner.carriage.limits.handshake_within, greet::welcome(socket, &welcome)).await;
-    matches!(told, Ok(Ok(())))
+    let sent = timeout(inner.carriage.limits.handshake_within, greet::welcome(socket, &welcome)).await;
+    matches!(sent, Ok(Ok(())))
 }

@@ -148,20 +148,20 @@ pub(super) struct EndNotice {
     peer: Postbox<Peer>,
     channel: Channel,
     serial: u64,
-    told: bool,
+    notified: bool,
 }
 
 impl EndNotice {
     /// Sends the notice.
     pub(super) fn tell(mut self, end: LinkEnd) {
-        self.told = true;
+        self.notified = true;
         self.peer.post_control(PeerMessage::Ended(self.channel, self.serial, end));
     }
 }
 
 impl Drop for EndNotice {
     fn drop(&mut self) {
-        if !self.told {
+        if !self.notified {
             let end = LinkEnd::because("there is no thread to carry it");
             self.peer.post_control(PeerMessage::Ended(self.channel, self.serial, end));
         }
@@ -401,7 +401,7 @@ impl Peer {
         if !is_renewal {
             carriage.handler.connected(self.spec.node, channel);
         }
-        let notice = EndNotice { peer: me, channel, serial, told: false };
+        let notice = EndNotice { peer: me, channel, serial, notified: false };
         let (socket, buffer, place, slot) = (joined.socket, joined.buffer, joined.place, self.slot.clone());
         match channel {
             Channel::Control => {

@@ -139,15 +139,15 @@ mod tests {
         fn it_is_a_map_with_deadlines(steps in prop::collection::vec((0u8..4, 0u64..40), 0..200)) {
             let mut pending = Pending::new(16);
             let mut model: BTreeMap<u64, Duration> = BTreeMap::new();
-            let told = Arc::new(Mutex::new(Vec::new()));
+            let notified = Arc::new(Mutex::new(Vec::new()));
             let (mut now, mut expected) = (Duration::ZERO, Vec::new());
             for (step, number) in steps {
                 match step {
                     0 | 1 => match pending.next_id() {
                         Some(id) => {
                             let deadline = now + Duration::from_millis(number + 1);
-                            let told = told.clone();
-                            pending.insert(id, deadline, Box::new(move |_| told.lock().unwrap().push(id)));
+                            let notified = notified.clone();
+                            pending.insert(id, deadline, Box::new(move |_| notified.lock().unwrap().push(id)));
                             prop_assert!(model.insert(id, deadline).is_none());
                         }
                         None => prop_assert_eq!(model.len(), 16),
@@ -169,10 +169,10 @@ mod tests {
                 }
                 prop_assert_eq!(pending.len(), model.len());
             }
-            let mut told = told.lock().unwrap().clone();
-            told.sort_unstable();
+            let mut notified = notified.lock().unwrap().clone();
+            notified.sort_unstable();
             expected.sort_unstable();
-            prop_assert_eq!(told, expected);
+            prop_assert_eq!(notified, expected);
         }
     }
 }

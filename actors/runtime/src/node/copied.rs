@@ -12,12 +12,12 @@ use std::time::UNIX_EPOCH;
 const PLACE: &str = "place";
 
 /// See the module's head.
-pub(crate) struct Place {
+pub(crate) struct DirectoryIdentity {
     file: NumberFile,
     is: u64,
 }
 
-impl Place {
+impl DirectoryIdentity {
     /// Reads the file of a data directory, and creates it if a release without it wrote the directory.
     pub(crate) fn of(directory: &Path) -> Result<Self, FileError> {
         let path = directory.join(PLACE);
@@ -50,16 +50,16 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let (first, copy) = (directory.path().join("first"), directory.path().join("copy"));
         fs::create_dir(&first).unwrap();
-        let mut place = Place::of(&first).unwrap();
+        let mut place = DirectoryIdentity::of(&first).unwrap();
         assert!(!place.is_copy());
         place.settle().unwrap();
         fs::create_dir(&copy).unwrap();
         fs::copy(first.join(PLACE), copy.join(PLACE)).unwrap();
-        assert!(Place::of(&copy).unwrap().is_copy());
-        assert!(Place::of(&copy).unwrap().is_copy(), "nothing was done about it");
-        Place::of(&copy).unwrap().settle().unwrap();
-        assert!(!Place::of(&copy).unwrap().is_copy());
+        assert!(DirectoryIdentity::of(&copy).unwrap().is_copy());
+        assert!(DirectoryIdentity::of(&copy).unwrap().is_copy(), "nothing was done about it");
+        DirectoryIdentity::of(&copy).unwrap().settle().unwrap();
+        assert!(!DirectoryIdentity::of(&copy).unwrap().is_copy());
         fs::rename(&first, directory.path().join("moved")).unwrap();
-        assert!(!Place::of(&directory.path().join("moved")).unwrap().is_copy());
+        assert!(!DirectoryIdentity::of(&directory.path().join("moved")).unwrap().is_copy());
     }
 }

@@ -1,7 +1,7 @@
 //! The start of a node, in phases. Each phase uses the results of the previous ones. This module decides the order of
 //! the steps, and what must be on disk before the next phase begins.
 
-use super::copied::Place;
+use super::copied::DirectoryIdentity;
 use super::identity::{Identity, Life, NOWHERE, count_boot, identify, lock, machine_boot, own_member};
 use super::keyspaces::{create_keyspaces, mark_hinted};
 use super::wiring::{Parts, Wiring};
@@ -140,7 +140,7 @@ fn check_service_names(services: &[ServiceStart]) -> Result<(), StartError> {
 struct DataDirectory {
     path: Option<PathBuf>,
     lock: Option<File>,
-    place: Option<Place>,
+    place: Option<DirectoryIdentity>,
     rebuild: bool,
     identity: Identity,
     before: Option<Identity>,
@@ -158,7 +158,7 @@ impl DataDirectory {
         };
         let lock = path.as_deref().map(lock).transpose()?;
         path.as_deref().map(directory::check).transpose()?;
-        let place = path.as_deref().map(Place::of).transpose()?;
+        let place = path.as_deref().map(DirectoryIdentity::of).transpose()?;
         let rebuild = match &path {
             Some(path) => rebuild::prepare(path, options.rebuild)?,
             None => false,
@@ -285,7 +285,7 @@ impl DataDirectory {
         };
         let (boot, counted) = count_boot(&*store, self.identity.boot)?;
         self.identity.boot = boot;
-        let copied = self.born && self.place.as_ref().is_some_and(Place::is_copy);
+        let copied = self.born && self.place.as_ref().is_some_and(DirectoryIdentity::is_copy);
         if copied {
             tracing::info!("the data directory is a copy: its vnodes take new actor ids");
         }

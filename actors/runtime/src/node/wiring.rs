@@ -190,14 +190,14 @@ impl Wiring {
     fn refuse_version(&self, from: &Sender, incoming: &Incoming, respond: Option<Responder>) {
         let Incoming { family, version, .. } = *incoming;
         self.node.telemetry.requests_unreadable.increment();
-        let mut told = self.unknown_versions.lock().unwrap_or_else(PoisonError::into_inner);
-        if told.len() < UNKNOWN_VERSIONS_LOGGED_MAX && told.insert((from.node, family, version)) {
+        let mut logged = self.unknown_versions.lock().unwrap_or_else(PoisonError::into_inner);
+        if logged.len() < UNKNOWN_VERSIONS_LOGGED_MAX && logged.insert((from.node, family, version)) {
             tracing::warn!(
                 from = %from.name, family, version,
                 "refused a message: this release does not know its version. Upgrade this node"
             );
         }
-        drop(told);
+        drop(logged);
         let why = format!(
             "node {} does not know version {version} of this message: a later release wrote it. Upgrade that \
                  node first",
@@ -211,8 +211,8 @@ impl Wiring {
             families::COVERAGE => refuse_page(respond, why),
             families::ADMINISTRATION => claimant::refuse(&self.node, respond, "other-release", why),
             families::TREES | families::ROOTS => {
-                let told: Result<(), String> = Err(why);
-                let _ = respond.reply(families::VERSION, |out| codec::encode_into(&told, out));
+                let response: Result<(), String> = Err(why);
+                let _ = respond.reply(families::VERSION, |out| codec::encode_into(&response, out));
             }
             _ => drop(respond),
         }

@@ -43,7 +43,7 @@ fn availability(view: &RingView, node: NodeId) -> Availability {
 }
 
 /// The partitions to repair: all that `me` holds, or the named ones, each of which it must hold.
-fn wished_repairs(
+fn partitions_to_rebuild(
     state: &ClusterState,
     me: NodeId,
     named: Option<Vec<u16>>,
@@ -55,8 +55,8 @@ fn wished_repairs(
             "no partition is named; name one or more, or all",
         ));
     }
-    let wished: BTreeSet<Partition> = named.into_iter().map(Partition).collect();
-    for partition in &wished {
+    let requested: BTreeSet<Partition> = named.into_iter().map(Partition).collect();
+    for partition in &requested {
         let number = partition.0;
         let Some(holder) = state.holder(*partition) else {
             let count = state.size().count();
@@ -73,7 +73,7 @@ fn wished_repairs(
             ));
         }
     }
-    Ok(wished)
+    Ok(requested)
 }
 
 impl ClusterAdministration {
@@ -235,8 +235,8 @@ impl Administration for ClusterAdministration {
         let state = view.state();
         let of = of.map(|text| state.find_member(text).map_err(refusal)).transpose()?;
         let concerns = |partition: &Partition| {
-            let wished = state.target().owners().get(usize::from(partition.0)).copied();
-            of.is_none_or(|node| state.holder(*partition) == Some(node) || wished == Some(node))
+            let target_owner = state.target().owners().get(usize::from(partition.0)).copied();
+            of.is_none_or(|node| state.holder(*partition) == Some(node) || target_owner == Some(node))
         };
         let partitions = state.size().partitions().filter(concerns);
         Ok(partitions.filter_map(|partition| Self::partition_status(state, partition)).collect())
@@ -412,9 +412,9 @@ impl Administration for ClusterAdministration {
             return Err(AdministrationRefusal::new("not-a-member", detail));
         }
         let view = self.view();
-        let wished = wished_repairs(view.state(), self.node.id, partitions)?;
-        self.node.handoff.wish_repair(wished.clone());
-        Ok(wished.into_iter().map(|partition| partition.0).collect())
+        let requested = partitions_to_rebuild(view.state(), self.node.id, partitions)?;
+        self.node.handoff.wish_repair(requested.clone());
+        Ok(requested.into_iter().map(|partition| partition.0).collect())
     }
 }
 
@@ -432,22 +432,22 @@ mod tests {
             |name: &str, node| Member::new(name, "10.0.0.1:8099", None, Status::Valid, node).unwrap();
         let size = RingSize::try_from(8).unwrap();
         let state = ClusterState::born(ClusterId([0; 16]), size, me, member("n1", me));
-        let wished = |node, named: Option<&[u16]>| {
-            let wished = wished_repairs(&state, node, named.map(<[u16]>::to_vec));
+        let requested = |node, named: Option<&[u16]>| {
+            let requested = partitions_to_rebuild(&state, node, named.map(<[u16]>::to_vec));
             let numbers = |set: BTreeSet<Partition>| set.into_iter().map(|p| p.0).collect::<Vec<_>>();
-            wished.map(numbers).map_err(|refusal| (refusal.code, refusal.detail))
+            requested.map(numbers).map_err(|refusal| (refusal.code, refusal.detail))
         };
-        assert_eq!(wished(me, None).unwrap(), [0, 1, 2, 3, 4, 5, 6, 7]);
-        assert_eq!(wished(me, Some(&[7, 3, 3])).unwrap(), [3, 7]);
+        assert_eq!(requested(me, None).unwrap(), [0, 1, 2, 3, 4, 5, 6, 7]);
+        assert_eq!(requested(me, Some(&[7, 3, 3])).unwrap(), [3, 7]);
         for (node, named, code, word) in [
             (me, &[][..], "bad-request", "name one"),
             (me, &[3, 8], "unknown-partition", "from 0 to 7"),
             (me, &[u16::MAX], "unknown-partition", "65535"),
             (other, &[3], "not-the-holder", "partition 3 is held by n1"),
         ] {
-            let (found, detail) = wished(node, Some(named)).unwrap_err();
+            let (found, detail) = requested(node, Some(named)).unwrap_err();
             assert!(found == code && detail.contains(word), "{found}: {detail}");
         }
-        assert_eq!(wished(other, None).unwrap(), [0; 0]);
+        assert_eq!(requested(other, None).unwrap(), [0; 0]);
     }
 }

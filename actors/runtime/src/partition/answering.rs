@@ -44,13 +44,15 @@ fn lacks_more_than_a_comparison(node: &NodeCore, view: &RingView, partition: Par
 /// The reason why the vnodes of a partition cannot be compared now, if there is one.
 pub(crate) fn not_now(node: &NodeCore, partition: Partition, moving: &BTreeSet<Partition>) -> Option<NotNow> {
     let view = node.ring.load();
-    let doubtful = view.completeness_epoch() != node.completeness_epoch.load(Ordering::SeqCst);
+    let epoch_changed = view.completeness_epoch() != node.completeness_epoch.load(Ordering::SeqCst);
     match () {
         () if !node.repair.settings().compares() => Some(NotNow::Disabled),
         () if node.is_stopping() => Some(NotNow::Stopping),
         () if view.state().holder(partition) != Some(node.id) => Some(NotNow::NotHolder),
         () if moving.contains(&partition) => Some(NotNow::Moving),
-        () if doubtful || lacks_more_than_a_comparison(node, &view, partition) => Some(NotNow::Incomplete),
+        () if epoch_changed || lacks_more_than_a_comparison(node, &view, partition) => {
+            Some(NotNow::Incomplete)
+        }
         () if !node.storage.has_room() => Some(NotNow::Busy),
         () => None,
     }
@@ -72,20 +74,20 @@ pub(crate) async fn roots<V: Vnode>(service: Arc<ServiceCore<V>>, trees: Vec<Tre
             }
         });
     }
-    let mut told = Vec::with_capacity(asked.len());
+    let mut replies = Vec::with_capacity(asked.len());
     for asked in asked {
         let answer = match asked {
             Err(why) => Answer::NotNow(why),
             Ok(answered) => answered.await.unwrap_or(Answer::NotNow(NotNow::Building)),
         };
-        told.push(match answer {
+        replies.push(match answer {
             Answer::Root(root) => TreeTold::Root(root),
             Answer::NotNow(why) => TreeTold::NotNow(why),
             // No vnode gives another answer.
             _ => TreeTold::NotNow(NotNow::Building),
         });
     }
-    told
+    replies
 }
 
 /// Sends a task to the vnode of a partition. If none runs, the task is dropped, and the caller sees that as an answer.

@@ -113,10 +113,10 @@ impl<V: Vnode> ServiceCore<V> {
 
     /// Sends items that a vnode has changed by itself to all their replicas, without waiting for replies. Reads and
     /// anti-entropy repair what is missed.
-    pub(crate) fn replicate(self: &Arc<Self>, touched: Vec<V::Item>) {
+    pub(crate) fn replicate(self: &Arc<Self>, changed: Vec<V::Item>) {
         let node = &self.node;
         let deadline = node.clock.moment() + REPLICATE_WITHIN;
-        for item in touched {
+        for item in changed {
             let hash = KeyHash::of(V::SERVICE, item.routing_key());
             for entry in node.ring.load().preflist(V::SERVICE, &hash, node.quorum.n_val) {
                 self.ask(&entry, (&entry).into(), &Ask::Merge(&item), ReplyTo::nobody(), deadline, false);

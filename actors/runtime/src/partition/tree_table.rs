@@ -40,7 +40,7 @@ impl TreeTable {
         self.changes.load(Ordering::Acquire)
     }
 
-    /// Counts these partitions by state: not running, in doubt, being built, ready.
+    /// Counts these partitions by state: not running, invalid, being built, ready.
     pub(crate) fn count(&self, partitions: &BTreeSet<Partition>) -> [usize; 4] {
         let mut counts = [0; 4];
         for partition in partitions {

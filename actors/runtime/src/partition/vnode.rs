@@ -115,7 +115,7 @@ struct Complete(bool);
 /// A turn whose reply is computed on the pool.
 struct Offloaded<V: Vnode> {
     work: Work<V>,
-    touched: Vec<V::Item>,
+    changed: Vec<V::Item>,
     reply: ReplyTo<V>,
     sync: bool,
     reads: Option<Complete>,
@@ -404,25 +404,25 @@ impl<V: Vnode> VnodeActor<V> {
     ) {
         let Ended { value, effects, mut sealed } = ended;
         self.schedule(effects.later, ctx);
-        let touched = effects.touched;
+        let changed = effects.touched;
         if self.marks.is_some() {
-            self.mark(touched.iter().map(Item::key), &mut sealed.writes);
+            self.mark(changed.iter().map(Item::key), &mut sealed.writes);
         }
         if self.feed.is_some() {
-            let fed: Vec<Vec<u8>> = touched.iter().filter_map(|item| self.fed_key(item)).collect();
+            let fed: Vec<Vec<u8>> = changed.iter().filter_map(|item| self.fed_key(item)).collect();
             self.mark_fed(fed, &mut sealed.writes);
         }
         match value {
             Outcome::Reply(answer) => {
                 // If no coordinator waits that could send the items on, the vnode itself sends them to the other
                 // replicas.
-                let own = if reply.is_nobody() { touched.clone() } else { Vec::new() };
+                let own = if reply.is_nobody() { changed.clone() } else { Vec::new() };
                 let service = self.service.clone();
-                self.tell_watchers_and(sealed, sync, touched, move |result, touched| match result {
+                self.tell_watchers_and(sealed, sync, changed, move |result, changed| match result {
                     Ok(Committed { durable }) => {
                         reply.answer(match reads {
                             Some(Complete(complete)) => VnodeAnswer::Reply { reply: answer, complete },
-                            None => VnodeAnswer::Ran { reply: answer, touched, durable },
+                            None => VnodeAnswer::Ran { reply: answer, touched: changed, durable },
                         });
                         service.replicate(own);
                     }
@@ -431,14 +431,14 @@ impl<V: Vnode> VnodeActor<V> {
             }
             Outcome::Nothing => {
                 let service = self.service.clone();
-                self.tell_watchers_and(sealed, sync, touched, move |result, touched| {
+                self.tell_watchers_and(sealed, sync, changed, move |result, changed| {
                     if result.is_ok() {
-                        service.replicate(touched);
+                        service.replicate(changed);
                     }
                     drop(reply);
                 });
             }
-            Outcome::Offload(work) => self.offload(Offloaded { work, touched, reply, sync, reads }, sealed),
+            Outcome::Offload(work) => self.offload(Offloaded { work, changed, reply, sync, reads }, sealed),
         }
     }
 
@@ -446,17 +446,17 @@ impl<V: Vnode> VnodeActor<V> {
         &self,
         sealed: Sealed,
         sync: bool,
-        touched: Vec<V::Item>,
+        changed: Vec<V::Item>,
         then: impl FnOnce(Result<Committed, StoreError>, Vec<V::Item>) + Send + 'static,
     ) {
         let watchers = self.service.watchers.clone();
         self.after_commit(sealed, sync, move |result| {
             if result.is_ok() && watchers.any() {
-                for item in &touched {
+                for item in &changed {
                     watchers.tell(&KeyHash::of(V::SERVICE, item.routing_key()), item);
                 }
             }
-            then(result, touched);
+            then(result, changed);
         });
     }
 
@@ -479,17 +479,17 @@ impl<V: Vnode> VnodeActor<V> {
     }
 
     fn offload(&mut self, offloaded: Offloaded<V>, sealed: Sealed) {
-        let Offloaded { work, touched, reply, sync, reads } = offloaded;
+        let Offloaded { work, changed, reply, sync, reads } = offloaded;
         let (Some(state), Some(me)) = (&self.state, self.me.clone()) else { return };
         let service = self.service.clone();
         let snapshot = state.host.snapshot();
         let spawner = self.service.node.spawner.clone();
         let telemetry = self.service.node.telemetry.clone();
-        self.tell_watchers_and(sealed, sync, touched, move |result, touched| {
+        self.tell_watchers_and(sealed, sync, changed, move |result, changed| {
             if let Err(error) = result {
                 return reply.answer(VnodeAnswer::Failed(error.to_string()));
             }
-            service.replicate(touched);
+            service.replicate(changed);
             let holder = Arc::new(std::sync::Mutex::new(Some(reply)));
             let inner = holder.clone();
             let queued = spawner.on_pool(move || {

@@ -359,12 +359,12 @@ impl<V: Vnode> VnodeMaster<V> {
             }
             empty
         };
-        let told = work.into_actor(self).map(move |empty, master, ctx| {
+        let replying = work.into_actor(self).map(move |empty, master, ctx| {
             let full = unopened.into_iter().filter(|partition| !empty.contains(partition)).collect();
             master.thaw(full, ctx);
             let _ = done.send(empty);
         });
-        ctx.spawn(told);
+        ctx.spawn(replying);
     }
 
     fn thaw(&mut self, partitions: Vec<Partition>, ctx: &mut Context<Self>) {
@@ -445,7 +445,7 @@ async fn open_and_start<V: Vnode>(
         .map_err(|_| "the worker pool is full, or opening the vnode panicked".to_owned())??;
     let permits = Permits::new(node.limits.vnode_in_flight_max);
     let starter = move || {
-        let (table, told) = (service.clone(), master.clone());
+        let (table, to_master) = (service.clone(), master.clone());
         VnodeActor::create(|ctx| {
             let mut actor = VnodeActor::new(partition, service, master, opened);
             let postbox = Postbox::new(ctx.address(), permits);
@@ -453,7 +453,7 @@ async fn open_and_start<V: Vnode>(
             table.routes.publish(partition, postbox);
             actor
         });
-        told.post_control(MasterMessage::Started(partition));
+        to_master.post_control(MasterMessage::Started(partition));
     };
     if node.spawner.on_shard(partition.0 as usize, starter) {
         Ok(())

@@ -1,5 +1,5 @@
 //! Subscriptions to changes of a key, for live streams. This module decides that a slow watcher loses items instead of
-//! delaying the vnode: the watcher is told, and reads the missed items from the store. It does not know what items
+//! delaying the vnode: the watcher is notified, and reads the missed items from the store. It does not know what items
 //! mean.
 
 use ringwork_core::module::vnode::{Item, Vnode};

@@ -1,5 +1,4 @@
-//! Following an item on any node. A node with a replica is told of changes at once; on others the item is read again
-//! and again.
+//! Following an item on any node. A node with a replica is notified of changes at once; other nodes poll the item.
 
 use super::{CallError, Service};
 use crate::partition::watch::Watch;
@@ -9,7 +8,7 @@ use std::time::Duration;
 
 /// How often an item is read on a node without a replica.
 const FOLLOW_INTERVAL: Duration = Duration::from_millis(500);
-/// How often it is read where changes are told: what the own replica was not given is found with the others.
+/// How often it is read on a node with a replica, to find writes that reached only the other replicas.
 const LOOK_AROUND_INTERVAL: Duration = Duration::from_secs(15);
 
 type Key<M> = <<M as ItemModule>::Item as ItemFields>::Key;
@@ -31,7 +30,7 @@ impl<M: ItemModule> Following<M> {
         Some(Self { service, key, id, watch, shown: None })
     }
 
-    /// The item when it is another one than was returned last; `None` if there is none any more. Changes that follow
+    /// Returns the item once it differs from the last one returned; `None` if it is gone. Changes that follow
     /// each other quickly may be returned as one. After an error it can be called again. Safe to cancel.
     pub async fn next(&mut self) -> Result<Option<M::Item>, CallError> {
         loop {
@@ -40,8 +39,8 @@ impl<M: ItemModule> Following<M> {
                 self.shown = Some(now.clone());
                 return Ok(now);
             }
-            let is_told = self.service.is_replica(self.key.as_ref());
-            let pause = if is_told { LOOK_AROUND_INTERVAL } else { FOLLOW_INTERVAL };
+            let has_replica = self.service.is_replica(self.key.as_ref());
+            let pause = if has_replica { LOOK_AROUND_INTERVAL } else { FOLLOW_INTERVAL };
             tokio::select! {
                 _ = self.watch.next() => {}
                 () = tokio::time::sleep(pause) => {}

@@ -44,12 +44,12 @@ pub(super) struct ReadGather<V: Vnode> {
 
 struct ReadState<V: Vnode> {
     quorum: ReadQuorum,
-    places: Vec<Place<V>>,
+    places: Vec<ReplicaRead<V>>,
     news: bool,
     waker: Option<Waker>,
 }
 
-struct Place<V: Vnode> {
+struct ReplicaRead<V: Vnode> {
     entry: PreflistEntry,
     reply: Option<V::Reply>,
     asked: bool,
@@ -64,7 +64,7 @@ struct Place<V: Vnode> {
     attempt: u32,
 }
 
-impl<V: Vnode> Place<V> {
+impl<V: Vnode> ReplicaRead<V> {
     fn new(entry: PreflistEntry) -> Self {
         Self {
             entry,
@@ -93,7 +93,7 @@ impl<V: Vnode> ReadGather<V> {
         let understood =
             || V::GLANCE_FEATURE.is_none_or(|feature| service.0.node.metadata.is_active(feature));
         let digest = if compares && understood() { V::digest(&command) } else { None };
-        let places = preflist.into_iter().map(Place::new).collect();
+        let places = preflist.into_iter().map(ReplicaRead::new).collect();
         let state = ReadState { quorum, places, news: false, waker: None };
         let service = service.clone();
         let (lost, state) = (AtomicBool::new(false), Mutex::new(state));
@@ -119,7 +119,8 @@ impl<V: Vnode> ReadGather<V> {
     fn ask_next(self: &Arc<Self>, replica: usize, hurry: bool) {
         {
             let mut state = self.state();
-            let tells = |place: &Place<V>| place.reply.is_some() || (place.asked && !place.refused && !hurry);
+            let tells =
+                |place: &ReplicaRead<V>| place.reply.is_some() || (place.asked && !place.refused && !hurry);
             let replied = state.places.iter().any(|place| place.whole && tells(place));
             if let Some(place) = state.places.get_mut(replica) {
                 place.whole = !replied || replica >= self.listed;
@@ -149,7 +150,7 @@ impl<V: Vnode> ReadGather<V> {
             let partitions: Vec<Partition> = state.places.iter().map(|place| place.entry.partition).collect();
             let hinted = self.service.0.node.ring.load().hinted_of(V::SERVICE, &partitions);
             let known = |entry: &PreflistEntry| {
-                let same = |place: &Place<V>| {
+                let same = |place: &ReplicaRead<V>| {
                     place.entry.node == entry.node && place.entry.partition == entry.partition
                 };
                 state.places.iter().any(same)
@@ -161,7 +162,7 @@ impl<V: Vnode> ReadGather<V> {
                 .collect();
             let first = state.places.len();
             state.quorum.hinted_asked(fresh.len());
-            state.places.extend(fresh.into_iter().map(Place::new));
+            state.places.extend(fresh.into_iter().map(ReplicaRead::new));
             (first, state.places.len() - first)
         };
         for replica in first..first + count {
@@ -255,7 +256,7 @@ impl<V: Vnode> ReadGather<V> {
         let node = &self.service.0.node;
         let mut by_detour = Vec::new();
         let mut state = self.state();
-        let waiting = |place: &&mut Place<V>| place.asked && place.reply.is_none() && !place.refused;
+        let waiting = |place: &&mut ReplicaRead<V>| place.asked && place.reply.is_none() && !place.refused;
         let late: Vec<NodeId> = (state.places.iter_mut().enumerate())
             .filter(|(_, place)| waiting(place) && place.entry.node != node.id)
             .map(|(replica, place)| {
@@ -295,10 +296,11 @@ impl<V: Vnode> ReadGather<V> {
                 replies.push(reply);
             }
         }
-        let unseen =
+        let to_read =
             if self.digest.is_some() { V::needs_full_read(&self.command, &replies) } else { Vec::new() };
-        let unseen: Vec<usize> = unseen.into_iter().filter_map(|replied| at.get(replied).copied()).collect();
-        if unseen.is_empty() {
+        let to_read: Vec<usize> =
+            to_read.into_iter().filter_map(|replied| at.get(replied).copied()).collect();
+        if to_read.is_empty() {
             drop(state);
             return Some(self.resolve(degraded, &entries, &replies));
         }
@@ -307,7 +309,7 @@ impl<V: Vnode> ReadGather<V> {
                 place.reply = Some(reply);
             }
         }
-        for replica in &unseen {
+        for replica in &to_read {
             state.quorum.asked_again(*replica);
             if let Some(place) = state.places.get_mut(*replica) {
                 (place.reply, place.whole) = (None, true);
@@ -315,7 +317,7 @@ impl<V: Vnode> ReadGather<V> {
         }
         drop(state);
         self.service.0.node.telemetry.reads_asked_whole.increment();
-        unseen.into_iter().for_each(|replica| self.ask(replica));
+        to_read.into_iter().for_each(|replica| self.ask(replica));
         None
     }
 

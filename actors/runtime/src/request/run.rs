@@ -28,7 +28,7 @@ use tokio::time::timeout;
 pub(super) enum Ran<V: Vnode> {
     Done {
         reply: V::Reply,
-        touched: Vec<V::Item>,
+        changed: Vec<V::Item>,
         durable: bool,
     },
     Moved(Ownership),
@@ -44,7 +44,7 @@ struct Coordinated<V: Vnode> {
     replica: usize,
     at: PreflistEntry,
     reply: V::Reply,
-    touched: Vec<V::Item>,
+    changed: Vec<V::Item>,
     durable: bool,
     /// Another replica was asked after this one, and may still run the command.
     unsettled: bool,
@@ -75,7 +75,9 @@ impl<V: Vnode> Service<V> {
         let sink = Arc::new(OneShot(Mutex::new(Some(sender))));
         self.0.ask(entry, asked, &Ask::Run(command), ReplyTo::new(sink, 0), deadline, sync);
         match receiver.await {
-            Ok(Ok(VnodeAnswer::Ran { reply, touched, durable })) => Ran::Done { reply, touched, durable },
+            Ok(Ok(VnodeAnswer::Ran { reply, touched: changed, durable })) => {
+                Ran::Done { reply, changed, durable }
+            }
             Ok(Ok(VnodeAnswer::Refused(refusal))) => Ran::Refused(refusal),
             Ok(Ok(VnodeAnswer::Moved(ownership))) => Ran::Moved(ownership),
             Ok(Err(lost)) => Ran::Lost(lost),
@@ -131,7 +133,7 @@ impl<V: Vnode> Keyed<'_, V> {
             takes,
         };
         let mut may_have_run = false;
-        let Coordinated { replica, at, reply, mut touched, mut durable, unsettled } = loop {
+        let Coordinated { replica, at, reply, mut changed, mut durable, unsettled } = loop {
             let mut verdict = match self.coordinate(&preflist, &command, may_have_run).await {
                 Ok(coordinated) => break coordinated,
                 Err(verdict) => verdict,
@@ -157,16 +159,16 @@ impl<V: Vnode> Keyed<'_, V> {
             return Ok(Written { verdict, ..Written::refused(nothing) });
         };
 
-        if unsettled && !touched.is_empty() && V::is_settled(command.first) {
-            (touched, durable) = self.settle(&at, &command, (touched, durable)).await;
+        if unsettled && !changed.is_empty() && V::is_settled(command.first) {
+            (changed, durable) = self.settle(&at, &command, (changed, durable)).await;
         }
         if let Some(place) = preflist.get_mut(replica) {
             *place = at;
         }
         quorum.relocate(replica, at.node, at.role == Role::Primary);
-        let changed_nothing = touched.is_empty();
+        let changed_nothing = changed.is_empty();
         let sending = self.sending(&rules, Declining::IsAsGoodAsDone, deadline);
-        let gather = WriteGather::new(self.service, quorum, preflist, touched, sending);
+        let gather = WriteGather::new(self.service, quorum, preflist, changed, sending);
         gather.take(replica, Answer::Done { durable }, None);
         if changed_nothing {
             return Ok(gather.written(Verdict::Done, Some(reply), rules.w));
@@ -193,7 +195,7 @@ impl<V: Vnode> Keyed<'_, V> {
         let patience = service.0.node.command_latencies.command_patience(at.node).min(left);
         let asked = service.run_at(at, Asked::from(at), again, command.deadline, command.sync);
         match timeout(patience, asked).await {
-            Ok(Ran::Done { touched, durable, .. }) if !touched.is_empty() => (touched, durable),
+            Ok(Ran::Done { changed, durable, .. }) if !changed.is_empty() => (changed, durable),
             _ => done,
         }
     }
@@ -246,13 +248,13 @@ impl<V: Vnode> Keyed<'_, V> {
                             node.awaited.note(waits_for.iter().copied().filter(|of| *of != node.id));
                         }
                         Ok(Some((replica, again, (at, ran)))) => match ran {
-                            Ran::Done { reply, touched, durable } => {
+                            Ran::Done { reply, changed, durable } => {
                                 let unsettled = !again && coordination.is_unsettled(replica);
                                 // If the command changed nothing here, another replica that was asked may still have
                                 // run it.
-                                let is_final = !touched.is_empty() || !coordination.may_be_done(replica);
+                                let is_final = !changed.is_empty() || !coordination.may_be_done(replica);
                                 let coordinated =
-                                    Coordinated { replica, at, reply, touched, durable, unsettled };
+                                    Coordinated { replica, at, reply, changed, durable, unsettled };
                                 if is_final {
                                     return Ok(coordinated);
                                 }

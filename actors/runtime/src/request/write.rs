@@ -52,13 +52,13 @@ pub(super) struct WriteGather<V: Vnode> {
 
 struct WriteState {
     quorum: WriteQuorum,
-    places: SmallVec<[Place; 5]>,
+    places: SmallVec<[ReplicaWrite; 5]>,
     verdict: Option<Verdict>,
     declined: Option<Merged>,
     waker: Option<Waker>,
 }
 
-struct Place {
+struct ReplicaWrite {
     entry: PreflistEntry,
     /// Number of items that this replica has not acknowledged.
     left: usize,
@@ -78,7 +78,7 @@ struct Place {
     looks_paused: u32,
 }
 
-impl Place {
+impl ReplicaWrite {
     fn new(entry: PreflistEntry, items: usize) -> Self {
         Self {
             entry,
@@ -137,7 +137,7 @@ impl<V: Vnode> WriteGather<V> {
         items: Vec<V::Item>,
         sending: Sending,
     ) -> Arc<Self> {
-        let places = preflist.into_iter().map(|entry| Place::new(entry, items.len())).collect();
+        let places = preflist.into_iter().map(|entry| ReplicaWrite::new(entry, items.len())).collect();
         let state = WriteState { quorum, places, verdict: None, declined: None, waker: None };
         Arc::new(Self { service: service.clone(), items, sending, state: Mutex::new(state) })
     }

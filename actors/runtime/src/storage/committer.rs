@@ -147,8 +147,8 @@ impl Committer {
         shared.waiting.bytes.fetch_sub(bytes, Ordering::Relaxed);
         for done in done.into_iter().flatten() {
             // The callback may run a module's code (an item's routing key). A panic in it must not end the committer.
-            let told = catch_unwind(AssertUnwindSafe(|| done(result.clone())));
-            if told.is_err() {
+            let called = catch_unwind(AssertUnwindSafe(|| done(result.clone())));
+            if called.is_err() {
                 self.telemetry.vnode_panics.increment();
                 tracing::error!("the callback of a commit panicked; its request ends as 'unknown'");
             }

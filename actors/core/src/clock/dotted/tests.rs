@@ -204,8 +204,9 @@ proptest! {
         // By an actor that has not counted before, like that of a new store.
         prop_assert!(set.put(usize::MAX, &met, dot(REPLICAS, 1)));
         // Values that another replica has and this one has not seen are still there after a join.
-        let unseen: BTreeSet<_> = y.dotted().filter(|(dot, _)| !x.context().contains(*dot)).map(|(_, v)| *v).collect();
-        prop_assert!(values(&joined(&set, &y)).is_superset(&unseen));
+        let concurrent: BTreeSet<_> =
+            y.dotted().filter(|(dot, _)| !x.context().contains(*dot)).map(|(_, v)| *v).collect();
+        prop_assert!(values(&joined(&set, &y)).is_superset(&concurrent));
         prop_assert!(set.context().len() <= x.context().len() + 1, "no actor that nobody knows");
     }
 

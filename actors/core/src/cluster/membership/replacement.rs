@@ -103,14 +103,14 @@ impl ClusterState {
             }
             _ => {}
         }
-        let (held, wished) =
+        let (held, assigned) =
             (self.held_by(new).count(), self.target.owners().iter().filter(|owner| **owner == new).count());
         let stands = matches!(self.status(new), Some(Status::Joining | Status::Valid));
-        if stands && held == 0 && wished == 0 {
+        if stands && held == 0 && assigned == 0 {
             return Ok(());
         }
         let why = if stands {
-            format!("it holds {held} partitions and is to hold {wished}")
+            format!("it holds {held} partitions and is to hold {assigned}")
         } else {
             format!("it is {}", self.status(new).map_or("unknown", Status::word))
         };

@@ -238,7 +238,9 @@ impl ClusterState {
     /// Partitions whose holder is not the target.
     pub fn pending(&self) -> impl Iterator<Item = Partition> + '_ {
         let places = self.ownership.iter().zip(self.target.owners()).zip(self.size.partitions());
-        places.filter(|((held, wished), _)| held.holder != **wished).map(|(_, partition)| partition)
+        places
+            .filter(|((held, target_owner), _)| held.holder != **target_owner)
+            .map(|(_, partition)| partition)
     }
 
     /// Hinted partitions by member, except those that the member has come to hold since its report.

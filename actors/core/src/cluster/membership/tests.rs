@@ -395,11 +395,11 @@ fn a_commit_does_what_was_shown_or_refuses_and_changes_nothing() {
     let mut state = first();
     assert_eq!(state.plan().unwrap_err().code, "nothing-staged");
     state.admit(&joiner(1), id(0)).unwrap();
-    let unseen = state.plan().unwrap();
+    let not_shown = state.plan().unwrap();
     let before = state.clone();
-    assert_eq!(state.commit(&unseen, id(0)).unwrap_err().code, "no-plan");
+    assert_eq!(state.commit(&not_shown, id(0)).unwrap_err().code, "no-plan");
     assert_eq!(state, before);
-    state.show_plan(&unseen, id(0));
+    state.show_plan(&not_shown, id(0));
     state.admit(&joiner(2), id(0)).unwrap();
     let changed = state.plan().unwrap();
     let before = state.clone();
@@ -538,7 +538,7 @@ fn a_member_that_was_away_takes_the_word_of_one_that_was_admitted_meanwhile() {
 
 /// A new owner that learned of its ownership without the target passed the partition back, together with later writes.
 #[test]
-fn a_part_of_the_state_brings_ownership_and_the_target_that_wished_it_together() {
+fn a_part_of_the_state_carries_ownership_together_with_its_target() {
     let mut giver = first();
     giver.admit(&joiner(1), id(0)).unwrap();
     let mut new_owner = giver.clone();

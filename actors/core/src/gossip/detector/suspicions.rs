@@ -1,5 +1,5 @@
-//! Who is told of a suspicion. A suspect has to hear of it in time to object, and the objection has to reach those who
-//! believe the suspicion. foca spreads both in rounds; these messages are sent at once.
+//! Forwards suspicions. A suspect must learn of one in time to object, and the objection must reach the members that
+//! hold the suspicion. foca spreads both in rounds; these messages are sent at once.
 
 use super::{Availability, DetectorEffect, FailureDetector};
 use crate::gossip::datagram::{self, Identity};
@@ -16,15 +16,15 @@ impl FailureDetector {
             let DetectorEffect::Changed { node, availability, .. } = effect else { continue };
             match availability {
                 Availability::Suspect if *node != from => {
-                    self.told_by.insert(*node, from);
+                    self.suspected_by.insert(*node, from);
                     further.extend(self.accusation(*node));
                 }
                 Availability::Suspect => {}
                 Availability::Up => {
-                    let teller = self.told_by.remove(node).filter(|teller| *teller != *node);
-                    further.extend(teller.and_then(|teller| self.objection(*node, teller)));
+                    let reporter = self.suspected_by.remove(node).filter(|reporter| *reporter != *node);
+                    further.extend(reporter.and_then(|reporter| self.objection(*node, reporter)));
                 }
-                Availability::Down => drop(self.told_by.remove(node)),
+                Availability::Down => drop(self.suspected_by.remove(node)),
             }
         }
         effects.extend(further);

@@ -293,7 +293,7 @@ fn wakes_with_all_connections_broken(cut_off: Vec<usize>) -> Cluster {
 }
 
 #[test]
-fn a_suspicion_from_a_former_life_is_told_and_objected_to() {
+fn a_suspicion_from_a_former_life_is_reported_and_refuted() {
     let cluster = wakes_with_all_connections_broken(Vec::new());
     for of in 0..5 {
         assert_eq!(cluster.views(of), [Up; 5], "{of}");
@@ -309,7 +309,7 @@ fn a_suspicion_from_a_former_life_of_one_that_is_really_gone_ends() {
 }
 
 #[test]
-fn who_was_taken_for_down_is_told_before_anybody_sees_it_up() {
+fn a_node_seen_as_down_is_notified_before_any_member_sees_it_up() {
     for count in [2, 3, 5] {
         let mut cluster = Cluster::new(count);
         cluster.cut_off = vec![0];
@@ -347,8 +347,8 @@ fn word_of_death(to: u8, generation: u64, known: u64) -> Vec<u8> {
         dst: Identity { node: node(to), generation },
         message: Message::TurnUndead,
     };
-    let told = Datagram { header, remark: known, members: Vec::new() };
-    datagram::from_foca(&told.for_foca(), 0, known, 0)
+    let crafted = Datagram { header, remark: known, members: Vec::new() };
+    datagram::from_foca(&crafted.for_foca(), 0, known, 0)
 }
 
 #[test]
@@ -386,7 +386,7 @@ fn a_restart_is_a_greater_generation_even_when_nobody_missed_the_node() {
 }
 
 #[test]
-fn who_speaks_to_a_former_life_is_told_of_the_present_one() {
+fn a_node_that_addresses_a_former_life_learns_the_present_one() {
     let mut cluster = Cluster::new(2);
     let generation = first_generation(Boot(9));
     cluster.detectors[1] = detector(1, generation);
@@ -442,10 +442,10 @@ fn who_leaves_is_down_at_once_and_falls_silent() {
     cluster.effects.clear();
     cluster.run(3000);
     assert!(cluster.effects.iter().all(|(number, _)| *number != 2));
-    let mut told = Datagram::read(node(1), node(2), &word_of_death(2, 1, 1)).unwrap();
-    told.header.message = Message::Gossip;
-    told.members = vec![Member::down(Identity { node: node(2), generation: 1 })];
-    let bytes = datagram::from_foca(&told.for_foca(), 0, 0, 0);
+    let mut crafted = Datagram::read(node(1), node(2), &word_of_death(2, 1, 1)).unwrap();
+    crafted.header.message = Message::Gossip;
+    crafted.members = vec![Member::down(Identity { node: node(2), generation: 1 })];
+    let bytes = datagram::from_foca(&crafted.for_foca(), 0, 0, 0);
     assert_eq!(cluster.detectors[2].datagram(node(1), &bytes), Ok(Vec::new()));
     assert_eq!(cluster.detectors[2].generation(), 1, "it does not come back for that");
     assert_eq!(cluster.views(2)[..2], [Down, Down]);

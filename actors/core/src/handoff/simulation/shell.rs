@@ -203,8 +203,8 @@ impl World {
         if self.nodes[n].ownership() != outbound.possession || !self.reach(n, new_owner) {
             return None;
         }
-        let wished = self.nodes[n].state.target().owners()[usize::from(PARTITION.0)];
-        if wished != outbound.heir || self.nodes[n].disk.live != outbound.source {
+        let target_owner = self.nodes[n].state.target().owners()[usize::from(PARTITION.0)];
+        if target_owner != outbound.heir || self.nodes[n].disk.live != outbound.source {
             return None;
         }
         // The new owner's generation must certainly have everything that is here, whether acknowledged or not.

@@ -193,10 +193,10 @@ fn a_transfer_is_resumed_only_where_both_generations_and_its_beginning_are_the_s
     // Ownership was passed on, but the confirmation was lost. Nothing needs to be sent again.
     let mut at = At { record: Some(Inbound { inherited: true, ..record }), ..At::new(2, 1) };
     at.state.adopt(P, own.possession.passed_to(id(2)));
-    let told = Offer { bequeathed: Some(generation(4)), ..offer(Kind::Hinted) };
-    assert_eq!(at.resume(&told), Position::End);
-    assert_eq!(at.resume(&Offer { bequeathed: Some(generation(6)), ..told.clone() }), Position::Start);
-    assert_eq!(at.resume(&Offer { generation: generation(6), ..told }), Position::Start);
+    let passed_on = Offer { bequeathed: Some(generation(4)), ..offer(Kind::Hinted) };
+    assert_eq!(at.resume(&passed_on), Position::End);
+    assert_eq!(at.resume(&Offer { bequeathed: Some(generation(6)), ..passed_on.clone() }), Position::Start);
+    assert_eq!(at.resume(&Offer { generation: generation(6), ..passed_on }), Position::Start);
 }
 
 /// The record of a transfer that is about to begin.
@@ -356,7 +356,7 @@ fn ownership_passes_only_when_nothing_is_unsent_dirty_or_unacknowledged() {
 }
 
 #[test]
-fn the_source_drops_only_by_the_heirs_word_that_it_has_this_generation() {
+fn the_source_drops_a_generation_only_after_the_new_owner_confirms_it() {
     for (says, drops) in [
         (ReceiverSays::Taken { generation: generation(4) }, true),
         (ReceiverSays::Taken { generation: generation(6) }, false),

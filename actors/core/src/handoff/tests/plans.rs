@@ -85,7 +85,7 @@ impl Table {
         }
     }
 
-    fn strayed(&mut self, node: u8, partitions: &[u16]) {
+    fn report_hinted(&mut self, node: u8, partitions: &[u16]) {
         let mut report = Report::first(Boot(1));
         report.strays = partitions.iter().copied().map(Partition).collect();
         self.state.report(id(node), report);
@@ -97,7 +97,7 @@ fn starts(decisions: &Decisions) -> Vec<(u16, u8)> {
 }
 
 #[test]
-fn bequests_are_spread_over_their_heirs_within_the_limit() {
+fn ownership_transfers_are_spread_over_the_new_owners_within_the_limit() {
     let mut table = Table::new().target([2, 2, 2, 2, 3, 3, 1, 4]);
     assert_eq!(table.starts(), [(0, 2), (4, 3), (7, 4), (1, 2)]);
     table.limit = 9;
@@ -115,9 +115,9 @@ fn what_is_empty_down_running_or_awaits_hints_does_not_start() {
     assert_eq!(table.starts(), [(0, 2), (1, 3), (2, 4)]);
     table.filled.remove(&Partition(0));
     table.up.remove(&id(3));
-    table.strayed(4, &[2]);
+    table.report_hinted(4, &[2]);
     assert_eq!(table.starts(), []);
-    table.strayed(4, &[]);
+    table.report_hinted(4, &[]);
     let mut table = Table::new().target([2, 3, 1, 1, 1, 1, 1, 1]);
     let first = table.decide(&mut Schedule::default(), 0);
     table.run(&first.start);

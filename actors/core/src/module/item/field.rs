@@ -270,7 +270,7 @@ impl<T: Plain> Field for Latest<T> {
     }
 }
 
-/// A value that is written once, by whoever creates the item. The default value counts as not written. Two different
+/// A value that is written once, when the item is created. The default value counts as not written. Two different
 /// values conflict: a write that brings the second one is declined where it finds the first, and all replicas keep the
 /// same one.
 ///

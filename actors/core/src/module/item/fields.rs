@@ -1,5 +1,5 @@
 //! An item as it is sent and stored: its fields by name, each with the rule by which it is joined. Fields with their
-//! default value are left out. So an item can gain and lose fields while programs of both kinds run: whoever does not
+//! default value are left out. So an item can gain and lose fields while programs of both kinds run: one that does not
 //! know a field keeps it and joins it by its rule.
 
 use super::field::{Field, Rule};

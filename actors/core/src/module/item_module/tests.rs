@@ -244,20 +244,20 @@ fn a_command_that_another_replica_runs_again_does_not_replace_what_was_written_s
         }
         command
     };
-    let told = |reply: ItemsReply<Named>| match reply {
+    let name_in = |reply: ItemsReply<Named>| match reply {
         ItemsReply::Ran(reply) => codec::decode::<String>(&reply).unwrap(),
         other => panic!("{other:?}"),
     };
     let before = vnode.host.clock;
     let late = <OfItems<Names> as crate::module::vnode::Vnode>::again(&set("old", Some(before))).unwrap();
-    assert_eq!(told(vnode.run(set("new", None))), "new");
-    assert_eq!(told(vnode.run(late)), "new");
+    assert_eq!(name_in(vnode.run(set("new", None))), "new");
+    assert_eq!(name_in(vnode.run(late)), "new");
     let now = <OfItems<Names> as crate::module::vnode::Vnode>::again(&set(
         "newer",
         Some(HybridTime(vnode.host.clock.0 + 1)),
     ))
     .unwrap();
-    assert_eq!(told(vnode.run(now)), "newer");
+    assert_eq!(name_in(vnode.run(now)), "newer");
 }
 
 /// Stored rows and other nodes have these bytes.

@@ -69,7 +69,7 @@ impl fmt::Debug for ChangedRanges {
 }
 
 /// A position between keys: a key, and whether the position is after it. `None` is before all keys.
-type Place = Option<(Bytes, bool)>;
+type KeyPosition = Option<(Bytes, bool)>;
 
 /// Collects what the current turn reports.
 pub(super) struct ChangeRecorder {
@@ -83,7 +83,7 @@ pub(super) struct ChangeRecorder {
 struct TurnChanges {
     items: SmallVec<[Change; 1]>,
     /// Disjoint ranges by their start.
-    ranges: BTreeMap<Place, KeyRange>,
+    ranges: BTreeMap<KeyPosition, KeyRange>,
     before: Option<Snapshot>,
     doubtful: bool,
 }
@@ -158,7 +158,7 @@ impl TurnChanges {
 
     /// Finds a stored range that overlaps `range`. Since the stored ranges are disjoint, only the last one that starts
     /// before `range` and the first that starts after can.
-    fn overlapping(&self, range: &KeyRange) -> Option<Place> {
+    fn overlapping(&self, range: &KeyRange) -> Option<KeyPosition> {
         let start = start_of(range);
         let before = self.ranges.range(..=start.clone()).next_back();
         let after = self.ranges.range(start..).next();
@@ -177,7 +177,7 @@ impl TurnChanges {
     }
 }
 
-fn start_of(range: &KeyRange) -> Place {
+fn start_of(range: &KeyRange) -> KeyPosition {
     place(&range.start, false).map(|(key, behind)| (key.clone(), behind))
 }
 

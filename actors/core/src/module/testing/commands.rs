@@ -119,7 +119,7 @@ pub fn find_module_violation<M: ItemModule>(
 struct Commands<M: ItemModule> {
     seed: u64,
     draw: Draw,
-    /// Each replica, and one that is told the same.
+    /// Each replica, and a twin that gets the same input.
     replicas: Vec<[TestHarness<OfItems<M>>; 2]>,
     saved: Vec<Record<M::Item>>,
 }
@@ -145,14 +145,15 @@ impl<M: ItemModule> Commands<M> {
         let pause_ms = self.draw.below(2000);
         let hears = self.draw.below(2 * u64::from(REPLICAS)) as usize;
         let replica = &mut self.replicas[place];
-        let mut told = Vec::new();
+        let mut outcomes = Vec::new();
         for harness in replica.iter_mut() {
             harness.pass(pause_ms);
             let reply =
                 harness.try_run(command.clone()).map(|reply| reply.map(|reply| codec::encode(&reply)));
-            told.push((reply.map_err(|error| error.to_string()), std::mem::take(&mut harness.replicated)));
+            outcomes
+                .push((reply.map_err(|error| error.to_string()), std::mem::take(&mut harness.replicated)));
         }
-        let (one, other) = (told.remove(0), told.remove(0));
+        let (one, other) = (outcomes.remove(0), outcomes.remove(0));
         if let Err(why) = &one.0 {
             self.require(false, "a command does not fail: what it refuses is a reply", (&command, why))?;
         }

@@ -32,7 +32,7 @@ pub struct TestHarness<V: Vnode> {
     pub replicated: Vec<V::Item>,
     /// Commands that turns have scheduled, each with its due time.
     pub later: VecDeque<(u64, V::Command)>,
-    told: Told,
+    reported: Told,
 }
 
 /// Time and identity of a vnode under test.
@@ -98,14 +98,14 @@ impl<V: Vnode> TestHarness<V> {
             },
             replicated: Vec::new(),
             later: VecDeque::new(),
-            told: Told::default(),
+            reported: Told::default(),
         }
     }
 
     /// Commits what a turn has written.
     pub fn end_turn(&mut self) {
         let mut sealed = self.keyspace.seal();
-        sound(self.told.add::<V>(sealed.changes, &self.keyspace.snapshot()));
+        sound(self.reported.add::<V>(sealed.changes, &self.keyspace.snapshot()));
         sound(self.store.commit(&mut sealed.writes));
         self.keyspace.committed(sealed.sequence);
     }
@@ -189,9 +189,9 @@ impl<V: Vnode> TestHarness<V> {
     pub fn fold(&self) -> Vec<V::Item> {
         let expected = sound(Told::as_folded::<V>(&self.keyspace.snapshot()));
         assert!(
-            self.told == expected,
+            self.reported == expected,
             "the reported changes differ from the items: {:?}, {expected:?}",
-            self.told
+            self.reported
         );
         let (items, unreadable) = sound(self.fold_damaged());
         assert_eq!(unreadable, 0, "rows that cannot be read");

@@ -23,9 +23,9 @@ pub struct Told(BTreeMap<Vec<u8>, u64>);
 impl Told {
     /// The sum that a vnode with the content of this snapshot should have reported since it was created.
     pub fn as_folded<V: Vnode>(snapshot: &Snapshot) -> Result<Self, V::Error> {
-        let mut told = Self::default();
-        told.fold::<V>(snapshot, &KeyRange::all(), u64::wrapping_add)?;
-        Ok(told)
+        let mut folded = Self::default();
+        folded.fold::<V>(snapshot, &KeyRange::all(), u64::wrapping_add)?;
+        Ok(folded)
     }
 
     fn fold<V: Vnode>(

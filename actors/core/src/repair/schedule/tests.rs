@@ -162,7 +162,7 @@ fn what_fails_waits_longer_each_time_and_does_not_hold_up_the_others() {
 }
 
 #[test]
-fn trees_that_differ_over_equal_items_twice_are_in_doubt() {
+fn trees_that_differ_over_equal_items_twice_are_invalidated() {
     let mut schedule = Schedule::default();
     let pair = decide(&mut schedule, 0, 0, 3, 0)[0].pair;
     assert_eq!(schedule.ended(0, pair, &Ending::TreesDiffer), Consequence::Nothing);
@@ -283,7 +283,7 @@ fn the_pairs_with_one_node_are_looked_at_together_and_an_exchange_follows_where_
 }
 
 #[test]
-fn whoever_is_due_takes_along_who_would_be_soon() {
+fn a_root_comparison_includes_pairs_that_are_due_soon() {
     surroundings(64, |around| {
         let mut schedule = Schedule::default();
         let mut root_comparisons = Vec::new();
@@ -417,7 +417,7 @@ fn a_pair_that_was_given_up_holds_up_no_root_comparison_until_an_exchange_has_en
 }
 
 #[test]
-fn what_may_have_lost_something_is_compared_with_all_replicas_whoever_else_begins() {
+fn an_unverified_partition_starts_comparisons_with_all_replicas() {
     let (mut schedule, size, mine) = (Schedule::default(), size(64), Partition(9));
     let ready = size.partitions().filter(|partition| owner(*partition, 3) == owner(mine, 3)).collect();
     let around = |unverified| Surroundings {

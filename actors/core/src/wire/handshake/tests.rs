@@ -80,7 +80,7 @@ fn a_guest_may_be_of_any_cluster_but_not_ourselves() {
 }
 
 #[test]
-fn a_release_that_knows_powers_of_two_only_is_told_so_where_the_ring_is_none() {
+fn a_release_that_knows_only_powers_of_two_is_refused_for_other_ring_sizes() {
     let of = |q: u32| Local { ring_size: RingSize::try_from(q).unwrap(), ..local() };
     let guest = |features| Hello { purpose: Purpose::Guest, features, ..hello() };
     let judged = |q, features| judge(&of(q), &guest(features), MemberCheck::Unknown).map(drop);
@@ -151,7 +151,7 @@ fn names_are_bounded_and_printable() {
 }
 
 #[test]
-fn strangers_are_told_apart_by_their_first_bytes() {
+fn other_protocols_are_recognised_by_their_first_bytes() {
     assert_eq!(greeting(&MAGIC), Greeting::Node);
     assert_eq!(greeting(b""), Greeting::Incomplete);
     assert_eq!(greeting(&MAGIC[..7]), Greeting::Incomplete);

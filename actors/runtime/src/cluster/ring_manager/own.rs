@@ -70,7 +70,7 @@ impl RingManager {
             self.state = state;
         }
         self.node.generations.fit(self.state.size().count());
-        self.doubt_everything();
+        self.mark_all_incomplete();
         self.when_kept(done);
         let services = self.services.clone();
         self.waiting.push(Box::new(move |_| {

@@ -134,9 +134,9 @@ impl RingManager {
     ) {
         let me = self.node.id;
         let held = self.state.ownership().get(usize::from(partition.0)).copied();
-        let wished = self.state.ownership_notice(me, partition) == Some(new_owner);
+        let is_target = self.state.ownership_notice(me, partition) == Some(new_owner);
         let lacks = self.node.generations.lacking(&self.state, me).contains(&partition);
-        if held != Some(ownership) || !wished || lacks || !self.is_up(new_owner) {
+        if held != Some(ownership) || !is_target || lacks || !self.is_up(new_owner) {
             let _ = done.send(None);
             return;
         }
@@ -351,7 +351,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_was_complete_is_not_called_so_once_a_doubt_of_either_kind_has_come_up() {
+    fn completeness_ends_when_the_epoch_changes_for_either_cause() {
         let then = CompletenessEpoch { own: 3, returns: 5 };
         let judged = Complete { completeness_epoch: then, partitions: BTreeSet::from([Partition(1)]) };
         assert!(judged.still_has(Partition(1), then));

@@ -17,7 +17,7 @@ impl Census {
     /// Counts the partitions to which something has happened. The others are in none of these states.
     pub(super) fn of(places: &Places) -> Self {
         let mut census = Self::default();
-        places.touched().for_each(|(_, held)| census.count(held, usize::saturating_add));
+        places.modified().for_each(|(_, held)| census.count(held, usize::saturating_add));
         census
     }
 

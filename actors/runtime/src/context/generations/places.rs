@@ -14,7 +14,7 @@ pub(super) struct BirthMark(pub(super) u64);
 
 impl BirthMark {
     /// The record of a partition to which nothing has happened.
-    pub(super) fn untouched(self, partition: Partition) -> Held {
+    pub(super) fn initial_record(self, partition: Partition) -> Held {
         first(None, self.mark_of(partition))
     }
 
@@ -28,13 +28,13 @@ impl BirthMark {
 pub(super) struct Places {
     birth: BirthMark,
     partitions: usize,
-    touched: BTreeMap<Partition, Held>,
+    modified: BTreeMap<Partition, Held>,
 }
 
 impl Places {
-    /// The records for a ring with this number of partitions, all untouched.
+    /// The records for a ring with this number of partitions, all in their initial state.
     pub(super) fn new(birth: BirthMark, partitions: usize) -> Self {
-        Self { birth, partitions, touched: BTreeMap::new() }
+        Self { birth, partitions, modified: BTreeMap::new() }
     }
 
     /// The number of partitions.
@@ -49,23 +49,23 @@ impl Places {
 
     /// The record of a partition; `None` if the ring does not have it.
     pub(super) fn get(&self, partition: Partition) -> Option<Cow<'_, Held>> {
-        (usize::from(partition.0) < self.partitions).then(|| match self.touched.get(&partition) {
+        (usize::from(partition.0) < self.partitions).then(|| match self.modified.get(&partition) {
             Some(held) => Cow::Borrowed(held),
-            None => Cow::Owned(self.birth.untouched(partition)),
+            None => Cow::Owned(self.birth.initial_record(partition)),
         })
     }
 
     /// Sets the record of a partition. It is kept from then on, because the store has a record, too.
     pub(super) fn put(&mut self, partition: Partition, held: Held) {
         if usize::from(partition.0) < self.partitions {
-            self.touched.insert(partition, held);
+            self.modified.insert(partition, held);
         }
     }
 
     /// All partitions to which something has happened, in order. None of the others is lost, has sealed generations, or
     /// is being collected or sent.
-    pub(super) fn touched(&self) -> impl Iterator<Item = (Partition, &Held)> {
-        let of_this_ring = self.touched.iter().map(|(partition, held)| (*partition, held));
+    pub(super) fn modified(&self) -> impl Iterator<Item = (Partition, &Held)> {
+        let of_this_ring = self.modified.iter().map(|(partition, held)| (*partition, held));
         of_this_ring.take_while(|(partition, _)| usize::from(partition.0) < self.partitions)
     }
 }
@@ -76,11 +76,11 @@ mod tests {
     use ringwork_core::ids::Generation;
 
     #[test]
-    fn what_is_untouched_takes_no_room_and_has_marks_of_its_own() {
+    fn an_unmodified_partition_takes_no_room_and_has_its_own_mark() {
         let (one, other) = (BirthMark(7), BirthMark(u64::MAX));
         let mut places = Places::new(one, 4);
-        assert_eq!(places.touched().count(), 0);
-        let of = |birth: BirthMark, number| birth.untouched(Partition(number)).live;
+        assert_eq!(places.modified().count(), 0);
+        let of = |birth: BirthMark, number| birth.initial_record(Partition(number)).live;
         assert_eq!(places.get(Partition(3)).unwrap().live, of(one, 3));
         assert_ne!(of(one, 3).mark, of(one, 2).mark);
         assert_ne!(of(one, 3).mark, of(other, 3).mark);
@@ -89,8 +89,8 @@ mod tests {
         let mut held = places.get(Partition(2)).unwrap().into_owned();
         held.lost = true;
         places.put(Partition(2), held);
-        let touched: Vec<_> = places.touched().map(|(partition, held)| (partition, held.lost)).collect();
-        assert_eq!(touched, [(Partition(2), true)]);
+        let modified: Vec<_> = places.modified().map(|(partition, held)| (partition, held.lost)).collect();
+        assert_eq!(modified, [(Partition(2), true)]);
         assert_eq!(places.get(Partition(2)).unwrap().next, Generation(1));
     }
 }

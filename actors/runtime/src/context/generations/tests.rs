@@ -43,12 +43,12 @@ fn records(store: &MemoryStore) -> usize {
 
 /// Waits until everything that was submitted has been committed.
 fn settled(generations: &Generations) {
-    let (told, hears) = std::sync::mpsc::channel();
+    let (sender, receiver) = std::sync::mpsc::channel();
     let write = Write { tree: generations.slot, key: Bytes::from_static(b"last"), value: Some(Bytes::new()) };
     generations.storage.submit(vec![write], false, move |result| {
-        let _ = told.send(result.is_ok());
+        let _ = sender.send(result.is_ok());
     });
-    assert_eq!(hears.recv_timeout(std::time::Duration::from_secs(30)), Ok(true));
+    assert_eq!(receiver.recv_timeout(std::time::Duration::from_secs(30)), Ok(true));
 }
 
 fn write_row(store: &MemoryStore, partition: Partition, generation: Generation) {
@@ -117,17 +117,17 @@ fn a_new_store_has_no_record_of_any_partition_and_the_next_life_has_the_same_gen
 fn what_has_happened_to_a_partition_is_recorded_and_nothing_else() {
     let store = Arc::new(MemoryStore::new());
     let first = life(&store, 1, false);
-    let (touched, others) = (Partition(5), first.live(Partition(6)));
-    write_row(&store, touched, Generation(0));
-    let sealed = first.seal_live(touched).unwrap().unwrap();
-    write_row(&store, touched, first.live(touched).unwrap().number);
+    let (modified, others) = (Partition(5), first.live(Partition(6)));
+    write_row(&store, modified, Generation(0));
+    let sealed = first.seal_live(modified).unwrap().unwrap();
+    write_row(&store, modified, first.live(modified).unwrap().number);
     settled(&first);
     assert_eq!(records(&store), 1);
 
     let next = life(&store, 2, false);
-    assert_eq!(next.held(touched), first.held(touched));
-    assert_eq!(next.sealed(touched), [sealed]);
-    assert_eq!(next.with_sealed(), BTreeSet::from([touched]));
+    assert_eq!(next.held(modified), first.held(modified));
+    assert_eq!(next.sealed(modified), [sealed]);
+    assert_eq!(next.with_sealed(), BTreeSet::from([modified]));
     assert_eq!(next.live(Partition(6)), others);
 }
 

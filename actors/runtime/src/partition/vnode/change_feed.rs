@@ -125,7 +125,7 @@ impl ChangeFeed {
 }
 
 impl<V: Vnode> VnodeActor<V> {
-    /// The key of an item, if a reader must be told when it changes.
+    /// The key of an item, if a reader must be notified when it changes.
     pub(super) fn fed_key(&self, item: &V::Item) -> Option<Vec<u8>> {
         let feed = self.feed.as_ref()?;
         let size = self.service.node.ring.load().size();

@@ -43,7 +43,7 @@ pub(crate) enum TreeTask {
     /// Ranges were scanned, as they were before a turn and after it.
     Settle(Building, Option<(Sums, Sums)>),
     /// Mark the trees as wrong, so that they are built again.
-    Doubt,
+    Invalidate,
 }
 
 fn groups(node: &NodeCore, service: &'static str, partition: Partition) -> GroupOf {
@@ -192,7 +192,7 @@ impl<V: Vnode> Handler<Posted<TreeTask>> for VnodeActor<V> {
                 }
             }
             TreeTask::Settle(building, found) => keeper.settle(building, found),
-            TreeTask::Doubt => keeper.doubt(),
+            TreeTask::Invalidate => keeper.doubt(),
         }
         self.show_standing();
     }

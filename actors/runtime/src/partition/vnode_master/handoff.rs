@@ -64,11 +64,11 @@ impl<V: Vnode> VnodeMaster<V> {
                         postbox.post_control(HandoffTask::Hold(sender));
                     }
                 });
-                let told = async move {
+                let replying = async move {
                     let held = receiver.await.ok();
                     let _ = done.send(held.map(|marks| marks.map_or(HeldBack::Unmarked, HeldBack::Marked)));
                 };
-                ctx.spawn(told.into_actor(self));
+                ctx.spawn(replying.into_actor(self));
             }
             None | Some(Life::Resting { .. } | Life::Running { .. }) if !self.stopping => {
                 self.service.node.resting.is_over(V::SERVICE, partition);
@@ -111,7 +111,7 @@ impl<V: Vnode> VnodeMaster<V> {
                 None => Vec::new(),
             }
         };
-        let told = retired.into_actor(self).map(move |mut requests, master, ctx| {
+        let replying = retired.into_actor(self).map(move |mut requests, master, ctx| {
             match master.lives.remove(&partition) {
                 Some(Life::Frozen { waiting }) => requests.extend(waiting),
                 Some(other) => {
@@ -131,6 +131,6 @@ impl<V: Vnode> VnodeMaster<V> {
             }
             let _ = done.send(());
         });
-        ctx.spawn(told);
+        ctx.spawn(replying);
     }
 }

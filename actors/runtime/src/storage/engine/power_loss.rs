@@ -220,7 +220,7 @@ fn without_a_sync_any_page_may_be_missing() {
 }
 
 #[test]
-fn a_whole_journal_and_a_half_written_end_are_told_apart() {
+fn a_whole_journal_is_distinguished_from_a_half_written_end() {
     let directory = tempfile::tempdir().unwrap();
     let written = Written::new(directory.path(), |_| false);
     let front = |content: &[u8]| Front::of(std::io::Cursor::new(content)).unwrap();

@@ -38,7 +38,7 @@ const LOCK_PAUSE: Duration = Duration::from_millis(100);
 const NAMES_KEYSPACE: u64 = 0;
 
 #[derive(Clone)]
-struct Place(PathBuf);
+struct StoreDirectory(PathBuf);
 
 /// A table to check. The order begins with the smallest.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
@@ -49,7 +49,7 @@ struct Table {
     checksum: u128,
 }
 
-impl Place {
+impl StoreDirectory {
     fn damaged(&self, path: &Path, what: &str) -> StoreError {
         StoreError::Damaged(format!("{} {what}. {}", path.display(), way_out(&self.0)))
     }
@@ -180,7 +180,7 @@ fn lock(directory: &Path) -> Result<Option<File>, StoreError> {
 
 /// A store whose files have been checked as far as a start waits for that.
 pub(super) struct Checked {
-    place: Place,
+    place: StoreDirectory,
     /// Whether all tables have been checked.
     complete: bool,
     /// The latest sequence number with which the engine has written the name of a keyspace.
@@ -197,7 +197,7 @@ pub(super) fn check(directory: &Path, expected: bool) -> Result<Checked, StoreEr
 }
 
 fn check_within(directory: &Path, expected: bool, budget_bytes: u64) -> Result<Checked, StoreError> {
-    let place = Place(directory.to_owned());
+    let place = StoreDirectory(directory.to_owned());
     let (latest_of_names, missing) = Default::default();
     let nothing = Checked { place: place.clone(), complete: true, latest_of_names, missing };
     if !directory.join("version").exists() {
@@ -253,7 +253,7 @@ fn check_within(directory: &Path, expected: bool, budget_bytes: u64) -> Result<C
     Ok(Checked { place, complete, latest_of_names: named.latest, missing })
 }
 
-impl Place {
+impl StoreDirectory {
     /// The size of a table that must exist; `None` if it cannot be read.
     fn require(&self, keyspace: u64, number: u64, layout: &Layout) -> Result<Option<u64>, StoreError> {
         let path = self.table(keyspace, number);
@@ -348,7 +348,7 @@ impl Comparison {
 
 /// The first table without a valid end. Used when the engine cannot open the store and does not say why.
 pub(super) fn find_cut_table(directory: &Path) -> Option<PathBuf> {
-    let place = Place(directory.to_owned());
+    let place = StoreDirectory(directory.to_owned());
     let keyspaces = place.keyspace_numbers().ok().flatten()?;
     let mut tables = keyspaces.into_iter().flat_map(|keyspace| {
         let layout = Layout::read(&place.keyspace(keyspace)).ok();

@@ -50,7 +50,7 @@ fn held(state: &ClusterState, n: usize) -> Vec<Partition> {
     state.held_by(id(n)).collect()
 }
 
-fn wished(state: &ClusterState, n: usize) -> Vec<Partition> {
+fn assigned(state: &ClusterState, n: usize) -> Vec<Partition> {
     let owners = state.size().partitions().zip(state.target().owners());
     owners.filter(|(_, owner)| **owner == id(n)).map(|(partition, _)| partition).collect()
 }
@@ -74,7 +74,7 @@ fn a_replacement_gets_what_the_replaced_has_by_its_hand_and_nothing_else_moves()
     assert_eq!((plan.claim.moved, plan.claim.moves_bound), (had.len(), had.len()));
     assert!(plan.forced.is_empty());
     assert_eq!((state.status(id(1)), state.status(id(3))), (Some(Status::Leaving), Some(Status::Valid)));
-    assert_eq!(wished(&state, 3), had);
+    assert_eq!(assigned(&state, 3), had);
     assert_eq!(held(&state, 1), had, "until it has passed it on");
     settle(&mut state);
     assert!(state.is_settled());
@@ -139,13 +139,13 @@ fn the_claimant_can_be_replaced() {
 #[test]
 fn what_else_is_staged_is_claimed_with_the_replaced_gone_and_the_replacement_there() {
     let mut state = three_and_two();
-    let had = wished(&state, 1);
+    let had = assigned(&state, 1);
     state.stage_replace(id(1), id(3), id(0)).unwrap();
     // n4's join is staged, too.
     let plan = committed(&mut state, id(0));
-    assert!(wished(&state, 1).is_empty());
-    assert_eq!((plan.claim.balance, wished(&state, 4).len()), ((2, 2), 2));
-    assert!(wished(&state, 3).iter().any(|partition| had.contains(partition)));
+    assert!(assigned(&state, 1).is_empty());
+    assert_eq!((plan.claim.balance, assigned(&state, 4).len()), ((2, 2), 2));
+    assert!(assigned(&state, 3).iter().any(|partition| had.contains(partition)));
     assert_eq!(plan.claim.moved, plan.moves.len());
     assert!(plan.claim.moves_bound >= had.len() && plan.claim.moves_bound <= plan.moves.len());
 }
@@ -172,7 +172,7 @@ fn a_forced_replacement_holds_at_once_what_the_lost_one_held_and_has_nothing_of_
     state.stage_force_replace(id(2), id(3), id(0)).unwrap();
     let plan = committed(&mut state, id(0));
     assert_eq!(state.status(id(2)), Some(Status::Removed));
-    assert_eq!((held(&state, 3), wished(&state, 3)), (had.clone(), had.clone()));
+    assert_eq!((held(&state, 3), assigned(&state, 3)), (had.clone(), had.clone()));
     assert_eq!(plan.forced.len(), had.len());
     assert!(state.is_settled(), "nothing has to move");
     assert_eq!(state.unrepaired().collect::<Vec<_>>(), had);
@@ -213,7 +213,7 @@ fn what_a_removed_member_held_is_its_new_owners_at_once() {
     assert_eq!(state.status(id(2)), Some(Status::Removed));
     assert_eq!(plan.forced.iter().map(|forced| forced.partition).collect::<Vec<_>>(), had);
     assert!(plan.forced.iter().all(|forced| forced.from == id(2)));
-    assert_eq!((wished(&state, 0).len(), wished(&state, 1).len()), (4, 4));
+    assert_eq!((assigned(&state, 0).len(), assigned(&state, 1).len()), (4, 4));
     assert_eq!(state.admit(&joiner(2), id(0)).unwrap_err().code, "removed");
 }
 
@@ -299,7 +299,7 @@ fn two_claimants_that_force_at_once_converge_and_the_next_commit_mends_the_rest(
 
 /// One side assigns partitions to a node that the other side removes. Neither plan alone does that, only their merge.
 #[test]
-fn what_two_claimants_wished_to_removed_members_is_claimed_anew_once_all_have_seen_it() {
+fn partitions_that_two_claimants_assigned_to_removed_members_are_reclaimed_after_convergence() {
     let mut one = three_and_two();
     committed(&mut one, id(0));
     settle(&mut one);

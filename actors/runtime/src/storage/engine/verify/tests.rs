@@ -31,7 +31,7 @@ fn damage_beyond_what_a_start_waits_for_is_found_while_the_store_runs() {
     let directory = tempfile::tempdir().unwrap();
     let (store, table) = store_with_a_table(directory.path());
     assert!(check(&store, true).unwrap().complete);
-    let place = Place(store.clone());
+    let place = StoreDirectory(store.clone());
     let (stop, stopped) = bounded(0);
     place.compare_all(&stopped).unwrap();
     drop(stop);
