@@ -41,15 +41,16 @@ impl Monotonic {
 }
 
 const CHAT_HELP: &str = "\
-Without --rate the loop is closed: each connection sends as soon as its last answer is in. With
---rate operations are due on a fixed timetable, and latency counts from when an operation was due,
-whether or not a connection was free then. --json then has the 99th percentiles of tenths of a
-second, too (p99_of_tenths): their mean is steadier than the percentile of a whole round.
+Without --rate the loop is closed: each connection sends its next request as soon as it has a
+response. With --rate, operations follow a fixed schedule, and latency is measured from the
+scheduled time, whether or not a connection was free then. --json then also reports the 99th
+percentile of each tenth of a second (p99_of_tenths); their mean is more stable than the percentile
+of a whole round.
 
-With --reference the servers named there (see benches/echo.rs) are loaded in turn with the nodes,
-round by round, and the CPU time per answer is compared. CPU time is known of servers on this
-machine that tell their process number; of several nodes it is the sum. A node that serves others'
-requests only counts as well when it is named with --node.
+With --reference, rounds alternate between the nodes and the reference servers (see
+benches/echo.rs), and their CPU time per response is compared. CPU time is available for servers on
+this machine that report their process id; for several nodes it is the sum. A node that only serves
+requests from other nodes is included only if it is listed in --node.
 
 Examples:
   ringwork bench chat --duration 10s --connections 64
@@ -58,12 +59,12 @@ Examples:
   cargo bench --bench echo & ringwork bench chat --rounds 5 --reference http://127.0.0.1:8090";
 
 const KV_HELP: &str = "\
-Objects are put to /buckets/bench/keys/bench-NNNNNNN and read from there, with the properties that
-the bucket has. Puts hand no causal context back: in a bucket that keeps siblings (allow_mult) they
-pile up until puts are refused, so the bucket is to have the defaults.
+Writes and reads objects at /buckets/bench/keys/bench-NNNNNNN, using the bucket's properties. Puts
+send no causal context, so leave the bucket at its defaults: with allow_mult, siblings accumulate
+until puts are refused.
 
-Without --rate the loop is closed, with it open, and --reference compares the CPU time per answer
-with that of an echo server, all as in `ringwork bench chat --help`.
+The loop is closed without --rate and open with it. --reference compares the CPU time per response
+with that of an echo server. See `ringwork bench chat --help` for details.
 
 Examples:
   ringwork bench kv --duration 10s --keys 100000
@@ -71,11 +72,11 @@ Examples:
   cargo bench --bench echo & ringwork bench kv --rounds 5 --reference http://127.0.0.1:8090";
 
 const ECHO_HELP: &str = "\
-What an echo server (see benches/echo.rs) costs with nobody beside it, as it is loaded by --reference
-of the other workloads. Its tail differs most: what a node does after a round of its own is in the
-tail of an echo that takes turns with it.
+Measures an echo server (see benches/echo.rs) alone, under the load that --reference applies in the
+other workloads. Tail latency differs most: when rounds alternate, a node's background work after
+its own round delays the echo server.
 
-Without --rate the loop is closed, with it open, all as in `ringwork bench chat --help`.
+The loop is closed without --rate and open with it. See `ringwork bench chat --help` for details.
 
 Examples:
   cargo bench --bench echo & ringwork bench echo --node http://127.0.0.1:8090
@@ -292,11 +293,12 @@ async fn measure(
     let servers = arguments.node.len().max(arguments.reference.len());
     if connections < servers {
         let what =
-            format!("--connections {connections} leaves some of {servers} servers without one; take more");
+            format!("--connections {connections} leaves some of {servers} servers without one; use more");
         return Err(CliError::Usage(what));
     }
     if arguments.duration < Duration::from_millis(100) {
-        let what = "--duration is too short for CPU times, which count in hundredths of a second; take 100ms";
+        let what = "--duration is too short for CPU time, which is measured in hundredths of a second; use at \
+             least 100ms";
         return Err(CliError::Usage(what.to_owned()));
     }
     let mut groups = Vec::new();

@@ -39,7 +39,7 @@ fn checked_name(name: &str) -> Result<String, String> {
     match (is_name, is_taken) {
         (true, false) => Ok(name.to_owned()),
         (true, true) => Err("this name is taken; choose another one".to_owned()),
-        (false, _) => Err("1 to 32 lower-case letters and digits, and a letter first".to_owned()),
+        (false, _) => Err("1 to 32 lower-case letters and digits, starting with a letter".to_owned()),
     }
 }
 
@@ -50,7 +50,7 @@ pub fn run(arguments: NewArguments, output: &mut impl Write) -> Result<(), CliEr
         Ok(path) if path.join("actors/sim/Cargo.toml").exists() => path,
         _ => {
             let why =
-                format!("{} is no checkout of ringwork: name one with --ringwork DIR", ringwork.display());
+                format!("{} is not a checkout of ringwork: name one with --ringwork DIR", ringwork.display());
             return Err(CliError::Usage(why));
         }
     };

@@ -34,9 +34,10 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(75);
 const SIGNAL_GRACE: Duration = Duration::from_millis(500);
 
 const DEV_HELP: &str = "\
-Node i serves HTTP at the base port + 10·i and is found by the others at the port above. Ctrl-C
-stops all in peace, a second one at once. When a node ends by itself the others go on. The data
-stays: run again with the same --data-dir, everything is there. Each node's log is beside its directory.
+Node i serves HTTP at the base port + 10·i and uses the next port for cluster traffic. Ctrl-C stops
+all nodes gracefully; a second Ctrl-C stops them immediately. If one node exits, the others keep
+running. Data is kept for the next run with the same --data-dir. Each node's log is next to its
+directory.
 
 Example:
   ringwork dev --nodes 5 --base-port 9000 --data-dir /tmp/five";
@@ -116,8 +117,8 @@ fn refuse_taken_ports(nodes: &[DevNode]) -> Result<(), CliError> {
             if let Err(error) = TcpListener::bind(address) {
                 let (name, port) = (&node.name, address.port());
                 return Err(CliError::Failed(format!(
-                    "port {port}, for {what} of {name}, cannot be had: {error}. Does another `ringwork dev` run? \
-                     Stop it, or choose other ports with --base-port"
+                    "port {port}, for {what} of {name}, is not available: {error}. Is another \
+                     `ringwork dev` running? Stop it, or choose other ports with --base-port"
                 )));
             }
         }
@@ -158,7 +159,7 @@ struct Signals([Signal; 3]);
 impl Signals {
     fn listen() -> Result<Self, CliError> {
         let listen =
-            |kind| signal(kind).map_err(|e| CliError::Failed(format!("signals cannot be heard: {e}")));
+            |kind| signal(kind).map_err(|e| CliError::Failed(format!("cannot install signal handlers: {e}")));
         Ok(Self([
             listen(SignalKind::interrupt())?,
             listen(SignalKind::terminate())?,
@@ -201,7 +202,7 @@ pub async fn run_closed(
         arguments.set.push("security.required=true".to_owned());
     }
     let program = std::env::current_exe()
-        .map_err(|error| CliError::Failed(format!("cannot tell which program this is: {error}")))?;
+        .map_err(|error| CliError::Failed(format!("cannot find the path of this program: {error}")))?;
     let mut signals = Signals::listen()?;
     let _ = writeln!(errors, "starting {}", counted(nodes.len(), "node", "nodes"));
     let mut children = Children::start(&program, &nodes, &arguments.set)?;
@@ -217,17 +218,17 @@ pub async fn run_closed(
         Some(failed) => failed,
         None => Ok(()),
     };
-    let _ = writeln!(errors, "stopping; Ctrl-C again ends all at once");
+    let _ = writeln!(errors, "stopping; press Ctrl-C again to stop immediately");
     children.ask_to_stop();
     tokio::select! {
         () = children.all_ended() => {
             let _ = writeln!(errors, "stopped; the data stays in {}", arguments.data_dir.display());
         }
         () = signals.next() => {
-            let _ = writeln!(errors, "ended at once; what was acknowledged is there at the next start");
+            let _ = writeln!(errors, "stopped immediately; acknowledged writes are kept for the next start");
         }
         () = tokio::time::sleep(STOP_TIMEOUT) => {
-            let _ = writeln!(errors, "not stopped within {} s, so ended at once", STOP_TIMEOUT.as_secs());
+            let _ = writeln!(errors, "not stopped within {} s, so the nodes were killed", STOP_TIMEOUT.as_secs());
         }
     }
     // This kills and reaps any remaining processes.
@@ -259,7 +260,7 @@ async fn watch(
         if children.none_runs() {
             return Err(error);
         }
-        let _ = writeln!(errors, "{error}\nthe other nodes go on; to start {name} again:");
+        let _ = writeln!(errors, "{error}\nthe other nodes keep running; to start {name} again:");
         if let Some(command) = start_command(arguments, nodes, &name) {
             let _ = writeln!(errors, "  {command}");
         }

@@ -1,8 +1,8 @@
 //! The HTTP server in front of a node: connections, admission, reading requests, problems. It translates between HTTP
 //! and typed calls, and knows no module; the routes are those of operators (`operate`) and of modules (`services`).
 //!
-//! Reading order: `listener` and `connection` (how requests arrive), `input` (what they say), `problem` (what clients
-//! are told), `admission` (which requests are let in) and `unread` (what happens to a body that is not read).
+//! Reading order: `listener` and `connection` (transport), `input` (parsing), `problem` (error responses), `admission`
+//! (admission control) and `unread` (unread request bodies).
 
 mod admission;
 pub(crate) mod budget;
@@ -34,19 +34,19 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// What the handlers of all routes share.
+/// The state shared by all handlers.
 pub struct AppState {
     /// The node.
     pub core: Arc<NodeCore>,
-    /// What operators ask and change.
+    /// The interface for operator queries and changes.
     pub administration: Arc<dyn Administration>,
-    /// What the handlers of each module share.
+    /// The handler state of each module.
     pub modules: ModuleStates,
     /// The state of the node's services.
     pub census: Box<dyn Fn() -> Vec<ServiceCensus> + Send + Sync>,
     /// Requests being handled.
     pub door: Arc<Door>,
-    /// Memory for large answers.
+    /// The memory budget for large responses.
     pub answers: Arc<AnswerBudget>,
     /// Set once every worker thread has started.
     pub ready: AtomicBool,
@@ -56,11 +56,11 @@ pub struct AppState {
     pub address: SocketAddr,
     /// The durability of acknowledged writes, in a word.
     pub durability: &'static str,
-    /// Longest body of a request that is no object.
+    /// The maximum size of a request body, except for kv objects.
     pub body_bytes_max: usize,
-    /// Time limit of requests that name none.
+    /// The default request timeout.
     pub request_timeout: Duration,
-    /// Who may do what.
+    /// Authentication and authorization.
     pub security: Arc<Security>,
     /// Other sites whose pages may send requests.
     pub allowed_origins: Vec<String>,
@@ -74,7 +74,7 @@ impl AppState {
         self.ready.load(Ordering::Relaxed) && !self.core.is_stopping() && !self.core.is_outside()
     }
 
-    /// What the handlers of one module share. Refused where the node does not run the module.
+    /// Returns a module's handler state. Fails if the node does not run the module.
     pub fn module<T: Any>(&self) -> Result<&T, Problem> {
         let state = self.modules.states.get(&TypeId::of::<T>()).and_then(|state| state.downcast_ref());
         state.ok_or_else(|| {
@@ -83,7 +83,7 @@ impl AppState {
     }
 }
 
-/// What the handlers of modules share, one value of a type of its own for each module.
+/// The handler state of all modules, keyed by type.
 #[derive(Default)]
 pub struct ModuleStates {
     states: BTreeMap<TypeId, Box<dyn Any + Send + Sync>>,
@@ -91,7 +91,7 @@ pub struct ModuleStates {
 }
 
 impl ModuleStates {
-    /// Adds a module's.
+    /// Adds a module's state.
     pub fn add<T: Any + Send + Sync>(&mut self, state: T) {
         self.states.insert(TypeId::of::<T>(), Box::new(state));
     }
@@ -104,14 +104,14 @@ pub(crate) fn only_get(path: &str, route: actix_web::Route) -> actix_web::Resour
     }))
 }
 
-/// A resource that only takes requests to do something.
+/// A resource that accepts only POST.
 pub(crate) fn only_post(path: &str, route: actix_web::Route) -> actix_web::Resource {
     web::resource(path).route(route).default_service(web::to(|request: HttpRequest| async move {
         Problem::method(request.method().as_str(), "POST").response()
     }))
 }
 
-/// The answer where there is no route.
+/// Handles requests that match no route.
 pub(crate) async fn nowhere(request: HttpRequest) -> HttpResponse {
     Problem::no_route(request.method().as_str(), request.path()).response()
 }

@@ -1,9 +1,9 @@
-//! Who may do what over HTTP. A client proves who it is with a certificate of the cluster, a token, or a name and
-//! password; what it may do follows from its roles and grants. This module decides whether a request is let in. It does
-//! not know routes: the modules say what each of theirs needs.
+//! Authentication and authorization of HTTP requests. A client authenticates with a cluster certificate, a token, or a
+//! name and password. Its roles and grants determine its permissions. Each module declares the permissions that its
+//! routes require.
 //!
-//! Reading order: `permission` (what a request needs), `account` (what an account may do), `password` (how secrets are
-//! kept), `attempts` (how guessing is slowed down), and the checks below.
+//! Reading order: `permission` (required permissions), `account` (users, roles and grants), `password` (hashing),
+//! `attempts` (login throttling), and the checks below.
 
 pub mod account;
 mod attempts;
@@ -15,7 +15,7 @@ mod tests;
 use account::{ADMINISTRATOR, Accounts};
 use actix_web::http::Method;
 use arc_swap::ArcSwap;
-use attempts::{Attempts, Seldom};
+use attempts::{Attempts, LogThrottle};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use permission::{Classify, Needed};
@@ -30,24 +30,24 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::sync::{Semaphore, watch};
 
-/// The setting that closes a node.
+/// The setting that makes a node require encryption and logins.
 pub const SECURITY_REQUIRED: &str = "security.required";
-/// Passwords that are checked at a time. Each check takes 19 MiB and some 20 ms of a processor.
+/// The maximum number of concurrent password checks. Each takes 19 MiB and about 20 ms of CPU time.
 const CHECKS_MAX: usize = 2;
 /// How long a request waits for its check.
 const CHECKED_WITHIN: Duration = Duration::from_secs(5);
-/// Logins that are remembered, so that their password is not checked with each request.
+/// The size of the login cache, which avoids hashing the password for each request.
 const REMEMBERED_MAX: usize = 10_000;
-/// How often it is checked whether an answer that goes on may do so, when nothing has changed.
-const LOOKED_AT_EVERY: Duration = Duration::from_secs(60);
+/// How often a streaming response is reauthorized if nothing has changed.
+const RECHECK_INTERVAL: Duration = Duration::from_secs(60);
 /// How long the accounts of a cluster may take to reach a node that joins.
 const ACCOUNTS_WITHIN: Duration = Duration::from_secs(30);
-/// Longest header with a login.
+/// The maximum length of the `Authorization` header.
 const LOGIN_BYTES_MAX: usize = 1024;
 
-/// What is known of a request before its body is read.
+/// The parts of a request that access checks use. They are available before the body is read.
 #[derive(Clone, Debug)]
-pub struct Asked {
+pub struct AccessRequest {
     /// The method.
     pub method: Method,
     /// The path, as it was sent.
@@ -56,19 +56,19 @@ pub struct Asked {
     pub authorization: Option<Vec<u8>>,
     /// The client's address.
     pub from: Option<IpAddr>,
-    /// Whether nobody can read along: the connection is encrypted, or does not leave the machine.
+    /// Whether the connection is encrypted or local to the machine.
     pub is_private: bool,
     /// The certificate that the client has shown.
     pub certificate: Option<Details>,
 }
 
-/// Why a request is not let in.
+/// Why access is denied.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum Denied {
     /// It came without encryption from another machine.
     #[error("this node takes HTTPS only: use https:// with the same host and port")]
     NotEncrypted,
-    /// It names nobody.
+    /// The request has no credentials.
     #[error("a login is needed: send 'Authorization: Bearer TOKEN', or a name and password")]
     NoLogin,
     /// The name, password or token is wrong.
@@ -79,7 +79,7 @@ pub enum Denied {
     Forbidden {
         /// The account.
         who: String,
-        /// What it lacks.
+        /// The missing permission.
         needed: Needed,
     },
     /// Too many wrong passwords came from this address.
@@ -90,13 +90,13 @@ pub enum Denied {
     Busy,
 }
 
-/// Who is let in.
+/// The name of an authenticated client.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Login(pub Arc<str>);
 
-/// The outcome of what can be checked at once.
+/// The result of the checks that need no password hashing.
 pub enum Decision {
-    /// The request is let in, or not.
+    /// Access is granted or denied.
     Made(Result<Login, Denied>),
     /// A password has to be checked first.
     Password(Box<PasswordCheck>),
@@ -107,7 +107,7 @@ pub struct PasswordCheck {
     name: String,
     password: String,
     key: [u8; 32],
-    /// `None`: there is no such account, and checking takes as long as if there were.
+    /// `None` if the account does not exist or has no password. The check takes the same time in that case.
     hash: Option<String>,
     needed: Needed,
     from: Option<IpAddr>,
@@ -121,12 +121,12 @@ pub struct Security {
     classify: Vec<Classify>,
     started: Moment,
     clock: Clock,
-    /// Logins that were checked, with the hash of the password.
+    /// Verified logins, with the password hash that each was checked against.
     remembered: Mutex<HashMap<[u8; 32], String>>,
     attempts: Mutex<Attempts>,
-    logged: Mutex<Seldom>,
+    logged: Mutex<LogThrottle>,
     checks: Semaphore,
-    /// Told when somebody may have lost a right.
+    /// Signalled when a client may have lost access.
     changes: watch::Sender<()>,
     /// Requests with a wrong login, or none.
     pub logins_failed: Counter,
@@ -139,7 +139,8 @@ fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 impl Security {
-    /// An open node. `classify` are functions of the modules that say what a request needs.
+    /// Creates the state with security not required. `classify` has the modules' functions that map requests to
+    /// permissions.
     pub fn new(certificates: Option<Arc<Certificates>>, classify: Vec<Classify>, clock: Clock) -> Self {
         Self {
             required: AtomicBool::new(false),
@@ -163,7 +164,7 @@ impl Security {
         self.required.load(Ordering::Relaxed)
     }
 
-    /// Closes the node or opens it again, to clients and to other nodes.
+    /// Sets whether security is required, for both clients and other nodes.
     pub fn require(&self, required: bool) {
         self.required.store(required, Ordering::Relaxed);
         if let Some(certificates) = &self.certificates {
@@ -182,7 +183,7 @@ impl Security {
         self.accounts.load_full()
     }
 
-    /// Takes over the accounts of the cluster.
+    /// Loads the accounts from the cluster metadata.
     pub fn learn(&self, metadata: &Metadata) {
         let accounts = Accounts::of(metadata);
         if *self.accounts.load_full() != accounts {
@@ -191,37 +192,37 @@ impl Security {
         }
     }
 
-    /// Whether the node has started a short time ago and knows no accounts. Those of its cluster may be on their way.
+    /// Whether the node started recently and has no accounts. It may not have received the cluster's accounts yet.
     pub fn may_lack_accounts(&self) -> bool {
         self.accounts.load().all().next().is_none() && self.clock.moment() < self.started + ACCOUNTS_WITHIN
     }
 
-    /// What a request needs.
+    /// The permission that a request requires.
     pub fn needed(&self, method: &Method, path: &str) -> Needed {
         permission::of(&self.classify, method, path)
     }
 
-    /// Decides about a request as far as that takes no time.
-    pub fn check(&self, asked: &Asked) -> Decision {
-        let outcome = match self.judge(asked) {
-            Decision::Made(Err(Denied::WrongLogin)) => self.failed(asked.from),
+    /// Runs the checks that need no password hashing.
+    pub fn check(&self, request: &AccessRequest) -> Decision {
+        let outcome = match self.evaluate(request) {
+            Decision::Made(Err(Denied::WrongLogin)) => self.failed(request.from),
             Decision::Made(outcome) => outcome,
-            Decision::Password(check) => match self.barred(asked.from) {
+            Decision::Password(check) => match self.barred(request.from) {
                 Some(wait) => Err(Denied::TooManyAttempts(wait)),
                 None => return Decision::Password(check),
             },
         };
-        Decision::Made(self.counted(outcome, asked.from))
+        Decision::Made(self.counted(outcome, request.from))
     }
 
-    /// Ends when a request that was let in would not be let in any more. For answers that go on.
-    pub async fn until_denied(self: Arc<Self>, asked: Asked) {
+    /// Completes when an admitted request is no longer authorized. Used for streaming responses.
+    pub async fn until_denied(self: Arc<Self>, request: AccessRequest) {
         let mut changes = self.changes.subscribe();
         loop {
             if self.is_required() {
-                let outcome = match self.judge(&asked) {
+                let outcome = match self.evaluate(&request) {
                     Decision::Made(outcome) => outcome,
-                    // The node was open when the request came, or has forgotten the login.
+                    // Security was off when the request arrived, or the login is no longer cached.
                     Decision::Password(check) => self.finish(*check).await,
                 };
                 let is_unknown = matches!(outcome, Err(Denied::Busy | Denied::TooManyAttempts(_)));
@@ -229,26 +230,26 @@ impl Security {
                     return;
                 }
             }
-            // Certificates expire without a change.
-            let changed = tokio::time::timeout(LOOKED_AT_EVERY, changes.changed()).await;
+            // Also recheck periodically, because certificate expiry sends no signal.
+            let changed = tokio::time::timeout(RECHECK_INTERVAL, changes.changed()).await;
             if matches!(changed, Ok(Err(_))) {
                 return;
             }
         }
     }
 
-    fn judge(&self, asked: &Asked) -> Decision {
-        if !asked.is_private {
+    fn evaluate(&self, request: &AccessRequest) -> Decision {
+        if !request.is_private {
             return Decision::Made(Err(Denied::NotEncrypted));
         }
-        // Whoever logs in as somebody wants to be that one, also with a certificate at hand.
-        let shown = asked.certificate.as_ref().filter(|_| asked.authorization.is_none());
+        // An explicit login takes precedence over a client certificate.
+        let shown = request.certificate.as_ref().filter(|_| request.authorization.is_none());
         if let Some(shown) = shown.filter(|shown| self.is_operator(shown)) {
             return Decision::Made(Ok(Login(format!("{} (certificate)", shown.holder.name).into())));
         }
-        let Some(header) = &asked.authorization else { return Decision::Made(Err(Denied::NoLogin)) };
+        let Some(header) = &request.authorization else { return Decision::Made(Err(Denied::NoLogin)) };
         let accounts = self.accounts.load();
-        let needed = || self.needed(&asked.method, &asked.path);
+        let needed = || self.needed(&request.method, &request.path);
         match read_login(header) {
             Some(Credentials::Token(token)) => {
                 let name = accounts.of_token(&token).ok_or(Denied::WrongLogin);
@@ -259,23 +260,23 @@ impl Security {
                 if self.is_remembered(&key, hash.as_deref()) {
                     return Decision::Made(allowed(&accounts, &name, needed()));
                 }
-                let check = PasswordCheck { name, password, key, hash, needed: needed(), from: asked.from };
+                let check = PasswordCheck { name, password, key, hash, needed: needed(), from: request.from };
                 Decision::Password(Box::new(check))
             }
             None => Decision::Made(Err(Denied::WrongLogin)),
         }
     }
 
-    /// Whether this login was right when it was last checked, and the password is the same still.
+    /// Whether this login was verified before and the password has not changed since.
     fn is_remembered(&self, key: &[u8; 32], hash: Option<&str>) -> bool {
         locked(&self.remembered).get(key).is_some_and(|checked| Some(checked.as_str()) == hash)
     }
 
-    /// Checks a password, and decides.
+    /// Verifies the password, then authorizes the request.
     pub async fn finish(&self, check: PasswordCheck) -> Result<Login, Denied> {
         let PasswordCheck { name, password, key, hash, needed, from } = check;
-        let place = tokio::time::timeout(CHECKED_WITHIN, self.checks.acquire()).await;
-        let Ok(Ok(_place)) = place else { return self.counted(Err(Denied::Busy), from) };
+        let permit = tokio::time::timeout(CHECKED_WITHIN, self.checks.acquire()).await;
+        let Ok(Ok(_permit)) = permit else { return self.counted(Err(Denied::Busy), from) };
         // A program with several connections sends the same login over all of them.
         if self.is_remembered(&key, hash.as_deref()) {
             return self.counted(allowed(&self.accounts.load(), &name, needed), from);
@@ -349,13 +350,13 @@ fn allowed(accounts: &Accounts, name: &str, needed: Needed) -> Result<Login, Den
     Err(Denied::Forbidden { who: name.to_owned(), needed })
 }
 
-/// What a client shows in the header `Authorization`.
+/// The contents of the `Authorization` header.
 enum Credentials {
     Token(String),
     Password { name: String, password: String },
 }
 
-/// Reads a login, and nothing more. For fuzzing.
+/// Parses a login and discards the result. For fuzzing.
 pub(crate) fn read_login_only(header: &[u8]) {
     let _ = read_login(header);
 }

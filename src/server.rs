@@ -1,6 +1,6 @@
-//! A whole node as a program runs it: settings to options, the runtime with its modules, HTTP in front, and
-//! the order in which all that ends. It decides how many threads there are and when the node calls itself
-//! ready; it does not know the command line.
+//! Runs a complete node: converts settings to options, starts the runtime, the modules and the HTTP server, and stops
+//! them in order. It chooses the number of threads and decides when the node is ready. It is independent of the command
+//! line.
 
 use crate::front::listener::{self, Bounds, Listeners};
 use crate::front::problem;
@@ -35,13 +35,13 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// How long the HTTP workers may take to appear: they only start threads.
+/// The timeout for starting the HTTP worker threads.
 const WORKERS_APPEAR_WITHIN: Duration = Duration::from_secs(30);
 
-/// How long a starting node waits for the other members to be seen: longer than they need when they run.
+/// How long a starting node waits to hear from the other members. Running members respond sooner.
 const LOOK_AROUND_WITHIN: Duration = Duration::from_secs(3);
 
-/// Time for refusals that are with the workers to leave.
+/// Time for the workers to flush pending refusals at shutdown.
 const FLUSH_GRACE: Duration = Duration::from_millis(100);
 
 thread_local! {
@@ -53,40 +53,40 @@ thread_local! {
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum ServeError {
-    /// The address cannot be had.
+    /// The address cannot be bound.
     #[error(
         "cannot listen on {address}: {source}. Is a node running there already? Choose another with --http"
     )]
     Listen {
-        /// Which.
+        /// The address.
         address: SocketAddr,
-        /// Why.
+        /// The error from the operating system.
         source: std::io::Error,
     },
-    /// The runtime.
+    /// The runtime failed to start.
     #[error(transparent)]
     Start(#[from] StartError),
-    /// The ring size.
+    /// The ring size is invalid.
     #[error("cluster.ring_size: {0}")]
     RingSize(#[from] RingSizeError),
-    /// The HTTP server.
+    /// The HTTP server failed to start.
     #[error("the HTTP server cannot run: {0}")]
     Server(std::io::Error),
-    /// The certificates.
+    /// The certificates are unusable.
     #[error("the node has no certificates that it can use: {0}")]
     Certificates(#[from] CertificateError),
-    /// It must not run open, and has nothing to close it with.
+    /// Security is required, but this directory has no certificate.
     #[error(
-        "security.required is true, and there is no certificate in {}: put those there that 'ringwork cert create' \
-         has made for this node", .0.display()
+        "security.required is true, and there is no certificate in {}: copy this node's files from \
+         'ringwork cert create' there", .0.display()
     )]
     Open(PathBuf),
-    /// A module that the program adds: its settings, for example.
+    /// A custom module cannot be set up, for example because of invalid settings.
     #[error("{0}")]
     Module(String),
 }
 
-/// A node that serves. Stop it with [`Served::stop`]; dropped, it is cut off.
+/// A running node. Stop it with [`Served::stop`]; dropping it skips the graceful shutdown.
 pub struct Served {
     node: Node,
     state: web::Data<AppState>,
@@ -111,9 +111,8 @@ fn keep_of(settings: &Settings) -> Keep {
     }
 }
 
-/// As [`serve`], for a program that has settings of its own which operators may change while it runs, and modules of
-/// its own. `rebuild`: with an empty store in place of one that is lost; what the node holds is fetched from other
-/// replicas.
+/// Like [`serve`], with custom run-time settings and modules. With `rebuild`, the node replaces a lost store with an
+/// empty one and fetches its data from other replicas.
 pub async fn serve_program(
     settings: &Settings,
     rebuild: bool,
@@ -123,7 +122,7 @@ pub async fn serve_program(
     serve_over(settings, keep_of(settings), rebuild, run_time, modules).await
 }
 
-/// As [`serve`], over a store of the caller's.
+/// Like [`serve`], with a store supplied by the caller.
 pub async fn serve_given(settings: &Settings, store: Arc<dyn Store>) -> Result<Served, ServeError> {
     let keep = Keep::Given { store, directory: None, machine_boot: None };
     serve_over(settings, keep, false, Vec::new(), Modules::default()).await
@@ -181,7 +180,7 @@ async fn serve_over(
     follow_accounts(&node, &state.security, closes);
     let (all_routes, stopping) = hosted.routes(&node, &state);
     let (spawner, shared) = (node.core().spawner.clone(), state.clone());
-    // More wait to be accepted: a file that a connection takes is one that the store may lack.
+    // Further connections wait in the backlog, so that they cannot use up the store's file descriptors.
     let connections_max = open_files::for_connections(open_files::allowed(), settings.http.connections_max);
     let bounds = Bounds {
         workers,
@@ -191,7 +190,7 @@ async fn serve_over(
     };
     let listeners = Listeners { clients: listener, operators: for_operators };
     let server = listener::serve(listeners, Some(certificates), &bounds, move || {
-        // There is one application for each address, and the node counts threads.
+        // This closure runs once per address on each thread, but the node must adopt a thread only once.
         if !ADOPTED.replace(true) {
             spawner.adopt_current_thread();
         }
@@ -220,14 +219,14 @@ async fn serve_over(
     Ok(Served { node, state, handle, closing, shutdown_timeout, stopping })
 }
 
-/// What the handlers of a node share; not ready yet. `closes` turns true when streams are to end.
+/// Builds the handler state, marked as not ready. `closes` becomes true when streams must end.
 pub fn app_state(
     settings: &Settings,
     node: &Node,
     address: SocketAddr,
     closes: watch::Receiver<bool>,
 ) -> Result<AppState, StartError> {
-    // Modules of our own cannot fail to be made, and have no sections `module.NAME`.
+    // Creating the built-in modules cannot fail, and they have no `module.NAME` sections.
     let settings_of_own = Settings { module: Default::default(), ..settings.clone() };
     let builder = Node::builder(trial_options(Placement::Here));
     let hosted = services::own(settings).host(builder, &settings_of_own);
@@ -265,7 +264,7 @@ fn state_of(
     }
 }
 
-/// The certificates that the settings name. Without any, there are none yet.
+/// Opens the certificate directory. It may be empty unless security is required.
 fn certificates(settings: &Settings) -> Result<Arc<Certificates>, ServeError> {
     let directory = settings.security.directory(&settings.node.data_dir);
     let certificates = Certificates::open_for(&directory, Some(&settings.node.name))?;
@@ -295,7 +294,7 @@ fn security_setting(settings: &Settings, security: &Arc<Security>) -> RunTimeSet
     }
 }
 
-/// Keeps to the accounts that the cluster has, until the node stops.
+/// Keeps the accounts in sync with the cluster metadata until the node stops.
 fn follow_accounts(node: &Node, security: &Arc<Security>, mut closes: watch::Receiver<bool>) {
     let (mut changes, security) = (node.core().metadata.subscribe(), security.clone());
     security.learn(&changes.borrow_and_update());
@@ -323,8 +322,8 @@ fn warn_if_open(settings: &Settings, security: &Security) {
     }
 }
 
-/// Waits a while for the other members to be heard of. Who has just started takes all of them for down and would stand
-/// in for them: it looks round before it serves.
+/// Waits a limited time to hear from the other members. A node that served requests before that would consider them all
+/// down and act as their fallback.
 pub async fn look_around(node: &Node) {
     let looked_around = node.has_looked_around();
     let look = async {
@@ -353,8 +352,8 @@ impl Served {
         &self.node
     }
 
-    /// Ends only when the node has to although nobody asked it to, with the reason: the store has failed for good, or
-    /// the node is no member of its cluster any more.
+    /// Completes, with the reason, when the node must stop by itself: its store has failed permanently, or it is no
+    /// longer a cluster member.
     pub async fn ending(&self) -> Ending {
         let core = self.node.core();
         tokio::select! {
@@ -363,7 +362,7 @@ impl Served {
         }
     }
 
-    /// Ends in peace: refuses new work, finishes what is inside, stops the vnodes, syncs the store.
+    /// Shuts down gracefully: refuses new requests, finishes those in flight, stops the vnodes and syncs the store.
     pub async fn stop(self) -> Result<(), StartError> {
         self.node.refuse_new_work();
         self.closing.send_replace(true);

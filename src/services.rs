@@ -1,5 +1,5 @@
-//! The modules of this program: for each its routes, its commands, its metrics and how it is registered. A module of a
-//! program's own is registered in the same way; see [`registration`].
+//! The built-in modules: their routes, commands, metrics and registration. Custom modules are registered in the same
+//! way; see [`registration`].
 
 pub mod chat;
 pub mod kv;
@@ -16,13 +16,13 @@ use registration::Modules;
 use search::commands::SearchArguments;
 use std::io::{IsTerminal, stderr, stdout};
 
-/// The modules that come with ringwork, as far as the settings do not switch them off.
+/// The built-in modules that the settings enable.
 pub fn own(settings: &Settings) -> Modules {
     let mut modules = Modules::default();
     if settings.chat.enabled {
         modules = modules.and(chat::module(settings));
     }
-    // Before kv, which says of these routes that they are missing.
+    // Must come before kv, which reports the search routes as unavailable.
     if settings.search.enabled {
         modules = modules.and(search::module(settings));
     }
@@ -46,7 +46,7 @@ pub enum ModuleCommand {
     Kv(KvArguments),
     /// Finds documents, adds and deletes them, manages indexes.
     Search(SearchArguments),
-    /// Creates bucket types, brings them into use, changes and lists them.
+    /// Creates, activates, changes and lists bucket types.
     BucketType(BucketTypeArguments),
 }
 

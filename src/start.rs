@@ -112,7 +112,7 @@ pub async fn run(arguments: &StartArguments, modules: Modules) -> Result<(), Cli
     let sources = arguments.settings.sources()?;
     let settings = Settings::load(&sources).map_err(|e| failed(e.to_string()))?.settings;
     let Signals { mut stop, mut reopen } =
-        Signals::install().map_err(|e| failed(format!("signals cannot be heard: {e}")))?;
+        Signals::install().map_err(|e| failed(format!("cannot install signal handlers: {e}")))?;
     let (log, log_level) = Log::start(&settings.log).map_err(|e| failed(e.to_string()))?;
     log.log_panics();
     engine_log::listen();

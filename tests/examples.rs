@@ -1,5 +1,5 @@
-//! The modules in `examples/`, simulated as their authors would do it: clients, while nodes die, are cut off, join and
-//! leave, and what must be true of their answers.
+//! Simulates the modules in `examples/` as a module author would. Clients check their responses while nodes crash, are
+//! partitioned, join and leave.
 
 #![allow(clippy::unwrap_used, clippy::expect_used)] // a test that cannot go on has failed
 
@@ -25,13 +25,13 @@ use std::time::Duration;
 const QUEUE: &str = "mail";
 const LEASE: Duration = Duration::from_secs(10);
 
-/// What is known of a job.
+/// The expected state of a job.
 #[derive(Default)]
 struct Known {
     added: bool,
     /// When the last lease ends, in milliseconds since 1970.
     leased_until_ms: u64,
-    /// Somebody has said that it is done.
+    /// A worker has tried to mark it as done.
     may_be_done: bool,
     done_at: Option<Duration>,
 }
@@ -80,8 +80,9 @@ impl QueueClients {
         self.of(&name, |known| known.may_be_done = true);
         for _ in 0..5 {
             let done = Done(name.clone());
-            let told = client.ask(|calls| async move { calls.at(QUEUE).by_majority().run(done).await }).await;
-            if matches!(told, Some(Ok(()))) {
+            let reply =
+                client.ask(|calls| async move { calls.at(QUEUE).by_majority().run(done).await }).await;
+            if matches!(reply, Some(Ok(()))) {
                 let now = client.now();
                 client.note(&format!("has done {name}"));
                 return self.of(&name, |known| known.done_at = known.done_at.or(Some(now)));
@@ -105,7 +106,7 @@ impl Workload for QueueClients {
                 self.add(&client, format!("{}-{serial}", client.number())).await;
             } else if let Some(name) = self.claim(&client).await {
                 client.pause().await;
-                // Some workers die before they have done it.
+                // Some workers crash before finishing the job.
                 if client.below(4) > 0 {
                     self.done(&client, name).await;
                 }
@@ -114,7 +115,7 @@ impl Workload for QueueClients {
     }
 
     async fn check(self: Rc<Self>, client: Client<Self::Module>) {
-        // Until all leases are over: then every job that is not done is given away once more.
+        // Wait for all leases to expire, so that every unfinished job can be claimed again.
         tokio::time::sleep(2 * LEASE).await;
         while let Some(name) = self.claim(&client).await {
             self.done(&client, name).await;
@@ -131,12 +132,12 @@ fn no_job_is_lost_and_none_is_given_to_two_workers() {
 }
 
 const USERS: [&str; 2] = ["ann", "bob"];
-/// Counts of a minute that could still be read in the end: of some runs it is too late for that.
+/// The number of per-minute counts checked at the end. In some runs they have already expired.
 static COMPARED: AtomicUsize = AtomicUsize::new(0);
-/// Changes that a follower was told.
+/// The number of changes that followers received.
 static FOLLOWED: AtomicUsize = AtomicUsize::new(0);
 
-/// Requests of one client and minute: those that were allowed, and those that may have been.
+/// The number of requests known to be allowed, per user and minute.
 #[derive(Default)]
 struct LimiterClients(RefCell<BTreeMap<(&'static str, u64), u64>>);
 
@@ -148,13 +149,13 @@ impl Workload for LimiterClients {
         while client.goes_on() {
             client.pause().await;
             let user = USERS[client.below(2) as usize];
-            let told = client.ask(|calls| async move {
+            let reply = client.ask(|calls| async move {
                 let calls = calls.at(user);
                 let asked_ms = calls.now_ms();
                 let allowed = calls.run(Take { per_minute: u64::MAX }).await;
                 (allowed, [asked_ms, calls.now_ms()].map(|ms| ms / 60_000))
             });
-            let Some((Ok(allowed), [from, to])) = told.await else { continue };
+            let Some((Ok(allowed), [from, to])) = reply.await else { continue };
             client.require(allowed, "nobody has used up so many");
             if from == to {
                 *self.0.borrow_mut().entry((user, from)).or_default() += 1;
@@ -174,9 +175,9 @@ impl Workload for LimiterClients {
                 );
             }
         }
-        // Wherever it is asked: pages are cut from one list, and who follows an item is told of a change.
+        // At any node, the pages must add up to the full list, and a follower must receive changes.
         for _ in 0..4 {
-            // A list asks one replica of each key, and two have confirmed what was written.
+            // Wait for replication: a listing reads one replica per key, and only two have confirmed each write.
             tokio::time::sleep(Duration::from_secs(1)).await;
             let listed = client.ask(|calls| async move {
                 let minute = || calls.at("").now_ms() / 60_000;
@@ -186,13 +187,13 @@ impl Workload for LimiterClients {
                     after = Some(last);
                 }
                 let whole = calls.list(None, 1000).await?;
-                // At its end items expire.
+                // Items expire at the end of the minute.
                 Ok::<_, CallError>((begun == minute()).then_some((whole, pages)))
             });
             if let Some(Ok(Some((whole, pages)))) = listed.await {
                 client.require(whole == pages, format!("{whole:?} in pages: {pages:?}"));
             }
-            let told = client.ask(|calls| async move {
+            let reply = client.ask(|calls| async move {
                 let calls = calls.at("fay");
                 let mut following = calls.follow(calls.now_ms() / 60_000)?;
                 let count = |used: Option<Used>| used.map_or(0, |used| used.requests.total());
@@ -200,7 +201,7 @@ impl Workload for LimiterClients {
                 calls.run(Take { per_minute: u64::MAX }).await.ok()?;
                 Some((before, count(following.next().await.ok()?)))
             });
-            if let Some(Some((before, after))) = told.await {
+            if let Some(Some((before, after))) = reply.await {
                 client.require(after > before, format!("fay had {before} requests, and has {after}"));
                 FOLLOWED.fetch_add(1, Ordering::Relaxed);
             }
@@ -221,7 +222,7 @@ fn what_was_allowed_is_counted_while_nodes_die() {
     assert!(!all_ran || FOLLOWED.load(Ordering::Relaxed) > 20);
 }
 
-/// What clients may ask for by a mistake, at one node.
+/// Mistaken client input, on a single node.
 #[test]
 fn a_lease_without_end_has_one_worker_and_a_wrong_key_is_refused() {
     use ringwork_runtime::node::Node;
@@ -235,8 +236,8 @@ fn a_lease_without_end_has_one_worker_and_a_wrong_key_is_refused() {
             || async { jobs.at(QUEUE).claim_next(|job| &mut job.worker, Duration::MAX).await.unwrap() };
         assert!(claim().await.is_some() && claim().await.is_none());
         for key in [String::new(), "k".repeat(5000)] {
-            let told = jobs.at(key.clone()).run(Done("1".to_owned())).await;
-            assert!(matches!(told, Err(CallError::Wrong(_))), "{} bytes: {told:?}", key.len());
+            let reply = jobs.at(key.clone()).run(Done("1".to_owned())).await;
+            assert!(matches!(reply, Err(CallError::Wrong(_))), "{} bytes: {reply:?}", key.len());
             assert!(matches!(jobs.at(key).list(None, 1).await, Err(CallError::Wrong(_))));
         }
         node.stop(Duration::from_secs(5)).await.unwrap();

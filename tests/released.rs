@@ -1,4 +1,4 @@
-//! Programs that were written against release 0.1 (commit 53a7b6e), unchanged: they compile, and do what they did.
+//! Checks that programs written for release 0.1 (commit 53a7b6e) still compile unchanged and behave the same.
 
 #![allow(deprecated)] // paths that have moved are what is tested
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic)] // a test that cannot go on has failed

@@ -1,6 +1,5 @@
-//! Nodes in one thread for the paths that need some: stores in memory, connections in memory, a clock that only the
-//! runtime moves. They are started and made one cluster by the same calls as everywhere. It decides nothing about what
-//! is asked of them.
+//! A single-threaded cluster for the paths that need nodes: in-memory stores and connections, and a virtual clock. The
+//! nodes are started and joined with the same calls as in production.
 
 use ringwork::chat::{Chat, ChatConfig};
 use ringwork::kv::{Kv, KvConfig};
@@ -19,16 +18,16 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
-/// Bytes that one direction of a connection holds.
+/// The buffer size of one direction of a connection.
 const PIPE_BYTES: usize = 256 * 1024;
 const PORT: u16 = 8099;
-/// When these clusters begin: some time in 2027.
+/// The initial wall-clock time, in 2027.
 const BEGIN_MS: u64 = 1_800_000_000_000;
-/// Virtual time in which a cluster must have come about.
+/// The virtual time allowed for forming a cluster.
 const FORMED_WITHIN: Duration = Duration::from_secs(60);
 
-/// A runtime of one thread whose clock stands still while there is work. It is never taken down: what nodes are in the
-/// middle of then ends with the process.
+/// Creates a single-threaded runtime whose clock advances only when it is idle. It is never shut down, so unfinished
+/// work ends with the process.
 pub fn system() -> &'static actix_rt::SystemRunner {
     Box::leak(Box::new(actix_rt::System::with_tokio_rt(|| {
         let mut builder = tokio::runtime::Builder::new_current_thread();
@@ -51,53 +50,53 @@ impl TimeSource for VirtualTime {
 
 /// Connections in memory between the nodes of this process.
 #[derive(Clone, Default)]
-struct Wires(Arc<Mutex<BTreeMap<SocketAddr, Listening>>>);
+struct Network(Arc<Mutex<BTreeMap<SocketAddr, Listening>>>);
 
 #[derive(Default)]
 struct Listening {
     waiting: VecDeque<Accepted>,
-    sleeper: Option<Waker>,
+    waker: Option<Waker>,
 }
 
-impl Wires {
+impl Network {
     fn listening(&self) -> MutexGuard<'_, BTreeMap<SocketAddr, Listening>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-struct Place {
-    wires: Wires,
+struct Endpoint {
+    network: Network,
     address: SocketAddr,
 }
 
-impl GivenTransport for Place {
+impl GivenTransport for Endpoint {
     fn connect(&self, address: &str) -> Dialling {
-        let (wires, from, to) = (self.wires.clone(), self.address, address.parse::<SocketAddr>());
+        let (network, from, to) = (self.network.clone(), self.address, address.parse::<SocketAddr>());
         Box::pin(async move {
             let to = to.map_err(io::Error::other)?;
             let (ours, theirs) = tokio::io::duplex(PIPE_BYTES);
-            let mut listening = wires.listening();
+            let mut listening = network.listening();
             let there = listening.get_mut(&to).ok_or(io::ErrorKind::ConnectionRefused)?;
             there.waiting.push_back((Box::new(theirs), from));
-            there.sleeper.take().into_iter().for_each(Waker::wake);
+            there.waker.take().into_iter().for_each(Waker::wake);
             Ok(Box::new(ours) as Box<dyn GivenStream>)
         })
     }
 
     fn bind(&self, address: SocketAddr) -> io::Result<(Box<dyn GivenListener>, SocketAddr)> {
-        self.wires.listening().insert(address, Listening::default());
-        Ok((Box::new(Place { wires: self.wires.clone(), address }), address))
+        self.network.listening().insert(address, Listening::default());
+        Ok((Box::new(Endpoint { network: self.network.clone(), address }), address))
     }
 }
 
-impl GivenListener for Place {
+impl GivenListener for Endpoint {
     fn poll_accept(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<Accepted>> {
-        let mut listening = self.wires.listening();
+        let mut listening = self.network.listening();
         let here = listening.entry(self.address).or_default();
         match here.waiting.pop_front() {
             Some(accepted) => Poll::Ready(Ok(accepted)),
             None => {
-                here.sleeper = Some(cx.waker().clone());
+                here.waker = Some(cx.waker().clone());
                 Poll::Pending
             }
         }
@@ -108,9 +107,9 @@ fn address_of(number: u8) -> SocketAddr {
     SocketAddr::from((Ipv4Addr::new(10, 0, 0, number), PORT))
 }
 
-/// Starts so many nodes, makes them one cluster, and waits until all is in its place. Within [`system`].
+/// Starts `nodes` nodes, joins them and waits until the cluster has settled. Must run in [`system`].
 pub async fn cluster_of(nodes: u8) -> Result<Vec<Node>, Box<dyn Error>> {
-    let wires = Wires::default();
+    let network = Network::default();
     let mut started = Vec::new();
     for number in 1..=nodes {
         let seeds = (number > 1).then(|| address_of(1).to_string());
@@ -127,7 +126,7 @@ pub async fn cluster_of(nodes: u8) -> Result<Vec<Node>, Box<dyn Error>> {
             }),
             clock: Clock::of(Arc::new(VirtualTime(origin))),
             randomness: Randomness::seeded(u64::from(number)),
-            transport: Transport::given(Arc::new(Place { wires: wires.clone(), address: listen })),
+            transport: Transport::given(Arc::new(Endpoint { network: network.clone(), address: listen })),
             ..trial_options(Placement::Here)
         };
         let builder = Node::builder(options).service::<Chat>(ChatConfig::default());

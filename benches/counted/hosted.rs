@@ -1,5 +1,5 @@
-//! One vnode of chat with its trees, without an actor round it: turns, and a commit for many of them, as the storage
-//! thread makes it. It decides nothing; it is what `VnodeActor` and `Committer` do of a send beside passing messages.
+//! One chat vnode with its hash trees, without an actor. It runs turns and commits them in groups: the work of
+//! `VnodeActor` and `Committer` for a send, minus the message passing.
 
 use ringwork::chat::{Chat, ChatConfig, ChatItem, Content, MessageId};
 use ringwork::core::clock::hybrid::{HybridTime, Stamp};
@@ -15,7 +15,7 @@ use std::sync::Arc;
 
 const PARTITION: Partition = Partition(7);
 
-/// See the module's head.
+/// A vnode with its store, hash trees and uncommitted writes.
 pub struct Hosted {
     store: Arc<dyn Store>,
     vnode: Chat,
@@ -51,7 +51,7 @@ impl Hosted {
         Ok(())
     }
 
-    /// Commits what turns have left.
+    /// Commits the pending writes.
     pub fn commit(&mut self) -> Result<(), Box<dyn Error>> {
         self.store.commit(&mut self.writes)?;
         self.host.committed(self.sequence);
@@ -67,7 +67,7 @@ pub fn message(number: u64) -> ChatItem {
     ChatItem::Message { user, id, content: Content { text: text(number), from: None } }
 }
 
-/// A text of 100 bytes that no other number has.
+/// Returns a 100-byte text that is unique to `number`.
 pub fn text(number: u64) -> String {
     format!(
         "{number:020} {}",

@@ -1,6 +1,6 @@
-//! The paths whose instructions are counted: each runs so many times in one thread, on virtual time, with seeded
-//! randomness and data in memory, so that the number of instructions says what the code does and not how the machine
-//! feels. It decides what an operation of a path is. Who counts, and what is too many, is `scripts/guard.sh`.
+//! Code paths for instruction counting. Each runs a fixed number of operations in one thread, with virtual time, seeded
+//! randomness and in-memory data, so that the count depends on the code and not on the machine's load.
+//! `scripts/guard.sh` counts the instructions and checks the limits.
 //!
 //! Run: `scripts/guard.sh`, or by itself `cargo bench --bench counted -- send 1000`.
 
@@ -23,7 +23,7 @@ fn main() -> Outcome {
     let arguments: Vec<String> = std::env::args().skip(1).filter(|argument| argument != "--bench").collect();
     let out = &mut std::io::stdout();
     let Some(name) = arguments.first() else {
-        // For the guard: what there is, and how often each is worth running.
+        // List the paths and their default operation counts for `guard.sh`.
         for path in paths::ALL {
             writeln!(out, "{} {}", path.name, path.operations)?;
         }

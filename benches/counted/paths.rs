@@ -1,5 +1,4 @@
-//! The paths themselves. What comes before the counted part of each is set-up and warm-up; what is in it is a number of
-//! operations of one kind and nothing else.
+//! The measured paths. Each sets up and warms up first; its counted section contains only operations of one kind.
 
 use crate::cluster::{cluster_of, system};
 use crate::hosted::{Hosted, message, text};
@@ -33,17 +32,17 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use tokio::sync::watch;
 
-/// Something that is done again and again.
+/// An operation to measure.
 pub struct Path {
-    /// What it is called.
+    /// Its name on the command line.
     pub name: &'static str,
-    /// How often it is done where nobody says.
+    /// The default number of operations.
     pub operations: u64,
-    /// Sets up, warms up, and does it so often within the counted part.
+    /// Sets up, warms up, and runs the given number of operations in the counted section.
     pub run: fn(u64) -> Outcome,
 }
 
-/// All of them.
+/// All paths.
 pub const ALL: [Path; 12] = [
     Path { name: "look-up", operations: 5000, run: look_up },
     Path { name: "codec-send", operations: 5000, run: codec_send },
@@ -59,14 +58,14 @@ pub const ALL: [Path; 12] = [
     Path { name: "kv-get", operations: 1024, run: kv_get },
 ];
 
-/// Requests under way at a time, and turns that share a commit.
+/// The number of concurrent requests, and of turns per commit.
 const AT_ONCE: u64 = 16;
-/// Keys or users that are asked about.
+/// The number of distinct keys or users.
 const KEYS: u64 = 64;
 /// Messages of a page.
 const PAGE: u16 = 20;
 
-/// From a key to its active preference list, of five nodes one of which is down.
+/// Computes the active preference list of a key, with one of five nodes down.
 fn look_up(operations: u64) -> Outcome {
     let view = ring::view(64, 5, 1)?;
     counted_section(|| {
@@ -79,7 +78,7 @@ fn look_up(operations: u64) -> Outcome {
     Ok(())
 }
 
-/// A message into a frame and out of it, and the same of what a replica answers.
+/// Encodes and decodes the frames of a message and of a replica's reply.
 fn codec_send(operations: u64) -> Outcome {
     let decoder = FrameDecoder::new(MESSAGE_BYTES_MAX);
     let request =
@@ -105,7 +104,7 @@ fn codec_send(operations: u64) -> Outcome {
     })
 }
 
-/// Two states of a keyed message with an alias each.
+/// Joins two versions of a keyed message that have different ids.
 fn join_chat(operations: u64) -> Outcome {
     let keyed = |number: u64| {
         let (ChatItem::Message { user, id, content }, aliases) = (message(number), BTreeSet::new()) else {
@@ -122,7 +121,7 @@ fn join_chat(operations: u64) -> Outcome {
     Ok(())
 }
 
-/// Two states of an object of three siblings, of which each lacks one.
+/// Joins two versions of an object, each with two of its three siblings.
 fn join_kv(operations: u64) -> Outcome {
     let written = |actors: [u64; 2]| {
         let mut object = Object::new();
@@ -163,7 +162,7 @@ fn turns(mut hosted: Hosted, operations: u64) -> Outcome {
     counted_section(|| merge(rest))
 }
 
-/// The turn of a vnode that takes a message in, and its share of a commit in memory.
+/// A vnode turn that merges a message, plus its share of an in-memory commit.
 fn turn_send(operations: u64) -> Outcome {
     turns(Hosted::new(Arc::new(MemoryStore::without_crashes()))?, operations)
 }
@@ -175,7 +174,7 @@ fn turn_send_disk(operations: u64) -> Outcome {
     turns(Hosted::new(Arc::new(DiskStore::open(&options, false)?))?, operations)
 }
 
-/// Requests through all routes of a node that is a cluster of its own; only sockets are left out.
+/// Sends requests through the full HTTP stack of a single node, except for sockets.
 fn through_http(operations: u64, request: impl Fn(u64) -> TestRequest, status: u16) -> Outcome {
     let system = system();
     let nodes = system.block_on(cluster_of(1))?;
@@ -203,7 +202,7 @@ fn through_http(operations: u64, request: impl Fn(u64) -> TestRequest, status: u
     counted_section(|| system.block_on(ask(rest)))
 }
 
-/// Asks the node whether it lives: the door, the way to a route, and the answer.
+/// A ping: admission, routing and the response.
 fn http_ping(operations: u64) -> Outcome {
     through_http(operations, |_| TestRequest::get().uri("/ping"), 200)
 }
@@ -224,8 +223,8 @@ fn user(number: u64) -> String {
     format!("user-{:07}", number % KEYS)
 }
 
-/// Carries out operations at three nodes, [`AT_ONCE`] at a time, each node in its turn: first as many as set-up takes,
-/// by `fill`, then those that count, by `work`. Both get the node, and a number that none had before.
+/// Runs operations on three nodes in round-robin order, [`AT_ONCE`] at a time: first `fill` for set-up, then `work`,
+/// which is counted. Both receive the node and a unique number.
 fn over_three(
     operations: u64,
     fill: (u64, impl AsyncFn(&Node, u64) -> Outcome),

@@ -1,5 +1,4 @@
-//! A settled ring as a node sees it, made by the calls that make one in a cluster, without any node. It decides
-//! nothing but ids and names.
+//! Builds a node's view of a settled ring with the real membership calls, without starting nodes.
 
 use ringwork::core::cluster::membership::{ClusterState, Joiner, Member, Report, Status};
 use ringwork::core::gossip::detector::Availability;
@@ -16,7 +15,7 @@ fn id(n: usize) -> NodeId {
     NodeId(bytes)
 }
 
-/// What node 0 of so many knows of a ring of `q`, in which the last `down` nodes are down.
+/// Returns node 0's view of a ring of `q` partitions and `nodes` nodes, of which the last `down` are down.
 pub fn view(q: u32, nodes: usize, down: usize) -> Result<RingView, Box<dyn Error>> {
     let size = RingSize::try_from(q)?;
     let member = Member::new("n0", "127.0.0.1:1", None, Status::Valid, id(0))?;

@@ -13,7 +13,7 @@ const TICKS_PER_SECOND: u64 = 100;
 fn process_time(process: &str) -> Result<Duration, String> {
     let path = format!("/proc/{process}/stat");
     let bytes = std::fs::read(&path).map_err(|error| format!("cannot read {path}: {}", error.kind()))?;
-    parse_stat(&bytes).ok_or_else(|| format!("{path} is not written as expected"))
+    parse_stat(&bytes).ok_or_else(|| format!("{path} has an unexpected format"))
 }
 
 /// Reads utime and stime, the fields 14 and 15. The name in field 2 may hold blanks, parentheses and any
@@ -51,7 +51,7 @@ impl Processes {
                 Err(error) => return Self(Err(error.to_string())),
             };
             let Some(number) = number.and_then(|number| u32::try_from(number).ok()) else {
-                return Self(Err(format!("{} does not say its process number", url.authority())));
+                return Self(Err(format!("{} does not report its process id", url.authority())));
             };
             numbers.insert(number);
         }

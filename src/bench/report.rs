@@ -65,7 +65,7 @@ impl Round {
             // A thousand responses cannot take zero CPU time, so the id belongs to another process, for example one
             // outside the node's container.
             Ok(time) if time.is_zero() && phase.answered > 1000 => {
-                (None, Some("the process that it names used none; is it in a container?".to_owned()))
+                (None, Some("the reported process used no CPU time; is it in a container?".to_owned()))
             }
             Ok(time) => (per_operation(*time), None),
             Err(reason) => (None, Some(reason.clone())),
@@ -263,8 +263,8 @@ impl Report {
                 "open loop: latency counts from when an operation was due, waiting for a connection included"
             }
             None => {
-                "closed loop: a connection sends when its last answer is in, so a stall also stops the load; \
-                 latencies are as seen, not corrected for that. With --rate they are"
+                "closed loop: each connection waits for its response, so a stall also stops the load; \
+                 latencies are not corrected for that unless --rate is given"
             }
         })
     }
@@ -323,13 +323,15 @@ impl Series {
         }
         let shares = self.rounds.iter().filter_map(|round| round.generator_cpu_share).collect();
         if let Some(share) = median(shares).filter(|share| *share > GENERATOR_SHARE_MAX) {
-            let (percent, what) = (share * 100.0, "rate and latency are its limits, not the server's");
+            let (percent, what) =
+                (share * 100.0, "rate and latency are limited by the generator, not the server");
             remarks.push(format!("{name}: the load generator used {percent:.0} % of a core: {what}"));
         }
         if let Some(late) = &self.generator_lateness {
             let (p50, p99) = (shown(late.p50_us), shown(late.p99_us));
             remarks.push(format!(
-                "{name}: the generator itself sent late by {p50} (p50), {p99} (p99); it is in the latencies"
+                "{name}: the generator itself sent late by {p50} (p50), {p99} (p99); the latencies include \
+                 this"
             ));
         }
         remarks

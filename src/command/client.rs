@@ -132,7 +132,7 @@ impl NodeUrl {
     /// Like `parse`, but also returns whether the scheme is `https`.
     pub(crate) fn with_scheme(url: &str) -> Result<(Self, bool), CliError> {
         let shown = explanation(url);
-        let wrong = |what: &str| CliError::Usage(format!("`{shown}` is no node's URL: {what}"));
+        let wrong = |what: &str| CliError::Usage(format!("`{shown}` is not a node URL: {what}"));
         let uri: Uri = url.parse().map_err(|_| wrong("write it like http://127.0.0.1:8098"))?;
         let is_https = match uri.scheme_str() {
             Some("http") => false,
@@ -142,10 +142,10 @@ impl NodeUrl {
         };
         let authority = uri.authority().map(|authority| authority.as_str()).unwrap_or_default();
         if authority.contains('@') {
-            return Err(wrong("others could read a user name in it; RINGWORK_LOGIN has the login"));
+            return Err(wrong("a user name in a URL is visible to others; put the login in RINGWORK_LOGIN"));
         }
         if !matches!(uri.path(), "" | "/") || uri.query().is_some() {
-            return Err(wrong("only host and port belong into it, as in http://127.0.0.1:8098"));
+            return Err(wrong("only host and port are allowed, as in http://127.0.0.1:8098"));
         }
         let host = uri.host().unwrap_or_default();
         let host = host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(host);
@@ -267,7 +267,8 @@ impl NodeClient {
         if let Some(login) = access::authorization() {
             if !is_https && !address.is_loopback() {
                 return Err(CliError::Usage(format!(
-                    "the login in {LOGIN_VARIABLE} could be read on the way to {}: use https://, or unset it",
+                    "the login in {LOGIN_VARIABLE} would be sent unencrypted to {}: use https://, or unset \
+                     it",
                     address.authority()
                 )));
             }
@@ -325,7 +326,7 @@ impl NodeClient {
         serde_json::from_slice(&answer.body).map_err(|error| {
             let base = &self.base;
             CliError::Failed(format!(
-                "{base}{path} answered what is no JSON ({error}); is this a ringwork node?"
+                "{base}{path} returned invalid JSON ({error}); is this a ringwork node?"
             ))
         })
     }
@@ -449,11 +450,11 @@ impl NodeClient {
                  `ringwork start`, or name another with --node"
             ),
             ConnectError::Timeout => format!(
-                "cannot reach {base}: no connection within {} s; is the address right, the way to it open?",
+                "cannot reach {base}: no connection within {} s; check the address and the network",
                 CONNECT_TIMEOUT.as_secs()
             ),
             ConnectError::Resolver(_) | ConnectError::NoRecords | ConnectError::Unresolved => {
-                format!("cannot reach {base}: nobody knows this host name; check --node or {NODE_VARIABLE}")
+                format!("cannot reach {base}: unknown host name; check --node or {NODE_VARIABLE}")
             }
             ConnectError::Disconnected => return self.lost("it was closed", reading),
             ConnectError::Io(error) if is_not_tls(error) => format!(
@@ -501,7 +502,7 @@ impl NodeClient {
             None => {
                 let reason = StatusCode::from_u16(status).ok().and_then(|status| status.canonical_reason());
                 let suggestion = if status < 500 { "; is this a ringwork node?" } else { "" };
-                format!("{}, and gave no reason{suggestion}", reason.unwrap_or("a status that nobody knows"))
+                format!("{}, and gave no reason{suggestion}", reason.unwrap_or("unknown status"))
             }
         };
         let coded = code.as_ref().map(|code| format!(" {code}")).unwrap_or_default();
@@ -519,8 +520,8 @@ impl NodeClient {
                 "; it may still take effect, repeating it with the same key is safe".to_owned()
             }
             401 => format!(
-                "; set {LOGIN_VARIABLE} to a token or NAME:PASSWORD, or use https:// and set {CERTIFICATES_VARIABLE} to \
-                 the directory with your certificate"
+                "; set {LOGIN_VARIABLE} to a token or NAME:PASSWORD, or use https:// and set \
+                 {CERTIFICATES_VARIABLE} to the directory with your certificate"
             ),
             _ => String::new(),
         };

@@ -23,7 +23,7 @@ pub(crate) fn read(file: &Path, bytes_max: u64) -> Result<Bytes, CliError> {
     };
     source.take(bytes_max + 1).read_to_end(&mut bytes).map_err(cannot)?;
     if bytes.len() as u64 > bytes_max {
-        return Err(CliError::Failed(format!("{shown} has more than {bytes_max} bytes, which is too much")));
+        return Err(CliError::Failed(format!("{shown} is too large: it has more than {bytes_max} bytes")));
     }
     Ok(bytes.into())
 }
@@ -33,7 +33,7 @@ pub(crate) fn read_text(file: &Path, bytes_max: u64) -> Result<String, CliError>
     let bytes = read(file, bytes_max)?;
     let text = std::str::from_utf8(&bytes).map_err(|error| {
         let at = error.valid_up_to();
-        CliError::Failed(format!("what was read is no text: byte {at} begins no character of UTF-8"))
+        CliError::Failed(format!("the input is not text: invalid UTF-8 at byte {at}"))
     })?;
     let text = text.strip_suffix('\n').unwrap_or(text);
     Ok(text.strip_suffix('\r').unwrap_or(text).to_owned())

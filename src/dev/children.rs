@@ -42,7 +42,7 @@ impl fmt::Display for Ended {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (name, status, log) = (&self.name, self.status, self.log.display());
         match self.last_lines.as_slice() {
-            [] => write!(f, "{name} has ended ({status}) and said nothing; its log is {log}"),
+            [] => write!(f, "{name} has ended ({status}) without output; its log is {log}"),
             lines => {
                 write!(f, "{name} has ended ({status}); the end of its log {log}:\n  {}", lines.join("\n  "))
             }

@@ -36,7 +36,7 @@ pub(super) async fn form(nodes: &[DevNode], errors: &mut dyn Write) -> Result<Op
     let settling = tokio::time::timeout(STEP_TIMEOUT, until_settled(nodes, &mut obstacle)).await;
     Ok(match settling {
         Ok(settled) => settled.map(|()| None)?,
-        Err(_) => Some(late("all serve, but the cluster is not settled", &obstacle).to_string()),
+        Err(_) => Some(late("all nodes are ready, but the cluster is not settled", &obstacle).to_string()),
     })
 }
 
@@ -156,7 +156,7 @@ fn absent(cluster: &ClusterStatus, nodes: &[DevNode]) -> Option<String> {
         cluster.members.iter().map(|member| member.name.as_str()).filter(|name| !is_started(name)).collect();
     let are = if absent.len() == 1 { "is a member and is" } else { "are members and are" };
     (!absent.is_empty())
-        .then(|| format!("{} {are} not started; take more --nodes, or another --data-dir", absent.join(", ")))
+        .then(|| format!("{} {are} not started; use more --nodes, or another --data-dir", absent.join(", ")))
 }
 
 async fn until_settled(nodes: &[DevNode], obstacle: &mut String) -> Result<(), CliError> {

@@ -1,6 +1,6 @@
-//! The door: how many requests may be inside, what each is called in the logs, and that none comes in before the
-//! node is ready, nor while it is leaving. It runs before a body is read, so an excess costs a few microseconds and
-//! no memory.
+//! Admission control: limits concurrent requests, assigns request ids, checks logins, and refuses requests while the
+//! node is starting or stopping. It runs before the body is read, so an excess request costs a few microseconds and no
+//! memory.
 
 use super::AppState;
 use super::connection::{Exchange, OnlySize, cut_off_after, hold_until_written};
@@ -8,7 +8,7 @@ use super::event_stream;
 use super::origins;
 use super::problem::{OUTCOME, Problem};
 use super::unread::Unread;
-use crate::security::{Asked, Decision, Login};
+use crate::security::{AccessRequest, Decision, Login};
 use actix_web::body::{BodySize, BoxBody, MessageBody};
 use actix_web::dev::{ServiceRequest, ServiceResponse};
 use actix_web::http::header::{AUTHORIZATION, HeaderName, HeaderValue};
@@ -23,23 +23,23 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 const REQUEST_ID: HeaderName = HeaderName::from_static("x-request-id");
 
-/// Requests inside, against their bound.
+/// Counts and limits the requests in flight.
 pub struct Door {
     inside: AtomicUsize,
     max: usize,
     sending: AtomicUsize,
 }
 
-/// One request's place inside.
-struct Place(Arc<Door>);
+/// Counts one request as in flight until dropped.
+struct Permit(Arc<Door>);
 
-impl Drop for Place {
+impl Drop for Permit {
     fn drop(&mut self) {
         self.0.inside.fetch_sub(1, Ordering::Relaxed);
     }
 }
 
-/// An answer that is not on its way to its client yet.
+/// Counts a response that has not been flushed to its client yet.
 pub(super) struct Sending(Arc<Door>);
 
 impl Sending {
@@ -56,46 +56,46 @@ impl Drop for Sending {
 }
 
 impl Door {
-    /// A door for that many.
+    /// Allows `max` requests in flight.
     pub fn new(max: usize) -> Arc<Self> {
         Arc::new(Self { inside: AtomicUsize::new(0), max, sending: AtomicUsize::new(0) })
     }
 
-    fn enter(self: &Arc<Self>) -> Option<Place> {
+    fn enter(self: &Arc<Self>) -> Option<Permit> {
         let more = |inside| (inside < self.max).then_some(inside + 1);
         self.inside.fetch_update(Ordering::Relaxed, Ordering::Relaxed, more).ok()?;
-        Some(Place(self.clone()))
+        Some(Permit(self.clone()))
     }
 
-    /// How many are inside.
+    /// The number of requests in flight.
     pub fn inside(&self) -> usize {
         self.inside.load(Ordering::Relaxed)
     }
 
-    /// How many answers are being made or sent.
+    /// The number of responses being built or sent.
     pub(crate) fn sending(&self) -> usize {
         self.sending.load(Ordering::Relaxed)
     }
 }
 
-/// Whether the route must answer even when the house is full or closing: who watches over the node needs it.
+/// Whether the route is served even during overload, start and shutdown, because monitoring and operators need it.
 fn always_open(path: &str) -> bool {
     path == "/ping" || path == "/metrics" || path.starts_with("/health/") || path.starts_with("/admin/")
 }
 
-/// Whether anybody may ask: programs that watch a node or choose one have no login.
+/// Whether the route needs no login. Health checks and load balancers have none.
 fn is_public(path: &str) -> bool {
     path == "/ping" || path.starts_with("/health/")
 }
 
-fn is_of_operators(path: &str) -> bool {
+fn is_operator_route(path: &str) -> bool {
     path == "/metrics" || path.starts_with("/admin/")
 }
 
-/// What the checks look at.
-fn asked(request: &HttpRequest, exchange: Option<&Exchange>) -> Asked {
+/// Collects the inputs of the security checks.
+fn access_request(request: &HttpRequest, exchange: Option<&Exchange>) -> AccessRequest {
     let client = exchange.map(Exchange::client);
-    Asked {
+    AccessRequest {
         method: request.method().clone(),
         path: request.uri().path().to_owned(),
         authorization: request.headers().get(AUTHORIZATION).map(|login| login.as_bytes().to_vec()),
@@ -105,42 +105,42 @@ fn asked(request: &HttpRequest, exchange: Option<&Exchange>) -> Asked {
     }
 }
 
-/// Whether the client was shown a certificate that the node does not use any more. It has to connect again.
+/// Whether the connection uses a node certificate that has since been replaced. The client must then reconnect.
 fn shows_old_certificate(state: &AppState, exchange: &Exchange) -> bool {
     let client = exchange.client();
     let own = || state.security.certificates().and_then(|certificates| certificates.current());
     client.is_encrypted.get() && own().is_some_and(|own| own.version != client.version.get())
 }
 
-/// Who sends the request, if the node asks for that.
+/// Authenticates and authorizes the request. Returns `None` if no login is required.
 async fn login(
     state: &AppState,
     request: &ServiceRequest,
     exchange: Option<&Exchange>,
 ) -> Result<Option<Login>, Problem> {
     let client = exchange.map(Exchange::client);
-    // The router takes a path for the same that is encoded in another way.
+    // Check the path as the router sees it, because the router ignores differences in percent-encoding.
     let routed = request.match_info().as_str();
     let is_elsewhere = client.is_none_or(|client| !client.is_at_operators_address);
-    if state.has_operators_address && is_elsewhere && is_of_operators(routed) {
+    if state.has_operators_address && is_elsewhere && is_operator_route(routed) {
         return Err(Problem::at_operators_address());
     }
     if !state.security.is_required() || is_public(routed) {
         return Ok(None);
     }
-    let asked = asked(request.request(), exchange);
+    let access = access_request(request.request(), exchange);
     let has_others = || state.core.ring.load().state().members().count() > 1;
-    if asked.certificate.is_none() && state.security.may_lack_accounts() && has_others() {
+    if access.certificate.is_none() && state.security.may_lack_accounts() && has_others() {
         return Err(Problem::starting());
     }
-    let checked = match state.security.check(&asked) {
+    let checked = match state.security.check(&access) {
         Decision::Made(outcome) => outcome,
         Decision::Password(check) => state.security.finish(*check).await,
     };
     checked.map(Some).map_err(|denied| Problem::denied(&denied))
 }
 
-/// Lets a request in, or refuses it; names it, and logs how it went. HEAD is answered as GET is, without the body.
+/// Admits or refuses a request, assigns its id and logs the outcome. HEAD is handled as GET without the body.
 pub async fn admit(
     state: web::Data<AppState>,
     mut request: ServiceRequest,
@@ -149,7 +149,7 @@ pub async fn admit(
     let id = state.core.next_request();
     let exchange = request.conn_data::<Rc<Exchange>>().cloned();
     let open = always_open(request.path());
-    let place = state.door.enter();
+    let permit = state.door.enter();
     let unreadable = exchange.as_ref().and_then(|exchange| exchange.unreadable());
     let is_checked = state.security.is_required() || state.has_operators_address;
     let login = match is_checked && unreadable.is_none() {
@@ -160,12 +160,12 @@ pub async fn admit(
         () if login.is_err() => login.as_ref().err().cloned(),
         () if open => None,
         () if state.core.is_stopping() => Some(Problem::refused(&Refusal::Stopping)),
-        // It has not looked round yet: it would take every other member for down, and stand in for all of them.
+        // Until it has heard from the other members, the node would consider them down and act as fallback for all.
         () if !state.ready.load(Ordering::Relaxed) => Some(Problem::starting()),
-        () if place.is_none() => Some(Problem::refused(&Refusal::Overloaded)),
+        () if permit.is_none() => Some(Problem::refused(&Refusal::Overloaded)),
         () => None,
     });
-    // A node that stops waits for them, but neither for who is refused nor for who watches it.
+    // Shutdown waits for responses, except for refusals and for monitoring requests that arrive during shutdown.
     let is_awaited = refusal.is_none() && !(open && state.core.is_stopping());
     let sending = is_awaited.then(|| Sending::of(&state.door));
     let underway = exchange.clone().map(|exchange| exchange.begin(sending));
@@ -174,7 +174,7 @@ pub async fn admit(
         request.head_mut().method = Method::GET;
     }
     let unread = Unread::hold(&mut request);
-    // Browsers ask without a login.
+    // Browsers send CORS preflight requests without credentials.
     let preflight = origins::preflight(&state, &request).filter(|_| refusal.is_none() || login.is_err());
     let mut response = match refusal {
         _ if preflight.is_some() => {
@@ -187,7 +187,7 @@ pub async fn admit(
     };
     let is_streamed = response.response().body().size() == BodySize::Stream;
     if is_streamed && response.request().version() < Version::HTTP_11 {
-        // Such a client knows no chunks: the answer ends with the connection.
+        // HTTP/1.0 has no chunked encoding, so closing the connection ends the response.
         let head = response.response_mut().head_mut();
         head.no_chunking(true);
         head.set_connection_type(ConnectionType::Close);
@@ -195,17 +195,17 @@ pub async fn admit(
     if exchange.as_ref().is_some_and(|exchange| shows_old_certificate(&state, exchange)) {
         response.response_mut().head_mut().set_connection_type(ConnectionType::Close);
     }
-    let goes_on = is_streamed && response.status().is_success();
-    let asked = goes_on.then(|| asked(response.request(), exchange.as_deref()));
+    let is_open_stream = is_streamed && response.status().is_success();
+    let access = is_open_stream.then(|| access_request(response.request(), exchange.as_deref()));
     response = response.map_body(|_, body| {
-        let body = match asked {
-            Some(asked) => cut_off_after(body, state.security.clone().until_denied(asked)),
+        let body = match access {
+            Some(access) => cut_off_after(body, state.security.clone().until_denied(access)),
             None => body,
         };
         let body = if method == Method::HEAD { BoxBody::new(OnlySize(body.size())) } else { body };
         hold_until_written(body, (unread, underway))
     });
-    drop(place);
+    drop(permit);
     if let Ok(value) = HeaderValue::from_bytes(&hex_digits(id)) {
         response.headers_mut().insert(REQUEST_ID, value);
     }
@@ -221,7 +221,7 @@ pub async fn admit(
             "administrative request"
         );
     }
-    if deserves_a_line(status, response.headers().get(OUTCOME)) {
+    if should_warn(status, response.headers().get(OUTCOME)) {
         let (method, path): (_, String) = (method.as_str(), head.path().chars().take(200).collect());
         tracing::warn!(request = %id, method, path, status = status.as_u16(), "request not served");
     } else {
@@ -242,7 +242,7 @@ fn hex_digits(id: RequestId) -> [u8; 16] {
     digits
 }
 
-/// The answer to who is not let in.
+/// Builds the response to a refused request.
 fn refused(state: &AppState, request: ServiceRequest, refusal: Problem) -> ServiceResponse<BoxBody> {
     if refusal.status() != StatusCode::SERVICE_UNAVAILABLE {
         let peer = request.peer_addr().map(|peer| peer.to_string());
@@ -258,14 +258,14 @@ fn refused(state: &AppState, request: ServiceRequest, refusal: Problem) -> Servi
         refusal.response()
     };
     let mut response = request.into_response(answer);
-    // Riak's status says less, and its routes lie behind this door, too.
+    // Riak's routes also pass through admission, and there 503 alone does not mean that nothing was written.
     response.headers_mut().insert(OUTCOME, HeaderValue::from_static("refused"));
     response
 }
 
-/// Whether an answer is told in the log. A refusal is only counted: a line for each would let an overload fill the log.
-/// Riak's routes have the same status for what is not known.
-fn deserves_a_line(status: StatusCode, outcome: Option<&HeaderValue>) -> bool {
+/// Whether to log a warning for a response. Refusals are only counted, or overload would flood the log. Riak's routes
+/// also use 503 for unknown outcomes, which are logged.
+fn should_warn(status: StatusCode, outcome: Option<&HeaderValue>) -> bool {
     let refused =
         status == StatusCode::SERVICE_UNAVAILABLE && outcome.is_none_or(|outcome| outcome != "unknown");
     status.is_server_error() && !refused
@@ -283,8 +283,8 @@ mod tests {
     }
 
     #[test]
-    fn what_is_unknown_is_told_in_the_log_and_a_refusal_only_counted() {
-        for (status, outcome, told) in [
+    fn unknown_outcomes_are_logged_and_refusals_are_not() {
+        for (status, outcome, logged) in [
             (StatusCode::OK, None, false),
             (StatusCode::BAD_REQUEST, None, false),
             (StatusCode::SERVICE_UNAVAILABLE, None, false),
@@ -294,7 +294,7 @@ mod tests {
             (StatusCode::INTERNAL_SERVER_ERROR, None, true),
         ] {
             let outcome = outcome.map(HeaderValue::from_static);
-            assert_eq!(deserves_a_line(status, outcome.as_ref()), told, "{status} {outcome:?}");
+            assert_eq!(should_warn(status, outcome.as_ref()), logged, "{status} {outcome:?}");
         }
     }
 }

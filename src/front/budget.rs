@@ -1,6 +1,5 @@
-//! How many bytes of large answers may be under way. A page is built whole before its first byte leaves, and a
-//! client that does not read keeps it in memory for as long as it stays; so large ones share a bound. It decides who
-//! gets room; it does not know what is in an answer.
+//! A memory budget for large responses. A page is built completely before it is sent, and a client that does not read
+//! keeps it in memory while connected. So all large responses share one limit.
 
 use actix_web::body::{BodySize, MessageBody};
 use actix_web::web::Bytes;
@@ -10,25 +9,24 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::{Context, Poll};
 
-/// Smaller answers are not counted: as many as there may be connections fit into memory.
+/// Smaller responses are not counted: one for every possible connection fits in memory.
 const COUNTED_BYTES_MIN: usize = 16 * 1024;
-/// Bytes of large answers at once: some sixty of the largest pages, or thousands of usual ones.
+/// The total budget: about sixty pages of maximum size, or thousands of typical ones.
 const ANSWER_BYTES_MAX: usize = 256 * 1024 * 1024;
 
-/// Bytes of large answers under way, against their bound.
+/// Counts and limits the bytes of large responses in flight.
 #[derive(Default)]
 pub struct AnswerBudget(AtomicUsize);
 
 impl AnswerBudget {
-    /// Room for an answer until it is sent or given up; none when there is too much under way.
+    /// Reserves memory for a response until it is sent or dropped. Returns `None` if the budget is exhausted.
     pub(crate) fn hold(self: &Arc<Self>, bytes: impl Into<Bytes>) -> Option<HeldAnswer> {
         let bytes = bytes.into();
         let room = self.reserve(bytes.len())?;
         Some(HeldAnswer { bytes: Some(bytes), _room: room })
     }
 
-    /// Room for so many bytes until it is dropped: for a body that is yet to be read. None when there is too much under
-    /// way.
+    /// Reserves memory, for example for a body that is about to be read. Returns `None` if the budget is exhausted.
     pub(crate) fn reserve(self: &Arc<Self>, bytes: usize) -> Option<Reserved> {
         let counted = if bytes < COUNTED_BYTES_MIN { 0 } else { bytes };
         let room = Reserved { counted, budget: self.clone() };
@@ -36,14 +34,14 @@ impl AnswerBudget {
         (counted == 0 || before + counted <= ANSWER_BYTES_MAX).then_some(room)
     }
 
-    /// Bytes under way.
+    /// The number of reserved bytes.
     pub fn held(&self) -> usize {
         self.0.load(Ordering::Relaxed)
     }
 }
 
 impl Reserved {
-    /// Room for so many bytes, where there was room for fewer; false when there is too much under way.
+    /// Grows the reservation to `bytes`. Returns false if the budget is exhausted.
     pub(crate) fn grow(&mut self, bytes: usize) -> bool {
         let wanted = if bytes < COUNTED_BYTES_MIN { 0 } else { bytes };
         let more = wanted.saturating_sub(self.counted);
@@ -53,13 +51,13 @@ impl Reserved {
     }
 }
 
-/// An answer that has its room.
+/// A response body with its reservation.
 pub(crate) struct HeldAnswer {
     bytes: Option<Bytes>,
     _room: Reserved,
 }
 
-/// Room that is taken.
+/// A reservation, released on drop.
 pub(crate) struct Reserved {
     counted: usize,
     budget: Arc<AnswerBudget>,
@@ -110,7 +108,7 @@ mod tests {
     }
 
     #[test]
-    fn room_grows_with_what_comes_and_is_given_back_as_a_whole() {
+    fn a_reservation_grows_and_is_fully_released() {
         let budget = Arc::new(AnswerBudget::default());
         let mut room = budget.reserve(0).unwrap();
         assert!(room.grow(COUNTED_BYTES_MIN - 1));

@@ -1,4 +1,4 @@
-//! Requests that change something and answer in JSON: where their body may come from, what it may be.
+//! Helpers for JSON routes that change state: origin check, body parsing and the response.
 
 use super::input::{self, Query};
 use super::{AppState, Problem};
@@ -13,7 +13,7 @@ const NO_BODY_EXAMPLE: &str = "no body, or {}";
 #[serde(deny_unknown_fields)]
 struct NoBody {}
 
-/// The answer: the value, or the problem.
+/// Responds with the value as JSON, or with the problem.
 pub(crate) fn answer(outcome: Result<impl Serialize, Problem>) -> HttpResponse {
     match outcome {
         Ok(value) => HttpResponse::Ok().json(value),
@@ -21,14 +21,14 @@ pub(crate) fn answer(outcome: Result<impl Serialize, Problem>) -> HttpResponse {
     }
 }
 
-/// The body of a request that changes something: whence it may come, and its bytes.
+/// Checks the origin, rejects query parameters and reads the body.
 async fn body(state: &AppState, request: &HttpRequest, payload: Payload) -> Result<Bytes, Problem> {
     input::same_origin(request)?;
     Query::parse_only(request, &[])?;
     input::body(payload, state.body_bytes_max, state.request_timeout).await
 }
 
-/// A body that has to be there.
+/// Parses a required body.
 pub(crate) async fn needed<T: DeserializeOwned>(
     state: &AppState,
     request: &HttpRequest,
@@ -39,7 +39,7 @@ pub(crate) async fn needed<T: DeserializeOwned>(
     input::json(request, &bytes, example)
 }
 
-/// A body that may be left out.
+/// Parses an optional body.
 pub(crate) async fn optional<T: DeserializeOwned + Default>(
     state: &AppState,
     request: &HttpRequest,

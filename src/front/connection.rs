@@ -1,12 +1,11 @@
-//! What stands between a client's socket and the HTTP library: requests are handed to the library one at a time, the
-//! next when the answer to the one before is written. It decides when; `requests` decides where a request ends, `head`
-//! what a head means and what is wrong with one.
+//! An adapter between a client's socket and the HTTP library. It passes on one request at a time, each after the
+//! previous response is written. `requests` finds request boundaries, and `head` parses and validates heads.
 //!
-//! The library reads ahead, and answers in the form that the request read last asks for: its version, its method,
-//! whether it keeps the connection. It also closes a connection, without a word, behind a request that offers an
-//! upgrade to another protocol, as some clients and proxies always do; and it answers what it cannot read with a bare
-//! status. So it is shown one request, without the offer, or a stand-in for one that cannot be read, which
-//! [`super::admit`] refuses with the reason.
+//! This works around three problems of the library. It reads ahead, and then formats a response for the version, method
+//! and keep-alive mode of the last request read. It silently closes the connection after a request that offers a
+//! protocol upgrade, which some clients and proxies always do. And it answers malformed requests with a bare status. So
+//! the adapter also removes upgrade offers, and replaces a malformed request with a placeholder that [`super::admit`]
+//! refuses with an explanation.
 
 mod client_stream;
 mod head;
@@ -29,30 +28,30 @@ use std::task::{Context, Poll, Waker};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 
-/// Bytes of further requests that are read while one is under way.
+/// The maximum bytes of pipelined requests to buffer while one is in flight.
 const HELD_BYTES_MAX: usize = head::HEAD_BYTES_MAX;
 
 /// A client's connection as the HTTP library sees it.
 pub(crate) struct Connection<Io> {
     io: Io,
     requests: Requests,
-    /// Came and waits.
-    came: BytesMut,
-    /// To be handed on before anything else.
+    /// Bytes received but held back.
+    buffered: BytesMut,
+    /// Bytes to pass to the library next.
     ready: BytesMut,
-    /// The client sends no more.
+    /// The client has closed its side of the connection.
     ended: bool,
     exchange: Rc<Exchange>,
 }
 
-/// What the connection and the request under way tell each other.
+/// State shared between the connection and its current request.
 #[derive(Default)]
 pub(super) struct Exchange {
     answered: Cell<bool>,
-    /// Who waits for the answer.
+    /// The task to wake when the response is written.
     reader: Cell<Option<Waker>>,
     unreadable: Cell<Option<Problem>>,
-    /// The answer is written but may not be on its way yet.
+    /// Set while the response is written but not yet flushed.
     unflushed: Cell<Option<Sending>>,
     client: Rc<Client>,
 }
@@ -63,12 +62,12 @@ impl Exchange {
         &self.client
     }
 
-    /// Why the request cannot be read, if it stands for one that cannot.
+    /// Takes the parse error, if the current request is the placeholder for a malformed one.
     pub(super) fn unreadable(&self) -> Option<Problem> {
         self.unreadable.take()
     }
 
-    /// A request is under way until what is returned is dropped.
+    /// Marks a request as in flight until the returned guard is dropped.
     pub(super) fn begin(self: Rc<Self>, sending: Option<Sending>) -> Underway {
         Underway { exchange: self, sending }
     }
@@ -91,16 +90,15 @@ impl Drop for Underway {
 }
 
 impl Connection<ClientStream> {
-    /// Over a connection that was accepted, perhaps at the operators' address. It is encrypted if the client wants that
-    /// and there are certificates.
+    /// Wraps an accepted socket. It is encrypted if the client starts TLS and the node has certificates.
     pub(super) fn accepted(
         stream: TcpStream,
         certificates: Option<Arc<Certificates>>,
         is_at_operators_address: bool,
     ) -> Self {
-        // Else the second of two answers waits until the client's kernel has confirmed the first, which takes 40 ms.
+        // Otherwise the second of two responses waits 40 ms for the client's delayed ACK of the first.
         let _ = stream.set_nodelay(true);
-        // What comes from an own address of the machine does not leave it.
+        // Traffic from one of the machine's own addresses does not cross the network.
         let is_local = match (stream.peer_addr(), stream.local_addr()) {
             (Ok(from), Ok(own)) => from.ip().to_canonical().is_loopback() || from.ip() == own.ip(),
             _ => false,
@@ -117,42 +115,42 @@ impl<Io> Connection<Io> {
         Self {
             io,
             requests: Requests::default(),
-            came: BytesMut::new(),
+            buffered: BytesMut::new(),
             ready: BytesMut::new(),
             ended: false,
             exchange: Rc::default(),
         }
     }
 
-    /// What the requests of this connection find as its data.
+    /// The connection data that requests can access.
     pub(super) fn exchange(&self) -> Rc<Exchange> {
         self.exchange.clone()
     }
 
-    /// Makes ready what may be handed on of what waits.
+    /// Moves the buffered bytes that may be passed on to `ready`.
     fn release(&mut self) {
         if self.exchange.answered.take() {
             self.requests.answered();
         }
-        if self.came.is_empty() {
+        if self.buffered.is_empty() {
             return;
         }
-        let sorted = self.requests.sort(&self.came, self.ended);
-        let mut came = self.came.split_to(sorted.taken);
-        came.truncate(sorted.unchanged);
-        self.ready = came;
+        let sorted = self.requests.sort(&self.buffered, self.ended);
+        let mut buffered = self.buffered.split_to(sorted.taken);
+        buffered.truncate(sorted.unchanged);
+        self.ready = buffered;
         self.ready.extend_from_slice(&sorted.instead);
         if sorted.unreadable.is_some() {
             self.exchange.unreadable.set(sorted.unreadable);
         }
-        if self.came.is_empty() {
-            self.came = BytesMut::new();
+        if self.buffered.is_empty() {
+            self.buffered = BytesMut::new();
         }
     }
 
-    /// Has this task called again when the answer is written, where something waits for that.
+    /// If bytes are held back, arranges to wake this task when the response is written.
     fn wait(&self, context: &Context<'_>) {
-        if !self.came.is_empty() {
+        if !self.buffered.is_empty() {
             self.exchange.reader.set(Some(context.waker().clone()));
         }
     }
@@ -173,15 +171,15 @@ impl<Io: AsyncRead + Unpin> AsyncRead for Connection<Io> {
                 let bytes = this.ready.split_to(this.ready.len().min(into.remaining()));
                 into.put_slice(&bytes);
                 if this.ready.is_empty() {
-                    // Its memory goes: most connections are idle.
+                    // Free the buffer, because most connections are idle.
                     this.ready = BytesMut::new();
                 }
                 return Poll::Ready(Ok(()));
             }
-            if this.ended && this.came.is_empty() {
+            if this.ended && this.buffered.is_empty() {
                 return Poll::Ready(Ok(()));
             }
-            if this.ended || this.came.len() >= HELD_BYTES_MAX {
+            if this.ended || this.buffered.len() >= HELD_BYTES_MAX {
                 this.wait(context);
                 return Poll::Pending;
             }
@@ -196,9 +194,9 @@ impl<Io: AsyncRead + Unpin> AsyncRead for Connection<Io> {
             }
             let new = &into.filled()[before..];
             this.ended = new.is_empty();
-            // Nearly always it is one whole request, or a piece of a body, and stays where it is.
-            let passed = if this.came.is_empty() { this.requests.pass(new) } else { 0 };
-            this.came.extend_from_slice(&new[passed..]);
+            // Fast path: a single complete request or a part of a body needs no copy.
+            let passed = if this.buffered.is_empty() { this.requests.pass(new) } else { 0 };
+            this.buffered.extend_from_slice(&new[passed..]);
             into.set_filled(before + passed);
             if passed > 0 {
                 return Poll::Ready(Ok(()));
@@ -247,19 +245,19 @@ pub(crate) fn read_requests_in_pieces(bytes: &[u8], piece: usize) {
     let _ = requests.sort(&waiting, true);
 }
 
-/// An answer's body, and what lives as long as it.
+/// A response body, and a value that is dropped with it.
 struct Held<T> {
     body: BoxBody,
     _held: T,
 }
 
-/// An answer that breaks off when `end` ends.
+/// A response body that fails when `end` completes.
 struct Cut {
     body: BoxBody,
     end: Pin<Box<dyn Future<Output = ()>>>,
 }
 
-/// The same answer until `end` ends; then it breaks off, so that nobody takes it for a whole one.
+/// Aborts `body` with an error when `end` completes, so that the client cannot mistake it for a complete response.
 pub(super) fn cut_off_after(body: BoxBody, end: impl Future<Output = ()> + 'static) -> BoxBody {
     BoxBody::new(Cut { body, end: Box::pin(end) })
 }
@@ -273,13 +271,13 @@ impl MessageBody for Cut {
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Bytes, Self::Error>>> {
         if self.end.as_mut().poll(cx).is_ready() {
-            return Poll::Ready(Some(Err("the login has no right to this any more".into())));
+            return Poll::Ready(Some(Err("the login is no longer authorized for this request".into())));
         }
         Pin::new(&mut self.body).poll_next(cx)
     }
 }
 
-/// The same answer; `held` is dropped when it is written.
+/// Keeps `held` alive until `body` is written.
 pub(super) fn hold_until_written(body: BoxBody, held: impl Unpin + 'static) -> BoxBody {
     BoxBody::new(Held { body, _held: held })
 }
@@ -296,7 +294,7 @@ impl<T: Unpin> MessageBody for Held<T> {
     }
 }
 
-/// The body of an answer to HEAD: the size of what GET would bring, and none of it.
+/// The body of a HEAD response: it reports the size of the GET response but has no content.
 pub(super) struct OnlySize(pub(super) BodySize);
 
 impl MessageBody for OnlySize {

@@ -1,6 +1,5 @@
-//! What comes from a client, parsed: path segments, query parameters, bodies. It decides how strictly:
-//! everything unknown, doubled or undecodable is refused with a sentence that says what would be right. It
-//! does not know what the parameters mean.
+//! Parses path segments, query parameters and bodies. Parsing is strict: unknown, duplicate or undecodable input is
+//! rejected with a message that says what to fix. The routes interpret the values.
 
 use super::problem::{Problem, quoted};
 use actix_web::HttpRequest;
@@ -12,15 +11,15 @@ use ringwork_core::routing::quorum::{Count, QuorumOptions, Refusal};
 use serde::de::DeserializeOwned;
 use std::time::Duration;
 
-/// Longest time a request may ask for: longer waits belong to the client.
+/// The maximum `timeout` of a request. Clients must implement longer waits themselves.
 const TIMEOUT_MS_MAX: u64 = 600_000;
 
 /// Bytes of an idempotency key, without its quotation marks.
 pub(crate) const IDEMPOTENCY_KEY_BYTES_MAX: usize = ringwork_chat::limits::KEY_BYTES_MAX;
 
-/// Bytes of a body that has the time of every request.
+/// Bodies up to this size must arrive within the ordinary request timeout.
 const SMALL_BODY_BYTES: usize = 64 * 1024;
-/// How fast a larger one has to come on top of that.
+/// The minimum transfer rate from which the extra time for larger bodies is computed.
 const BODY_BYTES_PER_SECOND_MIN: u64 = 256 * 1024;
 
 /// The quorum parameters that every route of a service takes.
@@ -67,7 +66,7 @@ pub(crate) fn pairs(raw: &str) -> Result<Vec<(String, String)>, String> {
     raw.split('&').filter(|pair| !pair.is_empty()).map(pair).collect()
 }
 
-/// A query string, every parameter of it known.
+/// A query string that contains only known parameters.
 pub(crate) struct Query(Vec<(&'static str, String)>);
 
 impl Query {
@@ -77,7 +76,7 @@ impl Query {
         Self::parse_known(request, &[own, &QUORUM_PARAMETERS])
     }
 
-    /// The same where no quorum can be asked for.
+    /// Like `parse`, for routes without quorum parameters.
     pub(crate) fn parse_only(request: &HttpRequest, own: &[&'static str]) -> Result<Self, Problem> {
         Self::parse_known(request, &[own])
     }
@@ -112,7 +111,7 @@ impl Query {
         Ok(Self(found))
     }
 
-    /// The value of a parameter that is there.
+    /// The value of a parameter, if present.
     pub(crate) fn get(&self, name: &str) -> Option<&str> {
         self.0.iter().find(|(known, _)| *known == name).map(|(_, value)| value.as_str())
     }
@@ -168,22 +167,21 @@ impl Query {
     }
 }
 
-/// The whole body, at most `bytes_max` long, within `patience`, and longer where a large one goes on coming. One that
-/// came in one piece is a part of what was read from the connection, and keeps all of that in memory: not to be kept
-/// for long.
-pub(crate) async fn body(payload: Payload, bytes_max: usize, patience: Duration) -> Result<Bytes, Problem> {
-    body_with_room(payload, bytes_max, patience, |_| true).await
+/// Reads a body of at most `bytes_max` bytes within `timeout`, which is extended while a large body keeps arriving. Do
+/// not keep the result for long: if it arrived in one piece, it holds on to the connection's whole read buffer.
+pub(crate) async fn body(payload: Payload, bytes_max: usize, timeout: Duration) -> Result<Bytes, Problem> {
+    body_with_room(payload, bytes_max, timeout, |_| true).await
 }
 
-/// The same; `room` is asked, with the bytes that there would be, before each piece is kept, and where there is none
-/// the request is refused.
+/// Like `body`, but calls `room` with the new total size before buffering each piece. If it returns false, the request
+/// is refused.
 pub(crate) async fn body_with_room(
     mut payload: Payload,
     bytes_max: usize,
-    patience: Duration,
+    timeout: Duration,
     mut room: impl FnMut(usize) -> bool,
 ) -> Result<Bytes, Problem> {
-    let mut ends = std::pin::pin!(tokio::time::sleep(patience));
+    let mut ends = std::pin::pin!(tokio::time::sleep(timeout));
     let (mut only, mut all) = (Bytes::new(), BytesMut::new());
     loop {
         let next = tokio::select! {
@@ -201,7 +199,7 @@ pub(crate) async fn body_with_room(
             return Err(Problem::refused(&Refusal::Overloaded));
         }
         if length > SMALL_BODY_BYTES {
-            // What goes on coming has the time that a slow network takes for it.
+            // Extend the deadline by the time that this piece takes on a slow network.
             let time = Duration::from_micros(piece.len() as u64 * 1_000_000 / BODY_BYTES_PER_SECOND_MIN);
             let later = ends.deadline() + time;
             ends.as_mut().reset(later);
@@ -219,14 +217,14 @@ pub(crate) async fn body_with_room(
     Ok(if all.is_empty() { only } else { all.freeze() })
 }
 
-/// Why the connection did not bring the whole body.
+/// Explains why the body is incomplete.
 fn broken_off(error: &PayloadError) -> Problem {
     let why = match error {
         PayloadError::Incomplete(_) => {
             "it ends before the length that was announced, or before its last chunk"
         }
-        // The library's word for it is another encoding's.
-        PayloadError::EncodingCorrupted => "a chunk of it has no right size (Transfer-Encoding: chunked)",
+        // The library's own message refers to a different kind of encoding.
+        PayloadError::EncodingCorrupted => "a chunk has an invalid size (Transfer-Encoding: chunked)",
         _ => "the connection broke",
     };
     Problem::bad_request("bad-body", format!("the body could not be read: {why}"))
@@ -237,7 +235,7 @@ pub(crate) fn without_mark(bytes: &[u8]) -> &[u8] {
     bytes.strip_prefix(b"\xef\xbb\xbf").unwrap_or(bytes)
 }
 
-/// Why bytes that were meant as JSON cannot be any, if it is their encoding.
+/// Returns an explanation if a JSON body is compressed or not UTF-8.
 pub(crate) fn foreign_encoding(request: &HttpRequest, bytes: &[u8]) -> Option<String> {
     let said = |name| request.headers().get(name).and_then(|value| value.to_str().ok()).unwrap_or_default();
     let packed = match bytes {
@@ -248,7 +246,7 @@ pub(crate) fn foreign_encoding(request: &HttpRequest, bytes: &[u8]) -> Option<St
     };
     if let Some(packed) = packed {
         return Some(format!(
-            "the body is compressed ({}), and is read here as it is: send it plain",
+            "the body is compressed ({}), which is not supported: send it uncompressed",
             quoted(packed)
         ));
     }
@@ -258,7 +256,7 @@ pub(crate) fn foreign_encoding(request: &HttpRequest, bytes: &[u8]) -> Option<St
         return Some("the body is UTF-16; JSON is sent as UTF-8".to_owned());
     }
     let at = std::str::from_utf8(bytes).err()?.valid_up_to();
-    Some(format!("the body is not UTF-8, as JSON has to be: byte {at} begins no character"))
+    Some(format!("the body is not UTF-8, which JSON requires: byte {at} is invalid"))
 }
 
 /// A JSON body, which is an object.
@@ -269,7 +267,7 @@ pub(crate) fn json<T: DeserializeOwned>(
 ) -> Result<T, Problem> {
     let announced = request.headers().get(CONTENT_TYPE).and_then(|v| v.to_str().ok()).unwrap_or_default();
     let essence = announced.split(';').next().unwrap_or_default().trim();
-    // Anything else is what a form on a foreign page can send without being asked.
+    // A form on another site can send other content types without a CORS preflight.
     if !essence.eq_ignore_ascii_case("application/json") {
         return Err(Problem::media_type());
     }
@@ -283,14 +281,14 @@ pub(crate) fn json<T: DeserializeOwned>(
     }
     // serde would also take a list of the fields' values.
     if text.trim_ascii_start().first() != Some(&b'{') {
-        return Err(wrong("the body is no JSON object".to_owned()));
+        return Err(wrong("the body is not a JSON object".to_owned()));
     }
     serde_json::from_slice(text).map_err(|error| {
         wrong(format!("the body is not what is expected here ({})", quoted(&error.to_string())))
     })
 }
 
-/// A header's text, if it is there once.
+/// Returns a header's value. Duplicates are an error.
 pub(crate) fn header<'a>(request: &'a HttpRequest, name: &'static str) -> Result<Option<&'a str>, Problem> {
     let mut values = request.headers().get_all(name);
     let Some(value) = values.next() else { return Ok(None) };
@@ -324,8 +322,7 @@ pub(crate) fn idempotency_key(request: &HttpRequest) -> Result<Option<String>, P
     }
 }
 
-/// What stands between quotation marks, `\\` and `\"` being a backslash and a quotation mark; none where the text is no
-/// such string as a whole.
+/// Parses a quoted string with the escapes `\\` and `\"`. Returns `None` unless the whole text is such a string.
 fn unquoted(text: &str) -> Option<String> {
     let inner = text.strip_prefix('"')?.strip_suffix('"')?;
     let mut found = String::with_capacity(inner.len());
@@ -340,15 +337,15 @@ fn unquoted(text: &str) -> Option<String> {
     Some(found)
 }
 
-/// Refuses what a page of somebody else's makes a browser send: a request without a body needs no leave of
-/// ours, so the type of its content does not keep it out.
+/// Rejects cross-site requests. The content type check is not enough, because browsers send requests without a body
+/// with no preflight.
 pub(crate) fn same_origin(request: &HttpRequest) -> Result<(), Problem> {
     let Some(origin) = header(request, "origin")? else { return Ok(()) };
     let host = header(request, "host")?.unwrap_or_default();
     let Some((scheme, authority)) = origin.split_once("://") else {
         return Err(Problem::foreign_origin(origin));
     };
-    // Some write the port that a scheme has anyway, and some do not.
+    // The scheme's default port may be explicit or omitted.
     let port = if scheme.eq_ignore_ascii_case("https") { "443" } else { "80" };
     let is_own = without_port(authority, port).eq_ignore_ascii_case(without_port(host, port));
     if is_own || super::origins::is_allowed(request) {
@@ -378,7 +375,7 @@ mod tests {
     }
 
     #[test]
-    fn a_page_of_this_nodes_is_one_whatever_is_said_of_the_port() {
+    fn the_origin_check_ignores_default_ports() {
         let same = |host: &str, origin: &str| {
             let request =
                 TestRequest::default().insert_header(("host", host)).insert_header(("origin", origin));
@@ -419,7 +416,7 @@ mod tests {
             ("order 66", "order 66"),
             ("\"order 66\"", "order 66"),
             (r#""a \"b\" \\ c""#, r#"a "b" \ c"#),
-            // No such strings as a whole: taken as they are.
+            // Not valid quoted strings, so they are used literally.
             ("\"half", "\"half"),
             ("\"", "\""),
             (r#""a"b""#, r#""a"b""#),

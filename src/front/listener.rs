@@ -1,5 +1,5 @@
-//! The socket on which HTTP is served, and the server behind it. It decides how connections are accepted; what becomes
-//! of their requests, the application it is given does.
+//! The listening sockets and the HTTP server. This module accepts connections; the given application handles their
+//! requests.
 
 use super::connection::{ClientStream, Connection};
 use actix_http::{HttpService, Protocol, Request, Response};
@@ -16,10 +16,9 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::{TcpSocket, TcpStream};
 
-/// Connections that wait to be accepted: when many clients come back at once, as after a restart. More than this Linux
-/// does not grant by itself.
+/// The accept queue length, sized for many clients reconnecting after a restart. This is Linux's default maximum.
 const BACKLOG: u32 = 4096;
-/// How long a connection that is to be closed is read on, so that its client gets the answer.
+/// How long to drain a closing connection, so that the client receives the response.
 const CLOSE_WITHIN: Duration = Duration::from_secs(5);
 
 /// The bounds of a server.
@@ -28,17 +27,17 @@ pub(crate) struct Bounds {
     pub(crate) workers: usize,
     /// Connections of all threads.
     pub(crate) connections_max: usize,
-    /// For the head of the first request of a connection.
+    /// The timeout for the head of a connection's first request.
     pub(crate) head_timeout: Duration,
-    /// For the next request.
+    /// The idle timeout between requests.
     pub(crate) keep_alive: Duration,
 }
 
 /// Listens. Must run in an actix system.
 pub(crate) fn listen(address: SocketAddr) -> io::Result<TcpListener> {
     let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
-    // Else a node could not start again while connections of its former life are being forgotten. On Windows the option
-    // would let two nodes have one address.
+    // Allows a restart while old connections are in TIME_WAIT. On Windows the option would let two nodes bind the same
+    // address.
     #[cfg(unix)]
     socket.set_reuseaddr(true)?;
     socket.bind(address)?;
@@ -47,13 +46,13 @@ pub(crate) fn listen(address: SocketAddr) -> io::Result<TcpListener> {
 
 /// Where a server listens.
 pub(crate) struct Listeners {
-    /// For everybody.
+    /// For all clients.
     pub(crate) clients: TcpListener,
     /// For operators, where they have an address of their own.
     pub(crate) operators: Option<TcpListener>,
 }
 
-/// Serves an application, which each thread makes for itself, once for each address.
+/// Serves an application. Each worker thread builds one instance per address.
 pub(crate) fn serve<F, I, S, B>(
     listeners: Listeners,
     certificates: Option<Arc<Certificates>>,
@@ -77,7 +76,7 @@ where
         move || {
             let application = application().into_factory().map_err(|error| error.into().error_response());
             let application = map_config(application, move |()| {
-                // The library has no other way to make one; its own test server goes this way, too.
+                // The library has no other constructor for this; its own test server uses it too.
                 AppConfig::__priv_test_new(false, address.to_string(), address)
             });
             let http = HttpService::build()

@@ -2,7 +2,7 @@
 
 use std::fmt::Write;
 
-/// A number that is read whenever somebody asks for the metrics.
+/// A value that is sampled on each request for metrics.
 pub struct Metric {
     name: String,
     help: String,

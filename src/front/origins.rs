@@ -1,5 +1,5 @@
-//! Web pages of other sites (CORS): which may send requests, and what browsers are told. Without any, browsers keep all
-//! of them out. It does not know what a request is about.
+//! CORS: checks origins and adds the response headers. If no origins are allowed, browsers block all other sites. The
+//! rules are the same for all routes.
 
 use super::AppState;
 use actix_web::dev::{ServiceRequest, ServiceResponse};
@@ -12,12 +12,12 @@ use actix_web::http::header::{
 use actix_web::{HttpRequest, HttpResponse, web};
 
 const METHODS: HeaderValue = HeaderValue::from_static("GET, HEAD, POST, PUT, DELETE");
-/// What pages may read of an answer besides its body.
+/// The response headers that pages may read.
 const EXPOSED: HeaderValue = HeaderValue::from_static(
     "etag, link, location, last-modified, retry-after, x-request-id, x-riak-vclock, x-ringwork-outcome",
 );
-/// How long a browser may remember an answer, in seconds.
-const REMEMBERED: HeaderValue = HeaderValue::from_static("600");
+/// How long a browser may cache a preflight response, in seconds.
+const MAX_AGE: HeaderValue = HeaderValue::from_static("600");
 
 /// The origin of a request, if pages from there are allowed.
 fn allowed<'a>(state: &AppState, headers: &'a HeaderMap) -> Option<&'a HeaderValue> {
@@ -35,7 +35,7 @@ pub(super) fn is_allowed(request: &HttpRequest) -> bool {
     state.is_some_and(|state| allowed(state, request.headers()).is_some())
 }
 
-/// The answer to a browser that asks whether a page may send a request; `None` for other requests.
+/// Responds to a preflight request from an allowed origin; `None` for other requests.
 pub(super) fn preflight(state: &AppState, request: &ServiceRequest) -> Option<HttpResponse> {
     let headers = request.headers();
     if request.method() != Method::OPTIONS || !headers.contains_key(ACCESS_CONTROL_REQUEST_METHOD) {
@@ -44,7 +44,7 @@ pub(super) fn preflight(state: &AppState, request: &ServiceRequest) -> Option<Ht
     allowed(state, headers)?;
     let mut answer = HttpResponse::NoContent();
     answer.insert_header((ACCESS_CONTROL_ALLOW_METHODS, METHODS));
-    answer.insert_header((ACCESS_CONTROL_MAX_AGE, REMEMBERED));
+    answer.insert_header((ACCESS_CONTROL_MAX_AGE, MAX_AGE));
     if let Some(wanted) = headers.get(ACCESS_CONTROL_REQUEST_HEADERS) {
         answer.insert_header((ACCESS_CONTROL_ALLOW_HEADERS, wanted.clone()));
     }

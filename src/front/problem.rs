@@ -1,5 +1,5 @@
-//! What a refused request is told: `application/problem+json` (RFC 9457) with a stable code. It decides which
-//! status stands for which outcome; it does not know the routes.
+//! Error responses: `application/problem+json` (RFC 9457) with a stable code. This module maps outcomes to HTTP
+//! statuses, independently of routes.
 
 use crate::security::Denied;
 use actix_web::error::JsonPayloadError;
@@ -14,31 +14,31 @@ use serde_json::{Map, Value, json};
 use std::borrow::Cow;
 use std::fmt;
 
-/// Says of a 503 whether a write may have been done: `refused` or `unknown`.
+/// On a 503, indicates whether a write may have been applied: `refused` or `unknown`.
 pub(crate) const OUTCOME: HeaderName = HeaderName::from_static("x-ringwork-outcome");
 
-/// Seconds after which a refused client may come again: queues drain in far less.
+/// The `Retry-After` of a refusal. Queues drain in far less time.
 const RETRY_AFTER_SECONDS: u8 = 1;
-/// What clients are asked for that have no login.
+/// The `WWW-Authenticate` challenge.
 const REALM: &str = "Basic realm=\"ringwork\", charset=\"UTF-8\"";
-/// What a refused write is told; a read has nothing to write.
+/// The suffix of the message for a refused write. It is removed for reads.
 const NOTHING_WRITTEN: &str = "; nothing was written";
-/// Characters of what a client sent that are said back to it.
+/// The maximum number of characters of client input to quote in a response.
 const QUOTED_CHARACTERS_MAX: usize = 200;
 
-/// As much of what a client sent as an answer says back.
+/// Truncates client input for quoting in a response.
 pub(crate) fn quoted(text: &str) -> &str {
     text.char_indices().nth(QUOTED_CHARACTERS_MAX).map_or(text, |(end, _)| &text[..end])
 }
 
-/// An answer that is not what was asked for.
+/// An error response.
 #[derive(Clone, PartialEq, Debug)]
 pub struct Problem {
     status: StatusCode,
     code: Cow<'static, str>,
     title: &'static str,
     detail: String,
-    /// Seconds after which the client may come again; 0 for never.
+    /// The `Retry-After` in seconds; 0 omits the header.
     retry_after_s: u8,
     allow: Option<&'static str>,
     more: Map<String, Value>,
@@ -62,27 +62,27 @@ impl Problem {
         }
     }
 
-    /// 400: the request is wrong; `detail` says what would be right.
+    /// 400: the request is invalid; `detail` says what to fix.
     pub fn bad_request(code: &'static str, detail: impl Into<String>) -> Self {
         Self::new(StatusCode::BAD_REQUEST, code, "The request is wrong", detail)
     }
 
-    /// 400, 414 or 431: it is no request of HTTP/1.1, or has more in its head than is read.
+    /// 400, 414 or 431: the request is not valid HTTP/1.1, or its head is too large.
     pub(crate) fn unreadable(status: StatusCode, detail: impl Into<String>) -> Self {
         Self::new(status, "unreadable-request", "The request cannot be read", detail)
     }
 
-    /// 403: a page of somebody else's made a browser send it.
+    /// 403: a cross-site request from a browser.
     pub fn foreign_origin(origin: &str) -> Self {
         let detail = format!(
-            "the request comes from a web page of {:?}, and only pages of this node's may change the cluster; \
-             nothing was changed",
+            "the request comes from a web page of {:?}, and only this node's own pages may change the \
+             cluster; nothing was changed",
             quoted(origin)
         );
         Self::new(StatusCode::FORBIDDEN, "foreign-origin", "Forbidden", detail)
     }
 
-    /// 401, 403, 426, 429 or 503: the request is not let in.
+    /// 401, 403, 426, 429 or 503: access is denied.
     pub fn denied(denied: &Denied) -> Self {
         let (status, code, title) = match denied {
             Denied::NotEncrypted => (StatusCode::UPGRADE_REQUIRED, "https-needed", "HTTPS is needed"),
@@ -103,15 +103,13 @@ impl Problem {
         problem
     }
 
-    /// 404: operators have another address.
+    /// 404: operator routes are served at another address.
     pub fn at_operators_address() -> Self {
-        let detail =
-            "the routes of operators are served at another address of this node, http.operators_address";
+        let detail = "operator routes are served at another address of this node, http.operators_address";
         Self::new(StatusCode::NOT_FOUND, "no-such-route", "No such route", detail)
     }
 
-    /// What an operator asked for was not done: the status follows from the code. What is not known here
-    /// conflicts with the cluster's state.
+    /// A failed operator request. The code determines the status; the default is 409.
     pub fn administration(refusal: AdministrationRefusal) -> Self {
         let AdministrationRefusal { code, detail } = refusal;
         let (status, title, retry) = match code.as_str() {
@@ -143,27 +141,27 @@ impl Problem {
         Self::new(StatusCode::NOT_FOUND, "no-such-route", "No such route", detail)
     }
 
-    /// 404: the route is there, what it was asked for is not.
+    /// 404: the route exists, but the requested resource does not.
     pub fn not_found(code: &'static str, detail: impl Into<String>) -> Self {
         Self::new(StatusCode::NOT_FOUND, code, "Not found", detail)
     }
 
-    /// What a write that is not done tells its client; `retry` says how to make sure when nobody knows. For modules
-    /// whose replicas decline for one reason only: that something else is there.
+    /// Returns an error unless the write succeeded. `retry` tells the client what to do if the outcome is unknown. For
+    /// modules whose replicas decline a write only if it conflicts with stored data.
     pub fn unless_done<R>(written: &Written<R>, retry: &str) -> Result<(), Self> {
         match &written.verdict {
             Verdict::Done => Ok(()),
             Verdict::Refused(refusal) => Err(Self::refused(refusal)),
-            Verdict::Declined => Err(Self::conflict("declined", "what is stored speaks against it")),
+            Verdict::Declined => Err(Self::conflict("declined", "the write conflicts with stored data")),
             Verdict::Unknown => {
                 Err(Self::unknown(format!("too few replicas confirmed; it may still be stored. {retry}")))
             }
         }
     }
 
-    /// 405: the path is there, the method is not.
+    /// 405: the path does not support the method.
     pub fn method(method: &str, allowed: &'static str) -> Self {
-        let detail = format!("{} does nothing here; allowed: {allowed}", quoted(method));
+        let detail = format!("{} is not supported here; allowed: {allowed}", quoted(method));
         let status = StatusCode::METHOD_NOT_ALLOWED;
         let mut problem = Self::new(status, "method-not-allowed", "Method not allowed", detail);
         problem.allow = Some(allowed);
@@ -176,7 +174,7 @@ impl Problem {
         Self::new(StatusCode::REQUEST_TIMEOUT, "body-timeout", "The body is too slow", detail)
     }
 
-    /// 409: the state speaks against it.
+    /// 409: the request conflicts with the current state.
     pub fn conflict(code: &'static str, detail: impl Into<String>) -> Self {
         Self::new(StatusCode::CONFLICT, code, "The request conflicts with what is stored", detail)
     }
@@ -192,7 +190,7 @@ impl Problem {
         Self::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, "not-json", "Unsupported media type", detail)
     }
 
-    /// 500: the node cannot do what it should.
+    /// 500: an internal error.
     pub(crate) fn failed(detail: impl Into<String>) -> Self {
         Self::new(StatusCode::INTERNAL_SERVER_ERROR, "failed", "The node has failed", detail)
     }
@@ -218,13 +216,13 @@ impl Problem {
     /// 503: the node does not serve yet.
     pub fn starting() -> Self {
         let detail =
-            format!("the node is starting, and looks who else is there before it serves{NOTHING_WRITTEN}");
+            format!("the node is starting and is still contacting the other members{NOTHING_WRITTEN}");
         let mut problem = Self::new(StatusCode::SERVICE_UNAVAILABLE, "starting", "Not ready yet", detail);
         problem.retry_after_s = RETRY_AFTER_SECONDS;
         problem
     }
 
-    /// 503: of some partitions nobody who could be asked has everything, so there is no whole list.
+    /// 503: some partitions have no reachable complete replica, so a listing would be incomplete.
     pub fn uncovered(detail: impl Into<String>) -> Self {
         let mut problem =
             Self::new(StatusCode::SERVICE_UNAVAILABLE, "uncovered", "The list would not be whole", detail);
@@ -237,12 +235,12 @@ impl Problem {
         Self::new(StatusCode::SERVICE_UNAVAILABLE, "search-too-slow", "The search takes too long", detail)
     }
 
-    /// 504: nobody knows. `detail` says how to make sure.
+    /// 504: the outcome is unknown. `detail` says how to retry safely.
     pub fn unknown(detail: impl Into<String>) -> Self {
         Self::new(StatusCode::GATEWAY_TIMEOUT, "unknown", "The outcome is unknown", detail)
     }
 
-    /// The same, told to who wanted to read.
+    /// Adapts the message for a read by removing "nothing was written".
     pub(crate) fn of_a_read(mut self) -> Self {
         if let Some(kept) = self.detail.strip_suffix(NOTHING_WRITTEN).map(str::len) {
             self.detail.truncate(kept);
@@ -250,7 +248,7 @@ impl Problem {
         self
     }
 
-    /// Adds a member that a program can read.
+    /// Adds a machine-readable field.
     pub fn with(mut self, name: &str, value: impl Into<Value>) -> Self {
         self.more.insert(name.to_owned(), value.into());
         self
@@ -261,7 +259,7 @@ impl Problem {
         &self.code
     }
 
-    /// What it says.
+    /// Its message.
     pub(crate) fn detail(&self) -> &str {
         &self.detail
     }
@@ -323,7 +321,7 @@ impl From<CallError> for Problem {
             CallError::Refused(refusal) => Self::refused(&refusal),
             CallError::Conflict => Self::conflict("other-value", error.to_string()),
             CallError::Wrong(why) => Self::bad_request("bad-call", why),
-            // Also what a later release adds: nobody can say that nothing was done.
+            // This includes variants added later, for which it is unsafe to claim that nothing was done.
             _ => Self::unknown(error.to_string()),
         }
     }
@@ -333,7 +331,9 @@ impl From<CoverageFailure> for Problem {
     fn from(failure: CoverageFailure) -> Self {
         match &failure {
             CoverageFailure::Uncovered { .. } => Self::uncovered(failure.to_string()),
-            CoverageFailure::Deadline => Self::unknown(format!("{failure}; ask again, with more 'timeout'")),
+            CoverageFailure::Deadline => {
+                Self::unknown(format!("{failure}; try again with a larger 'timeout'"))
+            }
         }
     }
 }
@@ -344,7 +344,7 @@ impl fmt::Display for Problem {
     }
 }
 
-/// So that a handler may end with `?`.
+/// Lets handlers return a problem with `?`.
 impl ResponseError for Problem {
     fn status_code(&self) -> StatusCode {
         self.status
@@ -355,7 +355,7 @@ impl ResponseError for Problem {
     }
 }
 
-/// What handlers of modules extract from requests with actix-web is refused as problems, too.
+/// Makes the actix-web extractors in module handlers report their errors as problems.
 pub(crate) fn of_extractors(app: &mut web::ServiceConfig) {
     let refuse =
         |what: &str, error: String| Problem::bad_request("bad-request", format!("{what}: {error}")).into();

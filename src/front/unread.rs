@@ -1,8 +1,7 @@
-//! What becomes of a body that nobody reads to its end: the connection is closed after the answer. It does not
-//! know why the body was left.
+//! Closes the connection after the response if the request body was not read completely.
 //!
-//! For a body of a known length actix does so by itself. One in chunks it reads and throws away for as long as
-//! the client goes on, under no deadline, unless somebody still holds it when the answer has been sent.
+//! actix does this itself for bodies of known length. It drains a chunked body without a deadline, for as long as the
+//! client sends, unless the payload is still referenced when the response has been sent.
 
 use actix_web::HttpMessage;
 use actix_web::dev::{Payload, ServiceRequest};
@@ -13,11 +12,11 @@ use std::cell::RefCell;
 use std::pin::Pin;
 use std::rc::Rc;
 
-/// A body that comes in chunks. To be kept until the answer is written.
+/// A reference to a chunked body. Keep it until the response is written.
 pub(super) struct Unread(#[expect(dead_code, reason = "held, not read")] Rc<RefCell<Payload>>);
 
 impl Unread {
-    /// Takes hold of the request's body, if it comes in chunks. Handlers read it as they would have.
+    /// Keeps a reference to the request body if it is chunked. Handlers can read it as usual.
     pub(super) fn hold(request: &mut ServiceRequest) -> Option<Self> {
         if !request.headers().contains_key(TRANSFER_ENCODING) {
             return None;

@@ -28,9 +28,8 @@ const NAME_BYTES_MAX: usize = 320;
 const JOIN_EXAMPLE: &str = r#"{"seed": "10.0.0.1:8099"}"#;
 const LEAVE_EXAMPLE: &str = r#"{"node": "n3"}, or no body for this node itself"#;
 const LOCATION_EXAMPLE: &str =
-    r#"{"location": "rack 1", "node": "n3"}, where "node" may be left out and null is no location"#;
-const REPLACE_EXAMPLE: &str =
-    r#"{"old": "n1", "new": "n4"}, the member that goes and the node that takes its place"#;
+    r#"{"location": "rack 1", "node": "n3"}, where "node" is optional and null clears the location"#;
+const REPLACE_EXAMPLE: &str = r#"{"old": "n1", "new": "n4"}, the member to replace and its replacement"#;
 const FORCE_REMOVE_EXAMPLE: &str = r#"{"node": "n3"}"#;
 const DOWN_EXAMPLE: &str = r#"{"node": "n3"}"#;
 
@@ -159,15 +158,16 @@ fn try_preflist(
     let (bucket, bucket_type) = (query.get("bucket"), query.get("type"));
     let Some(riak) = request.app_data::<web::Data<Riak>>().filter(|_| service == Kv::SERVICE) else {
         if bucket.or(bucket_type).is_some() {
-            let detail = format!("bucket and type are of {} only; a key of {service} has none", Kv::SERVICE);
+            let detail =
+                format!("bucket and type apply to {} only; a key of {service} has none", Kv::SERVICE);
             return Err(Problem::bad_request("bad-parameter", detail));
         }
         return administration.preflist(service, key.as_bytes(), n).map_err(refused);
     };
     // An object's partition depends on its bucket type, bucket and key. The key alone would give the wrong nodes.
     let Some(bucket) = bucket else {
-        let detail = "an object of kv has a bucket; ask for ?service=kv&bucket=fruit&key=apple, for example, and with \
-                      &type= where its bucket has one";
+        let detail = "a kv key needs a bucket; use ?service=kv&bucket=fruit&key=apple, for example, and add &type= \
+             if the bucket has a type";
         return Err(Problem::bad_request("missing-parameter", detail.to_owned()));
     };
     let bucket_type = bucket_type.unwrap_or(DEFAULT_TYPE);

@@ -14,9 +14,10 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 const HELP: &str = "\
-Creates an authority for the cluster, unless the directory has one, and for each node a directory to be put
-there as 'certificates' in its data directory. 'operator' is for you: set RINGWORK_CERTIFICATES to it. Keep
-authority-key.pem to yourself: who has it can join the cluster.
+Creates a certificate authority for the cluster, unless the directory has one, and a directory for
+each node. Copy that to 'certificates' in the node's data directory. The directory 'operator' is for
+you: set RINGWORK_CERTIFICATES to it. Keep authority-key.pem secret: anyone who has it can join the
+cluster.
 
 Run the same command again to renew the certificates. Nodes use new files within seconds.
 

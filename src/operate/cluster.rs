@@ -24,84 +24,84 @@ pub(crate) use violations::{Alike, violations};
 pub(crate) const ANSWER_TIMEOUT: Duration = Duration::from_secs(60);
 
 const CLUSTER_HELP: &str = "\
-Changes are staged, looked at as a plan, and committed together. Any member may be asked.
+Changes are staged, reviewed as a plan, and committed together. Any member accepts these commands.
 
 Example:
   ringwork cluster join 10.0.0.1:8099 --node http://10.0.0.2:8098
   ringwork cluster plan && ringwork cluster commit && ringwork wait settled";
 
 const JOIN_HELP: &str = "\
-The node that is asked (--node) joins, not the seed. SEED is the cluster address of any member, not
-its HTTP address. The node must not hold data of its own.
+The node given by --node joins the seed's cluster. SEED is the cluster address of any member, not
+its HTTP address. The joining node must not hold data of its own.
 
 Example:
   ringwork cluster join 10.0.0.1:8099 --node http://10.0.0.2:8098";
 
 const LEAVE_HELP: &str = "\
-The member gives its partitions to the others and ends its membership when they have them. Without
-a name it is the node that is asked.
+The member hands its partitions to the other members, then leaves the cluster. The default is the
+node given by --node.
 
 Example:
   ringwork cluster leave n3";
 
 const REPLACE_HELP: &str = "\
-For a machine that still runs and is to go: OLD passes all it has to NEW and ends its membership
-when NEW has it. No other partition moves. NEW is a node that waits to join (started with a seed of
-this cluster), or a member without partitions. Nothing is lost, and both serve meanwhile.
+Replaces a machine that is still running: OLD hands all its data to NEW, then leaves the cluster. No
+other partition moves. NEW is a node waiting to join (started with a seed of this cluster), or a
+member without partitions. Nothing is lost, and both nodes keep serving requests.
 
-For a machine that is gone for good there is force-replace.
+If the machine is permanently lost, use force-replace.
 
 Example:
   ringwork cluster replace n1 n4 && ringwork cluster plan && ringwork cluster commit";
 
 const FORCE_REPLACE_HELP: &str = "\
-For a machine that is gone for good, with its disk: OLD is removed, and NEW takes its place at
-once, without data, and gets that from the other replicas. NEW is a node that waits to join, or a
-member without partitions.
+Replaces a machine that is permanently lost, including its disk. OLD is removed. NEW takes over its
+partitions immediately and rebuilds their data from the other replicas. NEW is a node waiting to
+join, or a member without partitions.
 
-Lost is what only OLD had: writes that no other replica has acknowledged, what it kept for others
-that were down, and everything where each key has one replica. The plan says how much has no
-replica left. OLD must be down, and cannot come back: its id is removed, its data stays unread.
+Data that only OLD had is lost: writes that no other replica acknowledged, hints for nodes that were
+down, and all keys with a single replica. The plan shows how much has no replica left. OLD must be
+down and cannot come back: its id is removed and its data is never read again.
 
-While OLD still runs, or can be started again, even for an hour, take replace: it loses nothing.
-When it only stays away for a while do nothing, or mark it with down.
+If OLD is running or can be restarted, even for an hour, use replace, which loses nothing. If the
+outage is temporary, do nothing, or use down.
 
 Example:
   ringwork cluster force-replace n1 n4 && ringwork cluster plan";
 
 const FORCE_REMOVE_HELP: &str = "\
-For a machine that is gone for good, with its disk, and has no successor: NODE is removed, and the
-others take over its partitions at once, without its data, and get that from the other replicas.
+Removes a machine that is permanently lost, including its disk, and has no replacement. The other
+members take over NODE's partitions immediately and rebuild their data from the other replicas.
 
-Lost is what only NODE had: writes that no other replica has acknowledged, what it kept for others
-that were down, and everything where each key has one replica. The plan says how much has no
-replica left. NODE must be down, and cannot come back: its id is removed, its data stays unread.
+Data that only NODE had is lost: writes that no other replica acknowledged, hints for nodes that
+were down, and all keys with a single replica. The plan shows how much has no replica left. NODE
+must be down and cannot come back: its id is removed and its data is never read again.
 
-While NODE still runs, or can be started again, take leave: it loses nothing. When there is a new
-machine in its place take force-replace: less moves.
+If NODE is running or can be restarted, use leave, which loses nothing. If there is a replacement
+machine, use force-replace, which moves less data.
 
 Example:
   ringwork cluster force-remove n3 && ringwork cluster plan";
 
 const DOWN_HELP: &str = "\
-For a member that does not answer and will not for a while: it is no longer waited for. This takes
-effect at once, without plan and commit. Its partitions stay its own, and when it is started again
-it is a member as before.
+Stops the cluster from waiting for a member that will be unreachable for a while. This takes effect
+immediately, without plan and commit. The member keeps its partitions and returns to normal when it
+is restarted.
 
 Example:
   ringwork cluster down n3";
 
 const LOCATION_HELP: &str = "\
-Copies of one thing are put at different locations where there are enough. An empty name removes
-the location. Without --of it is the node that is asked.
+The replicas of a key are placed at different locations if there are enough. An empty name removes
+the location. Without --of, the command applies to the node given by --node.
 
 Examples:
   ringwork cluster location 'rack 1' --of n3
   ringwork cluster location '' --of n3";
 
 const PLAN_HELP: &str = "\
-Works out what a commit would do, and does nothing: who would hold how much, what would move, and
-what an operator should know. A commit does just what the last plan showed, or refuses.
+Shows what a commit would do: each member's share of the ring, the partitions that would move, and
+any warnings. Nothing is applied. A commit either applies exactly the last plan shown or fails.
 
 Example:
   ringwork cluster plan";
@@ -287,8 +287,8 @@ fn client(node: &NodeArguments) -> Result<NodeClient, CliError> {
 pub(crate) fn understood<T: DeserializeOwned>(answer: &Value, url: &str) -> Result<T, CliError> {
     T::deserialize(answer).map_err(|error| {
         CliError::Failed(format!(
-            "{url} answered what this release does not understand ({}); is it a node of the same release? --json \
-             shows the answer as it is",
+            "{url} sent a response that this release does not understand ({}); is it a node of the same \
+             release? --json shows the raw response",
             explanation(&error.to_string())
         ))
     })
@@ -343,14 +343,14 @@ fn write_staged(staged: &[StagedChange], output: &mut dyn Write) -> Result<(), C
 /// A staged change as a sentence.
 fn change_line(change: &StagedChange) -> String {
     let node = explanation(&change.node);
-    let with = explanation(change.with.as_deref().unwrap_or("a node that is not named"));
+    let with = explanation(change.with.as_deref().unwrap_or("an unnamed node"));
     match (change.kind.as_str(), &change.location) {
         ("join", _) => format!("{node} joins"),
         ("leave", _) => format!("{node} leaves"),
         ("location", Some(location)) => format!("{node} is at location '{}'", explanation(location)),
-        ("location", None) => format!("{node} is at no location"),
-        ("rebalance", _) => "partitions are claimed anew".to_owned(),
-        ("replace", _) => format!("{with} takes the place of {node}, which passes on what it has"),
+        ("location", None) => format!("{node} has no location"),
+        ("rebalance", _) => "partitions are rebalanced".to_owned(),
+        ("replace", _) => format!("{with} takes the place of {node}, which hands off its data"),
         ("force-replace", _) => format!("{with} takes the place of {node}, which is lost with its data"),
         ("force-remove", _) => format!("{node} is removed, and is lost with its data"),
         (other, _) => format!("{} {node}", explanation(other)).trim_end().to_owned(),
@@ -366,7 +366,7 @@ async fn down(arguments: DownArguments, output: &mut dyn Write) -> Result<(), Cl
     let member = explanation(&member);
     write_line(
         output,
-        &format!("{member} is marked down: nobody waits for it any more; its partitions stay its own"),
+        &format!("{member} is marked down: the cluster no longer waits for it; it keeps its partitions"),
     )
 }
 
@@ -380,8 +380,11 @@ async fn make_plan(node: &NodeArguments, output: &mut dyn Write) -> Result<(), C
     plan::write(&plan, output)?;
     write_line(output, "")?;
     write_line(output, "nothing is done yet")?;
-    write_line(output, &format!("do just this:          {}", next_command("ringwork cluster commit", node)))?;
-    write_line(output, &format!("forget what is staged: {}", next_command("ringwork cluster clear", node)))
+    write_line(
+        output,
+        &format!("apply this plan:        {}", next_command("ringwork cluster commit", node)),
+    )?;
+    write_line(output, &format!("discard staged changes: {}", next_command("ringwork cluster clear", node)))
 }
 
 async fn commit(node: &NodeArguments, output: &mut dyn Write) -> Result<(), CliError> {
@@ -397,7 +400,7 @@ async fn commit(node: &NodeArguments, output: &mut dyn Write) -> Result<(), CliE
     };
     write_line(output, &format!("committed, epoch {}: {what}", plan.epoch))?;
     let wait = next_command("ringwork wait settled", node);
-    write_line(output, &format!("wait until everything is in its place: {wait}"))
+    write_line(output, &format!("wait until the cluster has settled: {wait}"))
 }
 
 async fn status(node: &NodeArguments, output: &mut dyn Write) -> Result<(), CliError> {

@@ -25,40 +25,40 @@ const CLEAR: &str = "\u{1b}[H\u{1b}[J";
 const NAMED_MAX: usize = 20;
 
 const HANDOFF_HELP: &str = "\
-Each node has its own transfers and its own limit: ask the one that is meant with --node.
+Transfers and their limits are per node: select the node with --node.
 
 Example:
   ringwork handoff status --watch --node http://10.0.0.2:8098";
 
 const STATUS_HELP: &str = "\
-Shows what runs into the asked node and out of it, what is due out of it and why it does not run,
-and what ended lately. --watch shows it again every second until Ctrl-C.
+Shows the node's incoming and outgoing transfers, its pending outgoing transfers and why they wait,
+and recently finished transfers. --watch refreshes every second until Ctrl-C.
 
 Examples:
   ringwork handoff status --watch
   ringwork handoff status --json | jq '.running[] | select(.idle_s > 30)'";
 
 const LIMIT_HELP: &str = "\
-N transfers into the asked node at a time, and N out of it. A lower limit ends the youngest, which
-go on later. The rate is each transfer's, and counts for those that begin from now on. Both last
-until the node's next start, which takes handoff.limit and handoff.bytes_per_second. Without
-arguments it shows what is set.
+Allows N incoming and N outgoing transfers at a time on the node. Lowering the limit stops the
+newest transfers, which resume later. The rate is per transfer and applies to transfers started from
+now on. At the next restart both revert to handoff.limit and handoff.bytes_per_second. Without
+arguments, shows the current values.
 
 Examples:
   ringwork handoff limit 8
   ringwork handoff limit --bytes-per-second 64MiB";
 
 const PAUSE_HELP: &str = "\
-No transfer of the asked node begins any more, and none is taken in. Those out of it end within
-moments and go on later where they were; those into it finish. A pause does not outlast the node.
+The node stops starting and accepting transfers. Outgoing transfers stop shortly and later resume
+where they left off; incoming transfers finish. Restarting the node ends the pause.
 
 Example:
   ringwork handoff pause && ringwork handoff status";
 
 const REPAIR_HELP: &str = "\
-The asked node fetches what its replica of the partition should have from the replicas of its
-neighbours: after its disk has lost something. Items that it has already do no harm. --all is all
-that the asked node holds, not the whole cluster.
+Rebuilds the node's replica of a partition from the neighbouring replicas. Use it after data was
+lost on disk. It is safe if the node still has some of the items. --all means all partitions of this
+node, not of the whole cluster.
 
 Examples:
   ringwork handoff repair 17
@@ -134,7 +134,7 @@ pub struct RepairArguments {
 
 fn limit(text: &str) -> Result<u32, String> {
     match text.parse() {
-        Ok(0) => Err("0 would let nothing move; pause transfers instead: ringwork handoff pause".to_owned()),
+        Ok(0) => Err("0 would block all transfers; pause them instead: ringwork handoff pause".to_owned()),
         Ok(limit) if limit <= HANDOFF_LIMIT_MAX => Ok(limit),
         _ => Err(format!("it takes a whole number from 1 to {HANDOFF_LIMIT_MAX}")),
     }
@@ -145,7 +145,7 @@ fn rate(text: &str) -> Result<Rate, String> {
     let rate = text.parse::<Rate>().ok();
     rate.filter(|rate| rate.bytes_per_second().is_none_or(|bytes| range.contains(&bytes))).ok_or_else(|| {
         let (min, max) = (bytes(*range.start()), bytes(*range.end()));
-        format!("it takes none, or a size a second from {min} to {max}, such as 64MiB")
+        format!("it takes none, or a size per second from {min} to {max}, such as 64MiB")
     })
 }
 
@@ -164,10 +164,10 @@ pub async fn run(
         HandoffCommand::Limit(arguments) => set_limit(arguments, output).await,
         HandoffCommand::Pause(node) => {
             let resume = next_command("ringwork handoff resume", &node);
-            let text = format!("transfers rest: none begins, none is taken in; go on with: {resume}");
+            let text = format!("transfers paused: none are started or accepted; resume with: {resume}");
             post("pause", &node, &text, output).await
         }
-        HandoffCommand::Resume(node) => post("resume", &node, "transfers go on", output).await,
+        HandoffCommand::Resume(node) => post("resume", &node, "transfers resumed", output).await,
         HandoffCommand::Repair(arguments) => repair(arguments, output).await,
     }
 }
@@ -217,7 +217,7 @@ async fn watch(
                 before = true;
             }
             Err(error) if !before => return Err(error),
-            Err(error) => drop(writeln!(errors, "{error}; asked again in {} ms", interval.as_millis())),
+            Err(error) => drop(writeln!(errors, "{error}; retrying in {} ms", interval.as_millis())),
         }
         tokio::time::sleep(interval).await;
     }
@@ -259,14 +259,14 @@ async fn repair(arguments: RepairArguments, output: &mut dyn Write) -> Result<()
     }
     let repaired: Vec<u16> = understood(answer.get("partitions").unwrap_or(&Value::Null), client.url())?;
     if repaired.is_empty() {
-        return write_line(output, "the asked node holds no partition: there is nothing to repair");
+        return write_line(output, "this node holds no partition: there is nothing to repair");
     }
     let numbers: Vec<String> = repaired.iter().take(NAMED_MAX).map(u16::to_string).collect();
     let rest = repaired.len().saturating_sub(NAMED_MAX);
     let rest = if rest > 0 { format!(" and {rest} more") } else { String::new() };
     let what = counted(repaired.len(), "partition", "partitions");
-    let whose = if all { ", all that the asked node holds" } else { "" };
+    let whose = if all { ", all that this node holds" } else { "" };
     write_line(output, &format!("to be repaired: {what}{whose} ({}{rest})", numbers.join(", ")))?;
     let watch = next_command("ringwork handoff status --watch", &node);
-    write_line(output, &format!("see how it goes: {watch}"))
+    write_line(output, &format!("watch the progress: {watch}"))
 }

@@ -44,17 +44,13 @@ pub(crate) fn prometheus(state: &AppState) -> String {
     let vnodes: usize = census.iter().map(|c| c.vnodes_running).sum();
     let waiting: usize = census.iter().map(|c| c.requests_waiting).sum();
     for (name, help, value) in [
-        ("storage_queue_writes", "Writes that wait for the storage thread.", writes),
-        ("storage_queue_bytes", "Bytes that wait for the storage thread.", bytes),
-        ("http_requests_inside", "HTTP requests under way.", state.door.inside()),
-        ("http_answer_bytes", "Bytes of large answers under way.", state.answers.held()),
+        ("storage_queue_writes", "Writes queued for the storage thread.", writes),
+        ("storage_queue_bytes", "Bytes queued for the storage thread.", bytes),
+        ("http_requests_inside", "HTTP requests in flight.", state.door.inside()),
+        ("http_answer_bytes", "Bytes of large responses in flight.", state.answers.held()),
         ("vnodes_running", "Vnodes that run on this node.", vnodes),
-        (
-            "vnodes_resting",
-            "Vnodes that wait to be started again after a failure.",
-            state.core.resting.all().len(),
-        ),
-        ("vnode_requests_waiting", "Requests on their way to vnodes.", waiting),
+        ("vnodes_resting", "Vnodes waiting to be restarted after a failure.", state.core.resting.all().len()),
+        ("vnode_requests_waiting", "Requests in flight to vnodes.", waiting),
     ]
     .into_iter()
     .chain(services::gauges())
@@ -65,7 +61,7 @@ pub(crate) fn prometheus(state: &AppState) -> String {
     }
     if let Some(offset_ms) = state.core.clock_offset_ms() {
         text.push_str(&format!(
-            "# HELP ringwork_clock_offset_milliseconds How far this machine's clock is ahead of the middle of all \
+            "# HELP ringwork_clock_offset_milliseconds How far this machine's clock is ahead of the median of all \
              members' clocks.\n# TYPE ringwork_clock_offset_milliseconds gauge\n\
              ringwork_clock_offset_milliseconds {offset_ms}\n"
         ));
@@ -92,7 +88,7 @@ fn security_metrics(state: &AppState) -> String {
         ),
         (
             "logins_failed_total",
-            "Requests refused for a wrong login, for none, or for lack of encryption.",
+            "Requests refused because of a wrong or missing login, or lack of encryption.",
             "counter",
             security.logins_failed.value().to_string(),
         ),

@@ -9,15 +9,15 @@ use ringwork_runtime::context::repair_monitor::RepairLine;
 use std::io::Write;
 
 const REPAIR_HELP: &str = "\
-Replicas compare what they have in the background and send each other what differs; there is nothing
-to start. To fetch a whole partition anew after its disk was lost there is 'ringwork handoff repair'.
+Anti-entropy runs automatically: replicas compare their data in the background and exchange the
+differences. To rebuild a whole partition after a disk failure, use 'ringwork handoff repair'.
 
 Example:
   ringwork repair status --node http://10.0.0.2:8098";
 
 const STATUS_HELP: &str = "\
-Shows for each service how many pairs of replicas the asked node compares, how long ago the pair was
-found equal that has waited longest, and what was sent. The other pairs are the other nodes'.
+Shows, for each service, how many pairs of replicas the node compares, the longest time since one of
+them was last found equal, and how much was sent. Other nodes compare the remaining pairs.
 
 Examples:
   ringwork repair status
@@ -93,7 +93,7 @@ fn service_lines(service: &str, line: &RepairLine) -> Vec<String> {
         ),
     ];
     if line.corrected > 0 {
-        lines.push(format!("  {} times trees were found wrong and built anew", line.corrected));
+        lines.push(format!("  {} times trees were found wrong and rebuilt", line.corrected));
     }
     lines.extend(line.last_problem.as_ref().map(|problem| format!("  last problem: {problem}")));
     lines

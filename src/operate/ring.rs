@@ -16,7 +16,7 @@ mod tests;
 const LISTED_MAX: usize = 20;
 
 const STATUS_HELP: &str = "\
-Pending are partitions that are to move; those with data wait for it to be handed over.
+Pending partitions have yet to move; those with data are waiting for handoff.
 
 Example:
   ringwork ring status";
@@ -112,7 +112,7 @@ async fn status(node: &NodeArguments, output: &mut dyn Write) -> Result<(), CliE
         0 => "yes".to_owned(),
         count => {
             let what = counted(count, "partition waits", "partitions wait");
-            format!("no: {what} for members' word that they hold nothing for it")
+            format!("no: {what} for members to confirm that they hold no hinted data")
         }
     };
     for (name, value) in [
@@ -158,7 +158,7 @@ async fn status(node: &NodeArguments, output: &mut dyn Write) -> Result<(), CliE
             let (node, holder) = (explanation(&hinted.node), explanation(&hinted.holder));
             write_line(
                 output,
-                &format!("  {node} has some of partition {}, which is {holder}'s", hinted.partition),
+                &format!("  {node} has data of partition {}, which belongs to {holder}", hinted.partition),
             )?;
         }
         if more(ring.strays.len()) > 0 {

@@ -15,9 +15,9 @@ use std::io::Write;
 mod tests;
 
 const SET_HELP: &str = "\
-For the whole cluster: every node takes the value within seconds, one that is away when it is back,
-and keeps it over its starts. It counts before the node's configuration. --of sets it for one node
-alone, before the cluster's. 'ringwork get' lists what can be set.
+Sets a value for the whole cluster. Running nodes apply it within seconds, others when they return.
+It persists across restarts and overrides the node's configuration. --of sets it for one node, which
+overrides the cluster's value. 'ringwork get' lists the available settings.
 
 Examples:
   ringwork set handoff.limit 8
@@ -26,7 +26,7 @@ Examples:
   ringwork set chat.w all";
 
 const GET_HELP: &str = "\
-Shows what is in force on the asked node, and why: it is set for the node, for the cluster, or comes
+Shows the node's effective values and their source: set for the node, set for the cluster, or taken
 from the node's configuration.
 
 Examples:
@@ -34,8 +34,7 @@ Examples:
   ringwork get handoff.limit --json | jq -r .value";
 
 const UNSET_HELP: &str = "\
-What counts then is, for one node, what is set for the cluster, and else what each node's own
-configuration says.
+A node then uses the value set for the cluster or, if there is none, its own configuration.
 
 Examples:
   ringwork unset handoff.limit
@@ -166,12 +165,12 @@ fn lines(setting: &ClusterSetting) -> Vec<String> {
     let source = match setting.source.as_str() {
         "node" => "set for this node".to_owned(),
         "cluster" => "set for the cluster".to_owned(),
-        "configuration" => "as this node's configuration says".to_owned(),
+        "configuration" => "from this node's configuration".to_owned(),
         other => other.to_owned(),
     };
     let mut lines = match setting.source.is_empty() {
         true => vec![format!("{} is not set", setting.key)],
-        false => vec![format!("{} = {} on the asked node, {source}", setting.key, setting.value)],
+        false => vec![format!("{} = {} on this node, {source}", setting.key, setting.value)],
     };
     if let Some(cluster) = setting.cluster.as_ref().filter(|_| setting.source != "cluster") {
         lines.push(format!("the cluster: {cluster}"));

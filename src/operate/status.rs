@@ -41,8 +41,8 @@ const POLL_MAX: Duration = Duration::from_millis(500);
 const POLL_ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 
 const WAIT_HELP: &str = "\
-A node that cannot be reached yet is waited for too. When the time is over the exit code is 1, and
-what stood in the way last is said.
+Also waits for a node that is not reachable yet. On timeout, prints the last reason for waiting and
+exits with code 1.
 
 Example:
   ringwork start & ringwork wait ready --timeout 10s && ringwork chat send ann hello";
@@ -147,7 +147,7 @@ fn write_cluster(cluster: &ClusterPart, output: &mut dyn Write) -> Result<(), Cl
         write_line(output, &format!("unsettled  {}", explanation(&obstacles)))?;
     }
     if let Some(HandoffPart { running_in, running_out, waiting, paused }) = cluster.handoff {
-        let rest = if paused { "; paused, 'ringwork handoff resume' lets them go on" } else { "" };
+        let rest = if paused { "; paused, resume with 'ringwork handoff resume'" } else { "" };
         let line = format!("{running_in} in, {running_out} out, {waiting} waiting{rest}");
         write_line(output, &format!("transfers  {line}"))?;
     }

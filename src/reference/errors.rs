@@ -9,7 +9,7 @@ pub(super) const REQUESTS: &[Row] = &[
     (
         "400, 414, 431",
         &["unreadable-request"],
-        "no HTTP/1.1 request, such as TLS or HTTP/2; a wrong `Host`, `Content-Length` or \
+        "not an HTTP/1.1 request, such as TLS or HTTP/2; an invalid `Host`, `Content-Length` or \
          `Transfer-Encoding`; a target or head that is too long. The connection is closed",
         "",
     ),
@@ -35,18 +35,18 @@ pub(super) const REQUESTS: &[Row] = &[
         "DELETE without `through`; a preference list without `service` or `key`",
         "",
     ),
-    ("400", &["bad-call"], "a key or an item that a module of one's own cannot have; the text says why", ""),
+    ("400", &["bad-call"], "a key or item is invalid for a custom module; `detail` says why", ""),
     (
         "401",
         &["login-needed", "wrong-login"],
-        "the cluster has users, and the request names none or a wrong one; see [security](security.md)",
+        "the cluster requires a login, and it is missing or wrong; see [users](users.md)",
         "",
     ),
-    ("403", &["not-permitted"], "the user lacks a permission, which the text names", ""),
+    ("403", &["not-permitted"], "the user lacks the permission named in `detail`", ""),
     ("426", &["https-needed"], "the cluster takes encrypted connections only", ""),
     ("429", &["too-many-logins"], "ten failed logins came from this address within a minute", ""),
-    ("500", &["failed"], "the node could not do what it should, such as getting random bytes", ""),
-    ("403", &["foreign-origin"], "a web page of another site would change the cluster", ""),
+    ("500", &["failed"], "an internal operation failed, such as getting random bytes", ""),
+    ("403", &["foreign-origin"], "a web page of another site tried to change the cluster", ""),
     ("400", &["impossible-quorum"], "numbers that no preference list can fulfil, such as `r=4` of 3", ""),
     (
         "400",
@@ -83,14 +83,14 @@ pub(super) const REQUESTS: &[Row] = &[
     (
         "400",
         &["bad-properties", "bad-bucket-type"],
-        "a property of a bucket type is wrong (`props` has Riak's word for each); a name that is \
-         none, or is reserved",
+        "a bucket type property is invalid (`props` has Riak's error for each); the name is invalid or \
+         reserved",
         "",
     ),
     (
         "400",
         &["bad-search", "bad-document", "bad-index"],
-        "a query or one of its parameters, a document, an index or a schema is wrong; the text says what",
+        "a query, query parameter, document, index or schema is invalid; `detail` says which",
         "",
     ),
     ("404", &["unknown-index", "unknown-schema"], "there is no such search index or schema", ""),
@@ -112,56 +112,61 @@ pub(super) const REQUESTS: &[Row] = &[
     (
         "409",
         &["bucket-type-active", "bucket-type-not-ready"],
-        "it is in use, so it is not created anew; not every member has it yet",
+        "the type is active and cannot be created again; not every member has the type yet",
         "",
     ),
-    ("405", &["method-not-allowed"], "the path is there, the method does nothing", ""),
+    ("405", &["method-not-allowed"], "the path exists but does not support the method", ""),
     (
         "408",
         &["body-timeout"],
-        "the body did not arrive within `http.request_timeout`; one above 64 KiB has a second more \
-         for each 256 KiB that come. Nothing was written",
+        "the body did not arrive within `http.request_timeout`; a body above 64 KiB gets an extra second \
+         per 256 KiB received. Nothing was written",
         "",
     ),
-    ("409", &["declined"], "what is stored speaks against the write, in a module of one's own", ""),
-    ("409", &["other-value"], "another writer was first, in a module of one's own", "read, and decide again"),
-    ("409", &["idempotency-key-reused"], "the key, or the id it became, has another content", ""),
+    ("409", &["declined"], "the write conflicts with stored data, in a custom module", ""),
+    ("409", &["other-value"], "another writer was first, in a custom module", "read, and decide again"),
+    (
+        "409",
+        &["idempotency-key-reused"],
+        "the key, or the id derived from it, was used with different content",
+        "",
+    ),
     ("409", &["deleted"], "the log is deleted up to an id above this message's", ""),
     ("413", &["too-large"], "the body exceeds `http.body_bytes_max`, or the text `chat.text_bytes_max`", ""),
-    ("415", &["not-json"], "another content type than `application/json`", ""),
+    ("415", &["not-json"], "the content type is not `application/json`", ""),
     (
         "503",
         &["overloaded"],
-        "a queue is full: requests inside, a vnode, the storage, the pool. Nothing was written",
+        "a queue is full: HTTP requests, a vnode, storage or the worker pool. Nothing was written",
         "",
     ),
     (
         "503",
         &["starting"],
-        "the node has not yet heard of the other members (3 s at most) and would take all of them for \
-         down. Nothing was written; `/ping`, `/metrics`, `/health/…` and `/admin/…` answer",
+        "the node has not yet heard from the other members (3 s at most) and would treat them all as down. \
+         Nothing was written; `/ping`, `/metrics`, `/health/…` and `/admin/…` are served",
         "",
     ),
-    ("503", &["stopping"], "the node is about to end. Nothing was written", ""),
+    ("503", &["stopping"], "the node is shutting down. Nothing was written", ""),
     (
         "503",
         &["unavailable"],
-        "too few replicas can serve: a vnode rests after panics, its store cannot be read, the module \
-         could not, there is no connection; or the node waits to be taken into a cluster, or was \
-         stopped and has just gone on. Nothing was written",
+        "too few replicas are available: a vnode is waiting to restart after panics, its store is \
+         unreadable, the module failed, or there is no connection; or the node is waiting to join a \
+         cluster, or has just resumed after being suspended. Nothing was written",
         "",
     ),
     (
         "503",
         &["expired"],
-        "the deadline had passed before a replica came to the request. Nothing was written",
+        "the deadline passed before a replica started on the request. Nothing was written",
         "",
     ),
     (
         "503",
         &["uncovered"],
-        "a list would not be whole: of the partitions that `detail` names no complete replica can be \
-         asked",
+        "a listing would be incomplete: no complete replica is reachable for the partitions named in \
+         `detail`",
         "",
     ),
     (
@@ -173,7 +178,7 @@ pub(super) const REQUESTS: &[Row] = &[
     (
         "503",
         &["too-few-replicas", "too-few-primaries"],
-        "fewer can be asked than r, w, dw, pr or pw need",
+        "fewer replicas are reachable than r, w, dw, pr or pw require",
         "",
     ),
     (
@@ -188,25 +193,30 @@ pub(super) const REQUESTS: &[Row] = &[
 
 /// Errors for cluster changes. Nothing was changed, except possibly after `deadline`.
 pub(super) const CHANGES: &[Row] = &[
-    ("409", &["not-the-claimant"], "the claimant has changed while it was asked", "try again"),
-    ("400", &["seed-is-self"], "the seed is the asked node", "name another member; `--node` is who joins"),
+    ("409", &["not-the-claimant"], "the claimant changed during the request", "try again"),
+    (
+        "400",
+        &["seed-is-self"],
+        "the seed is the joining node itself",
+        "name another member; `--node` selects the joining node",
+    ),
     (
         "400",
         &["not-a-cluster-port"],
-        "something else answers there, perhaps HTTP",
-        "the member's `cluster.address` (8099), not its `http.address` (8098)",
+        "the address is not a cluster port; it may be an HTTP port",
+        "use the member's `cluster.address` (8099), not its `http.address` (8098)",
     ),
     (
         "400",
         &["bad-location"],
-        "no location may be called so",
+        "the location name is invalid",
         "up to 256 bytes, without control characters or spaces at the ends; `node.location` takes up \
          to 64 characters",
     ),
     (
         "400",
         &["bad-limit"],
-        "no limit or rate of transfers can be so",
+        "the transfer limit or rate is out of range",
         "1 to 64; 262144 (256 KiB) to 1 TiB a second, or null; to stop transfers, `ringwork handoff \
          pause`",
     ),
@@ -217,14 +227,19 @@ pub(super) const CHANGES: &[Row] = &[
         "`ringwork user --help` lists them",
     ),
     ("404", &["unknown-account"], "there is no such user, role, token or grant", "`ringwork user list`"),
-    ("409", &["account-exists"], "there is a user, role or token of this name", "another name"),
+    ("409", &["account-exists"], "a user, role or token with this name already exists", "another name"),
     (
         "409",
         &["not-ready-to-close"],
-        "`security.required` would part the nodes or lock everybody out",
+        "`security.required` would disconnect nodes or lock out all users",
         "as the `detail` says; see [security](security.md)",
     ),
-    ("400", &["bad-setting"], "the setting cannot be so, or not for one node", "as the `detail` says"),
+    (
+        "400",
+        &["bad-setting"],
+        "the value is invalid, or the setting cannot be set per node",
+        "as the `detail` says",
+    ),
     (
         "404",
         &["unknown-setting"],
@@ -234,46 +249,51 @@ pub(super) const CHANGES: &[Row] = &[
     ("404", &["unknown-partition"], "the ring has no such partition", "`ringwork ring partitions`"),
     ("404", &["unknown-node"], "no member has this name or id", "`ringwork cluster status` lists them"),
     ("404", &["unknown-service"], "no such module runs", "`services` in `cluster status`"),
-    ("409", &["not-a-member"], "it is no member, or no longer", "`ringwork cluster status` lists them"),
-    ("409", &["removed"], "it was a member and was removed", "a fresh data directory"),
+    ("409", &["not-a-member"], "the node is not a member", "`ringwork cluster status` lists them"),
+    ("409", &["removed"], "the node was removed from the cluster", "start it with an empty data directory"),
     (
         "409",
         &["other-release", "other-cluster"],
-        "the two have no protocol in common, or one sent a message of a later release; a state of \
-         another cluster",
-        "the same release; a seed of the right cluster",
+        "the two nodes have no protocol in common, or one sent a message of a later release; the state \
+         belongs to another cluster",
+        "run the same release; use a seed of the right cluster",
     ),
     (
         "409",
         &["too-many-joining"],
-        "256 nodes wait to join already",
+        "256 nodes are already waiting to join",
         "commit some of them, or let them leave",
     ),
-    ("409", &["too-many-members"], "a cluster can have had 8192 members, removed ones included", "none"),
+    (
+        "409",
+        &["too-many-members"],
+        "the cluster has reached its limit of 8192 members, including removed ones",
+        "none",
+    ),
     (
         "409",
         &["already-a-member"],
-        "it is in a cluster already",
+        "the node is already in a cluster",
         "nothing to do; to move it elsewhere let it leave first",
     ),
     (
         "409",
         &["name-taken"],
-        "another member has its name",
-        "`--name`, or `node.name`; for a lost node's place see [failures](failures.md)",
+        "another member has the same name",
+        "change `--name` or `node.name`; to replace a lost node, see [failures](failures.md)",
     ),
     (
         "409",
         &["different-ring-size"],
-        "its ring, or `cluster.ring_size`, differs from the cluster's; or it is of the first release, \
-         which reads powers of two only",
-        "an empty data directory, and `cluster.ring_size` unset; the present release",
+        "the node's ring, or `cluster.ring_size`, differs from the cluster's; or it runs the first release, \
+         which supports only powers of two",
+        "use an empty data directory and leave `cluster.ring_size` unset; upgrade the node",
     ),
     (
         "409",
         &["node-holds-data"],
-        "it would bring data of its own along",
-        "a fresh data directory, or move its data by its routes",
+        "the joining node already has data",
+        "use an empty data directory, or copy its data through the HTTP API",
     ),
     (
         "409",
@@ -284,45 +304,45 @@ pub(super) const CHANGES: &[Row] = &[
     (
         "409",
         &["already-leaving"],
-        "its leave was committed before",
-        "wait, `ringwork wait settled`; if it does not come back `cluster force-remove`",
+        "the member is already leaving",
+        "run `ringwork wait settled`; if the member does not come back, use `cluster force-remove`",
     ),
     (
         "409",
         &["still-joining"],
-        "a node that only waits to join has no place to give",
+        "a node that is still waiting to join cannot be replaced",
         "`cluster leave` removes it",
     ),
     (
         "409",
         &["not-a-replacement"],
-        "the successor holds partitions, or is to, or is leaving or down",
-        "a node that waits to join, or a member without partitions",
+        "the replacement holds or is assigned partitions, or is leaving or down",
+        "choose a node that is waiting to join, or a member without partitions",
     ),
     (
         "409",
         &["contradicts-staged"],
-        "of two staged changes only one can be done",
-        "`cluster clear`, then stage what is meant",
+        "two staged changes conflict",
+        "`cluster clear`, then stage the intended change",
     ),
     (
         "409",
         &["not-the-holder"],
-        "a partition is to be repaired that the asked node does not hold",
-        "ask its holder, whom the `detail` names",
+        "the node does not hold the partition to repair",
+        "send the request to the holder named in `detail`",
     ),
     (
         "409",
         &["feature-missing"],
-        "a member cannot share settings, or did not say yet that it can",
+        "a member does not support shared settings, or has not yet reported that it does",
         "upgrade or start it; see [settings](settings.md)",
     ),
     (
         "409",
         &["node-is-up"],
-        "the node that decides (the asked one for `down`, the claimant for forced changes) does not \
-         see it as down, or is that node itself",
-        "wait some seconds; to be rid of it: `cluster leave`, `cluster replace`",
+        "the deciding node (the one that receives `down`, the claimant for forced changes) does not see the \
+         member as down, or is that member",
+        "wait a few seconds; to remove a running member, use `cluster leave` or `cluster replace`",
     ),
     (
         "409",
@@ -331,60 +351,59 @@ pub(super) const CHANGES: &[Row] = &[
         "start it and commit again; or `cluster leave` it, and plan again",
     ),
     ("409", &["nothing-staged"], "there is nothing to plan or commit", "stage a change first"),
-    ("409", &["no-plan"], "a commit does what a plan showed, and there is none", "`ringwork cluster plan`"),
+    ("409", &["no-plan"], "there is no plan to commit", "`ringwork cluster plan`"),
     (
         "409",
         &["plan-changed"],
-        "the cluster or what is staged has changed since",
-        "`ringwork cluster plan` again, and look",
+        "the cluster or the staged changes have changed since the plan was made",
+        "run `ringwork cluster plan` again and review it",
     ),
     ("409", &["no-claim"], "no node could be given the partitions", "as the `detail` says"),
     (
         "409",
         &["metadata-full"],
         "there is no room for another setting, bucket type or bucket with properties of its own",
-        "reset the properties of buckets that need none any more (their room is free a moment later); \
-         give properties to bucket types, not to buckets. A bucket whose `n_val` was ever smaller \
-         keeps its name there, also when it is reset: see [kv](kv.md)",
+        "reset the properties of buckets that no longer need them (the space is freed shortly after); set \
+         properties on bucket types instead of buckets. A bucket whose `n_val` was ever smaller keeps its \
+         entry even after a reset: see [kv](kv.md)",
     ),
     (
         "503",
         &["not-yet"],
-        "too many bucket types wait until every member has them, or the node has just started again \
-         under the same identity",
-        "bring back the members that are away, or remove them; try again",
+        "too many bucket types have yet to reach every member, or the node has just restarted under the \
+         same identity",
+        "restart or remove unreachable members; try again",
     ),
     (
         "503",
         &["overloaded"],
-        "the worker pool or the ring manager is full, or a node that is to join is busy",
+        "the worker pool or the ring manager is full, or a joining node is busy",
         "try again",
     ),
     (
         "400, 409",
         &["bad-request", "unreadable"],
-        "a node in its own place; a name or an address that cannot be; nodes that do not understand \
-         each other",
+        "a node would replace itself; a name or address is invalid; the nodes are incompatible",
         "as the `detail` says",
     ),
     (
         "503",
         &["claimant-unreachable"],
-        "only the claimant may do it, and it does not answer",
+        "the change needs the claimant, which does not respond",
         "try again; if it is gone, `cluster down` it",
     ),
     (
         "503",
         &["seed-unreachable"],
-        "nobody answers there, or a node that waits to be taken in itself",
-        "the address, the port, the way to it; another seed",
+        "the seed does not respond, or is itself waiting to join",
+        "check the address, port and network; try another seed",
     ),
-    ("503", &["stopping"], "the node is about to end", "ask another"),
-    ("503", &["store-failed"], "the state could not be made durable", "the node's log; the disk"),
+    ("503", &["stopping"], "the node is shutting down", "ask another"),
+    ("503", &["store-failed"], "the state could not be made durable", "check the node's log and disk"),
     (
         "504",
         &["deadline"],
-        "no answer in time: it may have been done",
-        "`ringwork cluster status`, then again",
+        "the request timed out; the change may have been applied",
+        "check `ringwork cluster status`, then retry",
     ),
 ];

@@ -1,5 +1,5 @@
-//! Accounts and roles: what they may do, and how they are kept in the cluster's metadata. This module decides which
-//! grants apply to a request. It does not know how an account proves who it is.
+//! Accounts, roles and grants, and their storage in the cluster metadata. This module handles authorization, not
+//! authentication.
 
 use super::password;
 use super::permission::{self, Needed, encode, includes};
@@ -10,24 +10,24 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
-/// The namespace of the metadata that has them, each as JSON.
+/// The metadata namespace that stores each account as JSON.
 const NAMESPACE: &str = "accounts";
-/// What the name of a role begins with, wherever users and roles stand side by side.
+/// The prefix that distinguishes role names from user names.
 pub const ROLE_PREFIX: &str = "role:";
 /// The role that may do everything.
 pub const ADMINISTRATOR: &str = "admin";
-/// Grants for everything have this thing.
+/// The resource that matches everything.
 pub const ANY: &str = "any";
 /// In a grant it stands for the name of the account.
 const OWN: &str = "self";
 /// Names that mean something else in commands, here or in Riak.
 const RESERVED: [&str; 6] = ["all", ANY, "from", "on", OWN, "to"];
 const NAME_BYTES_MAX: usize = 64;
-/// How long it is known that an account was removed: a week, longer than nodes are cut off from each other.
-const REMEMBERED_MS: u64 = 7 * 24 * 3600 * 1000;
+/// How long the tombstone of a removed account is kept: a week, to outlast network partitions.
+const TOMBSTONE_MS: u64 = 7 * 24 * 3600 * 1000;
 
-/// The roles that are always there: their permissions, for everything.
-const OWN_ROLES: [(&str, &[&str]); 4] = [
+/// The built-in roles and their permissions, which apply to all resources.
+const BUILT_IN_ROLES: [(&str, &[&str]); 4] = [
     (ADMINISTRATOR, &["*"]),
     ("monitor", &["admin.read"]),
     (
@@ -60,15 +60,15 @@ const OWN_ROLES: [(&str, &[&str]); 4] = [
         ],
     ),
 ];
-/// Also for modules that do not come with ringwork. The operators' routes are no module.
+/// Read access to all modules, including custom ones, but not to operator routes.
 const OTHERS_READ: &str = "*.read";
 
-/// Permissions for one thing.
+/// Permissions on one resource.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Grant {
     /// Such as `kv.get`.
     pub permissions: BTreeSet<String>,
-    /// A thing such as `fruit/apples`: a bucket type and a bucket.
+    /// The resource, such as `fruit/apples`: a bucket type and a bucket.
     pub on: String,
 }
 
@@ -78,7 +78,7 @@ pub struct Account {
     /// The hash of the password.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub password: Option<String>,
-    /// Hashes of tokens, by the names of these.
+    /// Token hashes, by token name.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub tokens: BTreeMap<String, String>,
     /// The roles.
@@ -87,24 +87,23 @@ pub struct Account {
     /// Its own grants.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub grants: Vec<Grant>,
-    /// It was removed. That is kept for a while, so that a change made elsewhere at the same time does not bring it
-    /// back.
+    /// Marks a tombstone. It is kept for a while, so that a concurrent change cannot restore the account.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub removed: bool,
-    /// What a later release has added.
+    /// Fields added by later releases.
     #[serde(flatten)]
     pub other: Map<String, Value>,
 }
 
 impl Account {
-    /// Whether there is any way to prove to be this user.
+    /// Whether the user has a password or a token.
     pub fn can_log_in(&self) -> bool {
         self.password.is_some() || !self.tokens.is_empty()
     }
 
-    /// What is left of two changes that were made at the same time: the rights that both allow. So no change can undo
-    /// that somebody loses a right.
-    fn both(self, other: Self) -> Self {
+    /// Merges two concurrent versions by intersecting their rights, so that a concurrent change cannot undo a
+    /// revocation.
+    fn intersect(self, other: Self) -> Self {
         let grants = self.grants.into_iter().filter_map(|Grant { mut permissions, on }| {
             let others = other.grants.iter().find(|grant| grant.on == on)?;
             permissions.retain(|permission| others.permissions.contains(permission));
@@ -124,7 +123,7 @@ impl Account {
         }
     }
 
-    /// Adds permissions for a thing.
+    /// Grants permissions on a resource.
     pub fn grant(&mut self, permissions: &BTreeSet<String>, on: &str) {
         match self.grants.iter_mut().find(|grant| grant.on == on) {
             Some(grant) => grant.permissions.extend(permissions.iter().cloned()),
@@ -132,7 +131,7 @@ impl Account {
         }
     }
 
-    /// Takes permissions for a thing away. Returns whether there were any.
+    /// Revokes permissions on a resource. Returns whether anything changed.
     pub fn revoke(&mut self, permissions: &BTreeSet<String>, on: &str) -> bool {
         let before = self.grants.clone();
         for grant in self.grants.iter_mut().filter(|grant| grant.on == on) {
@@ -144,37 +143,39 @@ impl Account {
     }
 }
 
-/// The name of a user or, with its prefix, of a role.
+/// Validates a user name, or a role name with its prefix.
 pub fn check_name(name: &str) -> Result<(), String> {
     let bare = name.strip_prefix(ROLE_PREFIX).unwrap_or(name);
-    let lawful = |b: u8| b.is_ascii_alphanumeric() || matches!(b, b'-' | b'_' | b'.' | b'@');
-    if bare.is_empty() || bare.len() > NAME_BYTES_MAX || !bare.bytes().all(lawful) || RESERVED.contains(&bare)
+    let is_valid = |b: u8| b.is_ascii_alphanumeric() || matches!(b, b'-' | b'_' | b'.' | b'@');
+    if bare.is_empty()
+        || bare.len() > NAME_BYTES_MAX
+        || !bare.bytes().all(is_valid)
+        || RESERVED.contains(&bare)
     {
         return Err(format!(
-            "take 1 to {NAME_BYTES_MAX} letters, digits and - _ . @ for a name, and none of {}",
+            "a name must have 1 to {NAME_BYTES_MAX} letters, digits and - _ . @, and must not be one of {}",
             RESERVED.join(", ")
         ));
     }
     let is_own = |(role, _): &(&str, &[&str])| *role == bare;
-    if name != bare && OWN_ROLES.iter().any(is_own) {
-        return Err(format!("the role {bare} is fixed; create one of another name"));
+    if name != bare && BUILT_IN_ROLES.iter().any(is_own) {
+        return Err(format!("the role {bare} is built in; choose another name"));
     }
     Ok(())
 }
 
-/// A thing as somebody writes it, in the form in which it is kept.
+/// Parses a resource name into its canonical form.
 pub fn parse_thing(text: &str) -> Result<String, String> {
     let parts: Vec<String> =
         text.split('/').map(|part| encode(&percent_decode_str(part).collect::<Vec<u8>>())).collect();
     if text.split('/').any(|part| part == "*") {
-        return Err(
-            "there is no *: 'default' is for all buckets of that type, 'any' for everything".to_owned()
-        );
+        return Err("* is not supported: 'default' covers all buckets of that type, 'any' covers everything"
+            .to_owned());
     }
     if parts.iter().any(String::is_empty) {
         return Err(
-            "it is a name, such as an index, or several with / between, such as a bucket type and a bucket; \
-                    'any' is for everything"
+            "expected a name, such as an index, or several separated by /, such as a bucket type and a \
+             bucket; 'any' covers everything"
                 .to_owned(),
         );
     }
@@ -188,12 +189,12 @@ pub struct Accounts {
     by_token: HashMap<String, String>,
 }
 
-/// An account, from all changes that were made at the same time.
+/// Reads an account, merging its concurrent versions.
 fn read(entries: &Namespace, name: &str) -> Result<Option<Account>, serde_json::Error> {
     let mut versions =
         entries.siblings(name).map(|version| serde_json::from_slice::<Account>(&version.value));
     let Some(first) = versions.next().transpose()? else { return Ok(None) };
-    let account = versions.try_fold(first, |account, other| Ok(account.both(other?)))?;
+    let account = versions.try_fold(first, |account, other| Ok(account.intersect(other?)))?;
     Ok(Some(account).filter(|account| !account.removed))
 }
 
@@ -202,7 +203,7 @@ fn namespace() -> Option<NamespaceName> {
 }
 
 impl Accounts {
-    /// Those that the metadata has. An entry that this release cannot read gives nobody any right.
+    /// Reads the accounts from the metadata. An entry that this release cannot parse grants no rights.
     pub fn of(metadata: &Metadata) -> Self {
         let mut accounts = Self::default();
         let Some(entries) = namespace().and_then(|name| metadata.namespace(&name)) else { return accounts };
@@ -230,7 +231,7 @@ impl Accounts {
         name: &str,
         change: impl FnOnce(Option<Account>) -> Result<Option<Account>, String>,
     ) -> Result<(), String> {
-        let namespace = namespace().ok_or("there is no place for accounts")?;
+        let namespace = namespace().ok_or("the metadata namespace for accounts is invalid")?;
         let known = metadata.namespace(&namespace).map(|entries| read(entries, name)).transpose();
         let known = known.map_err(|_| {
             format!("{name} was written by a later release; change it through a node of that release")
@@ -253,11 +254,11 @@ impl Accounts {
 
     /// Whether there is a role of this name.
     pub fn has_role(&self, role: &str) -> bool {
-        OWN_ROLES.iter().any(|(own, _)| *own == role)
+        BUILT_IN_ROLES.iter().any(|(own, _)| *own == role)
             || self.by_name.contains_key(&format!("{ROLE_PREFIX}{role}"))
     }
 
-    /// Whose token it is.
+    /// The user who owns a token.
     pub(super) fn of_token(&self, token: &str) -> Option<&str> {
         self.by_token.get(&password::token_hash(token)).map(String::as_str)
     }
@@ -266,11 +267,11 @@ impl Accounts {
         self.by_name.get(name).filter(|_| !name.starts_with(ROLE_PREFIX))?.password.clone()
     }
 
-    /// Whether a user has what a request needs.
+    /// Whether a user has the required permission.
     pub fn allow(&self, name: &str, needed: &Needed) -> bool {
         let Some(account) = self.by_name.get(name) else { return false };
         let by_role = |role: &String| {
-            let own = OWN_ROLES.iter().find(|(own, _)| own == role).is_some_and(|(_, permissions)| {
+            let own = BUILT_IN_ROLES.iter().find(|(own, _)| own == role).is_some_and(|(_, permissions)| {
                 permissions.iter().any(|granted| {
                     let is_general = granted.starts_with("*.");
                     includes(granted, &needed.permission)
@@ -284,10 +285,10 @@ impl Accounts {
     }
 }
 
-/// Drops what was removed long ago.
+/// Drops expired tombstones.
 fn forget_removed(metadata: &mut Metadata, namespace: &NamespaceName, now: HybridTime) {
     let Some(entries) = metadata.namespace(namespace) else { return };
-    let is_old = |version: &Version| version.written.milliseconds() + REMEMBERED_MS < now.milliseconds();
+    let is_old = |version: &Version| version.written.milliseconds() + TOMBSTONE_MS < now.milliseconds();
     let old: Vec<String> = entries
         .keys()
         .filter(|name| matches!(read(entries, name), Ok(None)) && entries.siblings(name).all(is_old))
@@ -305,7 +306,7 @@ fn is_granted(grants: &[Grant], name: &str, needed: &Needed) -> bool {
     })
 }
 
-/// Whether the thing of a grant is the one that is needed, or a part of the path to it.
+/// Whether the granted resource is the required one or one of its parents.
 fn covers(granted: &str, name: &str, needed: &[String]) -> bool {
     if granted == ANY {
         return true;

@@ -1,5 +1,4 @@
-//! Failed logins by address, and how often the same line is logged. This module decides how long an address has to
-//! wait.
+//! Rate limits for failed logins per address, and for repeated log lines.
 
 use ringwork_runtime::platform::time::Moment;
 use std::collections::BTreeMap;
@@ -9,16 +8,16 @@ use std::time::Duration;
 /// Failed logins of an address within [`WINDOW`] after which it has to wait.
 const FAILED_MAX: u32 = 10;
 const WINDOW: Duration = Duration::from_secs(60);
-/// Addresses that are remembered.
+/// The maximum number of tracked addresses.
 const ADDRESSES_MAX: usize = 10_000;
-/// Lines that are remembered.
+/// The maximum number of tracked log lines.
 const LINES_MAX: usize = 1000;
 
 /// The failed logins of the last minute.
 #[derive(Default)]
 pub(super) struct Attempts(BTreeMap<IpAddr, (Moment, u32)>);
 
-/// One customer of a provider usually has 64 bits of an IPv6 address.
+/// Groups IPv6 addresses by /64, because one customer usually has a whole such network.
 fn network(address: IpAddr) -> IpAddr {
     match address.to_canonical() {
         IpAddr::V6(address) => IpAddr::V6(Ipv6Addr::from_bits(address.to_bits() >> 64 << 64)),
@@ -40,7 +39,7 @@ impl Attempts {
             self.0.retain(|_, (since, _)| now < *since + WINDOW);
         }
         if self.0.len() >= ADDRESSES_MAX {
-            // So many at once are an attack; the oldest is the first that would be free again.
+            // This many addresses indicate an attack. Evict the oldest, whose window would end first.
             let oldest = self.0.iter().min_by_key(|(_, (since, _))| *since).map(|(from, _)| *from);
             oldest.map(|from| self.0.remove(&from));
         }
@@ -54,9 +53,9 @@ impl Attempts {
 
 /// Lets each line through once a minute.
 #[derive(Default)]
-pub(super) struct Seldom(BTreeMap<String, Moment>);
+pub(super) struct LogThrottle(BTreeMap<String, Moment>);
 
-impl Seldom {
+impl LogThrottle {
     /// Whether to log this line now. If so, it counts as logged.
     pub(super) fn is_due(&mut self, line: String, now: Moment) -> bool {
         if self.0.get(&line).is_some_and(|logged| now < *logged + WINDOW) {
@@ -101,8 +100,8 @@ mod tests {
 
     #[test]
     fn a_line_is_logged_once_a_minute() {
-        let (mut seldom, at) = (Seldom::default(), Moment::from_secs);
-        assert!(seldom.is_due("a".into(), at(1)) && !seldom.is_due("a".into(), at(60)));
-        assert!(seldom.is_due("b".into(), at(2)) && seldom.is_due("a".into(), at(61)));
+        let (mut throttle, at) = (LogThrottle::default(), Moment::from_secs);
+        assert!(throttle.is_due("a".into(), at(1)) && !throttle.is_due("a".into(), at(60)));
+        assert!(throttle.is_due("b".into(), at(2)) && throttle.is_due("a".into(), at(61)));
     }
 }

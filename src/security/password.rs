@@ -1,5 +1,4 @@
-//! How secrets are kept: passwords as argon2id hashes, tokens, which are random and long, as SHA-256. This module
-//! decides what a token looks like.
+//! Generates and hashes secrets. Passwords are hashed with argon2id. Tokens are long and random, so SHA-256 is enough.
 
 use argon2::Argon2;
 use argon2::password_hash::{PasswordHash, PasswordHasher, PasswordVerifier, SaltString};
@@ -8,17 +7,17 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use ring::digest::{SHA256, digest as hashed};
 use std::fmt::Write as _;
 
-/// What a token begins with, so that people and programs that look for secrets recognise one.
+/// The prefix that lets people and secret scanners recognise a token.
 pub const TOKEN_PREFIX: &str = "rwt_";
 const TOKEN_BYTES: usize = 32;
 const PASSWORD_BYTES: usize = 18;
-/// Shortest password that somebody may choose.
+/// The minimum length of a password.
 pub const PASSWORD_BYTES_MIN: usize = 8;
-/// Longest one.
+/// The maximum length of a password.
 pub const PASSWORD_BYTES_MAX: usize = 256;
 
-/// The hash of nobody's password. It is checked where there is no account, which so takes as long.
-const OF_NOBODY: &str = "$argon2id$v=19$m=19456,t=2,p=1$c29tZXNhbHRzb21lc2FsdA$\
+/// Verified when the account does not exist, so that the check takes the same time.
+const DUMMY_HASH: &str = "$argon2id$v=19$m=19456,t=2,p=1$c29tZXNhbHRzb21lc2FsdA$\
     AAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA";
 
 /// A random password that people can copy.
@@ -31,16 +30,16 @@ pub fn token(bytes: &[u8; TOKEN_BYTES]) -> String {
     format!("{TOKEN_PREFIX}{}", URL_SAFE_NO_PAD.encode(bytes))
 }
 
-/// The hash of a password. Takes some 20 ms of a processor and 19 MiB.
+/// Hashes a password. Takes about 20 ms of CPU time and 19 MiB.
 pub fn hash(password: &str, salt: &[u8; 16]) -> Result<String, String> {
     let salt = SaltString::encode_b64(salt).map_err(|error| error.to_string())?;
     let hash = Argon2::default().hash_password(password.as_bytes(), &salt);
     hash.map(|hash| hash.to_string()).map_err(|error| error.to_string())
 }
 
-/// Whether a password has this hash. Takes as long without one.
+/// Whether a password matches the hash. Takes the same time if there is no hash.
 pub(super) fn is_right(password: &str, hash: Option<&str>) -> bool {
-    let Ok(parsed) = PasswordHash::new(hash.unwrap_or(OF_NOBODY)) else { return false };
+    let Ok(parsed) = PasswordHash::new(hash.unwrap_or(DUMMY_HASH)) else { return false };
     let is_right = Argon2::default().verify_password(password.as_bytes(), &parsed).is_ok();
     is_right && hash.is_some()
 }

@@ -1,6 +1,6 @@
-//! What a request needs: a permission such as `kv.put`, and what it is for, such as a bucket. The modules say so for
-//! their own routes. For all other routes the first part of the path is the service, and a request needs its permission
-//! `read` or `write`.
+//! Maps a request to a permission, such as `kv.put`, and a resource, such as a bucket. Modules define this for their
+//! own routes. Otherwise the first path segment names the service, and the request needs its `read` or `write`
+//! permission.
 
 use super::SECURITY_REQUIRED;
 use actix_web::http::Method;
@@ -32,15 +32,14 @@ const KNOWN: [(&str, &[&str]); 4] = [
 const ADMINISTRATIVE: [&str; 5] =
     ["admin.change", "admin.users", "kv.set_bucket", "kv.set_bucket_type", "search.admin"];
 /// Permissions of all other services.
-const OF_OTHERS: [&str; 2] = ["read", "write"];
-/// How Riak calls the services.
-const RIAKS: [(&str, &str); 2] = [("riak_kv", "kv"), ("riak_core", "kv")];
+const DEFAULT_VERBS: [&str; 2] = ["read", "write"];
+/// Riak's names for the services.
+const RIAK_ALIASES: [(&str, &str); 2] = [("riak_kv", "kv"), ("riak_core", "kv")];
 const NAME_BYTES_MAX: usize = 64;
 
 const ENCODED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
 
-/// A permission, and the thing that it is needed for, from the largest part to the smallest. Without a thing, it is
-/// needed for all.
+/// A required permission and its resource, outermost component first. An empty resource means all resources.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Needed {
     /// Such as `kv.put`.
@@ -57,31 +56,31 @@ impl fmt::Display for Needed {
 }
 
 impl Needed {
-    /// Whether it changes how the cluster is run, so that the log says who did it.
+    /// Whether the permission changes how the cluster is run. Such requests go to the audit log.
     pub fn is_administrative(&self) -> bool {
         ADMINISTRATIVE.contains(&self.permission.as_ref())
     }
 
-    /// A permission for one thing.
+    /// A permission on one resource.
     pub fn new(permission: &'static str, on: &[&str]) -> Self {
         Self { permission: permission.into(), on: on.iter().map(|&part| part.to_owned()).collect() }
     }
 }
 
-/// A request, as the functions of modules see it.
+/// A request, as passed to a module's [`Classify`] function.
 pub struct Route<'a> {
     /// The method; HEAD is a GET.
     pub method: &'a Method,
     /// The path as it was sent.
     pub path: &'a str,
-    /// The parts of the path, each encoded in the same way, however it was sent.
+    /// The path segments, in canonical percent-encoding.
     pub parts: &'a [&'a str],
 }
 
-/// What a request of a module's own routes needs.
+/// Returns the permission required for one of a module's routes, or `None` for other routes.
 pub type Classify = fn(&Route) -> Option<Needed>;
 
-/// Bytes as part of a thing.
+/// Percent-encodes one component of a resource.
 pub fn encode(bytes: &[u8]) -> String {
     percent_encode(bytes, ENCODED).to_string()
 }
@@ -98,7 +97,7 @@ fn normalize(path: &str) -> Cow<'_, str> {
     Cow::Owned(parts.collect::<Vec<_>>().join("/"))
 }
 
-/// What a request needs.
+/// The permission that a request requires.
 pub(super) fn of(classify: &[Classify], method: &Method, path: &str) -> Needed {
     let method = if method == Method::HEAD { &Method::GET } else { method };
     let normalized = normalize(path);
@@ -107,7 +106,7 @@ pub(super) fn of(classify: &[Classify], method: &Method, path: &str) -> Needed {
     let reads = method == Method::GET;
     match parts.as_slice() {
         ["admin", "users", ..] => Needed::new("admin.users", &[]),
-        // Who opens the cluster gives everybody all rights.
+        // Turning security off gives everybody all rights.
         ["admin", "settings", SECURITY_REQUIRED, ..] if !reads => Needed::new("admin.users", &[]),
         ["admin" | "metrics" | "stats" | "", ..] if reads => Needed::new("admin.read", &[]),
         ["admin" | "metrics" | "stats" | "", ..] => Needed::new("admin.change", &[]),
@@ -122,22 +121,24 @@ pub(super) fn of(classify: &[Classify], method: &Method, path: &str) -> Needed {
     }
 }
 
-/// A permission as somebody writes it: in our words or in Riak's, or with a `*` for all of a service.
+/// Parses a permission. Accepts Riak's names, and `*` for all permissions of a service.
 pub fn parse(text: &str) -> Result<String, String> {
-    let wrong =
-        |why: String| Err(format!("{:?} is no permission: {why}", text.chars().take(80).collect::<String>()));
+    let wrong = |why: String| {
+        Err(format!("{:?} is not a permission: {why}", text.chars().take(80).collect::<String>()))
+    };
     if text == "*" || text == "any" {
         return Ok("*".to_owned());
     }
     let Some((service, verb)) = text.split_once('.') else {
         return wrong("write it like kv.get, kv.* or *".to_owned());
     };
-    let service = RIAKS.iter().find(|(riaks, _)| *riaks == service).map_or(service, |(_, ours)| ours);
-    let lawful = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit() || matches!(b, b'-' | b'_');
-    if service.is_empty() || service.len() > NAME_BYTES_MAX || !service.bytes().all(lawful) {
+    let service = RIAK_ALIASES.iter().find(|(riaks, _)| *riaks == service).map_or(service, |(_, ours)| ours);
+    let is_valid = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit() || matches!(b, b'-' | b'_');
+    if service.is_empty() || service.len() > NAME_BYTES_MAX || !service.bytes().all(is_valid) {
         return wrong("a service has lower-case letters, digits, hyphens and underscores".to_owned());
     }
-    let known = KNOWN.iter().find(|(known, _)| *known == service).map_or(&OF_OTHERS[..], |(_, verbs)| verbs);
+    let known =
+        KNOWN.iter().find(|(known, _)| *known == service).map_or(&DEFAULT_VERBS[..], |(_, verbs)| verbs);
     if verb != "*" && !known.contains(&verb) {
         return wrong(format!("{service} has {} and *", known.join(", ")));
     }

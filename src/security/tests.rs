@@ -1,4 +1,4 @@
-//! Tests of the checks: who gets in, who does not and why, and that guessing is slowed down.
+//! Tests of authentication, authorization and login throttling.
 
 use super::account::{Account, check_name, parse_thing};
 use super::permission::Route;
@@ -47,7 +47,7 @@ async fn ask(
     login: &str,
     from: &str,
 ) -> Result<Login, Denied> {
-    let asked = Asked {
+    let request = AccessRequest {
         method,
         path: path.to_owned(),
         authorization: (!login.is_empty()).then_some(login.as_bytes().to_vec()),
@@ -55,7 +55,7 @@ async fn ask(
         is_private: from.starts_with("127."),
         certificate: None,
     };
-    match security.check(&asked) {
+    match security.check(&request) {
         Decision::Made(outcome) => outcome,
         Decision::Password(check) => security.finish(*check).await,
     }
@@ -96,12 +96,12 @@ async fn a_password_or_a_token_lets_in_and_ten_wrong_ones_bar_the_address() {
 }
 
 #[tokio::test]
-async fn an_answer_that_goes_on_ends_when_its_login_loses_the_right() {
+async fn a_stream_ends_when_its_permission_is_revoked() {
     let token = password::token(&[7; 32]);
     let mut ann = with_roles(&["reader"]);
     ann.tokens.insert("app".into(), password::token_hash(&token));
     let security = Arc::new(security(&[("ann", ann.clone())]));
-    let asked = Asked {
+    let request = AccessRequest {
         method: Method::GET,
         path: "/shop/shoes".to_owned(),
         authorization: Some(format!("Bearer {token}").into_bytes()),
@@ -109,7 +109,7 @@ async fn an_answer_that_goes_on_ends_when_its_login_loses_the_right() {
         is_private: true,
         certificate: None,
     };
-    let mut ends = Box::pin(security.clone().until_denied(asked.clone()));
+    let mut ends = Box::pin(security.clone().until_denied(request.clone()));
     let is_over = async |ends: &mut std::pin::Pin<Box<_>>| {
         tokio::select! { biased; () = ends => true, () = tokio::task::yield_now() => false }
     };
@@ -120,7 +120,7 @@ async fn an_answer_that_goes_on_ends_when_its_login_loses_the_right() {
     security.learn(&store(&[("ann", ann)]));
     assert!(is_over(&mut ends).await);
     security.require(false);
-    let mut ends = Box::pin(security.clone().until_denied(Asked { authorization: None, ..asked }));
+    let mut ends = Box::pin(security.clone().until_denied(AccessRequest { authorization: None, ..request }));
     assert!(!is_over(&mut ends).await);
     security.require(true);
     assert!(is_over(&mut ends).await, "the node was closed");
@@ -128,12 +128,12 @@ async fn an_answer_that_goes_on_ends_when_its_login_loses_the_right() {
 }
 
 #[tokio::test]
-async fn an_answer_that_began_on_an_open_node_goes_on_if_its_password_is_right() {
+async fn a_stream_with_a_valid_password_survives_enabling_security() {
     let mut ann = with_roles(&["reader"]);
     ann.password = Some(password::hash("correct horse", &[1; 16]).unwrap());
     let security = Arc::new(security(&[("ann", ann)]));
     let ends = async |password: &str| {
-        let asked = Asked {
+        let request = AccessRequest {
             method: Method::GET,
             path: "/shop/shoes".to_owned(),
             authorization: Some(basic("ann", password).into_bytes()),
@@ -141,7 +141,7 @@ async fn an_answer_that_began_on_an_open_node_goes_on_if_its_password_is_right()
             is_private: true,
             certificate: None,
         };
-        let until_denied = security.clone().until_denied(asked);
+        let until_denied = security.clone().until_denied(request);
         tokio::time::timeout(Duration::from_secs(2), until_denied).await.is_ok()
     };
     assert!(ends("wrong").await);
@@ -149,7 +149,7 @@ async fn an_answer_that_began_on_an_open_node_goes_on_if_its_password_is_right()
 }
 
 #[test]
-fn of_two_changes_at_the_same_time_none_brings_a_right_back() {
+fn a_concurrent_change_does_not_undo_a_revocation() {
     let permissions = BTreeSet::from(["kv.get".to_owned(), "kv.put".to_owned()]);
     let mut ann = with_roles(&["reader", "writer"]);
     ann.password = Some("hash".into());
@@ -263,7 +263,7 @@ fn what_a_request_needs_does_not_depend_on_how_its_path_is_encoded() {
 }
 
 #[test]
-fn permissions_things_and_names_are_taken_in_riaks_words_too_and_mistakes_are_named() {
+fn permissions_resources_and_names_are_validated() {
     for (text, known) in [
         ("kv.get", "kv.get"),
         ("riak_kv.list_keys", "kv.list_keys"),

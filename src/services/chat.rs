@@ -1,4 +1,4 @@
-//! Chat in a node: its routes, its commands, its registration. What a message is, the crate `ringwork-chat` decides.
+//! The routes, commands and registration of chat. The data model is in the crate `ringwork-chat`.
 
 pub mod commands;
 mod messages;
@@ -13,9 +13,9 @@ use actix_web::{HttpRequest, web};
 use ringwork_chat::{Chat, ChatConfig};
 use ringwork_runtime::request::Service;
 
-/// What the chat routes share.
+/// The state shared by the chat handlers.
 pub struct ChatState {
-    /// The call site.
+    /// The handle for calling the chat service.
     pub chat: Service<Chat>,
     /// Longest text of a message.
     pub text_bytes_max: usize,

@@ -1,6 +1,5 @@
-//! How a module enters a node: hosted with its settings, its routes, what their handlers share, its metrics, its
-//! commands, and what it does when the node starts and stops. The modules that come with ringwork are registered in the
-//! same way as those of other programs.
+//! Registers a module with a node: its settings, routes, handler state, metrics, commands, and start and stop hooks.
+//! Built-in and custom modules use the same interface.
 
 use crate::command::client::CliError;
 use crate::front::{AppState, ModuleStates};
@@ -32,16 +31,16 @@ type MakeState = Box<dyn FnOnce(&Node, &mut ModuleStates)>;
 type MakeRoutes = Box<dyn FnOnce(&Node, &web::Data<AppState>) -> Option<Routes>>;
 type Started = Box<dyn FnOnce(&Node)>;
 type Later<T> = Pin<Box<dyn Future<Output = T>>>;
-/// What a module does before the node stops.
+/// A hook that runs before the node stops.
 pub(crate) type Stopping = Box<dyn FnOnce() -> Later<()>>;
 
-/// One module, as a node is to run it.
+/// The registration of one module.
 pub struct Module {
     host: Host,
     rest: Rest,
 }
 
-/// What is done with a module once the node runs.
+/// The parts of a registration other than hosting the vnodes.
 #[derive(Default)]
 struct Rest {
     state: Option<MakeState>,
@@ -73,7 +72,7 @@ impl Module {
         Self { host: Box::new(|builder| builder), rest: Rest::default() }.routes(routes)
     }
 
-    /// What its handlers share, made when the node has started. They get it with [`AppState::module`].
+    /// Sets the handler state, which is built once the node has started. Handlers get it with [`AppState::module`].
     pub fn state<T: Any + Send + Sync>(mut self, make: impl FnOnce(&Node) -> Option<T> + 'static) -> Self {
         self.rest.state = Some(Box::new(move |node, states| {
             if let Some(state) = make(node) {
@@ -83,7 +82,7 @@ impl Module {
         self
     }
 
-    /// Adds routes. The node's own come first.
+    /// Adds routes. Built-in routes take precedence.
     pub fn routes(self, routes: impl Fn(&mut web::ServiceConfig) + Send + Sync + 'static) -> Self {
         self.routes_over(move |_, _| Some(Arc::new(routes)))
     }
@@ -102,7 +101,7 @@ impl Module {
         })
     }
 
-    /// Adds routes that are made over the node that has started.
+    /// Adds routes that are built from the started node.
     pub fn routes_over(
         mut self,
         make: impl FnOnce(&Node, &web::Data<AppState>) -> Option<Routes> + 'static,
@@ -117,8 +116,8 @@ impl Module {
         self
     }
 
-    /// Says what requests to the module's routes need in a cluster with users. For routes that it does not know, it
-    /// returns `None`; they need the permission `read` or `write` of the service that is the first part of their path.
+    /// Sets the permissions that the module's routes require when security is on. If `classify` returns `None`, a
+    /// request needs the `read` or `write` permission of the service named by its first path segment.
     pub fn permissions(mut self, classify: Classify) -> Self {
         self.rest.permissions.push(classify);
         self
@@ -147,7 +146,7 @@ pub struct Modules {
     commands: Vec<OwnCommand>,
 }
 
-/// Makes a module by the settings of the node.
+/// Builds a module from the node's settings.
 type MakeModule = Box<dyn FnOnce(&Settings) -> Result<Module, String>>;
 
 /// A command that a program adds to those of `ringwork`.
@@ -160,8 +159,7 @@ pub(crate) struct OwnCommand {
 pub(crate) struct Hosted(Vec<Rest>);
 
 impl Modules {
-    /// Hosts module `V` with its settings, and adds `routes`. Their handlers find the typed call site as
-    /// `web::Data<Service<V>>`.
+    /// Hosts module `V` with its settings, and adds `routes`. Their handlers call it through `web::Data<Service<V>>`.
     pub fn with<V: Vnode>(
         self,
         config: V::Config,
@@ -230,7 +228,7 @@ impl Modules {
         self
     }
 
-    /// Makes them by the settings of the node. The error says what is wrong with these.
+    /// Builds the modules from the node's settings. The error describes an invalid setting.
     pub(crate) fn made(self, settings: &Settings) -> Result<Vec<Module>, String> {
         if let Some(name) = settings.module.keys().find(|name| !self.sections.contains(&name.as_str())) {
             let known = match self.sections.as_slice() {
@@ -250,7 +248,10 @@ impl Modules {
         let mut hosted = Vec::new();
         for Module { host, rest } in self.made(settings)? {
             if let Some(metric) = rest.metrics.iter().find(|metric| !metric.has_valid_name()) {
-                return Err(format!("{:?} is no name of a metric: letters, digits and _", metric.name()));
+                return Err(format!(
+                    "{:?} is not a valid metric name: use letters, digits and _",
+                    metric.name()
+                ));
             }
             hosted.push(rest);
             builder = host(builder);
@@ -260,12 +261,12 @@ impl Modules {
 }
 
 impl Hosted {
-    /// What requests to their routes need.
+    /// The modules' functions that map requests to permissions.
     pub(crate) fn permissions(&self) -> Vec<Classify> {
         self.0.iter().flat_map(|module| module.permissions.iter().copied()).collect()
     }
 
-    /// Makes what their handlers share, over a node that has started.
+    /// Builds the modules' handler state from the started node.
     pub(crate) fn states(&mut self, node: &Node) -> ModuleStates {
         let mut states = ModuleStates::default();
         for module in &mut self.0 {
@@ -277,7 +278,7 @@ impl Hosted {
         states
     }
 
-    /// Tells them that the node has started, and makes their routes; and what they do before it stops.
+    /// Runs the start hooks. Returns the routes and the stop hooks.
     pub(crate) fn routes(self, node: &Node, app: &web::Data<AppState>) -> (Vec<Routes>, Vec<Stopping>) {
         let (mut all, mut stopping) = (Vec::new(), Vec::new());
         for module in self.0 {

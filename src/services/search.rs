@@ -69,12 +69,14 @@ pub fn module(settings: &Settings) -> Module {
             }))
         })
         .permissions(permission)
-        .metric(Metric::counter("ringwork_searches_total", "Searches that clients have asked this node for.", || {
-            searching::SEARCHES.value() as f64
-        }))
+        .metric(Metric::counter(
+            "ringwork_searches_total",
+            "Search requests that this node received from clients.",
+            || searching::SEARCHES.value() as f64,
+        ))
         .metric(Metric::counter(
             "ringwork_searches_slow_total",
-            "Searches in the indexes of this node that took longer than 20 ms, and went on with less priority.",
+            "Searches in this node's indexes that took longer than 20 ms and continued at lower priority.",
             || indexing::SLOW.value() as f64,
         ))
 }

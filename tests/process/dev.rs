@@ -193,7 +193,7 @@ fn a_second_interrupt_ends_a_node_that_does_not_stop() {
     dev.signal("INT");
     let (code, said) = dev.end();
     assert_eq!(code, Some(0), "{said}");
-    assert!(said.contains("ended at once"), "{said}");
+    assert!(said.contains("stopped immediately"), "{said}");
     assert!(!Path::new(&format!("/proc/{node}")).exists(), "the node goes on");
 }
 

@@ -1,5 +1,5 @@
-//! A cluster that is closed while it serves, by the steps of docs/security.md: no request fails, and who has no
-//! certificate or login is kept out.
+//! Secures a running cluster by the steps in docs/security.md. No request may fail, and afterwards clients and nodes
+//! without credentials must be rejected.
 
 use crate::cluster::harness::Cluster;
 use crate::node::{Answer, Launch, ask, program, wait_until};
@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
 use std::time::Duration;
 
-/// How long clients load the nodes while something is changed: longer than nodes take to use new certificates.
+/// The duration of the load during each change. It is longer than nodes take to load new certificates.
 const LOADED: &str = "13s";
 
 fn output_of(command: &mut Command) -> String {
@@ -17,7 +17,7 @@ fn output_of(command: &mut Command) -> String {
     String::from_utf8(stdout).unwrap()
 }
 
-/// Messages to all nodes, from clients that are given these variables.
+/// Starts a chat load on all nodes, with these environment variables.
 fn load(urls: &[String], variables: &[(&str, &str)]) -> Child {
     let mut command = program();
     command.args(["bench", "chat", "--json", "--warmup", "0s", "--connections", "6", "--rate", "150"]);
@@ -35,7 +35,7 @@ fn must_not_have_failed(load: Child, when: &str) {
     assert_eq!(node["failures"], serde_json::json!({}), "{when}");
 }
 
-/// An operator with the certificate that was made for that.
+/// Runs commands with the operator certificate.
 struct Operator {
     certificates: PathBuf,
     url: String,
@@ -74,7 +74,7 @@ fn an_open_cluster_is_closed_and_its_certificates_are_renewed_without_a_failed_r
         }
     };
 
-    // Open clients go on while nodes begin to encrypt what they say to each other.
+    // Plain HTTP clients keep working while the nodes start to encrypt cluster traffic.
     let clients = load(&urls("http"), &[]);
     operator.run(&["cert", "create", "--out", out]);
     give_out();
@@ -87,7 +87,7 @@ fn an_open_cluster_is_closed_and_its_certificates_are_renewed_without_a_failed_r
     let (password, token) = (boss["password"].as_str().unwrap(), shop["token"].as_str().unwrap());
     must_not_have_failed(clients, "while certificates come");
 
-    // Then clients change to HTTPS and a login, and the cluster is closed.
+    // Clients switch to HTTPS and a login, and security becomes required.
     operator.url = url("https", 1);
     let trusted = directory.path().join("trusted");
     std::fs::create_dir(&trusted).unwrap();
@@ -114,8 +114,8 @@ fn an_open_cluster_is_closed_and_its_certificates_are_renewed_without_a_failed_r
         must_not_have_failed(clients, renewal);
         std::fs::copy(certificates.join("authority.pem"), trusted.join("authority.pem")).unwrap();
     }
-    who_has_no_right_is_kept_out(&cluster, password, token);
-    who_has_no_certificate_does_not_join(&cluster, password);
+    unauthorized_clients_are_rejected(&cluster, password, token);
+    a_node_without_a_certificate_cannot_join(&cluster, password);
     let secrets = [password, token, &private_key(&certificates.join("n1")), &private_key(&certificates)];
     assert!(cluster.node(0).log().contains("administrative request"));
     for number in 0..3 {
@@ -145,7 +145,7 @@ fn ask_as(cluster: &Cluster, number: usize, path: &str, login: &str) -> Answer {
     ask(cluster.address(number), "GET", path, &[("authorization", login)], "").unwrap()
 }
 
-fn who_has_no_right_is_kept_out(cluster: &Cluster, password: &str, token: &str) {
+fn unauthorized_clients_are_rejected(cluster: &Cluster, password: &str, token: &str) {
     let messages = "/chat/users/ann/messages";
     let shop = format!("Bearer {token}");
     assert_eq!(ask_as(cluster, 0, messages, &shop).status, 200);
@@ -171,7 +171,7 @@ fn who_has_no_right_is_kept_out(cluster: &Cluster, password: &str, token: &str) 
     assert!((1..=2).contains(&refusals), "logged once a minute, not {refusals} times");
 }
 
-fn who_has_no_certificate_does_not_join(cluster: &Cluster, password: &str) {
+fn a_node_without_a_certificate_cannot_join(cluster: &Cluster, password: &str) {
     let directory = tempfile::tempdir().unwrap();
     let data = directory.path().join("stranger");
     let stranger = Launch::new(&data).named("stranger").join(cluster.launches[0].cluster).spawn();

@@ -156,7 +156,7 @@ async fn an_unexpected_response_suggests_a_wrong_server() {
     let error = node.client().get("/nothing/here").await.unwrap_err().to_string();
     assert!(error.contains("404") && error.contains("is this a ringwork node?"), "{error}");
     let error = node.client().get("/ping").await.unwrap_err().to_string();
-    assert!(error.contains("no JSON"), "{error}");
+    assert!(error.contains("invalid JSON"), "{error}");
 }
 
 #[actix_rt::test]

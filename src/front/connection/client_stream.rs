@@ -1,6 +1,6 @@
-//! A client's socket. If the client begins with TLS and the node has a certificate, the connection is encrypted; else
-//! it is used as it is. So one port serves both, and clients can change one after the other. This module decides
-//! nothing about who may do what.
+//! A client's socket with TLS detection. The connection is encrypted if the client starts a TLS handshake and the node
+//! has a certificate. One port thus serves HTTP and HTTPS, and clients can migrate one at a time. This module does no
+//! authorization.
 
 use ringwork_runtime::net::certificates::{Certificates, Details};
 use std::cell::{Cell, OnceCell};
@@ -24,7 +24,7 @@ pub(crate) struct Client {
     pub(crate) is_encrypted: Cell<bool>,
     /// The certificate that the client has shown.
     pub(crate) certificate: OnceCell<Details>,
-    /// Which certificate of the node it was shown.
+    /// The version of the node certificate presented to the client.
     pub(crate) version: Cell<u64>,
     /// Whether the client runs on this machine.
     pub(crate) is_local: bool,
@@ -32,7 +32,7 @@ pub(crate) struct Client {
     pub(crate) is_at_operators_address: bool,
 }
 
-/// See the module's head.
+/// A socket that is either plain or encrypted, depending on the client's first byte.
 pub(crate) struct ClientStream {
     state: State,
     certificates: Option<Arc<Certificates>>,
@@ -41,8 +41,8 @@ pub(crate) struct ClientStream {
 
 enum State {
     /// Nothing was received yet.
-    Begun(TcpStream),
-    Greeting(Box<Accept<TcpStream>>),
+    Detecting(TcpStream),
+    Handshaking(Box<Accept<TcpStream>>),
     Plain(TcpStream),
     Encrypted(Box<TlsStream<TcpStream>>),
     /// The handshake has failed.
@@ -50,14 +50,14 @@ enum State {
 }
 
 impl ClientStream {
-    /// Over a connection that was accepted.
+    /// Wraps an accepted socket.
     pub(super) fn new(
         stream: TcpStream,
         certificates: Option<Arc<Certificates>>,
         client: Rc<Client>,
     ) -> Self {
         let can_encrypt = certificates.as_ref().is_some_and(|certificates| certificates.current().is_some());
-        let state = if can_encrypt { State::Begun(stream) } else { State::Plain(stream) };
+        let state = if can_encrypt { State::Detecting(stream) } else { State::Plain(stream) };
         Self { state, certificates, client }
     }
 
@@ -67,26 +67,26 @@ impl ClientStream {
         stream
     }
 
-    /// Finds out what the client begins with, and finishes the handshake.
+    /// Detects TLS and completes the handshake.
     fn poll_begin(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         loop {
             match &mut self.state {
-                State::Begun(stream) => {
+                State::Detecting(stream) => {
                     let mut first = [0];
                     let read = ready!(stream.poll_peek(cx, &mut ReadBuf::new(&mut first)))?;
                     let own = self.certificates.as_ref().and_then(|certificates| certificates.current());
-                    let State::Begun(stream) = std::mem::replace(&mut self.state, State::Failed) else {
+                    let State::Detecting(stream) = std::mem::replace(&mut self.state, State::Failed) else {
                         continue;
                     };
                     self.client.version.set(own.as_ref().map_or(0, |own| own.version));
                     self.state = match own {
-                        Some(own) if read == 1 && first == [TLS_FIRST_BYTE] => State::Greeting(Box::new(
+                        Some(own) if read == 1 && first == [TLS_FIRST_BYTE] => State::Handshaking(Box::new(
                             TlsAcceptor::from(own.from_clients.clone()).accept(stream),
                         )),
                         _ => State::Plain(stream),
                     };
                 }
-                State::Greeting(accept) => {
+                State::Handshaking(accept) => {
                     let accepted = ready!(Pin::new(&mut **accept).poll(cx));
                     self.state = State::Failed;
                     let stream = accepted?;
@@ -120,26 +120,26 @@ impl AsyncRead for ClientStream {
 impl AsyncWrite for ClientStream {
     fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         match &mut self.get_mut().state {
-            State::Plain(stream) | State::Begun(stream) => Pin::new(stream).poll_write(cx, bytes),
+            State::Plain(stream) | State::Detecting(stream) => Pin::new(stream).poll_write(cx, bytes),
             State::Encrypted(stream) => Pin::new(&mut **stream).poll_write(cx, bytes),
-            // Whoever has not finished the handshake in time cannot read an answer.
-            State::Greeting(_) | State::Failed => Poll::Ready(Ok(bytes.len())),
+            // Discard the response: a client that did not finish the handshake in time cannot read it.
+            State::Handshaking(_) | State::Failed => Poll::Ready(Ok(bytes.len())),
         }
     }
 
     fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         match &mut self.get_mut().state {
-            State::Plain(stream) | State::Begun(stream) => Pin::new(stream).poll_flush(cx),
+            State::Plain(stream) | State::Detecting(stream) => Pin::new(stream).poll_flush(cx),
             State::Encrypted(stream) => Pin::new(&mut **stream).poll_flush(cx),
-            State::Greeting(_) | State::Failed => Poll::Ready(Ok(())),
+            State::Handshaking(_) | State::Failed => Poll::Ready(Ok(())),
         }
     }
 
     fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         match &mut self.get_mut().state {
-            State::Plain(stream) | State::Begun(stream) => Pin::new(stream).poll_shutdown(cx),
+            State::Plain(stream) | State::Detecting(stream) => Pin::new(stream).poll_shutdown(cx),
             State::Encrypted(stream) => Pin::new(&mut **stream).poll_shutdown(cx),
-            State::Greeting(_) | State::Failed => Poll::Ready(Ok(())),
+            State::Handshaking(_) | State::Failed => Poll::Ready(Ok(())),
         }
     }
 }

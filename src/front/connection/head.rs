@@ -1,25 +1,25 @@
-//! The head of a request, as far as it decides where the request ends, and whether the HTTP library will take it. It
-//! decides what is wrong with a head, and says it; what can be meant in one way only is put right: letters in the
-//! target that should be percent-encoded, and the offer of a protocol that is not spoken here.
+//! Parses a request head to find where the request ends and whether the HTTP library will accept it. Invalid heads get
+//! a specific error. Two unambiguous cases are corrected instead: unencoded characters in the target, and offers to
+//! upgrade to an unsupported protocol.
 
 use crate::front::problem::{Problem, quoted};
 use actix_web::http::{StatusCode, Uri};
 use httparse::{Header, Request, Status};
 use std::mem::MaybeUninit;
 
-/// Bytes of a head; the HTTP library reads no longer ones.
+/// The HTTP library's limit on the size of a head.
 pub(super) const HEAD_BYTES_MAX: usize = 128 * 1024;
-/// Headers of a request; as many as the HTTP library reads.
+/// The HTTP library's limit on the number of headers.
 const HEADERS_MAX: usize = 96;
-/// Bytes of a header's name. Beyond it the HTTP library panics.
+/// The limit on the length of a header name. The HTTP library panics on longer ones.
 const NAME_BYTES_MAX: usize = u16::MAX as usize;
-/// Bytes of a target that the HTTP library reads.
+/// The HTTP library's limit on the length of a target.
 const TARGET_BYTES_MAX: usize = u16::MAX as usize - 1;
 
 /// How the body that follows a head ends.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Body {
-    /// After so many bytes.
+    /// After this many bytes.
     Bytes(u64),
     /// After its last chunk.
     Chunks,
@@ -27,20 +27,20 @@ pub(super) enum Body {
     Endless,
 }
 
-/// A head that is right.
+/// A valid head.
 #[derive(PartialEq, Eq, Debug)]
 pub(super) struct Head {
     /// Its length.
     pub(super) bytes: usize,
     pub(super) body: Body,
-    /// What is to be read in its place.
+    /// The rewritten head, if the original needs correction.
     pub(super) instead: Option<Vec<u8>>,
 }
 
-/// What is known of the beginning of a request.
+/// The result of parsing the start of a request.
 #[derive(PartialEq, Eq, Debug)]
 pub(super) enum Reading {
-    /// The head has no end yet.
+    /// The head is incomplete.
     Part,
     Whole(Head),
 }
@@ -73,9 +73,9 @@ pub(super) fn read(bytes: &[u8]) -> Result<Reading, Problem> {
     let (Some(method), Some(target), Some(minor)) = (request.method, request.path, request.version) else {
         return Err(cut_off());
     };
-    let facts = Facts::of(request.headers, minor)?;
-    let body = facts.body(method, minor)?;
-    let offers = facts.upgrade && body != Body::Endless;
+    let framing = Framing::of(request.headers, minor)?;
+    let body = framing.body(method, minor)?;
+    let offers = framing.upgrade && body != Body::Endless;
     let typed = escaped(target);
     let read = typed.as_deref().unwrap_or(target);
     if read.len() > TARGET_BYTES_MAX {
@@ -85,7 +85,7 @@ pub(super) fn read(bytes: &[u8]) -> Result<Reading, Problem> {
     }
     if !read.starts_with('/') && Uri::try_from(read).is_err() {
         return Err(wrong(format!(
-            "{:?} is no target of a request: a path is expected, as in /ping",
+            "{:?} is not a valid request target: a path is expected, as in /ping",
             quoted(target)
         )));
     }
@@ -96,15 +96,13 @@ pub(super) fn read(bytes: &[u8]) -> Result<Reading, Problem> {
     Ok(Reading::Whole(Head { bytes: length, body, instead }))
 }
 
-/// What the parser's error means to whom sent these bytes.
+/// Translates a parser error into a message for the client.
 fn unparsed(bytes: &[u8], error: httparse::Error) -> Problem {
     if bytes.starts_with(b"\x16\x03") {
-        return wrong(
-            "this is the beginning of a TLS connection, and plain HTTP is spoken here: ask with http://",
-        );
+        return wrong("received a TLS handshake, but this port serves plain HTTP: use http://");
     }
     if bytes.starts_with(b"PRI * HTTP/2") {
-        return wrong("HTTP/2 is not spoken here: ask with HTTP/1.1");
+        return wrong("HTTP/2 is not supported: use HTTP/1.1");
     }
     let line = bytes.split(|byte| *byte == b'\r' || *byte == b'\n').find(|line| !line.is_empty());
     wrong(match error {
@@ -112,11 +110,11 @@ fn unparsed(bytes: &[u8], error: httparse::Error) -> Problem {
             return too_large(format!("the request has more than {HEADERS_MAX} headers"));
         }
         httparse::Error::HeaderName => {
-            "a header's name has a character that none may have, or no colon behind it"
+            "a header's name has an invalid character, or is not followed by a colon"
         }
         httparse::Error::HeaderValue => "a header's value has a control character",
         httparse::Error::Version => {
-            "HTTP/1.1 or HTTP/1.0 is expected behind the request's target, in which a space is written %20"
+            "expected HTTP/1.1 or HTTP/1.0 after the request target; write spaces in the target as %20"
         }
         httparse::Error::NewLine => {
             "a line of the request's head does not end with a carriage return and a line feed"
@@ -125,14 +123,14 @@ fn unparsed(bytes: &[u8], error: httparse::Error) -> Problem {
             "the first line of the request is not UTF-8: percent-encode its target, as in /chat/users?prefix=j%C3%BC"
         }
         httparse::Error::Token | httparse::Error::Status => {
-            "this is no HTTP request: it begins with a method, a target and a version, as in GET /ping HTTP/1.1"
+            "not an HTTP request: expected a method, a target and a version, as in GET /ping HTTP/1.1"
         }
     })
 }
 
-/// What the headers say of the request's form.
+/// The header values that affect framing and validity.
 #[derive(Default)]
-struct Facts {
+struct Framing {
     length: Option<u64>,
     chunks: bool,
     hosts: usize,
@@ -142,56 +140,56 @@ struct Facts {
     websocket_key: bool,
 }
 
-impl Facts {
+impl Framing {
     fn of(headers: &[Header<'_>], minor: u8) -> Result<Self, Problem> {
-        let mut facts = Self::default();
+        let mut framing = Self::default();
         for header in headers {
             let (name, value) = (header.name, header.value.trim_ascii());
             let is = |known: &str| name.eq_ignore_ascii_case(known);
             match name.len() {
-                4 if is("host") => facts.hosts += 1,
+                4 if is("host") => framing.hosts += 1,
                 7 if is("upgrade") => {
-                    facts.upgrade = true;
-                    facts.websocket |= value.eq_ignore_ascii_case(b"websocket");
+                    framing.upgrade = true;
+                    framing.websocket |= value.eq_ignore_ascii_case(b"websocket");
                 }
-                10 if is("connection") => facts.upgrade |= options(value).any(is_offer),
+                10 if is("connection") => framing.upgrade |= options(value).any(is_offer),
                 14 if is("content-length") => {
                     let digits = value.iter().all(u8::is_ascii_digit);
                     let length =
                         std::str::from_utf8(value).ok().filter(|_| digits).and_then(|text| text.parse().ok());
-                    if facts.length.is_some() || length.is_none() {
-                        return Err(wrong("Content-Length has to be there once, with one whole number"));
+                    if framing.length.is_some() || length.is_none() {
+                        return Err(wrong("Content-Length must appear once and be a whole number"));
                     }
-                    facts.length = length;
+                    framing.length = length;
                 }
                 17 if is("transfer-encoding") => {
-                    if facts.chunks || minor == 0 || !value.eq_ignore_ascii_case(b"chunked") {
+                    if framing.chunks || minor == 0 || !value.eq_ignore_ascii_case(b"chunked") {
                         return Err(wrong(
-                            "of all transfer encodings 'chunked' is read here, once, and in HTTP/1.1",
+                            "the only supported transfer encoding is 'chunked', given once, with HTTP/1.1",
                         ));
                     }
-                    facts.chunks = true;
+                    framing.chunks = true;
                 }
-                17 if is("sec-websocket-key") => facts.websocket_key = true,
+                17 if is("sec-websocket-key") => framing.websocket_key = true,
                 NAME_BYTES_MAX.. => {
                     return Err(too_large(format!("a header's name has {} bytes", name.len())));
                 }
                 _ => {}
             }
         }
-        Ok(facts)
+        Ok(framing)
     }
 
     fn body(&self, method: &str, minor: u8) -> Result<Body, Problem> {
         match (self.length, self.chunks) {
             _ if self.hosts > 1 => Err(wrong("the header Host is given more than once")),
-            _ if self.hosts == 0 && minor > 0 => Err(wrong("a request of HTTP/1.1 needs the header Host")),
+            _ if self.hosts == 0 && minor > 0 => Err(wrong("an HTTP/1.1 request needs a Host header")),
             (Some(_), true) => Err(wrong("Content-Length and Transfer-Encoding exclude each other")),
             (None, _) if minor == 0 && method == "POST" => {
-                Err(wrong("a POST of HTTP/1.0 needs the header Content-Length"))
+                Err(wrong("an HTTP/1.0 POST needs a Content-Length header"))
             }
             (None, false) if method == "CONNECT" => Ok(Body::Endless),
-            // Routes of a program's own may speak it.
+            // Custom routes may implement WebSocket.
             (None, false) if method == "GET" && self.websocket && self.websocket_key => Ok(Body::Endless),
             (length, false) => Ok(Body::Bytes(length.unwrap_or_default())),
             (None, true) => Ok(Body::Chunks),
@@ -209,17 +207,17 @@ fn is_offer(option: &[u8]) -> bool {
     option.eq_ignore_ascii_case(b"upgrade") || option.eq_ignore_ascii_case(b"http2-settings")
 }
 
-/// The target with what cannot stand in one percent-encoded; none where all can. A `%` is left alone: what is encoded
-/// stays so.
+/// Percent-encodes the characters that are invalid in a target; `None` if there are none. `%` is left unchanged, to
+/// avoid double encoding.
 fn escaped(target: &str) -> Option<String> {
-    let stands =
+    let is_allowed =
         |byte: u8| matches!(byte, b'!' | b'#'..=b';' | b'=' | b'?'..=b'_' | b'a'..=b'z' | b'|' | b'~');
-    if target.bytes().all(stands) {
+    if target.bytes().all(is_allowed) {
         return None;
     }
     let mut escaped = String::with_capacity(target.len() + 32);
     for byte in target.bytes() {
-        if stands(byte) {
+        if is_allowed(byte) {
             escaped.push(char::from(byte));
         } else {
             escaped.push_str(&format!("%{byte:02X}"));
@@ -228,7 +226,7 @@ fn escaped(target: &str) -> Option<String> {
     Some(escaped)
 }
 
-/// The head again; without the offer of another protocol where `offers`.
+/// Serializes a head. If `offers` is set, the upgrade offer is omitted.
 fn written(method: &str, target: &str, minor: u8, headers: &[Header<'_>], offers: bool) -> Vec<u8> {
     let mut head = format!("{method} {target} HTTP/1.{minor}\r\n").into_bytes();
     let mut push = |name: &str, value: &[u8]| {
@@ -309,7 +307,7 @@ mod tests {
     }
 
     #[test]
-    fn letters_that_are_not_encoded_are_taken_for_what_they_are() {
+    fn unencoded_characters_in_the_target_are_encoded() {
         let sent = |target: &str| format!("GET {target} HTTP/1.1\r\nHost: n\r\n\r\n");
         for (typed, meant) in [
             ("/chat/users?prefix=jü", "/chat/users?prefix=j%C3%BC"),
@@ -321,13 +319,13 @@ mod tests {
     }
 
     #[test]
-    fn what_is_wrong_with_a_head_is_said() {
+    fn invalid_heads_get_specific_errors() {
         let host = "GET / HTTP/1.1\r\nHost: n\r\n";
         for (sent, status, word) in [
             ("\x16\x03\x01\x02".to_owned(), 400, "TLS"),
             ("PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n".to_owned(), 400, "HTTP/2"),
             ("GET /a b HTTP/1.1\r\n\r\n".to_owned(), 400, "%20"),
-            ("\0rubbish\r\n\r\n".to_owned(), 400, "no HTTP request"),
+            ("\0rubbish\r\n\r\n".to_owned(), 400, "not an HTTP request"),
             ("GET HTTP/1.1\r\n\r\n".to_owned(), 400, "HTTP"),
             ("GET / HTTP/1.1\r\n\r\n".to_owned(), 400, "Host"),
             (format!("{host}Host: m\r\n\r\n"), 400, "Host"),
@@ -343,7 +341,7 @@ mod tests {
             (format!("{host}{}: b\r\n\r\n", "a".repeat(70_000)), 431, "70000"),
             (format!("{host}a: {}", "b".repeat(HEAD_BYTES_MAX)), 431, "131072"),
             (format!("GET /{} HTTP/1.1\r\nHost: n\r\n\r\n", "a".repeat(70_000)), 414, "70001"),
-            ("GET a/b HTTP/1.1\r\nHost: n\r\n\r\n".to_owned(), 400, "no target"),
+            ("GET a/b HTTP/1.1\r\nHost: n\r\n\r\n".to_owned(), 400, "not a valid request target"),
         ] {
             let refused = read(sent.as_bytes()).unwrap_err();
             let shown: String = sent.chars().take(60).collect();
@@ -354,7 +352,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_is_written_again_means_the_same(target in "/[ -~ü€]{0,20}", value in "[ -~é]{0,20}") {
+        fn a_rewritten_head_keeps_its_framing(target in "/[ -~ü€]{0,20}", value in "[ -~é]{0,20}") {
             let headers = format!("Host: n\r\nUpgrade: a\r\nX: {value}\r\nContent-Length: 5\r\n");
             let sent = format!("PUT {target} HTTP/1.1\r\n{headers}\r\n");
             if let Ok(Reading::Whole(Head { body, instead: Some(again), .. })) = read(sent.as_bytes()) {

@@ -1,82 +1,82 @@
-//! Where one request ends and the next begins, in the bytes of a connection. It decides what may be handed on: no more
-//! than one request before its answer. Whether a body is right the HTTP library says; where this counts otherwise than
-//! the library, a request waits or comes early, but no byte is lost or doubled.
+//! Finds request boundaries in the bytes of a connection, and releases at most one unanswered request. The HTTP library
+//! validates bodies. If it disagrees about a boundary, a request is released late or early, but no byte is lost or
+//! duplicated.
 
 use super::head::{self, Body, Head, Reading};
 use crate::front::problem::Problem;
 
-/// Stands for a request that cannot be read. What comes behind it is its body, which nobody reads.
-const STAND_IN: &str =
+/// The placeholder for a malformed request. All following bytes become its body, which is never read.
+const PLACEHOLDER: &str =
     "GET /unreadable HTTP/1.1\r\nhost: unreadable\r\ncontent-length: 18446744073709551615\r\n\r\n";
 
-/// Where a connection is.
+/// The parser's position in the byte stream.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-enum Place {
+enum ParseState {
     /// Before a request.
     #[default]
     Head,
-    /// So many bytes before the end of a body.
+    /// In a body, with this many bytes left.
     Body(u64),
-    /// In a body that comes in chunks.
+    /// In a chunked body.
     Chunks(Chunks),
-    /// Behind a request that is not answered.
+    /// After a request, waiting for its response.
     Answer,
-    /// In what has no end.
+    /// In a body that lasts until the connection closes.
     Endless,
 }
 
 /// Requests of a connection.
 #[derive(Default)]
 pub(super) struct Requests {
-    place: Place,
-    /// The request under way is answered; one can be before its end.
+    state: ParseState,
+    /// The current request has been answered, which can happen before its body ends.
     answered: bool,
 }
 
-/// What is done with bytes that came: the first `unchanged` are handed on as they are, then `instead`; the rest of
-/// `taken` is not. What lies beyond waits.
+/// How to handle buffered bytes: consume `taken` bytes, pass on the first `unchanged` of them, then pass on `instead`.
+/// Bytes after `taken` stay buffered.
 #[derive(Default, PartialEq, Debug)]
 pub(super) struct Sorted {
     pub(super) taken: usize,
     pub(super) unchanged: usize,
     pub(super) instead: Vec<u8>,
-    /// The request cannot be read, and `instead` has its stand-in.
+    /// Set if the request is malformed; `instead` then holds the placeholder.
     pub(super) unreadable: Option<Problem>,
 }
 
 impl Requests {
-    /// The answer to the request under way is written.
+    /// Records that the response to the current request is written.
     pub(super) fn answered(&mut self) {
         self.answered = true;
-        if self.place == Place::Answer {
-            self.place = Place::Head;
+        if self.state == ParseState::Answer {
+            self.state = ParseState::Head;
         }
     }
 
-    /// How many of these bytes may be handed on as they are; what comes behind them is to be sorted.
+    /// Returns how many of these bytes can be passed on unchanged. The rest must go through `sort`.
     pub(super) fn pass(&mut self, bytes: &[u8]) -> usize {
         let mut passed = 0;
         while passed < bytes.len() {
             let rest = &bytes[passed..];
-            match self.place {
-                Place::Head => match head::read(rest) {
+            match self.state {
+                ParseState::Head => match head::read(rest) {
                     Ok(Reading::Whole(Head { bytes, body, instead: None })) => {
                         self.begin(body);
                         passed += bytes;
                     }
                     _ => break,
                 },
-                Place::Answer => break,
+                ParseState::Answer => break,
                 _ => passed += self.within_body(rest),
             }
         }
         passed
     }
 
-    /// What becomes of bytes that waited. `ended`: none will follow.
+    /// Decides how to handle buffered bytes. `ended` means that no more will arrive.
     pub(super) fn sort(&mut self, bytes: &[u8], ended: bool) -> Sorted {
         let unchanged = self.pass(bytes);
-        if unchanged > 0 || self.place != Place::Head {
+        if unchanged > 0 || self.state != ParseState::Head {
             return Sorted { taken: unchanged, unchanged, ..Sorted::default() };
         }
         let unreadable = match head::read(bytes) {
@@ -92,52 +92,52 @@ impl Requests {
             Ok(Reading::Part) => head::cut_off(),
             Err(problem) => problem,
         };
-        self.place = Place::Endless;
-        Sorted { taken: bytes.len(), instead: STAND_IN.into(), unreadable: Some(unreadable), unchanged: 0 }
+        self.state = ParseState::Endless;
+        Sorted { taken: bytes.len(), instead: PLACEHOLDER.into(), unreadable: Some(unreadable), unchanged: 0 }
     }
 
     fn begin(&mut self, body: Body) {
         self.answered = false;
-        self.place = match body {
-            Body::Bytes(0) => self.behind(),
-            Body::Bytes(bytes) => Place::Body(bytes),
-            Body::Chunks => Place::Chunks(Chunks::default()),
-            Body::Endless => Place::Endless,
+        self.state = match body {
+            Body::Bytes(0) => self.after_request(),
+            Body::Bytes(bytes) => ParseState::Body(bytes),
+            Body::Chunks => ParseState::Chunks(Chunks::default()),
+            Body::Endless => ParseState::Endless,
         };
     }
 
-    /// Behind a whole request.
-    fn behind(&self) -> Place {
-        if self.answered { Place::Head } else { Place::Answer }
+    /// The state after a complete request.
+    fn after_request(&self) -> ParseState {
+        if self.answered { ParseState::Head } else { ParseState::Answer }
     }
 
-    /// Goes on in a body, and says by how much.
+    /// Advances within a body and returns the number of bytes consumed.
     fn within_body(&mut self, bytes: &[u8]) -> usize {
-        let (place, passed) = match self.place {
-            Place::Body(left) => {
+        let (state, passed) = match self.state {
+            ParseState::Body(left) => {
                 let passed = usize::try_from(left).unwrap_or(usize::MAX).min(bytes.len());
                 let left = left - passed as u64;
-                (if left == 0 { self.behind() } else { Place::Body(left) }, passed)
+                (if left == 0 { self.after_request() } else { ParseState::Body(left) }, passed)
             }
-            Place::Chunks(mut chunks) => match chunks.end(bytes) {
-                Some(end) => (self.behind(), end),
-                None => (Place::Chunks(chunks), bytes.len()),
+            ParseState::Chunks(mut chunks) => match chunks.end(bytes) {
+                Some(end) => (self.after_request(), end),
+                None => (ParseState::Chunks(chunks), bytes.len()),
             },
-            place => (place, bytes.len()),
+            state => (state, bytes.len()),
         };
-        self.place = place;
+        self.state = state;
         passed
     }
 }
 
-/// Where a body in chunks is.
+/// The parser's position in a chunked body.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Chunks {
-    /// In the line with a chunk's size, of which so much is read; whether more of the number can follow.
+    /// In a chunk size line: the value so far, and whether more digits can follow.
     Size(u64, bool),
-    /// So many bytes before the next size.
+    /// In a chunk, with this many bytes until the next size line.
     Data(u64),
-    /// Behind the last chunk, in a line that is empty so far, or not.
+    /// After the last chunk; true if the current line is empty so far.
     Trailer(bool),
 }
 
@@ -148,14 +148,14 @@ impl Default for Chunks {
 }
 
 impl Chunks {
-    /// Goes on through these bytes. Where the body ends in them, behind which.
+    /// Consumes these bytes. Returns the offset just past the body if it ends within them.
     fn end(&mut self, bytes: &[u8]) -> Option<usize> {
         let mut at = 0;
         while let Some(byte) = bytes.get(at) {
             at += 1;
             *self = match *self {
                 Self::Data(left) => {
-                    // This byte is the first of them.
+                    // `left` includes the current byte.
                     let skipped = usize::try_from(left).unwrap_or(usize::MAX).min(bytes.len() - at + 1);
                     at += skipped - 1;
                     match left - skipped as u64 {
@@ -164,7 +164,7 @@ impl Chunks {
                     }
                 }
                 Self::Size(0, _) if *byte == b'\n' => Self::Trailer(true),
-                // The chunk and the end of its line.
+                // The chunk data and its CRLF.
                 Self::Size(size, _) if *byte == b'\n' => Self::Data(size.saturating_add(2)),
                 Self::Size(size, true) => match char::from(*byte).to_digit(16) {
                     Some(digit) => Self::Size(size.saturating_mul(16).saturating_add(digit.into()), true),
@@ -190,7 +190,7 @@ mod tests {
     const IN_CHUNKS: &str = "POST /a HTTP/1.1\r\nhost: n\r\ntransfer-encoding: chunked\r\n\r\n\
                              3;x=\"1\"\r\nabc\r\n0c\r\n\r\n0\r\n\r\nGET /\r\n\r\n0\r\nX: y\r\n\r\n";
 
-    /// What is handed on, a request at a time, when bytes come in pieces of this size.
+    /// Returns the released requests when the input arrives in pieces of this size.
     fn requests(bytes: &[u8], piece: usize) -> Vec<Vec<u8>> {
         let (mut requests, mut found) = (Requests::default(), vec![Vec::new()]);
         let mut waiting = Vec::new();
@@ -205,7 +205,7 @@ mod tests {
             if sorted.taken > 0 {
                 continue;
             }
-            if requests.place == Place::Answer {
+            if requests.state == ParseState::Answer {
                 requests.answered();
                 found.push(Vec::new());
                 continue;
@@ -239,12 +239,12 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_read_is_replaced_and_the_rest_is_nobodys() {
+    fn a_malformed_request_is_replaced_and_the_rest_is_ignored() {
         for (sent, ended) in [("rubbish\r\n\r\n", false), ("GET / HTTP/1.1\r\nHost: n", true)] {
             let mut requests = Requests::default();
             let sorted = requests.sort(sent.as_bytes(), ended);
             assert!(sorted.unreadable.is_some(), "{sent}");
-            assert_eq!((sorted.taken, &*sorted.instead), (sent.len(), STAND_IN.as_bytes()));
+            assert_eq!((sorted.taken, &*sorted.instead), (sent.len(), PLACEHOLDER.as_bytes()));
             assert_eq!(requests.pass(GET.as_bytes()), GET.len(), "it goes into the body that nobody reads");
         }
         let sorted = Requests::default().sort(b"\r\n", true);

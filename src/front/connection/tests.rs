@@ -1,4 +1,4 @@
-//! A connection over a pipe: what the HTTP library is shown of what a client sends, and when.
+//! Tests over an in-memory pipe of which client bytes reach the HTTP library, and when.
 
 use super::*;
 use futures_util::FutureExt;
@@ -12,7 +12,7 @@ fn pipe() -> (DuplexStream, Connection<DuplexStream>) {
     (client, Connection::new(node))
 }
 
-/// What can be read now; none while there is nothing.
+/// Reads without blocking; `None` if nothing is available.
 fn read(connection: &mut Connection<DuplexStream>) -> Option<Vec<u8>> {
     let mut bytes = vec![0; 64 * 1024];
     let read = connection.read(&mut bytes).now_or_never()?.unwrap();
@@ -21,7 +21,7 @@ fn read(connection: &mut Connection<DuplexStream>) -> Option<Vec<u8>> {
 }
 
 #[tokio::test]
-async fn the_next_request_comes_with_the_answer_to_the_one_before() {
+async fn a_pipelined_request_waits_for_the_previous_response() {
     let (mut client, mut connection) = pipe();
     client.write_all(&GET.repeat(3)).await.unwrap();
     client.shutdown().await.unwrap();
@@ -30,7 +30,7 @@ async fn the_next_request_comes_with_the_answer_to_the_one_before() {
         assert_eq!(read(&mut connection), None, "neither another request nor the end");
         let underway = connection.exchange().begin(None);
         assert_eq!(read(&mut connection), None);
-        // Whoever reads is called when the answer is written.
+        // Writing the response wakes the reader.
         let mut next = vec![0; GET.len()];
         let both = async { tokio::join!(connection.read_exact(&mut next), async { drop(underway) }).0 };
         tokio::time::timeout(Duration::from_secs(30), both).await.expect("a wake-up").unwrap();
@@ -40,7 +40,7 @@ async fn the_next_request_comes_with_the_answer_to_the_one_before() {
 }
 
 #[tokio::test]
-async fn a_request_that_cannot_be_read_arrives_as_one_to_refuse() {
+async fn a_malformed_request_arrives_as_the_placeholder() {
     let (mut client, mut connection) = pipe();
     client.write_all(b"rubbish\r\n\r\n").await.unwrap();
     let shown = String::from_utf8(read(&mut connection).unwrap()).unwrap();
@@ -57,14 +57,14 @@ async fn requests_that_wait_are_bounded() {
     assert_eq!(read(&mut connection).as_deref(), Some(GET));
     assert_eq!(read(&mut connection), None);
     assert!(
-        (HELD_BYTES_MAX..2 * HELD_BYTES_MAX).contains(&connection.came.len()),
+        (HELD_BYTES_MAX..2 * HELD_BYTES_MAX).contains(&connection.buffered.len()),
         "{}",
-        connection.came.len()
+        connection.buffered.len()
     );
 }
 
 #[tokio::test]
-async fn an_answer_does_not_wait_for_the_one_before_to_be_confirmed() {
+async fn accepted_sockets_have_tcp_nodelay() {
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let _client = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
     let (stream, _) = listener.accept().await.unwrap();

@@ -14,7 +14,7 @@ use serde::de::Deserializer;
 use serde::{Deserialize, Serialize};
 
 const LIMIT_EXAMPLE: &str =
-    r#"{"limit": 8, "bytes_per_second": 50000000}, where one may be left out and null is no rate"#;
+    r#"{"limit": 8, "bytes_per_second": 50000000}, where one may be left out and null means no rate limit"#;
 const REPAIR_EXAMPLE: &str = r#"{"partitions": [3, 4]} or {"all": true}"#;
 
 #[derive(Deserialize)]
@@ -99,7 +99,7 @@ async fn repair(state: web::Data<AppState>, request: HttpRequest, payload: Paylo
 async fn try_repair(state: &AppState, request: &HttpRequest, payload: Payload) -> Result<Repaired, Problem> {
     let RepairBody { partitions, all } = needed(state, request, payload, REPAIR_EXAMPLE).await?;
     match &partitions {
-        Some(_) if all => return Err(wrong("names partitions and all of them", REPAIR_EXAMPLE)),
+        Some(_) if all => return Err(wrong("has both 'partitions' and 'all'", REPAIR_EXAMPLE)),
         None if !all => return Err(wrong("names no partition", REPAIR_EXAMPLE)),
         Some(named) if named.is_empty() => return Err(wrong("names no partition", REPAIR_EXAMPLE)),
         Some(named) if named.len() > RING_SIZE_MAX as usize => {

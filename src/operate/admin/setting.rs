@@ -14,8 +14,7 @@ use ringwork_runtime::context::administration::ClusterSetting;
 use serde::Deserialize;
 use serde_json::json;
 
-const EXAMPLE: &str =
-    r#"{"value": "8", "of": "n3"}, where "of" names a node that is to differ and may be left out"#;
+const EXAMPLE: &str = r#"{"value": "8", "of": "n3"}, where the optional "of" limits the setting to one node"#;
 /// The index of the path segment with the setting's name.
 const KEY_SEGMENT: usize = 2;
 
@@ -93,8 +92,8 @@ fn check_security_can_be_required(state: &AppState) -> Result<(), Problem> {
         .collect();
     if !open.is_empty() {
         return not_yet(format!(
-            "there is no encrypted connection to {}: put its certificate there, and wait some seconds. A member that \
-             stays away is no longer waited for after 'ringwork cluster down'",
+            "there is no encrypted connection to {}: install its certificate and wait a few seconds. To \
+             stop waiting for an unreachable member, use 'ringwork cluster down'",
             open.join(", ")
         ));
     }

@@ -34,7 +34,7 @@ pub(super) fn write(plan: &PlanStatus, output: &mut dyn Write) -> Result<(), Cli
     for taken in &plan.forced {
         let (from, to) = (explanation(&taken.from), explanation(&taken.to));
         let count = counted(taken.partitions.len(), "partition", "partitions");
-        line(&format!("{to} has {count} of {from} at once, without the data"))?;
+        line(&format!("{to} takes over {count} from {from} immediately, without the data"))?;
     }
     let size = plan.shares.iter().map(|share| share.after).sum();
     let nodes = plan.shares.iter().filter(|share| share.after > 0).count();

@@ -50,19 +50,19 @@ n3    valid                0    0.0 %          21  32.8 %
 n1 → n2: 21 partitions
 n1 → n3: 21 partitions
 42 partitions move (at least 42 must)
-2 of 64 windows of three neighbours have a node twice
-64 of 64 windows of four neighbours have a node twice (unavoidable with 3 nodes)
+with three copies, two share a node for 2 of 64 partitions
+with four copies, two share a node for 64 of 64 partitions (unavoidable with 3 nodes)
 warning: n3 has no location
 
 nothing is done yet
-do just this:          ringwork cluster commit --node URL
-forget what is staged: ringwork cluster clear --node URL
+apply this plan:        ringwork cluster commit --node URL
+discard staged changes: ringwork cluster clear --node URL
 "
     );
     assert_eq!(
         said(&url, &["commit"]).await.unwrap(),
         "committed, epoch 2: 42 partitions are now on the way\n\
-         wait until everything is in its place: ringwork wait settled --node URL\n"
+         wait until the cluster has settled: ringwork wait settled --node URL\n"
     );
     assert_eq!(cluster.state().asked, [r#"Join { seed: "10.0.0.1:8099" }"#, "plan", "commit"]);
     let refused = said(&url, &["commit"]).await.unwrap_err();
@@ -101,8 +101,8 @@ settled    no: 21 partitions have yet to move (21 to n2); n2 has not caught up w
 
 staged:
   n2 leaves
-  n1 is at no location
-  partitions are claimed anew
+  n1 has no location
+  partitions are rebalanced
 see what a commit would do: ringwork cluster plan --node URL
 "
     );
@@ -121,12 +121,12 @@ async fn every_subcommand_sends_its_request() {
             r#"Location { node: Some("n3"), location: Some("rack 1") }"#,
             "  n3 is at location 'rack 1'\n",
         ),
-        (&["location", ""], "Location { node: None, location: None }", "  n1 is at no location\n"),
-        (&["rebalance"], "Rebalance", "  partitions are claimed anew\n"),
+        (&["location", ""], "Location { node: None, location: None }", "  n1 has no location\n"),
+        (&["rebalance"], "Rebalance", "  partitions are rebalanced\n"),
         (
             &["replace", "n1", "n4"],
             r#"Replace { old: "n1", new: "n4" }"#,
-            "  n4 takes the place of n1, which passes on what it has\n",
+            "  n4 takes the place of n1, which hands off its data\n",
         ),
         (
             &["force-replace", "n1", "n4"],
@@ -188,7 +188,10 @@ async fn forced_moves_are_not_reported_as_transfers() {
         plan.forced = vec![plan.moves[0].clone()];
     }
     let planned = said(&url, &["plan"]).await.unwrap();
-    assert!(planned.contains("\nn2 has 21 partitions of n1 at once, without the data\n"), "{planned}");
+    assert!(
+        planned.contains("\nn2 takes over 21 partitions from n1 immediately, without the data\n"),
+        "{planned}"
+    );
     let committed = said(&url, &["commit"]).await.unwrap();
     assert!(committed.starts_with("committed, epoch 2: 21 partitions are now on the way\n"), "{committed}");
 }
@@ -207,7 +210,7 @@ fn a_forced_change_is_never_made_without_naming_the_node() {
     for verb in ["replace", "force-replace", "force-remove"] {
         let help = Line::try_parse_from(["cluster", verb, "--help"]).unwrap_err().to_string();
         assert!(help.lines().all(|line| line.chars().count() <= 100), "{help}");
-        assert_eq!(help.contains("Lost is what only"), verb.starts_with("force"), "{help}");
+        assert_eq!(help.contains("Data that only"), verb.starts_with("force"), "{help}");
     }
 }
 
@@ -215,15 +218,15 @@ fn a_forced_change_is_never_made_without_naming_the_node() {
 fn violations_are_sentences() {
     let of = |counts: &[usize], nodes| violations(counts, 64, Alike::Node { nodes });
     assert_eq!(of(&[], 3), [""; 0]);
-    assert_eq!(of(&[0, 0, 0], 5), ["no node occurs twice among four neighbours"]);
-    assert_eq!(of(&[1, 0], 5), ["1 of 64 windows of two neighbours has a node twice"]);
+    assert_eq!(of(&[0, 0, 0], 5), ["with up to four copies, no two share a node"]);
+    assert_eq!(of(&[1, 0], 5), ["with two copies, two share a node for 1 of 64 partitions"]);
     assert_eq!(
         of(&[64], 1),
-        ["64 of 64 windows of two neighbours have a node twice (unavoidable with 1 node)"]
+        ["with two copies, two share a node for 64 of 64 partitions (unavoidable with 1 node)"]
     );
     assert_eq!(
         violations(&[0, 3], 8, Alike::Location),
-        ["3 of 8 windows of three neighbours have a location twice"]
+        ["with three copies, two share a location for 3 of 8 partitions"]
     );
 }
 

@@ -24,18 +24,17 @@ pub(crate) fn violations(counts: &[usize], partitions: usize, alike: Alike) -> V
     };
     let mut sentences = Vec::new();
     for (length, count) in (2..).zip(counts).filter(|(_, count)| **count > 0) {
-        let have = if *count == 1 { "has" } else { "have" };
         let why = match possible < length {
             true => format!(" (unavoidable with {})", counted(possible, "node", "nodes")),
             false => String::new(),
         };
-        let neighbours = in_words(length);
+        let copies = in_words(length);
         sentences.push(format!(
-            "{count} of {partitions} windows of {neighbours} neighbours {have} a {what} twice{why}"
+            "with {copies} copies, two share a {what} for {count} of {partitions} partitions{why}"
         ));
     }
     if sentences.is_empty() && !counts.is_empty() {
-        sentences.push(format!("no {what} occurs twice among {} neighbours", in_words(counts.len() + 1)));
+        sentences.push(format!("with up to {} copies, no two share a {what}", in_words(counts.len() + 1)));
     }
     sentences
 }

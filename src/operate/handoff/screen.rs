@@ -30,7 +30,7 @@ pub(super) fn write(
     write_line(output, &limit_line(status))?;
     if status.paused {
         let resume = next_command("ringwork handoff resume", node);
-        write_line(output, &format!("paused: none begins, none is taken in; go on with: {resume}"))?;
+        write_line(output, &format!("paused: no transfers are started or accepted; resume with: {resume}"))?;
     }
     if !status.running.is_empty() {
         write_line(output, "")?;
@@ -50,7 +50,7 @@ pub(super) fn write(
 /// Describes the current limits.
 pub(super) fn limit_line(status: &HandoffStatus) -> String {
     let rate = match status.bytes_per_second {
-        Some(rate) => format!("each out at most {} a second", bytes(rate)),
+        Some(rate) => format!("each outgoing transfer at most {} a second", bytes(rate)),
         None => "their rate is not limited".to_owned(),
     };
     format!("at most {} in and {} out at a time; {rate}", status.limit, status.limit)

@@ -86,8 +86,8 @@ async fn a_screen_shows_what_runs_what_waits_and_what_has_ended() {
         format!(
             "\
 transfers of n1: 1 in, 1 out, 11 waiting
-at most 4 in and 4 out at a time; each out at most 47.7 MiB a second
-paused: none begins, none is taken in; go on with: ringwork handoff resume --node URL
+at most 4 in and 4 out at a time; each outgoing transfer at most 47.7 MiB a second
+paused: no transfers are started or accepted; resume with: ringwork handoff resume --node URL
 
 way  kind       partition  peer         progress                  items                 bytes         rate  left
 in   ownership          3  n2\\u{{1b}}[2J  [#####.....]  50 %  512 of 1024  512.0 KiB of 1.0 MiB        0 B/s     \
@@ -139,7 +139,7 @@ async fn every_subcommand_sends_its_request() {
         (
             &["limit", "--bytes-per-second", "64MiB"],
             "limit None Some(Some(67108864))",
-            "at most 8 in and 8 out at a time; each out at most 64.0 MiB a second\n",
+            "at most 8 in and 8 out at a time; each outgoing transfer at most 64.0 MiB a second\n",
         ),
         (
             &["limit", "2", "--bytes-per-second", "none"],
@@ -149,20 +149,20 @@ async fn every_subcommand_sends_its_request() {
         (
             &["pause"],
             "pause",
-            "transfers rest: none begins, none is taken in; go on with: ringwork handoff resume --node URL\n",
+            "transfers paused: none are started or accepted; resume with: ringwork handoff resume --node URL\n",
         ),
-        (&["resume"], "resume", "transfers go on\n"),
+        (&["resume"], "resume", "transfers resumed\n"),
         (
             &["repair", "17", "3"],
             "repair Some([17, 3])",
-            "to be repaired: 2 partitions (17, 3)\nsee how it goes: ringwork handoff status --watch --node URL\n",
+            "to be repaired: 2 partitions (17, 3)\nwatch the progress: ringwork handoff status --watch --node URL\n",
         ),
     ] {
         assert_eq!(said(&url, words).await.unwrap(), output);
         assert_eq!(cluster.state().asked.last().unwrap(), asked);
     }
     let all = said(&url, &["repair", "--all"]).await.unwrap();
-    assert!(all.starts_with("to be repaired: 43 partitions, all that the asked node holds (0, 1, "), "{all}");
+    assert!(all.starts_with("to be repaired: 43 partitions, all that this node holds (0, 1, "), "{all}");
     assert!(
         all.contains(", 19 and 23 more)") && cluster.state().asked.last().unwrap() == "repair None",
         "{all}"

@@ -13,11 +13,11 @@ use std::io::Write;
 mod tests;
 
 const HELP: &str = "\
-Node counts separated by commas are reached at once, as when several nodes join in one plan; with
---each, or where written as 1..8, one node joins or leaves at a time. Of windows of consecutive
-partitions it is counted how many hold a node (or a location) twice, those of 2 partitions first;
-after the slash what could not be fewer, if that is not the same. No balanced plan with as few such
-windows of nodes moves fewer partitions than `bound`.
+Each comma-separated node count is reached in one step, as when several nodes join in one plan. With
+--each, or a range such as 1..8, one node joins or leaves at a time. The output counts the windows
+of consecutive partitions that contain a node (or a location) twice, starting with windows of 2. A
+slash is followed by the lower bound, if that differs. `bound` is a lower bound on the partitions
+moved by any balanced plan with equally few such windows for nodes.
 
 Examples:
   ringwork ring simulate --nodes 1,3,4,6
@@ -51,14 +51,14 @@ pub struct SimulateArguments {
 }
 
 fn ring_size(text: &str) -> Result<u32, String> {
-    let number: u32 = text.parse().map_err(|_| "take a whole number, such as 60".to_owned())?;
+    let number: u32 = text.parse().map_err(|_| "use a whole number, such as 60".to_owned())?;
     RingSize::try_from(number).map(u32::from).map_err(|error| error.to_string())
 }
 
 fn window(text: &str, most: usize) -> Result<usize, String> {
     match text.parse() {
         Ok(n) if (1..=most).contains(&n) => Ok(n),
-        _ => Err(format!("take a number from 1 to {most}")),
+        _ => Err(format!("use a number from 1 to {most}")),
     }
 }
 
@@ -122,7 +122,7 @@ fn line(ring_size: u32, row: &SimulationRow) -> String {
         windows(&claim.violations.nodes, &row.least.nodes),
     ];
     let locations = windows(&claim.violations.locations, &row.least.locations);
-    let more = if claim.exhausted { "  (the steps were used up)" } else { "" };
+    let more = if claim.exhausted { "  (step limit reached)" } else { "" };
     format!("{}  {locations}{more}", columns(&texts))
 }
 

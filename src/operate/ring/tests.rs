@@ -25,7 +25,10 @@ async fn the_state_of_the_ring_fits_on_a_screen() {
     let url = cluster.clone().serve().await;
     let calm = said(&url, &["status"]).await.unwrap();
     assert!(
-        calm.contains("to move     none\nmisplaced   none\ncomplete    yes\n64 of 64 windows of two"),
+        calm.contains(
+            "to move     none\nmisplaced   none\ncomplete    yes\nwith two copies, two share a node \
+             for 64 of 64"
+        ),
         "{calm}"
     );
     {
@@ -52,8 +55,8 @@ async fn the_state_of_the_ring_fits_on_a_screen() {
             "settled     no",
             "to move     30",
             "misplaced   1",
-            "complete    no: 1 partition waits for members' word that they hold nothing for it",
-            "no node occurs twice among three neighbours",
+            "complete    no: 1 partition waits for members to confirm that they hold no hinted data",
+            "with up to three copies, no two share a node",
             "",
             "partitions that are to move:",
             "  0: n1 → n2",
@@ -61,8 +64,8 @@ async fn the_state_of_the_ring_fits_on_a_screen() {
             "  2: n1 → n2",
         ]
     );
-    let ending = "  and 10 more; see ringwork ring partitions\n\ndata in the wrong place:\n  n3 has some of \
-                  partition 5, which is n1's\n";
+    let ending = "  and 10 more; see ringwork ring partitions\n\ndata in the wrong place:\n  n3 has data of \
+                  partition 5, which belongs to n1\n";
     assert!(said(&url, &["status"]).await.unwrap().ends_with(ending));
 }
 

@@ -31,16 +31,16 @@ async fn a_setting_is_set_shown_and_taken_back() {
     let cluster: Arc<FakeCluster> = Arc::default();
     let url = cluster.clone().serve().await;
     let text = said(&url, &["set", "handoff.limit", "8"]).await.unwrap();
-    assert_eq!(text, "handoff.limit = 8 on the asked node, set for the cluster\n");
+    assert_eq!(text, "handoff.limit = 8 on this node, set for the cluster\n");
     let text = said(&url, &["set", "handoff.limit", "2", "--of", "n3"]).await.unwrap();
-    assert_eq!(text, "handoff.limit = 8 on the asked node, set for the cluster\nn3: 2\n");
+    assert_eq!(text, "handoff.limit = 8 on this node, set for the cluster\nn3: 2\n");
     let text = said(&url, &["get"]).await.unwrap();
     for word in ["handoff.limit", "8", "cluster", "n3: 2", "1 to 64"] {
         assert!(text.contains(word), "{word}: {text}");
     }
     said(&url, &["unset", "handoff.limit", "--of", "n3"]).await.unwrap();
     let text = said(&url, &["unset", "handoff.limit"]).await.unwrap();
-    assert_eq!(text, "handoff.limit = 4 on the asked node, as this node's configuration says\n");
+    assert_eq!(text, "handoff.limit = 4 on this node, from this node's configuration\n");
     let json: Value =
         serde_json::from_str(&said(&url, &["get", "handoff.limit", "--json"]).await.unwrap()).unwrap();
     assert_eq!((&json["value"], &json["cluster"], &json["nodes"]), (&json!("4"), &Value::Null, &json!({})));

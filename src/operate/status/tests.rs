@@ -167,7 +167,7 @@ async fn transfers_have_a_line_and_a_pause_is_not_overlooked() {
         status(StatusArguments { node: node_arguments(&node, false) }, &mut output).await.unwrap();
         String::from_utf8(output).unwrap()
     };
-    let line = "transfers  2 in, 1 out, 30 waiting; paused, 'ringwork handoff resume' lets them go on\n";
+    let line = "transfers  2 in, 1 out, 30 waiting; paused, resume with 'ringwork handoff resume'\n";
     assert!(shown(&reply).await.contains(line), "{}", shown(&reply).await);
     reply.as_object_mut().unwrap().remove("handoff");
     let screen = shown(&reply).await;

@@ -1,6 +1,5 @@
-//! `ringwork chat`: sends a message, reads a user's messages, follows them, lists who has some. It decides what a
-//! person sees of an answer, and shows no message in a way that could command a terminal. It does not know where
-//! messages live, nor what a cursor means: what the node hands out is handed back.
+//! `ringwork chat`: sends, reads and follows messages, and lists users. Terminal control characters in messages are
+//! escaped. Cursors are opaque and are passed back to the node unchanged.
 
 use crate::command::client::{
     CliError, NodeArguments, json_line, percent_encode, printable, query_string, write_line,
@@ -19,45 +18,45 @@ mod tail;
 mod tests;
 mod users;
 
-/// What the client waits for beyond the deadline that the node was given, so that the node's own answer wins.
+/// How long the client waits beyond the node's deadline, so that it receives the node's own timeout error.
 const GRACE: Duration = Duration::from_secs(5);
 /// Idempotency keys are this long at most; the node refuses longer ones.
 const KEY_BYTES_MAX: usize = 128;
 
 const SEND_HELP: &str = "\
-Done when enough replicas have it (see --w). When no answer comes, the message may still have been
-stored: with --key, sending it again stores it once.
+Succeeds when enough replicas have the message (see --w). If there is no response, it may still have
+been stored. With --key it is safe to retry: the message is stored only once.
 
 Examples:
   ringwork chat send ann 'see you at eight' --from bob --key bobs-message-17
   df -h | ringwork chat send ann -";
 
 const GET_HELP: &str = "\
-A message is one line: time, sender, text. A user nobody wrote to has no messages, which is no error.
-With --before alone, pages come from the newest to the oldest, each of them oldest first.
+Prints one message per line: time, sender, text. A user without messages is not an error. With only
+--before, pages go from newest to oldest; within a page the oldest message comes first.
 
 Examples:
   ringwork chat get ann --limit 20
   ringwork chat get ann --all --json";
 
 const TAIL_HELP: &str = "\
-A lost connection is taken up again after the last message shown; what happens is said on standard
-error. Ends when it is interrupted, when the node refuses for good, or after --retries attempts.
+After a lost connection, reconnects and resumes after the last message shown, and reports this on
+standard error. Exits when interrupted, on a permanent refusal, or after --retries attempts.
 
 Example:
   ringwork chat tail ann --json | jq -r .text";
 
 const USERS_HELP: &str = "\
-One user a line, in the order of their names. The command fails when the list is not whole, whatever it
-has shown until then.
+Prints one user per line, sorted by name. Fails if the list is incomplete, even if part of it was
+printed.
 
 Examples:
   ringwork chat users --prefix team-
   ringwork chat users --json | jq -r 'select(.user) | .user'";
 
 const SEARCH_HELP: &str = "\
-Queries are those of Lucene: words, \"phrases\", + and -, hel*. Messages are searched once there is an
-index with the name chat.
+Queries use Lucene syntax: words, \"phrases\", + and -, hel*. Searching requires an index named
+chat.
 
 Examples:
   ringwork search index create chat
@@ -85,19 +84,19 @@ pub struct SearchArguments {
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Example:\n  ringwork chat send ann 'hello' --from bob && ringwork chat get ann")]
 pub struct ChatArguments {
-    /// What to do.
+    /// The subcommand.
     #[command(subcommand)]
     pub command: ChatCommand,
 }
 
-/// The chat verbs.
+/// The chat subcommands.
 #[derive(Debug, clap::Subcommand)]
 pub enum ChatCommand {
     /// Send a message to a user.
     Send(SendArguments),
     /// Read a user's messages, oldest first.
     Get(GetArguments),
-    /// Follow a user's messages as they come, over reconnects.
+    /// Follow a user's messages as they arrive, reconnecting if necessary.
     Tail(TailArguments),
     /// List the users that have messages.
     Users(UsersArguments),
@@ -109,15 +108,15 @@ pub enum ChatCommand {
 #[derive(Debug, clap::Args)]
 #[command(after_help = SEND_HELP)]
 pub struct SendArguments {
-    /// Who the message is for.
+    /// The recipient.
     pub user: String,
-    /// The message; - is the standard input, without the end of its last line.
+    /// The message; - reads standard input and drops the final newline.
     #[arg(allow_hyphen_values = true)]
     pub text: String,
-    /// Who it is from.
+    /// The sender.
     #[arg(long, value_name = "NAME")]
     pub from: Option<String>,
-    /// A name for this sending: repeated with the same key, it stays one message.
+    /// An idempotency key: retries with the same key store the message only once.
     #[arg(long, value_name = "IDEMPOTENCY_KEY")]
     pub key: Option<String>,
     /// Replicas that have to confirm: a number, `quorum`, `all` or `one`.
@@ -126,13 +125,13 @@ pub struct SendArguments {
     /// Replicas that have to have it on disk.
     #[arg(long, value_name = "N")]
     pub dw: Option<String>,
-    /// Replicas that have to be primary ones, not stand-ins.
+    /// Confirming replicas that must be primaries, not fallbacks.
     #[arg(long, value_name = "N")]
     pub pw: Option<String>,
     /// Different nodes that have to confirm.
     #[arg(long, value_name = "N")]
     pub node_confirms: Option<String>,
-    /// What sending and reading have in common.
+    /// Quorum flags shared by send and get.
     #[command(flatten)]
     pub quorum: QuorumArguments,
     /// Which node to ask.
@@ -144,7 +143,7 @@ pub struct SendArguments {
 #[derive(Debug, clap::Args)]
 #[command(after_help = GET_HELP)]
 pub struct GetArguments {
-    /// Whose messages.
+    /// The user whose messages to read.
     pub user: String,
     /// Only messages after this id or cursor.
     #[arg(long, value_name = "ID")]
@@ -152,7 +151,7 @@ pub struct GetArguments {
     /// Only messages before this id or cursor.
     #[arg(long, value_name = "ID")]
     pub before: Option<String>,
-    /// Most messages of one page; the node's default is 100.
+    /// Maximum messages per page; the node's default is 100.
     #[arg(long, value_name = "N")]
     pub limit: Option<u32>,
     /// Read page after page until there are no more.
@@ -161,10 +160,10 @@ pub struct GetArguments {
     /// Replicas that have to answer: a number, `quorum`, `all` or `one`.
     #[arg(long, value_name = "N")]
     pub r: Option<String>,
-    /// Replicas that have to be primary ones, not stand-ins.
+    /// Answering replicas that must be primaries, not fallbacks.
     #[arg(long, value_name = "N")]
     pub pr: Option<String>,
-    /// What sending and reading have in common.
+    /// Quorum flags shared by send and get.
     #[command(flatten)]
     pub quorum: QuorumArguments,
     /// Which node to ask.
@@ -176,7 +175,7 @@ pub struct GetArguments {
 #[derive(Debug, clap::Args)]
 #[command(after_help = TAIL_HELP)]
 pub struct TailArguments {
-    /// Whose messages.
+    /// The user whose messages to follow.
     pub user: String,
     /// Begin after this id.
     #[arg(long, value_name = "ID")]
@@ -193,10 +192,10 @@ pub struct TailArguments {
 #[derive(Debug, clap::Args)]
 #[command(after_help = USERS_HELP)]
 pub struct UsersArguments {
-    /// Only users whose names begin like this.
+    /// Only users whose names have this prefix.
     #[arg(long, value_name = "TEXT")]
     pub prefix: Option<String>,
-    /// Stop after so many users.
+    /// Stop after this many users.
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
     pub limit: Option<u64>,
     /// Which node to ask.
@@ -210,7 +209,7 @@ pub struct QuorumArguments {
     /// Replicas of the message, if other than the node's default.
     #[arg(long, value_name = "N")]
     pub n_val: Option<String>,
-    /// Whether stand-ins may take the place of replicas that are down.
+    /// Whether fallbacks may replace replicas that are down.
     #[arg(long, value_name = "true|false")]
     pub sloppy: Option<bool>,
     /// How long the node may take, as in 500ms.
@@ -227,7 +226,7 @@ impl QuorumArguments {
     }
 }
 
-/// Runs a chat verb. What it says goes to `output`, what happens meanwhile to `errors`.
+/// Runs a chat subcommand. Results go to `output`, diagnostics to `errors`.
 pub async fn run(
     arguments: ChatArguments,
     output: &mut dyn Write,
@@ -242,10 +241,10 @@ pub async fn run(
     }
 }
 
-/// The path of something of a user's.
+/// The URL path of a user's resource.
 fn user_path(user: &str, what: &str) -> Result<String, CliError> {
     if user.is_empty() {
-        return Err(CliError::Usage("the user's name is empty; say whose messages are meant".to_owned()));
+        return Err(CliError::Usage("the user's name is empty".to_owned()));
     }
     Ok(format!("/chat/users/{}/{what}", percent_encode(user)))
 }
@@ -260,7 +259,7 @@ async fn send(arguments: SendArguments, output: &mut dyn Write) -> Result<(), Cl
     let path = user_path(&arguments.user, "messages")? + &query_string(&arguments.quorum.parameters(&own));
     let mut headers = Vec::new();
     if let Some(key) = &arguments.key {
-        // A header takes no other characters; without this check the message would be the HTTP library's.
+        // Headers allow no other characters. Checking here gives a clearer error than the HTTP library's.
         if key.is_empty() || key.len() > KEY_BYTES_MAX || !key.bytes().all(|byte| byte.is_ascii_graphic()) {
             let what =
                 format!("--key takes 1 to {KEY_BYTES_MAX} visible ASCII characters, for example a UUID");
@@ -276,14 +275,14 @@ async fn send(arguments: SendArguments, output: &mut dyn Write) -> Result<(), Cl
     if let Some(from) = &arguments.from {
         body["from"] = Value::from(from.as_str());
     }
-    let client = patient(&arguments.node, &arguments.quorum)?;
+    let client = client_for(&arguments.node, &arguments.quorum)?;
     let answer = client.ask(Method::POST, &path, &headers, Some(&body)).await?;
     let line = if arguments.node.json { json_line(&answer) } else { sent_line(&answer) };
     write_line(output, &line)
 }
 
-/// A client that waits longer than the node was told to.
-fn patient(
+/// Returns a client whose timeout is longer than the request's.
+fn client_for(
     node: &NodeArguments,
     quorum: &QuorumArguments,
 ) -> Result<crate::command::client::NodeClient, CliError> {
@@ -294,8 +293,8 @@ fn patient(
     })
 }
 
-/// `sent <id> (2 replicas confirmed, on node1, node2)`. The node says how many confirmed; where it also says
-/// of how many, that is shown too.
+/// Formats `sent <id> (2 replicas confirmed, on node1, node2)`, adding the total number of replicas if the node reports
+/// it.
 fn sent_line(answer: &Value) -> String {
     let id = field(answer, "id");
     let mut names: Vec<Cow<'_, str>> = Vec::new();
@@ -321,10 +320,9 @@ async fn get(
     output: &mut dyn Write,
     errors: &mut dyn Write,
 ) -> Result<(), CliError> {
-    // With nothing but an end, pages go backward from it, and a cursor is the next end. Otherwise they go
-    // forward.
+    // With only `--before`, pages go backward and each cursor is the next `before`. Otherwise they go forward.
     let backward = arguments.before.is_some() && arguments.after.is_none();
-    let (onward, mut place, bound) = if backward {
+    let (onward, mut position, bound) = if backward {
         ("before", arguments.before.clone(), ("after", None))
     } else {
         ("after", arguments.after.clone(), ("before", arguments.before.clone()))
@@ -332,12 +330,12 @@ async fn get(
     let own = [("r", &arguments.r), ("pr", &arguments.pr), (bound.0, &bound.1)];
     let mut fixed = arguments.quorum.parameters(&own);
     fixed.extend(arguments.limit.map(|limit| ("limit", limit.to_string())));
-    let client = patient(&arguments.node, &arguments.quorum)?;
+    let client = client_for(&arguments.node, &arguments.quorum)?;
     let path = user_path(&arguments.user, "messages")?;
     let mut degraded = false;
     loop {
         let mut parameters = fixed.clone();
-        parameters.extend(place.clone().map(|place| (onward, place)));
+        parameters.extend(position.clone().map(|position| (onward, position)));
         let page = client.get(&(path.clone() + &query_string(&parameters))).await?;
         let Some(messages) = page.get("messages").and_then(Value::as_array) else {
             let url = client.url();
@@ -353,15 +351,15 @@ async fn get(
         degraded |= page.get("degraded").and_then(Value::as_bool) == Some(true);
         let next = page.get("next").and_then(Value::as_str);
         if arguments.all && next.is_some() {
-            // A node that hands out the same cursor again would keep us here for ever.
-            if next == place.as_deref() {
+            // Avoid an endless loop if the node returns the same cursor again.
+            if next == position.as_deref() {
                 return Err(CliError::Failed(format!(
                     "{} does not get past {}",
                     client.url(),
                     field(&page, "next")
                 )));
             }
-            place = next.map(str::to_owned);
+            position = next.map(str::to_owned);
             continue;
         }
         output.flush().map_err(CliError::writing)?;
@@ -378,7 +376,7 @@ async fn get(
     }
 }
 
-/// How to go on, said where it does not get in the way of the messages.
+/// Prints how to continue reading. It goes to `errors`, to keep it apart from the messages.
 fn hint(onward: &str, page: &Value, errors: &mut dyn Write) {
     let cursor = |name: &str| page.get(name).and_then(Value::as_str).map(shell_word);
     let _ = if let Some(next) = cursor("next") {
@@ -392,7 +390,7 @@ fn hint(onward: &str, page: &Value, errors: &mut dyn Write) {
     };
 }
 
-/// A word from outside as it can be pasted into a shell and stays a word.
+/// Quotes untrusted text so that it can be pasted into a shell as one word.
 fn shell_word(text: &str) -> String {
     let shown = printable(text);
     if !shown.is_empty()
@@ -403,7 +401,7 @@ fn shell_word(text: &str) -> String {
     format!("'{}'", shown.replace('\'', r"'\''"))
 }
 
-/// One message on one line: when, from whom, what.
+/// Searches messages and prints one per line: recipient, time, sender and text.
 async fn search(arguments: SearchArguments, output: &mut dyn Write) -> Result<(), CliError> {
     let SearchArguments { query, user, limit, node } = arguments;
     let given = [("q", Some(query)), ("user", user), ("limit", Some(limit.to_string()))];

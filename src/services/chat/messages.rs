@@ -1,5 +1,5 @@
-//! The chat routes: send, get, delete. Each parses, bounds, calls the typed call site and translates the
-//! outcome; what a message is and how pages join, the chat module decides.
+//! The chat routes: send, get and delete. Each validates its input, calls the chat service and translates the result.
+//! The chat module defines messages and how pages are merged.
 
 pub(super) mod written;
 
@@ -27,8 +27,8 @@ use std::sync::Arc;
 use std::time::Duration;
 use written::{Calendar, WRITTEN_BYTES, push_message, push_text};
 
-/// How often a send mints anew when a delete mark lies above its id. Each mark that can be there is at most
-/// five minutes ahead and is looked up before the next attempt, so the second already succeeds.
+/// The maximum attempts to generate an id above the user's delete mark. A mark is at most five minutes ahead and is
+/// read before the retry, so the second attempt normally succeeds.
 const MINT_ATTEMPTS_MAX: usize = 4;
 const SEND_EXAMPLE: &str = r#"{"text": "hello", "from": "bob"}, where "from" may be left out"#;
 
@@ -45,17 +45,17 @@ struct Sent<'a> {
     user: &'a str,
     acks: usize,
     nodes: Vec<&'a str>,
-    /// Several copies were wanted, and one node has all there are.
+    /// Several replicas were requested, but all confirmed copies are on one node.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     alone: bool,
 }
 
-/// The call site.
+/// The handle for calling the chat service.
 pub(super) fn chat(state: &AppState) -> Result<&Service<Chat>, Problem> {
     Ok(&state.module::<ChatState>()?.chat)
 }
 
-/// The request's own bounds: which quorums, and when it ends, however many steps it takes.
+/// The quorums and the deadline shared by all steps of a request.
 #[derive(Clone, Copy)]
 pub(super) struct Bounds {
     quorum: QuorumOptions,
@@ -63,7 +63,7 @@ pub(super) struct Bounds {
 }
 
 impl Bounds {
-    /// From now on.
+    /// Starts the timeout now.
     pub(super) fn new(state: &AppState, (quorum, within): (QuorumOptions, Duration)) -> Self {
         Self { quorum, ends: state.core.clock.moment() + within }
     }
@@ -140,11 +140,11 @@ async fn send_minted(
         let page = read_page(state, newest(user, None, 1), bounds).await?.page;
         above = page.mark.map_or(above, |mark| mark.hybrid_time());
     }
-    let detail = "the user's log was deleted beyond the present time again and again; nothing was written";
+    let detail = "the user's log was repeatedly deleted up to a time in the future; nothing was written";
     Err(Problem::conflict("deleted", detail))
 }
 
-/// The key is an id: the send is its own retry, at any node.
+/// Sends with an idempotency key that is itself a message id, so the send can be repeated at any node.
 async fn send_with_id(
     state: &AppState,
     user: &str,
@@ -152,8 +152,8 @@ async fn send_with_id(
     content: Content,
     bounds: Bounds,
 ) -> Result<HttpResponse, Problem> {
-    // A join keeps one of two contents under one id, and not always the first. So whoever uses an id twice is
-    // found out before anything is written; only two such sends at the same moment still meet in the join.
+    // If two contents have the same id, a join keeps one, not necessarily the first. So check for reuse of the id
+    // before writing. Only concurrent sends can still conflict in the join.
     let (after, before) = (id.previous(), id.next());
     let own = PageQuery { user: user.to_owned(), after, before, limit: 1, backward: false };
     let stored = read_page(state, own, bounds).await?.page;
@@ -166,7 +166,7 @@ async fn send_with_id(
     answer_send(state, user, id, written)
 }
 
-/// The key is a text: the first replica knows whether it was used.
+/// Sends with a text idempotency key. The first replica detects whether the key was used before.
 async fn send_keyed(
     state: &AppState,
     user: &str,
@@ -187,7 +187,7 @@ async fn send_keyed(
             state.core.telemetry.merge_conflicts.increment();
             Err(reused_key(id))
         }
-        // Its own key is the one to send again with.
+        // The client must retry with its original key, so return no id.
         Some(ChatReply::Sent { .. }) if written.verdict == Verdict::Unknown => {
             Err(failed_send(&written.verdict, None))
         }
@@ -198,7 +198,7 @@ async fn send_keyed(
 
 fn reused_key(id: MessageId) -> Problem {
     let detail =
-        "this Idempotency-Key was used for a message with another content; take a new key for a new message";
+        "this Idempotency-Key was used for a message with different content; use a new key for a new message";
     Problem::conflict("idempotency-key-reused", detail).with("id", id.to_string())
 }
 
@@ -221,7 +221,7 @@ fn answer_send<R>(
     let text = id.to_string();
     let names: Vec<Arc<str>> = written.nodes.iter().map(|node| state.core.name_of(*node)).collect();
     let nodes = names.iter().map(AsRef::as_ref).collect();
-    // After the id just below, a page begins with this one; below the smallest there is none.
+    // A page after the preceding id starts with this message. The smallest id has no predecessor.
     let after = id.previous().map(|below| format!("after={below}&")).unwrap_or_default();
     let location = format!("/chat/users/{}/messages?{after}limit=1", encode_segment(user));
     let sent = Sent { id: text, user, acks: written.acks, nodes, alone: written.alone };
@@ -272,12 +272,12 @@ fn encode_segment(text: &str) -> String {
     encoded
 }
 
-/// The newest messages, or those before a place.
+/// A query for the newest messages, optionally only those before an id.
 fn newest(user: &str, before: Option<MessageId>, limit: u16) -> PageQuery {
     PageQuery { user: user.to_owned(), after: None, before, limit, backward: true }
 }
 
-/// A page, and whether fewer than r complete replicas stand behind it.
+/// A page, and whether it came from fewer than r complete replicas.
 pub(super) struct Page {
     pub(super) page: PageReply,
     pub(super) degraded: bool,
@@ -288,25 +288,25 @@ pub(super) async fn read_page(state: &AppState, query: PageQuery, bounds: Bounds
     let key = chat(state)?.key(user.as_bytes()).quorum(bounds.quorum).within(bounds.left(state));
     match key.read(ChatCommand::Page(query)).await? {
         Ok(Answered { reply: ChatReply::Page(page), degraded }) => Ok(Page { page, degraded }),
-        Ok(_) => Err(Problem::unknown("the replicas answered something else")),
+        Ok(_) => Err(Problem::unknown("the replicas sent an unexpected reply")),
         Err(failure) => Err(failure.into()),
     }
 }
 
 /// Where a page begins or ends: an id, or a cursor from an earlier page.
-enum Place {
+enum PageBound {
     Id(MessageId),
     Cursor(Cursor),
 }
 
-fn place(name: &str, text: &str) -> Result<Place, Problem> {
+fn page_bound(name: &str, text: &str) -> Result<PageBound, Problem> {
     if let Ok(id) = MessageId::from_str(text) {
-        return Ok(Place::Id(id));
+        return Ok(PageBound::Id(id));
     }
-    text.parse().map(Place::Cursor).map_err(|_| {
+    text.parse().map(PageBound::Cursor).map_err(|_| {
         let shown: String = text.chars().take(40).collect();
         let detail = format!(
-            "{name}={shown:?} is neither a message id (32 characters) nor a cursor as 'next' and 'resume' give them"
+            "{name}={shown:?} is neither a message id (32 characters) nor a cursor from 'next' or 'resume'"
         );
         Problem::bad_request("bad-position", detail)
     })
@@ -322,18 +322,18 @@ async fn try_get(state: &AppState, request: &HttpRequest) -> Result<HttpResponse
     let bounds = Bounds::new(state, query.quorum(state.request_timeout)?);
     let limit = query.number("limit", 1, u64::from(PAGE_MESSAGES_MAX))?;
     let limit = limit.map_or(PAGE_MESSAGES_DEFAULT, |limit| limit as u16);
-    let after = query.get("after").map(|text| place("after", text)).transpose()?;
+    let after = query.get("after").map(|text| page_bound("after", text)).transpose()?;
     let before = match query.get("before") {
         None | Some("end") => None,
-        Some(text) => Some(place("before", text)?),
+        Some(text) => Some(page_bound("before", text)?),
     };
     if query.get("before").is_some() && after.is_none() {
         return page_backward(state, &user, before, limit, bounds).await;
     }
     let before = match before {
         None => None,
-        Some(Place::Id(id)) => Some(id),
-        Some(Place::Cursor(_)) => {
+        Some(PageBound::Id(id)) => Some(id),
+        Some(PageBound::Cursor(_)) => {
             let detail = "'before' takes a cursor only without 'after'; give a message id";
             return Err(Problem::bad_request("bad-position", detail));
         }
@@ -344,16 +344,16 @@ async fn try_get(state: &AppState, request: &HttpRequest) -> Result<HttpResponse
 async fn page_forward(
     state: &AppState,
     user: &str,
-    after: Option<Place>,
+    after: Option<PageBound>,
     before: Option<MessageId>,
     limit: u16,
     bounds: Bounds,
 ) -> Result<HttpResponse, Problem> {
     let position = match after {
         None => Position::start(),
-        Some(Place::Id(id)) => Position::after(id),
-        Some(Place::Cursor(Cursor::Forward(position))) => position,
-        Some(Place::Cursor(Cursor::Backward { .. })) => {
+        Some(PageBound::Id(id)) => Position::after(id),
+        Some(PageBound::Cursor(Cursor::Forward(position))) => position,
+        Some(PageBound::Cursor(Cursor::Backward { .. })) => {
             let detail = "this cursor pages backward: give it as 'before'";
             return Err(Problem::bad_request("bad-position", detail));
         }
@@ -371,15 +371,15 @@ async fn page_forward(
 async fn page_backward(
     state: &AppState,
     user: &str,
-    before: Option<Place>,
+    before: Option<PageBound>,
     limit: u16,
     bounds: Bounds,
 ) -> Result<HttpResponse, Problem> {
     let query = match before {
         None => newest(user, None, limit),
-        Some(Place::Id(id)) => newest(user, Some(id), limit),
-        Some(Place::Cursor(Cursor::Backward { before })) => newest(user, Some(before), limit),
-        Some(Place::Cursor(Cursor::Forward(_))) => {
+        Some(PageBound::Id(id)) => newest(user, Some(id), limit),
+        Some(PageBound::Cursor(Cursor::Backward { before })) => newest(user, Some(before), limit),
+        Some(PageBound::Cursor(Cursor::Forward(_))) => {
             let detail = "this cursor pages forward: give it as 'after'";
             return Err(Problem::bad_request("bad-position", detail));
         }
@@ -436,30 +436,31 @@ async fn try_delete(state: &AppState, request: &HttpRequest) -> Result<HttpRespo
     let query = Query::parse(request, &["through"])?;
     let bounds = Bounds::new(state, query.quorum(state.request_timeout)?);
     let Some(text) = query.get("through") else {
-        let detail = "give ?through=ID, the last message to delete: everything up to it goes for good";
+        let detail =
+            "give ?through=ID, the last message to delete: all messages up to it are deleted permanently";
         return Err(Problem::bad_request("missing-parameter", detail));
     };
     let through: MessageId = text.parse().map_err(|error| {
-        Problem::bad_request("bad-position", format!("through is no message id: {error}"))
+        Problem::bad_request("bad-position", format!("through is not a message id: {error}"))
     })?;
     let latest_ms = state.core.clock.wall_ms() + CLOCK_AHEAD_MS_MAX;
     if through.time_ms() > latest_ms {
-        let detail = "through lies more than five minutes in the future; messages to come cannot be deleted";
+        let detail = "through is more than five minutes in the future; future messages cannot be deleted";
         return Err(Problem::bad_request("bad-position", detail));
     }
-    // Who names a message by an id that it had before means the message, which now lies above the mark; what lies
-    // between the two ids it has not named.
+    // If `through` is an alias, the message's current id is above the mark. Delete that message separately, and keep
+    // the messages between the two ids.
     if let Some(ChatItem::Keyed { key, id, aliases, content: Some(_), .. }) =
         aliased(state, &user, through, bounds).await?
     {
         let gone = ChatItem::Keyed { user: user.clone(), key, id, aliases, content: None };
-        take_away(state, &user, gone, bounds).await?;
+        merge_deletion(state, &user, gone, bounds).await?;
     }
-    take_away(state, &user, ChatItem::Mark { user: user.clone(), through }, bounds).await?;
+    merge_deletion(state, &user, ChatItem::Mark { user: user.clone(), through }, bounds).await?;
     Ok(HttpResponse::NoContent().finish())
 }
 
-async fn take_away(state: &AppState, user: &str, item: ChatItem, bounds: Bounds) -> Result<(), Problem> {
+async fn merge_deletion(state: &AppState, user: &str, item: ChatItem, bounds: Bounds) -> Result<(), Problem> {
     let written = merge(state, user, item, bounds).await?;
     match (&written.verdict, written.declined) {
         (Verdict::Done, _) | (Verdict::Declined, Some(Merged::Absorbed)) => Ok(()),
@@ -496,12 +497,12 @@ pub(super) fn stream_start(request: &HttpRequest) -> Result<Option<MessageId>, P
     let resumed = input::header(request, "last-event-id")?.filter(|text| !text.is_empty());
     let Some(text) = resumed.or(query.get("after")) else { return Ok(None) };
     text.parse().map(Some).map_err(|error| {
-        let detail = format!("a stream begins after a message id, and this is none: {error}");
+        let detail = format!("the start of a stream must be a message id: {error}");
         Problem::bad_request("bad-position", detail)
     })
 }
 
-/// The service's key of a user.
+/// Subscribes to a user's live feed.
 pub(super) fn watch_user(
     state: &AppState,
     user: &str,

@@ -1,6 +1,6 @@
-//! `stream`: a user's messages as server-sent events, as they are stored. It first reads what is there after
-//! the id it is given, then follows the live feed of the local vnodes; when it cannot keep up it reads from the
-//! store again. Every message is shown once, a late one too.
+//! `stream`: sends a user's messages as server-sent events. It first reads the stored messages after the given id, then
+//! follows the live feed of the local vnodes. If it falls behind, it reads from the store again. Each message is sent
+//! once, including late ones.
 
 use super::messages::written::{Calendar, push_message};
 use super::messages::{Bounds, Page, chat, read_page, stream_start, user_of, watch_user};
@@ -19,13 +19,13 @@ use std::convert::Infallible;
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// Silence after which a comment is sent, so that proxies and dead peers are noticed.
+/// The idle time after which a comment is sent, to keep proxies from timing out and to detect dead peers.
 const KEEP_ALIVE: Duration = Duration::from_secs(15);
-/// How often a stream on a node without a replica of the user asks the store.
+/// The polling interval on a node that has no replica of the user.
 const FOLLOW_INTERVAL: Duration = Duration::from_millis(500);
-/// Ids that a stream remembers having shown.
+/// The number of sent ids that a stream keeps for deduplication.
 const SHOWN_IDS_MAX: usize = 4096;
-/// How far back a stream looks when it has to read again: as far as clocks may differ.
+/// How far back a stream rereads, to allow for clock skew.
 const LOOK_BACK_MS: u64 = 2000;
 /// Pause after a read that failed.
 const READ_PAUSE: Duration = Duration::from_millis(500);
@@ -35,25 +35,25 @@ const READ_FAILURES_MAX: u32 = 20;
 struct Stream {
     state: web::Data<AppState>,
     user: String,
-    /// Where the client wished it to begin.
+    /// The start position that the client requested.
     start: Option<MessageId>,
-    /// Nothing at or below it is shown: what was there before, and most of what was shown and is not remembered.
+    /// Ids up to this one are not sent. This covers messages before the start and most ids evicted from `shown`.
     floor: MessageId,
     watch: Watch<Chat>,
     closing: watch::Receiver<bool>,
-    /// The smallest id of what was heard since the store was read last: what goes by unheard comes after it, since many
-    /// are told in the order of their ids.
+    /// The smallest id from the live feed since the last read of the store. Batches are published in id order, so
+    /// missed messages come after it.
     heard_from: Option<MessageId>,
-    /// Where to read on; none while the live feed is enough.
+    /// The position of the next read from the store; `None` while the live feed is enough.
     reading: Option<MessageId>,
     ready: VecDeque<SharedItem>,
     shown: BTreeSet<MessageId>,
-    /// The same ids in the order of showing: the oldest showing is forgotten first, not the smallest id, which
-    /// may be a late one that two more replicas are about to tell.
+    /// The same ids in the order sent, which is the eviction order. The smallest id may belong to a late message that
+    /// two more replicas are about to publish.
     shown_in_order: VecDeque<MessageId>,
     failures: u32,
     greeted: bool,
-    /// For how long a stream that asks the store has said nothing.
+    /// The time spent polling since the last keep-alive comment.
     silent: Duration,
 }
 
@@ -66,7 +66,7 @@ pub(super) async fn stream(state: web::Data<AppState>, request: HttpRequest) -> 
     let Some(watch) = watch_user(&state, &user) else {
         return put_off(&Problem::refused(&Refusal::Overloaded).of_a_read());
     };
-    // A replica that is mended, or comes to be one, is given what is long known, too.
+    // Repair and handoff also put old messages on the live feed; the floor filters them out.
     let from_now = || MessageId::at_ms(state.core.clock.wall_ms().saturating_sub(CLOCK_AHEAD_MS_MAX));
     let stream = Stream {
         closing: state.closing.clone(),
@@ -98,8 +98,8 @@ impl Stream {
     /// The next piece of the body; none at the end.
     async fn next_event(&mut self) -> Option<Vec<u8>> {
         if !std::mem::replace(&mut self.greeted, true) {
-            // The head leaves now, not with the first message; and with it the place to go on from, for a client that
-            // loses the connection before the first message. No data, so it is no event to anybody.
+            // Send the response head now, with a resume position for clients that disconnect before the first message.
+            // The block has no data, so clients do not see it as an event.
             let begins = self.start.unwrap_or_else(|| self.look_back());
             return Some(format!("id: {begins}\n\n").into_bytes());
         }
@@ -126,7 +126,7 @@ impl Stream {
                     Heard::Lagged => self.reading = Some(self.look_back()),
                 },
                 _ = self.closing.changed() => return None,
-                // Another node's vnodes tell nobody here: where this one has no replica, the store is asked.
+                // The live feed covers only local vnodes, so a node without a replica must poll.
                 () = tokio::time::sleep(FOLLOW_INTERVAL), if !self.is_replica() => {
                     self.silent += FOLLOW_INTERVAL;
                     self.reading = Some(self.look_back());
@@ -136,7 +136,7 @@ impl Stream {
                     }
                 }
                 () = tokio::time::sleep(KEEP_ALIVE) => {
-                    // What the own replica was not given is found with the others.
+                    // A quorum read finds messages that the local replica missed.
                     self.reading = Some(self.look_back());
                     return Some(b": still here\n\n".to_vec());
                 }
@@ -174,20 +174,19 @@ impl Stream {
         Some(())
     }
 
-    /// A place before everything that may have been missed.
+    /// Returns an id below all messages that may have been missed.
     fn look_back(&mut self) -> MessageId {
-        // A client's own id may lie minutes ahead; what is sent now lies below it.
+        // A client-supplied id may be minutes ahead, and new messages would sort below it.
         let now_ms = self.state.core.clock.wall_ms();
         let newest_ms = self.shown.last().map_or(now_ms, MessageId::time_ms).min(now_ms);
         let newest = MessageId::at_ms(newest_ms.saturating_sub(LOOK_BACK_MS));
-        // Of a user's messages many may come at once that are older: a hint that went home, replicas that were
-        // compared.
+        // Hinted handoff and anti-entropy can deliver many older messages at once.
         self.heard_from.take().map_or(newest, |heard| heard.min(newest)).max(self.floor)
     }
 
     fn event(&mut self, item: &ChatItem) -> Option<Vec<u8>> {
         let id = item.id();
-        // Under an id that it had before its key's ids were joined; the client's own starting point is one, too.
+        // The client may have seen the message under an alias, which can also be its start position.
         let known = |alias: &MessageId| self.start == Some(*alias) || self.shown.contains(alias);
         let known = matches!(item, ChatItem::Keyed { aliases, .. } if aliases.iter().any(known));
         item.content()?;

@@ -1,6 +1,6 @@
-//! `users`: who has messages, over the whole cluster, by page or all in one stream. It decides how a list is shown so
-//! that a part is never taken for the whole: a page says where the next begins, a stream ends with a line that says
-//! that it is complete, or why it is not. Which vnodes are asked, the runtime decides.
+//! `users`: lists the users that have messages in the whole cluster, in pages or as one stream. A partial list is
+//! always recognizable: a page has the position of the next one, and the last line of a stream reports completion or an
+//! error. The runtime chooses the vnodes to query.
 
 use super::messages::chat;
 use crate::front::AppState;
@@ -19,17 +19,17 @@ use std::convert::Infallible;
 use std::time::Duration;
 use tokio::sync::{mpsc, watch};
 
-/// Users of a page unless asked otherwise.
+/// The default page size.
 const PAGE_USERS_DEFAULT: usize = 100;
-/// Most users of a page that a client may ask for.
+/// The maximum page size.
 const PAGE_USERS_MAX: usize = 1000;
-/// Time for a stream that does not say otherwise: some millions of users.
+/// The default timeout of a stream, enough for several million users.
 const STREAM_WITHIN: Duration = Duration::from_secs(600);
-/// Longest time that can be asked for.
+/// The maximum `timeout` of a request.
 const TIMEOUT_MS_MAX: u64 = 3_600_000;
-/// A client that takes nothing for so long has its stream ended: others wait for the room.
+/// A stream is closed if its client reads nothing for this long, to free its slot for other listings.
 const STALLED_AFTER: Duration = Duration::from_secs(60);
-/// What a client says that takes a stream.
+/// The media type in `Accept` that selects a stream.
 const LINES: &str = "application/x-ndjson";
 
 #[derive(Serialize)]
@@ -57,33 +57,37 @@ fn takes_lines(accept: &str) -> bool {
     accept.split(',').any(essence)
 }
 
-/// What is listed, from where on, and for how long.
-struct Asked {
+/// The parsed parameters of a listing.
+struct ListParameters {
     question: UserList,
     after: Option<String>,
     within: Duration,
     limit: Option<usize>,
 }
 
-fn asked(request: &HttpRequest, within: Duration) -> Result<Asked, Problem> {
+fn parse_parameters(request: &HttpRequest, within: Duration) -> Result<ListParameters, Problem> {
     let query = Query::parse_only(request, &["prefix", "limit", "after", "timeout"])?;
     let prefix = query.get("prefix").unwrap_or_default().to_owned();
     validate_user_prefix(&prefix).map_err(|error| Problem::bad_request("bad-prefix", error.to_string()))?;
     let after = query.get("after").filter(|after| !after.is_empty()).map(str::to_owned);
     if let Some(after) = &after {
         validate_user(after).map_err(|error| {
-            let detail = format!("'after' is the name of a user, as 'next' gives it: {error}");
+            let detail = format!("'after' must be a user name, as returned in 'next': {error}");
             Problem::bad_request("bad-position", detail)
         })?;
     }
     let limit = query.number("limit", 1, PAGE_USERS_MAX as u64)?.map(|limit| limit as usize);
     let within = query.number("timeout", 1, TIMEOUT_MS_MAX)?.map_or(within, Duration::from_millis);
-    Ok(Asked { question: UserList { prefix }, after, within, limit })
+    Ok(ListParameters { question: UserList { prefix }, after, within, limit })
 }
 
-fn begin(state: &AppState, asked: &Asked, rows_max: Option<usize>) -> Result<Listing<Chat>, Problem> {
-    let after = asked.after.as_ref().map(|after| after.as_bytes().to_vec());
-    let covering = chat(state)?.coverage(asked.question.clone()).within(asked.within).after(after);
+fn begin(
+    state: &AppState,
+    parameters: &ListParameters,
+    rows_max: Option<usize>,
+) -> Result<Listing<Chat>, Problem> {
+    let after = parameters.after.as_ref().map(|after| after.as_bytes().to_vec());
+    let covering = chat(state)?.coverage(parameters.question.clone()).within(parameters.within).after(after);
     let covering = match rows_max {
         Some(rows) => covering.rows_max(rows),
         None => covering,
@@ -92,10 +96,10 @@ fn begin(state: &AppState, asked: &Asked, rows_max: Option<usize>) -> Result<Lis
 }
 
 async fn page(state: &AppState, request: &HttpRequest) -> Result<HttpResponse, Problem> {
-    let asked = asked(request, state.request_timeout)?;
-    let limit = asked.limit.unwrap_or(PAGE_USERS_DEFAULT);
-    // One more than is shown tells whether there is more.
-    let mut listing = begin(state, &asked, Some(limit + 1))?;
+    let parameters = parse_parameters(request, state.request_timeout)?;
+    let limit = parameters.limit.unwrap_or(PAGE_USERS_DEFAULT);
+    // Fetch one extra row to detect whether there is another page.
+    let mut listing = begin(state, &parameters, Some(limit + 1))?;
     let mut users: Vec<String> = Vec::new();
     while let Some(batch) = listing.next().await {
         let rows = batch.map_err(Problem::from)?;
@@ -113,30 +117,30 @@ async fn page(state: &AppState, request: &HttpRequest) -> Result<HttpResponse, P
 /// A piece of a stream's body.
 enum Piece {
     Users(web::Bytes),
-    /// The line that says how it ended.
+    /// The final status line.
     Last(web::Bytes),
 }
 
 async fn stream(state: web::Data<AppState>, request: &HttpRequest) -> Result<HttpResponse, Problem> {
-    let asked = asked(request, STREAM_WITHIN)?;
-    if asked.limit.is_some() {
+    let parameters = parse_parameters(request, STREAM_WITHIN)?;
+    if parameters.limit.is_some() {
         let detail =
             format!("a stream has no 'limit': leave it out, or leave {LINES} out of 'Accept' for pages");
         return Err(Problem::bad_request("bad-parameter", detail));
     }
-    let mut listing = begin(&state, &asked, None)?;
-    // What fails at once is still a refusal with its status.
+    let mut listing = begin(&state, &parameters, None)?;
+    // Wait for the first batch, so that an immediate failure gets an HTTP error status.
     let first = listing.next().await.transpose().map_err(Problem::from)?;
     let (sender, receiver) = mpsc::channel(1);
-    let pump = Pump { listing, closing: state.closing.clone(), sender, users: 0, last: asked.after };
-    // Apart from the connection: a client that does not read would else keep the listing, and its place, for ever.
+    let pump = Pump { listing, closing: state.closing.clone(), sender, users: 0, last: parameters.after };
+    // Use a separate task, or a client that does not read would hold the listing and its slot forever.
     actix_web::rt::spawn(pump.run(first));
     let body = unfold(Some(receiver), |receiver| async move {
         let mut receiver = receiver?;
         Some(match receiver.recv().await {
             Some(Piece::Users(bytes)) => (Ok::<_, Infallible>(bytes), Some(receiver)),
             Some(Piece::Last(bytes)) => (Ok(bytes), None),
-            None => (Ok(incomplete("stalled", "the client took nothing for a minute", None)), None),
+            None => (Ok(incomplete("stalled", "the client read nothing for a minute", None)), None),
         })
     });
     let mut response = HttpResponse::Ok();
@@ -145,13 +149,13 @@ async fn stream(state: web::Data<AppState>, request: &HttpRequest) -> Result<Htt
 }
 
 fn line(value: &impl Serialize) -> Vec<u8> {
-    // What is shown here always can be; an empty line is none.
+    // Serialization cannot fail for these types.
     let mut line = serde_json::to_vec(value).unwrap_or_default();
     line.push(b'\n');
     line
 }
 
-/// The last line of a list that is not whole; `after` goes on where it ends.
+/// The last line of an incomplete list. `after` is the position to resume from.
 fn incomplete(code: &str, detail: &str, after: Option<&str>) -> web::Bytes {
     line(&json!({ "complete": false, "code": code, "detail": detail, "after": after })).into()
 }
@@ -205,7 +209,7 @@ impl Pump {
     }
 }
 
-/// Ends when the node is to stop.
+/// Completes when the node starts to shut down.
 async fn closed(closing: &mut watch::Receiver<bool>) {
     while !*closing.borrow_and_update() {
         if closing.changed().await.is_err() {
@@ -219,7 +223,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lines_are_given_to_those_who_say_so() {
+    fn the_accept_header_selects_ndjson() {
         assert!(takes_lines("application/x-ndjson"));
         assert!(takes_lines("text/plain, Application/X-NDJSON;q=0.5"));
         assert!(!takes_lines("application/json, */*"));

@@ -14,9 +14,9 @@ use std::time::Duration;
 mod tests;
 
 const CREATE_HELP: &str = "\
-A type is created, then known by every member, then brought into use with 'activate'; --activate waits
-for that and does it. Properties are those of Riak; what is not given is as Riak has it for types, so
-siblings are kept.
+A new type must reach every member before it can be activated with 'activate'; --activate waits for
+that and activates it. Properties and their defaults are those of Riak's bucket types, so siblings
+are kept by default.
 
 Examples:
   ringwork bucket-type create carts
@@ -24,14 +24,14 @@ Examples:
   ringwork bucket-type create once '{\"props\": {\"write_once\": true}}' --activate";
 
 const ACTIVATE_HELP: &str = "\
-Waits until every member has the type, 60 s at most; if some member still does not have it, the type stays
-as it is, and the command says so and fails.
+Waits up to 60 s for every member to have the type. If a member still lacks it, the type is
+unchanged and the command fails.
 
 Example:
   ringwork bucket-type activate carts";
 
 const UPDATE_HELP: &str = "\
-Changes properties of a type that is in use, for all of its buckets that were given none of their own.
+Changes the properties of an active type. This affects all its buckets that do not override them.
 
 Example:
   ringwork bucket-type update carts w=all";
@@ -144,7 +144,7 @@ impl PropsArguments {
         for assigned in assigned {
             let Some((name, value)) = assigned.split_once('=').filter(|(name, _)| !name.is_empty()) else {
                 let shown = printable(assigned);
-                return Err(CliError::Usage(format!("`{shown}` is no property; write it like n_val=2")));
+                return Err(CliError::Usage(format!("`{shown}` is not a property; write it like n_val=2")));
             };
             // Parse the value as JSON, such as a number or boolean, and otherwise take it as a string.
             let value = serde_json::from_str(value).unwrap_or_else(|_| json!(value));
@@ -224,8 +224,8 @@ async fn activated(client: &NodeClient, path: &str, within: Duration) -> Result<
     tokio::time::timeout(within, activating).await.unwrap_or_else(|_| {
         let waited = within.as_secs();
         Err(CliError::Failed(format!(
-            "waited {waited} s for every member to have the type, and the last answer was: {awaited}; `ringwork \
-             cluster status` shows who is missing, `ringwork bucket-type activate` goes on"
+            "waited {waited} s for every member to have the type, and the last answer was: {awaited}; find \
+             the missing member with `ringwork cluster status`, then run `ringwork bucket-type activate`"
         )))
     })
 }

@@ -30,17 +30,17 @@ const CONTEXT: &str = "x-riak-vclock";
 const ANY: (&str, &str) = ("accept", "text/plain, */*;q=0.5");
 
 const GET_HELP: &str = "\
-Writes the value, and nothing else; on a terminal what would command it is spelled out. An object with
-siblings is an error that names them: show one with --vtag, or all with --json, and write one value
-under the causal context that --json shows.
+Prints only the value; on a terminal, control characters are escaped. If the object has siblings,
+the command fails and lists them. Show one with --vtag or all with --json, then resolve them by
+writing one value with the causal context that --json shows.
 
 Examples:
   ringwork kv get fruit apple
   ringwork kv get fruit apple --json | jq -r .context";
 
 const PUT_HELP: &str = "\
-In a bucket that keeps siblings, hand back with --context what was read, or the value becomes a sibling
-of what is there.
+In a bucket that keeps siblings, pass the causal context of your last read with --context. Otherwise
+the new value becomes a sibling of the stored one.
 
 Examples:
   ringwork kv put fruit apple red
@@ -48,15 +48,15 @@ Examples:
   ringwork kv put fruit apple --file apple.json --content-type application/json --w all";
 
 const DELETE_HELP: &str = "\
-Deletes what a read finds, or, with --context, what was read before. It is an error when there is
-nothing.
+Deletes the values that a read returns now or, with --context, those of an earlier read. Fails if
+the object does not exist.
 
 Example:
   ringwork kv delete fruit apple";
 
 const KEYS_HELP: &str = "\
-One key a line, in ascending order. The command fails when the list is not whole, whatever it has shown
-until then.
+Prints one key per line, in ascending order. Fails if the list is incomplete, even if part of it was
+printed.
 
 Example:
   ringwork kv keys fruit --type carts";

@@ -157,7 +157,10 @@ pub enum KvFailure {
     #[error("too few replicas answered in time")]
     Deadline,
     /// The write may have been applied, or may be applied later.
-    #[error("{acks} replicas confirmed, fewer than were asked for; the write may be there, or come to be")]
+    #[error(
+        "{acks} replicas confirmed, fewer than were asked for; the write may have been stored or may still \
+         appear"
+    )]
     Unknown {
         /// The number of replicas that acknowledged.
         acks: usize,
@@ -175,13 +178,13 @@ impl From<ReadFailure> for KvFailure {
 
 /// The error for a request that needs a complete read but got a degraded one.
 fn uncertain() -> KvFailure {
-    let why = "too few complete replicas could be asked, so what is there is not certain";
+    let why = "too few complete replicas are reachable to determine the current value";
     KvFailure::Refused(Refusal::Unavailable(why.to_owned()))
 }
 
 /// The error for a reply of the wrong kind, which cannot occur among members of one release.
 fn unexpected_reply() -> KvFailure {
-    KvFailure::Refused(Refusal::Unavailable("a replica answered something else".to_owned()))
+    KvFailure::Refused(Refusal::Unavailable("a replica sent an unexpected reply".to_owned()))
 }
 
 impl KvStore {

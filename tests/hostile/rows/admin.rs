@@ -99,7 +99,7 @@ pub(super) fn changing() -> Vec<Row> {
         let path = format!("/admin/cluster/{verb}");
         let no_post = Problem(405, "method-not-allowed", "POST");
         rows.push(get(&path, no_post));
-        rows.push(post(verb, b"[]", wrong("no JSON object")));
+        rows.push(post(verb, b"[]", wrong("not a JSON object")));
         rows.push(post(verb, br#"{"nodes": "n1"}"#, wrong("unknown field")));
         rows.push(post(verb, b"{", wrong("EOF")));
         rows.push(post(verb, &[b' '; 70_000], too_large()));
@@ -183,7 +183,7 @@ pub(super) fn transfers() -> Vec<Row> {
     let mut rows = vec![
         sent("limit", b"", Problem(415, "not-json", "Content-Type")),
         sent("limit", b"{}", wrong("changes nothing")),
-        sent("limit", b"[8]", wrong("no JSON object")),
+        sent("limit", b"[8]", wrong("not a JSON object")),
         sent("limit", br#"{"limit": null}"#, wrong("null")),
         sent("limit", br#"{"limit": 0}"#, limit("ringwork handoff pause")),
         sent("limit", br#"{"limit": 65}"#, limit("from 1 to 64")),
@@ -210,11 +210,11 @@ pub(super) fn transfers() -> Vec<Row> {
         sent("repair", br#"{"partitions": 3}"#, wrong("sequence")),
         sent("repair", br#"{"partitions": [-1]}"#, wrong("-1")),
         sent("repair", br#"{"partitions": [65536]}"#, wrong("65536")),
-        sent("repair", br#"{"partitions": [1], "all": true}"#, wrong("all of them")),
+        sent("repair", br#"{"partitions": [1], "all": true}"#, wrong("has both")),
         sent("repair", br#"{"partitions": [1, 60]}"#, Problem(404, "unknown-partition", "from 0 to 59")),
         sent("repair", &many(30_000), Status(200)),
         sent("repair", &many(40_000), too_large()),
-        sent("pause", b"[]", wrong("no JSON object")),
+        sent("pause", b"[]", wrong("not a JSON object")),
         sent("pause", br#"{"for": "1h"}"#, wrong("unknown field")),
         sent("pause", b"", Status(200)),
         sent("resume", b"{", wrong("EOF")),

@@ -61,8 +61,8 @@ pub(super) fn names() -> Vec<Row> {
         bare("HEAD", &format!("/buckets/b/keys/{}", long(5000)), Head(400)),
         bare("BREW", OBJECT, Refused(405, "allowed: GET")),
         bare(&long(10_000), OBJECT, Refused(405, "allowed: GET")),
-        bare("GET", "/buckets/b/keys/k/a,b", Refused(400, "no step of a walk")),
-        bare("GET", &format!("/buckets/b/keys/k/{}", long(60_000)), Refused(400, "no step of a walk")),
+        bare("GET", "/buckets/b/keys/k/a,b", Refused(400, "not a link walk step")),
+        bare("GET", &format!("/buckets/b/keys/k/{}", long(60_000)), Refused(400, "not a link walk step")),
         bare(
             "GET",
             &format!("/buckets/b/keys/k{}", "/_,_,_".repeat(10_000)),

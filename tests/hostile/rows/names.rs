@@ -83,7 +83,7 @@ pub(super) fn senders() -> Vec<Row> {
 /// Idempotency keys.
 pub(super) fn keys(given: &Given) -> Vec<Row> {
     let wrong = |word| Problem(400, "bad-idempotency-key", word);
-    let reused = Problem(409, "idempotency-key-reused", "another content");
+    let reused = Problem(409, "idempotency-key-reused", "different content");
     let fine = || Sent("keys".into());
     let now = given.now_ms;
     let minutes = 60_000;

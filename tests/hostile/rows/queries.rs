@@ -194,8 +194,8 @@ pub(super) fn streams() -> Vec<Row> {
     let path = "/chat/users/streams/stream";
     let wrong = |word| Problem(400, "bad-position", word);
     let cases = vec![
-        ("after=garbage".into(), wrong("begins after a message id")),
-        ("after=".into(), wrong("begins after a message id")),
+        ("after=garbage".into(), wrong("must be a message id")),
+        ("after=".into(), wrong("must be a message id")),
         ("limit=5".into(), Problem(400, "unknown-parameter", "after")),
         ("r=foo".into(), Problem(400, "bad-parameter", "'all'")),
     ];
@@ -205,10 +205,10 @@ pub(super) fn streams() -> Vec<Row> {
         request("GET", path, &headers, b"")
     };
     let id = MessageId::SMALLEST.to_string();
-    rows.push(row("a Last-Event-ID that is none", resume(&["garbage"]), wrong("begins after a message id")));
+    rows.push(row("a Last-Event-ID that is none", resume(&["garbage"]), wrong("must be a message id")));
     rows.push(row("a doubled Last-Event-ID", resume(&[&id, &id]), Problem(400, "doubled-header", "twice")));
     rows.push(row("a Last-Event-ID beyond ASCII", resume(&["é"]), Problem(400, "bad-header", "ASCII")));
-    rows.push(row("a Last-Event-ID of 60 KB", resume(&[&"A".repeat(60_000)]), wrong("begins after")));
+    rows.push(row("a Last-Event-ID of 60 KB", resume(&[&"A".repeat(60_000)]), wrong("start of a stream")));
     let nobody = request("GET", "/chat/users//stream", &[], b"");
     rows.push(row("a stream of nobody", nobody, Problem(400, "bad-user", "empty")));
     rows

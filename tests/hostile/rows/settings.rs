@@ -33,7 +33,7 @@ pub(super) fn settings() -> Vec<Row> {
         sent("DELETE", "", b"", Problem(405, "method-not-allowed", "GET")),
         put("handoff.limit", b"", Problem(415, "not-json", "Content-Type")),
         put("handoff.limit", b"{}", wrong("value")),
-        put("handoff.limit", b"[8]", wrong("no JSON object")),
+        put("handoff.limit", b"[8]", wrong("not a JSON object")),
         put("handoff.limit", br#"{"value": 8}"#, wrong("string")),
         put("handoff.limit", br#"{"value": null}"#, wrong("string")),
         put("handoff.limit", br#"{"value": ""}"#, wrong("empty")),

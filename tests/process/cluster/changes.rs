@@ -74,7 +74,7 @@ fn a_killed_member_that_was_marked_down_comes_back_as_a_member() {
     assert_eq!(marked["status"], "down");
     for by in [0, 1] {
         wait_until("all know the mark", || cluster.seen(by, 2, "status") == "down");
-        wait_until("nobody waits for it", || cluster.members(by)["ring_ready"] == true);
+        wait_until("no longer waits for it", || cluster.members(by)["ring_ready"] == true);
     }
     // Cluster changes proceed without the down node.
     done(&cluster, 0, "location", r#"{"location": "rack 1", "node": "n1"}"#);

@@ -37,7 +37,7 @@ fn a_setting_is_changed_while_nodes_run_and_kept() {
     });
     assert_eq!(value(cluster.node(0), "handoff.limit"), ("3".into(), "configuration".into()));
     let said = run(cluster.node(0), &["set", "handoff.limit", "8"]);
-    assert_eq!(said, "handoff.limit = 8 on the asked node, set for the cluster\n");
+    assert_eq!(said, "handoff.limit = 8 on this node, set for the cluster\n");
     wait_value(cluster.node(1), "handoff.limit", ("8", "cluster"));
     assert!(run(cluster.node(1), &["handoff", "limit"]).contains("at most 8 in"));
     run(cluster.node(0), &["set", "log.level", "trace", "--of", "n2"]);

@@ -1,24 +1,23 @@
-//! Server-sent events out of bytes that arrive in any pieces (the rules are WHATWG HTML's, section 9.2.6). It
-//! decides where an event ends and how large one may be. It does not know what is in an event, nor how to
-//! reconnect.
+//! An incremental parser for server-sent events (WHATWG HTML, section 9.2.6), with a limit on event size. The caller
+//! interprets the events and reconnects.
 
-/// Most bytes of one line, and of one event's data: far above the longest message, far below memory.
+/// The maximum size of a line or of an event's data. It is far above the longest message.
 const EVENT_BYTES_MAX: usize = 4 * 1024 * 1024;
 
 /// One event.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Event {
-    /// What to resume after: the last `id:` seen up to here, also in earlier events.
+    /// The last `id:` seen in this or an earlier event.
     pub(super) last_id: Option<String>,
-    /// What `event:` said; empty for an ordinary message.
+    /// The `event:` field; empty for an ordinary message.
     pub(super) kind: String,
     /// The `data:` lines.
     pub(super) data: String,
 }
 
-/// A line or an event exceeds what is taken; the stream cannot be followed.
+/// A line or event exceeds the size limit, so parsing cannot continue.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-#[error("an event of more than {} MiB came", EVENT_BYTES_MAX >> 20)]
+#[error("received an event of more than {} MiB", EVENT_BYTES_MAX >> 20)]
 pub(super) struct Oversized;
 
 /// The state between two pieces.
@@ -37,8 +36,7 @@ pub(super) struct EventParser {
 }
 
 impl EventParser {
-    /// What to resume after when the stream ends here: the last `id:` of all that is complete, also of what had no data
-    /// and so was no event.
+    /// The id to resume after if the stream ends here: the last `id:` in a complete block, even one without data.
     pub(super) fn resume_after(&self) -> Option<&str> {
         self.resume_after.as_deref()
     }
@@ -83,7 +81,7 @@ impl EventParser {
             }
             "event" => value.clone_into(&mut self.kind),
             "id" if !value.contains('\0') => self.last_id = Some(value.to_owned()),
-            // `retry:` too: how fast to reconnect is bounded by us and not by whom we follow.
+            // `retry:` is ignored too, because the client uses its own back-off.
             _ => {}
         }
         Ok(())

@@ -1,6 +1,5 @@
-//! `ringwork chat tail`: shows every message once, over as many connections as it takes. It decides when to
-//! try again and when to give up. It does not know which node's replica feeds the stream; any node takes it
-//! up where it broke.
+//! `ringwork chat tail`: prints each message once, reconnecting with back-off as needed. Any node can resume the stream
+//! where it broke.
 
 use super::events::{Event, EventParser};
 use super::{TailArguments, message_line, user_path};
@@ -14,10 +13,9 @@ use std::time::Duration;
 /// noticed.
 const BACK_OFF_MIN: Duration = Duration::from_millis(100);
 const BACK_OFF_MAX: Duration = Duration::from_secs(5);
-/// A node sends comments to keep a stream alive; one that says nothing at all for this long is gone.
+/// Nodes send keep-alive comments, so a stream that is silent for this long is considered dead.
 const SILENCE_MAX: Duration = Duration::from_secs(60);
-/// Ids of the latest messages, kept because a node that takes the stream up may repeat some of the last
-/// seconds.
+/// The number of recent ids kept for deduplication. A resumed stream may repeat the last few seconds.
 const RECENT_MAX: usize = 4096;
 
 /// The ids seen last.
@@ -49,7 +47,7 @@ struct Tail<'a> {
     json: bool,
     last_id: Option<String>,
     recent: Recent,
-    /// Whether the connection brought anything: then the next failure is the first of its row.
+    /// Whether the connection delivered anything, which resets the failure count.
     progressed: bool,
     output: &'a mut dyn Write,
     errors: &'a mut dyn Write,
@@ -100,7 +98,7 @@ fn back_off(failures: u32) -> Duration {
     BACK_OFF_MIN.saturating_mul(1_u32.checked_shl(failures).unwrap_or(u32::MAX)).min(BACK_OFF_MAX)
 }
 
-/// Whether trying again cannot help: the request itself is wrong, or there is nobody to show messages to.
+/// Whether retrying is pointless: the request is invalid, or the output is closed.
 fn is_final(error: &CliError) -> bool {
     match error {
         CliError::Refused { status, .. } => *status < 500 && !matches!(status, 408 | 429),
@@ -110,15 +108,14 @@ fn is_final(error: &CliError) -> bool {
 }
 
 enum Ended {
-    /// The node says that nothing will ever come.
+    /// The node reports that the stream has ended permanently.
     ForGood,
     Closed,
 }
 
 impl Tail<'_> {
     async fn follow(&mut self) -> Result<Ended, CliError> {
-        // The id goes into both: the header is what the standard asks for, the query also takes ids of any
-        // characters.
+        // Send the id twice: the standard requires the header, and the query can carry any character.
         let after: Vec<_> = self.last_id.clone().map(|id| ("after", id)).into_iter().collect();
         let mut headers = vec![("accept", "text/event-stream")];
         if let Some(id) = self.last_id.as_deref().filter(|id| id.bytes().all(|byte| byte.is_ascii_graphic()))
@@ -133,13 +130,13 @@ impl Tail<'_> {
         let mut events = Vec::new();
         while let Some(piece) = stream.next(SILENCE_MAX).await? {
             parser.feed(&piece, &mut events).map_err(|error| CliError::Failed(error.to_string()))?;
-            // A node that has no stream at present says when to come again, and no more.
+            // A refused stream contains only a retry delay, which is not progress.
             self.progressed |= !events.is_empty() || parser.resume_after().is_some();
             for event in events.drain(..) {
                 self.show(&event)?;
             }
-            // A node tells where the stream begins before there is a message. An empty id means "from the beginning" in
-            // the standard; we would rather resume after what we have shown.
+            // The node sends the start position before any message. In the standard an empty id means "from the
+            // beginning"; ignore it and resume after the last message shown.
             if let Some(id) = parser.resume_after().filter(|id| !id.is_empty()) {
                 self.last_id = Some(id.to_owned());
             }
@@ -162,11 +159,11 @@ impl Tail<'_> {
             Ok(message) => {
                 let line = if self.json { json_line(&message) } else { message_line(&message) };
                 write_line(self.output, &line)?;
-                // Whoever reads us through a pipe wants each message when it comes.
+                // Flush, so that a pipe receives each message immediately.
                 self.output.flush().map_err(CliError::writing)
             }
             Err(_) => {
-                let _ = writeln!(self.errors, "skipped what is no message: {}", explanation(&event.data));
+                let _ = writeln!(self.errors, "skipped an invalid message: {}", explanation(&event.data));
                 Ok(())
             }
         }
@@ -185,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_shown_is_known_until_four_thousand_came_after_it() {
+    fn recent_ids_are_deduplicated_up_to_the_limit() {
         let mut recent = Recent::default();
         assert!(recent.insert("first"));
         assert!(!recent.insert("first"));

@@ -1,5 +1,4 @@
-//! The chat verbs against a fake node: what is asked, what is shown, what is said beside it. Nothing here
-//! knows how a node stores messages.
+//! Tests the requests, output and diagnostics of the chat commands against a fake node.
 
 use super::*;
 use crate::command::client::fake_node::FakeNode;
@@ -11,7 +10,7 @@ struct Line {
     chat: ChatArguments,
 }
 
-/// Runs `ringwork chat …` against a fake node: outcome, output, what was said beside it.
+/// Runs `ringwork chat …` against a fake node. Returns the result, standard output and standard error.
 async fn chat(node: &FakeNode, words: &[&str]) -> (Result<(), CliError>, String, String) {
     let line = [&["chat"], words, &["--node", node.url.as_str()]].concat();
     let (mut output, mut errors) = (Vec::new(), Vec::new());
@@ -76,7 +75,7 @@ fn a_hostile_answer_to_a_send_is_shown_harmlessly() {
 }
 
 #[actix_rt::test]
-async fn what_cannot_be_asked_is_wrong_usage() {
+async fn invalid_arguments_are_usage_errors() {
     let node = FakeNode::start().await;
     for words in [["send", "", "hi"], ["send", "ann", "--key=ä b"], ["send", "ann", "--key="]] {
         let words: Vec<&str> =
@@ -142,7 +141,7 @@ async fn with_an_end_and_no_beginning_pages_go_backward() {
 }
 
 #[actix_rt::test]
-async fn a_node_whose_cursor_stands_still_does_not_hold_us() {
+async fn a_repeated_cursor_is_an_error() {
     let node = FakeNode::start().await;
     for _ in 0..2 {
         node.state().refusals.push_back((
@@ -156,7 +155,7 @@ async fn a_node_whose_cursor_stands_still_does_not_hold_us() {
 }
 
 #[actix_rt::test]
-async fn what_is_no_page_is_doubted() {
+async fn a_response_that_is_not_a_page_is_an_error() {
     let node = FakeNode::start().await;
     for body in ["{}", "[]", "null", r#"{"messages":3}"#] {
         node.state().refusals.push_back((200, "application/json", body.to_owned()));
@@ -288,14 +287,14 @@ async fn tailing_gives_up_after_the_attempts_it_was_given() {
         output.lines().map(|line| serde_json::from_str::<Value>(line).unwrap()["id"].clone()).collect();
     assert_eq!(ids, ["m1", "m2"]);
     assert!(errors.contains(r"the node says (note): leaving\u{1b}"), "{errors}");
-    assert!(errors.contains("skipped what is no message: no json"), "{errors}");
+    assert!(errors.contains("skipped an invalid message: no json"), "{errors}");
     assert!(errors.contains("trying again in 200 ms, after message m2"), "{errors}");
     let error = outcome.unwrap_err().to_string();
     assert!(error.contains("gave up after 3 attempts in a row") && error.contains("503"), "{error}");
 }
 
 #[actix_rt::test]
-async fn a_stream_that_only_says_when_to_come_again_is_a_failed_attempt() {
+async fn a_stream_with_only_a_retry_delay_is_a_failed_attempt() {
     let node = FakeNode::start().await;
     node.state().streams.extend(vec!["retry: 2000\n: the node is stopping\n\n".to_owned(); 3]);
     let (outcome, _, errors) = chat(&node, &["tail", "ann", "--retries", "2"]).await;
@@ -365,11 +364,11 @@ async fn users_are_listed_a_line_each_and_only_a_whole_list_is_a_success() {
     assert_eq!(output, "ann\n");
 
     for (end, said) in [
-        ("", "not whole"),
-        ("{\"complete\":false,\"detail\":\"no replica\"}\n", "not whole: no replica"),
-        ("{\"complete\":true,\"users\":2}", "ended the list before its end"),
-        ("[]\n", "no list of users"),
-        ("nonsense\n", "no list of users"),
+        ("", "incomplete"),
+        ("{\"complete\":false,\"detail\":\"no replica\"}\n", "incomplete: no replica"),
+        ("{\"complete\":true,\"users\":2}", "ended the list early"),
+        ("[]\n", "did not return a list of users"),
+        ("nonsense\n", "did not return a list of users"),
     ] {
         give_list(&node, &format!("{users}{end}"));
         let (outcome, output, _) = chat(&node, &["users"]).await;

@@ -1,5 +1,5 @@
-//! `ringwork chat users`: who has messages. It shows the users as they come, and fails when the list is not whole,
-//! however much of it was shown. It does not know which nodes were asked.
+//! `ringwork chat users`: prints the users that have messages as they arrive. It fails if the list is incomplete, even
+//! if part of it was printed.
 
 use super::UsersArguments;
 use crate::command::client::{
@@ -11,9 +11,9 @@ use std::io::Write;
 use std::time::Duration;
 
 const PATH: &str = "/chat/users";
-/// A node that lists says something at least this often, unless it hangs.
+/// A node that sends nothing for this long during a listing is considered hung.
 const SILENCE_MAX: Duration = Duration::from_secs(60);
-/// Bytes of one line: a user's name has 128 at most, a reason a few hundred.
+/// The maximum line length. A user name has at most 128 bytes, an error a few hundred.
 const LINE_BYTES_MAX: usize = 64 * 1024;
 
 pub(super) async fn run(arguments: UsersArguments, output: &mut dyn Write) -> Result<(), CliError> {
@@ -30,9 +30,7 @@ pub(super) async fn run(arguments: UsersArguments, output: &mut dyn Write) -> Re
     while left > 0 {
         let Some(line) = lines.next().await? else {
             let url = client.url();
-            return Err(CliError::Failed(format!(
-                "{url} ended the list before its end; it is not whole: ask again"
-            )));
+            return Err(CliError::Failed(format!("{url} ended the list early; it is incomplete: try again")));
         };
         let value: Value = serde_json::from_slice(&line).map_err(|_| not_a_list(&client))?;
         if let Some(user) = value.get("user").and_then(Value::as_str) {
@@ -50,7 +48,7 @@ pub(super) async fn run(arguments: UsersArguments, output: &mut dyn Write) -> Re
             }
             Some(false) => {
                 let why = value.get("detail").and_then(Value::as_str).unwrap_or("without a reason");
-                Err(CliError::Failed(format!("the list is not whole: {}", explanation(why))))
+                Err(CliError::Failed(format!("the list is incomplete: {}", explanation(why))))
             }
             None => Err(not_a_list(&client)),
         };
@@ -59,7 +57,7 @@ pub(super) async fn run(arguments: UsersArguments, output: &mut dyn Write) -> Re
 }
 
 fn not_a_list(client: &NodeClient) -> CliError {
-    CliError::Failed(format!("{} answered what is no list of users; is this a ringwork node?", client.url()))
+    CliError::Failed(format!("{} did not return a list of users; is this a ringwork node?", client.url()))
 }
 
 struct Lines {
@@ -68,7 +66,7 @@ struct Lines {
 }
 
 impl Lines {
-    /// The next line without its end; none when the stream has ended.
+    /// Returns the next line without its newline, or `None` at the end of the stream.
     async fn next(&mut self) -> Result<Option<BytesMut>, CliError> {
         loop {
             if let Some(end) = self.rest.iter().position(|byte| *byte == b'\n') {
@@ -77,7 +75,7 @@ impl Lines {
                 return Ok(Some(line));
             }
             if self.rest.len() > LINE_BYTES_MAX {
-                return Err(CliError::Failed("the node sends a line without an end".to_owned()));
+                return Err(CliError::Failed("the node sent a line that is too long".to_owned()));
             }
             match self.stream.next(SILENCE_MAX).await? {
                 Some(piece) => self.rest.extend_from_slice(&piece),

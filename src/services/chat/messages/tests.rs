@@ -1,4 +1,4 @@
-//! The chat routes over a whole node, where what they do shows only in a log that no client can bring about alone.
+//! Tests of the chat routes on a real node, in states that a client cannot create by itself.
 
 use super::*;
 use crate::front::admit;
@@ -44,7 +44,7 @@ fn before_a_node_is_ready<F: Future<Output = ()>>(body: impl FnOnce(web::Data<Ap
 }
 
 #[test]
-fn a_node_that_has_not_looked_round_serves_nobody_but_who_watches_it() {
+fn a_starting_node_serves_only_monitoring_routes() {
     before_a_node_is_ready(async |state| {
         let app = App::new().app_data(state.clone()).wrap(from_fn(admit)).configure(routes);
         let app = init_service(app).await;
@@ -69,7 +69,7 @@ fn deleting_by_an_id_that_a_message_had_deletes_the_message_and_nothing_above_th
         state.ready.store(true, Ordering::Relaxed);
         let app = App::new().app_data(state.clone()).wrap(from_fn(admit)).configure(routes);
         let app = init_service(app).await;
-        // Two halves of a cluster took the same send; a message of another lies between their ids.
+        // Both sides of a network partition accepted the same send, and another message falls between the two ids.
         let content = Content { text: "between".into(), from: None };
         let between = ChatItem::Message { user: "anna".into(), id: id(5), content };
         for item in [keyed(id(3)), between, keyed(id(7))] {
@@ -81,7 +81,7 @@ fn deleting_by_an_id_that_a_message_had_deletes_the_message_and_nothing_above_th
             read_body_json(call_service(&app, TestRequest::with_uri(&uri).to_request()).await).await
         };
         assert_eq!(texts(&get("").await), ["between", "twice"]);
-        // Who has seen it under its first id does not see it again.
+        // A client that saw the message under its first id does not get it again.
         assert_eq!(texts(&get(&format!("?after={}", id(3))).await), ["between"]);
         let uri = format!("/chat/users/anna/messages?through={}", id(3));
         let gone = call_service(&app, TestRequest::with_uri(&uri).method(Method::DELETE).to_request()).await;
@@ -105,7 +105,7 @@ fn a_message_is_shown_with_its_texts_and_a_time_of_four_digits_of_a_year() {
         shown(early, Some("bob")),
         format!(r#"{{"id":"{early}","text":"a \"b\"\n","from":"bob","sent_at":"{sent_at}"}}"#)
     );
-    // Nobody mints it, but a peer can hand in anything.
+    // No node generates this id, but a peer can send anything.
     let last = r#""text":"a \"b\"\n","sent_at":"9999-12-31T23:59:59.999Z"}"#;
     assert!(shown(MessageId::LARGEST, None).ends_with(last), "{}", shown(MessageId::LARGEST, None));
     let mark = ChatItem::Mark { user: "anna".into(), through: early };

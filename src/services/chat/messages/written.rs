@@ -1,22 +1,21 @@
-//! Messages as JSON, as clients see them. Written out by hand, since a page of twenty is most of what a read costs that
-//! every replica answered from memory: names of fields, ids and times need no look at their characters, and a text
-//! that needs no escaping is copied as it is. It decides how a message looks, and nothing else; that it looks as a
-//! general library would have it, a property says.
+//! Serializes messages as JSON for clients. The serializer is specialized because encoding a page of twenty is most of
+//! the cost of a read served from memory. Field names, ids and times need no escaping, and text without special
+//! characters is copied directly. Property tests compare the output with that of general libraries.
 
 use ringwork_chat::{ChatItem, MessageId};
 use std::io::Write;
 use std::time::Duration;
 
-/// Bytes of a written message beside its texts, unless there is much to escape in them.
+/// The estimated size of a serialized message, excluding its texts and their escapes.
 pub(super) const WRITTEN_BYTES: usize = 128;
 
-/// The last time that has a year of four digits. An id's 48 bits can say later ones, which nobody mints.
+/// The last time with a four-digit year. The 48 bits of an id can hold later times, but no node generates them.
 const WRITABLE_MS_MAX: u64 = 253_402_300_799_999;
 const DAY_MS: u64 = 24 * 60 * 60 * 1000;
 /// `1970-01-01T`.
 const DATE_BYTES: usize = 11;
 
-/// Writes times, and knows the day of the last one: those of a page are mostly of one day.
+/// Formats timestamps. It caches the last date, because the messages of a page are usually from one day.
 pub(crate) struct Calendar {
     day: u64,
     date: [u8; DATE_BYTES],
@@ -27,13 +26,13 @@ impl Calendar {
         Self { day: 0, date: *b"1970-01-01T" }
     }
 
-    /// A time in milliseconds since 1970 as RFC 3339 has it.
+    /// Formats milliseconds since 1970 as RFC 3339.
     fn write(&mut self, time_ms: u64) -> [u8; 24] {
         let time_ms = time_ms.min(WRITABLE_MS_MAX);
         let (day, of_day) = (time_ms / DAY_MS, time_ms % DAY_MS);
         if day != self.day {
             let at = std::time::UNIX_EPOCH + Duration::from_millis(day * DAY_MS);
-            // As many characters as there is room for, and then no room for the rest.
+            // The buffer holds only the date, so the error from the truncated write is expected.
             let _ = write!(self.date.as_mut_slice(), "{}", humantime::format_rfc3339_seconds(at));
             self.day = day;
         }
@@ -50,7 +49,7 @@ impl Calendar {
     }
 }
 
-/// Appends the message in an item; false, and nothing, for marks and for messages that are deleted.
+/// Appends the item's message. For delete marks and deleted messages, appends nothing and returns false.
 pub(crate) fn push_message(out: &mut Vec<u8>, item: &ChatItem, calendar: &mut Calendar) -> bool {
     let Some(content) = item.content() else { return false };
     let id: MessageId = item.id();
@@ -71,9 +70,9 @@ pub(crate) fn push_message(out: &mut Vec<u8>, item: &ChatItem, calendar: &mut Ca
 /// Appends a text as a JSON string.
 pub(super) fn push_text(out: &mut Vec<u8>, text: &str) {
     let needs_escape = |byte: u8| byte < 0x20 || byte == b'"' || byte == b'\\';
-    // Without a way out in the middle the compiler looks at many bytes at once.
+    // Without an early exit, the compiler can vectorize this loop.
     if text.bytes().fold(false, |any, byte| any | needs_escape(byte)) {
-        // A text can always be written, and there is always room.
+        // Serializing a string into a `Vec` cannot fail.
         let _ = serde_json::to_writer(&mut *out, text);
         return;
     }

@@ -20,10 +20,7 @@ pub(super) async fn run(arguments: KeysArguments, output: &mut dyn Write) -> Res
     let bucket = bucket_path(bucket_type.as_deref(), &bucket)?;
     let path = format!("{bucket}/keys{}", query_string(&parameters));
     let no_list = || {
-        CliError::Failed(format!(
-            "{} answered what is no list of keys; is this a ringwork node?",
-            client.url()
-        ))
+        CliError::Failed(format!("{} did not return a list of keys; is this a ringwork node?", client.url()))
     };
     let mut stream = client.open_stream(&path, &[]).await?.ok_or_else(no_list)?;
     let mut rest = BytesMut::new();
@@ -32,7 +29,7 @@ pub(super) async fn run(arguments: KeysArguments, output: &mut dyn Write) -> Res
         while let Some((object, length)) = first(&rest).map_err(|()| no_list())? {
             rest.advance(length);
             if let Some(why) = object.get("error").and_then(Value::as_str) {
-                return Err(CliError::Failed(format!("the list is not whole: {}", explanation(why))));
+                return Err(CliError::Failed(format!("the list is incomplete: {}", explanation(why))));
             }
             let keys = object.get("keys").and_then(Value::as_array).ok_or_else(no_list)?;
             for key in keys.iter().filter_map(Value::as_str) {
@@ -47,7 +44,7 @@ pub(super) async fn run(arguments: KeysArguments, output: &mut dyn Write) -> Res
     }
     if !rest.is_empty() {
         return Err(CliError::Failed(
-            "the node ended the list before its end; it is not whole: ask again".to_owned(),
+            "the node ended the list early; it is incomplete: try again".to_owned(),
         ));
     }
     output.flush().map_err(CliError::writing)

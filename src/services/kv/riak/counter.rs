@@ -19,7 +19,7 @@ fn text(number: i128) -> HttpResponse {
 }
 
 fn no_counter() -> Fault {
-    Fault::conflict("the object has a value that is no counter")
+    Fault::conflict("the object has a value that is not a counter")
 }
 
 pub(super) async fn get(
@@ -56,7 +56,7 @@ pub(super) async fn add(
     let (body, _) = riak.body(request, payload, NUMBER_BYTES_MAX).await?;
     let amount: Option<i64> = std::str::from_utf8(&body).ok().and_then(|text| text.trim().parse().ok());
     let amount = amount
-        .ok_or_else(|| Fault::bad_request("the body is no whole number of 64 bits, such as 5 or -1"))?;
+        .ok_or_else(|| Fault::bad_request("the body must be a 64-bit whole number, such as 5 or -1"))?;
     let wanted = asked.request()?;
     let once = client_key(request)?.as_deref().map(OperationKey::of);
     let done = riak

@@ -54,19 +54,19 @@ impl Fault {
     /// 404: there is no such path.
     pub(super) fn nowhere(path: &str) -> Self {
         let text =
-            format!("there is nothing at {:?}; docs/kv.md lists Riak's routes that are there", quoted(path));
+            format!("there is nothing at {:?}; docs/kv.md lists the supported Riak routes", quoted(path));
         Self::new(StatusCode::NOT_FOUND, text)
     }
 
     /// 405.
     pub(super) fn method(method: &str, allowed: &'static str) -> Self {
-        let text = format!("{} does nothing here; allowed: {allowed}", quoted(method));
+        let text = format!("{} is not supported here; allowed: {allowed}", quoted(method));
         Self { allow: Some(allowed), ..Self::new(StatusCode::METHOD_NOT_ALLOWED, text) }
     }
 
     /// 406: the client accepts none of the available media types.
     pub(super) fn not_acceptable(forms: &str) -> Self {
-        let text = format!("the header Accept leaves out what there is: {}", quoted(forms));
+        let text = format!("the Accept header matches none of the available types: {}", quoted(forms));
         Self::new(StatusCode::NOT_ACCEPTABLE, text)
     }
 
@@ -90,7 +90,7 @@ impl Fault {
     pub(super) fn missing(what: &str) -> Self {
         Self::new(
             StatusCode::NOT_IMPLEMENTED,
-            format!("ringwork has no {what} yet; docs/kv.md says what is there"),
+            format!("ringwork has no {what} yet; docs/kv.md lists what is supported"),
         )
     }
 
@@ -165,7 +165,7 @@ impl Fault {
             CoverageFailure::Deadline => Self::unknown("timeout"),
             uncovered @ CoverageFailure::Uncovered { .. } => Self::new(
                 StatusCode::SERVICE_UNAVAILABLE,
-                format!("the list would not be whole: {uncovered}"),
+                format!("the list would be incomplete: {uncovered}"),
             ),
         }
     }

@@ -101,7 +101,7 @@ async fn listed(
         // Riak's response if the request does not ask for a list.
         None | Some("false") => Ok(super::json("{}".to_owned())),
         Some(_) => Err(Fault::bad_request(
-            "say keys=true or keys=stream (for buckets buckets=true or buckets=stream)",
+            "use keys=true or keys=stream (for buckets, buckets=true or buckets=stream)",
         )),
     }
 }
@@ -155,7 +155,7 @@ fn stream(riak: &web::Data<Riak>, source: Source, document: Option<Value>) -> Ht
         Some(match receiver.recv().await {
             Some(Piece::More(bytes)) => (Ok::<_, Infallible>(bytes), Some(receiver)),
             Some(Piece::Last(bytes)) => (Ok(bytes), None),
-            None => (Ok(error("the client took nothing for a minute")), None),
+            None => (Ok(error("the client read nothing for a minute")), None),
         })
     });
     HttpResponse::Ok().content_type("application/json").streaming(body)

@@ -59,7 +59,8 @@ impl Step {
 
 fn no_step(raw: &str) -> Fault {
     Fault::bad_request(format!(
-        "{:?} is no step of a walk: BUCKET,TAG,KEEP is expected, each of which may be _ for any, and KEEP 0 or 1",
+        "{:?} is not a link walk step: BUCKET,TAG,KEEP is expected, each of which may be _ for any, and \
+         KEEP 0 or 1",
         quoted(raw)
     ))
 }

@@ -397,9 +397,9 @@ async fn the_preference_list_depends_on_type_bucket_and_key() {
     let ours = places("/admin/ring/preflist?service=kv&bucket=fruit&key=apple", "places").await;
     assert_eq!((ours.len(), &ours), (3, &riaks));
     for (path, said) in [
-        ("?service=kv&key=apple", "an object of kv has a bucket"),
+        ("?service=kv&key=apple", "a kv key needs a bucket"),
         ("?service=kv&bucket=fruit&type=none&key=apple", "Unknown bucket type: none"),
-        ("?service=chat&bucket=fruit&key=apple", "bucket and type are of kv only"),
+        ("?service=chat&bucket=fruit&key=apple", "bucket and type apply to kv only"),
     ] {
         let refused = get(&client, &format!("/admin/ring/preflist{path}"), &[]).await;
         assert_eq!(refused.status, 400);

@@ -89,7 +89,7 @@ async fn degraded_reads_are_marked_and_dependent_writes_are_refused() {
         let said = text(&answer);
         assert_eq!((answer.status, answer.header("x-ringwork-outcome")), (503, Some("refused")), "{said}");
         assert!(
-            said.contains("not certain") && said.contains("nothing was written"),
+            said.contains("determine the current value") && said.contains("nothing was written"),
             "{method} {path}: {said}"
         );
         assert_eq!(answer.header("retry-after"), Some("1"));

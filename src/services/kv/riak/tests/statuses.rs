@@ -113,7 +113,7 @@ async fn a_read_is_answered_as_riak_answers_it() {
             (GET, "/buckets", &[], "", 200, "{}", &[]),
             (GET, "/buckets/b/keys?keys=all", &[], "", 400, "keys=true or keys=stream", &[]),
             (GET, "/buckets/b/keys/none/_,_,_", &[], "", 404, "not found\n", &[]),
-            (GET, "/buckets/b/keys/k/x", &[], "", 400, "no step of a walk", &[]),
+            (GET, "/buckets/b/keys/k/x", &[], "", 400, "not a link walk step", &[]),
             (GET, "/types/default/buckets/b/keys/k/_,_,_", &[], "", 501, "link walking", &[]),
             (GET, "/buckets/b/index/a_int/1", &[], "", 501, "secondary indexes", &[]),
             (GET, "/types/default/buckets/b/datatypes/k", &[], "", 501, "data types", &[]),
