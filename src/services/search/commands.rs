@@ -238,8 +238,14 @@ async fn change(
     let client = node.client()?;
     let path = format!("/solr/{}/update?commit=true", percent_encode(index));
     let headers = [("content-type", kind)];
-    checked(&client, client.request_with(Method::POST, &path, &headers, Some(body.into())).await?)?;
-    if node.json { write_line(output, "{\"done\":true}") } else { Ok(()) }
+    let answer =
+        checked(&client, client.request_with(Method::POST, &path, &headers, Some(body.into())).await?)?;
+    match (answer["responseHeader"]["warning"].as_str(), node.json) {
+        (Some(warning), true) => write_line(output, &json_line(&json!({ "done": true, "warning": warning }))),
+        (Some(warning), false) => write_line(output, &format!("warning: {}", printable(warning))),
+        (None, true) => write_line(output, &json_line(&json!({ "done": true }))),
+        (None, false) => Ok(()),
+    }
 }
 
 async fn add(arguments: AddArguments, output: &mut dyn Write) -> Result<(), CliError> {
@@ -348,4 +354,32 @@ async fn status(node: NodeArguments, output: &mut dyn Write) -> Result<(), CliEr
         }
     }
     table.write(output)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::command::client::fake_node::FakeNode;
+    use clap::Parser;
+
+    #[derive(Parser)]
+    struct Line {
+        #[command(flatten)]
+        search: SearchArguments,
+    }
+
+    #[actix_rt::test]
+    async fn a_change_shows_the_warning_of_its_commit() {
+        let node = FakeNode::start().await;
+        let answer = json!({ "responseHeader": { "status": 0, "warning": "not yet" } }).to_string();
+        for (flag, expected) in
+            [(None, "warning: not yet"), (Some("--json"), r#"{"done":true,"warning":"not yet"}"#)]
+        {
+            node.state().refusals.push_back((200, "application/json", answer.clone()));
+            let words = ["search", "delete", "books", "1", "--node", &node.url].into_iter().chain(flag);
+            let mut output = Vec::new();
+            run(Line::try_parse_from(words).unwrap().search, &mut output).await.unwrap();
+            assert_eq!(String::from_utf8(output).unwrap().trim_end(), expected);
+        }
+    }
 }

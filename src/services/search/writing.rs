@@ -6,7 +6,6 @@ use crate::front::Problem;
 use futures_util::StreamExt;
 use futures_util::stream;
 use ringwork_core::module::item::ItemFields;
-use ringwork_runtime::request::CallError;
 use ringwork_search::directory::IndexEntry;
 use ringwork_search::document::{Fields, id_of, is_partial, prepare};
 use ringwork_search::items::{Outcome, Put, StoredDocument, Update, key};
@@ -51,7 +50,7 @@ impl Target<'_> {
 }
 
 impl SearchNode {
-    /// Applies the changes in order. If one fails, all earlier changes and possibly some later ones have been applied.
+    /// Applies the changes in order. After an error, any of them may have been applied.
     pub(super) async fn change(
         &self,
         to: &Target<'_>,
@@ -180,7 +179,7 @@ impl SearchNode {
         let (calls, prefix) = (self.calls.clone(), key(name, incarnation, ""));
         let work = async move {
             let mut after = StoredDocument::with_key(prefix.clone(), ());
-            let mut deleted = 0;
+            let (mut deleted, mut failed) = (0, 0);
             loop {
                 let page = match calls.list(Some(&after), DELETED_TOGETHER).await {
                     Ok(page) => page,
@@ -190,6 +189,9 @@ impl SearchNode {
                 };
                 let Some(last) = page.last().filter(|_| page.iter().any(|one| one.key.starts_with(&prefix)))
                 else {
+                    if failed > 0 {
+                        return tracing::warn!(deleted, failed, "documents of a deleted index are left");
+                    }
                     return tracing::info!(deleted, "the documents of an index are deleted");
                 };
                 after = last.clone();
@@ -203,8 +205,10 @@ impl SearchNode {
                 while let Some(outcome) = done.next().await {
                     match outcome {
                         Ok(()) => deleted += 1,
-                        Err(error @ CallError::Wrong(_)) => tracing::warn!(%error, "a document is left"),
-                        Err(_) => {}
+                        Err(error) => {
+                            failed += 1;
+                            tracing::warn!(%error, "a document is left");
+                        }
                     }
                 }
             }

@@ -150,7 +150,7 @@ impl<S: Source> Follower<S> {
             for partition in std::mem::take(&mut self.feeds).into_keys() {
                 self.calls.feed(partition).end();
             }
-            (self.reading, self.caught_up) = Default::default();
+            (self.changed, self.reading, self.caught_up) = Default::default();
             self.answer_waiting();
             return Ok(());
         }
@@ -196,6 +196,8 @@ impl<S: Source> Follower<S> {
             let (index, notes) = NodeIndex::open(place.as_deref(), schema)?;
             let open = OpenIndex::new(index, notes, *incarnation, self.core.ring.load().size())?;
             self.indexes.change(|all| all.insert(version.clone(), open));
+            // The new index also lacks the keys that were already read for the others.
+            self.reading.clear();
             is_changed = true;
         }
         self.indexes.change(|all| {
@@ -258,6 +260,8 @@ impl<S: Source> Follower<S> {
             let Some(state) = state else { continue };
             self.feeds.insert(partition, state);
             self.changed.insert(partition);
+            // Keys that were already read may have changed while there was no feed.
+            self.reading.remove(&partition);
             self.caught_up.remove(&partition);
         }
         // An index lacks a feed's documents unless it has recorded the feed as read.
@@ -300,7 +304,10 @@ impl<S: Source> Follower<S> {
                     continue;
                 };
                 for (key, _) in &changes.keys {
-                    let item = item_in::<S::Vnode>(&changes.items, key).ok().flatten();
+                    let item = item_in::<S::Vnode>(&changes.items, key).unwrap_or_else(|error| {
+                        tracing::warn!(%error, partition = partition.0, "an unreadable item is not indexed");
+                        None
+                    });
                     let Some(entry) = self.entry(key, item) else { continue };
                     for (_, index) in self.indexes_of(&entry) {
                         take(&index, &entry, home::<S>(size, &entry.routing_key))?;
@@ -349,8 +356,12 @@ impl<S: Source> Follower<S> {
                 self.feeds.remove(&partition);
                 continue;
             };
-            let Ok(page) = items_in::<S::Vnode>(&changes.items, after.as_deref(), CHANGES_MAX) else {
-                continue;
+            let page = match items_in::<S::Vnode>(&changes.items, after.as_deref(), CHANGES_MAX) {
+                Ok(page) => page,
+                Err(error) => {
+                    tracing::warn!(%error, partition = partition.0, "cannot read a vnode for an index; retrying");
+                    continue;
+                }
             };
             let last = page.last().map(Item::key);
             for item in page {
@@ -421,6 +432,8 @@ impl<S: Source> Follower<S> {
                 open.ready = self.ready(open, size);
                 open.partitions.difference(&fed).try_for_each(|lost| open.index.remove_partition(*lost))?;
                 open.partitions.extend(&fed);
+                // A vnode that is only unavailable returns with the same feed, and must then be read again.
+                open.read.retain(|partition, _| self.feeds.contains_key(partition));
             }
             Ok(fed)
         })
@@ -463,3 +476,6 @@ fn take(index: &Arc<NodeIndex>, entry: &Entry, partition: Partition) -> Result<(
 fn home<S: Source>(size: RingSize, routing_key: &[u8]) -> Partition {
     size.partition_of(&KeyHash::of(S::Vnode::SERVICE, routing_key))
 }
+
+#[cfg(test)]
+mod tests;
