@@ -2,6 +2,7 @@
 //! applies them to decide which transfers run; `sender` and `receiver` are the two ends of a transfer.
 
 pub(crate) mod manager;
+mod offered;
 mod receiver;
 mod sender;
 

@@ -2,7 +2,7 @@
 //! of either release join the other's cluster. scripts/upgrade.sh builds the earlier program and names it to these
 //! tests; without it they say that they have shown nothing.
 
-use super::harness::{Cluster, launches, take_turn};
+use super::harness::{Cluster, launches, send, take_turn, texts};
 use super::kv_client::Client;
 use super::load::{Acknowledged, Load, check_all_there};
 use crate::node::{Launch, wait_until};
@@ -161,4 +161,63 @@ fn replicas_stay_complete_while_only_some_members_run_a_new_module() {
         let chat = cluster.ask(0, "GET", "/admin/repair", "").json()["services"]["chat"].take();
         chat["pairs"].as_u64() >= Some(15) && chat["never_equal"] == 0
     });
+}
+
+/// Four nodes, of which the last does not run search.
+fn with_one_member_behind() -> Cluster {
+    let mut cluster = Cluster::start(4, &["cluster.ring_size=16", "search.enabled=false"]);
+    for number in 0..3 {
+        cluster.stop(number);
+        cluster.launches[number] = cluster.launches[number].clone().set(&["search.enabled=true"]);
+        cluster.start_again(number);
+        cluster.wait_settled();
+    }
+    cluster
+}
+
+#[test]
+fn hints_of_a_new_module_are_kept_until_the_member_runs_it() {
+    let mut cluster = with_one_member_behind();
+    assert!(cluster.ask(0, "PUT", "/search/index/books", r#"{"timeout": 0}"#).status < 300);
+    wait_until("all know the index", || {
+        (0..3).all(|number| cluster.ask(number, "GET", "/search/index/books", "").status == 200)
+    });
+    let documents =
+        serde_json::Value::from_iter((0..40).map(|id| serde_json::json!({ "id": id.to_string() })));
+    assert_eq!(cluster.ask(0, "POST", "/solr/books/update", &documents.to_string()).status, 200);
+    wait_until("the member refuses the hints", || {
+        (0..3).any(|number| cluster.ask(number, "GET", "/admin/handoff", "").body.contains("search"))
+    });
+
+    cluster.stop(3);
+    cluster.launches[3] = cluster.launches[3].clone().set(&["search.enabled=true"]);
+    cluster.start_again(3);
+    cluster.wait_settled();
+    wait_until("the member finds all documents", || {
+        cluster.ask(3, "GET", "/solr/books/select?q=*:*", "").json()["response"]["numFound"] == 40
+    });
+}
+
+#[test]
+fn hints_reach_a_member_that_lacks_a_new_module() {
+    let mut cluster = with_one_member_behind();
+    cluster.kill(3);
+    cluster.wait_seen(3, "down");
+    let users = || (0..40).map(|number| format!("user{number}"));
+    for user in users() {
+        assert_eq!(send(cluster.address(0), &user, "missed", "?w=3").unwrap().status, 201);
+    }
+    cluster.start_again(3);
+    cluster.wait_settled();
+
+    // The member is asked alone, so no other replica can answer for it.
+    let is_held = |user: &String| cluster.preflist(3, user).iter().any(|(node, _)| *node == 3);
+    let held: Vec<String> = users().filter(is_held).collect();
+    assert!(held.len() > 10);
+    (0..3).for_each(|number| cluster.kill(number));
+    for user in held {
+        wait_until("the member has what it missed", || {
+            texts(cluster.address(3), &user, "").is_some_and(|texts| texts == ["missed"])
+        });
+    }
 }

@@ -533,7 +533,7 @@ fn losses(state: &ClusterState, plan: &Plan, n_val: usize) -> Vec<String> {
     }
     if !plan.forced.is_empty() {
         losses.push(format!(
-            "{} partitions are taken from whoever does not come back: their new holders begin without data, and get \
+            "{} partitions are taken from nodes that will not return: their new holders begin without data, and get \
              it from the other replicas",
             plan.forced.len()
         ));

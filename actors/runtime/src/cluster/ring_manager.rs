@@ -71,7 +71,7 @@ pub enum RingMessage {
     /// A member asks for the hinted partitions of this node. It gets them once this node sees it as up in that life.
     HintedAsked(NodeId, u64, Responder),
     /// The answer of a member with its hinted partitions, in that round; `None` if it did not answer or cannot yet.
-    HintedTold(NodeId, u64, Option<StatePart>),
+    HintedReply(NodeId, u64, Option<StatePart>),
     /// The result of holding back empty partitions: all that were asked for, and those that are empty.
     Frozen(BTreeSet<Partition>, BTreeSet<Partition>),
     /// Pass a partition on to a new owner. It is held with this ownership, and requests to it are held back. Refused if
@@ -383,7 +383,7 @@ impl RingManager {
             self.report.sequence = own::next_sequence(self.report.sequence, self.life);
             self.state.report(me, self.report.clone());
         }
-        self.node.in_doubt.store(Arc::new(self.completeness.in_doubt(&self.state)));
+        self.node.maybe_hinted.store(Arc::new(self.completeness.in_doubt(&self.state)));
         let state = Arc::new(self.state.clone());
         let availability = self.availability.iter().map(|(node, (_, seen))| (*node, *seen)).collect();
         let view =
@@ -590,7 +590,7 @@ impl Handler<Posted<RingMessage>> for RingManager {
                 });
                 let _ = respond.reply(families::VERSION, |out| codec::encode_into(&part, out));
             }
-            RingMessage::HintedTold(node, round, part) => {
+            RingMessage::HintedReply(node, round, part) => {
                 self.asking_hinted.remove(&node);
                 if let Some(part) = part {
                     match self.state.merge_part(&part) {

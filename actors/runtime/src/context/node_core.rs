@@ -187,7 +187,7 @@ pub struct NodeCore {
     /// Other nodes have been told, or are being told, that this node stops. From then on no replica here is complete.
     pub(crate) leaving: AtomicBool,
     /// Partitions of this node for which other members may have hints, as last published by the ring manager.
-    pub(crate) in_doubt: ArcSwap<BTreeSet<Partition>>,
+    pub(crate) maybe_hinted: ArcSwap<BTreeSet<Partition>>,
     /// The life of this node as the failure detector announces it.
     pub(crate) generation: AtomicU64,
     /// Empty until the parts have started, and again after the stop, because it holds references to the node.

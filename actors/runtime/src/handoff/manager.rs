@@ -248,7 +248,7 @@ impl HandoffManager {
         });
         // A source is not used while it still waits for hints or has hints to merge, because these would be missing. A
         // source that was lost itself sends what it has.
-        let unmerged = &**node.in_doubt.load() | &self.generations().with_sealed();
+        let unmerged = &**node.maybe_hinted.load() | &self.generations().with_sealed();
         let repairs =
             self.repairs.iter().filter(|repair| !unmerged.contains(&repair.source)).copied().collect();
         let running: Vec<Running> = self

@@ -3,6 +3,7 @@
 //! transfer is due.
 
 use super::manager::{HandoffContext, HandoffManager, ManagerMessage, SILENT_AT_MOST, now_and_then};
+use super::offered;
 use crate::cluster::ring_manager::RingMessage;
 use crate::context::handoff_monitor::{Direction, End, TransferLine};
 use crate::net::{TransferReader, TransferWriter};
@@ -64,8 +65,8 @@ pub(crate) struct HandoffSender {
 /// An event for the state machine.
 pub(crate) struct Happened(pub(crate) SendingEvent);
 
-/// The result of connecting.
-struct Dialled(Result<(TransferReader, TransferWriter), String>);
+/// The result of connecting, with the services to offer.
+struct Dialled(Result<(TransferReader, TransferWriter, Vec<String>), String>);
 
 impl HandoffSender {
     /// Starts the actor on the calling thread, and connects.
@@ -110,7 +111,7 @@ impl HandoffSender {
 
     fn dialled(&mut self, dialled: Dialled, ctx: &mut Context<Self>) {
         let Some(plan) = self.plan.take() else { return };
-        let (reader, writer) = match dialled.0 {
+        let (reader, writer, services) = match dialled.0 {
             Ok(connection) => connection,
             Err(why) => {
                 tracing::debug!(partition = plan.partition.0, why, "cannot connect for a transfer");
@@ -124,7 +125,7 @@ impl HandoffSender {
         let clock = self.context.node.clock.clone();
         actix_rt::spawn(write(writer, outgoing, me.clone(), clock));
         actix_rt::spawn(read(reader, plan.session, me));
-        let (machine, effects) = Sending::begin(plan, self.now_ms());
+        let (machine, effects) = Sending::begin(SendingPlan { services, ..plan }, self.now_ms());
         self.machine = Some(machine);
         self.effects.extend(effects);
         self.go_on(ctx);
@@ -389,17 +390,17 @@ async fn seal(
     plan: &SendingPlan,
     snapshots: &RefCell<BTreeMap<u8, Arc<Snapshot>>>,
 ) -> SendingEvent {
-    match switch::seal(&context.node, &context.services, plan.partition).await {
-        Ok(generation) => match take_snapshots(context, plan, generation, snapshots) {
-            Ok(()) => SendingEvent::Sealed {
-                generation,
-                services: plan.services.clone(),
-                estimate: context.estimate(plan.partition, generation),
-            },
-            Err(why) => SendingEvent::Failed(why),
-        },
-        Err(why) => SendingEvent::Failed(why),
+    let generation = match switch::seal(&context.node, &context.services, plan.partition).await {
+        Ok(generation) => generation,
+        Err(why) => return SendingEvent::Failed(why),
+    };
+    let mut plan = SendingPlan { generation, sealed: true, ..plan.clone() };
+    plan.services = offered::services(context, &plan).await;
+    if let Err(why) = take_snapshots(context, &plan, generation, snapshots) {
+        return SendingEvent::Failed(why);
     }
+    let estimate = context.estimate(plan.partition, generation);
+    SendingEvent::Sealed { generation, services: plan.services, estimate }
 }
 
 fn take_snapshots(
@@ -591,10 +592,12 @@ impl Actor for HandoffSender {
             peer: to,
             progress: Progress::new(self.now_ms(), plan.estimate),
         });
-        let context = self.context.clone();
+        let (context, plan) = (self.context.clone(), plan.clone());
         let dial = async move {
+            let services = offered::services(&context, &plan).await;
             let stream = context.network.dial_transfer(to).await.map_err(|error| error.to_string())?;
-            stream.split().map_err(|error| error.to_string())
+            let (reader, writer) = stream.split().map_err(|error| error.to_string())?;
+            Ok((reader, writer, services))
         };
         ctx.spawn(dial.into_actor(self).map(|dialled, actor, ctx| actor.dialled(Dialled(dialled), ctx)));
     }

@@ -398,7 +398,7 @@ fn share(
         returns: AtomicU64::new(0),
         leaving: AtomicBool::new(false),
         // Until all members have answered.
-        in_doubt: ArcSwap::from_pointee(state.held_set(identity.node)),
+        maybe_hinted: ArcSwap::from_pointee(state.held_set(identity.node)),
         generation: AtomicU64::new(0),
         started: Default::default(),
         generations: begun.generations,

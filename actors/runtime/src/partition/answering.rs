@@ -37,7 +37,7 @@ pub(crate) fn moving(node: &NodeCore) -> BTreeSet<Partition> {
 fn lacks_more_than_a_comparison(node: &NodeCore, view: &RingView, partition: Partition) -> bool {
     view.incomplete().contains(&partition)
         && (!node.unverified.partitions().contains(&partition)
-            || node.in_doubt.load().contains(&partition)
+            || node.maybe_hinted.load().contains(&partition)
             || node.generations.lacking(view.state(), node.id).contains(&partition))
 }
 

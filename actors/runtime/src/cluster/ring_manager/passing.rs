@@ -272,7 +272,7 @@ impl RingManager {
                 let part = answer
                     .ok()
                     .and_then(|answer| codec::decode::<Option<StatePart>>(&answer.body).ok().flatten());
-                me.post_control(RingMessage::HintedTold(node, round, part));
+                me.post_control(RingMessage::HintedReply(node, round, part));
             });
         }
     }

@@ -49,7 +49,7 @@ impl HandoffManager {
             }
         }
         if !node.is_stopping() {
-            let in_doubt = node.in_doubt.load();
+            let in_doubt = node.maybe_hinted.load();
             let may = |repair| may_be_asked(state, &in_doubt, repair);
             for (holder, repairs) in self.wanted.to_ask(now_ms, state, node.id, up, may) {
                 self.ask(holder, repairs, ctx);
@@ -79,7 +79,7 @@ impl HandoffManager {
     /// Merges sources that are on this node, too, without a transfer.
     fn merge_own(&mut self, state: &ClusterState, ctx: &mut Context<Self>) {
         let node = self.context.node.clone();
-        let in_doubt = node.in_doubt.load_full();
+        let in_doubt = node.maybe_hinted.load_full();
         for repair in self.wanted.own(state, node.id) {
             let Repair { partition, source, .. } = repair;
             let waits = in_doubt.contains(&source)

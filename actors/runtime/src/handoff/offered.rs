@@ -1,0 +1,44 @@
+//! The services that a transfer offers. A receiver refuses an offer with a service that it does not run, as happens
+//! during an upgrade that adds a module. Such a service is left out if it has nothing to send.
+
+use super::manager::HandoffContext;
+use crate::partition::items::{ScanRange, sealed_snapshot};
+use ringwork_core::handoff::{Kind, SendingPlan};
+use ringwork_core::ids::Partition;
+
+/// The services of the plan, without those that the receiver lacks and that have no items.
+pub(super) async fn services(context: &HandoffContext, plan: &SendingPlan) -> Vec<String> {
+    let source = match plan.kind {
+        Kind::Repair { source } => source,
+        Kind::Hinted if plan.sealed => plan.partition,
+        // The generation is dropped after the transfer, and an empty service may still get items.
+        Kind::Hinted | Kind::Ownership => return plan.services.clone(),
+    };
+    let view = context.node.ring.load_full();
+    let report = view.state().reports().get(&plan.to);
+
+    let mut offered = Vec::new();
+    for name in &plan.services {
+        let is_lacking = report.is_some_and(|report| !report.services.contains(name));
+        if !is_lacking || is_empty(context, name, source, plan).await != Some(true) {
+            offered.push(name.clone());
+        }
+    }
+    if offered.is_empty() { plan.services.clone() } else { offered }
+}
+
+/// Whether a service has no items in the generation of the plan; `None` if that cannot be read.
+async fn is_empty(
+    context: &HandoffContext,
+    name: &str,
+    source: Partition,
+    plan: &SendingPlan,
+) -> Option<bool> {
+    // The last turns of the vnode may not be committed yet.
+    context.node.storage.barrier(false).await.ok()?;
+    let snapshot = sealed_snapshot(&context.node.generations, name, source, plan.generation.number).ok()?;
+    let Some(snapshot) = snapshot else { return Some(true) };
+    let first = ScanRange { after: None, items_max: 1, bytes_max: 1, filter: None };
+    let scanned = context.by_name(name)?.scan(snapshot, first).await.ok()?;
+    Some(scanned.items.is_empty() && scanned.unreadable == 0)
+}
