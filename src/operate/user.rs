@@ -185,7 +185,8 @@ pub async fn run(
             };
         }
         UserCommand::Roles { name, role, .. } => {
-            client.ask(Method::PUT, &path(&name, ""), &[], Some(&json!({ "roles": role }))).await?
+            let account = json!({ "roles": role, "create": false });
+            client.ask(Method::PUT, &path(&name, ""), &[], Some(&account)).await?
         }
         UserCommand::Password { name, password_stdin, .. } => {
             let password = if password_stdin { Some(password_from(input)?) } else { None };
@@ -255,4 +256,40 @@ fn write_list(answer: &Value, output: &mut dyn Write) -> Result<(), CliError> {
         table.row([name, joined(&items(&account, "roles")), logins.join(", "), grants.join("; ")]);
     }
     table.write(output)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::settings::{Engine, Settings};
+    use clap::Parser;
+
+    #[derive(Parser)]
+    struct Line {
+        #[command(flatten)]
+        user: UserArguments,
+    }
+
+    #[actix_rt::test]
+    async fn setting_the_roles_of_a_mistyped_name_creates_no_user() {
+        let mut settings = Settings::default();
+        settings.store.engine = Engine::Memory;
+        settings.http.address.set_port(0);
+        settings.cluster.address.set_port(0);
+        let served = crate::server::serve(&settings).await.unwrap();
+        let user = async |words: &str| {
+            let line = format!("user {words} --node http://{}", served.address());
+            let (arguments, mut output) = (Line::try_parse_from(line.split(' ')).unwrap().user, Vec::new());
+            run(arguments, &mut std::io::empty(), &mut output)
+                .await
+                .map(|()| String::from_utf8(output).unwrap())
+        };
+
+        user("add ann --role admin --token").await.unwrap();
+        let error = user("roles anm reader").await.unwrap_err().to_string();
+        assert!(error.contains("no such user"), "{error}");
+        assert!(!user("list").await.unwrap().contains("anm"));
+        assert!(user("roles ann reader").await.unwrap().contains("reader"));
+        served.stop().await.unwrap();
+    }
 }

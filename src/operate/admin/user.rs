@@ -32,9 +32,8 @@ const TOKEN_SEGMENT: usize = 4;
 struct AccountBody {
     #[serde(default)]
     roles: BTreeSet<String>,
-    /// Fail if the account already exists.
-    #[serde(default)]
-    create: bool,
+    /// `true`: fail if the account exists. `false`: fail if it does not.
+    create: Option<bool>,
 }
 
 #[derive(Deserialize, Default)]
@@ -128,7 +127,6 @@ async fn changed(
         return Err(problem);
     }
     let accounts = Accounts::of(&*stored.map_err(refused)?);
-    // The node applies the change a moment later; it must not refuse the same operator's next request.
     let account = accounts.all().find(|(known, _)| *known == name).map(|(_, account)| shown(name, account));
     Ok(account.unwrap_or_else(|| json!({ "name": name, "removed": true })))
 }
@@ -173,10 +171,11 @@ async fn try_put(state: &AppState, request: &HttpRequest, payload: Payload) -> R
         return Err(bad(format!("a user has at most {ITEMS_MAX} roles")));
     }
     changed(state, &name, move |known| {
-        if create && known.is_some() {
+        if create == Some(true) && known.is_some() {
             return Err(Problem::conflict("account-exists", "there is a user or role of this name already"));
         }
-        Ok(Some(Account { roles, ..known.unwrap_or_default() }))
+        let account = if create == Some(false) { existing(known)? } else { known.unwrap_or_default() };
+        Ok(Some(Account { roles, ..account }))
     })
     .await
 }
