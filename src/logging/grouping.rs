@@ -62,7 +62,7 @@ impl Grouping {
         rest.into_iter().map(|summary| self.formatted(summary)).collect()
     }
 
-    /// The time until the next summary is due, or `None` if none is pending.
+    /// The time until a summary may be due, or `None` if nothing was logged recently.
     pub(super) fn due_in(&self) -> Option<Duration> {
         self.locked().due_in(self.style.clock.moment())
     }

@@ -110,10 +110,10 @@ impl<W> Repeats<W> {
         self.end(|_| true)
     }
 
-    /// The time until the next summary is due, or `None` if no line was suppressed.
+    /// The time until the next window ends, or `None` if none is open. Windows without suppressed lines count too,
+    /// because a line that is suppressed later does not wake the writer.
     pub(super) fn due_in(&self, now: Moment) -> Option<Duration> {
-        let counted = self.places.values().filter(|window| window.counted > 0);
-        counted.map(|window| (window.since + WINDOW).saturating_sub(now)).min()
+        self.places.values().map(|window| (window.since + WINDOW).saturating_sub(now)).min()
     }
 
     fn end(&mut self, ends: impl Fn(&Window<W>) -> bool) -> Vec<Summary<W>> {
@@ -146,7 +146,7 @@ mod tests {
         let mut repeats = Repeats::new();
         for _ in 0..SAME_MAX {
             assert_eq!(repeats.line(line("a", 1, "late"), s(100)), (None, true));
-            assert_eq!(repeats.due_in(s(100)), None);
+            assert_eq!(repeats.due_in(s(100)), Some(WINDOW), "a suppressed line does not wake the writer");
         }
         for at in [100, 101, 102] {
             assert_eq!(repeats.line(line("a", 1, "late"), s(at)), (None, false));
@@ -154,7 +154,7 @@ mod tests {
         assert_eq!(repeats.line(line("b", 1, "other"), s(102)), (None, true), "another place is by itself");
         assert_eq!((repeats.due_in(s(104)), repeats.due(s(109))), (Some(s(6)), vec![]));
         assert_eq!(repeats.due(s(110)), [summary_of("late", 3, s(2))]);
-        assert_eq!(repeats.due_in(s(110)), None);
+        assert_eq!((repeats.due(s(112)), repeats.due_in(s(112))), (vec![], None));
         assert_eq!(
             repeats.line(line("a", 1, "late"), s(110)),
             (None, true),
