@@ -1,5 +1,5 @@
-//! `ringwork config`: checks settings, shows what is in force and where it came from, prints the documented
-//! reference. It asks no node and starts none, and does not know where its output goes.
+//! `ringwork config`: checks settings, shows their values and origins, and prints the reference file. It needs no
+//! running node.
 
 use crate::settings::{Loaded, Settings, SettingsError, Sources, keys, reference, toml_value};
 use serde_json::{Map, Value, json};
@@ -60,14 +60,17 @@ fn check(sources: &Sources, json: bool, out: &mut dyn Write) -> Result<(), Confi
 }
 
 fn show(loaded: &Loaded, json: bool, out: &mut dyn Write) -> Result<(), ConfigCommandError> {
+    let of_modules = loaded.origins.iter().filter(|(name, _)| name.starts_with("module."));
+    let of_modules = of_modules
+        .filter_map(|(name, origin)| Some((name.as_str(), loaded.settings.value(name)?, origin.clone())));
+    let values = loaded.values().map(|(key, value, origin)| (key.name, value, origin)).chain(of_modules);
     if json {
-        let entries = loaded.values().map(|(key, value, origin)| {
-            (key.name.to_owned(), json!({ "value": value, "origin": origin.to_string() }))
+        let entries = values.map(|(name, value, origin)| {
+            (name.to_owned(), json!({ "value": value, "origin": origin.to_string() }))
         });
         return write_json(&Value::Object(entries.collect()), out);
     }
-    let lines: Vec<_> =
-        loaded.values().map(|(key, value, origin)| (key.name, toml_value(&value), origin)).collect();
+    let lines: Vec<_> = values.map(|(name, value, origin)| (name, toml_value(&value), origin)).collect();
     // As wide as the widest, but one long path must not push every origin off the screen.
     let key_width = lines.iter().map(|(key, ..)| key.len()).max().unwrap_or(0);
     let value_width =
@@ -120,6 +123,16 @@ mod tests {
         let mut out = Vec::new();
         let result = run(&command, sources, json, &mut out);
         (String::from_utf8(out).unwrap(), result)
+    }
+
+    #[test]
+    fn config_show_includes_the_settings_of_modules() {
+        let sources = from_set(&[("module.notes.lines_max", "7")]);
+        let (text, _) = output(ConfigCommand::Show, &sources, false);
+        let last: Vec<&str> = text.lines().last().unwrap().split_whitespace().collect();
+        assert_eq!(last.join(" "), "module.notes.lines_max = 7 # flag --set");
+        let shown: Value = serde_json::from_str(&output(ConfigCommand::Show, &sources, true).0).unwrap();
+        assert_eq!(shown["module.notes.lines_max"]["value"], 7);
     }
 
     #[test]

@@ -612,3 +612,17 @@ proptest! {
         }
     }
 }
+
+#[cfg(unix)]
+#[test]
+fn a_path_that_is_not_utf8_does_not_name_another_directory() {
+    use std::os::unix::ffi::OsStringExt;
+    for variable in ["RINGWORK__NODE__DATA_DIR", "RINGWORK__MODULE__NOTES__FILE"] {
+        let variables = [(OsString::from(variable), OsString::from_vec(b"/srv/caf\xe9".to_vec()))];
+        let messages = messages(&Sources { environment: environment(variables), ..Sources::default() });
+        assert!(
+            matches!(&messages[..], [one] if one.contains(variable) && one.contains("UTF-8")),
+            "{messages:?}"
+        );
+    }
+}

@@ -50,7 +50,7 @@ impl Override {
 }
 
 /// Selects the environment variables that are settings. Invalid UTF-8, on which `std::env::vars` would panic, is
-/// replaced and left to the value's check.
+/// replaced here and refused when the settings are loaded.
 pub fn environment(variables: impl IntoIterator<Item = (OsString, OsString)>) -> BTreeMap<String, String> {
     variables
         .into_iter()
@@ -82,6 +82,11 @@ fn read_environment(variables: &BTreeMap<String, String>, problems: &mut Problem
         let Some(rest) = variable.strip_prefix(ENVIRONMENT_PREFIX) else { continue };
         let origin = Origin::Environment { variable: variable.clone() };
         let name = rest.replace(ENVIRONMENT_SEPARATOR, ".").to_ascii_lowercase();
+        if value.contains(char::REPLACEMENT_CHARACTER) {
+            let stated = Stated { key: name, value: Given::Untyped(value.clone()).to_string(), origin };
+            problems.add(|| Problem::WrongValue { stated, expected: "text in UTF-8".to_owned() });
+            continue;
+        }
         // Compare case-sensitively, or two variables could set the same key.
         match keys().find(|key| key.variable() == *variable) {
             Some(key) => layer.offer(key, &Given::Untyped(value.clone()), origin, problems),
