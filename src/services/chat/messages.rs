@@ -222,11 +222,13 @@ fn answer_send<R>(
     let names: Vec<Arc<str>> = written.nodes.iter().map(|node| state.core.name_of(*node)).collect();
     let nodes = names.iter().map(AsRef::as_ref).collect();
     // A page after the preceding id starts with this message. The smallest id has no predecessor.
-    let after = id.previous().map(|below| format!("after={below}&")).unwrap_or_default();
-    let location = format!("/chat/users/{}/messages?{after}limit=1", encode_segment(user));
+    let after =
+        id.previous().map(|below| [b"after=", &below.characters()[..], b"&"].concat()).unwrap_or_default();
+    let location =
+        [b"/chat/users/", encode_segment(user).as_bytes(), b"/messages?", &after, b"limit=1"].concat();
     let sent = Sent { id: text, user, acks: written.acks, nodes, alone: written.alone };
     let mut response = HttpResponse::Created();
-    if let Ok(value) = HeaderValue::from_str(&location) {
+    if let Ok(value) = HeaderValue::from_bytes(&location) {
         response.insert_header((LOCATION, value));
     }
     Ok(response.json(sent))
