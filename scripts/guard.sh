@@ -109,7 +109,7 @@ while read -r name _; do
   printf '%-16s %12s %12s %9s %% %s\n' "$name" "$before" "$now" "$sign$((size / 10)).$((size % 10))" "$remark"
 done <"$work/chosen"
 if [ "$worst" -ne 0 ]; then
-  echo "Look with: callgrind_annotate on a run of benches/counted; docs/performance.md says how. Where it has to be," \
+  echo "Look with: callgrind_annotate on a run of benches/counted; see docs/internals/testing.md. If the cost is needed," \
     "scripts/guard.sh --record renews the record."
 fi
 exit "$worst"

@@ -150,13 +150,35 @@ fn links_in_the_documents_lead_somewhere() {
     for (path, text) in files("md") {
         let directory = root().join(&path).parent().unwrap().to_owned();
         for link in text.split("](").skip(1).filter_map(|rest| rest.split(')').next()) {
-            let target = link.split('#').next().unwrap_or_default();
-            if !target.is_empty() && !target.contains("://") && !directory.join(target).exists() {
+            let (target, anchor) = link.split_once('#').unwrap_or((link, ""));
+            let file = if target.is_empty() { root().join(&path) } else { directory.join(target) };
+            let is_valid = file.exists() && (anchor.is_empty() || has_heading(&file, anchor));
+            if !target.contains("://") && !is_valid {
                 wrong.push(format!("{}: {link} leads nowhere", path.display()));
             }
         }
     }
     complain(wrong);
+}
+
+/// Whether a page has a heading with this anchor, by GitHub's rule.
+fn has_heading(page: &Path, anchor: &str) -> bool {
+    fs::read_to_string(page).unwrap().lines().filter(|line| line.starts_with('#')).any(|line| {
+        let title = line.trim_start_matches('#').trim().to_lowercase().replace(' ', "-");
+        title.chars().filter(|c| c.is_alphanumeric() || matches!(c, '-' | '_')).eq(anchor.chars())
+    })
+}
+
+#[test]
+fn the_tests_that_the_manual_names_exist() {
+    let code: String = files("rs").into_iter().map(|(_, text)| text).collect();
+    let page = fs::read_to_string(root().join("docs/internals/testing.md")).unwrap();
+    let words = page.split(|c: char| !c.is_ascii_lowercase() && c != '_');
+    let names: Vec<&str> = words.filter(|word| word.matches('_').count() > 2).collect();
+    assert!(names.len() > 20);
+    complain(
+        names.iter().filter(|name| !code.contains(*name)).map(|name| format!("no test {name}")).collect(),
+    );
 }
 
 #[test]

@@ -59,12 +59,12 @@ pub(crate) fn prometheus(state: &AppState) -> String {
             "# HELP ringwork_{name} {help}\n# TYPE ringwork_{name} gauge\nringwork_{name} {value}\n"
         ));
     }
+    text.push_str(
+        "# HELP ringwork_clock_offset_milliseconds How far this machine's clock is ahead of the median of all members' \
+         clocks. It has no value until that is known.\n# TYPE ringwork_clock_offset_milliseconds gauge\n",
+    );
     if let Some(offset_ms) = state.core.clock_offset_ms() {
-        text.push_str(&format!(
-            "# HELP ringwork_clock_offset_milliseconds How far this machine's clock is ahead of the median of all \
-             members' clocks.\n# TYPE ringwork_clock_offset_milliseconds gauge\n\
-             ringwork_clock_offset_milliseconds {offset_ms}\n"
-        ));
+        text.push_str(&format!("ringwork_clock_offset_milliseconds {offset_ms}\n"));
     }
     text.push_str(&security_metrics(state));
     text.push_str(&ringwork_runtime::operator::handoff_metrics::prometheus(&state.core.handoff.snapshot()));

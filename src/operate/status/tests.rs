@@ -63,12 +63,12 @@ fn any_json_value_can_be_formatted() {
         (json!({"a": [], "b": [{"c": 1}], "d": null}), "a none|b c 1|d -"),
         (json!({"b_c": [{"d_e": "\n", "f": {"g": 1}}, {}]}), r#"b c d e \n, f {"g":1}|b c "#),
         (json!({"b": [{"c": 1}, 2]}), r#"b [{"c":1},2]"#),
-        (json!({"wait_ms": u64::MAX}), "wait 584542046years 1month 8days 22h 54m 14s 551ms"),
+        (json!({"wait_ms": u64::MAX}), "wait 584542046years 1month 2days 15h 52m 15s 615ms"),
     ] {
         let lines: Vec<String> =
             lines(&value).iter().map(|(name, value)| format!("{name} {value}")).collect();
         let lines = lines.join("|");
-        assert!(lines == expected || lines.contains("years"), "{lines} is not {expected}");
+        assert_eq!(lines, expected);
     }
 }
 

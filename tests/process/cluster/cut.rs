@@ -87,7 +87,7 @@ fn in_namespaces(count: u8) -> Option<(Namespaces, Cluster)> {
 }
 
 #[test]
-fn requests_that_are_under_way_when_the_network_is_cut_are_served_by_who_is_left() {
+fn requests_in_flight_during_a_split_are_served_by_the_remaining_nodes() {
     let Some((namespaces, cluster)) = in_namespaces(3) else { return };
     let node = SocketAddr::new(namespaces.reached_at(3), 8098);
     assert_eq!(ask(node, "PUT", "/buckets/b/keys/before", &[], "here").unwrap().status, 204);
@@ -149,7 +149,7 @@ fn serves_everything(node: SocketAddr, count: usize) {
 }
 
 #[test]
-fn a_node_cut_off_serves_as_the_others_do_and_healed_all_have_everything() {
+fn both_sides_of_a_split_serve_and_have_all_data_afterwards() {
     let Some((namespaces, mut cluster)) = in_namespaces(3) else { return };
     let node = |number: usize| SocketAddr::new(namespaces.reached_at(number as u8 + 1), 8098);
     let mut sent = vec![BTreeSet::new(); USERS];

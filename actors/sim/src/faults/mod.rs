@@ -16,7 +16,7 @@ pub trait Fault: Sync {
     /// Whether the counters of a run with only this kind of fault show that it had an effect.
     fn is_seen_in(&self, evidence: &Evidence) -> bool;
     /// Injects the fault, waits for its duration with [`World::while_faults`], which returns early when the fault phase
-    /// ends, and undoes it. Returns false if the fault was not possible now and nothing was changed.
+    /// ends, and undoes it. Returns false if the fault has had no effect yet.
     fn happen<'a>(&'a self, world: &'a Rc<World>, draw: &'a mut Draw) -> Happening<'a>;
 }
 

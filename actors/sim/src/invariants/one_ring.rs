@@ -1,5 +1,5 @@
-//! On all nodes and at all times, an epoch has one target, and a partition's (fence, hop) has one holder. After
-//! healing, all nodes have the same ring.
+//! On all nodes and at all times, a partition's (fence, hop) has one holder. After healing, all nodes have the same
+//! ring.
 
 use super::{Invariant, Promise};
 use crate::last_look::End;
