@@ -1,5 +1,5 @@
 //! Benchmark of the cost that anti-entropy hash trees add to a chat turn. Messages are merged one by one without being
-//! stored, once without change tracking and once with trees. No node is involved; docs/performance.md has the figures
+//! stored, once without change tracking and once with trees. No node is involved; docs/measurements.md has the figures
 //! for whole nodes.
 //!
 //! Run: `cargo bench --bench trees` (some ten seconds).
