@@ -5,6 +5,7 @@
 use super::harness::{Cluster, launches, send, take_turn, texts};
 use super::kv_client::Client;
 use super::load::{Acknowledged, Load, check_all_there};
+use super::moving::wait_home;
 use crate::node::{Launch, wait_until};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -198,19 +199,18 @@ fn hints_of_a_new_module_are_kept_until_the_member_runs_it() {
     });
 }
 
-#[test]
-fn hints_reach_a_member_that_lacks_a_new_module() {
-    let mut cluster = with_one_member_behind();
-    cluster.kill(3);
-    cluster.wait_seen(3, "down");
-    let users = || (0..40).map(|number| format!("user{number}"));
+fn users() -> impl Iterator<Item = String> {
+    (0..40).map(|number| format!("user{number}"))
+}
+
+fn send_to_all_users(cluster: &Cluster) {
     for user in users() {
         assert_eq!(send(cluster.address(0), &user, "missed", "?w=3").unwrap().status, 201);
     }
-    cluster.start_again(3);
-    cluster.wait_settled();
+}
 
-    // The member is asked alone, so no other replica can answer for it.
+/// Kills the other nodes first, so that no other replica can answer for the last one.
+fn check_the_last_has_its_messages(mut cluster: Cluster) {
     let is_held = |user: &String| cluster.preflist(3, user).iter().any(|(node, _)| *node == 3);
     let held: Vec<String> = users().filter(is_held).collect();
     assert!(held.len() > 10);
@@ -220,4 +220,27 @@ fn hints_reach_a_member_that_lacks_a_new_module() {
             texts(cluster.address(3), &user, "").is_some_and(|texts| texts == ["missed"])
         });
     }
+}
+
+#[test]
+fn hints_reach_a_member_that_lacks_a_new_module() {
+    let mut cluster = with_one_member_behind();
+    cluster.kill(3);
+    cluster.wait_seen(3, "down");
+    send_to_all_users(&cluster);
+    cluster.start_again(3);
+    cluster.wait_settled();
+    check_the_last_has_its_messages(cluster);
+}
+
+#[test]
+fn a_member_that_lacks_a_new_module_is_rebuilt() {
+    let mut cluster = with_one_member_behind();
+    send_to_all_users(&cluster);
+    cluster.kill(3);
+    std::fs::remove_dir_all(cluster.launches[3].data().join("store")).unwrap();
+    cluster.launches[3] = cluster.launches[3].clone().rebuilding();
+    cluster.start_again(3);
+    wait_home(&cluster);
+    check_the_last_has_its_messages(cluster);
 }
