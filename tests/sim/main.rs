@@ -7,6 +7,7 @@
 //! $ cargo test --test sim -- --seed 17           # one seed, and what happened in it
 //! $ cargo test --test sim -- --seeds 300         # that many, from 0 on, on all processors
 //! $ cargo test --test sim -- --seeds 300 --from 5000
+//! $ cargo test --test sim -- --seeds 300 --history kv   # the history check: chat, kv, search, items
 //! ```
 //!
 //! The simulator is the crate `ringwork-sim`. This test adds our services (`services`, one file each), the choice of
@@ -17,6 +18,7 @@
 #![allow(unreachable_pub)] // a test binary exports nothing
 #![allow(clippy::print_stdout, clippy::print_stderr)] // a command line of its own
 
+mod histories;
 mod ids_keep_up;
 mod library;
 mod plan;

@@ -41,9 +41,18 @@ pub fn with_one_wrong_clock(seed: u64) -> Plan {
     }
 }
 
+/// The run of a seed when searching for a mutant.
+#[cfg(feature = "mutants")]
+pub fn run_for(mutant: ringwork_core::mutant::Mutant, seed: u64, readable: bool) -> Report {
+    match ringwork_core::mutant::Mutant::OF_HISTORIES.iter().find(|(planted, _)| *planted == mutant) {
+        Some((_, module)) => crate::histories::run(module, seed, readable),
+        None => run(plan_for(mutant, seed), readable),
+    }
+}
+
 /// The plan of a seed when searching for a mutant. Some mutants show only under one kind of fault.
 #[cfg(feature = "mutants")]
-pub fn plan_for(mutant: ringwork_core::mutant::Mutant, seed: u64) -> Plan {
+fn plan_for(mutant: ringwork_core::mutant::Mutant, seed: u64) -> Plan {
     use ringwork_core::mutant::Mutant;
     use std::time::Duration;
     let only = |fault: &'static str, pause_seconds_max: u64| Plan {

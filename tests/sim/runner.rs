@@ -1,9 +1,9 @@
 //! The command line: runs one seed, many seeds on all processors, or the tests for `cargo test` and `cargo nextest`.
 
+use crate::histories::{self, MODULES};
 #[cfg(feature = "mutants")]
-use crate::plan::plan_for;
+use crate::plan::run_for;
 use crate::plan::{plan_of, run};
-use ringwork_sim::plan::Plan;
 use ringwork_sim::runs::{quiet_planted_panics, runs, summary};
 use ringwork_sim::world::Report;
 use std::collections::BTreeMap;
@@ -24,6 +24,23 @@ struct Wanted {
     mutant: Option<String>,
     /// Only seeds that host this service.
     service: Option<String>,
+    /// The history check of this module, in place of the usual runs.
+    history: Option<String>,
+}
+
+impl Wanted {
+    fn run(&self, seed: u64, readable: bool) -> Report {
+        match &self.history {
+            Some(module) => histories::run(module, seed, readable),
+            None => run(plan_of(seed), readable),
+        }
+    }
+
+    /// The command that reproduces a failed run.
+    fn reproduce(&self, report: &Report) -> String {
+        let history = self.history.as_ref().map(|module| format!(" --history {module}")).unwrap_or_default();
+        format!("  REPRODUCE: cargo test --test sim -- --seed {}{history}\n", report.seed)
+    }
 }
 
 fn wanted() -> Result<Option<Wanted>, String> {
@@ -37,6 +54,12 @@ fn wanted() -> Result<Option<Wanted>, String> {
         };
         if name == "--mutants" {
             (ours, wanted.mutants) = (true, true);
+            continue;
+        }
+        if name == "--history" {
+            let module = given.or_else(|| arguments.next()).filter(|name| MODULES.contains(&name.as_str()));
+            wanted.history = Some(module.ok_or(format!("--history wants one of {}", MODULES.join(", ")))?);
+            ours = true;
             continue;
         }
         if !["--seed", "--seeds", "--from", "--mutant", "--service"].contains(&name.as_str()) {
@@ -72,8 +95,8 @@ pub fn main() -> ExitCode {
         Ok(Some(Wanted { mutants: true, seeds, from, mutant, service, .. })) => {
             mutants(from, seeds.unwrap_or(50), mutant.as_deref(), service.as_deref())
         }
-        Ok(Some(Wanted { seed: Some(seed), .. })) => one(plan_of(seed)),
-        Ok(Some(wanted)) => many(&seeds(wanted.from, wanted.seeds.unwrap_or(1), wanted.service.as_deref())),
+        Ok(Some(wanted @ Wanted { seed: Some(seed), .. })) => one(|| wanted.run(seed, true)),
+        Ok(Some(wanted)) => many(&wanted),
         Ok(None) => crate::tests::main(),
         Err(error) => {
             eprintln!("{error}");
@@ -88,32 +111,38 @@ fn seeds(from: u64, count: u64, service: Option<&str>) -> Vec<u64> {
     (from..).filter(hosts).take(count as usize).collect()
 }
 
-/// Runs one plan and prints its trace.
-fn one(plan: Plan) -> ExitCode {
+/// Makes one run and prints its trace.
+fn one(run: impl FnOnce() -> Report) -> ExitCode {
     // With RUST_LOG the nodes' own log comes between the lines of the trace.
     if let Ok(filter) = std::env::var("RUST_LOG") {
         let log =
             tracing_subscriber::fmt().with_env_filter(filter).without_time().with_writer(std::io::stderr);
         log.with_ansi(false).init();
     }
-    let report = run(plan, true);
+    let report = run();
     for line in &report.text {
         println!("{line}");
     }
-    println!("{}{}", summary(&report), reproduce(&report));
+    println!("{}", summary(&report));
     if report.violations.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+}
+
+#[cfg(feature = "mutants")]
+fn all_mutants() -> impl Iterator<Item = &'static ringwork_core::mutant::Mutant> {
+    use ringwork_core::mutant::Mutant;
+    Mutant::OF_HISTORIES.iter().map(|(mutant, _)| mutant).chain(&Mutant::ALL)
 }
 
 /// Runs one seed with a mutant and prints its trace.
 #[cfg(feature = "mutants")]
 fn one_with(name: &str, seed: u64) -> ExitCode {
-    use ringwork_core::mutant::{Mutant, plant};
-    let Some(mutant) = Mutant::ALL.iter().find(|mutant| name == format!("{mutant:?}")) else {
-        eprintln!("no planted fault is named {name}; there are {:?}", Mutant::ALL);
+    use ringwork_core::mutant::plant;
+    let Some(mutant) = all_mutants().find(|mutant| name == format!("{mutant:?}")) else {
+        eprintln!("no planted fault is named {name}; there are {:?}", all_mutants().collect::<Vec<_>>());
         return ExitCode::from(2);
     };
     plant(Some(*mutant));
-    one(plan_for(*mutant, seed))
+    one(|| run_for(*mutant, seed, true))
 }
 
 #[cfg(not(feature = "mutants"))]
@@ -121,19 +150,10 @@ fn one_with(_: &str, _: u64) -> ExitCode {
     mutants(0, 0, None, None)
 }
 
-/// The command that reproduces a failed run; empty if the run passed.
-pub fn reproduce(report: &Report) -> String {
-    let failed = !report.violations.is_empty();
-    if failed {
-        format!("  REPRODUCE: cargo test --test sim -- --seed {}\n", report.seed)
-    } else {
-        String::new()
-    }
-}
-
-fn many(seeds: &[u64]) -> ExitCode {
+fn many(wanted: &Wanted) -> ExitCode {
+    let seeds = seeds(wanted.from, wanted.seeds.unwrap_or(1), wanted.service.as_deref());
     let threads = std::thread::available_parallelism().map_or(1, usize::from);
-    let reports = runs(seeds, threads, &|seed| run(plan_of(seed), false), &reproduce);
+    let reports = runs(&seeds, threads, &|seed| wanted.run(seed, false), &|report| wanted.reproduce(report));
     let took = cpu_time();
     let failed: Vec<&Report> = reports.iter().filter(|report| !report.violations.is_empty()).collect();
     let virtual_time: Duration = reports.iter().map(|report| report.lasted).sum();
@@ -180,18 +200,18 @@ fn mutants(from: u64, most: u64, only: Option<&str>, service: Option<&str>) -> E
     std::thread::scope(|scope| {
         for _ in 0..std::thread::available_parallelism().map_or(1, usize::from) {
             scope.spawn(|| {
-                while let Some(mutant) = Mutant::ALL.get(next.fetch_add(1, Ordering::Relaxed) as usize) {
+                while let Some(mutant) = all_mutants().nth(next.fetch_add(1, Ordering::Relaxed) as usize) {
                     if only.is_some_and(|only| only != format!("{mutant:?}")) {
                         continue;
                     }
                     plant(Some(*mutant));
                     let of = seeds(from, most, service.or(mutant.service()));
                     let caught = of.iter().zip(1..).find_map(|(seed, runs)| {
-                        let report = run(plan_for(*mutant, *seed), false);
+                        let report = run_for(*mutant, *seed, false);
                         // A run that also fails without the planted fault shows nothing about it.
                         let is_its_cause = |_: &&String| {
                             plant(None);
-                            let without = run(plan_for(*mutant, *seed), false);
+                            let without = run_for(*mutant, *seed, false);
                             plant(Some(*mutant));
                             if !without.violations.is_empty() {
                                 println!("fails without {mutant:?}, too: {}", summary(&without));

@@ -1,5 +1,6 @@
 //! The simulator's own tests: each kind of fault has an effect, runs are deterministic, and regression seeds pass.
 
+use crate::histories;
 use crate::library::documents_are_found_once;
 use crate::plan::{plan_of, run, with_one_wrong_clock};
 use libtest_mimic::{Arguments, Failed, Trial};
@@ -41,6 +42,9 @@ const TWICE: u64 = 20;
 /// The number of seeds for the search workload.
 const LIBRARY_SEEDS: u64 = 5;
 
+/// The number of seeds for the history check of each module.
+const HISTORY_SEEDS: u64 = 10;
+
 /// Runs the tests with the arguments of `cargo test` or `cargo nextest`.
 pub fn main() -> ExitCode {
     let arguments = Arguments::from_args();
@@ -53,11 +57,19 @@ pub fn main() -> ExitCode {
         documents_are_found_once(0..LIBRARY_SEEDS);
         Ok(())
     }));
+    for module in histories::MODULES {
+        trials.push(Trial::test(format!("later_writes_win_in_{module}"), move || later_writes_win(module)));
+    }
     for fault in faults::all() {
         let name = format!("{}_happens", fault.name().replace('-', "_"));
         trials.push(Trial::test(name, move || happens(fault)));
     }
     libtest_mimic::run(&arguments, trials).exit_code()
+}
+
+fn later_writes_win(module: &str) -> Result<(), Failed> {
+    let mut reports = (0..HISTORY_SEEDS).map(|seed| histories::run(module, seed, false));
+    reports.find(|report| !report.violations.is_empty()).map_or(Ok(()), |report| Err(summary(&report).into()))
 }
 
 fn one_seed_is_one_run_to_the_byte() -> Result<(), Failed> {

@@ -94,6 +94,18 @@ pub enum ChatCommand {
     },
 }
 
+/// Marks a proposed id as the only one that the message may get. It is a bit of the last byte that no id has.
+const EXACT: u8 = 0x80;
+
+impl ChatCommand {
+    /// A [`Self::Send`] that stores a new message under `id` or not at all, so a late run cannot move it. If the log
+    /// does not end below `id`, the reply is its last page. All members need the feature `chat-exact-ids`.
+    pub fn send_exactly(user: String, key: String, content: Content, mut id: MessageId) -> Self {
+        id.0[19] |= EXACT;
+        Self::Send { user, key, content, id }
+    }
+}
+
 impl Wire for ChatCommand {
     const VERSION: u16 = 1;
 }
@@ -257,7 +269,7 @@ impl Chat {
         user: String,
         key: String,
         content: Content,
-        proposed: Option<MessageId>,
+        (proposed, is_exact): (Option<MessageId>, bool),
         turn: &mut Turn<'_, Self>,
     ) -> Result<ChatReply, ChatError> {
         limits::validate_user(&user)?;
@@ -276,6 +288,10 @@ impl Chat {
                 let above = head.mark.max(head.tail).map_or(HybridTime::default(), |id| id.hybrid_time());
                 // Below the end of the log, the message could be deleted by a reader who has not seen it.
                 let proposed = proposed.filter(|id| Some(*id) > head.mark.max(head.tail));
+                if proposed.is_none() && is_exact && !planted(Mutant::RenumberLateSend) {
+                    return self.last_page(user).map(ChatReply::Page);
+                }
+
                 let id = proposed.unwrap_or_else(|| MessageId::from_stamp(turn.stamp_above(above)));
                 if let Some(mark) = head.mark.filter(|mark| *mark >= id) {
                     return Err(ChatError::BelowMark { user, mark });
@@ -293,6 +309,10 @@ impl Chat {
         // first time. It is the only item of the turn, so the limit is not reached.
         let _ = turn.replicate(item);
         Ok(ChatReply::Sent { id, new, conflicting })
+    }
+
+    fn last_page(&mut self, user: String) -> Result<PageReply, ChatError> {
+        self.page(&PageQuery { user, after: None, before: None, limit: 1, backward: true })
     }
 
     /// Returns a short page, from the cache if it has the whole page.
@@ -321,10 +341,12 @@ impl Chat {
     fn run(&mut self, command: ChatCommand, turn: &mut Turn<'_, Self>) -> Result<Outcome<Self>, ChatError> {
         match command {
             ChatCommand::SendKeyed { user, key, content } => {
-                self.send_keyed(user, key, content, None, turn).map(Outcome::Reply)
+                self.send_keyed(user, key, content, (None, false), turn).map(Outcome::Reply)
             }
-            ChatCommand::Send { user, key, content, id } => {
-                self.send_keyed(user, key, content, Some(id), turn).map(Outcome::Reply)
+            ChatCommand::Send { user, key, content, mut id } => {
+                let is_exact = id.0[19] & EXACT != 0;
+                id.0[19] &= !EXACT;
+                self.send_keyed(user, key, content, (Some(id), is_exact), turn).map(Outcome::Reply)
             }
             ChatCommand::Page(query) if query.limit <= PAGE_MESSAGES_INLINE => {
                 self.page(&query).map(|page| Outcome::Reply(ChatReply::Page(page)))
@@ -420,6 +442,18 @@ impl Vnode for Chat {
     /// Because of the key, two runs create only one message.
     fn again(command: &ChatCommand) -> Option<ChatCommand> {
         matches!(command, ChatCommand::Send { .. }).then(|| command.clone())
+    }
+
+    /// Objects to a message with a key that is below the delete mark. Its key is stored, so it is not absorbed.
+    fn merge_or_object(&mut self, item: ChatItem) -> Result<(Merged, Option<ChatReply>), ChatError> {
+        let objection = match &item {
+            ChatItem::Keyed { user, id, content: Some(_), .. } if self.mark(user)? >= Some(*id) => {
+                Some(ChatReply::Page(self.last_page(user.clone())?))
+            }
+            _ => None,
+        };
+        let merged = self.merge(item)?;
+        Ok((merged, objection.filter(|_| merged == Merged::Changed)))
     }
 
     fn for_first_release(command: &ChatCommand) -> Option<ChatCommand> {

@@ -1,6 +1,8 @@
 //! What all nodes share: members and ownership ([`membership`]), settings and properties ([`metadata`]), and which
-//! replicas may lack data ([`completeness`]).
+//! replicas may lack data ([`completeness`]) or deletions ([`uptime`]).
 
 pub mod completeness;
 pub mod membership;
 pub mod metadata;
+#[doc(hidden)]
+pub mod uptime;

@@ -69,6 +69,8 @@ pub const TARGET_N: usize = 4;
 /// Limit for the items that one turn may send to other replicas. A turn should take microseconds, and its effects are
 /// kept in memory.
 pub const TURN_ITEMS_MAX: usize = 4096;
+/// Commands that a vnode may have scheduled for itself. A module needs one or two.
+pub const LATER_COMMANDS_MAX: usize = 64;
 /// Limit for the items in one batch of a transfer, which a receiver merges between two requests of clients.
 pub const BATCH_ITEMS_MAX: usize = 1000;
 /// Maximum size of one batch of a transfer, unless it is a single item. It takes about a millisecond on a fast network.

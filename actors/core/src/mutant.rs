@@ -74,10 +74,38 @@ pub enum Mutant {
     IgnoreOldCopy,
     /// A node uses its machine's clock although a majority disagrees.
     TrustOwnClock,
+    /// A repeatable command that runs late takes a new stamp.
+    RestampLateRun,
+    /// A write to an item relies on what the replica that runs it has seen.
+    WriteWithoutRead,
+    /// A put ignores that another replica has an earlier write with a later time.
+    IgnoreObjection,
+    /// A send with an idempotency key that runs late takes a new id.
+    RenumberLateSend,
+    /// A node whose disk was rolled back within its last run goes on as if after a crash.
+    IgnoreSnapshot,
+    /// A node serves although it was away for longer than deletions are remembered.
+    IgnoreAbsence,
+    /// A change of the metadata does not ask the other members for theirs.
+    ChangeStaleMetadata,
+    /// A conditional removal also removes a version that was written after its check.
+    RemoveNewerVersion,
 }
 
 impl Mutant {
-    /// All faults.
+    /// The faults that the history check finds, each with the module that shows it.
+    pub const OF_HISTORIES: &[(Self, &str)] = &[
+        (Self::RestampLateRun, "search"),
+        (Self::WriteWithoutRead, "items"),
+        (Self::IgnoreObjection, "kv"),
+        (Self::RenumberLateSend, "chat"),
+        (Self::IgnoreSnapshot, "kv"),
+        (Self::IgnoreAbsence, "kv"),
+        (Self::ChangeStaleMetadata, "metadata"),
+        (Self::RemoveNewerVersion, "search"),
+    ];
+
+    /// All other faults.
     pub const ALL: [Self; 34] = [
         Self::LastWriteWins,
         Self::SkipSync,

@@ -156,6 +156,10 @@ fn item(input: &DeriveInput) -> Result<TokenStream, Error> {
         let field = field_of(kind);
         quote!(#field::is_taken(&self.#name, now_ms))
     });
+    let written_at = of_each(&|name, _, kind| {
+        let field = field_of(kind);
+        quote!(#field::written_at(&self.#name))
+    });
     let puts = of_each(&|name, stored, kind| {
         let put = quote_spanned!(kind.span()=> put::<#kind>);
         quote!(fields.#put(#stored, &self.#name)?)
@@ -219,6 +223,9 @@ fn item(input: &DeriveInput) -> Result<TokenStream, Error> {
             }
             fn is_taken(&self, now_ms: u64) -> bool {
                 false #(|| #is_taken)*
+            }
+            fn written_at(&self) -> #derived::HybridTime {
+                #derived::HybridTime(0)#(.max(#written_at))*
             }
             fn put_fields(&self, fields: &mut #derived::Fields) -> ::core::result::Result<(), #derived::WireError> {
                 fields.put_key(#key_name, &self.#key_ident);

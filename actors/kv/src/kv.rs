@@ -428,26 +428,23 @@ impl Vnode for Kv {
         }
     }
 
-    /// A dead object that was forgotten here is not merged again; see `reap`. An unreadable row is not overwritten. It
-    /// may contain dots of this vnode that the item lacks. The vnode's next dot would then imply that it has seen them,
-    /// and their values would be deleted on other replicas.
     fn merge(&mut self, item: KvItem) -> Result<Merged, KvError> {
+        self.join(self.load(&item.name)?, item)
+    }
+
+    /// Objects if this replica has a write that is at least as late, and that the item's writer has not seen.
+    fn merge_or_object(&mut self, item: KvItem) -> Result<(Merged, Option<KvReply>), KvError> {
         let before = self.load(&item.name)?;
-        let after = match before.clone() {
-            Some(before) => before.join(item),
-            None => item,
+        let hides = |stored: &&Object| {
+            stored.latest() >= item.object.latest() && !item.object.context().descends(&stored.context())
         };
-        if before.as_ref() == Some(&after) {
-            return Ok(Merged::Unchanged);
-        }
-        if !self.is_forgotten(&after.object)? {
-            rows::keep(&self.store, before.as_ref(), Some(&after))?;
-        } else if before.is_some() {
-            rows::keep(&self.store, before.as_ref(), None)?;
-        } else {
-            return Ok(Merged::Absorbed);
-        }
-        Ok(Merged::Changed)
+        let later = before.as_ref().map(|before| &before.object).filter(hides);
+        let objection = later.map(|stored| KvReply::Outline(Some(stored.outline())));
+        Ok((self.join(before, item)?, objection))
+    }
+
+    fn forgets_deletions_after(config: &KvConfig) -> Option<Duration> {
+        Some(config.tombstone_keep)
     }
 
     fn fold(snapshot: &Snapshot, range: &KeyRange, visit: VisitItem<'_, KvItem>) -> Result<(), KvError> {
@@ -568,6 +565,27 @@ impl Vnode for Kv {
 }
 
 impl Kv {
+    /// A dead object that was forgotten here is not merged again; see `reap`. An unreadable row is not overwritten. It
+    /// may contain dots of this vnode that the item lacks. The vnode's next dot would then imply that it has seen them,
+    /// and their values would be deleted on other replicas.
+    fn join(&mut self, before: Option<KvItem>, item: KvItem) -> Result<Merged, KvError> {
+        let after = match before.clone() {
+            Some(before) => before.join(item),
+            None => item,
+        };
+        if before.as_ref() == Some(&after) {
+            return Ok(Merged::Unchanged);
+        }
+        if !self.is_forgotten(&after.object)? {
+            rows::keep(&self.store, before.as_ref(), Some(&after))?;
+        } else if before.is_some() {
+            rows::keep(&self.store, before.as_ref(), None)?;
+        } else {
+            return Ok(Merged::Absorbed);
+        }
+        Ok(Merged::Changed)
+    }
+
     /// Whether an object is dead and older than the horizon of this vnode.
     fn is_forgotten(&self, object: &Object) -> Result<bool, KvError> {
         if !object.is_dead() {

@@ -387,6 +387,11 @@ pub struct Outline {
 }
 
 impl Outline {
+    /// The latest time of all writes; zero if there were none.
+    pub fn latest(&self) -> HybridTime {
+        self.latest
+    }
+
     /// See [`Object::context`].
     pub fn context(&self) -> CausalContext {
         self.values.context()

@@ -22,6 +22,8 @@ mod listener;
 pub mod network;
 mod peer;
 mod pending;
+#[doc(hidden)]
+pub mod revocation;
 mod socket;
 mod tls;
 mod transfer;

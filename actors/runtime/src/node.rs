@@ -6,6 +6,7 @@ mod copied;
 mod directory;
 mod identity;
 mod keyspaces;
+mod old_data;
 mod options;
 mod rebuild;
 mod starting;
@@ -48,6 +49,8 @@ struct ServiceStart {
     name: &'static str,
     /// Its vnodes get their keyspaces when they are needed, and not when the node starts.
     is_rare: bool,
+    /// See [`Vnode::forgets_deletions_after`].
+    forgets_after: Option<Duration>,
     module: TypeId,
     start: Start,
 }
@@ -82,6 +85,7 @@ impl NodeBuilder {
 
     /// Hosts module `V` with the configuration `config`.
     pub fn service<V: Vnode>(mut self, config: V::Config) -> Self {
+        let forgets_after = V::forgets_deletions_after(&config);
         let start: Start = Box::new(move |node: Arc<NodeCore>| {
             let core = Arc::new(ServiceCore::<V>::new(node, config));
             let (for_master, for_repair) = (core.clone(), core.clone());
@@ -97,7 +101,13 @@ impl NodeBuilder {
             }
         });
         let name = const { service_name(V::SERVICE) };
-        self.services.push(ServiceStart { name, is_rare: false, module: TypeId::of::<V>(), start });
+        self.services.push(ServiceStart {
+            name,
+            is_rare: false,
+            forgets_after,
+            module: TypeId::of::<V>(),
+            start,
+        });
         self
     }
 
@@ -171,7 +181,7 @@ impl Node {
                     && view.state().reports().contains_key(&node)
                     && core.cluster_clock.has_asked(node)
             };
-            waited_for.all(|(node, _)| heard_of(node))
+            waited_for.all(|(node, _)| heard_of(node)) && (core.metadata.is_confirmed() || core.is_outside())
         }
     }
 

@@ -67,6 +67,22 @@ pub struct Written<R> {
     pub alone: bool,
 }
 
+/// What the replicas that acknowledged a command's items had against them: see [`Keyed::run_checked`].
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct Objections<R> {
+    /// An item was absorbed at a replica, or was in conflict there.
+    pub declined: Option<Merged>,
+    /// See [`Vnode::merge_or_object`].
+    pub replies: Vec<R>,
+}
+
+impl<R> Default for Objections<R> {
+    fn default() -> Self {
+        Self { declined: None, replies: Vec::new() }
+    }
+}
+
 /// The result of a successful read.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Answered<R> {
@@ -92,6 +108,7 @@ pub struct Keyed<'a, V: Vnode> {
     hash: KeyHash,
     options: QuorumOptions,
     within: Duration,
+    declining: Declining,
 }
 
 impl<V: Vnode> Service<V> {
@@ -113,6 +130,7 @@ impl<V: Vnode> Service<V> {
             hash,
             options: QuorumOptions::default(),
             within: Duration::from_secs(10),
+            declining: Declining::Ends,
         }
     }
 
@@ -224,7 +242,7 @@ impl<V: Vnode> Keyed<'_, V> {
             Ok(quorum) => quorum,
             Err(refusal) => return Ok(Written::refused(refusal)),
         };
-        let sending = self.sending(&rules, Declining::Ends, deadline);
+        let sending = self.sending(&rules, self.declining, deadline);
         let gather = WriteGather::new(self.service, quorum, preflist, vec![item], sending);
         for replica in 0..gather.replicas() {
             gather.send(replica);

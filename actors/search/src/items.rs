@@ -67,7 +67,7 @@ impl Command<Documents> for Put {
         }
         let mut stored = items.load(())?;
         items.set(&mut stored.text, self.text);
-        items.save(stored)?;
+        items.replace(stored)?;
         Ok(Outcome::Stored)
     }
 }
@@ -94,7 +94,7 @@ impl Command<Documents> for Update {
             return Ok(Outcome::Wrong(why));
         }
         items.set(&mut stored.text, serde_json::Value::Object(document).to_string());
-        items.save(stored)?;
+        items.replace(stored)?;
         Ok(Outcome::Stored)
     }
 }

@@ -4,7 +4,7 @@ use crate::history::{Operation, Outcome};
 use crate::plan::Plan;
 use crate::runs::{quiet_planted_panics, runs, summary};
 use crate::service::{Clients, Face, Items, Later, Service, items_of};
-use crate::world::{World, run};
+use crate::world::{Report, World, run};
 use ringwork_core::ids::{Generation, Partition};
 use ringwork_core::module::store::memory::MemoryStore;
 use ringwork_core::module::testing::Draw;
@@ -24,7 +24,8 @@ use tokio::time::{sleep, timeout};
 
 /// Faults that can lose acknowledged writes by destroying disks, or that violate the manual's requirements for clocks.
 /// They need an oracle that knows which writes may be lost.
-const NOT_FOR_WORKLOADS: [&str; 6] = ["wipe", "gone", "set-back", "unheard-life", "clock-jump", "metadata"];
+const NOT_FOR_WORKLOADS: [&str; 8] =
+    ["wipe", "gone", "removed-alive", "set-back", "snapshot", "unheard-life", "clock-jump", "metadata"];
 /// How far the clocks of two nodes differ at most, as with a time server.
 const SKEW_MS_MAX: i64 = 200;
 /// How long a client waits for an answer before it gives up on the node.
@@ -60,11 +61,21 @@ pub fn simulate<W: Workload>(seeds: impl IntoIterator<Item = u64>, workload: imp
 where
     <W::Module as Vnode>::Config: Default,
 {
+    run_seeds(seeds, &|seed, readable| {
+        let workload = Rc::new(workload());
+        let service = Simulated::<W::Module> {
+            config: Default::default(),
+            keys: W::KEYS,
+            clients: Rc::new(ClientsOf(workload.clone())),
+            started: Box::new(move |node| workload.started(node)),
+        };
+        run(plan_of::<W>(seed), Rc::new(service), readable)
+    });
+}
+
+/// Calls `one` with each seed, and with whether a trace is wanted. See [`simulate`].
+pub(crate) fn run_seeds(seeds: impl IntoIterator<Item = u64>, one: &(dyn Fn(u64, bool) -> Report + Sync)) {
     quiet_planted_panics();
-    let one = |seed: u64, readable: bool| {
-        let service = Rc::new(Simulated { workload: Rc::new(workload()) });
-        run(plan_of::<W>(seed), service, readable)
-    };
     if let Some(seed) = std::env::var("RINGWORK_SEED").ok().and_then(|seed| seed.parse().ok()) {
         let report = one(seed, true);
         let with_packets = std::env::var_os("RINGWORK_PACKETS").is_some();
@@ -107,7 +118,7 @@ pub struct Client<V: Vnode> {
 }
 
 impl<V: Vnode> Client<V> {
-    fn new(world: &Rc<World>, number: u64, stopped: Rc<Cell<bool>>) -> Self {
+    pub(crate) fn new(world: &Rc<World>, number: u64, stopped: Rc<Cell<bool>>) -> Self {
         let draw = RefCell::new(Draw::from_seed(world.plan().seed ^ SEED_SALT ^ (number << 32)));
         Self { number, world: world.clone(), draw, stopped, module: PhantomData }
     }
@@ -145,7 +156,9 @@ impl<V: Vnode> Client<V> {
         &self,
         what: impl FnOnce(Calls<V>) -> F,
     ) -> Option<T> {
-        let node = self.draw.borrow_mut().pick(&self.world.serving()).copied();
+        let mut nodes = self.world.serving();
+        nodes.retain(|node| self.world.invited.borrow().contains(node));
+        let node = self.draw.borrow_mut().pick(&nodes).copied();
         let Some(node) = node else {
             sleep(Duration::from_millis(100)).await;
             return None;
@@ -176,32 +189,33 @@ impl<V: Vnode> Client<V> {
     }
 }
 
-struct Simulated<W: Workload> {
-    workload: Rc<W>,
+/// A module with clients of its own.
+pub(crate) struct Simulated<V: Vnode> {
+    pub(crate) config: V::Config,
+    pub(crate) keys: &'static [&'static str],
+    pub(crate) clients: Rc<dyn Clients>,
+    pub(crate) started: Box<dyn Fn(&Node)>,
 }
 
-impl<W: Workload> Service for Simulated<W>
-where
-    <W::Module as Vnode>::Config: Default,
-{
+impl<V: Vnode> Service for Simulated<V> {
     fn name(&self) -> &'static str {
-        W::Module::SERVICE
+        V::SERVICE
     }
 
     fn host(&self, builder: NodeBuilder) -> NodeBuilder {
-        builder.service::<W::Module>(Default::default())
+        builder.service::<V>(self.config.clone())
     }
 
     fn face(&self, node: &Node) -> Later<Rc<dyn Face>> {
-        let calls = node.service::<W::Module>().unwrap();
-        self.workload.started(node);
+        let calls = node.service::<V>().unwrap();
+        (self.started)(node);
         Box::pin(async move { Rc::new(CallsFace(calls)) as Rc<dyn Face> })
     }
 
     /// Maps the simulator's numbered keys to the workload's keys.
     fn routing_key(&self, key: &str) -> Vec<u8> {
         let number = key.trim_start_matches(|letter: char| !letter.is_ascii_digit()).parse().unwrap_or(0);
-        W::KEYS.get::<usize>(number).map(|key| key.as_bytes().to_vec()).unwrap_or_default()
+        self.keys.get::<usize>(number).map(|key| key.as_bytes().to_vec()).unwrap_or_default()
     }
 
     fn forgets(&self) -> bool {
@@ -209,11 +223,11 @@ where
     }
 
     fn items(&self, store: &MemoryStore, partition: Partition, generation: Generation) -> Items {
-        items_of::<W::Module>(store, partition, generation)
+        items_of::<V>(store, partition, generation)
     }
 
     fn clients(&self) -> Option<Rc<dyn Clients>> {
-        Some(Rc::new(ClientsOf(self.workload.clone())))
+        Some(self.clients.clone())
     }
 }
 

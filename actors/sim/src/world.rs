@@ -106,7 +106,8 @@ impl World {
         for machine in &machines {
             machine.disk.faults.usual_ms.store(plan.commit_ms, std::sync::atomic::Ordering::Relaxed);
         }
-        let members_change = plan.faults.iter().any(|name| ["membership", "gone"].contains(name));
+        let members_change =
+            plan.faults.iter().any(|name| ["membership", "gone", "removed-alive"].contains(name));
         let unsynced_at_most = plan.unsynced_at_most();
         let history = History { members_change, unsynced_at_most, ..History::of(&plan) };
         Rc::new(Self {
@@ -527,7 +528,10 @@ impl World {
                 let departed =
                     why.contains("no member") || why.contains("was removed") || why.contains("has left");
                 let unasked = !why.contains("simulated") && !departed && !why.starts_with("it was stopped");
-                if unasked {
+                if why.contains("deleted data would come back") {
+                    self.count("outdated nodes rebuilt");
+                    machine.wipe(&self.around, true).await;
+                } else if unasked {
                     let seen = format!("a node ended by itself: {} because {why}", machine.name());
                     let mut broken = self.broken.borrow_mut();
                     if !broken.contains(&seen) {

@@ -1,6 +1,7 @@
 //! The chat routes: send, get and delete. Each validates its input, calls the chat service and translates the result.
 //! The chat module defines messages and how pages are merged.
 
+mod keyed;
 pub(super) mod written;
 
 use super::ChatState;
@@ -99,7 +100,7 @@ async fn try_send(
         }
     };
     let body: SendBody = {
-        let bytes = input::body(payload, state.body_bytes_max, state.request_timeout).await?;
+        let bytes = input::body(request, payload, state.body_bytes_max, state.request_timeout).await?;
         input::json(request, &bytes, SEND_EXAMPLE)?
     };
     let text_bytes_max = state.module::<ChatState>()?.text_bytes_max;
@@ -117,7 +118,7 @@ async fn try_send(
     match key {
         None => send_minted(state, &user, content, bounds).await,
         Some(IdempotencyKey::Id(id)) => send_with_id(state, &user, id, content, bounds).await,
-        Some(IdempotencyKey::Text(key)) => send_keyed(state, &user, key, content, bounds).await,
+        Some(IdempotencyKey::Text(key)) => keyed::send(state, &user, key, content, bounds).await,
     }
 }
 
@@ -164,36 +165,6 @@ async fn send_with_id(
     let item = ChatItem::Message { user: user.to_owned(), id, content };
     let written = merge(state, user, item, bounds).await?;
     answer_send(state, user, id, written)
-}
-
-/// Sends with a text idempotency key. The first replica detects whether the key was used before.
-async fn send_keyed(
-    state: &AppState,
-    user: &str,
-    key: String,
-    content: Content,
-    bounds: Bounds,
-) -> Result<HttpResponse, Problem> {
-    let id = MessageId::from_stamp(state.core.stamp_above(HybridTime::default()));
-    let command = ChatCommand::Send { user: user.to_owned(), key, content, id };
-    let written = chat(state)?
-        .key(user.as_bytes())
-        .quorum(bounds.quorum)
-        .within(bounds.left(state))
-        .run(command)
-        .await?;
-    match written.reply {
-        Some(ChatReply::Sent { conflicting: true, id, .. }) => {
-            state.core.telemetry.merge_conflicts.increment();
-            Err(reused_key(id))
-        }
-        // The client must retry with its original key, so return no id.
-        Some(ChatReply::Sent { .. }) if written.verdict == Verdict::Unknown => {
-            Err(failed_send(&written.verdict, None))
-        }
-        Some(ChatReply::Sent { id, .. }) => answer_send(state, user, id, written),
-        _ => Err(failed_send(&written.verdict, None)),
-    }
 }
 
 fn reused_key(id: MessageId) -> Problem {

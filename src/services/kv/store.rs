@@ -33,15 +33,16 @@ pub use lists::{Buckets, BucketsFailure, Keys};
 use ringwork_core::clock::dotted::CausalContext;
 use ringwork_core::clock::hybrid::HybridTime;
 use ringwork_core::ids::NodeId;
+use ringwork_core::mutant::{Mutant, planted};
 use ringwork_core::routing::quorum::{ImpossibleQuorum, QuorumOptions, Refusal, Verdict};
 use ringwork_runtime::platform::time::Moment;
-use ringwork_runtime::request::{Answered, ReadFailure, Service, Written};
+use ringwork_runtime::request::{Answered, Objections, ReadFailure, Service, Written};
 use std::time::Duration;
 
 pub use ringwork_kv::*;
 
-/// If a write of at least this age finds a value with a later timestamp, it is considered the earlier write. A younger
-/// write may come from a node whose clock is slightly behind, so it gets a new timestamp.
+/// If a write of at least this age finds a value that was certainly requested later, it counts as replaced by it.
+/// Otherwise the value may come from a node whose clock is ahead, and the write gets a new timestamp.
 const LATE_AFTER: Duration = Duration::from_millis(250);
 
 /// The default timeout of a request, as in Riak.
@@ -344,23 +345,38 @@ impl KvStore {
             None
         };
         let mut put = Put { name: name.clone(), content, seen, read, conditions, rules, return_object };
-        let mut has_new_time = false;
+        let (requested_at, mut has_new_time, mut may_be_stored) = (operation.at, false, false);
         loop {
             let had_read = put.read.is_some();
             let calls = self.calls.key(name.bytes()).quorum(options).within(self.left(ends));
-            let written =
-                calls.run(KvCommand::Write(Box::new(Write { put: put.clone(), operation }))).await?;
-            match outcome(written)? {
+            let write = KvCommand::Write(Box::new(Write { put: put.clone(), operation }));
+            let mut objections = Objections::default();
+            let written = calls.run_checked(write, &mut objections).await?;
+
+            let outcome = match outcome(written) {
+                // An earlier attempt may be stored.
+                Err(_) if may_be_stored => return Err(KvFailure::Unknown { acks: 0 }),
+                outcome => outcome?,
+            };
+            may_be_stored |= matches!(outcome, Outcome::Done(_));
+            // A write that has read first has seen all earlier ones.
+            let may_be_hidden =
+                !had_read && matches!(rules.conflicts, Conflicts::Latest | Conflicts::Overwrite);
+            match if may_be_hidden { outcome.with_objections(&objections.replies) } else { outcome } {
                 Outcome::Done(done) => return Ok(done),
                 Outcome::Overtaken(latest, done) => {
                     let is_late = node.clock.moment().saturating_sub(requested) >= LATE_AFTER;
                     let clock_is_behind = latest > node.stamp_above(HybridTime::default()).time;
-                    if has_new_time || (is_late && !clock_is_behind) {
+                    let is_later = latest.milliseconds() > requested_at.milliseconds() + node.clock_lag_ms();
+                    if has_new_time || (is_late && is_later && !clock_is_behind) {
                         // The write counts as applied and then replaced by the later write.
                         return Ok(done);
                     }
                     has_new_time = true;
-                    operation.at = node.stamp_above(latest).time.max(HybridTime(latest.0.saturating_add(1)));
+                    // A late write must not pass those that were requested after it.
+                    let (after, now) =
+                        (HybridTime(latest.0.saturating_add(1)), node.stamp_above(latest).time);
+                    operation.at = if is_late { after } else { now.max(after) };
                 }
                 Outcome::Behind if had_read => return Err(unexpected_reply()),
                 // The writer's context is ahead of the vnode, so retry with the object from a quorum read. If that read
@@ -452,6 +468,20 @@ enum Outcome {
     Overtaken(HybridTime, PutDone),
     /// The vnode lacks writes that the writer's context covers.
     Behind,
+}
+
+impl Outcome {
+    /// Adds what other replicas know: the vnode that ran the write may lack one with a later timestamp.
+    fn with_objections(self, objections: &[KvReply]) -> Self {
+        let times = objections.iter().filter_map(|objection| match objection {
+            KvReply::Outline(Some(outline)) if !planted(Mutant::IgnoreObjection) => Some(outline.latest()),
+            _ => None,
+        });
+        match (self, times.max()) {
+            (Self::Done(done) | Self::Overtaken(_, done), Some(latest)) => Self::Overtaken(latest, done),
+            (outcome, _) => outcome,
+        }
+    }
 }
 
 fn outcome(written: Written<KvReply>) -> Result<Outcome, KvFailure> {

@@ -6,11 +6,12 @@ use crate::front::Problem;
 use futures_util::StreamExt;
 use futures_util::stream;
 use ringwork_core::module::item::ItemFields;
+use ringwork_runtime::platform::time::Moment;
 use ringwork_search::directory::IndexEntry;
 use ringwork_search::document::{Fields, id_of, is_partial, prepare};
 use ringwork_search::items::{Outcome, Put, StoredDocument, Update, key};
 use ringwork_search::order::{SortBy, SortValue};
-use ringwork_search::request::Search;
+use ringwork_search::request::{Hit, Search, SearchFailure};
 use ringwork_search::schema::Schema;
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -19,6 +20,8 @@ use std::time::Duration;
 const TOGETHER_MAX: usize = 32;
 /// The number of documents that are deleted per batch.
 const DELETED_TOGETHER: usize = 1000;
+/// How often a delete by query searches. A document that changes every time was written after the delete began.
+const DELETE_PASSES_MAX: usize = 3;
 
 /// One operation of an update request.
 #[derive(Clone, PartialEq, Debug)]
@@ -87,12 +90,7 @@ impl SearchNode {
         self.together(to, group, ends).await
     }
 
-    async fn together(
-        &self,
-        to: &Target<'_>,
-        changes: Vec<Change>,
-        ends: ringwork_runtime::platform::time::Moment,
-    ) -> Result<(), Problem> {
+    async fn together(&self, to: &Target<'_>, changes: Vec<Change>, ends: Moment) -> Result<(), Problem> {
         let mut done =
             stream::iter(changes).map(|change| self.one(to, change, ends)).buffer_unordered(TOGETHER_MAX);
         let mut first = Ok(());
@@ -102,12 +100,7 @@ impl SearchNode {
         first
     }
 
-    async fn one(
-        &self,
-        to: &Target<'_>,
-        change: Change,
-        ends: ringwork_runtime::platform::time::Moment,
-    ) -> Result<(), Problem> {
+    async fn one(&self, to: &Target<'_>, change: Change, ends: Moment) -> Result<(), Problem> {
         let core = self.core();
         let within = ends.saturating_sub(core.clock.moment());
         let (id, outcome) = match change {
@@ -140,38 +133,66 @@ impl SearchNode {
     }
 
     /// Deletes the documents that match now. Refreshes the indexes first, so that recent writes are found too.
-    async fn delete_matching(
-        &self,
-        to: &Target<'_>,
-        query: &str,
-        ends: ringwork_runtime::platform::time::Moment,
-    ) -> Result<(), Problem> {
+    async fn delete_matching(&self, to: &Target<'_>, query: &str, ends: Moment) -> Result<(), Problem> {
+        for _ in 0..DELETE_PASSES_MAX {
+            self.cluster.refresh(ends.saturating_sub(self.core().clock.moment())).await;
+            if self.delete_found(to, query, ends).await? {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    /// Deletes the documents that a search finds. Returns false if some were left, because they have changed since they
+    /// were indexed.
+    async fn delete_found(&self, to: &Target<'_>, query: &str, ends: Moment) -> Result<bool, Problem> {
         let core = self.core();
-        self.cluster.refresh(ends.saturating_sub(core.clock.moment())).await;
-        let mut after = None;
+        let (mut after, mut results_max, mut is_complete) = (None, DELETED_TOGETHER, true);
         loop {
             let search = Search {
                 index: to.name.to_owned(),
                 query: query.to_owned(),
                 sort: vec![SortBy { field: Some(to.schema.unique_key.clone()), descending: false }],
-                results_max: DELETED_TOGETHER,
-                // The text is not needed, because the sort value is the id.
-                without_text: DELETED_TOGETHER,
-                after,
+                results_max,
+                after: after.clone(),
                 now_ms: core.clock.wall_ms(),
                 within_ms: ends.saturating_sub(core.clock.moment()).as_millis() as u64,
                 ..Search::default()
             };
-            let found = self.cluster.find(search).await.map_err(|failure| super::solr::problem(&failure))?;
-            let Some(last) = found.results.last() else { return Ok(()) };
+            let found = match self.cluster.find(search).await {
+                // The documents may be too large for one answer.
+                Err(SearchFailure::Wrong(_)) if results_max > 1 => {
+                    results_max /= 10;
+                    continue;
+                }
+                found => found.map_err(|failure| super::solr::problem(&failure))?,
+            };
+            let Some(last) = found.results.last() else { return Ok(is_complete) };
             after = Some(last.order.clone());
-            let ids = found.results.iter().filter_map(|hit| match hit.order.first() {
-                Some(SortValue::Word(id)) => Some(Change::Delete(id.clone())),
-                Some(SortValue::Long(id)) => Some(Change::Delete(id.to_string())),
-                _ => None,
-            });
-            self.together(to, ids.collect(), ends).await?;
+
+            let deletes = stream::iter(&found.results).map(|hit| self.delete_unchanged(to, hit, ends));
+            for is_gone in deletes.buffer_unordered(TOGETHER_MAX).collect::<Vec<_>>().await {
+                is_complete &= is_gone?;
+            }
         }
+    }
+
+    /// Deletes a document if it is still as it was found. Returns false if it has changed.
+    async fn delete_unchanged(&self, to: &Target<'_>, hit: &Hit, ends: Moment) -> Result<bool, Problem> {
+        let id = match hit.order.first() {
+            Some(SortValue::Word(id)) => id.clone(),
+            Some(SortValue::Long(id)) => id.to_string(),
+            _ => return Ok(true),
+        };
+
+        let mut is_unchanged = true;
+        let at = self.calls.at(to.key(&id)).within(ends.saturating_sub(self.core().clock.moment()));
+        let removal = at.remove_if((), |stored| {
+            is_unchanged = *stored.text.value() == hit.text;
+            is_unchanged
+        });
+        removal.await?;
+        Ok(is_unchanged)
     }
 
     /// Deletes the documents of an index that was deleted, in the background.

@@ -108,6 +108,14 @@ impl ClockReadings {
         Bounds { least_ms: least, most_ms: most }
     }
 
+    /// How far the clock of any other member may be ahead of this node's.
+    pub fn lag_ms(&self, wall_ms: u64, moment_ms: u64) -> u64 {
+        let own = wall_ms.min(WALL_MS_MAX) as i64 - moment_ms.min(WALL_MS_MAX) as i64;
+        let lag_ms = self.readings.values().map(|reading| reading.most_ms - own).max().unwrap_or(0);
+        // A member whose clock is further off corrects it.
+        u64::try_from(lag_ms + 1).unwrap_or(0).min(2 * CLOCK_DIFFERENCE_MS_MAX)
+    }
+
     /// How far this node's wall clock is ahead of the median of all members' clocks, including its own; negative if it
     /// is behind. `None` if there are too few readings.
     pub fn offset_ms(&self, others: usize, wall_ms: u64, moment_ms: u64) -> Option<i64> {

@@ -28,6 +28,11 @@ impl HybridTime {
         self.0 as u16
     }
 
+    /// The earliest time after this one.
+    pub(crate) fn successor(self) -> Self {
+        Self(self.0.saturating_add(1))
+    }
+
     /// The next time after this one for an event at `now_ms`: the wall clock if that has advanced, otherwise one more
     /// than this time.
     pub fn next(self, now_ms: u64) -> Self {

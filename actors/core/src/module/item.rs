@@ -8,7 +8,9 @@ pub mod field;
 pub mod fields;
 pub mod order;
 pub mod record;
+pub(crate) mod value;
 
+use crate::clock::hybrid::HybridTime;
 use crate::module::vnode::Item;
 use crate::wire::WireError;
 use fields::Fields;
@@ -56,6 +58,10 @@ pub trait ItemFields: Item {
     fn conflicts(&self, other: &Self) -> bool;
     /// Whether somebody has a lease on it, or it is closed.
     fn is_taken(&self, now_ms: u64) -> bool;
+    /// The time of the latest stamp that orders writes of its fields.
+    fn written_at(&self) -> HybridTime {
+        HybridTime::default()
+    }
     /// Adds all fields.
     fn put_fields(&self, fields: &mut Fields) -> Result<(), WireError>;
     /// Takes its fields out; those that it does not know remain.
@@ -114,6 +120,7 @@ pub mod derived {
     pub use super::field::{Field, Max};
     pub use super::fields::Fields;
     pub use super::{ItemFields, deserialize, serialize, stored_key, type_name};
+    pub use crate::clock::hybrid::HybridTime;
     pub use crate::module::vnode::Item;
     pub use crate::wire::{Wire, WireError};
     pub use serde::{Deserialize, Deserializer, Serialize, Serializer};

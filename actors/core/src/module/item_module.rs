@@ -3,6 +3,8 @@
 //! from the items.
 
 mod listed;
+#[doc(hidden)]
+pub mod prepared;
 mod saved;
 mod sweep;
 #[cfg(test)]
@@ -11,18 +13,21 @@ mod tests;
 pub use listed::LiveItems;
 pub use saved::SavedItems;
 
-use crate::clock::hybrid::Stamp;
+use crate::clock::hybrid::{HybridTime, Stamp};
 use crate::ids::Partition;
 use crate::module::item::ItemFields;
-use crate::module::item::record::Record;
+use crate::module::item::record::{REMOVAL_KEPT, Record};
+use crate::module::item::value;
 use crate::module::keyspace::items::{Items, ItemsError};
 use crate::module::keyspace::{Keyspace, Snapshot};
 use crate::module::store::KeyRange;
 use crate::module::vnode::{Item, Merged, Outcome, Resolution, Turn, VisitItem, Vnode, service_name};
+use crate::wire::Wire;
 use crate::wire::blob::Blob;
-use crate::wire::{Wire, codec};
+use saved::Stamps;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
+use std::time::Duration;
 use sweep::Sweep;
 
 /// A module of items and commands. `examples/rate_limiter.rs` is one.
@@ -69,7 +74,7 @@ pub trait ItemModule: Sized + Send + Unpin + 'static {
     const COMMANDS: &'static [Runs<Self>] = &[];
 }
 
-/// A request that one replica decides, by the items that it has. Others hear of it a moment later, so two replicas may
+/// A request that one replica decides. It sees all writes that were acknowledged before the call, but two replicas may
 /// decide at the same time. What must be decided only once, such as who gets a job, is a claim.
 pub trait Command<M: ItemModule>: Serialize + DeserializeOwned + Send + Sync + 'static {
     /// Names the command in requests between nodes, for good.
@@ -131,8 +136,8 @@ fn run<M: ItemModule, C: Command<M>>(
     body: &[u8],
     items: &mut SavedItems<'_, '_, M>,
 ) -> Result<Vec<u8>, ItemsError> {
-    let command: C = codec::decode(body).map_err(ItemsError::Command)?;
-    codec::encode(&command.run(items)?).map_err(ItemsError::Unwritable)
+    let command: C = value::decode(body).map_err(ItemsError::Command)?;
+    value::encode_message(&command.run(items)?).map_err(ItemsError::Unwritable)
 }
 
 /// What is asked of the vnode of a module of items.
@@ -178,7 +183,7 @@ impl<I: ItemFields> ItemsCommand<I> {
         command: &C,
         asked_at: Stamp,
     ) -> Result<Self, ItemsError> {
-        let body = codec::encode(command).map_err(ItemsError::Unwritable)?.into();
+        let body = value::encode_message(command).map_err(ItemsError::Unwritable)?.into();
         Ok(Self::Run { key: key.into(), name: C::NAME.to_owned(), body, asked_at, is_again: false })
     }
 
@@ -219,9 +224,23 @@ impl<M: ItemModule> OfItems<M> {
         Ok(self.items.get(key)?.filter(|record| !record.is_over(self.now_ms)))
     }
 
+    /// When the item was last removed. Also works if its fields cannot be read.
+    fn removed_at(&self, key: &[u8]) -> Result<HybridTime, ItemsError> {
+        Ok(self.items.head(key)?.unwrap_or_default())
+    }
+
     /// Joins a record with the stored one. Returns the result, and what became of the new one.
     fn join(&mut self, record: Record<M::Item>) -> Result<(Record<M::Item>, Merged), ItemsError> {
-        let stored = self.items.get(&record.key())?;
+        let stored = match self.items.get(&record.key()) {
+            Err(ItemsError::Unreadable(_)) if record.removed_at > self.removed_at(&record.key())? => {
+                // Nothing of the row would be left after the join, so it need not be read.
+                self.items.overwrite(&record)?;
+                self.due_ms = self.due_ms.min(record.due_ms().unwrap_or(u64::MAX));
+                return Ok((record, Merged::Changed));
+            }
+            stored => stored?,
+        };
+
         let before = stored.clone().filter(|stored| !stored.is_over(self.now_ms));
         if record.is_over(self.now_ms) {
             return Ok((before.unwrap_or(record), Merged::Absorbed));
@@ -267,6 +286,10 @@ impl<M: ItemModule> Vnode for OfItems<M> {
         M::Item::EXPIRES
     }
 
+    fn forgets_deletions_after(_: &()) -> Option<Duration> {
+        Some(REMOVAL_KEPT)
+    }
+
     fn handle_command(
         &mut self,
         command: Self::Command,
@@ -276,14 +299,24 @@ impl<M: ItemModule> Vnode for OfItems<M> {
         let reply = match command {
             ItemsCommand::Run { key, name, body, asked_at, is_again } => match Runs::<M>::named(&name) {
                 Some(command) => {
-                    let again = is_again.then_some(asked_at);
-                    let mut items = SavedItems::of(self, turn, &key, again)?;
-                    ItemsReply::Ran((command.run)(&body, &mut items)?.into())
+                    let stamps = if is_again {
+                        Stamps::Repeated(asked_at)
+                    } else {
+                        Stamps::Above(HybridTime::default())
+                    };
+                    let mut items = SavedItems::of(self, turn, &key, stamps)?;
+                    let reply = (command.run)(&body, &mut items)?;
+                    items.commit()?;
+                    ItemsReply::Ran(reply.into())
                 }
-                None => ItemsReply::NoSuchCommand,
+                None => self.run_prepared(&key, &name, &body, (asked_at, is_again), turn)?,
             },
             ItemsCommand::Save(item) => {
-                let saved = SavedItems::of(self, turn, item.routing_key(), None)?.save(*item)?;
+                let mut items =
+                    SavedItems::of(self, turn, item.routing_key(), Stamps::Above(HybridTime::default()))?;
+                // This form has no reply for a conflict. Calls use `prepared`, which has one.
+                let saved = items.save_unchecked(*item)?;
+                items.commit()?;
                 ItemsReply::Saved(Box::new(saved))
             }
             ItemsCommand::Get(key) => ItemsReply::Records(self.get(&key)?.into_iter().collect()),
@@ -318,7 +351,8 @@ impl<M: ItemModule> Vnode for OfItems<M> {
     fn again(command: &Self::Command) -> Option<Self::Command> {
         let is_repeatable = match command {
             ItemsCommand::Run { name, .. } => {
-                Runs::<M>::named(name).is_some_and(|command| command.is_repeatable)
+                name == prepared::REPEATABLE
+                    || Runs::<M>::named(name).is_some_and(|command| command.is_repeatable)
             }
             ItemsCommand::Save(_) => true,
             _ => false,
@@ -339,6 +373,9 @@ impl<M: ItemModule> Vnode for OfItems<M> {
 
     fn resolve(command: &Self::Command, replies: &[Self::Reply]) -> Option<Resolution<Self>> {
         let (most, only_free) = match command {
+            ItemsCommand::Run { name, .. } if name == prepared::TRIAL => {
+                return prepared::resolve_trial(replies);
+            }
             ItemsCommand::List { most, only_free, .. } => (*most as usize, *only_free),
             _ => (usize::MAX, false),
         };

@@ -9,7 +9,7 @@
 use crate::clock::dotted::CausalContext;
 use crate::clock::hybrid::{HybridTime, Stamp};
 use crate::ids::{Dot, Partition};
-use crate::limits::{SERVICE_NAME_BYTES_MAX, TURN_ITEMS_MAX};
+use crate::limits::{LATER_COMMANDS_MAX, SERVICE_NAME_BYTES_MAX, TURN_ITEMS_MAX};
 use crate::module::keyspace::{Keyspace, Snapshot};
 use crate::module::question::Question;
 use crate::module::store::{Flow, KeyRange, StoreError};
@@ -144,6 +144,12 @@ pub trait Vnode: Sized + Send + Unpin + 'static {
     /// Merges an item that comes from another replica, a handoff, a repair, or a coordinator that created it.
     fn merge(&mut self, item: Self::Item) -> Result<Merged, Self::Error>;
 
+    /// As [`Self::merge`], for a single item that a coordinator has sent. If this replica knows of an earlier write that
+    /// hides the item, it also returns an *objection*, so that the caller can write again.
+    fn merge_or_object(&mut self, item: Self::Item) -> Result<(Merged, Option<Self::Reply>), Self::Error> {
+        Ok((self.merge(item)?, None))
+    }
+
     /// Visits all items with a key in `range`, in key order, each as joined so far. Runs on a snapshot outside the
     /// vnode's thread, so it has no `self`.
     ///
@@ -172,6 +178,13 @@ pub trait Vnode: Sized + Send + Unpin + 'static {
     fn starts_early(config: &Self::Config) -> bool {
         let _ = config;
         false
+    }
+
+    /// How long replicas remember that something was deleted; `None` if for ever. A node that was away for longer
+    /// refuses to serve, because it would bring deleted data back.
+    fn forgets_deletions_after(config: &Self::Config) -> Option<Duration> {
+        let _ = config;
+        None
     }
 
     /// The command for a second replica if the first one that got `command` is late or has failed. The first one may
@@ -270,6 +283,8 @@ pub struct Turn<'a, V: Vnode> {
     host: &'a mut dyn Host,
     place: TurnPlace,
     effects: TurnEffects<V>,
+    /// Commands of earlier turns that still wait.
+    waiting: usize,
 }
 
 /// The time and the partition of a turn.
@@ -308,7 +323,13 @@ impl<V: Vnode> Default for TurnEffects<V> {
 impl<'a, V: Vnode> Turn<'a, V> {
     /// Begins a turn.
     pub fn new(host: &'a mut dyn Host, place: TurnPlace) -> Self {
-        Self { host, place, effects: TurnEffects::default() }
+        Self { host, place, effects: TurnEffects::default(), waiting: 0 }
+    }
+
+    /// Says how many commands of earlier turns still wait.
+    #[doc(hidden)]
+    pub fn with_waiting(self, waiting: usize) -> Self {
+        Self { waiting, ..self }
     }
 
     /// Ends the turn and returns its effects.
@@ -367,7 +388,19 @@ impl<'a, V: Vnode> Turn<'a, V> {
         self.replicate(item)
     }
 
-    /// Runs a command at this vnode after `delay`, unless the vnode stops before.
+    /// Runs a command at this vnode after `delay`, unless the vnode stops before. Returns false, and schedules nothing,
+    /// if [`LATER_COMMANDS_MAX`] commands wait already.
+    #[must_use]
+    pub fn try_later(&mut self, delay: Duration, command: V::Command) -> bool {
+        let has_room = self.waiting + self.effects.later.len() < LATER_COMMANDS_MAX;
+        if has_room {
+            self.later(delay, command);
+        }
+        has_room
+    }
+
+    /// As [`Self::try_later`], for a module with a fixed number of timers. Beyond the limit the command is dropped, an
+    /// error is logged, and the request of this turn ends as *unknown*, because it was done only in part.
     pub fn later(&mut self, delay: Duration, command: V::Command) {
         self.effects.later.push((delay, command));
     }

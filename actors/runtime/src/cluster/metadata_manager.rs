@@ -7,9 +7,12 @@ pub(crate) mod file;
 
 use crate::context::administration::AdministrationRefusal;
 use crate::context::metadata::MetadataChange;
+use crate::context::metadata::exchange::{self, Awaited};
 use crate::context::node_core::{Ending, NodeCore};
 use crate::net::Channel;
+use crate::net::certificates::Certificates;
 use crate::net::families;
+use crate::net::revocation::{self, Revocations};
 use crate::platform::files::FileError;
 use crate::platform::post::{Permits, Postbox, Posted};
 use actix::{Actor, ActorFutureExt, AsyncContext, Context, Handler, WrapFuture};
@@ -34,6 +37,8 @@ use std::time::Duration;
 const IN_FLIGHT_MAX: usize = 1024;
 /// How often the manager checks its timers, and whether the members have changed.
 const TICK: Duration = Duration::from_millis(100);
+/// What a node says that it has seen while its metadata is in doubt, so that it confirms nobody else's.
+const SEEN_IN_DOUBT: u64 = 0;
 
 /// A gossip message about metadata from another node.
 pub(crate) struct MetadataGossip(pub(crate) NodeId, pub(crate) Bytes);
@@ -69,12 +74,19 @@ pub(crate) struct MetadataManager {
     waiting: Vec<Waiting>,
     /// The cluster state that was processed last.
     state: Arc<ClusterState>,
+    certificates: Option<Arc<Certificates>>,
+    /// An exchange with the other members is under way, to confirm the metadata.
+    is_asking: bool,
 }
 
 impl MetadataManager {
     /// Starts the manager on the calling thread. When this returns, the metadata from the file is published and in
     /// force.
-    pub(crate) fn start(node: Arc<NodeCore>, file: MetadataFile) -> std::io::Result<Postbox<Self>> {
+    pub(crate) fn start(
+        node: Arc<NodeCore>,
+        file: MetadataFile,
+        certificates: Option<Arc<Certificates>>,
+    ) -> std::io::Result<Postbox<Self>> {
         let metadata = Metadata::clone(&node.metadata.current());
         let seed = node.randomness.bytes::<8>().map(u64::from_be_bytes)?;
         let shared = SharedMetadata::of(Arc::new(metadata.clone()));
@@ -82,9 +94,23 @@ impl MetadataManager {
         let life = metadata.begin_life(node.id, node.hybrid.next_above(HybridTime::default()));
         let (kept, state) = (metadata.stamp(), node.ring.load().state().clone());
         let waiting = Vec::new();
-        let mut manager =
-            Self { node, file, metadata, shared, spread, life, kept, keeping: false, waiting, state };
+        let mut manager = Self {
+            node,
+            file,
+            metadata,
+            shared,
+            spread,
+            life,
+            kept,
+            keeping: false,
+            waiting,
+            state,
+            certificates,
+            is_asking: false,
+        };
         manager.publish();
+        manager.copy_to_store();
+        exchange::serve(&manager.node);
         let mut postbox = None;
         let _ = Self::create(|ctx| {
             postbox = Some(Postbox::new(ctx.address(), Permits::new(IN_FLIGHT_MAX)));
@@ -109,8 +135,10 @@ impl MetadataManager {
         if self.metadata.cluster() != self.state.cluster() {
             let before = std::mem::replace(&mut self.metadata, Metadata::new(self.state.cluster()));
             self.life = self.metadata.begin_life(self.node.id, self.life.begun);
+            self.node.metadata.set_confirmed(false);
             if self.node.founding.brings() {
-                let left_out = self.metadata.take_over(&before, self.life);
+                let was_secured = self.certificates.as_ref().is_some_and(|own| own.is_required());
+                let left_out = self.metadata.take_over(&brought(before, was_secured), self.life);
                 if left_out > 0 {
                     tracing::warn!(
                         left_out,
@@ -132,6 +160,45 @@ impl MetadataManager {
         let gone: Vec<String> =
             state.everybody().keys().filter(|node| is_gone(**node)).map(ToString::to_string).collect();
         self.metadata.forget_settings_of(|node| gone.iter().any(|gone| gone == node));
+
+        let has_certificate = self.certificates.as_ref().is_some_and(|own| own.current().is_some());
+        if has_certificate && !gone.is_empty() && self.node.metadata.is_confirmed() {
+            let at = self.at();
+            revocation::revoke_removed(&mut self.metadata, &state, at);
+        }
+    }
+
+    fn copy_to_store(&self) {
+        match file::copy_write(&self.metadata, &*self.node.store) {
+            Ok(Some(write)) => self.node.storage.submit(vec![write], true, |_| {}),
+            Ok(None) => {}
+            Err(error) => tracing::warn!(%error, "cannot copy the security settings to the store"),
+        }
+    }
+
+    /// Whether another member has the same metadata, or none of them knows better than this node.
+    fn is_confirmed(&self) -> bool {
+        if self.node.is_outside() || self.node.ring.load().state().cluster() != self.metadata.cluster() {
+            return false;
+        }
+        let others = waited_for(&self.state).into_iter().filter(|node| *node != self.node.id);
+        let seen: Vec<_> = others.map(|node| self.metadata.said(node).map(|said| said.seen)).collect();
+        seen.contains(&Some(self.metadata.stamp())) || seen.iter().all(|seen| *seen == Some(SEEN_IN_DOUBT))
+    }
+
+    /// Asks the other members at once, because clients may be refused until the metadata is confirmed.
+    fn ask_for_confirmation(&mut self, ctx: &mut Context<Self>) {
+        if self.node.metadata.is_confirmed() || std::mem::replace(&mut self.is_asking, true) {
+            return;
+        }
+        let node = self.node.clone();
+        let asking = async move { exchange::with_members(&node, Awaited::All).await };
+        ctx.spawn(asking.into_actor(self).map(|(), manager, ctx| {
+            manager.is_asking = false;
+            if manager.is_confirmed() {
+                manager.settle(ctx);
+            }
+        }));
     }
 
     /// Stores a change if necessary, and then publishes it.
@@ -167,6 +234,7 @@ impl MetadataManager {
                 Ok(()) => {
                     manager.kept = stamp;
                     let newest = std::mem::replace(&mut manager.metadata, kept_metadata);
+                    manager.copy_to_store();
                     manager.publish();
                     manager.tell(served, Ok(()));
                     // The newest metadata includes all of this, and knows what was removed meanwhile.
@@ -192,11 +260,13 @@ impl MetadataManager {
 
     /// Publishes the stored metadata to this node and others, and puts it in force.
     fn publish(&mut self) {
+        let is_confirmed = self.node.metadata.is_confirmed() || self.is_confirmed();
+        let is_in_doubt = !is_confirmed && self.node.metadata.is_in_doubt();
         let said = Said {
             protocol_min: PROTOCOL_MIN,
             protocol_max: PROTOCOL_MAX,
             features: self.node.metadata.own().clone(),
-            seen: self.metadata.stamp(),
+            seen: if is_in_doubt { SEEN_IN_DOUBT } else { self.metadata.stamp() },
             having: self.metadata.having(),
         };
         if let Err(error) = self.metadata.state(self.node.id, self.node.boot, &said) {
@@ -207,9 +277,18 @@ impl MetadataManager {
         if *published != **self.shared.metadata() {
             self.shared = SharedMetadata::of(published.clone());
         }
+        if let Some(certificates) = &self.certificates {
+            certificates.set_revocations(Revocations::of(&published));
+        }
         self.node.metadata.publish(published.clone(), active);
         if let Some(settings) = self.node.metadata.settings() {
             settings.apply(&published, self.node.id);
+        }
+
+        // Only now, when the settings are in force.
+        self.node.metadata.set_confirmed(is_confirmed);
+        if let Some(certificates) = &self.certificates {
+            certificates.distrust_plain(is_in_doubt);
         }
         self.spread.changed(now_ms(&self.node), &self.shared);
     }
@@ -269,6 +348,7 @@ impl MetadataManager {
         if !Arc::ptr_eq(view.state(), &self.state) {
             self.settle(ctx);
         }
+        self.ask_for_confirmation(ctx);
         let now_ms = now_ms(&self.node);
         // The available members are only determined when a message is due.
         if now_ms < self.spread.next_wakeup_ms() {
@@ -312,6 +392,28 @@ impl MetadataManager {
         }));
         self.settle(ctx);
     }
+}
+
+/// What a node brings along when its cluster joins another one. Anybody could have changed a cluster that was not secured,
+/// so its users and security settings stay behind.
+fn brought(metadata: Metadata, was_secured: bool) -> Metadata {
+    if was_secured {
+        return metadata;
+    }
+
+    let mut brought = metadata.only(|name| name == "settings" || !file::SECURING.contains(&name));
+    for (name, entries) in metadata.namespaces().filter(|(name, _)| name.as_str() == "settings") {
+        entries
+            .keys()
+            .filter(|key| key.starts_with("security."))
+            .for_each(|key| _ = brought.remove(name, key));
+    }
+    if brought.stamp() != metadata.stamp() {
+        tracing::warn!(
+            "users and security settings of the previous cluster are not taken over: it was not secured"
+        );
+    }
+    brought
 }
 
 fn now_ms(node: &NodeCore) -> u64 {

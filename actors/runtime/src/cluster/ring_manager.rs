@@ -511,6 +511,10 @@ impl Handler<Posted<RingNotice>> for RingManager {
                 }
             }
             RingNotice::HintedChanged => self.settle(ctx),
+            RingNotice::RolledBack => {
+                self.was_set_back(None);
+                self.settle(ctx);
+            }
         }
     }
 }

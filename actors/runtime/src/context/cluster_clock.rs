@@ -95,6 +95,11 @@ impl ClusterClock {
         heard.readings.offset_ms(heard.others.len(), self.machine.wall_ms(), moment_ms(&self.machine))
     }
 
+    /// See [`ClockReadings::lag_ms`].
+    pub(crate) fn lag_ms(&self) -> u64 {
+        self.heard().readings.lag_ms(self.wall_ms(), moment_ms(&self.machine))
+    }
+
     /// Whether a member has answered, with or without a time.
     pub(crate) fn has_asked(&self, node: NodeId) -> bool {
         self.heard().answered.contains(&node)

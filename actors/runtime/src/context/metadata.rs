@@ -2,12 +2,17 @@
 //! run-time settings. It can be read from any thread without waiting. This module decides nothing; the metadata manager
 //! writes it.
 
+pub(crate) mod exchange;
+
 use crate::context::administration::AdministrationRefusal;
 use crate::context::node_core::NodeCore;
 use crate::context::run_time_settings::RunTimeSettings;
 use arc_swap::ArcSwap;
+use exchange::Awaited;
 use ringwork_core::cluster::metadata::{At, Metadata};
+use ringwork_core::mutant::{Mutant, planted};
 use std::collections::BTreeSet;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::sync::{oneshot, watch};
@@ -22,28 +27,62 @@ pub(crate) struct MetadataChange {
     pub(crate) done: oneshot::Sender<Result<Arc<Metadata>, AdministrationRefusal>>,
 }
 
+/// Where the metadata came from that a node starts with.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Origin {
+    LastRun,
+    /// A copy of the data directory, of any age.
+    Copy,
+    /// The data directory was lost.
+    Rebuild,
+}
+
 /// See the module's head.
 pub struct PublishedMetadata {
     published: watch::Sender<Arc<Metadata>>,
     active: ArcSwap<BTreeSet<String>>,
     own: BTreeSet<String>,
     settings: OnceLock<RunTimeSettings>,
+    origin: Origin,
+    confirmed: AtomicBool,
 }
 
 impl PublishedMetadata {
     /// Publishes `metadata`, for a node that has the features `own`.
-    pub(crate) fn new(metadata: Metadata, own: BTreeSet<String>) -> Self {
+    pub(crate) fn new(metadata: Metadata, origin: Origin, own: BTreeSet<String>) -> Self {
         Self {
             published: watch::Sender::new(Arc::new(metadata)),
             active: ArcSwap::default(),
             own,
             settings: OnceLock::new(),
+            origin,
+            confirmed: AtomicBool::new(false),
         }
     }
 
     /// The current metadata.
     pub fn current(&self) -> Arc<Metadata> {
         self.published.borrow().clone()
+    }
+
+    /// Whether this node has had the same metadata as another member since it started or joined, or is the only member.
+    /// Until then it may not know that the cluster was secured, or that a user was removed.
+    pub fn is_confirmed(&self) -> bool {
+        self.confirmed.load(Ordering::Acquire)
+    }
+
+    /// Whether the metadata is not confirmed, and of a copied or lost data directory.
+    pub fn is_in_doubt(&self) -> bool {
+        self.origin != Origin::LastRun && !self.is_confirmed()
+    }
+
+    /// Whether the metadata is not confirmed, and the data directory was lost.
+    pub fn is_lost(&self) -> bool {
+        self.origin == Origin::Rebuild && !self.is_confirmed()
+    }
+
+    pub(crate) fn set_confirmed(&self, confirmed: bool) {
+        self.confirmed.store(confirmed, Ordering::Release);
     }
 
     /// Subscribes to changes that are on disk. Of several changes in a row, a subscriber may see only the last.
@@ -93,10 +132,30 @@ impl PublishedMetadata {
 /// How long a change may wait for the disk.
 const KEPT_WITHIN: Duration = Duration::from_secs(10);
 
-/// Changes the metadata with a function that does the whole change or refuses. When this returns `Ok`, the change is on
-/// this node's disk, its subscribers see it, it is in force, and it is being sent to the other members. After a refusal
-/// with the code `deadline`, the change may still take effect.
+/// Fetches the changes that other members have acknowledged, as far as a majority of them can be reached. [`change`]
+/// does that itself; this is for checks that come before it.
+pub async fn catch_up(node: &NodeCore) {
+    if !planted(Mutant::ChangeStaleMetadata) {
+        exchange::with_members(node, Awaited::Majority).await;
+    }
+}
+
+/// Changes the metadata with a function that does the whole change or refuses. If a majority of the members can be
+/// reached, the function sees all changes that were acknowledged before. When this returns `Ok`, the change is on disk
+/// and in force, here and on the members that answer. After a refusal with the code `deadline`, it may still take effect.
 pub async fn change(
+    node: &NodeCore,
+    change: impl FnOnce(&mut Metadata, At) -> Result<(), AdministrationRefusal> + Send + 'static,
+) -> Result<Arc<Metadata>, AdministrationRefusal> {
+    catch_up(node).await;
+    let changed = change_here(node, change).await?;
+    if !planted(Mutant::ChangeStaleMetadata) {
+        exchange::with_members(node, Awaited::All).await;
+    }
+    Ok(changed)
+}
+
+async fn change_here(
     node: &NodeCore,
     change: impl FnOnce(&mut Metadata, At) -> Result<(), AdministrationRefusal> + Send + 'static,
 ) -> Result<Arc<Metadata>, AdministrationRefusal> {
@@ -113,7 +172,8 @@ pub async fn change(
         Ok(Ok(changed)) => changed,
         Ok(Err(_)) => Err(stopping()),
         Err(_) => {
-            let detail = "the disk did not keep the change in time; it may come to be";
+            let detail =
+                "writing the change to disk timed out; it may still take effect. Check before you retry";
             Err(AdministrationRefusal::new("deadline", detail))
         }
     }

@@ -94,6 +94,8 @@ pub(crate) enum RingNotice {
     Heard(Ownership),
     /// The set of hinted partitions on this node has changed.
     HintedChanged,
+    /// Another member has heard of later commits than the store has.
+    RolledBack,
 }
 
 /// Messages to the handoff manager from parts that do not import it.
@@ -234,6 +236,11 @@ impl NodeCore {
     /// member has answered.
     pub fn clock_offset_ms(&self) -> Option<i64> {
         self.cluster_clock.offset_ms()
+    }
+
+    /// How many milliseconds the clock of any other member may be ahead of this node's.
+    pub fn clock_lag_ms(&self) -> u64 {
+        self.cluster_clock.lag_ms()
     }
 
     /// Returns a new request number.

@@ -14,7 +14,7 @@ const DAY: Duration = Duration::from_secs(86_400);
 /// How long an authority is valid.
 pub const AUTHORITY_DAYS: u32 = 3650;
 /// Certificates are valid from this long before their creation, because clocks differ.
-const CLOCKS_DIFFER: Duration = Duration::from_secs(3600);
+pub(super) const CLOCKS_DIFFER: Duration = Duration::from_secs(3600);
 /// Addresses by which a node is reached on its own machine. Every node's certificate has them.
 const OWN_HOSTS: [&str; 3] = ["localhost", "127.0.0.1", "::1"];
 
@@ -113,10 +113,29 @@ impl Authority {
         if holder.role != Role::Authority {
             return Err(unusable(format!("it is the certificate of {holder}, not of an authority")));
         }
-        let key = KeyPair::from_pem(key).map_err(|error| unusable(error.to_string()))?;
-        let issuer =
-            Issuer::from_ca_cert_pem(certificate, key).map_err(|error| unusable(error.to_string()))?;
-        Ok(Self { cluster: holder.cluster, issuer })
+        Self::open_for(&holder.cluster, certificate, key)
+    }
+
+    /// Any authority, such as that of a company, signing for `cluster`.
+    pub fn open_for(cluster: &str, certificate: &str, key: &str) -> Result<Self, AuthorityError> {
+        let unusable = |error: &dyn std::fmt::Display| AuthorityError::Unusable(error.to_string());
+        let key = KeyPair::from_pem(key).map_err(|error| {
+            unusable(&format!("{error}; convert the key with 'openssl pkcs8 -topk8 -nocrypt'"))
+        })?;
+
+        // With another key or an ordinary certificate, signing works, but no node accepts the result.
+        let (_, pem) =
+            x509_parser::pem::parse_x509_pem(certificate.as_bytes()).map_err(|error| unusable(&error))?;
+        let parsed = pem.parse_x509().map_err(|error| unusable(&error))?;
+        if !parsed.is_ca() {
+            return Err(unusable(&"the first certificate is not that of an authority"));
+        }
+        if *parsed.public_key().subject_public_key.data != *key.public_key_raw() {
+            return Err(unusable(&"the key does not belong to the first certificate"));
+        }
+
+        let issuer = Issuer::from_ca_cert_pem(certificate, key).map_err(|error| unusable(&error))?;
+        Ok(Self { cluster: cluster.to_owned(), issuer })
     }
 
     /// The cluster.

@@ -5,19 +5,22 @@
 //! A certificate says whose it is in a URI: `ringwork://CLUSTER/node/NAME`. The name of the cluster in it is chosen
 //! when the authority is created. So an authority that signs for two clusters does not make them one.
 
-use arc_swap::ArcSwapOption;
+use super::revocation::{Revocations, Shown};
+use arc_swap::{ArcSwap, ArcSwapOption};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 use rustls::client::Resumption;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
+use rustls::sign::CertifiedKey;
 use rustls::version::{TLS12, TLS13};
 use rustls::{ClientConfig, RootCertStore, ServerConfig};
 use std::fmt;
+use std::net::IpAddr;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use x509_parser::extensions::GeneralName;
@@ -61,7 +64,7 @@ impl Role {
     const ALL: [(Self, &str); 3] =
         [(Self::Authority, "authority"), (Self::Node, "node"), (Self::Operator, "operator")];
 
-    fn word(self) -> &'static str {
+    pub(super) fn word(self) -> &'static str {
         Self::ALL.iter().find(|(role, _)| *role == self).map_or("", |(_, word)| word)
     }
 }
@@ -128,23 +131,10 @@ pub struct Details {
 impl Details {
     /// Those of a certificate in binary form. The error is a sentence.
     pub fn of(certificate: &[u8]) -> Result<Self, String> {
-        let (_, parsed) = x509_parser::parse_x509_certificate(certificate)
-            .map_err(|error| format!("it is no certificate: {error}"))?;
-        let names = parsed.subject_alternative_name().ok().flatten();
-        let names = || names.iter().flat_map(|names| &names.value.general_names);
-        let host_names = names().filter_map(|name| match name {
-            GeneralName::DNSName(host) if *host != NODE_HOST => Some((*host).to_owned()),
-            _ => None,
-        });
-        let holder = names()
-            .filter_map(|name| match name {
-                GeneralName::URI(uri) => uri.parse().ok(),
-                _ => None,
-            })
-            .next()
-            .ok_or("the certificate does not say that it is for a ringwork cluster")?;
-        let expires = u64::try_from(parsed.validity().not_after.timestamp()).unwrap_or_default();
-        Ok(Self { holder, expires: Duration::from_secs(expires), host_names: host_names.collect() })
+        let Summary { holder, expires, mut hosts, .. } = Summary::of(certificate)?;
+        let holder = holder.ok_or("the certificate does not say that it is for a ringwork cluster")?;
+        hosts.retain(|host| host.parse::<IpAddr>().is_err());
+        Ok(Self { holder, expires, host_names: hosts })
     }
 
     /// Those of all certificates in a text.
@@ -158,6 +148,56 @@ impl Details {
         let certificate =
             CertificateDer::from_pem_slice(text).map_err(|_| "there is no certificate in it".to_owned())?;
         Self::of(&certificate)
+    }
+}
+
+/// What any certificate says, also one from elsewhere.
+#[derive(Clone, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub struct Summary {
+    /// Whose it is, if it is for a ringwork cluster.
+    pub holder: Option<Holder>,
+    /// Its subject.
+    pub subject: String,
+    /// The end of its validity, since 1970.
+    pub expires: Duration,
+    /// The names and addresses of its hosts.
+    pub hosts: Vec<String>,
+}
+
+impl Summary {
+    fn of(certificate: &[u8]) -> Result<Self, String> {
+        let (_, parsed) = x509_parser::parse_x509_certificate(certificate)
+            .map_err(|error| format!("it is no certificate: {error}"))?;
+        let expires =
+            Duration::from_secs(u64::try_from(parsed.validity().not_after.timestamp()).unwrap_or_default());
+
+        let (mut holder, mut hosts) = (None, Vec::new());
+        for name in parsed
+            .subject_alternative_name()
+            .ok()
+            .flatten()
+            .iter()
+            .flat_map(|names| &names.value.general_names)
+        {
+            match *name {
+                GeneralName::DNSName(host) if host != NODE_HOST => hosts.push(host.to_owned()),
+                GeneralName::IPAddress(bytes) => {
+                    let address = <[u8; 4]>::try_from(bytes)
+                        .map(IpAddr::from)
+                        .or_else(|_| <[u8; 16]>::try_from(bytes).map(IpAddr::from));
+                    hosts.extend(address.map(|address| address.to_string()));
+                }
+                GeneralName::URI(uri) => holder = holder.or_else(|| uri.parse().ok()),
+                _ => {}
+            }
+        }
+        Ok(Self { holder, subject: parsed.subject().to_string(), expires, hosts })
+    }
+
+    /// Those of all certificates in a file.
+    pub fn all_in(path: &Path) -> Result<Vec<Self>, CertificateError> {
+        read_certificates(path)?.iter().map(|one| Self::of(one).map_err(|why| wrong(path, why))).collect()
     }
 }
 
@@ -179,6 +219,7 @@ struct Material {
     details: Details,
     /// What clients are shown instead.
     https: Option<(Vec<CertificateDer<'static>>, PrivateKeyDer<'static>)>,
+    first_expiry: (Duration, &'static str),
 }
 
 fn wrong(path: &Path, why: impl fmt::Display) -> CertificateError {
@@ -226,22 +267,29 @@ fn read_authorities(path: &Path) -> Result<Arc<RootCertStore>, CertificateError>
 impl Material {
     fn read(directory: &Path) -> Result<Self, CertificateError> {
         let file = |name| directory.join(name);
-        let chain = read_certificates(&file(CERTIFICATE_FILE))?;
+        let pair = |certificate, key_file| {
+            let (chain, key) = (read_certificates(&file(certificate))?, read_key(&file(key_file))?);
+            match CertifiedKey::from_der(chain.clone(), key.clone_key(), &provider()) {
+                Ok(_) => Ok((chain, key)),
+                Err(error) => {
+                    Err(wrong(&file(certificate), format!("it cannot be used with {key_file}: {error}")))
+                }
+            }
+        };
+        let (chain, key) = pair(CERTIFICATE_FILE, KEY_FILE)?;
         let first = chain.first().map_or(&[][..], |first| first);
         let details = Details::of(first).map_err(|why| wrong(&file(CERTIFICATE_FILE), why))?;
-        let https = match file(HTTPS_CERTIFICATE_FILE).exists() {
-            true => {
-                Some((read_certificates(&file(HTTPS_CERTIFICATE_FILE))?, read_key(&file(HTTPS_KEY_FILE))?))
-            }
-            false => None,
-        };
-        Ok(Self {
-            authorities: read_authorities(&file(AUTHORITY_FILE))?,
-            chain,
-            key: read_key(&file(KEY_FILE))?,
-            details,
-            https,
-        })
+        let https = file(HTTPS_CERTIFICATE_FILE)
+            .exists()
+            .then(|| pair(HTTPS_CERTIFICATE_FILE, HTTPS_KEY_FILE))
+            .transpose()?;
+        let authorities = read_authorities(&file(AUTHORITY_FILE))?;
+
+        // The first certificate of each file is in use. Further authorities are on their way out.
+        let expiry = |name| Some((Summary::all_in(&file(name)).ok()?.first()?.expires, name));
+        let others = [HTTPS_CERTIFICATE_FILE, AUTHORITY_FILE].into_iter().filter_map(expiry);
+        let first_expiry = others.fold((details.expires, CERTIFICATE_FILE), Ord::min);
+        Ok(Self { authorities, chain, key, details, https, first_expiry })
     }
 }
 
@@ -256,6 +304,8 @@ fn provider() -> Arc<rustls::crypto::CryptoProvider> {
 pub struct OwnCertificate {
     /// What it says.
     pub details: Details,
+    /// The file that expires first, and when: this certificate, that of its authority, or the one that clients are shown.
+    pub first_expiry: (Duration, &'static str),
     /// Rises with each change of the files.
     pub version: u64,
     /// For connections to other nodes.
@@ -268,7 +318,7 @@ pub struct OwnCertificate {
 
 impl OwnCertificate {
     fn new(material: Material, version: u64) -> Result<Self, rustls::Error> {
-        let Material { authorities, chain, key, details, https } = material;
+        let Material { authorities, chain, key, details, https, first_expiry } = material;
         let builder = || WebPkiClientVerifier::builder_with_provider(authorities.clone(), provider());
         let unusable =
             |error: rustls::server::VerifierBuilderError| rustls::Error::General(error.to_string());
@@ -296,6 +346,7 @@ impl OwnCertificate {
 
         Ok(Self {
             details,
+            first_expiry,
             version,
             to_nodes: Arc::new(to_nodes),
             from_nodes: Arc::new(from_nodes),
@@ -315,6 +366,11 @@ pub struct Certificates {
     current: ArcSwapOption<OwnCertificate>,
     files: Mutex<Files>,
     required: AtomicBool,
+    /// The node does not know whether certificates are required.
+    distrusts_plain: AtomicBool,
+    revocations: ArcSwap<Revocations>,
+    /// Rises with each change of `revocations`.
+    revocations_version: AtomicU64,
 }
 
 #[derive(Default)]
@@ -337,6 +393,9 @@ impl Certificates {
             current: ArcSwapOption::empty(),
             files: Mutex::default(),
             required: AtomicBool::new(false),
+            distrusts_plain: AtomicBool::new(false),
+            revocations: ArcSwap::default(),
+            revocations_version: AtomicU64::new(0),
         };
         certificates.read_again()?;
         Ok(Arc::new(certificates))
@@ -387,6 +446,31 @@ impl Certificates {
     /// Whether connections without certificates are refused.
     pub fn is_required(&self) -> bool {
         self.required.load(Ordering::Relaxed)
+            || self.distrusts_plain.load(Ordering::Relaxed) && self.current.load().is_some()
+    }
+
+    /// Requires certificates from others while this node has one itself, whatever the setting says.
+    pub(crate) fn distrust_plain(&self, distrusts: bool) {
+        self.distrusts_plain.store(distrusts, Ordering::Relaxed);
+    }
+
+    /// Whether the cluster has revoked a certificate.
+    #[doc(hidden)]
+    pub fn is_revoked(&self, certificate: &Shown) -> bool {
+        self.revocations.load().contains(certificate)
+    }
+
+    pub(crate) fn set_revocations(&self, revocations: Revocations) {
+        if **self.revocations.load() != revocations {
+            self.revocations.store(Arc::new(revocations));
+            self.revocations_version.fetch_add(1, Ordering::Release);
+        }
+    }
+
+    /// Changes whenever a certificate was revoked.
+    #[doc(hidden)]
+    pub fn revocations_version(&self) -> u64 {
+        self.revocations_version.load(Ordering::Acquire)
     }
 
     /// Refuses connections without certificates from now on, or accepts them again.

@@ -13,8 +13,8 @@ use super::transfer::TransferStream;
 use crate::platform::post::{Permit, Permits, Postbox, Posted};
 use actix::{Actor, ActorContext, Context, Handler};
 use ringwork_core::wire::handshake::{
-    Agreed, FEATURE_RENEWAL, FEATURES, HandshakeRefusal, Hello, Local, PROTOCOL_MAX, PROTOCOL_MIN, Purpose,
-    RefusalReason, Refused, Welcome, judge,
+    Agreed, FEATURE_RENEWAL, FEATURES, HandshakeRefusal, Hello, Local, MemberCheck, PROTOCOL_MAX,
+    PROTOCOL_MIN, Purpose, RefusalReason, Refused, Welcome, judge,
 };
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -158,7 +158,7 @@ async fn take_in(
         Ok(Err(Stranger::Unclear(refusal))) => return inner.note_refused(from, &refusal.to_string()),
         Err(_) => return inner.note_refused(from, "it did not greet in time"),
     };
-    match verdict(inner, &socket, &hello, guests) {
+    match verdict(inner, &mut socket, &hello, guests) {
         Verdict::Refused(refused) => {
             // A member that this node has to connect to has knocked, so it is back.
             let peer = inner.peer(hello.node).filter(|_| refused.reason == RefusalReason::Direction);
@@ -239,7 +239,7 @@ fn check_certificate(inner: &Inner, socket: &Socket, hello: &Hello) -> Result<()
     }
 }
 
-fn verdict(inner: &Inner, socket: &Socket, hello: &Hello, few: &Few) -> Verdict {
+fn verdict(inner: &Inner, socket: &mut Socket, hello: &Hello, few: &Few) -> Verdict {
     if let Err(refusal) = check_certificate(inner, socket, hello) {
         return Verdict::Refused(refusal.refused());
     }
@@ -254,6 +254,13 @@ fn verdict(inner: &Inner, socket: &Socket, hello: &Hello, few: &Few) -> Verdict 
         features: FEATURES,
     };
     let member = inner.carriage.handler.is_member(hello.node);
+    // A removed node is told that it was removed, so that it ends. Others are told of the revocation.
+    let hears_of_removal = member == MemberCheck::Removed && judge(&local, hello, member).is_err();
+    if let Err(revoked) = socket.watch_revocations(&inner.options.transport)
+        && !hears_of_removal
+    {
+        return Verdict::Refused(Refused { reason: RefusalReason::Certificate, text: revoked.to_string() });
+    }
     let agreed = match judge(&local, hello, member) {
         Ok(agreed) => agreed,
         Err(refusal) => return Verdict::Refused(refusal.refused()),

@@ -150,7 +150,9 @@ pub(super) async fn connect(transport: &Transport, address: &str) -> io::Result<
                 return connect_tcp(address).await.map(Socket::Tcp);
             };
             match Secured::connect(connect_tcp(address).await?, &own).await {
-                Ok(secured) => Ok(Socket::Secured(Box::new(secured))),
+                Ok(mut secured) => {
+                    secured.watch_revocations(certificates).map(|()| Socket::Secured(Box::new(secured)))
+                }
                 // A node that has no certificate yet.
                 Err(error) if !only && tls::speaks_no_tls(&error) => {
                     connect_tcp(address).await.map(Socket::Tcp)
@@ -270,8 +272,16 @@ impl Socket {
     /// The other side, if it has shown a certificate.
     pub(super) fn peer(&self) -> Option<&Holder> {
         match self {
-            Self::Secured(secured) => Some(&secured.peer),
+            Self::Secured(secured) => Some(&secured.peer.details.holder),
             Self::Tcp(_) | Self::Given(_) => None,
+        }
+    }
+
+    /// See [`Secured::watch_revocations`].
+    pub(super) fn watch_revocations(&mut self, transport: &Transport) -> io::Result<()> {
+        match (self, transport.certificates()) {
+            (Self::Secured(secured), Some(certificates)) => secured.watch_revocations(certificates),
+            _ => Ok(()),
         }
     }
 

@@ -1,11 +1,13 @@
 //! TLS on connections between nodes: both handshakes, and moving an encrypted connection to another thread. This module
 //! decides which holders of valid certificates are accepted as nodes of the cluster.
 
-use super::certificates::{Holder, NODE_HOST, OwnCertificate, Role};
+use super::certificates::{Certificates, NODE_HOST, OwnCertificate, Role};
+use super::revocation::Shown;
 use rustls::CertificateError;
 use rustls::pki_types::ServerName;
 use std::io;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
@@ -54,9 +56,11 @@ impl AsyncWrite for Carried {
 pub(super) struct Secured {
     stream: TlsStream<Carried>,
     /// The other node, as its certificate says.
-    pub(super) peer: Holder,
+    pub(super) peer: Shown,
     /// The version of this node's certificate that was shown.
     pub(super) version: u64,
+    /// Where revocations are looked up, and their version at the last look.
+    watched: Option<(Arc<Certificates>, u64)>,
 }
 
 fn refused(why: String) -> io::Error {
@@ -64,17 +68,18 @@ fn refused(why: String) -> io::Error {
 }
 
 /// The other side, if it is a node of the same cluster.
-fn peer_of(stream: &TlsStream<Carried>, own: &OwnCertificate) -> io::Result<Holder> {
+fn peer_of(stream: &TlsStream<Carried>, own: &OwnCertificate) -> io::Result<Shown> {
     let (_, session) = stream.get_ref();
     let shown = session.peer_certificates().and_then(<[_]>::first);
-    let peer = Holder::of(shown.map_or(&[][..], |shown| shown)).map_err(refused)?;
+    let shown = Shown::of(shown.map_or(&[][..], |shown| shown)).map_err(refused)?;
+    let peer = &shown.details.holder;
     let ours = &own.details.holder.cluster;
     if peer.role != Role::Node || peer.cluster != *ours {
         return Err(refused(format!(
             "its certificate is for {peer}, and this port takes nodes of the cluster {ours:?} only"
         )));
     }
-    Ok(peer)
+    Ok(shown)
 }
 
 /// A failed check of certificates, in a text that is the same each time. Other errors are returned as they are.
@@ -121,7 +126,7 @@ impl Secured {
         let connector = TlsConnector::from(own.to_nodes.clone());
         let stream = TlsStream::from(connector.connect(host, Carried(Some(stream))).await?);
         let peer = peer_of(&stream, own)?;
-        Ok(Self { stream, peer, version: own.version })
+        Ok(Self { stream, peer, version: own.version, watched: None })
     }
 
     /// The handshake on an accepted connection.
@@ -140,7 +145,20 @@ impl Secured {
             }
         };
         let peer = peer_of(&stream, own)?;
-        Ok(Self { stream, peer, version: own.version })
+        Ok(Self { stream, peer, version: own.version, watched: None })
+    }
+
+    /// Fails if the other side's certificate is revoked. From now on, so does each read.
+    pub(super) fn watch_revocations(&mut self, certificates: &Arc<Certificates>) -> io::Result<()> {
+        let version = certificates.revocations_version();
+        if certificates.is_revoked(&self.peer) {
+            let name = &self.peer.details.holder.name;
+            return Err(refused(format!(
+                "the certificate of node {name} is revoked; create a new one with 'ringwork cert create'"
+            )));
+        }
+        self.watched = Some((certificates.clone(), version));
+        Ok(())
     }
 
     /// Detaches the connection from this thread.
@@ -161,6 +179,12 @@ impl AsyncRead for Secured {
     /// Reads as much as has arrived. TLS returns it in records of 16 KiB.
     fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, into: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let (this, before) = (self.get_mut(), into.filled().len());
+        if let Some((certificates, version)) = &this.watched
+            && certificates.revocations_version() != *version
+        {
+            this.watch_revocations(&certificates.clone())?;
+        }
+
         loop {
             let filled = into.filled().len();
             match Pin::new(&mut this.stream).poll_read(cx, into) {

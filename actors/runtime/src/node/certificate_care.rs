@@ -3,7 +3,7 @@
 
 use crate::context::node_core::NodeCore;
 use crate::net::Network;
-use crate::net::certificates::Certificates;
+use crate::net::certificates::{AUTHORITY_FILE, Certificates, HTTPS_CERTIFICATE_FILE};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -70,17 +70,19 @@ impl Care {
 
     fn warn_of_the_end(&mut self, now: Duration) {
         let Some(own) = self.certificates.current() else { return };
-        let left = own.details.expires.saturating_sub(now);
+        let (expires, file) = own.first_expiry;
+        let left = expires.saturating_sub(now);
         if left > WARN_BEFORE || self.warned.is_some_and(|warned| now < warned + DAY) {
             return;
         }
         self.warned = Some(now);
         let days = left.as_secs() / DAY.as_secs();
         let directory = self.certificates.directory().display();
-        tracing::warn!(
-            days,
-            %directory,
-            "the certificate of this node expires soon; renew it with 'ringwork cert create'"
-        );
+        let (whose, remedy) = match file {
+            HTTPS_CERTIFICATE_FILE => ("that clients are shown", "replace it"),
+            AUTHORITY_FILE => ("of the authority", "docs/security.md says how to renew it"),
+            _ => ("of this node", "renew it with 'ringwork cert create'"),
+        };
+        tracing::warn!(days, %directory, file, "the certificate {whose} expires soon; {remedy}");
     }
 }

@@ -34,13 +34,14 @@ pub(crate) fn prepare(directory: &Path, asked: bool) -> Result<bool, StartError>
     Ok(true)
 }
 
-/// Removes the commit mark, which counts the commits of the lost store.
+/// Removes the files that describe the lost store: how many commits it had, and when it was in use.
 fn forget_commits(directory: &Path) -> Result<(), StartError> {
-    let commits = directory.join("commit-mark");
-    match fs::remove_file(&commits) {
-        Err(error) if error.kind() != std::io::ErrorKind::NotFound => Err(io_error(&commits)(error).into()),
-        _ => Ok(()),
-    }
+    ["commit-mark", "uptime"].map(|name| directory.join(name)).iter().try_for_each(|file| {
+        match fs::remove_file(file) {
+            Err(error) if error.kind() != std::io::ErrorKind::NotFound => Err(io_error(file)(error).into()),
+            _ => Ok(()),
+        }
+    })
 }
 
 /// Called once the list of partitions without data is on disk. From now on, starts are ordinary ones.

@@ -4,6 +4,7 @@
 use super::copied::DirectoryIdentity;
 use super::identity::{Identity, Life, NOWHERE, count_boot, identify, lock, machine_boot, own_member};
 use super::keyspaces::{create_keyspaces, mark_hinted};
+use super::old_data::{OldDataCheck, Position};
 use super::wiring::{Parts, Wiring};
 use super::{
     Keep, Node, NodeBuilder, NodeOptions, ServiceStart, StartedService, certificate_care, directory, rebuild,
@@ -21,7 +22,7 @@ use crate::context::generations::renew_marks;
 use crate::context::handoff_monitor::HandoffMonitor;
 use crate::context::hinted::HintedPartitions;
 use crate::context::incarnation::forget_incarnations;
-use crate::context::metadata::PublishedMetadata;
+use crate::context::metadata::{Origin, PublishedMetadata};
 use crate::context::node_calls::NodeCalls;
 use crate::context::node_core::{NodeCore, Started};
 use crate::context::repair_monitor::{RepairMonitor, RepairSettings};
@@ -81,18 +82,22 @@ impl NodeBuilder {
             Spawner::start(options.placement, options.limits.pool_threads, options.limits.pool_queue_max)
                 .map_err(StartError::Thread)?;
         let begun = directory.begin_life(&options, opened, &cluster.state)?;
-        let KeptCluster { ring_file, metadata_file, mut state, metadata, outside } = cluster;
+        let KeptCluster { ring_file, metadata_file, mut state, mut metadata, outside } = cluster;
+        metadata_manager::file::join_copy(&mut metadata, &*begun.store)?;
+        let last_run = begun.last_run;
 
         let shared = (cluster_clock, spawner.clone(), self.takes_any_ring_size);
         let core = share(&options, &directory.identity, begun, (&state, metadata, outside), shared);
         let _ = core.checked_services.set(self.checks.iter().map(|check| check.service).collect());
+        let forgets_after = self.services.iter().filter_map(|service| service.forgets_after).min();
+        let old_data = OldDataCheck::open(&core, directory.file("uptime"), forgets_after, last_run)?;
         let mut run_time_settings = self.settings;
         let services = start_services(&core, self.services, &mut run_time_settings).await?;
         core.handoff.set_priority(self.transfer_priority);
         run_time_settings.extend(run_time_settings::of_node(&core));
         core.metadata.register(RunTimeSettings::new(run_time_settings));
 
-        let wiring = Arc::new(Wiring::new(core.clone()));
+        let wiring = Arc::new(Wiring::new(core.clone(), old_data.clone()));
         let stamp = state.stamp();
         let (network, moved) = open_network(&options, &core, &wiring, directory.born, &mut state).await?;
         let files = (ring_file, metadata_file);
@@ -105,6 +110,8 @@ impl NodeBuilder {
         if let Some(network) = network {
             agent = Some(start_gossip(&wiring, network.clone(), &ring_manager, self.checks).await?);
             certificate_care::start(&core, network.clone());
+            let node = Arc::downgrade(&core);
+            spawner.on_control(move || drop(actix_rt::spawn(old_data.run(node))));
             start_handoff(&core, services.hosted.clone(), ring_manager.clone(), network).await;
             for start_repair in services.repairing.into_iter().filter(|_| core.repair.settings().enabled) {
                 spawner.on_handoff(start_repair);
@@ -268,6 +275,9 @@ struct Begun {
     generations: Arc<Generations>,
     unverified: Unverified,
     stamp_life: Boot,
+    /// Where the last run ended, unless it is known that the store may lack writes.
+    last_run: Option<Position>,
+    is_copy: bool,
 }
 
 impl DataDirectory {
@@ -285,6 +295,7 @@ impl DataDirectory {
         };
         let (boot, counted) = count_boot(&*store, self.identity.boot)?;
         self.identity.boot = boot;
+        let last_run = (!may_have_lost && !self.rebuild).then(|| (counted, last_commit_number(&*store)));
         let copied = self.born && self.place.as_ref().is_some_and(DirectoryIdentity::is_copy);
         if copied {
             tracing::info!("the data directory is a copy: its vnodes take new actor ids");
@@ -321,7 +332,9 @@ impl DataDirectory {
             // Syncs what the last run wrote without a sync; nothing else would.
             store.sync()?;
         }
-        if (may_have_lost || self.born && mixed) && !planted(Mutant::ReuseActor) {
+        // A snapshot of a running node looks exactly like the result of a crash.
+        let may_be_snapshot = !self.stopped_in_peace() && !planted(Mutant::IgnoreSnapshot);
+        if (may_have_lost || self.born && (mixed || may_be_snapshot)) && !planted(Mutant::ReuseActor) {
             // This must happen before the identity file records this start. If this start is interrupted, the next one
             // may find that the machine kept running, and would then keep actor ids that have to be replaced.
             forget_incarnations(&*store)?;
@@ -352,7 +365,17 @@ impl DataDirectory {
         let unverified = Unverified::begin(&*store, may_have_lost && is_shared, state.held_set(node))?;
         let random = options.randomness.bytes().map_err(StartError::Randomness)?;
         let stamp_life = Boot(u32::from_be_bytes(random) & STAMP_LIFE_MASK);
-        Ok(Begun { store, storage, hybrid, telemetry, generations, unverified, stamp_life })
+        Ok(Begun {
+            store,
+            storage,
+            hybrid,
+            telemetry,
+            generations,
+            unverified,
+            stamp_life,
+            last_run,
+            is_copy: copied,
+        })
     }
 }
 
@@ -367,6 +390,11 @@ fn share(
     let view = RingView::new(identity.node, Arc::new(state.clone()), &BTreeMap::new(), BTreeSet::new());
     let repair =
         RepairSettings { enabled: options.repair.enabled && options.cluster.is_some(), ..options.repair };
+    let origin = match () {
+        () if begun.generations.has_lost() => Origin::Rebuild,
+        () if begun.is_copy => Origin::Copy,
+        () => Origin::LastRun,
+    };
     Arc::new(NodeCore {
         calls: NodeCalls::default(),
         id: identity.node,
@@ -405,7 +433,7 @@ fn share(
         handoff: Arc::new(HandoffMonitor::new(options.handoff, options.clock.clone())),
         repair: Arc::new(RepairMonitor::new(repair)),
         handoff_manager: Default::default(),
-        metadata: PublishedMetadata::new(metadata, options.features.clone()),
+        metadata: PublishedMetadata::new(metadata, origin, options.features.clone()),
         requests: AtomicU64::new(1),
         stopping: AtomicBool::new(false),
         takes_any_ring_size,
@@ -460,6 +488,10 @@ async fn open_network(
     state: &mut ClusterState,
 ) -> Result<(Option<Network>, bool), StartError> {
     let Some(cluster) = &options.cluster else { return Ok((None, false)) };
+    if let Some(certificates) = options.transport.certificates() {
+        // The metadata manager lifts this when it knows that the cluster is not secured.
+        certificates.distrust_plain(core.metadata.is_in_doubt());
+    }
     let network = Network::start(
         NetworkOptions {
             listen: cluster.listen,
@@ -507,7 +539,8 @@ async fn start_cluster_state(
     let spawner = core.spawner.clone();
     let start = move || {
         let ring_manager = RingManager::start(core.clone(), ring_file, state, services.clone());
-        let started = MetadataManager::start(core.clone(), metadata_file).map(|metadata| {
+        let certificates = network.as_ref().and_then(|network| network.certificates().cloned());
+        let started = MetadataManager::start(core.clone(), metadata_file, certificates).map(|metadata| {
             let (ring, changes) = (ring_manager.port(), metadata.port());
             let names = services.iter().map(|service| service.name()).collect();
             let parts = Parts { ring_manager: ring_manager.clone(), metadata, services };

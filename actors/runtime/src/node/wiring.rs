@@ -2,6 +2,7 @@
 //! which message family, and what guests may send. It runs on the threads of the connections, so it only posts to
 //! mailboxes.
 
+use super::old_data::OldDataCheck;
 use crate::cluster::claimant;
 use crate::cluster::founding;
 use crate::cluster::gossip_agent::{AgentMessage, GossipAgent};
@@ -65,6 +66,7 @@ impl Drop for Connected {
 /// See the module's head.
 pub(crate) struct Wiring {
     node: Arc<NodeCore>,
+    old_data: Arc<OldDataCheck>,
     parts: ArcSwapOption<Parts>,
     /// Set when the gossip agent has started, which needs the network.
     pub(crate) agent: OnceLock<Postbox<GossipAgent>>,
@@ -73,9 +75,10 @@ pub(crate) struct Wiring {
 }
 
 impl Wiring {
-    pub(crate) fn new(node: Arc<NodeCore>) -> Self {
+    pub(super) fn new(node: Arc<NodeCore>, old_data: Arc<OldDataCheck>) -> Self {
         Self {
             node,
+            old_data,
             parts: ArcSwapOption::default(),
             agent: OnceLock::new(),
             unknown_versions: Mutex::default(),
@@ -264,6 +267,9 @@ impl NetworkHandler for Wiring {
     }
 
     fn serve(&self, from: &Sender, incoming: Incoming, respond: Option<Responder>) {
+        if self.old_data.is_outdated() {
+            return;
+        }
         if !families::reads(incoming.family, incoming.version) {
             return self.refuse_version(from, &incoming, respond);
         }
@@ -282,6 +288,7 @@ impl NetworkHandler for Wiring {
             (families::DETECTOR, None) => {
                 self.tell_agent(AgentMessage::Datagram(from.node, incoming.body));
             }
+            (families::PROGRESS, None) => self.old_data.hear(&self.node, from.node, &incoming.body),
             (families::GOSSIP, None) => self.tell_agent(AgentMessage::Gossip(from.node, incoming.body)),
             (families::METADATA, None) => {
                 let parts = self.parts.load();
@@ -302,6 +309,7 @@ impl NetworkHandler for Wiring {
     }
 
     fn connected(&self, node: NodeId, channel: Channel) {
+        self.old_data.tell(&self.node, node, channel);
         self.node.alone.store(false, Ordering::Relaxed);
         if channel == Channel::Control {
             self.tell_agent(AgentMessage::Connected(node));

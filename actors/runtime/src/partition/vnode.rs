@@ -19,6 +19,7 @@ use crate::storage::Committed;
 use actix::{Actor, ActorContext, AsyncContext, Context, Handler};
 use ringwork_core::clock::hybrid::{HybridTime, Stamp};
 use ringwork_core::ids::{Dot, Partition};
+use ringwork_core::limits::LATER_COMMANDS_MAX;
 use ringwork_core::module::keyspace::{KeyspaceHost, Sealed, Sequence};
 use ringwork_core::module::store::StoreError;
 use ringwork_core::module::vnode::{
@@ -42,9 +43,6 @@ pub use change_feed::{FeedChanges, FeedState};
 use handoff::Marks;
 pub(crate) use handoff::{Fetched, HandoffTask, Marking, Retire, encode_item};
 pub(crate) use trees::{TreeTask, Trees};
-
-/// Maximum number of commands that a vnode may have scheduled for itself. A module needs one or two.
-const LATER_COMMANDS_MAX: usize = 64;
 
 /// An opened vnode, ready to become an actor.
 pub struct Opened<V: Vnode> {
@@ -218,7 +216,7 @@ impl<V: Vnode> VnodeActor<V> {
         let mut host = TurnHost { node: &node, incarnation: &mut state.incarnation, minted: false };
         let vnode = &mut state.vnode;
         let result = catch_unwind(AssertUnwindSafe(|| {
-            let mut turn = Turn::new(&mut host, place);
+            let mut turn = Turn::new(&mut host, place).with_waiting(self.later_commands);
             let value = body(vnode, &mut turn);
             (value, turn.finish())
         }));
@@ -337,9 +335,9 @@ impl<V: Vnode> VnodeActor<V> {
         let heard = self.service.watchers.interested_in(&item);
         let key = self.marks.is_some().then(|| item.key());
         let fed = self.fed_key(&item);
-        match self.turn(|vnode, _| vnode.merge(item)) {
+        match self.turn(|vnode, _| vnode.merge_or_object(item)) {
             Ok(mut ended) => {
-                let merged = ended.value;
+                let (merged, objection) = ended.value;
                 if matches!(merged, Merged::Changed | Merged::Conflicting) {
                     self.mark(key, &mut ended.sealed.writes);
                     self.mark_fed(fed, &mut ended.sealed.writes);
@@ -355,7 +353,11 @@ impl<V: Vnode> VnodeActor<V> {
                 }
                 self.after_commit(ended.sealed, sync, move |result| match result {
                     Ok(Committed { durable }) => {
-                        reply.answer(VnodeAnswer::Merged { merged, durable });
+                        // Earlier releases count both answers as an acknowledgement.
+                        reply.answer(match objection {
+                            Some(reply) => VnodeAnswer::Ran { reply, touched: Vec::new(), durable },
+                            None => VnodeAnswer::Merged { merged, durable },
+                        });
                         if let Some((hash, item)) = tell {
                             watchers.tell(&hash, &item);
                         }
@@ -397,13 +399,18 @@ impl<V: Vnode> VnodeActor<V> {
     fn conclude(
         &mut self,
         ended: Ended<Outcome<V>, V>,
-        reply: ReplyTo<V>,
+        mut reply: ReplyTo<V>,
         sync: bool,
         reads: Option<Complete>,
         ctx: &mut Context<Self>,
     ) {
         let Ended { value, effects, mut sealed } = ended;
-        self.schedule(effects.later, ctx);
+        if let Err(why) = self.schedule(effects.later, ctx) {
+            // The writes stay, because the module's state in memory has changed with them.
+            tracing::error!(service = V::SERVICE, partition = self.partition.0, "{why}");
+            std::mem::replace(&mut reply, ReplyTo::nobody()).answer(VnodeAnswer::Failed(why));
+        }
+
         let changed = effects.touched;
         if self.marks.is_some() {
             self.mark(changed.iter().map(Item::key), &mut sealed.writes);
@@ -460,15 +467,16 @@ impl<V: Vnode> VnodeActor<V> {
         });
     }
 
-    fn schedule(&mut self, later: Vec<(Duration, V::Command)>, ctx: &mut Context<Self>) {
+    fn schedule(
+        &mut self,
+        later: Vec<(Duration, V::Command)>,
+        ctx: &mut Context<Self>,
+    ) -> Result<(), String> {
         for (delay, command) in later {
             if self.later_commands >= LATER_COMMANDS_MAX {
-                tracing::error!(
-                    service = V::SERVICE,
-                    partition = self.partition.0,
-                    "the module has scheduled more than {LATER_COMMANDS_MAX} commands; dropped one"
-                );
-                continue;
+                return Err(format!(
+                    "the module has scheduled more than {LATER_COMMANDS_MAX} commands; dropped the rest"
+                ));
             }
             self.later_commands += 1;
             ctx.run_later(delay, move |actor, ctx| {
@@ -476,6 +484,7 @@ impl<V: Vnode> VnodeActor<V> {
                 actor.run_own(command, ctx);
             });
         }
+        Ok(())
     }
 
     fn offload(&mut self, offloaded: Offloaded<V>, sealed: Sealed) {

@@ -45,7 +45,7 @@ mod tests {
             seconds.filter(|second| lasting.warns(Duration::from_secs(*second))).collect::<Vec<_>>()
         };
         let mut lasting = Lasting::default();
-        assert_eq!(warned(&mut lasting, 5..15), []);
+        assert!(warned(&mut lasting, 5..15).is_empty());
         lasting.over();
         assert_eq!(warned(&mut lasting, 15..100), [25, 35, 55, 95]);
     }

@@ -1,24 +1,30 @@
 //! Calling a module of items: the key is given once, every answer has its own type, and there is one error.
 //! `limits.at("ann").run(Take(5)).await?`
 
-use super::{Following, Keyed, ReadFailure, Service, Written};
+mod writing;
+
+use super::{Following, Keyed, ReadFailure, Service};
 use ringwork_core::clock::hybrid::{HybridTime, Stamp};
 use ringwork_core::limits::{ROUTING_KEY_BYTES_MAX, STORE_KEY_BYTES_MAX};
 use ringwork_core::listing::state::CoverageFailure;
 use ringwork_core::module::item::field::Lease;
-use ringwork_core::module::item::record::Record;
+use ringwork_core::module::item::record::{ENDED_KEPT, Record};
 use ringwork_core::module::item::{ItemFields, stored_key};
+use ringwork_core::module::item_module::prepared::Prepared;
 use ringwork_core::module::item_module::{Command, ItemModule, ItemsCommand, ItemsReply, LiveItems, OfItems};
 use ringwork_core::module::question::ItemRow;
 use ringwork_core::module::vnode::Item;
+use ringwork_core::mutant::{Mutant, planted};
 use ringwork_core::routing::quorum::{Count, ImpossibleQuorum, QuorumOptions, Refusal, Verdict};
-use ringwork_core::wire::codec;
 use std::time::Duration;
+use writing::Writing;
 
 /// Free items that are found at once.
 const CLAIM_PAGE: u32 = 8;
 /// How often one call looks for more of them, after others have claimed all.
 const CLAIM_PAGES_MAX: usize = 4;
+/// How long a vote for a claim binds a replica. Votes for a caller that has lost or failed are free again then.
+const VOTE_LASTS: Duration = Duration::from_secs(1);
 
 type Key<M> = <<M as ItemModule>::Item as ItemFields>::Key;
 type Id<M> = <<M as ItemModule>::Item as ItemFields>::Id;
@@ -160,35 +166,16 @@ impl<M: ItemModule> At<'_, M> {
         let asked_at = self.service.core().node.stamp_above(HybridTime::default());
         let command = ItemsCommand::run::<M, C>(self.key.as_ref(), &command, asked_at);
         let command = command.map_err(|error| CallError::Wrong(error.to_string()))?;
-        match self.write(command).await? {
-            ItemsReply::Ran(reply) => {
-                codec::decode(&reply).map_err(|error| CallError::Wrong(format!("{}: {error}", C::NAME)))
-            }
-            _ => {
-                let why =
-                    format!("the replica runs a release of {} without the command {:?}", M::SERVICE, C::NAME);
-                Err(CallError::Refused(Refusal::Unavailable(why)))
-            }
-        }
+        Writing::new(self).apply(command, C::REPEATABLE).await
     }
 
-    async fn write(&self, command: ItemsCommand<M::Item>) -> Result<ItemsReply<M::Item>, CallError> {
-        let request = self.service.key(self.key.as_ref()).quorum(self.options).within(self.within);
-        let Written { verdict, reply, .. } = request.run(command).await?;
-        done(verdict)?;
-        reply.ok_or(CallError::Unknown)
-    }
-
-    /// Joins an item with the stored one. Returns what is stored then.
+    /// Joins an item with the stored one. Returns what is stored then, or [`CallError::Conflict`].
     pub async fn save(&self, item: M::Item) -> Result<M::Item, CallError> {
         if item.routing_key() != self.key.as_ref() {
             return Err(CallError::Wrong("the item has another key than the call".to_owned()));
         }
         self.stored(&item.name().1)?;
-        match self.write(ItemsCommand::Save(Box::new(item))).await? {
-            ItemsReply::Saved(item) => Ok(*item),
-            _ => Err(CallError::Unknown),
-        }
+        Writing::new(self).apply(ItemsCommand::Save(Box::new(item)), true).await
     }
 
     async fn read(&self, command: ItemsCommand<M::Item>) -> Result<(Vec<Record<M::Item>>, bool), CallError> {
@@ -242,14 +229,32 @@ impl<M: ItemModule> At<'_, M> {
     /// Removes an item. What replicas write at the same time is removed, too.
     pub async fn remove(&self, id: Id<M>) -> Result<(), CallError> {
         self.stored(&id)?;
-        let removed_at = self.service.core().node.stamp_above(HybridTime::default()).time;
-        let removal = Record::removal((self.key.clone(), id), removed_at);
-        let request = self.service.key(self.key.as_ref()).quorum(self.options).within(self.within);
-        match request.merge(removal).await?.verdict {
-            // Somebody has removed it later than this.
-            Verdict::Declined => Ok(()),
-            verdict => done(verdict),
+        let writing = Writing::new(self);
+        let mut prepared = Prepared::removal(self.key.clone(), id.clone(), self.now_ms());
+        writing.prepare(&mut prepared).await?;
+        writing.remove(id, writing.stamp(&prepared).time).await
+    }
+
+    /// Removes an item if it meets a condition, and returns whether it did. An item that a command
+    /// [replaces](ringwork_core::module::item_module::SavedItems::replace) meanwhile stays.
+    pub async fn remove_if(
+        &self,
+        id: Id<M>,
+        condition: impl FnOnce(&M::Item) -> bool,
+    ) -> Result<bool, CallError> {
+        let writing = Writing::new(self);
+        let (mut records, _) = self.read(ItemsCommand::Get(self.stored(&id)?.into())).await?;
+        let Some(record) = records.pop() else { return Ok(false) };
+        let after_version = HybridTime(record.removed_at().0.saturating_add(1));
+        if !record.at(self.now_ms()).is_some_and(|item| condition(&item)) {
+            return Ok(false);
         }
+
+        // The removal is dated back, before all writes that are under way. Its time also decides how long it is kept,
+        // so it cannot be as old as the item.
+        let back_ms = if planted(Mutant::RemoveNewerVersion) { 0 } else { ENDED_KEPT.as_millis() as u64 };
+        let removed_at = after_version.max(HybridTime::at_ms(self.now_ms().saturating_sub(back_ms)));
+        writing.remove(id, removed_at).await.map(|()| true)
     }
 
     /// Claims an item for this caller alone, for example a job that only one worker may do. `lease` names the field
@@ -257,19 +262,31 @@ impl<M: ItemModule> At<'_, M> {
     ///
     /// A claim is confirmed by a majority of the replicas that own the key, and each of them confirms only the first
     /// one. So there is never a second one before this one's time is over. The price: without a majority nothing can be
-    /// claimed, and if several callers claim at the same moment it can be that none of them wins; the item is then free
-    /// again after `time`. After [`CallError::Unknown`], too, the item may be claimed until then, by nobody.
+    /// claimed. After [`CallError::Unknown`] the item may be claimed until `time` is over, by nobody.
     pub async fn claim(
         &self,
         id: Id<M>,
         lease: fn(&mut M::Item) -> &mut Lease,
         time: Duration,
     ) -> Result<Option<Claimed<M::Item>>, CallError> {
-        let Some((item, removed_at)) = self.read_surely(&id).await? else { return Ok(None) };
+        let Some((mut item, removed_at)) = self.read_surely(&id).await? else { return Ok(None) };
         let holder = self.service.core().node.stamp_above(HybridTime::default());
         let now_ms = self.now_ms();
-        let until_ms = end_of(now_ms, time);
-        let Some(claim) = lease(&mut item.clone()).claimed(now_ms, holder, until_ms) else { return Ok(None) };
+        let vote = lease(&mut item).claimed(now_ms, holder, end_of(now_ms, time.min(VOTE_LASTS)));
+        let Some(vote) = vote else { return Ok(None) };
+
+        // The first replica picks one caller, so the others leave no votes. Only a majority makes that certain.
+        let mut voting = M::Item::with_key(self.key.clone(), id.clone());
+        *lease(&mut voting) = vote.clone();
+        let by_majority = At { key: self.key.clone(), ..*self }.by_majority();
+        if !Writing::new(&by_majority).vote(Record::new(voting, removed_at)).await? {
+            return Ok(None);
+        }
+
+        let current = self.read_surely(&id).await?.filter(|(_, last)| *last == removed_at);
+        let Some((mut item, _)) = current else { return Ok(None) };
+        let until_ms = end_of(self.now_ms(), time);
+        let Some(claim) = lease(&mut item).won(&vote, until_ms) else { return Ok(None) };
         let claimed = Claimed { item, holder, until_ms };
         self.confirm(claimed, lease, claim, removed_at).await
     }

@@ -2,7 +2,7 @@
 //! when a second one is ([`Coordination`]). This module sends the requests, waits, and measures response times.
 
 use super::write::{Declining, WriteGather};
-use super::{Keyed, MOVES_FOLLOWED_MAX, Service, Written};
+use super::{Keyed, MOVES_FOLLOWED_MAX, Objections, Service, Written};
 use crate::context::awaited::LOOK_INTERVAL;
 use crate::context::latencies::time_of_bytes;
 use crate::net::Channel;
@@ -115,6 +115,16 @@ impl<V: Vnode> Keyed<'_, V> {
     /// else at the first fallback. The changed items are then sent to the other replicas. If a replica is late and the
     /// command may run twice (see [`Vnode::again`]), the next replica is asked as well.
     pub async fn run(&self, command: V::Command) -> Result<Written<V::Reply>, ImpossibleQuorum> {
+        self.run_checked(command, &mut Objections::default()).await
+    }
+
+    /// As [`Self::run`], and reports objections of the other replicas. The replica that runs the command may lack an
+    /// earlier write. If both writes wait for a majority, one of the replicas that acknowledge this one has it.
+    pub async fn run_checked(
+        &self,
+        command: V::Command,
+        objections: &mut Objections<V::Reply>,
+    ) -> Result<Written<V::Reply>, ImpossibleQuorum> {
         let (rules, deadline) = self.begin()?;
         let mut preflist = self.preflist(&rules);
         let mut quorum = match self.write_quorum(rules, &preflist) {
@@ -177,6 +187,7 @@ impl<V: Vnode> Keyed<'_, V> {
             gather.send(other);
         }
         let verdict = self.wait_for(&gather, deadline).await;
+        *objections = std::mem::take(&mut gather.objections());
         Ok(gather.written(verdict, Some(reply), rules.w))
     }
 

@@ -5,7 +5,7 @@
 //! If a replica's node is lost while the request waits, the items go to the node that replaces it, soon after the lost
 //! one is seen as down. A replica that gets an item twice keeps it once.
 
-use super::{MOVES_FOLLOWED_MAX, Service, Written};
+use super::{MOVES_FOLLOWED_MAX, Objections, Service, Written};
 use crate::partition::messages::{Lost, ReplyTo, Sink, VnodeAnswer};
 use crate::partition::remote::Ask;
 use crate::platform::time::Moment;
@@ -48,6 +48,7 @@ pub(super) struct WriteGather<V: Vnode> {
     items: Vec<V::Item>,
     sending: Sending,
     state: Mutex<WriteState>,
+    objections: Mutex<Objections<V::Reply>>,
 }
 
 struct WriteState {
@@ -139,11 +140,21 @@ impl<V: Vnode> WriteGather<V> {
     ) -> Arc<Self> {
         let places = preflist.into_iter().map(|entry| ReplicaWrite::new(entry, items.len())).collect();
         let state = WriteState { quorum, places, verdict: None, declined: None, waker: None };
-        Arc::new(Self { service: service.clone(), items, sending, state: Mutex::new(state) })
+        Arc::new(Self {
+            service: service.clone(),
+            items,
+            sending,
+            state: Mutex::new(state),
+            objections: Mutex::default(),
+        })
     }
 
     fn state(&self) -> MutexGuard<'_, WriteState> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn objections(&self) -> MutexGuard<'_, Objections<V::Reply>> {
+        self.objections.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(super) fn replicas(&self) -> usize {
@@ -278,13 +289,18 @@ impl<V: Vnode> WriteGather<V> {
     fn item_answered(self: &Arc<Self>, replica: usize, number: usize, attempt: u32, answer: VnodeAnswer<V>) {
         let (answer, declined) = match answer {
             VnodeAnswer::Moved(ownership) => return self.moved(replica, number, attempt, ownership),
-            VnodeAnswer::Merged { merged: merged @ (Merged::Absorbed | Merged::Conflicting), .. } => {
+            VnodeAnswer::Merged { merged: merged @ (Merged::Absorbed | Merged::Conflicting), durable } => {
                 match self.sending.declining {
                     Declining::Ends => (Answer::Declined, Some(merged)),
-                    Declining::IsAsGoodAsDone => (Answer::Done { durable: false }, None),
+                    Declining::IsAsGoodAsDone => {
+                        self.objections().declined = Some(merged);
+                        (Answer::Done { durable }, None)
+                    }
                 }
             }
-            VnodeAnswer::Merged { durable, .. } | VnodeAnswer::Ran { durable, .. } => {
+            VnodeAnswer::Merged { durable, .. } => (Answer::Done { durable }, None),
+            VnodeAnswer::Ran { reply, durable, .. } => {
+                self.objections().replies.push(reply);
                 (Answer::Done { durable }, None)
             }
             VnodeAnswer::Reply { .. } => (Answer::Done { durable: false }, None),

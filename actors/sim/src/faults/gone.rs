@@ -9,9 +9,13 @@ use ringwork_runtime::context::administration::Change;
 use std::rc::Rc;
 use std::time::Duration;
 
-struct Gone;
+struct Gone {
+    /// The machine is only cut off, from clients too. It is reachable again after its removal, and must then end.
+    is_alive: bool,
+}
 
-inventory::submit!(Kind(&Gone));
+inventory::submit!(Kind(&Gone { is_alive: false }));
+inventory::submit!(Kind(&Gone { is_alive: true }));
 
 /// How often the operator tries the change before the machine is brought back. An attempt fails if not all nodes see
 /// the machine as down yet, or if the claimant is unreachable.
@@ -19,7 +23,7 @@ const ATTEMPTS: usize = 30;
 
 impl Fault for Gone {
     fn name(&self) -> &'static str {
-        "gone"
+        if self.is_alive { "removed-alive" } else { "gone" }
     }
 
     fn is_seen_in(&self, evidence: &Evidence) -> bool {
@@ -38,7 +42,17 @@ impl Fault for Gone {
             let at = world.now();
             world.history.borrow_mut().wipes.push(MachineEvent { node: victim, at });
             world.invited.borrow_mut().retain(|number| *number != victim);
-            world.machine(victim).kill(&world.around).await;
+            let network = &world.around.network;
+            let others = || (1..=world.plan().nodes()).filter(|other| *other != victim);
+            let links = || others().flat_map(|other| [(victim, other), (other, victim)]);
+            let reconnect = || links().filter(|_| self.is_alive).for_each(|(from, to)| network.mend(from, to));
+            if self.is_alive {
+                world.note(&format!("n{victim} is cut off"));
+                links().for_each(|(from, to)| network.cut(from, to));
+            } else {
+                world.machine(victim).kill(&world.around).await;
+            }
+
             let old = format!("n{victim}");
             let change = match spare.filter(|_| draw.one_in(2)) {
                 Some(new) => {
@@ -50,7 +64,7 @@ impl Fault for Gone {
             };
             for _ in 0..ATTEMPTS {
                 world.while_faults(between(draw, 300, 1500)).await;
-                let at = draw.pick(&world.healthy()).copied();
+                let at = draw.pick(&world.healthy()).copied().filter(|at| *at != victim);
                 if let Some(at) = at
                     && world.change(at, change.clone()).await.is_ok()
                 {
@@ -58,6 +72,8 @@ impl Fault for Gone {
                     let at = world.now();
                     world.history.borrow_mut().wipes.push(MachineEvent { node: victim, at });
                     world.count("machines removed");
+                    world.while_faults(between(draw, 0, 4000)).await;
+                    reconnect();
                     return true;
                 }
                 if !world.faults_on() {
@@ -69,6 +85,7 @@ impl Fault for Gone {
             let at = world.now() + Duration::from_secs(60);
             world.history.borrow_mut().wipes.push(MachineEvent { node: victim, at });
             world.invited.borrow_mut().push(victim);
+            reconnect();
             world.start(victim);
             true
         })

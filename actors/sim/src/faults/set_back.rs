@@ -7,13 +7,17 @@ use crate::world::World;
 use ringwork_core::module::testing::Draw;
 use std::rc::Rc;
 
-struct SetBack;
+struct SetBack {
+    /// The snapshot is of the node's last run, and is rolled back in place. No file shows that it is old.
+    within_run: bool,
+}
 
-inventory::submit!(Kind(&SetBack));
+inventory::submit!(Kind(&SetBack { within_run: false }));
+inventory::submit!(Kind(&SetBack { within_run: true }));
 
 impl Fault for SetBack {
     fn name(&self) -> &'static str {
-        "set-back"
+        if self.within_run { "snapshot" } else { "set-back" }
     }
 
     fn is_seen_in(&self, evidence: &Evidence) -> bool {
@@ -24,8 +28,9 @@ impl Fault for SetBack {
         Box::pin(async move {
             let healthy = world.healthy();
             let Some(number) = draw.pick(&healthy).copied().filter(|_| world.down() < 1) else { return false };
-            // Kill the node first: a copy of a running node's files would be inconsistent.
-            world.machine(number).kill(&world.around).await;
+            if !self.within_run {
+                world.machine(number).kill(&world.around).await;
+            }
             let copy = world.machine(number).disk.copy();
             world.start(number);
             world.while_faults(between(draw, 4000, 12_000)).await;
@@ -35,7 +40,7 @@ impl Fault for SetBack {
             let at = world.now();
             world.history.borrow_mut().wipes.push(MachineEvent { node: number, at });
             world.count("disks set back");
-            world.machine(number).set_back(&world.around, &copy, draw.one_in(2)).await;
+            world.machine(number).set_back(&world.around, &copy, self.within_run || draw.one_in(2)).await;
             world.while_faults(between(draw, 100, 4000)).await;
             world.start(number);
             true

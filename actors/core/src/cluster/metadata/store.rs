@@ -117,6 +117,15 @@ impl Metadata {
         self.namespaces.get(name)
     }
 
+    /// A copy with only some namespaces.
+    pub fn only(&self, is_wanted: impl Fn(&str) -> bool) -> Self {
+        let wanted = self.namespaces.iter().filter(|(name, _)| is_wanted(name.as_str()));
+        Self {
+            namespaces: wanted.map(|(name, entries)| (name.clone(), entries.clone())).collect(),
+            ..Self::new(self.cluster)
+        }
+    }
+
     /// Writes an entry that is active at once.
     pub fn put(
         &mut self,

@@ -2,7 +2,12 @@
 //! [`Once`], [`Counter`], and sets and maps of them. Every type has a [`Rule`] that does the same to encoded values, so
 //! that a program joins fields that it does not know as one that knows them.
 
+mod extremes;
+
+pub use extremes::{FromLeast, Least, Max, Min};
+
 use super::order::Ordered;
+use super::value;
 use crate::clock::hybrid::{HybridTime, Stamp};
 use crate::ids::ActorId;
 use crate::limits::CLOCK_DIFFERENCE_MS_MAX;
@@ -12,6 +17,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Debug;
+use std::sync::Arc;
 
 /// How two encoded values are joined.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -92,6 +98,11 @@ pub trait Field: Clone + PartialEq + Default + Debug + Send + Sync + 'static {
         false
     }
 
+    /// The time of the latest stamp that orders its writes. The next command gets a later one.
+    fn written_at(&self) -> HybridTime {
+        HybridTime::default()
+    }
+
     /// The encoding, the same for equal values.
     fn encode(&self) -> Result<Vec<u8>, WireError>;
 
@@ -102,91 +113,6 @@ pub trait Field: Clone + PartialEq + Default + Debug + Send + Sync + 'static {
 fn decode_ordered<T: Ordered>(mut bytes: &[u8]) -> Result<T, WireError> {
     let value = T::take(&mut bytes).filter(|_| bytes.is_empty());
     value.ok_or_else(|| WireError::Body("a field has another type than it was written with".to_owned()))
-}
-
-/// A type whose default is its least value.
-pub trait FromLeast: Ordered + Ord + Default + Clone + Debug + Send + Sync + 'static {}
-
-macro_rules! from_least {
-    ($($value:ty),+) => {$( impl FromLeast for $value {} )+};
-}
-
-from_least!(u8, u16, u32, u64, u128, bool, String, Vec<u8>, HybridTime);
-
-impl<T: Ordered + Ord + Clone + Debug + Send + Sync + 'static> FromLeast for Option<T> {}
-impl<A: FromLeast, B: FromLeast> FromLeast for (A, B) {}
-
-/// The largest value that any replica has. `Max<bool>` is true once somebody has set it.
-///
-/// ```
-/// # use ringwork_core::prelude::*;
-/// let mut best = Max(3_u64);
-/// best.join(Max(7)); // what another replica has
-/// best.raise(5);
-/// assert_eq!(best, Max(7));
-/// ```
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
-pub struct Max<T>(pub T);
-
-impl<T: FromLeast> Max<T> {
-    /// Sets the value, unless it is larger already.
-    pub fn raise(&mut self, to: T) {
-        if to > self.0 {
-            self.0 = to;
-        }
-    }
-}
-
-impl<T: FromLeast> Field for Max<T> {
-    const RULE: Rule = Rule::LARGEST;
-
-    fn join(&mut self, other: Self) {
-        self.raise(other.0);
-    }
-
-    fn encode(&self) -> Result<Vec<u8>, WireError> {
-        Ok(self.0.ordered())
-    }
-
-    fn decode(bytes: &[u8]) -> Result<Self, WireError> {
-        decode_ordered(bytes).map(Self)
-    }
-}
-
-/// The smallest value that any replica has; `None` before there is one.
-///
-/// ```
-/// # use ringwork_core::prelude::*;
-/// let mut lowest = Min::default();
-/// lowest.join(Min(Some(7_u64)));
-/// lowest.join(Min(Some(9)));
-/// assert_eq!(lowest.0, Some(7));
-/// ```
-#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-pub struct Min<T>(pub Option<T>);
-
-impl<T> Default for Min<T> {
-    fn default() -> Self {
-        Self(None)
-    }
-}
-
-impl<T: Ordered + Ord + Clone + Debug + Send + Sync + 'static> Field for Min<T> {
-    const RULE: Rule = Rule::SMALLEST;
-
-    fn join(&mut self, other: Self) {
-        if self.0.is_none() || other.0.as_ref().is_some_and(|other| Some(other) < self.0.as_ref()) {
-            *self = other;
-        }
-    }
-
-    fn encode(&self) -> Result<Vec<u8>, WireError> {
-        Ok(self.0.as_ref().map(Ordered::ordered).unwrap_or_default())
-    }
-
-    fn decode(bytes: &[u8]) -> Result<Self, WireError> {
-        if bytes.is_empty() { Ok(Self(None)) } else { decode_ordered(bytes).map(|value| Self(Some(value))) }
-    }
 }
 
 /// A value without an order of its own, for [`Latest`] and [`Once`]. Its type must keep its format for good: to change
@@ -218,16 +144,31 @@ impl<T: Serialize + DeserializeOwned + Clone + PartialEq + Default + Debug + Sen
 /// ```
 ///
 /// [`SavedItems::set`]: crate::module::item_module::SavedItems::set
-#[derive(Clone, PartialEq, Debug, Default)]
+#[derive(Clone, Default)]
 pub struct Latest<T> {
     written: Option<Stamp>,
     value: T,
+    /// The bytes that the value was read from. A hash map would be written in another order, and replicas compare bytes.
+    encoded: Option<Arc<[u8]>>,
+}
+
+impl<T: PartialEq> PartialEq for Latest<T> {
+    fn eq(&self, other: &Self) -> bool {
+        let is_same_encoding = self.encoded.is_some() && self.encoded == other.encoded;
+        self.written == other.written && (is_same_encoding || self.value == other.value)
+    }
+}
+
+impl<T: Debug> Debug for Latest<T> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Latest").field("written", &self.written).field("value", &self.value).finish()
+    }
 }
 
 impl<T> Latest<T> {
     /// A value written at `stamp`; see `SavedItems::stamp`.
     pub fn new(value: T, stamp: Stamp) -> Self {
-        Self { written: Some(stamp), value }
+        Self { written: Some(stamp), value, encoded: None }
     }
 
     /// The value.
@@ -257,21 +198,30 @@ impl<T: Plain> Field for Latest<T> {
         }
     }
 
+    fn written_at(&self) -> HybridTime {
+        self.written.map(|stamp| stamp.time).unwrap_or_default()
+    }
+
     fn encode(&self) -> Result<Vec<u8>, WireError> {
         let mut bytes = self.written.ordered();
-        codec::encode_into(&self.value, &mut bytes)?;
+        match &self.encoded {
+            Some(encoded) => bytes.extend_from_slice(encoded),
+            None if value::is_simple::<T>() => codec::encode_into(&self.value, &mut bytes)?,
+            None => bytes.append(&mut value::encode(&self.value)?),
+        }
         Ok(bytes)
     }
 
     fn decode(mut bytes: &[u8]) -> Result<Self, WireError> {
         let written = Ordered::take(&mut bytes);
         let written = written.ok_or_else(|| WireError::Body("a field has no stamp".to_owned()))?;
-        Ok(Self { written, value: codec::decode(bytes)? })
+        let encoded = (!value::is_simple::<T>()).then(|| bytes.into());
+        Ok(Self { written, value: value::decode(bytes)?, encoded })
     }
 }
 
 /// A value that is written once, when the item is created. The default value counts as not written. Two different
-/// values conflict: a write that brings the second one is declined where it finds the first, and all replicas keep the
+/// values conflict: saving the second one fails. If two replicas accept different values at the same time, all keep the
 /// same one.
 ///
 /// ```
@@ -299,11 +249,11 @@ impl<T: Plain> Field for Once<T> {
     }
 
     fn encode(&self) -> Result<Vec<u8>, WireError> {
-        codec::encode(&self.0)
+        value::encode(&self.0)
     }
 
     fn decode(bytes: &[u8]) -> Result<Self, WireError> {
-        codec::decode(bytes).map(Self)
+        value::decode(bytes).map(Self)
     }
 }
 
@@ -364,6 +314,10 @@ impl<K: Ordered + Ord + Clone + Debug + Send + Sync + 'static, F: Field> Field f
 
     fn conflicts(&self, other: &Self) -> bool {
         other.iter().any(|(key, value)| self.get(key).is_some_and(|ours| ours.conflicts(value)))
+    }
+
+    fn written_at(&self) -> HybridTime {
+        self.values().map(F::written_at).max().unwrap_or_default()
     }
 
     fn encode(&self) -> Result<Vec<u8>, WireError> {
@@ -431,6 +385,15 @@ impl Lease {
             claim: Max((self.claim.0.0.saturating_add(1), Some(holder))),
             until_ms: Max(until_ms),
         })
+    }
+
+    /// Turns `vote`, for which a majority has voted, into a claim. It has the next number, and so replaces the votes for
+    /// other callers. `None` if the lease has changed since.
+    #[doc(hidden)]
+    pub fn won(&self, vote: &Self, until_ms: u64) -> Option<Self> {
+        let (number, holder) = vote.claim.0;
+        let is_current = self.claim.0.0 == number && !self.is_closed();
+        is_current.then_some(Self { claim: Max((number.saturating_add(1), holder)), until_ms: Max(until_ms) })
     }
 
     /// The same claim for longer; `None` if `holder` does not have it any more.
@@ -522,6 +485,10 @@ mod tests {
             let [one, other, third] = numbers.map(Max);
             lawful(&one, &other, &third)?;
             let [one, other, third] = numbers.map(|number| Min((number > 9000).then(|| i64::from(number) - 30_000)));
+            lawful(&one, &other, &third)?;
+            let [one, other, third] = numbers.map(|number| Max((i64::from(number % 3) - 1, f64::from(number) - 3e4)));
+            lawful(&one, &other, &third)?;
+            let [one, other, third] = numbers.map(|number| Min(Some(-(f64::from(number % 5) - 2.0))));
             lawful(&one, &other, &third)?;
             let [one, other, third] = texts.map(Once);
             lawful(&one, &other, &third)?;

@@ -58,7 +58,7 @@ impl Fields {
             );
             return Err(WireError::Body(why));
         }
-        F::decode(&field.value)
+        F::decode(&field.value).map_err(|error| WireError::Body(format!("the field `{name}`: {error}")))
     }
 
     /// Takes a part of the item's key out.

@@ -4,11 +4,12 @@
 
 use crate::clock::hybrid::{HybridTime, Stamp};
 use crate::ids::{ActorId, Boot, Dot, NodeId};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 /// A value with an encoding that sorts as the value does.
 #[diagnostic::on_unimplemented(
     message = "`{Self}` has no encoding that sorts as its values do",
-    note = "integers, `bool`, `String`, `Vec<u8>`, `HybridTime`, `Stamp`, and options and tuples of them have one"
+    note = "numbers, `bool`, `String`, `Vec<u8>`, times, `Stamp`, and options and tuples of them have one"
 )]
 pub trait Ordered: Sized {
     /// Appends the encoding.
@@ -72,7 +73,74 @@ macro_rules! signed {
     )+};
 }
 
-signed!(i32, u32; i64, u64);
+signed!(i8, u8; i16, u16; i32, u32; i64, u64; i128, u128);
+
+/// A float: its bits, all inverted if it is negative, and otherwise only the sign. NaN cannot be read.
+macro_rules! float {
+    ($($number:ty, $bits:ty);+) => {$(
+        impl Ordered for $number {
+            fn put(&self, out: &mut Vec<u8>) {
+                // Adding zero turns -0.0 into 0.0, to which it is equal.
+                let (bits, sign) = ((self + 0.0).to_bits(), 1 << (<$bits>::BITS - 1));
+                out.extend_from_slice(&(if bits & sign == 0 { bits ^ sign } else { !bits }).to_be_bytes());
+            }
+
+            fn take(from: &mut &[u8]) -> Option<Self> {
+                let (bits, sign) = (<$bits>::from_be_bytes(take_bytes(from)?), 1 << (<$bits>::BITS - 1));
+                Some(Self::from_bits(if bits & sign == 0 { !bits } else { bits ^ sign })).filter(|read| !read.is_nan())
+            }
+        }
+    )+};
+}
+
+float!(f32, u32; f64, u64);
+
+/// Sizes have the same encoding on every machine.
+macro_rules! size {
+    ($($size:ty, $number:ty);+) => {$(
+        impl Ordered for $size {
+            fn put(&self, out: &mut Vec<u8>) {
+                (*self as $number).put(out);
+            }
+
+            fn take(from: &mut &[u8]) -> Option<Self> {
+                <$number>::take(from)?.try_into().ok()
+            }
+        }
+    )+};
+}
+
+size!(usize, u64; isize, i64);
+
+fn of_nanoseconds(nanoseconds: u128) -> Option<Duration> {
+    (nanoseconds <= Duration::MAX.as_nanos()).then(|| Duration::from_nanos_u128(nanoseconds))
+}
+
+impl Ordered for Duration {
+    fn put(&self, out: &mut Vec<u8>) {
+        self.as_nanos().put(out);
+    }
+
+    fn take(from: &mut &[u8]) -> Option<Self> {
+        of_nanoseconds(u128::take(from)?)
+    }
+}
+
+/// Nanoseconds since 1970, negative before.
+impl Ordered for SystemTime {
+    fn put(&self, out: &mut Vec<u8>) {
+        match self.duration_since(UNIX_EPOCH) {
+            Ok(since) => (since.as_nanos() as i128).put(out),
+            Err(before) => (-(before.duration().as_nanos() as i128)).put(out),
+        }
+    }
+
+    fn take(from: &mut &[u8]) -> Option<Self> {
+        let nanoseconds = i128::take(from)?;
+        let distance = of_nanoseconds(nanoseconds.unsigned_abs())?;
+        if nanoseconds < 0 { UNIX_EPOCH.checked_sub(distance) } else { UNIX_EPOCH.checked_add(distance) }
+    }
+}
 
 impl Ordered for bool {
     fn put(&self, out: &mut Vec<u8>) {

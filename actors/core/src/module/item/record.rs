@@ -12,7 +12,7 @@ use std::time::Duration;
 /// How long after its end an item is kept, hidden: longer than clocks can differ, so that all replicas agree that it
 /// has ended before the first one deletes it.
 pub const ENDED_KEPT: Duration = Duration::from_secs(10 * 60);
-/// How long a removal is kept. A replica that was away for longer can bring a removed item back.
+/// How long a removal is kept. A node that was away for longer has to be rebuilt.
 pub const REMOVAL_KEPT: Duration = Duration::from_secs(10 * 24 * 60 * 60);
 
 /// See the module's head.
@@ -63,6 +63,17 @@ impl<I: ItemFields> Record<I> {
     /// When the last name was removed.
     pub fn removed_at(&self) -> HybridTime {
         self.removed_at
+    }
+
+    /// The `removed_at` of an item that is saved after this record. An item that has expired counts as removed at that
+    /// time, so that a new one does not inherit its fields and its end.
+    pub(crate) fn removed_at_for_next(&self, now_ms: u64) -> HybridTime {
+        match self.item.expires_ms() {
+            expires_ms if (1..=now_ms).contains(&expires_ms) => {
+                HybridTime::at_ms(expires_ms).max(self.removed_at.successor())
+            }
+            _ => self.removed_at,
+        }
     }
 
     /// When it can be deleted; `None` while it is of use.

@@ -1,28 +1,53 @@
-//! The items of one key, as a command sees and changes them.
+//! The items of one key, as a command sees and changes them. Changes are collected in memory, and stored only when
+//! the command has succeeded and may write (see `prepared`).
 
 use super::listed::{LISTED_MAX, range_of};
 use super::{ItemModule, OfItems};
 use crate::clock::hybrid::{HybridTime, Stamp};
-use crate::ids::{ActorId, Dot};
-use crate::limits::{ROUTING_KEY_BYTES_MAX, STORE_KEY_BYTES_MAX};
-use crate::module::item::field::{Latest, Plain};
+use crate::ids::{ActorId, Boot, Dot};
+use crate::limits::{ROUTING_KEY_BYTES_MAX, STORE_KEY_BYTES_MAX, TURN_ITEMS_MAX};
+use crate::module::item::field::{Field, Latest, Plain};
+use crate::module::item::fields::Fields;
 use crate::module::item::record::Record;
 use crate::module::item::{ItemFields, RoutingKey, stored_key};
 use crate::module::keyspace::items::ItemsError;
 use crate::module::store::Flow;
 use crate::module::vnode::{Item, Turn};
+use crate::mutant::{Mutant, planted};
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet};
 
 type Key<M> = <<M as ItemModule>::Item as ItemFields>::Key;
 type Id<M> = <<M as ItemModule>::Item as ItemFields>::Id;
+
+/// Records by their stored keys.
+pub(super) type Records<I> = BTreeMap<Vec<u8>, Record<I>>;
+
+/// Where the stamps of a run come from.
+#[derive(Clone, Copy)]
+pub(super) enum Stamps {
+    /// From the replica's clock, later than this time. For a command that runs only here.
+    Above(HybridTime),
+    /// From the call; this is the next one. Every run of the command gets the same stamps, however late it is.
+    Repeated(Stamp),
+}
 
 /// The items with one routing key at one replica, for a command.
 pub struct SavedItems<'a, 'b, M: ItemModule> {
     vnode: &'a mut OfItems<M>,
     turn: &'a mut Turn<'b, OfItems<M>>,
     key: Key<M>,
-    /// The next stamp of a command that another replica may have run already: from the time when it was asked for. So
-    /// it does not replace what was written since.
-    again: Option<Stamp>,
+    stamps: Stamps,
+    pub(super) now_ms: u64,
+    /// What the caller has read from a majority of the replicas.
+    pub(super) known: Records<M::Item>,
+    /// Whether the command sees only `known`, and not the store.
+    pub(super) ignores_store: bool,
+    /// Nothing of this run will be kept.
+    pub(super) is_trial: bool,
+    /// The stored records that the command has used, if they have anything that is not in `known`.
+    pub(super) news: RefCell<Records<M::Item>>,
+    written: Records<M::Item>,
 }
 
 impl<'a, 'b, M: ItemModule> SavedItems<'a, 'b, M> {
@@ -30,11 +55,82 @@ impl<'a, 'b, M: ItemModule> SavedItems<'a, 'b, M> {
         vnode: &'a mut OfItems<M>,
         turn: &'a mut Turn<'b, OfItems<M>>,
         key: &[u8],
-        again: Option<Stamp>,
+        stamps: Stamps,
     ) -> Result<Self, ItemsError> {
         let no_key = || ItemsError::Key { routing_key: key.len(), key: key.len() };
         let key = Key::<M>::from_bytes(key).ok_or_else(no_key)?;
-        Ok(Self { vnode, turn, key, again })
+        let (now_ms, (known, news, written)) = (turn.now_ms(), Default::default());
+        Ok(Self {
+            vnode,
+            turn,
+            key,
+            stamps,
+            now_ms,
+            known,
+            ignores_store: false,
+            is_trial: false,
+            news,
+            written,
+        })
+    }
+
+    /// Stores what the command has written, and has it replicated.
+    pub(super) fn commit(self) -> Result<(), ItemsError> {
+        for record in self.written.into_values() {
+            let (after, _) = self.vnode.join(record)?;
+            if !self.turn.replicate(after) {
+                return Err(ItemsError::TooMany);
+            }
+        }
+        Ok(())
+    }
+
+    /// A run that has ignored the store must still not replace a value that is written only once.
+    pub(super) fn check_conflicts(&self) -> Result<(), ItemsError> {
+        for (key, record) in self.written.iter().filter(|_| self.ignores_store) {
+            if let Ok(Some(stored)) = self.vnode.get(key)
+                && stored.removed_at == record.removed_at
+                && stored.item.conflicts(&record.item)
+            {
+                return Err(ItemsError::Conflict);
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) fn has_written(&self) -> bool {
+        !self.written.is_empty()
+    }
+
+    /// The record with this stored key, as the command sees it.
+    fn record(&self, key: &[u8]) -> Result<Option<Record<M::Item>>, ItemsError> {
+        let needs_store = !self.ignores_store && !self.written.contains_key(key);
+        // A removal that is about to be forgotten still counts: other replicas may have it a little longer.
+        let stored = if needs_store { self.vnode.items.get(key)? } else { None };
+        Ok(self.view(key, stored))
+    }
+
+    /// Adds what is known and written to a stored record.
+    fn view(&self, key: &[u8], stored: Option<Record<M::Item>>) -> Option<Record<M::Item>> {
+        if let Some(written) = self.written.get(key) {
+            return Some(written.clone());
+        }
+
+        let known = self.known.get(key);
+        let stored = stored.filter(|stored| known.is_none() || !stored.is_over(self.now_ms));
+        let joined = stored.into_iter().chain(known.cloned()).reduce(Item::join)?;
+        if known != Some(&joined) {
+            self.news.borrow_mut().insert(key.to_vec(), joined.clone());
+        }
+        Some(joined)
+    }
+
+    /// When the item was last removed. An item that cannot be read can still be removed.
+    fn removed_at(&self, key: &[u8]) -> Result<HybridTime, ItemsError> {
+        match self.record(key) {
+            Err(ItemsError::Unreadable(_)) => self.vnode.removed_at(key),
+            record => Ok(record?.map(|record| record.removed_at).unwrap_or_default()),
+        }
     }
 
     /// The key for which the command was called.
@@ -44,7 +140,7 @@ impl<'a, 'b, M: ItemModule> SavedItems<'a, 'b, M> {
 
     /// The item with this id, `()` where items have none.
     pub fn get(&self, id: Id<M>) -> Result<Option<M::Item>, ItemsError> {
-        let stored = self.vnode.get(&stored_key::<M::Item>(self.key.as_ref(), &id))?;
+        let stored = self.record(&stored_key::<M::Item>(self.key.as_ref(), &id))?;
         Ok(stored.and_then(|record| record.at(self.now_ms())))
     }
 
@@ -56,20 +152,94 @@ impl<'a, 'b, M: ItemModule> SavedItems<'a, 'b, M> {
     /// Items with this key in the order of their ids: up to `most`, at most 1000, after the one with the id `after`.
     pub fn list(&self, after: Option<Id<M>>, most: usize) -> Result<Vec<M::Item>, ItemsError> {
         let after = after.map(|id| stored_key::<M::Item>(self.key.as_ref(), &id).into());
-        let (now_ms, mut found) = (self.now_ms(), Vec::new());
-        let most = most.min(LISTED_MAX as usize);
-        if most == 0 {
-            return Ok(found);
-        }
-        self.vnode.items.scan(&range_of::<M::Item>(self.key.as_ref(), after), &mut |record| {
-            found.extend(record.at(now_ms));
+        let range = range_of::<M::Item>(self.key.as_ref(), after);
+        let (most, mut found) = (most.min(LISTED_MAX as usize), Vec::new());
+        let mut add = |key: &[u8], stored| {
+            if found.len() < most {
+                found.extend(self.view(key, stored).and_then(|record| record.at(self.now_ms)));
+            }
             if found.len() < most { Flow::Continue(()) } else { Flow::Break(()) }
-        })?;
+        };
+
+        // The keys in memory are merged with those of the store.
+        let in_memory = self.known.keys().chain(self.written.keys()).filter(|key| range.contains(key));
+        let mut in_memory = in_memory.collect::<BTreeSet<_>>().into_iter().peekable();
+        if !self.ignores_store {
+            self.vnode.items.scan(&range, &mut |stored| {
+                let key = stored.key();
+                while let Some(earlier) = in_memory.next_if(|other| **other < key) {
+                    add(earlier, None)?;
+                }
+                in_memory.next_if_eq(&&key);
+                add(&key, Some(stored))
+            })?;
+        }
+        let _ = in_memory.try_for_each(|key| add(key, None));
         Ok(found)
     }
 
-    /// Joins an item with the stored one, stores the result, and has it replicated. Returns the result.
+    /// Joins an item with the stored one, stores the result, and has it replicated. Returns the result, or
+    /// [`ItemsError::Conflict`] if a `Once` field has another value.
     pub fn save(&mut self, item: M::Item) -> Result<M::Item, ItemsError> {
+        self.join(item, true)
+    }
+
+    /// As [`Self::save`], but of two values that conflict the join keeps one.
+    pub(super) fn save_unchecked(&mut self, item: M::Item) -> Result<M::Item, ItemsError> {
+        self.join(item, false)
+    }
+
+    fn join(&mut self, item: M::Item, refuses_conflict: bool) -> Result<M::Item, ItemsError> {
+        let key = self.check(&item)?;
+        let after = match self.record(&key)? {
+            Some(before) => {
+                let record = Record::new(item, before.removed_at_for_next(self.now_ms));
+                if refuses_conflict
+                    && record.removed_at == before.removed_at
+                    && before.item.conflicts(&record.item)
+                {
+                    return Err(ItemsError::Conflict);
+                }
+                before.join(record)
+            }
+            None => Record::new(item, HybridTime::default()),
+        };
+
+        let saved = after.item.clone();
+        self.write(key, after).map(|()| saved)
+    }
+
+    /// Stores an item in place of the one with its id, without a join. Of two replacements or removals the later counts.
+    pub fn replace(&mut self, item: M::Item) -> Result<(), ItemsError> {
+        let key = self.check(&item)?;
+        match self.time_of_removal(&key)? {
+            Some(removed_at) => self.write(key, Record::new(item, removed_at)),
+            None => Ok(()),
+        }
+    }
+
+    /// Removes the item with this id. A change that another replica makes at the same time is removed, too.
+    pub fn remove(&mut self, id: Id<M>) -> Result<(), ItemsError> {
+        // The removal is written even if there is no item here: a replica that cannot be reached may have one.
+        let key = stored_key::<M::Item>(self.key.as_ref(), &id);
+        if key.len() > STORE_KEY_BYTES_MAX {
+            return Ok(());
+        }
+        match self.time_of_removal(&key)? {
+            Some(removed_at) => self.write(key, Record::removal((self.key.clone(), id), removed_at)),
+            None => Ok(()),
+        }
+    }
+
+    /// `None` if the command is repeated, and the item was removed since.
+    fn time_of_removal(&mut self, key: &[u8]) -> Result<Option<HybridTime>, ItemsError> {
+        let before = self.removed_at(key)?;
+        let time = self.stamp_above(before).time;
+        Ok((time > before).then_some(time))
+    }
+
+    /// Returns the stored key of an item that can be saved here, and read again.
+    fn check(&self, item: &M::Item) -> Result<Vec<u8>, ItemsError> {
         let (key, routing_key) = (item.key(), item.routing_key());
         if !(1..=ROUTING_KEY_BYTES_MAX).contains(&routing_key.len()) || key.len() > STORE_KEY_BYTES_MAX {
             return Err(ItemsError::Key { routing_key: routing_key.len(), key: key.len() });
@@ -78,35 +248,24 @@ impl<'a, 'b, M: ItemModule> SavedItems<'a, 'b, M> {
             let shown = |key: &[u8]| String::from_utf8_lossy(key).into_owned();
             return Err(ItemsError::OtherKey { called: shown(self.key.as_ref()), saved: shown(routing_key) });
         }
-        let removed_at = self.vnode.get(&key)?.map_or_else(HybridTime::default, |before| before.removed_at());
-        self.write(Record::new(item, removed_at)).map(|record| record.item)
+
+        let mut fields = Fields::default();
+        let read_back = item.put_fields(&mut fields).and_then(|()| M::Item::take_fields(&mut fields));
+        read_back.map(|_| key).map_err(ItemsError::Unwritable)
     }
 
-    /// Removes the item with this id, if there is one. A change that another replica makes at the same time is removed,
-    /// too.
-    pub fn remove(&mut self, id: Id<M>) -> Result<(), ItemsError> {
-        let before = self.vnode.get(&stored_key::<M::Item>(self.key.as_ref(), &id))?;
-        let Some(before) = before.filter(|before| !before.is_removed) else { return Ok(()) };
-        let removed_at = self.stamp_above(before.removed_at()).time;
-        if removed_at <= before.removed_at() {
-            return Ok(());
-        }
-        self.write(Record::removal((self.key.clone(), id), removed_at)).map(drop)
-    }
-
-    fn write(&mut self, record: Record<M::Item>) -> Result<Record<M::Item>, ItemsError> {
-        let (after, _) = self.vnode.join(record)?;
-        if !self.turn.replicate(after.clone()) {
+    fn write(&mut self, key: Vec<u8>, record: Record<M::Item>) -> Result<(), ItemsError> {
+        if self.written.len() >= TURN_ITEMS_MAX && !self.written.contains_key(&key) {
             return Err(ItemsError::TooMany);
         }
-        Ok(after)
+        self.written.insert(key, record);
+        Ok(())
     }
 
     /// Gives a field of an item a new value, later than its last one. When another replica may have run the command
     /// already, a newer value stays.
     pub fn set<T: Plain>(&mut self, field: &mut Latest<T>, value: T) {
-        let before = field.written().map_or_else(HybridTime::default, |stamp| stamp.time);
-        let stamp = self.stamp_above(before);
+        let stamp = self.stamp_above(field.written_at());
         if field.written() < Some(stamp) {
             *field = Latest::new(value, stamp);
         }
@@ -114,7 +273,7 @@ impl<'a, 'b, M: ItemModule> SavedItems<'a, 'b, M> {
 
     /// The cluster's clock, in milliseconds since 1970. Two nodes differ by less than a second.
     pub fn now_ms(&self) -> u64 {
-        self.turn.now_ms()
+        self.now_ms
     }
 
     /// A time that no other event in the cluster has.
@@ -123,23 +282,31 @@ impl<'a, 'b, M: ItemModule> SavedItems<'a, 'b, M> {
     }
 
     fn stamp_above(&mut self, above: HybridTime) -> Stamp {
-        match &mut self.again {
-            Some(next) => {
-                let stamp = *next;
-                next.time = HybridTime(stamp.time.0.saturating_add(1));
-                stamp
+        match &mut self.stamps {
+            Stamps::Repeated(_) if planted(Mutant::RestampLateRun) => self.turn.stamp_above(above),
+            Stamps::Repeated(next) => {
+                // The caller's node may give the following times to other calls. The boot number keeps them apart.
+                let following =
+                    Stamp { time: next.time.successor(), boot: Boot(next.boot.0.wrapping_add(1)), ..*next };
+                std::mem::replace(next, following)
             }
-            None => self.turn.stamp_above(above),
+            Stamps::Above(last) => {
+                // The clock does not follow a time that is far ahead, but the write has to.
+                let above = above.max(*last);
+                let stamp = self.turn.stamp_above(above);
+                *last = stamp.time.max(above.successor());
+                Stamp { time: *last, ..stamp }
+            }
         }
     }
 
     /// The replica that runs the command, for counters.
     pub fn actor(&mut self) -> ActorId {
-        self.turn.dot().actor
+        self.dot().actor
     }
 
     /// The next event of this replica: no other replica has its actor, and its number grows.
     pub fn dot(&mut self) -> Dot {
-        self.turn.dot()
+        if self.is_trial { Dot { actor: ActorId(0), counter: 0 } } else { self.turn.dot() }
     }
 }

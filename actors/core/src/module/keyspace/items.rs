@@ -7,7 +7,9 @@ use crate::limits::{ROUTING_KEY_BYTES_MAX, STORE_KEY_BYTES_MAX, TURN_ITEMS_MAX};
 use crate::module::store::{Direction, Flow, KeyRange, StoreError, Visit};
 use crate::module::vnode::{Item, Merged, VisitItem};
 use crate::wire::{WireError, codec};
+use serde::de::DeserializeOwned;
 use std::marker::PhantomData;
+use std::ops::Bound;
 
 /// Size of the version number at the start of a row.
 const VERSION_BYTES: usize = 2;
@@ -19,7 +21,7 @@ pub enum ItemsError {
     /// The store failed; see [`StoreError`] for what that changed. The turn's own writes are dropped.
     #[error(transparent)]
     Store(#[from] StoreError),
-    /// The item cannot be encoded as a row because it is too large. Nothing was changed.
+    /// The item is too large, or has a value that could not be read back. Nothing was changed.
     #[error("the item cannot be stored: {0}")]
     Unwritable(WireError),
     /// The item's key cannot be a key. Nothing was changed.
@@ -63,6 +65,9 @@ pub enum ItemsError {
     /// The row has the right version but cannot be decoded. Nothing was changed.
     #[error("a stored item cannot be read: {0}")]
     Unreadable(WireError),
+    /// A field that is written only once has another value already. The item was not saved.
+    #[error("a field that is written only once has another value already")]
+    Conflict,
 }
 
 /// A keyspace in which every row is an item.
@@ -79,7 +84,7 @@ impl<I: Item> Items<I> {
 
     /// The item with this key.
     pub fn get(&self, key: &[u8]) -> Result<Option<I>, ItemsError> {
-        self.keyspace.get(key)?.map(|row| read_row(&row)).transpose()
+        self.keyspace.get(key)?.map(|row| read_row(key, &row)).transpose()
     }
 
     /// Joins an item with the stored item of the same key. Writes nothing if that changes nothing.
@@ -101,6 +106,21 @@ impl<I: Item> Items<I> {
     pub(crate) fn replace(&self, before: Option<&I>, after: &I) -> Result<(), ItemsError> {
         self.keyspace.put(after.key(), row_of(after)?);
         self.keyspace.changed(before, Some(after));
+        Ok(())
+    }
+
+    /// The beginning of a row, which may be readable although the item is not.
+    pub(crate) fn head<H: DeserializeOwned>(&self, key: &[u8]) -> Result<Option<H>, ItemsError> {
+        let row = self.keyspace.get(key)?;
+        Ok(row.and_then(|row| codec::decode_front(row.get(VERSION_BYTES..)?).ok()).map(|(head, _)| head))
+    }
+
+    /// Stores an item in place of a row that cannot be read.
+    pub(crate) fn overwrite(&self, item: &I) -> Result<(), ItemsError> {
+        let (key, row) = (item.key(), row_of(item)?);
+        let only = Bound::Included(bytes::Bytes::copy_from_slice(&key));
+        self.keyspace.changed_within(&KeyRange { start: only.clone(), end: only });
+        self.keyspace.put(key, row);
         Ok(())
     }
 
@@ -150,7 +170,7 @@ fn visit_rows<I: Item>(
     scan: impl FnOnce(Visit<'_>) -> Result<(), StoreError>,
 ) -> Result<(), ItemsError> {
     let mut failed = None;
-    scan(&mut |_, row| match read_row(row) {
+    scan(&mut |key, row| match read_row(key, row) {
         Ok(item) => visit(item),
         Err(error) => {
             failed = Some(error);
@@ -166,11 +186,21 @@ fn row_of<I: Item>(item: &I) -> Result<Vec<u8>, ItemsError> {
     Ok(row)
 }
 
-fn read_row<I: Item>(row: &[u8]) -> Result<I, ItemsError> {
+/// A stored key for messages, with a slash between key and id.
+fn shown(key: &[u8]) -> String {
+    let key = key.strip_suffix(&[0, 0]).unwrap_or(key);
+    let escaped = |chunk: std::str::Utf8Chunk<'_>| {
+        format!("{}{}", chunk.valid().replace("\0\0", "/").escape_debug(), chunk.invalid().escape_ascii())
+    };
+    key.utf8_chunks().map(escaped).collect()
+}
+
+fn read_row<I: Item>(key: &[u8], row: &[u8]) -> Result<I, ItemsError> {
     let known = I::VERSION;
     match row.split_first_chunk::<VERSION_BYTES>() {
         Some((version, body)) if u16::from_be_bytes(*version) == known => {
-            codec::decode(body).map_err(ItemsError::Unreadable)
+            let named = |error| WireError::Body(format!("the row \"{}\": {error}", shown(key)));
+            codec::decode(body).map_err(|error| ItemsError::Unreadable(named(error)))
         }
         other => Err(ItemsError::Version { found: other.map_or(0, |(v, _)| u16::from_be_bytes(*v)), known }),
     }

@@ -8,8 +8,10 @@ use crate::ids::{Boot, NodeId};
 use crate::limits::ROUTING_KEY_BYTES_MAX;
 use crate::module::item::fields::Fields;
 use crate::module::item::record::Record;
+use crate::module::item::value;
 use crate::module::item::{ItemFields, RoutingKey};
 use crate::module::item_module::{Command, ItemModule, ItemsCommand, ItemsReply, LiveItems, OfItems};
+use crate::module::keyspace::items::ItemsError;
 use crate::module::vnode::{Item, Vnode};
 use crate::wire::codec;
 use std::fmt::Debug;
@@ -60,7 +62,7 @@ pub fn run<M: ItemModule, C: Command<M>>(
 ) -> C::Reply {
     match replica.run(call::<M, C>(key, command)) {
         ItemsReply::Ran(reply) => {
-            codec::decode(&reply).unwrap_or_else(|error| panic!("{}: {error}", C::NAME))
+            value::decode(&reply).unwrap_or_else(|error| panic!("{}: {error}", C::NAME))
         }
         _ => panic!("{}: the module replies to another command", C::NAME),
     }
@@ -148,8 +150,11 @@ impl<M: ItemModule> Commands<M> {
         let mut outcomes = Vec::new();
         for harness in replica.iter_mut() {
             harness.pass(pause_ms);
-            let reply =
-                harness.try_run(command.clone()).map(|reply| reply.map(|reply| codec::encode(&reply)));
+            let reply = match harness.try_run(command.clone()) {
+                // The caller gets a conflict as an answer.
+                Err(ItemsError::Conflict) => Ok(None),
+                reply => reply.map(|reply| reply.map(|reply| codec::encode(&reply))),
+            };
             outcomes
                 .push((reply.map_err(|error| error.to_string()), std::mem::take(&mut harness.replicated)));
         }

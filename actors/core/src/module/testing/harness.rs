@@ -133,7 +133,7 @@ impl<V: Vnode> TestHarness<V> {
     pub fn try_run(&mut self, mut command: V::Command) -> Result<Option<V::Reply>, V::Error> {
         loop {
             let place = self.place();
-            let mut turn = Turn::new(&mut self.host, place);
+            let mut turn = Turn::new(&mut self.host, place).with_waiting(self.later.len());
             let outcome = match self.vnode.handle_command(command, &mut turn) {
                 Ok(outcome) => outcome,
                 Err(error) => {

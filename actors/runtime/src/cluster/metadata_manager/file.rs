@@ -1,13 +1,27 @@
 //! The metadata file. It is written completely or not at all, and the previous version is kept beside it. This module
-//! decides what a start reads.
+//! decides what a start reads. The entries that secure a cluster also have a copy in the store, so the data is never
+//! found without them.
 
+use crate::net::revocation;
 use crate::platform::files::{self, FileError};
+use bytes::Bytes;
 use ringwork_core::cluster::metadata::Metadata;
 use ringwork_core::ids::ClusterId;
-use ringwork_core::wire::Kind;
+use ringwork_core::module::store::{KeyspaceId, Store, StoreError, Write, read_stored};
+use ringwork_core::wire::{Kind, Wire, stored};
+use serde::{Deserialize, Serialize};
 use std::path::PathBuf;
 
 const METADATA_FILE_VERSION: u16 = 1;
+/// The namespaces that say whether a login is needed, and who may log in.
+pub(super) const SECURING: [&str; 3] = ["settings", "accounts", revocation::NAMESPACE];
+/// Key of their copy in the node's keyspace.
+const COPY_KEY: &[u8] = b"security";
+
+#[derive(Serialize, Deserialize)]
+struct StoredCopy(Metadata);
+
+impl Wire for StoredCopy {}
 
 /// The path of the file; `None` for a node that stores nothing.
 pub(crate) type MetadataFile = Option<PathBuf>;
@@ -30,6 +44,33 @@ pub(crate) fn keep(file: &MetadataFile, metadata: &Metadata) -> Result<(), FileE
         Some(path) => files::write_whole(path, Kind::Metadata, METADATA_FILE_VERSION, metadata),
         None => Ok(()),
     }
+}
+
+/// Adds the copy in the store, in case the file is missing or older.
+pub(crate) fn join_copy(metadata: &mut Metadata, store: &dyn Store) -> Result<(), StoreError> {
+    let Some(row) = store.open(&KeyspaceId::Node)?.tree.get(COPY_KEY)? else { return Ok(()) };
+    if let Some(StoredCopy(copy)) = read_stored("the copy of the security settings", &row)? {
+        // This fails for the copy from a cluster that the node was in before.
+        let _ = metadata.join(&copy, |_| false);
+    }
+    Ok(())
+}
+
+/// The write that brings the copy in the store up to date, if one is needed.
+pub(super) fn copy_write(metadata: &Metadata, store: &dyn Store) -> Result<Option<Write>, StoreError> {
+    let copy = metadata.only(|name| SECURING.contains(&name));
+    if copy.namespaces().next().is_none() {
+        return Ok(None);
+    }
+
+    let own = store.open(&KeyspaceId::Node)?;
+    let row = stored(&StoredCopy(copy)).map_err(|error| StoreError::Broken(error.to_string()))?;
+    let value = Some(Bytes::from(row));
+    Ok((own.tree.get(COPY_KEY)? != value).then(|| Write {
+        tree: own.slot,
+        key: Bytes::from_static(COPY_KEY),
+        value,
+    }))
 }
 
 #[cfg(test)]

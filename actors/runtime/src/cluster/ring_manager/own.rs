@@ -94,7 +94,7 @@ impl RingManager {
                 self.report.seen = Report::UNSAID;
             }
             let later = known.boot;
-            self.was_set_back(later);
+            self.was_set_back(Some(later));
         }
         let (Some(own), Some(member)) = (self.node.address.get(), self.state.member(me)) else { return };
         if member.address.value() != own
@@ -118,18 +118,25 @@ impl RingManager {
         }
     }
 
-    /// The cluster has seen a later run of this node than its data directory has: the directory is an old copy. Later
+    /// The cluster has seen a `later` run or later commits than the data directory has: it is an old copy. Later
     /// writes are missing here, and other nodes have seen more of the vnodes' version vectors than the vnodes have
     /// counted.
-    fn was_set_back(&mut self, later: Boot) {
-        if planted(Mutant::IgnoreOldCopy) || self.node.set_back.swap(true, Ordering::SeqCst) {
+    pub(super) fn was_set_back(&mut self, later: Option<Boot>) {
+        if planted(Mutant::IgnoreOldCopy) {
             return;
         }
+        if let Some(later) = later {
+            self.node.count_beyond(later);
+        }
+        if self.node.set_back.swap(true, Ordering::SeqCst) {
+            return;
+        }
+
+        let what = if later.is_some() { "a later start" } else { "later writes" };
         tracing::warn!(
-            "the cluster has seen a later start of this node than its data directory has recorded: an old copy was put \
+            "the cluster has seen {what} of this node than its data directory has recorded: an old copy was put \
              back. Its vnodes take new actor ids, and its data is fetched from the other replicas"
         );
-        self.node.count_beyond(later);
         match removals(&*self.node.store) {
             Ok(writes) => self.node.storage.submit(writes, true, |_| {}),
             Err(error) => tracing::warn!(%error, "cannot record that the vnodes need new actor ids"),

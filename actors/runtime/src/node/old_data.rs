@@ -1,0 +1,198 @@
+//! Finds out from the other members that this node's data is older than it looks.
+//!
+//! - Members tell each other the number of their last commit. If one has heard a later number than the store has, the
+//!   disk was rolled back, and the node fetches its data again.
+//! - If the node has missed deletions that are forgotten by now ([`Uptime`]), it ends. The message that shows this is
+//!   the first one on each connection, so the node has not exchanged any data by then.
+
+use crate::context::node_core::{Ending, NodeCore, RingNotice};
+use crate::net::{Channel, families};
+use crate::platform::files::{self, FileError};
+use crate::storage::last_commit_number;
+use ringwork_core::cluster::uptime::{Retention, Uptime};
+use ringwork_core::gossip::detector::Availability;
+use ringwork_core::ids::{Boot, NodeId};
+use ringwork_core::mutant::{Mutant, planted};
+use ringwork_core::wire::{Kind, codec};
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::time::Duration;
+
+const FILE_VERSION: u16 = 1;
+/// How often a node that commits tells the others. A rollback by less is left to the comparison of replicas.
+const TELL_EVERY: Duration = Duration::from_secs(1);
+/// For a node whose modules never forget a deletion. It still passes on what the others know.
+const KEEP_UNLESS_SAID: Duration = Duration::from_secs(10 * 86_400);
+
+/// A run of a node, and the number of its last commit.
+pub(super) type Position = (Boot, u64);
+
+#[derive(Serialize, Deserialize)]
+struct Progress {
+    uptime: Uptime,
+    own: Position,
+    /// What the sender has heard from the last two runs of the receiver.
+    yours: [Option<Position>; 2],
+}
+
+struct Known {
+    uptime: Uptime,
+    heard: BTreeMap<NodeId, [Option<Position>; 2]>,
+}
+
+/// See the module's head.
+pub(super) struct OldDataCheck {
+    file: Option<PathBuf>,
+    /// The shortest time for which a module remembers deletions.
+    keep: Option<Duration>,
+    /// Where the last run ended; `None` if it is known already that writes may be missing.
+    last_run: Option<Position>,
+    known: Mutex<Known>,
+    is_outdated: AtomicBool,
+}
+
+/// Whether this node sees more than half of the members, or half of them and the first one.
+fn sees_majority(node: &NodeCore) -> bool {
+    let view = node.ring.load();
+    let members = view.state().members().filter(|(_, member)| member.status().is_waited_for());
+    let seen: Vec<bool> =
+        members.map(|(id, _)| id == node.id || view.availability(id) != Availability::Down).collect();
+    2 * seen.iter().filter(|seen| **seen).count() + usize::from(seen.first() == Some(&true)) > seen.len()
+}
+
+impl OldDataCheck {
+    /// Reads the file. Without one, the node's data counts as current.
+    pub(super) fn open(
+        node: &NodeCore,
+        file: Option<PathBuf>,
+        keep: Option<Duration>,
+        last_run: Option<Position>,
+    ) -> Result<Arc<Self>, FileError> {
+        let stored =
+            file.as_deref().map(|file| files::read_whole(file, Kind::Directory, FILE_VERSION)).transpose()?;
+        let uptime = stored
+            .flatten()
+            .unwrap_or_else(|| Uptime::new(node.ring.load().state().cluster(), node.clock.wall_ms()));
+        let known = Mutex::new(Known { uptime, heard: BTreeMap::new() });
+        Ok(Arc::new(Self { file, keep, last_run, known, is_outdated: AtomicBool::new(false) }))
+    }
+
+    fn known(&self) -> MutexGuard<'_, Known> {
+        self.known.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn retention(&self) -> Retention {
+        Retention::of(u64::try_from(self.keep.unwrap_or(KEEP_UNLESS_SAID).as_millis()).unwrap_or(u64::MAX))
+    }
+
+    /// Whether the node is ending because it was away for too long. It must not talk to others any more.
+    pub(super) fn is_outdated(&self) -> bool {
+        self.is_outdated.load(Ordering::Relaxed)
+    }
+
+    /// Records and spreads the node's progress until it stops.
+    pub(super) async fn run(self: Arc<Self>, node: Weak<NodeCore>) {
+        let (mut told, mut stored, mut stored_ms) = (0, None, 0);
+        while let Some(node) = node.upgrade().filter(|node| !node.is_stopping()) {
+            let (cluster, now_ms, sees_majority) =
+                (node.ring.load().state().cluster(), node.clock.wall_ms(), sees_majority(&node));
+            self.known().uptime.note_running(cluster, now_ms, sees_majority, self.retention());
+
+            let situation = Some((cluster, sees_majority));
+            let is_due =
+                stored != situation || now_ms.abs_diff(stored_ms) >= self.retention().store_every_ms();
+            if is_due && self.store(&node).await {
+                (stored, stored_ms) = (situation, now_ms);
+            }
+
+            let commit = last_commit_number(&*node.store);
+            if std::mem::replace(&mut told, commit) != commit || is_due {
+                let view = node.ring.load();
+                view.state()
+                    .members()
+                    .filter(|(id, _)| *id != node.id)
+                    .for_each(|(id, _)| self.tell(&node, id, Channel::Control));
+            }
+
+            let pause = node.ticker.until_next(TELL_EVERY);
+            drop(node);
+            tokio::time::sleep(pause).await;
+        }
+    }
+
+    /// Returns whether the file was written.
+    async fn store(&self, node: &NodeCore) -> bool {
+        let (Some(file), uptime) = (self.file.clone(), self.known().uptime.clone()) else { return true };
+        let written = node
+            .spawner
+            .on_pool_for(move || files::write_whole(&file, Kind::Directory, FILE_VERSION, &uptime));
+        let Ok(written) = written.await else { return false };
+        written.inspect_err(|error| tracing::warn!(%error, "cannot record that the node runs")).is_ok()
+    }
+
+    /// Sends this node's progress to a member. Without a connection it is sent when there is one.
+    pub(super) fn tell(&self, node: &NodeCore, to: NodeId, channel: Channel) {
+        let Some(network) = node.network() else { return };
+        let own = (node.boot, last_commit_number(&*node.store));
+        let progress = {
+            let known = self.known();
+            Progress {
+                uptime: known.uptime.clone(),
+                own,
+                yours: known.heard.get(&to).copied().unwrap_or_default(),
+            }
+        };
+        let _ = network.send(to, channel, families::PROGRESS, families::VERSION, |out| {
+            codec::encode_into(&progress, out)
+        });
+    }
+
+    /// Takes in the progress of a member.
+    pub(super) fn hear(&self, node: &NodeCore, from: NodeId, body: &[u8]) {
+        let Ok(Progress { uptime, own, yours }) = codec::decode(body) else {
+            return node.telemetry.requests_unreadable.increment();
+        };
+        let merged = {
+            let mut known = self.known();
+            let [latest, previous] = known.heard.entry(from).or_default();
+            *previous = latest.replace(own).filter(|(boot, _)| *boot != own.0).or(*previous);
+            known.uptime.merge(&uptime, node.clock.wall_ms(), self.retention())
+        };
+        if let (Err(ago_ms), Some(keep)) = (merged, self.keep)
+            && !planted(Mutant::IgnoreAbsence)
+        {
+            return self.end(node, from, Duration::from_millis(ago_ms), keep);
+        }
+
+        // The present run can be rolled back, too: with a snapshot that includes the memory of the machine.
+        let ours = [self.last_run, Some((node.boot, last_commit_number(&*node.store)))];
+        let is_ahead =
+            |heard: &Position| ours.iter().flatten().any(|ours| ours.0 == heard.0 && ours.1 < heard.1);
+        if yours.iter().flatten().any(is_ahead)
+            && !planted(Mutant::IgnoreSnapshot)
+            && !node.set_back.load(Ordering::Relaxed)
+            && let Some(started) = node.started.load().as_ref()
+        {
+            started.ring.post_control(RingNotice::RolledBack);
+        }
+    }
+
+    fn end(&self, node: &NodeCore, witness: NodeId, ago: Duration, keep: Duration) {
+        self.is_outdated.store(true, Ordering::Relaxed);
+        node.stopping.store(true, Ordering::Relaxed);
+
+        let shown = |time: Duration| match time.as_secs() {
+            seconds @ ..86_400 => format!("{seconds} s"),
+            seconds => format!("{:.1} days", seconds as f64 / 86_400.0),
+        };
+        node.end(Ending::Failed(format!(
+            "this node was away for too long: node {} knows that the cluster ran without it {} ago, and deletions are \
+             remembered for {}, so deleted data would come back. Way out: move 'store' out of its data directory and \
+             start it with --rebuild. To use its data all the same, remove the file 'uptime' there",
+            node.name_of(witness), shown(ago), shown(keep)
+        )));
+    }
+}

@@ -1,0 +1,154 @@
+//! The requests of one write to items: the read before it, and the write itself. Core decides what they contain
+//! ([`prepared`]).
+
+use super::{At, CallError, Id, done};
+use crate::platform::time::Moment;
+use crate::request::write::Declining;
+use crate::request::{Keyed, Objections, ReadFailure, Written};
+use ringwork_core::clock::hybrid::{HybridTime, Stamp};
+use ringwork_core::module::item::record::Record;
+use ringwork_core::module::item_module::prepared::{self, Applied, Knowledge, Prepared};
+use ringwork_core::module::item_module::{ItemModule, ItemsCommand, ItemsReply, OfItems};
+use ringwork_core::routing::quorum::{Count, QuorumOptions, Refusal, Verdict};
+use ringwork_core::wire::blob::Blob;
+use ringwork_core::wire::{WireError, codec};
+use serde::de::DeserializeOwned;
+
+/// The most reads before a write. More than one are needed if replicas differ and items name other items.
+const READS_MAX: usize = 4;
+
+/// One write. All its requests share one deadline.
+pub(super) struct Writing<'a, M: ItemModule> {
+    at: &'a At<'a, M>,
+    deadline: Moment,
+}
+
+fn wrong(error: WireError) -> CallError {
+    CallError::Wrong(error.to_string())
+}
+
+fn reply_of<R>(written: Written<R>) -> Result<R, CallError> {
+    done(written.verdict)?;
+    written.reply.ok_or(CallError::Unknown)
+}
+
+impl<'a, M: ItemModule> Writing<'a, M> {
+    pub(super) fn new(at: &'a At<'a, M>) -> Self {
+        Self { at, deadline: at.service.core().node.clock.moment().saturating_add(at.within) }
+    }
+
+    fn request(&self) -> Keyed<'a, OfItems<M>> {
+        let At { service, key, options, .. } = self.at;
+        let left = self.deadline.saturating_sub(service.core().node.clock.moment());
+        service.key(key.as_ref()).quorum(*options).within(left)
+    }
+
+    /// A stamp that is later than everything that was read.
+    pub(super) fn stamp(&self, prepared: &Prepared<M::Item>) -> Stamp {
+        let earliest = prepared.earliest();
+        let stamp = self.at.service.core().node.stamp_above(earliest);
+        Stamp { time: stamp.time.max(earliest), ..stamp }
+    }
+
+    /// Reads the records that the write uses. Returns whether all of them are known now.
+    pub(super) async fn prepare(&self, prepared: &mut Prepared<M::Item>) -> Result<bool, CallError> {
+        // The read must not need more replicas than the write.
+        let rules = self.at.options.resolve(&self.at.service.quorum_defaults())?;
+        let at_most_majority = |count: usize| Some(Count::Exactly(count.min(Count::Quorum.of(rules.n))));
+        let (r, pr) = (at_most_majority(rules.w.max(rules.pw)), at_most_majority(rules.pw));
+        let options = QuorumOptions { r, pr, ..self.at.options };
+
+        let (key, mut was_refused) = (self.at.key.as_ref(), false);
+        for _ in 0..READS_MAX {
+            let stamp = self.stamp(prepared);
+            let read = if was_refused { prepared.trial(key, stamp) } else { prepared.read(key, stamp) };
+            match self.request().quorum(options).read(read.map_err(wrong)?).await? {
+                Ok(answered) => match prepared.learn(answered.reply) {
+                    Knowledge::Growing => {}
+                    knowledge => return Ok(knowledge == Knowledge::Complete && !was_refused),
+                },
+                // The row may be unreadable, which does not matter to a command that removes or replaces it.
+                Err(ReadFailure::Refused(Refusal::Unavailable(_))) if !was_refused => was_refused = true,
+                Err(ReadFailure::Refused(refusal)) => return Err(CallError::Refused(refusal)),
+                Err(ReadFailure::Deadline) => return Err(CallError::Refused(Refusal::Expired)),
+            }
+        }
+        Ok(false)
+    }
+
+    /// Runs a command or a save, and returns its reply.
+    pub(super) async fn apply<R: DeserializeOwned>(
+        &self,
+        command: ItemsCommand<M::Item>,
+        is_repeatable: bool,
+    ) -> Result<R, CallError> {
+        prepared::decode(&self.apply_encoded(command, is_repeatable).await?).map_err(wrong)
+    }
+
+    async fn apply_encoded(
+        &self,
+        command: ItemsCommand<M::Item>,
+        is_repeatable: bool,
+    ) -> Result<Blob, CallError> {
+        let Some(mut prepared) = Prepared::of(&command, self.at.now_ms()) else {
+            return self.unprepared(command).await;
+        };
+        let mut may_run_twice = self.prepare(&mut prepared).await? && is_repeatable;
+
+        loop {
+            let write =
+                prepared.write(self.at.key.as_ref(), self.stamp(&prepared), may_run_twice).map_err(wrong)?;
+            let ItemsReply::Ran(applied) = reply_of(self.request().run(write).await?)? else {
+                return self.unprepared(command).await;
+            };
+            match codec::decode(&applied) {
+                Ok(Applied::Done(reply)) => return Ok(reply),
+                // No other replica can run the first attempt any more, or the request would have ended as unknown.
+                Ok(Applied::Outdated) if may_run_twice => may_run_twice = false,
+                Ok(Applied::Conflict) => return Err(CallError::Conflict),
+                Ok(Applied::Wrong(why)) => return Err(CallError::Wrong(why)),
+                _ => return Err(CallError::Unknown),
+            }
+        }
+    }
+
+    /// Writes as earlier releases do, because the replica runs one of them.
+    async fn unprepared(&self, command: ItemsCommand<M::Item>) -> Result<Blob, CallError> {
+        let name = if let ItemsCommand::Run { name, .. } = &command { name.clone() } else { String::new() };
+        match reply_of(self.request().run(command).await?)? {
+            ItemsReply::Ran(reply) => Ok(reply),
+            ItemsReply::Saved(item) => codec::encode(&item).map(Blob::from).map_err(wrong),
+            _ => {
+                let why =
+                    format!("the replica runs a release of {} without the command {name:?}", M::SERVICE);
+                Err(CallError::Refused(Refusal::Unavailable(why)))
+            }
+        }
+    }
+
+    /// Sends a removal to all replicas. One that has a later removal or replacement counts as an acknowledgement.
+    pub(super) async fn remove(&self, id: Id<M>, removed_at: HybridTime) -> Result<(), CallError> {
+        let request = Keyed { declining: Declining::IsAsGoodAsDone, ..self.request() };
+        done(request.merge(Record::removal((self.at.key.clone(), id), removed_at)).await?.verdict)
+    }
+
+    /// Asks the replicas for their votes for a claim. Returns false if one of them has voted for another caller.
+    pub(super) async fn vote(&self, vote: Record<M::Item>) -> Result<bool, CallError> {
+        let stamp = self.at.service.core().node.stamp_above(HybridTime::default());
+        let (command, mut objections) =
+            (Prepared::vote(vote.clone(), stamp).map_err(wrong)?, Objections::default());
+        if let ItemsReply::Ran(applied) =
+            reply_of(self.request().run_checked(command, &mut objections).await?)?
+        {
+            return Ok(
+                matches!(codec::decode(&applied), Ok(Applied::Done(_))) && objections.declined.is_none()
+            );
+        }
+
+        // The replica runs an earlier release.
+        match self.request().merge(vote).await?.verdict {
+            Verdict::Declined => Ok(false),
+            verdict => done(verdict).map(|()| true),
+        }
+    }
+}
