@@ -11,6 +11,10 @@ use std::path::{Path, PathBuf};
 const MODULE: &str = include_str!("../examples/notes.rs");
 /// The name of the example's module.
 const EXAMPLE: &str = "notes";
+/// The modules and routes of a node, the dependencies of a project, and the names that cargo reserves.
+const TAKEN: &str = "admin buckets chat health kv mapred metrics ping riak search solr stats types \
+    alloc core ringwork serde std test \
+    build deps examples incremental";
 
 const NEW_HELP: &str = "\
 Example:
@@ -34,9 +38,7 @@ pub struct NewArguments {
 
 fn checked_name(name: &str) -> Result<String, String> {
     let is_name = is_service_name(name) && name.starts_with(|first: char| first.is_ascii_lowercase());
-    // A project cannot have the same name as one of its dependencies.
-    let is_taken = ["test", "core", "std", "alloc", "ringwork", "serde"].contains(&name);
-    match (is_name, is_taken) {
+    match (is_name, TAKEN.split(' ').any(|taken| taken == name)) {
         (true, false) => Ok(name.to_owned()),
         (true, true) => Err("this name is taken; choose another one".to_owned()),
         (false, _) => Err("1 to 32 lower-case letters and digits, starting with a letter".to_owned()),
@@ -122,7 +124,7 @@ mod tests {
 
     #[test]
     fn names_that_no_module_can_have_are_refused() {
-        for name in ["", "Shop", "my-shop", "1shop", "core", &"a".repeat(33)] {
+        for name in ["", "Shop", "my-shop", "1shop", "core", "health", "kv", "solr", &"a".repeat(33)] {
             assert!(checked_name(name).is_err(), "{name}");
         }
         assert!(checked_name("shop2").is_ok());

@@ -2,9 +2,11 @@
 //! and typed calls, and knows no module; the routes are those of operators (`operate`) and of modules (`services`).
 //!
 //! Reading order: `listener` and `connection` (transport), `input` (parsing), `problem` (error responses), `admission`
-//! (admission control) and `unread` (unread request bodies).
+//! (admission control), `access` (logins), `audit` and `unread` (unread request bodies).
 
+pub(crate) mod access;
 mod admission;
+pub(crate) mod audit;
 pub(crate) mod budget;
 pub(crate) mod changes;
 mod connection;
@@ -71,7 +73,10 @@ pub struct AppState {
 impl AppState {
     /// Whether the node serves.
     pub fn is_ready(&self) -> bool {
-        self.ready.load(Ordering::Relaxed) && !self.core.is_stopping() && !self.core.is_outside()
+        self.ready.load(Ordering::Relaxed)
+            && !self.core.is_stopping()
+            && !self.core.is_outside()
+            && !access::is_locked(self)
     }
 
     /// Returns a module's handler state. Fails if the node does not run the module.

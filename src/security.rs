@@ -3,35 +3,43 @@
 //! routes require.
 //!
 //! Reading order: `permission` (required permissions), `account` (users, roles and grants), `password` (hashing),
-//! `attempts` (login throttling), and the checks below.
+//! `attempts` (login throttling), `proxies` (the address of a client), and the checks below.
 
 pub mod account;
 mod attempts;
 pub mod password;
 pub mod permission;
+pub(crate) mod proxies;
 #[cfg(test)]
 mod tests;
 
 use account::{ADMINISTRATOR, Accounts};
+use actix_web::HttpRequest;
 use actix_web::http::Method;
 use arc_swap::ArcSwap;
-use attempts::{Attempts, LogThrottle};
+use attempts::{Attempts, LogThrottle, Subject, network};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use permission::{Classify, Needed};
+use proxies::Proxies;
 use ringwork_core::cluster::metadata::Metadata;
+use ringwork_runtime::context::metadata::PublishedMetadata;
 use ringwork_runtime::net::certificates::{Certificates, Details, Role};
 use ringwork_runtime::platform::telemetry::Counter;
 use ringwork_runtime::platform::time::{Clock, Moment};
-use std::collections::HashMap;
+use std::collections::HashSet;
 use std::net::IpAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 
 /// The setting that makes a node require encryption and logins.
 pub const SECURITY_REQUIRED: &str = "security.required";
+/// The setting that names the proxies whose `X-Forwarded-For` is believed.
+pub(crate) const TRUSTED_PROXIES: &str = "security.trusted_proxies";
+/// Follows the name in the [`Login`] of a certificate. No user can have such a name.
+const BY_CERTIFICATE: &str = " (certificate)";
 /// The maximum number of concurrent password checks. Each takes 19 MiB and about 20 ms of CPU time.
 const CHECKS_MAX: usize = 2;
 /// How long a request waits for its check.
@@ -82,8 +90,8 @@ pub enum Denied {
         /// The missing permission.
         needed: Needed,
     },
-    /// Too many wrong passwords came from this address.
-    #[error("too many failed logins from this address; passwords are checked again in {} s", .0.as_secs())]
+    /// Too many wrong passwords came for this user or from this address.
+    #[error("too many failed logins; passwords are checked again in {} s", .0.as_secs())]
     TooManyAttempts(Duration),
     /// Too many passwords wait to be checked.
     #[error("too many logins are being checked; try again")]
@@ -106,6 +114,7 @@ pub enum Decision {
 pub struct PasswordCheck {
     name: String,
     password: String,
+    /// A digest of the login, the address, and the hash that it is checked against.
     key: [u8; 32],
     /// `None` if the account does not exist or has no password. The check takes the same time in that case.
     hash: Option<String>,
@@ -121,11 +130,14 @@ pub struct Security {
     classify: Vec<Classify>,
     started: Moment,
     clock: Clock,
-    /// Verified logins, with the password hash that each was checked against.
-    remembered: Mutex<HashMap<[u8; 32], String>>,
+    /// The keys of verified logins.
+    remembered: Mutex<HashSet<[u8; 32]>>,
     attempts: Mutex<Attempts>,
     logged: Mutex<LogThrottle>,
-    checks: Semaphore,
+    checks: Arc<Semaphore>,
+    proxies: ArcSwap<Proxies>,
+    /// The metadata that the accounts were read from.
+    followed: Mutex<Option<Arc<Metadata>>>,
     /// Signalled when a client may have lost access.
     changes: watch::Sender<()>,
     /// Requests with a wrong login, or none.
@@ -152,7 +164,9 @@ impl Security {
             remembered: Mutex::default(),
             attempts: Mutex::default(),
             logged: Mutex::default(),
-            checks: Semaphore::new(CHECKS_MAX),
+            checks: Arc::new(Semaphore::new(CHECKS_MAX)),
+            proxies: ArcSwap::default(),
+            followed: Mutex::default(),
             changes: watch::Sender::new(()),
             logins_failed: Counter::default(),
             requests_forbidden: Counter::default(),
@@ -192,6 +206,30 @@ impl Security {
         }
     }
 
+    /// Loads the accounts if the node's metadata has changed.
+    pub(crate) fn follow(&self, published: &PublishedMetadata) {
+        let mut followed = locked(&self.followed);
+        let current = published.current();
+        if followed.as_ref().is_none_or(|followed| !Arc::ptr_eq(followed, &current)) {
+            self.learn(&current);
+            *followed = Some(current);
+        }
+    }
+
+    pub(crate) fn trust(&self, proxies: Proxies) {
+        self.proxies.store(Arc::new(proxies));
+    }
+
+    /// The address of the client, also if it is behind trusted proxies.
+    pub(crate) fn client_address(&self, request: &HttpRequest) -> Option<IpAddr> {
+        Some(self.proxies.load().client(request.peer_addr()?.ip(), request.headers()))
+    }
+
+    /// Whether a client that has logged in has a further permission.
+    pub(crate) fn allows(&self, Login(name): &Login, needed: &Needed) -> bool {
+        name.ends_with(BY_CERTIFICATE) || self.accounts.load().allow(name, needed)
+    }
+
     /// Whether the node started recently and has no accounts. It may not have received the cluster's accounts yet.
     pub fn may_lack_accounts(&self) -> bool {
         self.accounts.load().all().next().is_none() && self.clock.moment() < self.started + ACCOUNTS_WITHIN
@@ -205,10 +243,10 @@ impl Security {
     /// Runs the checks that need no password hashing.
     pub fn check(&self, request: &AccessRequest) -> Decision {
         let outcome = match self.evaluate(request) {
-            Decision::Made(Err(Denied::WrongLogin)) => self.failed(request.from),
+            Decision::Made(Err(Denied::WrongLogin)) => Err(self.wrong_token(request.from)),
             Decision::Made(outcome) => outcome,
-            Decision::Password(check) => match self.barred(request.from) {
-                Some(wait) => Err(Denied::TooManyAttempts(wait)),
+            Decision::Password(check) => match self.without_hashing(&check) {
+                Some(outcome) => outcome,
                 None => return Decision::Password(check),
             },
         };
@@ -222,15 +260,18 @@ impl Security {
             if self.is_required() {
                 let outcome = match self.evaluate(&request) {
                     Decision::Made(outcome) => outcome,
-                    // Security was off when the request arrived, or the login is no longer cached.
-                    Decision::Password(check) => self.finish(*check).await,
+                    // Failed logins of others must not decide whether a stream ends, so nothing is throttled here.
+                    Decision::Password(check) if self.is_remembered(&check) => self.authorize(&check),
+                    Decision::Password(check) => match self.turn_to_hash().await {
+                        Ok(turn) => self.verify(&check, turn).await,
+                        Err(busy) => Err(busy),
+                    },
                 };
-                let is_unknown = matches!(outcome, Err(Denied::Busy | Denied::TooManyAttempts(_)));
-                if outcome.is_err() && !is_unknown {
+                if outcome.is_err_and(|denied| denied != Denied::Busy) {
                     return;
                 }
             }
-            // Also recheck periodically, because certificate expiry sends no signal.
+            // Also recheck periodically, because the expiry of a certificate or token sends no signal.
             let changed = tokio::time::timeout(RECHECK_INTERVAL, changes.changed()).await;
             if matches!(changed, Ok(Err(_))) {
                 return;
@@ -245,62 +286,106 @@ impl Security {
         // An explicit login takes precedence over a client certificate.
         let shown = request.certificate.as_ref().filter(|_| request.authorization.is_none());
         if let Some(shown) = shown.filter(|shown| self.is_operator(shown)) {
-            return Decision::Made(Ok(Login(format!("{} (certificate)", shown.holder.name).into())));
+            return Decision::Made(Ok(Login(format!("{}{BY_CERTIFICATE}", shown.holder.name).into())));
         }
         let Some(header) = &request.authorization else { return Decision::Made(Err(Denied::NoLogin)) };
         let accounts = self.accounts.load();
         let needed = || self.needed(&request.method, &request.path);
+        let of_token = |token: &str| accounts.of_token(token, self.clock.wall_ms());
+        let by_token = |name: Option<&str>| {
+            Decision::Made(name.map_or(Err(Denied::WrongLogin), |name| allowed(&accounts, name, needed())))
+        };
+
         match read_login(header) {
-            Some(Credentials::Token(token)) => {
-                let name = accounts.of_token(&token).ok_or(Denied::WrongLogin);
-                Decision::Made(name.and_then(|name| allowed(&accounts, name, needed())))
-            }
+            Some(Credentials::Token(token)) => by_token(of_token(&token)),
             Some(Credentials::Password { name, password }) => {
-                let (key, hash) = (password::digest(header), accounts.password_of(&name));
-                if self.is_remembered(&key, hash.as_deref()) {
-                    return Decision::Made(allowed(&accounts, &name, needed()));
+                // Clients that can only send a name and password send a token as the password.
+                if password.starts_with(password::TOKEN_PREFIX)
+                    && let Some(name) = of_token(&password)
+                {
+                    return by_token(Some(name));
                 }
-                let check = PasswordCheck { name, password, key, hash, needed: needed(), from: request.from };
-                Decision::Password(Box::new(check))
+
+                let (hash, from) = (accounts.password_of(&name), request.from);
+                let key = password::digest(
+                    format!("{:?}", (&name, &password, &hash, from.map(network))).as_bytes(),
+                );
+                let is_own = permission::sets_password_of(&name, &request.method, &request.path);
+                let needed = if is_own { Needed::login() } else { needed() };
+                Decision::Password(Box::new(PasswordCheck { name, password, key, hash, needed, from }))
             }
-            None => Decision::Made(Err(Denied::WrongLogin)),
+            None => by_token(None),
         }
     }
 
-    /// Whether this login was verified before and the password has not changed since.
-    fn is_remembered(&self, key: &[u8; 32], hash: Option<&str>) -> bool {
-        locked(&self.remembered).get(key).is_some_and(|checked| Some(checked.as_str()) == hash)
+    /// Whether this login was verified before from this address, and the password has not changed since.
+    fn is_remembered(&self, check: &PasswordCheck) -> bool {
+        locked(&self.remembered).contains(&check.key)
+    }
+
+    fn authorize(&self, check: &PasswordCheck) -> Result<Login, Denied> {
+        allowed(&self.accounts.load(), &check.name, check.needed.clone())
+    }
+
+    /// The outcome for a login that is barred or remembered.
+    fn without_hashing(&self, check: &PasswordCheck) -> Option<Result<Login, Denied>> {
+        let barred = |subject: Subject| locked(&self.attempts).barred(&subject, self.clock.moment());
+        let from = check.from.map(network);
+
+        // This also bars the right password. Otherwise guesses could be tried against the cache at full speed.
+        if let Some(wait) = barred(Subject::UserAt(check.name.clone(), from)) {
+            return Some(Err(Denied::TooManyAttempts(wait)));
+        }
+        if self.is_remembered(check) {
+            return Some(self.authorize(check));
+        }
+
+        let wait = [Subject::Login(check.key), Subject::User(check.name.clone()), Subject::Address(from)]
+            .into_iter()
+            .find_map(barred)?;
+        self.count_wrong_password(check);
+        Some(Err(Denied::TooManyAttempts(wait)))
+    }
+
+    /// Waits until a password may be hashed. Keep the permit until that is done, also if the client has gone.
+    pub(crate) async fn turn_to_hash(&self) -> Result<OwnedSemaphorePermit, Denied> {
+        let turn = tokio::time::timeout(CHECKED_WITHIN, self.checks.clone().acquire_owned()).await;
+        turn.ok().and_then(Result::ok).ok_or(Denied::Busy)
     }
 
     /// Verifies the password, then authorizes the request.
     pub async fn finish(&self, check: PasswordCheck) -> Result<Login, Denied> {
-        let PasswordCheck { name, password, key, hash, needed, from } = check;
-        let permit = tokio::time::timeout(CHECKED_WITHIN, self.checks.acquire()).await;
-        let Ok(Ok(_permit)) = permit else { return self.counted(Err(Denied::Busy), from) };
-        // A program with several connections sends the same login over all of them.
-        if self.is_remembered(&key, hash.as_deref()) {
-            return self.counted(allowed(&self.accounts.load(), &name, needed), from);
-        }
-        // Others from the same address may have failed while this one waited.
-        if let Some(wait) = self.barred(from) {
-            return self.counted(Err(Denied::TooManyAttempts(wait)), from);
-        }
-        let expected = hash.clone();
-        let checked = tokio::task::spawn_blocking(move || password::is_right(&password, expected.as_deref()));
-        let (true, Some(hash)) = (checked.await.unwrap_or(false), hash) else {
-            let outcome = self.failed(from);
-            return self.counted(outcome, from);
+        let outcome = async {
+            let turn = self.turn_to_hash().await?;
+            // Other requests may have succeeded or failed while this one waited.
+            if let Some(outcome) = self.without_hashing(&check) {
+                return outcome;
+            }
+
+            let outcome = self.verify(&check, turn).await;
+            if outcome == Err(Denied::WrongLogin) {
+                self.count_wrong_password(&check);
+            }
+            outcome
         };
+        self.counted(outcome.await, check.from)
+    }
+
+    async fn verify(&self, check: &PasswordCheck, turn: OwnedSemaphorePermit) -> Result<Login, Denied> {
+        let (password, hash) = (check.password.clone(), check.hash.clone());
+        let checked =
+            tokio::task::spawn_blocking(move || (password::is_right(&password, hash.as_deref()), turn));
+        let Ok((true, _turn)) = checked.await else { return Err(Denied::WrongLogin) };
+
         let mut remembered = locked(&self.remembered);
         if remembered.len() >= REMEMBERED_MAX {
             remembered.clear();
         }
-        remembered.insert(key, hash);
-        drop(remembered);
-        let outcome = allowed(&self.accounts.load(), &name, needed);
-        self.counted(outcome, from)
+        remembered.insert(check.key);
+        self.authorize(check)
     }
 
+    /// Whether this is a valid certificate of this cluster.
     fn is_operator(&self, shown: &Details) -> bool {
         let own = self.certificates.as_ref().and_then(|certificates| certificates.current());
         own.is_some_and(|own| own.details.holder.cluster == shown.holder.cluster)
@@ -308,26 +393,35 @@ impl Security {
             && shown.expires.as_millis() > u128::from(self.clock.wall_ms())
     }
 
-    fn barred(&self, from: Option<IpAddr>) -> Option<Duration> {
-        locked(&self.attempts).barred(from?, self.clock.moment())
-    }
-
-    fn failed(&self, from: Option<IpAddr>) -> Result<Login, Denied> {
-        let now = self.clock.moment();
-        let mut attempts = locked(&self.attempts);
-        match from.and_then(|from| attempts.barred(from, now)) {
-            Some(wait) => Err(Denied::TooManyAttempts(wait)),
-            None => {
-                if let Some(from) = from {
-                    attempts.failed(from, now);
-                }
-                Err(Denied::WrongLogin)
+    fn count_wrong_password(&self, check: &PasswordCheck) {
+        let (mut attempts, now, from) =
+            (locked(&self.attempts), self.clock.moment(), check.from.map(network));
+        // A client that repeats an old password is not guessing, and bars nobody else.
+        if attempts.failed(Subject::Login(check.key), now) {
+            for subject in [
+                Subject::UserAt(check.name.clone(), from),
+                Subject::User(check.name.clone()),
+                Subject::Address(from),
+            ] {
+                attempts.failed(subject, now);
             }
         }
     }
 
+    fn wrong_token(&self, from: Option<IpAddr>) -> Denied {
+        let (mut attempts, now, subject) =
+            (locked(&self.attempts), self.clock.moment(), Subject::Tokens(from.map(network)));
+        let wait = attempts.barred(&subject, now);
+        attempts.failed(subject, now);
+        wait.map_or(Denied::WrongLogin, Denied::TooManyAttempts)
+    }
+
     /// Counts a refusal, and logs it unless the same was logged a short time ago.
-    fn counted(&self, outcome: Result<Login, Denied>, from: Option<IpAddr>) -> Result<Login, Denied> {
+    pub(crate) fn counted(
+        &self,
+        outcome: Result<Login, Denied>,
+        from: Option<IpAddr>,
+    ) -> Result<Login, Denied> {
         let Err(denied) = &outcome else { return outcome };
         let (counter, who) = match denied {
             Denied::Forbidden { who, .. } => (&self.requests_forbidden, who.as_str()),
@@ -371,12 +465,11 @@ fn read_login(header: &[u8]) -> Option<Credentials> {
     if !scheme.eq_ignore_ascii_case("basic") {
         return None;
     }
-    let decoded = String::from_utf8(STANDARD.decode(rest).ok()?).ok()?;
+    // Python's requests, and so pysolr, sends Latin-1.
+    let latin1 =
+        |error: std::string::FromUtf8Error| error.as_bytes().iter().copied().map(char::from).collect();
+    let decoded = String::from_utf8(STANDARD.decode(rest).ok()?).unwrap_or_else(latin1);
     let (name, password) = decoded.split_once(':')?;
-    // Clients that can only send a name and password send a token as the password.
-    if password.starts_with(password::TOKEN_PREFIX) {
-        return Some(Credentials::Token(password.to_owned()));
-    }
     Some(Credentials::Password { name: name.to_owned(), password: password.to_owned() })
 }
 

@@ -4,9 +4,10 @@
 
 use crate::front::listener::{self, Bounds, Listeners};
 use crate::front::problem;
-use crate::front::{AppState, Door, ModuleStates, admit, nowhere};
+use crate::front::{AppState, Door, ModuleStates, access, admit, nowhere};
 use crate::operate;
-use crate::security::{SECURITY_REQUIRED, Security};
+use crate::security::proxies::Proxies;
+use crate::security::{SECURITY_REQUIRED, Security, TRUSTED_PROXIES};
 use crate::services;
 use crate::services::registration::{Module, Modules, Stopping};
 use crate::settings::{self, ClusterSettings, Engine, QuorumSetting, Settings};
@@ -170,7 +171,8 @@ async fn serve_over(
     let security = Security::new(Some(certificates.clone()), hosted.permissions(), Clock::system());
     security.require(settings.security.required);
     let security = Arc::new(security);
-    let run_time = run_time.into_iter().chain([security_setting(settings, &security)]);
+    let run_time =
+        run_time.into_iter().chain([security_setting(settings, &security), proxies_setting(&security)]);
     let node = run_time.fold(builder, |builder, setting| builder.setting(setting)).start().await?;
     let (closing, closes) = watch::channel(false);
     let states = hosted.states(&node);
@@ -212,8 +214,14 @@ async fn serve_over(
     if tokio::time::timeout(WORKERS_APPEAR_WITHIN, appear).await.is_err() {
         return Err(ServeError::Server(std::io::Error::other("its worker threads do not start")));
     }
-    warn_if_open(settings, &state.security);
     look_around(&node).await;
+    if access::is_locked(&state) {
+        tracing::warn!(
+            "this node accepts only operators' certificates until another member confirms its security settings"
+        );
+    } else {
+        warn_if_open(settings, &state.security);
+    }
     state.ready.store(true, Ordering::Relaxed);
     let shutdown_timeout = settings.http.shutdown_timeout.duration();
     Ok(Served { node, state, handle, closing, shutdown_timeout, stopping })
@@ -294,18 +302,31 @@ fn security_setting(settings: &Settings, security: &Arc<Security>) -> RunTimeSet
     }
 }
 
+/// `security.trusted_proxies`, which is set only while nodes run.
+fn proxies_setting(security: &Arc<Security>) -> RunTimeSetting {
+    let security = security.clone();
+    RunTimeSetting {
+        key: TRUSTED_PROXIES.to_owned(),
+        family: Family::Settings,
+        takes: "addresses and networks, such as 127.0.0.1,10.0.0.0/24; or none".to_owned(),
+        configured: "none".to_owned(),
+        check: Box::new(|text| Proxies::parse(text).map(drop)),
+        apply: Box::new(move |text| Proxies::parse(text).map(|proxies| security.trust(proxies))),
+    }
+}
+
 /// Keeps the accounts in sync with the cluster metadata until the node stops.
 fn follow_accounts(node: &Node, security: &Arc<Security>, mut closes: watch::Receiver<bool>) {
     let (mut changes, security) = (node.core().metadata.subscribe(), security.clone());
-    security.learn(&changes.borrow_and_update());
+    let core = node.core().clone();
+    security.follow(&core.metadata);
     actix_rt::spawn(async move {
         loop {
             tokio::select! {
                 changed = changes.changed() => if changed.is_err() { return },
                 _ = closes.wait_for(|closes| *closes) => return,
             }
-            let metadata = changes.borrow_and_update().clone();
-            security.learn(&metadata);
+            security.follow(&core.metadata);
         }
     });
 }

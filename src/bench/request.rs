@@ -150,7 +150,11 @@ impl RequestMaker {
             ("{\"text\":\"", "\"}", "application/json")
         };
         let length = sizes.value.max(UNIQUE_BYTES) + body_begin.len() + body_end.len();
-        let login = authorization().map_or(String::new(), |login| format!("\r\nauthorization: {login}"));
+        // A login that cannot be sent has ended the command before.
+        let login = authorization()
+            .ok()
+            .flatten()
+            .map_or(String::new(), |login| format!("\r\nauthorization: {login}"));
         let send_tail = format!(
             "HTTP/1.1\r\nhost: {authority}{login}\r\ncontent-type: {media_type}\r\n\
              content-length: {length}\r\n\r\n{body_begin}"

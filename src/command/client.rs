@@ -239,6 +239,8 @@ fn is_not_tls(error: &io::Error) -> bool {
 pub struct NodeClient {
     base: String,
     http: awc::Client,
+    /// Where to connect for HTTPS to an IPv6 address; see `access::expecting`.
+    ipv6: Option<std::net::SocketAddr>,
     answer_timeout: Duration,
 }
 
@@ -254,7 +256,12 @@ impl NodeClient {
     ) -> Result<Self, CliError> {
         let (address, is_https) = NodeUrl::with_scheme(url)?;
         let mut connector = awc::Connector::new().timeout(CONNECT_TIMEOUT);
-        if let Some(encryption) = encryption(is_https)? {
+        let mut ipv6 = None;
+        if let Some(mut encryption) = encryption(is_https)? {
+            if let Ok(host) = address.host.parse() {
+                encryption = access::expecting(host, encryption)?;
+                ipv6 = Some((host, address.port).into());
+            }
             connector = connector.rustls_0_23(encryption);
         }
         let mut http = awc::Client::builder()
@@ -264,7 +271,7 @@ impl NodeClient {
             .disable_redirects()
             .add_default_header(("user-agent", concat!("ringwork/", env!("CARGO_PKG_VERSION"))))
             .add_default_header(("accept", "application/json"));
-        if let Some(login) = access::authorization() {
+        if let Some(login) = access::authorization()? {
             if !is_https && !address.is_loopback() {
                 return Err(CliError::Usage(format!(
                     "the login in {LOGIN_VARIABLE} would be sent unencrypted to {}: use https://, or unset \
@@ -276,7 +283,7 @@ impl NodeClient {
         }
         let scheme = if is_https { "https" } else { "http" };
         let base = format!("{scheme}://{}", address.authority());
-        Ok(Self { base, http: http.finish(), answer_timeout: ANSWER_TIMEOUT })
+        Ok(Self { base, http: http.finish(), ipv6, answer_timeout: ANSWER_TIMEOUT })
     }
 
     /// Creates a client that authenticates with the certificates in `directory`.
@@ -399,7 +406,15 @@ impl NodeClient {
         CliError,
     > {
         let reading = method == Method::GET || method == Method::HEAD;
-        let mut request = self.http.request(method, format!("{}{path}", self.base));
+        let mut request = match self.ipv6 {
+            // This host is neither resolved nor sent.
+            Some(address) => self
+                .http
+                .request(method, format!("https://ipv6.invalid{path}"))
+                .address(address)
+                .insert_header(("host", address.to_string())),
+            None => self.http.request(method, format!("{}{path}", self.base)),
+        };
         for header in headers {
             request = request.insert_header(*header);
         }

@@ -8,13 +8,14 @@ use super::event_stream;
 use super::origins;
 use super::problem::{OUTCOME, Problem};
 use super::unread::Unread;
-use crate::security::{AccessRequest, Decision, Login};
+use super::{access, audit};
 use actix_web::body::{BodySize, BoxBody, MessageBody};
-use actix_web::dev::{ServiceRequest, ServiceResponse};
-use actix_web::http::header::{AUTHORIZATION, HeaderName, HeaderValue};
+use actix_web::dev::{Payload, ServiceRequest, ServiceResponse};
+use actix_web::http::header::{HeaderName, HeaderValue, UPGRADE};
 use actix_web::http::{ConnectionType, Method, StatusCode, Version};
 use actix_web::middleware::Next;
-use actix_web::{Error, HttpRequest, HttpResponse, web};
+use actix_web::{Error, HttpMessage, HttpRequest, HttpResponse, web};
+use futures_util::StreamExt;
 use ringwork_core::ids::RequestId;
 use ringwork_core::routing::quorum::Refusal;
 use std::rc::Rc;
@@ -79,30 +80,8 @@ impl Door {
 }
 
 /// Whether the route is served even during overload, start and shutdown, because monitoring and operators need it.
-fn always_open(path: &str) -> bool {
-    path == "/ping" || path == "/metrics" || path.starts_with("/health/") || path.starts_with("/admin/")
-}
-
-/// Whether the route needs no login. Health checks and load balancers have none.
-fn is_public(path: &str) -> bool {
-    path == "/ping" || path.starts_with("/health/")
-}
-
-fn is_operator_route(path: &str) -> bool {
-    path == "/metrics" || path.starts_with("/admin/")
-}
-
-/// Collects the inputs of the security checks.
-fn access_request(request: &HttpRequest, exchange: Option<&Exchange>) -> AccessRequest {
-    let client = exchange.map(Exchange::client);
-    AccessRequest {
-        method: request.method().clone(),
-        path: request.uri().path().to_owned(),
-        authorization: request.headers().get(AUTHORIZATION).map(|login| login.as_bytes().to_vec()),
-        from: request.peer_addr().map(|from| from.ip()),
-        is_private: client.is_some_and(|client| client.is_encrypted.get() || client.is_local),
-        certificate: client.and_then(|client| client.certificate.get().cloned()),
-    }
+fn always_open(request: &HttpRequest) -> bool {
+    access::is_public(request) || access::is_for_operators(request)
 }
 
 /// Whether the connection uses a node certificate that has since been replaced. The client must then reconnect.
@@ -110,34 +89,6 @@ fn shows_old_certificate(state: &AppState, exchange: &Exchange) -> bool {
     let client = exchange.client();
     let own = || state.security.certificates().and_then(|certificates| certificates.current());
     client.is_encrypted.get() && own().is_some_and(|own| own.version != client.version.get())
-}
-
-/// Authenticates and authorizes the request. Returns `None` if no login is required.
-async fn login(
-    state: &AppState,
-    request: &ServiceRequest,
-    exchange: Option<&Exchange>,
-) -> Result<Option<Login>, Problem> {
-    let client = exchange.map(Exchange::client);
-    // Check the path as the router sees it, because the router ignores differences in percent-encoding.
-    let routed = request.match_info().as_str();
-    let is_elsewhere = client.is_none_or(|client| !client.is_at_operators_address);
-    if state.has_operators_address && is_elsewhere && is_operator_route(routed) {
-        return Err(Problem::at_operators_address());
-    }
-    if !state.security.is_required() || is_public(routed) {
-        return Ok(None);
-    }
-    let access = access_request(request.request(), exchange);
-    let has_others = || state.core.ring.load().state().members().count() > 1;
-    if access.certificate.is_none() && state.security.may_lack_accounts() && has_others() {
-        return Err(Problem::starting());
-    }
-    let checked = match state.security.check(&access) {
-        Decision::Made(outcome) => outcome,
-        Decision::Password(check) => state.security.finish(*check).await,
-    };
-    checked.map(Some).map_err(|denied| Problem::denied(&denied))
 }
 
 /// Admits or refuses a request, assigns its id and logs the outcome. HEAD is handled as GET without the body.
@@ -148,13 +99,12 @@ pub async fn admit(
 ) -> Result<ServiceResponse<BoxBody>, Error> {
     let id = state.core.next_request();
     let exchange = request.conn_data::<Rc<Exchange>>().cloned();
-    let open = always_open(request.path());
+    let open = always_open(request.request());
     let permit = state.door.enter();
     let unreadable = exchange.as_ref().and_then(|exchange| exchange.unreadable());
-    let is_checked = state.security.is_required() || state.has_operators_address;
-    let login = match is_checked && unreadable.is_none() {
-        true => Box::pin(login(&state, &request, exchange.as_deref())).await,
-        false => Ok(None),
+    let login = match access::is_checked(&state) && unreadable.is_none() {
+        true => Box::pin(access::check(&state, request.request(), exchange.as_deref())).await,
+        false => Ok(()),
     };
     let refusal = unreadable.or_else(|| match () {
         () if login.is_err() => login.as_ref().err().cloned(),
@@ -174,6 +124,13 @@ pub async fn admit(
         request.head_mut().method = Method::GET;
     }
     let unread = Unread::hold(&mut request);
+    if request.headers().contains_key(UPGRADE) {
+        // The answer of a WebSocket is cut off below, but a client that does not read it could go on sending.
+        let denied = access::until_denied(&state, request.request(), exchange.as_deref());
+        let payload = Box::pin(request.take_payload().take_until(denied));
+        request.set_payload(Payload::Stream { payload });
+    }
+
     // Browsers send CORS preflight requests without credentials.
     let preflight = origins::preflight(&state, &request).filter(|_| refusal.is_none() || login.is_err());
     let mut response = match refusal {
@@ -195,11 +152,13 @@ pub async fn admit(
     if exchange.as_ref().is_some_and(|exchange| shows_old_certificate(&state, exchange)) {
         response.response_mut().head_mut().set_connection_type(ConnectionType::Close);
     }
-    let is_open_stream = is_streamed && response.status().is_success();
-    let access = is_open_stream.then(|| access_request(response.request(), exchange.as_deref()));
+    let is_open_stream = is_streamed
+        && (response.status().is_success() || response.status() == StatusCode::SWITCHING_PROTOCOLS);
+    let denied = is_open_stream
+        .then(|| Box::pin(access::until_denied(&state, response.request(), exchange.as_deref())));
     response = response.map_body(|_, body| {
-        let body = match access {
-            Some(access) => cut_off_after(body, state.security.clone().until_denied(access)),
+        let body = match denied {
+            Some(denied) => cut_off_after(body, denied),
             None => body,
         };
         let body = if method == Method::HEAD { BoxBody::new(OnlySize(body.size())) } else { body };
@@ -213,13 +172,7 @@ pub async fn admit(
     let (status, head) = (response.status(), response.request());
     let needed = || state.security.needed(&method, head.uri().path());
     if !method.is_safe() && status.is_success() && needed().is_administrative() {
-        let by = login.ok().flatten().map_or_else(|| "-".into(), |Login(name)| name);
-        let from = head.peer_addr().map(|from| from.ip().to_string()).unwrap_or_default();
-        let path: String = head.path().chars().take(200).collect();
-        tracing::info!(
-            target: "ringwork::audit", by = %by, from, method = method.as_str(), path, status = status.as_u16(),
-            "administrative request"
-        );
+        audit::log(&state, head, status);
     }
     if should_warn(status, response.headers().get(OUTCOME)) {
         let (method, path): (_, String) = (method.as_str(), head.path().chars().take(200).collect());
@@ -252,7 +205,7 @@ fn refused(state: &AppState, request: ServiceRequest, refusal: Problem) -> Servi
         return response;
     }
     state.core.telemetry.requests_overloaded.increment();
-    let answer = if event_stream::is_asked_for(request.method(), request.path()) {
+    let answer = if event_stream::is_asked_for(request.request()) {
         event_stream::put_off(&refusal)
     } else {
         refusal.response()

@@ -1,7 +1,7 @@
 //! Helpers for JSON routes that change state: origin check, body parsing and the response.
 
 use super::input::{self, Query};
-use super::{AppState, Problem};
+use super::{AppState, Problem, audit};
 use actix_web::web::{Bytes, Payload};
 use actix_web::{HttpRequest, HttpResponse};
 use serde::de::DeserializeOwned;
@@ -25,7 +25,9 @@ pub(crate) fn answer(outcome: Result<impl Serialize, Problem>) -> HttpResponse {
 async fn body(state: &AppState, request: &HttpRequest, payload: Payload) -> Result<Bytes, Problem> {
     input::same_origin(request)?;
     Query::parse_only(request, &[])?;
-    input::body(payload, state.body_bytes_max, state.request_timeout).await
+    let body = input::body(request, payload, state.body_bytes_max, state.request_timeout).await?;
+    audit::note_body(request, &body);
+    Ok(body)
 }
 
 /// Parses a required body.

@@ -169,18 +169,30 @@ impl Query {
 
 /// Reads a body of at most `bytes_max` bytes within `timeout`, which is extended while a large body keeps arriving. Do
 /// not keep the result for long: if it arrived in one piece, it holds on to the connection's whole read buffer.
-pub(crate) async fn body(payload: Payload, bytes_max: usize, timeout: Duration) -> Result<Bytes, Problem> {
-    body_with_room(payload, bytes_max, timeout, |_| true).await
+pub(crate) async fn body(
+    request: &HttpRequest,
+    payload: Payload,
+    bytes_max: usize,
+    timeout: Duration,
+) -> Result<Bytes, Problem> {
+    body_with_room(request, payload, bytes_max, timeout, |_| true).await
 }
 
 /// Like `body`, but calls `room` with the new total size before buffering each piece. If it returns false, the request
 /// is refused.
 pub(crate) async fn body_with_room(
+    request: &HttpRequest,
     mut payload: Payload,
     bytes_max: usize,
     timeout: Duration,
     mut room: impl FnMut(usize) -> bool,
 ) -> Result<Bytes, Problem> {
+    let too_large = || Problem::too_large(format!("the body is longer than {bytes_max} bytes"));
+    let announced = request.headers().get(actix_web::http::header::CONTENT_LENGTH);
+    if announced.and_then(|length| length.to_str().ok()?.trim().parse().ok()) > Some(bytes_max as u64) {
+        return Err(too_large());
+    }
+
     let mut ends = std::pin::pin!(tokio::time::sleep(timeout));
     let (mut only, mut all) = (Bytes::new(), BytesMut::new());
     loop {
@@ -193,7 +205,7 @@ pub(crate) async fn body_with_room(
         let piece = piece.map_err(|error| broken_off(&error))?;
         let length = only.len() + all.len() + piece.len();
         if length > bytes_max {
-            return Err(Problem::too_large(format!("the body is longer than {bytes_max} bytes")));
+            return Err(too_large());
         }
         if !room(length) {
             return Err(Problem::refused(&Refusal::Overloaded));

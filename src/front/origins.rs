@@ -11,10 +11,10 @@ use actix_web::http::header::{
 };
 use actix_web::{HttpRequest, HttpResponse, web};
 
-const METHODS: HeaderValue = HeaderValue::from_static("GET, HEAD, POST, PUT, DELETE");
-/// The response headers that pages may read.
+const METHODS: HeaderValue = HeaderValue::from_static("GET, HEAD, POST, PUT, PATCH, DELETE");
+/// The response headers that pages may read: all, including the metadata of objects. The names are for old browsers.
 const EXPOSED: HeaderValue = HeaderValue::from_static(
-    "etag, link, location, last-modified, retry-after, x-request-id, x-riak-vclock, x-ringwork-outcome",
+    "etag, link, location, last-modified, retry-after, x-request-id, x-riak-vclock, x-ringwork-outcome, *",
 );
 /// How long a browser may cache a preflight response, in seconds.
 const MAX_AGE: HeaderValue = HeaderValue::from_static("600");
@@ -53,9 +53,14 @@ pub(super) fn preflight(state: &AppState, request: &ServiceRequest) -> Option<Ht
 
 /// Lets an allowed page read the answer.
 pub(super) fn open_answer<B>(state: &AppState, response: &mut ServiceResponse<B>) {
+    if state.allowed_origins.is_empty() {
+        return;
+    }
+    // A cache must not give an answer without these headers to an allowed page.
+    response.headers_mut().append(VARY, HeaderValue::from_static("origin"));
+
     let Some(origin) = allowed(state, response.request().headers()).cloned() else { return };
     let headers = response.headers_mut();
     headers.insert(ACCESS_CONTROL_ALLOW_ORIGIN, origin);
     headers.insert(ACCESS_CONTROL_EXPOSE_HEADERS, EXPOSED);
-    headers.append(VARY, HeaderValue::from_static("origin"));
 }

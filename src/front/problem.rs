@@ -103,6 +103,24 @@ impl Problem {
         problem
     }
 
+    /// 401: the client's certificate has lost its rights.
+    pub(crate) fn certificate_withdrawn() -> Self {
+        let detail =
+            format!("the certificate is revoked, or is that of a node that is no member{NOTHING_WRITTEN}");
+        Self::new(StatusCode::UNAUTHORIZED, "wrong-login", "The login is wrong", detail)
+    }
+
+    /// 503: the node may not know the cluster's users and security settings.
+    pub(crate) fn unconfirmed() -> Self {
+        let detail = format!(
+            "this node has not reached another member since it started, so its users and security settings may be out \
+             of date. Start another member, or use an operator's certificate{NOTHING_WRITTEN}"
+        );
+        let mut problem = Self::new(StatusCode::SERVICE_UNAVAILABLE, "starting", "Not ready yet", detail);
+        problem.retry_after_s = RETRY_AFTER_SECONDS;
+        problem
+    }
+
     /// 404: operator routes are served at another address.
     pub fn at_operators_address() -> Self {
         let detail = "operator routes are served at another address of this node, http.operators_address";

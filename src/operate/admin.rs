@@ -19,6 +19,7 @@ use serde::de::Deserializer;
 use serde_json::{Value, json};
 
 mod handoff;
+mod revocation;
 mod setting;
 mod user;
 
@@ -98,6 +99,7 @@ pub(super) fn routes(config: &mut web::ServiceConfig) {
         .service(only_post("/admin/cluster/clear", web::post().to(clear)))
         .service(only_get("/admin/repair", web::get().to(repair)))
         .configure(handoff::routes)
+        .configure(revocation::routes)
         .configure(setting::routes)
         .configure(user::routes);
 }

@@ -1,17 +1,19 @@
-//! `ringwork cert`: creates the certificate files of a cluster. This module defines the directory layout; the runtime's
-//! `net::authority` defines their contents.
+//! `ringwork cert`: creates and revokes the certificates of a cluster. This module defines the directory layout; the
+//! runtime's `net::authority` defines their contents.
 
-use crate::command::client::{CliError, NodeArguments, printable, write_line};
+use crate::command::client::{CliError, NodeArguments, json_line, printable, write_line};
 use crate::command::table::{Align, Table};
 use ringwork_runtime::net::authority::{Authority, AuthorityError, Issued};
-use ringwork_runtime::net::certificates::{AUTHORITY_FILE, CERTIFICATE_FILE, Details, KEY_FILE, Role};
+use ringwork_runtime::net::certificates::{
+    AUTHORITY_FILE, CERTIFICATE_FILE, Details, HTTPS_CERTIFICATE_FILE, Holder, KEY_FILE, Role, Summary,
+};
 use ringwork_runtime::platform::randomness::Randomness;
 use ringwork_runtime::platform::time::Clock;
-use serde_json::Value;
+use serde_json::{Value, json};
 use std::io::Write;
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 const HELP: &str = "\
 Creates a certificate authority for the cluster, unless the directory has one, and a directory for
@@ -54,7 +56,7 @@ enum CertificateCommand {
         #[arg(long, value_name = "DAYS", default_value_t = 365,
               value_parser = clap::value_parser!(u32).range(1..=3650))]
         days: u32,
-        /// The name of the cluster in the certificates, if the authority signs for several.
+        /// The name of the cluster in the certificates, if the authority signs for several or is from elsewhere.
         #[arg(long, value_name = "NAME")]
         cluster: Option<String>,
         /// Create a new authority, too. Nodes trust both at first; see docs/security.md.
@@ -72,6 +74,23 @@ enum CertificateCommand {
         /// Files or directories.
         #[arg(default_value = "certificates")]
         path: Vec<PathBuf>,
+    },
+    /// Revokes the certificate of a node or an operator, and ends its connections. This cannot be undone.
+    Revoke {
+        /// The certificate, or its directory.
+        path: PathBuf,
+        /// Keep this one, and revoke all earlier ones of the same node or operator.
+        #[arg(long)]
+        older: bool,
+        /// Which node to ask.
+        #[command(flatten)]
+        node: NodeArguments,
+    },
+    /// Shows which certificates are revoked.
+    Revoked {
+        /// Which node to ask.
+        #[command(flatten)]
+        node: NodeArguments,
     },
 }
 
@@ -103,11 +122,10 @@ impl NodeHosts {
 }
 
 impl NodeHosts {
-    /// Adds the host names from the node's existing certificate, because clients may use names unknown to the cluster.
+    /// Adds the hosts of the node's existing certificate, because clients may use ones that the cluster does not know.
     fn keep_names(&mut self, out: &Path) {
-        let text = std::fs::read(out.join(&self.name).join(CERTIFICATE_FILE)).ok();
-        let before = text.and_then(|text| Details::of_pem(&text).ok());
-        self.hosts.extend(before.into_iter().flat_map(|before| before.host_names));
+        let before = Summary::all_in(&out.join(&self.name).join(CERTIFICATE_FILE)).unwrap_or_default();
+        self.hosts.extend(before.into_iter().take(1).flat_map(|before| before.hosts));
     }
 }
 
@@ -158,22 +176,37 @@ impl Store {
             true => Some(std::fs::read_to_string(&file).map_err(failed(&file))?),
             false => None,
         };
+        // A company's authority names no cluster, but the certificates that were created here do.
+        let cluster_of = |file: &Path| Some(Details::of_pem(&std::fs::read(file).ok()?).ok()?.holder.cluster);
+        let cluster = cluster.map(str::to_owned).or_else(|| cluster_of(&file)).or_else(|| {
+            known.as_ref().and_then(|_| cluster_of(&directory.join(OPERATOR).join(CERTIFICATE_FILE)))
+        });
+
         if let Some(trusted) = &known
             && !renew
         {
             let key = std::fs::read_to_string(&key_file).map_err(failed(&key_file))?;
-            let authority = Authority::open(trusted, &key).map_err(of_authority)?;
-            let authority = match cluster {
-                Some(cluster) => authority.signing_for(cluster),
-                None => authority,
+            let unnamed = || {
+                CliError::Usage(format!(
+                    "{} names no ringwork cluster: choose a name with --cluster",
+                    file.display()
+                ))
             };
+            let authority =
+                Authority::open_for(&cluster.ok_or_else(unnamed)?, trusted, &key).map_err(of_authority)?;
             return Ok(Self { directory: directory.to_owned(), authority, trusted: trusted.clone() });
         }
-        let before = known.as_deref().and_then(|known| Details::of_pem(known.as_bytes()).ok());
-        let cluster = match (cluster, before) {
-            (Some(cluster), _) => cluster.to_owned(),
-            (None, Some(before)) => before.holder.cluster,
-            (None, None) => {
+        if known.is_some() && cluster_of(&file).is_none() {
+            return Err(CliError::Usage(format!(
+                "the authority in {} is from elsewhere, and its key would be overwritten: put the new certificate at the \
+                 top of that file, and its key into {AUTHORITY_KEY_FILE}",
+                file.display()
+            )));
+        }
+
+        let cluster = match cluster {
+            Some(cluster) => cluster,
+            None => {
                 let random = Randomness::system().bytes::<8>().map_err(failed(directory))?;
                 format!("cluster-{:016x}", u64::from_be_bytes(random))
             }
@@ -251,7 +284,41 @@ pub async fn run(arguments: CertificateArguments, output: &mut dyn Write) -> Res
             create(&out, &nodes, cluster.as_deref(), (days, new_authority), output)
         }
         CertificateCommand::Show { path } => show(&path, output),
+        CertificateCommand::Revoke { path, older, node } => {
+            let body = json!({ "certificate": first_certificate(&path)?, "older": older });
+            write_revocations(&node.client()?.post("/admin/revocations", Some(&body)).await?, &node, output)
+        }
+        CertificateCommand::Revoked { node } => {
+            write_revocations(&node.client()?.get("/admin/revocations").await?, &node, output)
+        }
     }
+}
+
+/// The first certificate of a file or directory, without any key beside it.
+fn first_certificate(path: &Path) -> Result<String, CliError> {
+    let file = if path.is_dir() { path.join(CERTIFICATE_FILE) } else { path.to_owned() };
+    Summary::all_in(&file).map_err(|error| CliError::Failed(error.to_string()))?;
+    let text = std::fs::read_to_string(&file).map_err(failed(&file))?;
+    let first = text.split_inclusive(END_OF_CERTIFICATE).next().unwrap_or_default();
+    Ok(first[first.rfind("-----BEGIN").unwrap_or(0)..].to_owned())
+}
+
+fn write_revocations(answer: &Value, node: &NodeArguments, output: &mut dyn Write) -> Result<(), CliError> {
+    if node.json {
+        return write_line(output, &json_line(answer));
+    }
+    let mut table = Table::new(&[("for", Align::Left), ("revoked", Align::Left)]);
+    for entry in answer["revocations"].as_array().into_iter().flatten() {
+        let which = match entry["issued_before"].as_u64() {
+            Some(seconds) => {
+                let time = UNIX_EPOCH + Duration::from_secs(seconds.min(u32::MAX.into()));
+                format!("all issued before {}", humantime::format_rfc3339_seconds(time))
+            }
+            None => format!("serial number {}", entry["serial"].as_str().unwrap_or_default()),
+        };
+        table.row([entry["holder"].as_str().unwrap_or_default().to_owned(), which]);
+    }
+    table.write(output)
 }
 
 /// Fetches the members and the id of a running cluster.
@@ -329,7 +396,7 @@ fn files(paths: &[PathBuf]) -> Result<Vec<PathBuf>, CliError> {
         let mut directories: Vec<_> =
             entries.map_err(failed(path))?.iter().map(|entry| entry.path()).collect();
         directories.sort();
-        let own = [path.join(AUTHORITY_FILE), path.join(CERTIFICATE_FILE)];
+        let own = [AUTHORITY_FILE, CERTIFICATE_FILE, HTTPS_CERTIFICATE_FILE].map(|name| path.join(name));
         let others = directories.iter().map(|directory| directory.join(CERTIFICATE_FILE));
         files.extend(own.into_iter().chain(others).filter(|file| file.is_file()));
         if files.len() == before {
@@ -349,20 +416,19 @@ fn show(paths: &[PathBuf], output: &mut dyn Write) -> Result<(), CliError> {
     let now = now();
     let mut all = Vec::new();
     for path in files(paths)? {
-        let text = std::fs::read(&path).map_err(failed(&path))?;
-        let details = Details::all_of_pem(&text)
-            .map_err(|why| CliError::Failed(format!("{}: {why}", path.display())))?;
+        let details = Summary::all_in(&path).map_err(|error| CliError::Failed(error.to_string()))?;
         all.extend(details.into_iter().map(|details| (path.clone(), details)));
     }
     for (path, details) in all {
         let left = details.expires.as_secs().saturating_sub(now.as_secs()) / 86_400;
-        let role = match details.holder.role {
-            Role::Authority => "the authority".to_owned(),
-            Role::Node => format!("node {}", details.holder.name),
-            Role::Operator => format!("operator {}", details.holder.name),
+        let (cluster, role) = match details.holder {
+            Some(Holder { cluster, role: Role::Authority, .. }) => (cluster, "the authority".to_owned()),
+            Some(Holder { cluster, role: Role::Node, name }) => (cluster, format!("node {name}")),
+            Some(Holder { cluster, role: Role::Operator, name }) => (cluster, format!("operator {name}")),
+            None => ("-".to_owned(), details.subject),
         };
         let left = if details.expires <= now { "expired".to_owned() } else { left.to_string() };
-        table.row([path.display().to_string(), details.holder.cluster, role, left]);
+        table.row([path.display().to_string(), cluster, role, left]);
     }
     table.write(output)
 }
@@ -424,7 +490,7 @@ mod tests {
         create_for(directory.path(), &["n1=10.0.0.1,n1.example"], false);
         let mut member = NodeHosts::read("n1=10.0.0.9").unwrap();
         member.keep_names(directory.path());
-        assert_eq!(member.hosts, ["10.0.0.9", "n1.example", "localhost"]);
+        assert_eq!(member.hosts, ["10.0.0.9", "10.0.0.1", "n1.example", "localhost", "127.0.0.1", "::1"]);
     }
 
     #[test]

@@ -20,6 +20,9 @@ pub(super) async fn ready(state: web::Data<AppState>) -> HttpResponse {
         let why = match (state.core.is_stopping(), state.core.is_outside()) {
             (true, _) => "stopping",
             (false, true) => "waiting to be taken into a cluster by one of its seeds",
+            _ if crate::front::access::is_locked(&state) => {
+                "waiting for another member to confirm its security settings"
+            }
             (false, false) => "starting",
         };
         let mut answer = json!({ "ready": false, "why": why });
@@ -77,12 +80,12 @@ pub(crate) fn prometheus(state: &AppState) -> String {
 fn security_metrics(state: &AppState) -> String {
     let security = &state.security;
     let own = security.certificates().and_then(|certificates| certificates.current());
-    let expires = own.map_or("NaN".to_owned(), |own| own.details.expires.as_secs().to_string());
+    let expires = own.map_or("NaN".to_owned(), |own| own.first_expiry.0.as_secs().to_string());
     let mut text = String::new();
     for (name, help, kind, value) in [
         (
             "certificate_expires_timestamp_seconds",
-            "When the certificate of this node expires, in seconds since 1970; NaN without one.",
+            "When the first certificate that this node uses expires, in seconds since 1970; NaN without one.",
             "gauge",
             expires,
         ),

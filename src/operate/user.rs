@@ -2,7 +2,7 @@
 
 use crate::command::client::{CliError, NodeArguments, json_line, percent_encode, printable, write_line};
 use crate::command::table::{Align, Table};
-use crate::security::password::{PASSWORD_BYTES_MAX, PASSWORD_BYTES_MIN};
+use crate::security::password;
 use awc::http::Method;
 use serde_json::{Value, json};
 use std::io::{Read, Write};
@@ -11,9 +11,9 @@ const HELP: &str = "\
 Roles: admin may do everything, writer reads and writes data, reader reads it, monitor sees the status.
 Create a role of your own with 'grant role:NAME …', then give it with 'add --role NAME'.
 
-Permissions: kv.get put delete list_keys list_buckets get_bucket set_bucket get_bucket_type set_bucket_type;
-chat.read send delete; search.query update admin; admin.read change users; MODULE.read and write for modules
-of your own; kv.* for all of a service, * for everything. Riak's names are understood, too.
+Permissions: kv.get put delete list_keys list_buckets get_bucket set_bucket get_bucket_type set_bucket_type
+get_preflist; chat.read send delete; search.query update admin; admin.read change users; MODULE.read and write
+for modules of your own; kv.* for all of a service, * for everything. Riak's names are understood, too.
 
 Examples:
   ringwork user add ann --role admin
@@ -45,6 +45,9 @@ enum UserCommand {
         /// A token for a program, in place of a password.
         #[arg(long)]
         token: bool,
+        /// How long the token is valid, such as 90d. By default it does not expire.
+        #[arg(long, value_name = "TIME", requires = "token", value_parser = checked_lifetime)]
+        expires_in: Option<String>,
         /// Read the password from standard input.
         #[arg(long, conflicts_with = "token")]
         password_stdin: bool,
@@ -68,7 +71,7 @@ enum UserCommand {
         #[command(flatten)]
         node: NodeArguments,
     },
-    /// Sets a new password, random unless one is given.
+    /// Sets a new password, random unless one is given. Users who log in with their password can set their own.
     Password {
         /// The user.
         name: String,
@@ -86,6 +89,9 @@ enum UserCommand {
         /// What the token is for.
         #[arg(long = "for", value_name = "PROGRAM", default_value = "default")]
         program: String,
+        /// How long it is valid, such as 90d. By default it does not expire.
+        #[arg(long, value_name = "TIME", conflicts_with = "remove", value_parser = checked_lifetime)]
+        expires_in: Option<String>,
         /// Remove it instead.
         #[arg(long)]
         remove: bool,
@@ -140,19 +146,24 @@ fn path(name: &str, rest: &str) -> String {
     format!("/admin/users/{}{rest}", percent_encode(name))
 }
 
+fn checked_lifetime(text: &str) -> Result<String, String> {
+    password::token_lifetime(text).map(|_| text.to_owned())
+}
+
+/// The request for a token. Nodes of earlier releases refuse a field that they do not know, even if it is null.
+fn token_body(name: &str, expires_in: Option<String>) -> Value {
+    expires_in.map_or_else(|| json!({ "name": name }), |time| json!({ "name": name, "expires_in": time }))
+}
+
 fn password_from(input: &mut dyn Read) -> Result<Value, CliError> {
     let mut text = String::new();
     let read = input.take(INPUT_BYTES_MAX).read_to_string(&mut text);
     read.map_err(|error| CliError::Failed(format!("cannot read the password: {error}")))?;
-    let password = text.trim_end_matches(['\r', '\n']);
+    let password = text.trim_start_matches('\u{feff}').trim_end_matches(['\r', '\n']);
     if password.is_empty() {
         return Err(CliError::Usage("standard input has no password".to_owned()));
     }
-    if !(PASSWORD_BYTES_MIN..=PASSWORD_BYTES_MAX).contains(&password.len()) {
-        return Err(CliError::Usage(format!(
-            "a password has from {PASSWORD_BYTES_MIN} to {PASSWORD_BYTES_MAX} bytes"
-        )));
-    }
+    password::check(password).map_err(CliError::Usage)?;
     Ok(json!({ "password": password }))
 }
 
@@ -166,12 +177,12 @@ pub async fn run(
     let node = command.node().clone();
     let client = node.client()?;
     let answer = match command {
-        UserCommand::Add { name, role, token, password_stdin, .. } => {
+        UserCommand::Add { name, role, token, expires_in, password_stdin, .. } => {
             let password = if password_stdin { Some(password_from(input)?) } else { None };
             let account = json!({ "roles": role, "create": true });
             client.ask(Method::PUT, &path(&name, ""), &[], Some(&account)).await?;
             if token {
-                client.post(&path(&name, "/tokens"), Some(&json!({ "name": "default" }))).await?
+                client.post(&path(&name, "/tokens"), Some(&token_body("default", expires_in))).await?
             } else {
                 client.post(&path(&name, "/password"), password.as_ref()).await?
             }
@@ -196,8 +207,8 @@ pub async fn run(
             let path = path(&name, &format!("/tokens/{}", percent_encode(&program)));
             client.ask(Method::DELETE, &path, &[], None).await?
         }
-        UserCommand::Token { name, program, remove: false, .. } => {
-            client.post(&path(&name, "/tokens"), Some(&json!({ "name": program }))).await?
+        UserCommand::Token { name, program, expires_in, remove: false, .. } => {
+            client.post(&path(&name, "/tokens"), Some(&token_body(&program, expires_in))).await?
         }
         UserCommand::Grant(grant) => changed(&client, &grant, "/grant").await?,
         UserCommand::Revoke(grant) => changed(&client, &grant, "/revoke").await?,
@@ -217,7 +228,9 @@ pub async fn run(
     if answer.get("removed").is_some() {
         return write_line(output, &format!("{} is removed", printable(text("name").unwrap_or_default())));
     }
-    write_list(&json!({ "accounts": [answer] }), output)
+    write_list(&json!({ "accounts": [answer] }), output)?;
+    let mut warnings = answer["warnings"].as_array().into_iter().flatten().filter_map(Value::as_str);
+    warnings.try_for_each(|warning| write_line(output, &format!("warning: {}", printable(warning))))
 }
 
 async fn changed(
@@ -241,7 +254,12 @@ fn write_list(answer: &Value, output: &mut dyn Write) -> Result<(), CliError> {
         if account.get("has_password") == Some(&Value::Bool(true)) {
             logins.push("password".to_owned());
         }
-        let tokens = items(&account, "tokens");
+        let with_expiry = |name: &str| match account["tokens_expire"][name].as_str() {
+            Some(at) => json!(format!("{name} (until {at})")),
+            None => json!(name),
+        };
+        let tokens: Vec<Value> =
+            items(&account, "tokens").iter().filter_map(Value::as_str).map(with_expiry).collect();
         if !tokens.is_empty() {
             logins.push(format!("tokens {}", joined(&tokens)));
         }

@@ -145,7 +145,7 @@ pub(super) const REQUESTS: &[Row] = &[
         &["starting"],
         "the node has not yet heard from the other members (3 s at most) and would treat them all as down. \
          Nothing was written; `/ping`, `/metrics`, `/health/…` and `/admin/…` are served",
-        "",
+        "if it lasts, the node [waits for the security settings](security.md#a-node-that-starts)",
     ),
     ("503", &["stopping"], "the node is shutting down. Nothing was written", ""),
     (
@@ -223,7 +223,7 @@ pub(super) const CHANGES: &[Row] = &[
     (
         "400",
         &["bad-account"],
-        "the name of a user or role, a password, a role or a permission is wrong",
+        "the name of a user or role, a password, a role, a permission, an expiry or a certificate is wrong",
         "`ringwork user --help` lists them",
     ),
     ("404", &["unknown-account"], "there is no such user, role, token or grant", "`ringwork user list`"),

@@ -78,7 +78,7 @@ pub struct Account {
     /// The hash of the password.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub password: Option<String>,
-    /// Token hashes, by token name.
+    /// Token hashes, by token name. The hash of a token that expires is followed by `@` and the time in milliseconds.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub tokens: BTreeMap<String, String>,
     /// The roles.
@@ -143,6 +143,16 @@ impl Account {
     }
 }
 
+/// The form in which an account keeps a token. Releases that know no expiry do not accept a token that has one.
+pub(crate) fn stored_token(token: &str, expires_ms: Option<u64>) -> String {
+    password::token_hash(token) + &expires_ms.map(|ms| format!("@{ms}")).unwrap_or_default()
+}
+
+/// The hash and the expiry of a stored token.
+pub(crate) fn read_token(stored: &str) -> (&str, Option<u64>) {
+    stored.split_once('@').map_or((stored, None), |(hash, ms)| (hash, Some(ms.parse().unwrap_or(0))))
+}
+
 /// Validates a user name, or a role name with its prefix.
 pub fn check_name(name: &str) -> Result<(), String> {
     let bare = name.strip_prefix(ROLE_PREFIX).unwrap_or(name);
@@ -186,7 +196,8 @@ pub fn parse_thing(text: &str) -> Result<String, String> {
 #[derive(Default, PartialEq)]
 pub struct Accounts {
     by_name: BTreeMap<String, Account>,
-    by_token: HashMap<String, String>,
+    /// The user of each token hash, and when the token expires.
+    by_token: HashMap<String, (String, Option<u64>)>,
 }
 
 /// Reads an account, merging its concurrent versions.
@@ -211,8 +222,8 @@ impl Accounts {
             match read(entries, name) {
                 Ok(None) => {}
                 Ok(Some(account)) => {
-                    for hash in account.tokens.values() {
-                        accounts.by_token.insert(hash.clone(), name.to_owned());
+                    for (hash, expires_ms) in account.tokens.values().map(|stored| read_token(stored)) {
+                        accounts.by_token.insert(hash.to_owned(), (name.to_owned(), expires_ms));
                     }
                     accounts.by_name.insert(name.to_owned(), account);
                 }
@@ -258,9 +269,36 @@ impl Accounts {
             || self.by_name.contains_key(&format!("{ROLE_PREFIX}{role}"))
     }
 
-    /// The user who owns a token.
-    pub(super) fn of_token(&self, token: &str) -> Option<&str> {
-        self.by_token.get(&password::token_hash(token)).map(String::as_str)
+    /// The user who owns a token that has not expired.
+    pub(super) fn of_token(&self, token: &str, now_ms: u64) -> Option<&str> {
+        let (name, expires_ms) = self.by_token.get(&password::token_hash(token))?;
+        expires_ms.is_none_or(|expires_ms| now_ms < expires_ms).then_some(name)
+    }
+
+    /// The grants and roles through which an account has any part of a permission on a resource.
+    pub(crate) fn sources(&self, name: &str, permission: &str, on: &str) -> Vec<String> {
+        let parts = |on: &str| -> Vec<String> {
+            let parts = on.split('/').filter(|_| on != ANY);
+            parts.map(|part| if part == OWN { encode(name.as_bytes()) } else { part.to_owned() }).collect()
+        };
+        let overlaps = |grant: &&Grant| {
+            (covers(&grant.on, name, &parts(on)) || covers(on, name, &parts(&grant.on)))
+                && grant
+                    .permissions
+                    .iter()
+                    .any(|granted| includes(granted, permission) || includes(permission, granted))
+        };
+        let by_role = |role: &&String| {
+            let others = self.by_name.get(&format!("{ROLE_PREFIX}{role}"));
+            built_in(role)
+                .iter()
+                .any(|granted| role_includes(granted, permission) || includes(permission, granted))
+                || others.is_some_and(|role| role.grants.iter().any(|grant| overlaps(&grant)))
+        };
+
+        let Some(account) = self.by_name.get(name) else { return Vec::new() };
+        let grants = account.grants.iter().filter(overlaps).map(|grant| format!("the grant on {}", grant.on));
+        grants.chain(account.roles.iter().filter(by_role).map(|role| format!("the role {role}"))).collect()
     }
 
     pub(super) fn password_of(&self, name: &str) -> Option<String> {
@@ -271,18 +309,23 @@ impl Accounts {
     pub fn allow(&self, name: &str, needed: &Needed) -> bool {
         let Some(account) = self.by_name.get(name) else { return false };
         let by_role = |role: &String| {
-            let own = BUILT_IN_ROLES.iter().find(|(own, _)| own == role).is_some_and(|(_, permissions)| {
-                permissions.iter().any(|granted| {
-                    let is_general = granted.starts_with("*.");
-                    includes(granted, &needed.permission)
-                        && !(is_general && needed.permission.starts_with("admin."))
-                })
-            });
+            let own = built_in(role).iter().any(|granted| role_includes(granted, &needed.permission));
             let others = self.by_name.get(&format!("{ROLE_PREFIX}{role}"));
             own || others.is_some_and(|role| is_granted(&role.grants, name, needed))
         };
-        is_granted(&account.grants, name, needed) || account.roles.iter().any(by_role)
+        needed.permission == permission::LOGIN
+            || is_granted(&account.grants, name, needed)
+            || account.roles.iter().any(by_role)
     }
+}
+
+/// The permissions of a built-in role; none for other roles.
+fn built_in(role: &str) -> &'static [&'static str] {
+    BUILT_IN_ROLES.iter().find(|(own, _)| *own == role).map_or(&[], |(_, permissions)| permissions)
+}
+
+fn role_includes(granted: &str, needed: &str) -> bool {
+    includes(granted, needed) && !(granted.starts_with("*.") && needed.starts_with("admin."))
 }
 
 /// Drops expired tombstones.

@@ -6,6 +6,7 @@ use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use ring::digest::{SHA256, digest as hashed};
 use std::fmt::Write as _;
+use std::time::Duration;
 
 /// The prefix that lets people and secret scanners recognise a token.
 pub const TOKEN_PREFIX: &str = "rwt_";
@@ -20,6 +21,18 @@ pub const PASSWORD_BYTES_MAX: usize = 256;
 const DUMMY_HASH: &str = "$argon2id$v=19$m=19456,t=2,p=1$c29tZXNhbHRzb21lc2FsdA$\
     AAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA";
 
+/// Checks a password that a person has chosen.
+pub(crate) fn check(password: &str) -> Result<(), String> {
+    if (PASSWORD_BYTES_MIN..=PASSWORD_BYTES_MAX).contains(&password.len())
+        && !password.contains(char::is_control)
+    {
+        return Ok(());
+    }
+    Err(format!(
+        "a password has from {PASSWORD_BYTES_MIN} to {PASSWORD_BYTES_MAX} bytes and no control characters"
+    ))
+}
+
 /// A random password that people can copy.
 pub fn random(bytes: &[u8; PASSWORD_BYTES]) -> String {
     URL_SAFE_NO_PAD.encode(bytes)
@@ -28,6 +41,13 @@ pub fn random(bytes: &[u8; PASSWORD_BYTES]) -> String {
 /// A token.
 pub fn token(bytes: &[u8; TOKEN_BYTES]) -> String {
     format!("{TOKEN_PREFIX}{}", URL_SAFE_NO_PAD.encode(bytes))
+}
+
+/// Parses how long a token is valid.
+pub(crate) fn token_lifetime(text: &str) -> Result<Duration, String> {
+    let allowed = Duration::from_secs(1)..=Duration::from_secs(100 * 366 * 86_400);
+    let lifetime = humantime::parse_duration(text.trim()).ok().filter(|lifetime| allowed.contains(lifetime));
+    lifetime.ok_or_else(|| "a token is valid for 1s to 100years, such as 12h or 90d".to_owned())
 }
 
 /// Hashes a password. Takes about 20 ms of CPU time and 19 MiB.

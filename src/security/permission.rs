@@ -2,7 +2,7 @@
 //! own routes. Otherwise the first path segment names the service, and the request needs its `read` or `write`
 //! permission.
 
-use super::SECURITY_REQUIRED;
+use super::{SECURITY_REQUIRED, TRUSTED_PROXIES};
 use actix_web::http::Method;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, percent_encode};
 use std::borrow::Cow;
@@ -22,6 +22,7 @@ const KNOWN: [(&str, &[&str]); 4] = [
             "set_bucket",
             "get_bucket_type",
             "set_bucket_type",
+            "get_preflist",
         ],
     ),
     ("chat", &["read", "send", "delete"]),
@@ -31,6 +32,8 @@ const KNOWN: [(&str, &[&str]); 4] = [
 /// Permissions to change how the cluster is run.
 const ADMINISTRATIVE: [&str; 5] =
     ["admin.change", "admin.users", "kv.set_bucket", "kv.set_bucket_type", "search.admin"];
+/// What every user has. No permission of a service can have this name.
+pub(super) const LOGIN: &str = "login";
 /// Permissions of all other services.
 const DEFAULT_VERBS: [&str; 2] = ["read", "write"];
 /// Riak's names for the services.
@@ -59,6 +62,11 @@ impl Needed {
     /// Whether the permission changes how the cluster is run. Such requests go to the audit log.
     pub fn is_administrative(&self) -> bool {
         ADMINISTRATIVE.contains(&self.permission.as_ref())
+    }
+
+    /// For a route that every user may ask, or whose handler checks the permission.
+    pub(crate) fn login() -> Self {
+        Self::new(LOGIN, &[])
     }
 
     /// A permission on one resource.
@@ -105,9 +113,17 @@ pub(super) fn of(classify: &[Classify], method: &Method, path: &str) -> Needed {
     let route = Route { method, path, parts: &parts };
     let reads = method == Method::GET;
     match parts.as_slice() {
-        ["admin", "users", ..] => Needed::new("admin.users", &[]),
+        ["admin", "users" | "revocations", ..] => Needed::new("admin.users", &[]),
         // Turning security off gives everybody all rights.
-        ["admin", "settings", SECURITY_REQUIRED, ..] if !reads => Needed::new("admin.users", &[]),
+        ["admin", "settings", SECURITY_REQUIRED | TRUSTED_PROXIES, ..] if !reads => {
+            Needed::new("admin.users", &[])
+        }
+        // Riak's clients ask these first, so kv opens them to every user.
+        ["" | "stats"]
+            if reads && classify.iter().any(|classify| classify(&route) == Some(Needed::login())) =>
+        {
+            Needed::login()
+        }
         ["admin" | "metrics" | "stats" | "", ..] if reads => Needed::new("admin.read", &[]),
         ["admin" | "metrics" | "stats" | "", ..] => Needed::new("admin.change", &[]),
         [service, rest @ ..] => {
@@ -119,6 +135,13 @@ pub(super) fn of(classify: &[Classify], method: &Method, path: &str) -> Needed {
         }
         [] => Needed::new("admin.read", &[]),
     }
+}
+
+/// Whether a request sets the password of this user.
+pub(super) fn sets_password_of(name: &str, method: &Method, path: &str) -> bool {
+    method == Method::POST
+        && path.ends_with("/password")
+        && normalize(path) == format!("/admin/users/{}/password", encode(name.as_bytes()))
 }
 
 /// Parses a permission. Accepts Riak's names, and `*` for all permissions of a service.
@@ -149,6 +172,7 @@ pub fn parse(text: &str) -> Result<String, String> {
 pub(super) fn includes(granted: &str, needed: &str) -> bool {
     granted == "*"
         || granted == needed
+        || (granted, needed) == ("kv.get", "kv.get_preflist")
         || granted
             .strip_suffix(".*")
             .is_some_and(|service| needed.strip_prefix(service).is_some_and(|verb| verb.starts_with('.')))

@@ -66,7 +66,7 @@ fn basic(name: &str, password: &str) -> String {
 }
 
 #[tokio::test]
-async fn a_password_or_a_token_lets_in_and_ten_wrong_ones_bar_the_address() {
+async fn repeated_wrong_login_bars_nobody_else() {
     let token = password::token(&[7; 32]);
     let mut ann = with_roles(&["writer"]);
     ann.password = Some(password::hash("correct horse", &[1; 16]).unwrap());
@@ -80,19 +80,49 @@ async fn a_password_or_a_token_lets_in_and_ten_wrong_ones_bar_the_address() {
     for login in [&right, &format!("bearer {token}"), &basic("whoever", &token)] {
         assert_eq!(get(login, HERE).await, Ok(Login("ann".into())), "{login}");
     }
-    let wrong =
-        [basic("ann", "x"), basic("nobody", "x"), "Bearer rwt_x".into(), "Basic %".into(), "Digest x".into()];
-    for login in wrong.iter().cycle().take(10) {
-        assert_eq!(get(login, HERE).await, Err(Denied::WrongLogin), "{login}");
+
+    for wrong in [vec![basic("ann", "old")], vec!["Bearer rwt_x".into(), "Basic %".into(), "Digest x".into()]]
+    {
+        for login in wrong.iter().cycle().take(10) {
+            assert_eq!(get(login, "127.0.0.3").await, Err(Denied::WrongLogin), "{login}");
+        }
+        assert!(matches!(get(&wrong[0], "127.0.0.3").await, Err(Denied::TooManyAttempts(_))));
     }
-    for login in &wrong {
-        assert!(matches!(get(login, HERE).await, Err(Denied::TooManyAttempts(_))), "{login}");
-    }
-    assert_eq!(get(&right, HERE).await, Ok(Login("ann".into())), "who was let in before is let in still");
-    assert_eq!(get(&format!("Bearer {token}"), HERE).await, Ok(Login("ann".into())));
-    assert_eq!(security.logins_failed.value(), 2 + 10 + 5);
+    assert_eq!(get(&right, "127.0.0.3").await, Ok(Login("ann".into())));
+    assert_eq!(get(&format!("Bearer {token}"), "127.0.0.3").await, Ok(Login("ann".into())));
+    assert_eq!(security.logins_failed.value(), 2 + 11 + 11);
+
     security.learn(&store(&[]));
     assert!(get(&right, "127.0.0.2").await.is_err(), "the account is gone");
+}
+
+fn reader_with(password: &str) -> Account {
+    Account { password: Some(password::hash(password, &[1; 16]).unwrap()), ..with_roles(&["reader"]) }
+}
+
+#[tokio::test]
+async fn guessing_bars_one_user_at_one_address() {
+    let security = security(&[("ann", reader_with("correct horse")), ("bob", reader_with("correct horse"))]);
+    let get = async |name, password: &str, from| {
+        ask(&security, Method::GET, "/shop/shoes", &basic(name, password), from).await
+    };
+    assert!(get("ann", "correct horse", HERE).await.is_ok());
+    for guess in 0..10 {
+        assert_eq!(get("ann", &guess.to_string(), HERE).await, Err(Denied::WrongLogin));
+    }
+
+    assert!(matches!(get("ann", "correct horse", HERE).await, Err(Denied::TooManyAttempts(_))));
+    assert!(get("ann", "correct horse", "127.0.0.2").await.is_ok());
+    assert!(get("bob", "correct horse", HERE).await.is_ok());
+}
+
+#[tokio::test]
+async fn unusual_passwords_work() {
+    let security = security(&[("ann", reader_with("rwt_schön: gut"))]);
+    let latin1 = format!("Basic {}", STANDARD.encode(b"ann:rwt_sch\xf6n: gut"));
+    for login in [basic("ann", "rwt_schön: gut"), latin1] {
+        assert!(ask(&security, Method::GET, "/shop/shoes", &login, HERE).await.is_ok());
+    }
 }
 
 #[tokio::test]

@@ -6,7 +6,7 @@ mod stream;
 mod users;
 
 use super::registration::{Module, Needed, Route};
-use crate::front::{Problem, only_get};
+use crate::front::{Problem, event_stream, only_get};
 use crate::settings::Settings;
 use actix_web::http::Method;
 use actix_web::{HttpRequest, web};
@@ -64,5 +64,8 @@ pub fn routes(config: &mut web::ServiceConfig) {
                 })),
         )
         .service(only_get("/chat/users", web::get().to(users::users)))
-        .service(only_get("/chat/users/{user:[^/]*}/stream", web::get().to(stream::stream)));
+        .service(
+            only_get("/chat/users/{user:[^/]*}/stream", web::get().to(stream::stream))
+                .name(event_stream::ROUTE_NAME),
+        );
 }

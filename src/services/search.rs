@@ -85,6 +85,8 @@ pub fn module(settings: &Settings) -> Module {
 fn permission(route: &Route) -> Option<Needed> {
     let reads = route.method == Method::GET;
     let (permission, on) = match route.parts {
+        // The user is in the query, so the handler checks the permission.
+        ["chat", "search"] => return Some(Needed::login()),
         ["chat", "search", ..] => ("chat.read", None),
         ["search", "query", index, ..] => ("search.query", Some(index)),
         ["search", "index" | "schema", name, ..] if reads => ("search.query", Some(name)),

@@ -17,7 +17,7 @@ use std::path::PathBuf;
 pub struct Sources {
     /// The file named with `--config`, if any.
     pub file: Option<PathBuf>,
-    /// Environment variables; those that do not begin with `RINGWORK__` are ignored.
+    /// Environment variables; those that do not begin with `RINGWORK__` are ignored, unless they misspell a setting.
     pub environment: BTreeMap<String, String>,
     /// Settings from the command line. If a key repeats, the last value wins.
     pub overrides: Vec<Override>,
@@ -55,8 +55,15 @@ pub fn environment(variables: impl IntoIterator<Item = (OsString, OsString)>) ->
     variables
         .into_iter()
         .map(|(name, value)| (name.to_string_lossy().into_owned(), value.to_string_lossy().into_owned()))
-        .filter(|(name, _)| name.starts_with(ENVIRONMENT_PREFIX))
+        .filter(|(name, _)| name.starts_with(ENVIRONMENT_PREFIX) || meant_by(name).is_some())
         .collect()
+}
+
+/// The setting whose variable differs from this one only in case and underscores.
+fn meant_by(variable: &str) -> Option<&'static Key> {
+    let letters = |name: &str| name.replace('_', "").to_ascii_uppercase();
+    let given = Some(letters(variable)).filter(|given| given.starts_with("RINGWORK"))?;
+    keys().find(|key| letters(&key.variable()) == given)
 }
 
 fn read_defaults(problems: &mut Problems) -> Layer {
@@ -150,5 +157,20 @@ pub(super) fn read(sources: &Sources, problems: &mut Problems) -> [Layer; 4] {
     let file = sources.file.as_deref().map(|path| file::read(path, problems)).unwrap_or_default();
     let environment = read_environment(&sources.environment, problems);
     let flags = read_flags(&sources.overrides, problems);
+
+    // A script may have such a variable of its own and pass it on, so it is a mistake only if the setting is not given.
+    let is_given = |key: &Key| {
+        [&file, &environment, &flags].iter().any(|layer| layer.origins().any(|(name, _)| name == key.name))
+    };
+    for variable in sources.environment.keys().filter(|name| !name.starts_with(ENVIRONMENT_PREFIX)) {
+        if let Some(key) = meant_by(variable).filter(|key| !is_given(key)) {
+            let origin = Origin::Environment { variable: variable.clone() };
+            problems.add(|| Problem::UnknownKey {
+                key: shown(variable),
+                origin,
+                nearest: Some(key.variable()),
+            });
+        }
+    }
     [defaults, file, environment, flags]
 }

@@ -2,7 +2,8 @@
 //! has a certificate. One port thus serves HTTP and HTTPS, and clients can migrate one at a time. This module does no
 //! authorization.
 
-use ringwork_runtime::net::certificates::{Certificates, Details};
+use ringwork_runtime::net::certificates::Certificates;
+use ringwork_runtime::net::revocation::Shown;
 use std::cell::{Cell, OnceCell};
 use std::io;
 use std::pin::Pin;
@@ -23,7 +24,7 @@ pub(crate) struct Client {
     /// Whether the connection is encrypted.
     pub(crate) is_encrypted: Cell<bool>,
     /// The certificate that the client has shown.
-    pub(crate) certificate: OnceCell<Details>,
+    pub(crate) certificate: OnceCell<Shown>,
     /// The version of the node certificate presented to the client.
     pub(crate) version: Cell<u64>,
     /// Whether the client runs on this machine.
@@ -91,8 +92,8 @@ impl ClientStream {
                     self.state = State::Failed;
                     let stream = accepted?;
                     let shown = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
-                    if let Some(details) = shown.and_then(|shown| Details::of(shown).ok()) {
-                        let _ = self.client.certificate.set(details);
+                    if let Some(shown) = shown.and_then(|shown| Shown::of(shown).ok()) {
+                        let _ = self.client.certificate.set(shown);
                     }
                     self.client.is_encrypted.set(true);
                     self.state = State::Encrypted(Box::new(stream));

@@ -67,6 +67,7 @@ async fn try_set(
     must_be_short("value", &value, SETTING_VALUE_BYTES_MAX, "bad-body")?;
     let of = named(of)?;
     if key == SECURITY_REQUIRED && value == "true" {
+        ringwork_runtime::context::metadata::catch_up(&state.core).await;
         check_security_can_be_required(state)?;
     }
     state.administration.change_setting(&key, Some(&value), of.as_deref()).await.map_err(refused)

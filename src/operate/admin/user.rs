@@ -6,7 +6,9 @@ use crate::front::changes::{answer, needed, nothing, optional};
 use crate::front::input::{self, Query};
 use crate::front::problem::Problem;
 use crate::front::{AppState, only_get, only_post};
-use crate::security::account::{ANY, Account, Accounts, ROLE_PREFIX, check_name, parse_thing};
+use crate::security::account::{
+    ANY, Account, Accounts, ROLE_PREFIX, check_name, parse_thing, read_token, stored_token,
+};
 use crate::security::{password, permission};
 use actix_web::web::Payload;
 use actix_web::{HttpRequest, HttpResponse, web};
@@ -15,10 +17,11 @@ use ringwork_runtime::context::metadata;
 use serde::Deserialize;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
+use std::time::{Duration, UNIX_EPOCH};
 
 const ACCOUNT_EXAMPLE: &str = r#"{"roles": ["writer"], "create": true}, where "create" may be left out"#;
 const PASSWORD_EXAMPLE: &str = r#"{"password": "correct horse"}, or no body for a random one"#;
-const TOKEN_EXAMPLE: &str = r#"{"name": "app"}"#;
+const TOKEN_EXAMPLE: &str = r#"{"name": "app", "expires_in": "90d"}, where "expires_in" may be left out"#;
 const GRANT_EXAMPLE: &str =
     r#"{"permissions": ["kv.get"], "on": "default/fruit"}, where "on" may be left out for everything"#;
 /// Maximum number of roles or tokens per user, and of permissions per request.
@@ -46,6 +49,7 @@ struct PasswordBody {
 #[serde(deny_unknown_fields)]
 struct TokenBody {
     name: String,
+    expires_in: Option<String>,
 }
 
 #[derive(Deserialize)]
@@ -91,8 +95,13 @@ fn name(request: &HttpRequest) -> Result<String, Problem> {
 
 /// An account as JSON, without its secrets.
 fn shown(name: &str, account: &Account) -> Value {
+    let expiry = |(token, stored): (&String, &String)| {
+        let at = UNIX_EPOCH + Duration::from_millis(read_token(stored).1?);
+        Some((token.clone(), json!(humantime::format_rfc3339_seconds(at).to_string())))
+    };
     json!({
         "name": name,
+        "tokens_expire": account.tokens.iter().filter_map(expiry).collect::<serde_json::Map<_, _>>(),
         "roles": account.roles,
         "grants": account.grants,
         "tokens": account.tokens.keys().collect::<Vec<_>>(),
@@ -156,6 +165,7 @@ async fn put(state: web::Data<AppState>, request: HttpRequest, payload: Payload)
 async fn try_put(state: &AppState, request: &HttpRequest, payload: Payload) -> Result<Value, Problem> {
     let name = name(request)?;
     let AccountBody { roles, create } = needed(state, request, payload, ACCOUNT_EXAMPLE).await?;
+    metadata::catch_up(&state.core).await;
     let accounts = Accounts::of(&state.core.metadata.current());
     if let Some(unknown) = roles.iter().find(|role| !accounts.has_role(role)) {
         return Err(bad(format!(
@@ -211,19 +221,19 @@ async fn try_set_password(
         return Err(bad("a role has no password; give the role to a user"));
     }
     let given = optional::<PasswordBody>(state, request, payload, PASSWORD_EXAMPLE).await?.password;
-    let range = password::PASSWORD_BYTES_MIN..=password::PASSWORD_BYTES_MAX;
-    if given.as_ref().is_some_and(|given| !range.contains(&given.len()) || given.contains(char::is_control)) {
-        let (least, most) = (range.start(), range.end());
-        return Err(bad(format!("a password has from {least} to {most} bytes and no control characters")));
-    }
+    given.as_deref().map(password::check).transpose().map_err(bad)?;
     let (is_random, salt) = (given.is_none(), random(state)?);
     let password = match given {
         Some(given) => given,
         None => password::random(&random(state)?),
     };
-    let plain = password.clone();
-    let hashed = tokio::task::spawn_blocking(move || password::hash(&plain, &salt)).await;
-    let hash = hashed.map_err(|error| error.to_string()).and_then(|hash| hash).map_err(Problem::failed)?;
+
+    let (plain, turn) =
+        (password.clone(), state.security.turn_to_hash().await.map_err(|busy| Problem::denied(&busy))?);
+    let hashed = tokio::task::spawn_blocking(move || (password::hash(&plain, &salt), turn)).await;
+    let hash =
+        hashed.map_err(|error| error.to_string()).and_then(|(hash, _)| hash).map_err(Problem::failed)?;
+
     let mut account =
         changed(state, &name, |known| Ok(Some(Account { password: Some(hash), ..existing(known)? }))).await?;
     if is_random {
@@ -241,10 +251,15 @@ async fn try_add_token(state: &AppState, request: &HttpRequest, payload: Payload
     if name.starts_with(ROLE_PREFIX) {
         return Err(bad("a role has no tokens; give the role to a user"));
     }
-    let TokenBody { name: token_name } = needed(state, request, payload, TOKEN_EXAMPLE).await?;
+    let TokenBody { name: token_name, expires_in } = needed(state, request, payload, TOKEN_EXAMPLE).await?;
     check_name(&token_name).map_err(bad)?;
     let token = password::token(&random(state)?);
-    let hash = password::token_hash(&token);
+    let lifetime = expires_in.as_deref().map(password::token_lifetime).transpose().map_err(bad)?;
+    let hash = stored_token(
+        &token,
+        lifetime.map(|lifetime| state.core.clock.wall_ms() + lifetime.as_millis() as u64),
+    );
+
     let mut account = changed(state, &name, move |known| {
         let mut account = existing(known)?;
         if account.tokens.len() >= ITEMS_MAX {
@@ -318,9 +333,10 @@ async fn revoke(state: web::Data<AppState>, request: HttpRequest, payload: Paylo
     let revoked = async {
         let name = name(&request)?;
         let (permissions, on) = permissions(&state, &request, payload).await?;
-        changed(&state, &name, move |known| {
+        let revoked = (permissions.clone(), on.clone());
+        let mut account = changed(&state, &name, move |known| {
             let mut account = existing(known)?;
-            if !account.revoke(&permissions, &on) {
+            if !account.revoke(&revoked.0, &revoked.1) {
                 return Err(Problem::not_found(
                     "unknown-account",
                     "it has no such grant; 'ringwork user list' shows them",
@@ -328,7 +344,16 @@ async fn revoke(state: web::Data<AppState>, request: HttpRequest, payload: Paylo
             }
             Ok(Some(account))
         })
-        .await
+        .await?;
+
+        let accounts = Accounts::of(&state.core.metadata.current());
+        let warning = |permission: &String| {
+            let sources = accounts.sources(&name, permission, &on);
+            (!sources.is_empty())
+                .then(|| format!("{name} still has {permission} through {}", sources.join(" and ")))
+        };
+        account["warnings"] = permissions.iter().filter_map(warning).collect();
+        Ok(account)
     };
     answer(revoked.await)
 }

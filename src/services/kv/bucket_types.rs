@@ -106,6 +106,7 @@ async fn create(
     let created = async {
         let name = name_of(&request)?;
         let PropsBody { props } = needed(&state, &request, payload, EXAMPLE).await?;
+        riak.check_index_access(&request, &name, None, &props)?;
         riak.store().create_type(&name, props).await.map_err(refused)?;
         found(&riak, &name)
     };
@@ -121,6 +122,7 @@ async fn update(
     let updated = async {
         let name = name_of(&request)?;
         let PropsBody { props } = needed(&state, &request, payload, EXAMPLE).await?;
+        riak.check_index_access(&request, &name, None, &props)?;
         riak.store().update_type(&name, props).await.map_err(refused)?;
         found(&riak, &name)
     };

@@ -20,7 +20,9 @@ mod walk;
 
 use crate::front::AppState;
 use crate::front::input;
+use crate::front::{Problem, access};
 use crate::security::permission::encode;
+use crate::services::kv::store::AskedProps;
 use crate::services::kv::store::{KvStore, WITHIN_DEFAULT};
 use crate::services::registration::{Needed, Route};
 use actix_web::http::Method;
@@ -113,11 +115,12 @@ impl Riak {
     ) -> Result<(Bytes, crate::front::budget::Reserved), Fault> {
         let announced = input::header(request, "content-length")?.and_then(|text| text.parse::<usize>().ok());
         // Without a Content-Length, the reservation grows as the body arrives.
-        let at_once = announced.unwrap_or_default().min(bytes_max);
+        let at_once = announced.filter(|length| *length <= bytes_max).unwrap_or_default();
         let mut room =
             self.app.answers.reserve(at_once).ok_or_else(|| Fault::refused(&Refusal::Overloaded))?;
         let grow = |bytes| room.grow(bytes);
-        let bytes = input::body_with_room(payload, bytes_max, self.app.request_timeout, grow).await?;
+        let bytes =
+            input::body_with_room(request, payload, bytes_max, self.app.request_timeout, grow).await?;
         if bytes.len() > self.object_bytes_warn {
             let path: String = request.path().chars().take(200).collect();
             tracing::warn!(path, bytes = bytes.len(), "a large object is written; see kv.object_bytes_warn");
@@ -135,7 +138,45 @@ impl Riak {
             return Err(Fault::media_type("application/json"));
         }
         let body = self.body(request, payload, DOCUMENT_BYTES_MAX).await?.0;
+        crate::front::audit::note_body(request, &body);
         Ok(body.slice_ref(input::without_mark(&body)))
+    }
+
+    /// Properties that connect a bucket to an index let its objects into that index. So they need the permission to write
+    /// to it. Without `bucket` they are those of a type.
+    pub(super) fn check_index_access(
+        &self,
+        request: &HttpRequest,
+        bucket_type: &str,
+        bucket: Option<&[u8]>,
+        asked: &AskedProps,
+    ) -> Result<(), Problem> {
+        let before = bucket.map_or_else(
+            || self.store.type_props(bucket_type),
+            |bucket| self.store.bucket_props(bucket_type, bucket),
+        );
+        let (index_before, search_before) =
+            before.map_or((None, false), |before| (before.search_index, before.search));
+        let require = |index: Option<&[u8]>| {
+            let needed = |permission: &'static str| Needed {
+                permission: permission.into(),
+                on: index.map(encode).into_iter().collect(),
+            };
+            if access::allows(&self.app, request, &needed("search.admin")) {
+                return Ok(());
+            }
+            access::require(&self.app, request, needed("search.update"))
+        };
+
+        let named = asked.get("search_index").and_then(|index| index.as_str());
+        if let Some(index) =
+            named.filter(|index| !["_dont_index_", ""].contains(index) && named != index_before.as_deref())
+        {
+            require(Some(index.as_bytes()))?;
+        }
+        // With `search`, the index has the name of the bucket.
+        let searches = asked.get("search").is_some_and(|search| search != false && search != "false");
+        if searches && !search_before { require(bucket) } else { Ok(()) }
     }
 
     /// Charges a response body to the memory budget.
@@ -151,6 +192,9 @@ pub(crate) fn read_path(path: &str) {
 
 /// The permission that a request needs. The names are Riak's, except for the service prefix.
 pub(super) fn permission(route: &Route) -> Option<Needed> {
+    if let ["" | "stats"] = route.parts {
+        return Some(Needed::login());
+    }
     let ["buckets" | "types" | "riak" | "mapred", ..] = route.parts else { return None };
     let (get, put) = (route.method == Method::GET, route.method == Method::PUT);
     // An invalid path gets an error response for every user.
@@ -167,7 +211,7 @@ pub(super) fn permission(route: &Route) -> Option<Needed> {
         Target::OldBucket(bucket) if put => ("kv.set_bucket", bucket),
         Target::OldBucket(bucket) | Target::Keys(bucket) if get => ("kv.list_keys", bucket),
         Target::OldBucket(bucket) | Target::Keys(bucket) => ("kv.put", bucket),
-        Target::Preflist(bucket, _) => ("kv.get", bucket),
+        Target::Preflist(bucket, _) => ("kv.get_preflist", bucket),
         Target::Object(bucket, _) | Target::Counter(bucket, _) if get => ("kv.get", bucket),
         Target::Object(bucket, _) if route.method == Method::DELETE => ("kv.delete", bucket),
         Target::Object(bucket, _) | Target::Counter(bucket, _) => ("kv.put", bucket),

@@ -11,7 +11,7 @@ use input::Query;
 use ringwork_core::cluster::metadata::{At, Metadata};
 use ringwork_kv::directory::search_indexes;
 use ringwork_runtime::context::administration::AdministrationRefusal;
-use ringwork_runtime::context::metadata::change;
+use ringwork_runtime::context::metadata::{catch_up, change};
 use ringwork_search::directory::{self, DirectoryError, IndexEntry};
 use ringwork_search::limits::SCHEMA_BYTES_MAX;
 use ringwork_search::schema::DEFAULT_NAME;
@@ -128,6 +128,7 @@ async fn delete(search: web::Data<SearchNode>, request: HttpRequest) -> HttpResp
         input::same_origin(&request)?;
         let name = name_of(&request)?;
         let (of, quorum) = (name.clone(), search.core().quorum);
+        catch_up(search.core()).await;
         let buckets = search_indexes(&search.core().metadata.current(), quorum);
         if let Some(buckets) = buckets.get(&name) {
             let buckets = buckets.trim_end().replace('\n', ", ");
@@ -163,7 +164,7 @@ async fn put_schema(search: web::Data<SearchNode>, request: HttpRequest, payload
     let stored = async {
         input::same_origin(&request)?;
         let name = name_of(&request)?;
-        let body = input::body(payload, SCHEMA_BYTES_MAX, search.app.request_timeout).await?;
+        let body = input::body(&request, payload, SCHEMA_BYTES_MAX, search.app.request_timeout).await?;
         let text = String::from_utf8(body.to_vec())
             .map_err(|_| Problem::bad_request("bad-index", "the schema is not UTF-8"))?;
         changed(&search, move |metadata, at| directory::put_schema(metadata, &name, &text, at)).await

@@ -4,9 +4,12 @@ use super::SearchNode;
 use super::solr::{directory_problem, problem};
 use super::sources::MESSAGES_INDEX;
 use crate::front::changes::answer;
-use crate::front::{Problem, input, only_get};
+use crate::front::{Problem, access, input, only_get};
+use crate::security::permission::{Needed, encode};
 use actix_web::{HttpRequest, HttpResponse, web};
 use input::Query;
+use ringwork_chat::Chat;
+use ringwork_core::module::vnode::Vnode;
 use ringwork_search::order::{CURSOR_START, SortBy, cursor, cursor_after};
 use ringwork_search::request::{Hit, Search};
 use serde_json::{Value, json};
@@ -24,6 +27,10 @@ async fn find(search: web::Data<SearchNode>, request: HttpRequest) -> HttpRespon
 
 async fn found(search: &SearchNode, request: &HttpRequest) -> Result<Value, Problem> {
     let query = Query::parse_only(request, &["q", "user", "limit", "after"])?;
+    let user = query.get("user");
+    let on = user.map(|user| encode(user.as_bytes())).into_iter().collect();
+    access::require(&search.app, request, Needed { permission: "chat.read".into(), on })?;
+
     let bad = |why: String| Problem::bad_request("bad-search", why);
     let text = query.get("q").ok_or_else(|| bad("the parameter q has the words to search for".to_owned()))?;
     let limit = query.number("limit", 1, LIMIT_MAX)?.unwrap_or(LIMIT_DEFAULT) as usize;
@@ -39,9 +46,11 @@ async fn found(search: &SearchNode, request: &HttpRequest) -> Result<Value, Prob
     let quoted = |user: &str| user.replace('\\', "\\\\").replace('"', "\\\"");
     let core = search.core();
     let asked = Search {
+        // Objects and documents can be in this index, too, but they are not messages.
+        source: Chat::SERVICE.to_owned(),
         index: MESSAGES_INDEX.to_owned(),
         query: text.to_owned(),
-        filters: query.get("user").map(|user| format!("user_s:\"{}\"", quoted(user))).into_iter().collect(),
+        filters: user.map(|user| format!("user_s:\"{}\"", quoted(user))).into_iter().collect(),
         default_field: Some("message".to_owned()),
         sort: sort.clone(),
         results_max: limit,
@@ -63,6 +72,8 @@ async fn found(search: &SearchNode, request: &HttpRequest) -> Result<Value, Prob
     };
     let next = found.results.last().filter(|_| found.results.len() == limit);
     let next = next.map(|last| cursor_after(&sort, &last.order));
-    let messages: Vec<Value> = found.results.iter().map(message).collect();
+    // Under a schema that splits names into words, the filter also matches other users.
+    let is_of_user = |message: &Value| user.is_none_or(|user| message["user"] == user);
+    let messages: Vec<Value> = found.results.iter().map(message).filter(is_of_user).collect();
     Ok(json!({ "messages": messages, "total": found.total, "next": next }))
 }

@@ -125,12 +125,13 @@ impl Searcher {
         }
     }
 
-    /// The search for each source of its index, and all parts to search.
+    /// The search for each source of its index, or for the one that it names, and all parts to search.
     fn parts(&self, search: &Search) -> (Vec<Search>, Vec<Part>) {
         let core = self.core();
         let sources = of_index(&core.metadata.current(), core.quorum.n_val, &search.index);
         let each: Vec<Search> = sources
             .into_iter()
+            .filter(|(source, _)| search.source.is_empty() || search.source == *source)
             .map(|(source, incarnation)| Search { source: source.to_owned(), incarnation, ..search.clone() })
             .collect();
         let partitions: Vec<Partition> = core.ring.load().size().partitions().collect();

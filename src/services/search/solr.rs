@@ -202,7 +202,7 @@ async fn parameters(
 ) -> Result<Parameters, Problem> {
     let mut all = input::pairs(request.query_string()).map_err(query_problem)?;
     if request.method() == Method::POST {
-        let body = input::body(payload, FORM_BYTES_MAX, search.app.request_timeout).await?;
+        let body = input::body(request, payload, FORM_BYTES_MAX, search.app.request_timeout).await?;
         let announced = input::header(request, "content-type")?.unwrap_or_default();
         if !body.is_empty() && !announced.starts_with("application/x-www-form-urlencoded") {
             return Err(bad("send the parameters of a search in the URL, or as a form"));

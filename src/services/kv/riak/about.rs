@@ -5,6 +5,8 @@ use super::accept::Accept;
 use super::fault::Fault;
 use super::path::Bucket;
 use super::{Riak, json};
+use crate::front::access;
+use crate::security::permission::Needed;
 use actix_web::http::header::LINK;
 use actix_web::{HttpRequest, HttpResponse, web};
 use ringwork_core::routing::preflist::Role;
@@ -67,9 +69,15 @@ pub(super) async fn resources(riak: web::Data<Riak>, request: HttpRequest) -> Ht
     }
 }
 
-/// `/stats`.
-pub(super) async fn stats(riak: web::Data<Riak>) -> HttpResponse {
+/// `/stats`. Users who may not see the status get only the versions, which clients need.
+pub(super) async fn stats(riak: web::Data<Riak>, request: HttpRequest) -> HttpResponse {
     let (app, counts) = (&riak.app, &riak.counts);
+    if !access::allows(app, &request, &Needed::new("admin.read", &[])) {
+        return json(
+            json!({ "riak_kv_version": RIAK_VERSION, "riak_core_version": RIAK_VERSION }).to_string(),
+        );
+    }
+
     let cluster = app.administration.cluster_status();
     let members: Vec<String> = cluster.members.iter().map(|member| member.name.to_string()).collect();
     let (writes, bytes) = app.core.storage.waiting();

@@ -30,6 +30,7 @@ pub(super) async fn set_props(
     bucket: &Bucket,
 ) -> Result<HttpResponse, Fault> {
     let asked = asked(riak, request, payload).await?;
+    riak.check_index_access(request, &bucket.bucket_type, Some(&bucket.name), &asked)?;
     riak.store.set_bucket_props(&bucket.bucket_type, &bucket.name, asked).await?;
     Ok(HttpResponse::NoContent().finish())
 }
@@ -53,6 +54,7 @@ pub(super) async fn set_type_props(
     bucket_type: &str,
 ) -> Result<HttpResponse, Fault> {
     let asked = asked(riak, request, payload).await?;
+    riak.check_index_access(request, bucket_type, None, &asked)?;
     riak.store.update_type(bucket_type, asked).await?;
     Ok(HttpResponse::NoContent().finish())
 }

@@ -38,7 +38,8 @@ pub(super) async fn answer(
     let (index, schema) = search.cluster.index(name).map_err(|error| directory_problem(&error))?;
     let room = search.app.answers.reserve(0).ok_or_else(Problem::starting)?;
     let mut room = room;
-    let body = input::body_with_room(payload, BODY_BYTES_MAX, within, |bytes| room.grow(bytes)).await?;
+    let body =
+        input::body_with_room(request, payload, BODY_BYTES_MAX, within, |bytes| room.grow(bytes)).await?;
     let announced = input::header(request, "content-type")?.unwrap_or_default().to_ascii_lowercase();
     let text = std::str::from_utf8(input::without_mark(&body)).map_err(|_| {
         let why =
