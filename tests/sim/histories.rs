@@ -182,7 +182,11 @@ impl Operations for Books {
             return put.await.into();
         }
         self.racing.borrow_mut().insert(key.to_owned());
-        let (put, _) = join(put, at.remove_if((), |stored| *stored.text.value() != text)).await;
+        let delete = async {
+            tokio::time::sleep(Duration::from_millis(number % 5)).await;
+            at.remove_if((), |stored| *stored.text.value() != text).await
+        };
+        let (put, _) = join(put, delete).await;
         if put.is_ok() {
             self.racing.borrow_mut().remove(key);
         }

@@ -1,7 +1,7 @@
 //! The history check for any module: a write or removal that begins after another one was acknowledged is never
 //! replaced by it. Clients write, remove and read keys back to back through changing nodes, and each answer is compared
-//! with the history of its key (`ledger`). Meanwhile nodes pause briefly, and one node at a time has a larger fault, so
-//! that a majority of the replicas is always reachable.
+//! with the history of its key (`ledger`). Meanwhile nodes pause and links lag briefly, and one node at a time has a larger
+//! fault, so that a majority of the replicas is always reachable.
 
 mod ledger;
 
@@ -9,6 +9,7 @@ pub use ledger::{Ended, Observed};
 
 use crate::faults::{self, between};
 use crate::host::Pace;
+use crate::network::Weather;
 use crate::plan::Plan;
 use crate::service::{Clients, Later};
 use crate::workload::{Client, Simulated, run_seeds};
@@ -176,8 +177,9 @@ impl<O: Operations> Clients for Rc<Check<O>> {
     fn start(&self, world: &Rc<World>, stopped: &Rc<Cell<bool>>) -> Vec<JoinHandle<()>> {
         let client = |number| spawn_local(self.clone().client(Client::new(world, number, stopped.clone())));
         let pauses = spawn_local(pause_nodes(world.clone(), world.draw()));
+        let lags = spawn_local(slow_links(world.clone(), world.draw()));
         let faults = spawn_local(inject_faults(world.clone(), world.draw()));
-        (0..CLIENTS).map(client).chain([pauses, faults]).collect()
+        (0..CLIENTS).map(client).chain([pauses, lags, faults]).collect()
     }
 
     fn check(&self, world: &Rc<World>) -> Later<()> {
@@ -207,6 +209,23 @@ async fn pause_nodes(world: Rc<World>, mut draw: Draw) {
             world.note(&format!("n{number} resumes"));
         }
         sleep(between(&mut draw, 20, 300)).await;
+    }
+}
+
+/// Slows one link after the other, so that a replica gets a write only after the next one has begun.
+async fn slow_links(world: Rc<World>, mut draw: Draw) {
+    let (network, nodes) = (&world.around.network, u64::from(world.plan().nodes()));
+    while world.faults_on() {
+        let (from, to, lag) =
+            (1 + draw.below(nodes) as u8, 1 + draw.below(nodes) as u8, between(&mut draw, 10, 200));
+        world.note(&format!("from n{from} to n{to} it takes {lag:?}"));
+        network.set_local_weather(
+            from,
+            to,
+            Some(Weather { latency_min: lag, latency_max: lag, lost_per_thousand: 0 }),
+        );
+        sleep(between(&mut draw, 100, 1000)).await;
+        network.set_local_weather(from, to, None);
     }
 }
 
