@@ -84,8 +84,12 @@ impl Fault for Gone {
             // still be removed later, together with the writes that it accepts until then.
             let at = world.now() + Duration::from_secs(60);
             world.history.borrow_mut().wipes.push(MachineEvent { node: victim, at });
+            if self.is_alive {
+                // Clients come back only when it has found the others again.
+                reconnect();
+                tokio::time::sleep(Duration::from_secs(10)).await;
+            }
             world.invited.borrow_mut().push(victim);
-            reconnect();
             world.start(victim);
             true
         })
