@@ -470,7 +470,9 @@ fn read_login(header: &[u8]) -> Option<Credentials> {
         |error: std::string::FromUtf8Error| error.as_bytes().iter().copied().map(char::from).collect();
     let decoded = String::from_utf8(STANDARD.decode(rest).ok()?).unwrap_or_else(latin1);
     let (name, password) = decoded.split_once(':')?;
-    Some(Credentials::Password { name: name.to_owned(), password: password.to_owned() })
+    // Names are kept to count failed logins. One that is cut here is still too long to be a user's.
+    let name = name.chars().take(account::NAME_BYTES_MAX + 1).collect();
+    Some(Credentials::Password { name, password: password.to_owned() })
 }
 
 /// Whether anybody could log in as administrator.

@@ -22,7 +22,7 @@ pub const ANY: &str = "any";
 const OWN: &str = "self";
 /// Names that mean something else in commands, here or in Riak.
 const RESERVED: [&str; 6] = ["all", ANY, "from", "on", OWN, "to"];
-const NAME_BYTES_MAX: usize = 64;
+pub(super) const NAME_BYTES_MAX: usize = 64;
 /// How long the tombstone of a removed account is kept: a week, to outlast network partitions.
 const TOMBSTONE_MS: u64 = 7 * 24 * 3600 * 1000;
 

@@ -116,6 +116,14 @@ async fn guessing_bars_one_user_at_one_address() {
     assert!(get("bob", "correct horse", HERE).await.is_ok());
 }
 
+#[test]
+fn long_names_are_not_kept() {
+    let login = read_login(basic(&"n".repeat(90_000), "x").as_bytes());
+    assert!(
+        matches!(login, Some(Credentials::Password { name, .. }) if name.len() < 100 && check_name(&name).is_err())
+    );
+}
+
 #[tokio::test]
 async fn unusual_passwords_work() {
     let security = security(&[("ann", reader_with("rwt_schön: gut"))]);

@@ -99,7 +99,7 @@ const EXACT: u8 = 0x80;
 
 impl ChatCommand {
     /// A [`Self::Send`] that stores a new message under `id` or not at all, so a late run cannot move it. If the log
-    /// does not end below `id`, the reply is its last page. All members need the feature `chat-exact-ids`.
+    /// does not end below `id`, the reply is its last page. All members need the feature `ordered-writes`.
     pub fn send_exactly(user: String, key: String, content: Content, mut id: MessageId) -> Self {
         id.0[19] |= EXACT;
         Self::Send { user, key, content, id }

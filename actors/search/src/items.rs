@@ -56,6 +56,14 @@ pub enum Outcome {
     Wrong(String),
 }
 
+/// Replaces a document, so that a delete by query for the earlier version leaves it.
+fn store(
+    items: &mut SavedItems<Documents>,
+    document: <Documents as ItemModule>::Item,
+) -> Result<(), ItemsError> {
+    if items.are_writes_ordered() { items.replace(document) } else { items.save(document).map(drop) }
+}
+
 impl Command<Documents> for Put {
     const NAME: &'static str = "put";
     type Reply = Outcome;
@@ -67,7 +75,7 @@ impl Command<Documents> for Put {
         }
         let mut stored = items.load(())?;
         items.set(&mut stored.text, self.text);
-        items.replace(stored)?;
+        store(items, stored)?;
         Ok(Outcome::Stored)
     }
 }
@@ -94,7 +102,7 @@ impl Command<Documents> for Update {
             return Ok(Outcome::Wrong(why));
         }
         items.set(&mut stored.text, serde_json::Value::Object(document).to_string());
-        items.replace(stored)?;
+        store(items, stored)?;
         Ok(Outcome::Stored)
     }
 }

@@ -75,7 +75,7 @@ impl Periods {
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Uptime {
     cluster: ClusterId,
-    /// When any member was running.
+    /// When any member was running, except those that were alone and idle.
     any: Periods,
     /// When a majority was connected. A node that ran but was cut off has missed these.
     majority: Periods,
@@ -88,18 +88,20 @@ impl Uptime {
         Self { cluster, any: periods.clone(), majority: periods }
     }
 
-    /// Records that this node runs in `cluster` now.
+    /// Records that this node runs in `cluster` now. `has_written` is about the time since it last saw a majority.
     pub fn note_running(
         &mut self,
         cluster: ClusterId,
         now_ms: u64,
-        sees_majority: bool,
+        (sees_majority, has_written): (bool, bool),
         retention: Retention,
     ) {
         if cluster != self.cluster {
             *self = Self::new(cluster, now_ms);
         }
-        self.any.add(&[(now_ms, now_ms)], retention);
+        if sees_majority || has_written {
+            self.any.add(&[(now_ms, now_ms)], retention);
+        }
         if sees_majority {
             self.majority.add(&[(now_ms, now_ms)], retention);
         }
@@ -141,7 +143,7 @@ mod tests {
         let mut uptime = Uptime::new(CLUSTER, ms(runs[0].0));
         for (from, to, sees_majority) in runs {
             for now_ms in (ms(*from)..=ms(*to)).step_by(TEN_DAYS.store_every_ms() as usize) {
-                uptime.note_running(CLUSTER, now_ms, *sees_majority, TEN_DAYS);
+                uptime.note_running(CLUSTER, now_ms, (*sees_majority, true), TEN_DAYS);
             }
         }
         uptime
@@ -168,6 +170,18 @@ mod tests {
         let (first, others) = (ran(&[(0.0, 5.0, true)]), ran(&[(0.0, 5.02, true), (35.0, 36.0, true)]));
         assert!(may_return(&first, &others, 36.0) && may_return(&others, &first, 36.0));
         assert!(!may_return(&ran(&[(0.0, 4.0, true)]), &others, 36.0), "it missed the last day");
+    }
+
+    #[test]
+    fn lone_node_counts_only_if_it_writes() {
+        let off = ran(&[(0.0, 5.0, true)]);
+        for has_written in [false, true] {
+            let mut lone = off.clone();
+            for now_ms in (ms(7.0)..ms(8.0)).step_by(60_000) {
+                lone.note_running(CLUSTER, now_ms, (false, has_written), TEN_DAYS);
+            }
+            assert_eq!(may_return(&off, &lone, 35.0), !has_written);
+        }
     }
 
     #[test]

@@ -285,6 +285,9 @@ impl MetadataManager {
             settings.apply(&published, self.node.id);
         }
 
+        if is_confirmed && self.node.metadata.is_in_doubt() {
+            file::forget_origin(&self.file);
+        }
         // Only now, when the settings are in force.
         self.node.metadata.set_confirmed(is_confirmed);
         if let Some(certificates) = &self.certificates {

@@ -28,10 +28,10 @@ pub(crate) struct MetadataChange {
 }
 
 /// Where the metadata came from that a node starts with.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, serde::Serialize, serde::Deserialize)]
 pub(crate) enum Origin {
     LastRun,
-    /// A copy of the data directory, of any age.
+    /// A copy of any age, or what is left of a damaged data directory.
     Copy,
     /// The data directory was lost.
     Rebuild,

@@ -213,6 +213,8 @@ pub struct NodeCore {
     pub(crate) looks_for_twin: AtomicBool,
     /// The cluster has shown since this start that the data directory is an old copy.
     pub(crate) set_back: AtomicBool,
+    /// Set by every write that this node coordinates, and cleared while it sees a majority.
+    pub(crate) has_written: AtomicBool,
     /// There are other members, and none has been reached since this start.
     pub(crate) alone: AtomicBool,
 }

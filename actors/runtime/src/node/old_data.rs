@@ -33,6 +33,7 @@ pub(super) type Position = (Boot, u64);
 #[derive(Serialize, Deserialize)]
 struct Progress {
     uptime: Uptime,
+    now_ms: u64,
     own: Position,
     /// What the sender has heard from the last two runs of the receiver.
     yours: [Option<Position>; 2],
@@ -99,7 +100,8 @@ impl OldDataCheck {
         while let Some(node) = node.upgrade().filter(|node| !node.is_stopping()) {
             let (cluster, now_ms, sees_majority) =
                 (node.ring.load().state().cluster(), node.clock.wall_ms(), sees_majority(&node));
-            self.known().uptime.note_running(cluster, now_ms, sees_majority, self.retention());
+            let has_written = node.has_written.fetch_and(!sees_majority, Ordering::Relaxed);
+            self.known().uptime.note_running(cluster, now_ms, (sees_majority, has_written), self.retention());
 
             let situation = Some((cluster, sees_majority));
             let is_due =
@@ -141,6 +143,7 @@ impl OldDataCheck {
             let known = self.known();
             Progress {
                 uptime: known.uptime.clone(),
+                now_ms: node.clock.wall_ms(),
                 own,
                 yours: known.heard.get(&to).copied().unwrap_or_default(),
             }
@@ -152,14 +155,15 @@ impl OldDataCheck {
 
     /// Takes in the progress of a member.
     pub(super) fn hear(&self, node: &NodeCore, from: NodeId, body: &[u8]) {
-        let Ok(Progress { uptime, own, yours }) = codec::decode(body) else {
+        let Ok(Progress { uptime, now_ms, own, yours }) = codec::decode(body) else {
             return node.telemetry.requests_unreadable.increment();
         };
         let merged = {
             let mut known = self.known();
             let [latest, previous] = known.heard.entry(from).or_default();
             *previous = latest.replace(own).filter(|(boot, _)| *boot != own.0).or(*previous);
-            known.uptime.merge(&uptime, node.clock.wall_ms(), self.retention())
+            // One clock that is far ahead must not end a node.
+            known.uptime.merge(&uptime, now_ms.min(node.clock.wall_ms()), self.retention())
         };
         if let (Err(ago_ms), Some(keep)) = (merged, self.keep)
             && !planted(Mutant::IgnoreAbsence)
@@ -191,7 +195,8 @@ impl OldDataCheck {
         node.end(Ending::Failed(format!(
             "this node was away for too long: node {} knows that the cluster ran without it {} ago, and deletions are \
              remembered for {}, so deleted data would come back. Way out: move 'store' out of its data directory and \
-             start it with --rebuild. To use its data all the same, remove the file 'uptime' there",
+             start it with --rebuild. If several nodes say this, read docs/failures.md first: they may have the only \
+             copies of some data. To use its data all the same, remove the file 'uptime' there",
             node.name_of(witness), shown(ago), shown(keep)
         )));
     }

@@ -277,10 +277,24 @@ struct Begun {
     stamp_life: Boot,
     /// Where the last run ended, unless it is known that the store may lack writes.
     last_run: Option<Position>,
-    is_copy: bool,
+    origin: Origin,
 }
 
 impl DataDirectory {
+    fn origin_of_metadata(&self, options: &NodeOptions, copied: bool) -> Result<Origin, StartError> {
+        let file = self.file("metadata");
+        // A cluster without users or settings has no such file, but one with certificates nearly always has.
+        let is_missing = self.born && file.as_ref().is_some_and(|file| !file.exists());
+        let has_certificate = options.transport.certificates().is_some_and(|own| own.current().is_some());
+
+        let found = match () {
+            () if self.rebuild && is_missing => Origin::Rebuild,
+            () if self.rebuild || copied || is_missing && has_certificate => Origin::Copy,
+            () => Origin::LastRun,
+        };
+        Ok(metadata_manager::file::keep_origin(&file, found)?)
+    }
+
     fn begin_life(
         &mut self,
         options: &NodeOptions,
@@ -300,6 +314,8 @@ impl DataDirectory {
         if copied {
             tracing::info!("the data directory is a copy: its vnodes take new actor ids");
         }
+        let origin = self.origin_of_metadata(options, copied)?;
+
         // Other nodes may have seen later writes of this directory than it contains, or its parts are of different
         // moments: it was restored from a copy, or opened after a data loss was accepted.
         let mixed = copied
@@ -333,7 +349,8 @@ impl DataDirectory {
             store.sync()?;
         }
         // A snapshot of a running node looks exactly like the result of a crash.
-        let may_be_snapshot = !self.stopped_in_peace() && !planted(Mutant::IgnoreSnapshot);
+        let may_be_snapshot =
+            !self.stopped_in_peace() && !planted(Mutant::IgnoreSnapshot) && !planted(Mutant::IgnoreOldCopy);
         if (may_have_lost || self.born && (mixed || may_be_snapshot)) && !planted(Mutant::ReuseActor) {
             // This must happen before the identity file records this start. If this start is interrupted, the next one
             // may find that the machine kept running, and would then keep actor ids that have to be replaced.
@@ -365,17 +382,7 @@ impl DataDirectory {
         let unverified = Unverified::begin(&*store, may_have_lost && is_shared, state.held_set(node))?;
         let random = options.randomness.bytes().map_err(StartError::Randomness)?;
         let stamp_life = Boot(u32::from_be_bytes(random) & STAMP_LIFE_MASK);
-        Ok(Begun {
-            store,
-            storage,
-            hybrid,
-            telemetry,
-            generations,
-            unverified,
-            stamp_life,
-            last_run,
-            is_copy: copied,
-        })
+        Ok(Begun { store, storage, hybrid, telemetry, generations, unverified, stamp_life, last_run, origin })
     }
 }
 
@@ -390,11 +397,6 @@ fn share(
     let view = RingView::new(identity.node, Arc::new(state.clone()), &BTreeMap::new(), BTreeSet::new());
     let repair =
         RepairSettings { enabled: options.repair.enabled && options.cluster.is_some(), ..options.repair };
-    let origin = match () {
-        () if begun.generations.has_lost() => Origin::Rebuild,
-        () if begun.is_copy => Origin::Copy,
-        () => Origin::LastRun,
-    };
     Arc::new(NodeCore {
         calls: NodeCalls::default(),
         id: identity.node,
@@ -433,9 +435,10 @@ fn share(
         handoff: Arc::new(HandoffMonitor::new(options.handoff, options.clock.clone())),
         repair: Arc::new(RepairMonitor::new(repair)),
         handoff_manager: Default::default(),
-        metadata: PublishedMetadata::new(metadata, origin, options.features.clone()),
+        metadata: PublishedMetadata::new(metadata, begun.origin, options.features.clone()),
         requests: AtomicU64::new(1),
         stopping: AtomicBool::new(false),
+        has_written: AtomicBool::new(false),
         takes_any_ring_size,
         outside: AtomicBool::new(outside),
         ending: watch::Sender::new(None),

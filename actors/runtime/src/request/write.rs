@@ -17,6 +17,7 @@ use ringwork_core::routing::preflist::{Preflist, PreflistEntry, Role};
 use ringwork_core::routing::quorum::{Answer, Refusal, Verdict, WriteQuorum};
 use smallvec::SmallVec;
 use std::future::poll_fn;
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Poll, Waker};
 
@@ -138,6 +139,12 @@ impl<V: Vnode> WriteGather<V> {
         items: Vec<V::Item>,
         sending: Sending,
     ) -> Arc<Self> {
+        // Reading first keeps the threads from contending for the flag.
+        let has_written = &service.core().node.has_written;
+        if !has_written.load(Ordering::Relaxed) {
+            has_written.store(true, Ordering::Relaxed);
+        }
+
         let places = preflist.into_iter().map(|entry| ReplicaWrite::new(entry, items.len())).collect();
         let state = WriteState { quorum, places, verdict: None, declined: None, waker: None };
         Arc::new(Self {

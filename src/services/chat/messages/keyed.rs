@@ -8,7 +8,7 @@ use crate::front::{AppState, Problem};
 use actix_web::HttpResponse;
 use ringwork_chat::{ChatCommand, ChatItem, ChatReply, Content, MessageId};
 use ringwork_core::clock::hybrid::HybridTime;
-use ringwork_core::cluster::metadata::features::CHAT_EXACT_IDS;
+use ringwork_core::cluster::metadata::features::ORDERED_WRITES;
 use ringwork_core::module::vnode::Merged;
 use ringwork_core::routing::quorum::Verdict;
 use ringwork_runtime::request::Objections;
@@ -26,7 +26,7 @@ pub(super) async fn send(
             let (user, key, content) = (user.to_owned(), key.clone(), content.clone());
             let id = MessageId::from_stamp(state.core.stamp_above(above));
             match () {
-                () if !state.core.metadata.is_active(CHAT_EXACT_IDS) => {
+                () if !state.core.metadata.is_active(ORDERED_WRITES) => {
                     ChatCommand::Send { user, key, content, id }
                 }
                 () if attempt < MINT_ATTEMPTS_MAX => ChatCommand::send_exactly(user, key, content, id),

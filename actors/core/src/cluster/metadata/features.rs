@@ -16,8 +16,8 @@ pub const CHAT_DIGESTS: &str = "chat-digests";
 /// kv object names longer than 1024 bytes. A node without this feature cannot read messages or rows that contain one.
 pub const LONG_OBJECT_NAMES: &str = "long-object-names";
 
-/// Sends with an idempotency key that are stored under the proposed id or not at all.
-pub const CHAT_EXACT_IDS: &str = "chat-exact-ids";
+/// Every write to an item reads first, and a send with an idempotency key is stored under the proposed id or not at all.
+pub const ORDERED_WRITES: &str = "ordered-writes";
 
 /// The features of commit fb13881; [`own`] has all. A release must not remove one that a member may still rely on.
 pub const FEATURES: [&str; 3] = [SHARED_SETTINGS, CHAT_DIGESTS, LONG_OBJECT_NAMES];
@@ -26,14 +26,14 @@ pub const FEATURES: [&str; 3] = [SHARED_SETTINGS, CHAT_DIGESTS, LONG_OBJECT_NAME
 pub const FEATURES_BEFORE: [&str; 0] = [];
 
 const _: () = {
-    assert!(FEATURES.len() < FEATURES_MAX && CHAT_EXACT_IDS.len() <= FEATURE_NAME_BYTES_MAX);
+    assert!(FEATURES.len() < FEATURES_MAX && ORDERED_WRITES.len() <= FEATURE_NAME_BYTES_MAX);
     assert!(SHARED_SETTINGS.len() <= FEATURE_NAME_BYTES_MAX && CHAT_DIGESTS.len() <= FEATURE_NAME_BYTES_MAX);
     assert!(LONG_OBJECT_NAMES.len() <= FEATURE_NAME_BYTES_MAX);
 };
 
 /// The features of this release in the form in which nodes publish them.
 pub fn own() -> BTreeSet<String> {
-    FEATURES.iter().chain(&[CHAT_EXACT_IDS]).map(|name| (*name).to_owned()).collect()
+    FEATURES.iter().chain(&[ORDERED_WRITES]).map(|name| (*name).to_owned()).collect()
 }
 
 impl Metadata {

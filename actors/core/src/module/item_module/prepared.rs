@@ -50,6 +50,8 @@ pub struct Prepared<I: ItemFields> {
     action: Action<I>,
     known: Records<I>,
     now_ms: u64,
+    /// See [`SavedItems::are_writes_ordered`].
+    are_writes_ordered: bool,
 }
 
 /// The reply to a write.
@@ -96,8 +98,12 @@ pub fn decode<T: DeserializeOwned>(reply: &[u8]) -> Result<T, WireError> {
 }
 
 impl<I: ItemFields> Prepared<I> {
+    fn new(action: Action<I>, now_ms: u64) -> Self {
+        Self { action, known: Records::new(), now_ms, are_writes_ordered: false }
+    }
+
     /// Prepares a command or a save; `None` for anything else.
-    pub fn of(command: &ItemsCommand<I>, now_ms: u64) -> Option<Self> {
+    pub fn of(command: &ItemsCommand<I>, now_ms: u64, are_writes_ordered: bool) -> Option<Self> {
         let action = match command {
             ItemsCommand::Run { name, body, .. } => {
                 Action::Command { name: name.clone(), body: body.clone() }
@@ -105,19 +111,18 @@ impl<I: ItemFields> Prepared<I> {
             ItemsCommand::Save(item) => Action::Save(I::clone(item)),
             _ => return None,
         };
-        Some(Self { action, known: Records::new(), now_ms })
+        Some(Self { are_writes_ordered, ..Self::new(action, now_ms) })
     }
 
     /// Prepares a removal.
     pub fn removal(key: I::Key, id: I::Id, now_ms: u64) -> Self {
-        Self { action: Action::Remove(I::with_key(key, id)), known: Records::new(), now_ms }
+        Self::new(Action::Remove(I::with_key(key, id)), now_ms)
     }
 
     /// The write of a vote for a claim. It needs no read, and does not bring back an item that was removed.
     pub fn vote(record: Record<I>, asked_at: Stamp) -> Result<ItemsCommand<I>, WireError> {
         let key = record.routing_key().to_vec();
-        Self { action: Action::Vote(record), known: Records::new(), now_ms: 0 }
-            .message(REPEATABLE, &key, asked_at)
+        Self::new(Action::Vote(record), 0).message(REPEATABLE, &key, asked_at)
     }
 
     /// The read that finds the records which the write uses.
@@ -247,13 +252,13 @@ impl<M: ItemModule> OfItems<M> {
         if ![TRIAL, REPEATABLE, SINGLE].contains(&name) {
             return Ok(ItemsReply::NoSuchCommand);
         }
-        let Prepared::<M::Item> { action, known, now_ms } =
+        let Prepared::<M::Item> { action, known, now_ms, are_writes_ordered } =
             codec::decode(body).map_err(ItemsError::Command)?;
 
         let stamps = if name == SINGLE { Stamps::Above(asked_at.time) } else { Stamps::Repeated(asked_at) };
         let mut items = SavedItems::of(self, turn, key, stamps)?;
         (items.known, items.now_ms, items.is_trial) = (known, now_ms, name == TRIAL);
-        items.ignores_store = is_again;
+        (items.ignores_store, items.are_writes_ordered) = (is_again, are_writes_ordered);
 
         let result = match action {
             Action::Command { name, body } => match Runs::<M>::named(&name) {

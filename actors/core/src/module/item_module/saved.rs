@@ -45,6 +45,7 @@ pub struct SavedItems<'a, 'b, M: ItemModule> {
     pub(super) ignores_store: bool,
     /// Nothing of this run will be kept.
     pub(super) is_trial: bool,
+    pub(super) are_writes_ordered: bool,
     /// The stored records that the command has used, if they have anything that is not in `known`.
     pub(super) news: RefCell<Records<M::Item>>,
     written: Records<M::Item>,
@@ -69,6 +70,7 @@ impl<'a, 'b, M: ItemModule> SavedItems<'a, 'b, M> {
             known,
             ignores_store: false,
             is_trial: false,
+            are_writes_ordered: false,
             news,
             written,
         })
@@ -131,6 +133,12 @@ impl<'a, 'b, M: ItemModule> SavedItems<'a, 'b, M> {
             Err(ItemsError::Unreadable(_)) => self.vnode.removed_at(key),
             record => Ok(record?.map(|record| record.removed_at).unwrap_or_default()),
         }
+    }
+
+    /// Whether all members read before they write. A save by an earlier release can be lost to a replacement before it.
+    #[doc(hidden)]
+    pub fn are_writes_ordered(&self) -> bool {
+        self.are_writes_ordered
     }
 
     /// The key for which the command was called.

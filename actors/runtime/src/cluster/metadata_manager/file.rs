@@ -2,6 +2,7 @@
 //! decides what a start reads. The entries that secure a cluster also have a copy in the store, so the data is never
 //! found without them.
 
+use crate::context::metadata::Origin;
 use crate::net::revocation;
 use crate::platform::files::{self, FileError};
 use bytes::Bytes;
@@ -17,6 +18,9 @@ const METADATA_FILE_VERSION: u16 = 1;
 pub(super) const SECURING: [&str; 3] = ["settings", "accounts", revocation::NAMESPACE];
 /// Key of their copy in the node's keyspace.
 const COPY_KEY: &[u8] = b"security";
+
+/// The file beside the metadata that holds its [`Origin`] while it is in doubt.
+const UNCONFIRMED_FILE: &str = "unconfirmed";
 
 #[derive(Serialize, Deserialize)]
 struct StoredCopy(Metadata);
@@ -43,6 +47,25 @@ pub(crate) fn keep(file: &MetadataFile, metadata: &Metadata) -> Result<(), FileE
     match file {
         Some(path) => files::write_whole(path, Kind::Metadata, METADATA_FILE_VERSION, metadata),
         None => Ok(()),
+    }
+}
+
+/// Returns the more doubtful of what this start and earlier ones have found, and keeps it for the next start.
+pub(crate) fn keep_origin(file: &MetadataFile, found: Origin) -> Result<Origin, FileError> {
+    let Some(path) = file.as_ref().map(|file| file.with_file_name(UNCONFIRMED_FILE)) else {
+        return Ok(found);
+    };
+    let before = files::read_whole(&path, Kind::Directory, 1)?.unwrap_or(Origin::LastRun);
+    if found > before {
+        files::write_whole(&path, Kind::Directory, 1, &found)?;
+    }
+    Ok(found.max(before))
+}
+
+/// Records that the metadata is confirmed. If that fails, the next start only waits for a member once more.
+pub(super) fn forget_origin(file: &MetadataFile) {
+    if let Some(file) = file {
+        let _ = std::fs::remove_file(file.with_file_name(UNCONFIRMED_FILE));
     }
 }
 

@@ -6,6 +6,7 @@ use crate::platform::time::Moment;
 use crate::request::write::Declining;
 use crate::request::{Keyed, Objections, ReadFailure, Written};
 use ringwork_core::clock::hybrid::{HybridTime, Stamp};
+use ringwork_core::cluster::metadata::features::ORDERED_WRITES;
 use ringwork_core::module::item::record::Record;
 use ringwork_core::module::item_module::prepared::{self, Applied, Knowledge, Prepared};
 use ringwork_core::module::item_module::{ItemModule, ItemsCommand, ItemsReply, OfItems};
@@ -90,7 +91,8 @@ impl<'a, M: ItemModule> Writing<'a, M> {
         command: ItemsCommand<M::Item>,
         is_repeatable: bool,
     ) -> Result<Blob, CallError> {
-        let Some(mut prepared) = Prepared::of(&command, self.at.now_ms()) else {
+        let are_writes_ordered = self.at.service.core().node.metadata.is_active(ORDERED_WRITES);
+        let Some(mut prepared) = Prepared::of(&command, self.at.now_ms(), are_writes_ordered) else {
             return self.unprepared(command).await;
         };
         let mut may_run_twice = self.prepare(&mut prepared).await? && is_repeatable;
