@@ -118,7 +118,8 @@ mod tests {
     use super::*;
     use ringwork::core::module::testing::commands::{call, check_module, harness, run};
     use ringwork::core::module::testing::format::check_format;
-    use ringwork_sim::{Client, Workload, simulate};
+    use ringwork::modules::Service;
+    use ringwork_sim::{Client, Ended, Observed, Operations, Workload, check_history, simulate};
     use std::cell::Cell;
     use std::rc::Rc;
 
@@ -155,6 +156,32 @@ mod tests {
              edits: Counter
              until_ms: Max<u64>",
         );
+    }
+
+    /// How the history check uses a note.
+    struct Edits;
+
+    impl Operations for Edits {
+        type Module = OfItems<Notes>;
+
+        async fn write(&self, notes: Service<Self::Module>, key: &str, number: u64) -> Ended {
+            notes.at(key).run(write("milk", &number.to_string())).await.into()
+        }
+
+        async fn remove(&self, notes: Service<Self::Module>, key: &str) -> Ended {
+            notes.at(key).remove("milk".to_owned()).await.into()
+        }
+
+        async fn read(&self, notes: Service<Self::Module>, key: &str) -> Option<Observed> {
+            let note = notes.at(key).get("milk".to_owned()).await.ok()?;
+            let last = note.as_ref().and_then(|note| note.text.value().parse().ok());
+            Some(Observed::default().last(last).count(note.map_or(0, |note| note.edits.total())))
+        }
+    }
+
+    #[test]
+    fn later_writes_win() {
+        check_history(0..5, || Edits);
     }
 
     /// Clients that write one note while nodes fail.
