@@ -1,13 +1,16 @@
 #!/usr/bin/env python3
-"""Five nodes serve 24 clients while one of them hangs, dies or stops, or while the network splits.
+"""Five nodes serve 30 clients while one of them hangs, dies or stops, or while the network splits.
 
-    scripts/availability.py target/release/ringwork              every trouble in turn
-    scripts/availability.py target/release/ringwork hang split   these
+    cargo build --release --example notes
+    scripts/availability.py target/release/examples/notes              every trouble in turn
+    scripts/availability.py target/release/examples/notes hang split   these
 
+The example is a whole node with a module of items. With target/release/ringwork, the clients of that module are left out.
 Each client repeats one kind of request, always at the same node, and remembers what was acknowledged. The table says how
 requests were served at the nodes without trouble; then every node is asked for everything. Ends with 1 if more than one
 request of 1000 failed (in a rolling restart: any), if a second passed in which a kind of request was never served, or if
-anything was lost, doubled or overtaken. Needs root and `ip`: the nodes have network namespaces of their own.
+anything was lost, doubled or overtaken. Edits of items count, so they wait for a node that hangs (docs/modules.md):
+only their results are judged. Needs root and `ip`: the nodes have network namespaces of their own.
 """
 
 import collections
@@ -20,8 +23,10 @@ import sys
 import tempfile
 import threading
 import time
+import urllib.parse
 
 NODES, CLIENTS_PER_KIND, CLIENT_TIMEOUT_SECONDS, TROUBLE_SECONDS = 5, 3, 5, 10
+EDIT = "edit an item"
 TAG = f"av{os.getpid()}"
 SUBNET = os.getpid() % 120 * 2
 
@@ -130,9 +135,17 @@ class Load:
         self.objects = collections.defaultdict(list)   # key: (value or None for a removal, acknowledged?), in order
         self.counters = collections.defaultdict(lambda: [0, 0])  # key: acknowledged, unknown
         kinds = [self.send_keyed, self.send, self.read, self.put_with_context, self.put, self.get, self.delete, self.count]
+        # For each name, in order: the value or None for a removal, and whether it was acknowledged.
+        self.documents: dict[str, list[tuple[str | None, bool]]] = collections.defaultdict(list)
+        self.items: dict[str, list[tuple[str | None, bool]]] = collections.defaultdict(list)
+        kinds.append(self.document)
+        if Client(nodes[0]).ask("GET", "/notes/nobody")[0] == 200:
+            kinds.append(self.item)
+        else:
+            print("   items are left out: this program is not the example notes")
         self.threads = []
         for position in range(len(kinds) * CLIENTS_PER_KIND):
-            kind, node = kinds[position % len(kinds)], nodes[position % len(nodes)]
+            kind, node = kinds[position % len(kinds)], nodes[(position + 2 * (position // len(kinds))) % len(nodes)]
             self.threads.append(threading.Thread(target=self.run, args=(kind, node, position)))
             self.threads[-1].start()
 
@@ -210,6 +223,19 @@ class Load:
         done, _, _ = self.ask("count", (200, 204), client, "POST", f"/buckets/sums/counters/{key}", "1")
         self.counters[key][0 if done else 1] += 1
 
+    def document(self, client: Client, name: str, turn: int) -> None:
+        key, value = f"{name}-{turn // 5}", None if turn % 3 == 2 else f"{turn}"
+        change = {"delete": {"id": key}} if value is None else [{"id": key, "turn_s": value}]
+        request = ("POST", "/solr/trial/update", json.dumps(change), {"content-type": "application/json"})
+        done, _, _ = self.ask("delete a document" if value is None else "add a document", (200,), client, *request)
+        self.documents[key].append((value, done))
+
+    def item(self, client: Client, name: str, turn: int) -> None:
+        path, value = f"/notes/{name}-{turn // 5}/note", None if turn % 7 == 6 else f"{turn}"
+        kind, method = ("remove an item", "DELETE") if value is None else (EDIT, "PUT")
+        done, _, _ = self.ask(kind, (200, 204), client, method, path, value)
+        self.items[path].append((value, done))
+
     def stop(self):
         self.over.set()
         for thread in self.threads:
@@ -228,8 +254,8 @@ class Load:
             print(f"  seconds without one served: {len(idle)}")
             for wrong, count in collections.Counter(row[5] for row in failed).most_common(3):
                 print(f"      {count} times {wrong}")
-            good &= not idle
-        rows = [request for request in self.requests if since <= request[2] < until]
+            good &= not idle or kind.endswith("an item")
+        rows = [request for request in self.requests if since <= request[2] < until and request[0] != EDIT]
         failed = sum(not row[4] for row in rows)
         print(f"   all: {len(rows)} requests, {100 * (1 - failed / len(rows)):.3f} % served")
         return good and failed <= len(rows) * failed_share_max
@@ -250,15 +276,50 @@ class Load:
             wrong["messages doubled"] += len(found) - len(texts)
             wrong["logs out of order"] += found != sorted(found)
         for key, writes in self.objects.items():
-            last = max((at for at, (_, done) in enumerate(writes) if done), default=0)
-            possible = {value for value, _ in writes[last:]} | ({None} if not writes[last][1] else set())
             status, _, body = client.ask("GET", f"/buckets/trial/keys/{key}")
             value = None if status == 404 else body.decode()
-            wrong["objects lost or overtaken"] += value not in possible
+            wrong["objects lost or overtaken"] += value not in possible_values(writes)
         for key, (done, unknown) in self.counters.items():
             sum_now = int(client.ask("GET", f"/buckets/sums/counters/{key}")[2])
             wrong["counters wrong"] += not done <= sum_now <= done + unknown
+        documents = all_documents(client)
+        values = {document["id"]: document["turn_s"] for document in documents}
+        wrong["documents doubled"] = len(documents) - len(values)
+        for key, writes in self.documents.items():
+            wrong["documents lost or overtaken"] += values.get(key) not in possible_values(writes)
+        for path, writes in self.items.items():
+            item = json.loads(client.ask("GET", path)[2])
+            wrong["items lost or overtaken"] += item.get("text") not in possible_values(writes)
+            wrong["edits lost or doubled"] += item.get("edits", 0) not in possible_counts(writes)
         return {what: count for what, count in wrong.items() if count}
+
+
+def all_documents(client: Client) -> list[dict[str, str]]:
+    client.ask("POST", "/solr/trial/update?commit=true", "[]", {"content-type": "application/json"})
+    documents: list[dict[str, str]] = []
+    cursor = "*"
+    while True:
+        query = urllib.parse.urlencode({"q": "*:*", "sort": "id asc", "rows": 1000, "cursorMark": cursor})
+        page = json.loads(client.ask("GET", f"/solr/trial/select?{query}")[2])
+        if not page["response"]["docs"]:
+            return documents
+        documents += page["response"]["docs"]
+        cursor = page["nextCursorMark"]
+
+
+def possible_values(writes: list[tuple[str | None, bool]]) -> set[str | None]:
+    """The last acknowledged value, and those that were sent after it."""
+    last = max((at for at, (_, done) in enumerate(writes) if done), default=0)
+    return {value for value, _ in writes[last:]} | ({None} if not writes[last][1] else set())
+
+
+def possible_counts(writes: list[tuple[str | None, bool]]) -> set[int]:
+    """How many writes there may have been since the last removal."""
+    counts = {0}
+    for value, done in writes:
+        after = {0} if value is None else {count + 1 for count in counts}
+        counts = after if done else counts | after
+    return counts
 
 
 def hang(_, nodes):
@@ -341,6 +402,7 @@ def trial(program, name):
             several = ("PUT", "/buckets/sums/props", '{"props":{"allow_mult":true}}', {"content-type": "application/json"})
             if first.ask(*several)[0] != 204:
                 raise RuntimeError("the bucket of the counters was refused")
+            nodes[0].command("search", "index", "create", "trial")
             load = Load(nodes)
             try:
                 time.sleep(3)

@@ -4,6 +4,7 @@ of what must be found in them. tests/process/cluster/stored.rs starts today's pr
 
   scripts/stored-sample.py PROGRAM COMMIT        writes tests/process/stored/COMMIT-*.{tar.gz,json}
 
+PROGRAM is that commit's example `notes`, a whole node with a module of items.
 `alone` is one node that was stopped in peace. `cluster` is three nodes that were killed: one was down and hints wait for
 it, one was being given partitions, and one idempotency key got two ids on two sides that did not see each other.
 Ports: PORT (24900) and the nine after it. It wants tar; nothing but Python's standard library."""
@@ -160,12 +161,39 @@ def fill_kv(node):
     return paths
 
 
+def fill_items(node: Node) -> list[str]:
+    """Stores documents, items and users. Returns the paths that show them."""
+    cli(node, "search", "index", "create", "books")
+    for change in (
+        [{"id": name, "title_s": "first " + name, "sold_i": 1} for name in ("kept", "replaced", "updated", "deleted")],
+        [{"id": "replaced", "title_s": "second"}],
+        [{"id": "updated", "sold_i": {"inc": 41}}],
+        {"delete": {"id": "deleted"}},
+    ):
+        node.must("POST", "/solr/books/update?commit=true", json.dumps(change), {"Content-Type": "application/json"})
+
+    for name in ("milk", "milk", "removed", "again", "lasting?seconds=3000000000"):
+        node.put("/notes/ann/" + name, "about " + name)
+    for name in ("removed", "again"):
+        node.must("DELETE", "/notes/ann/" + name)
+    node.put("/notes/ann/again", "after its removal")
+
+    node.must("PUT", "/admin/users/ann", {"roles": ["reader"]})
+    node.must("POST", "/admin/users/ann/password", {"password": "correct horse"})
+    node.must("POST", "/admin/users/ann/tokens", {"name": "app"})
+    cli(node, "user", "grant", "ann", "kv.put", "--on", "default/fruit")
+    return [
+        "/solr/books/select?q=*:*&sort=id+asc&omitHeader=true",
+        "/search/index/books", "/notes/ann", "/notes/ann/milk", "/notes/ann/again", "/notes/ann/lasting", "/admin/users",
+    ]
+
+
 def cli(node, *arguments):
     asked = ["--node", "http://127.0.0.1:%d" % node.http]
     subprocess.run([node.program, *arguments, *asked], check=True, stdout=subprocess.DEVNULL, timeout=PATIENCE_S)
 
 
-def found(node, paths, **more):
+def found(node, paths, items, **more):
     """Returns the sample's expected contents, as this node serves them now."""
     status = node.json("/admin/status")
     return {
@@ -176,7 +204,7 @@ def found(node, paths, **more):
         "counters": {"/buckets/both/counters/visits": node.must("GET", "/buckets/both/counters/visits")[1]},
         "json": {path: node.json(path) for path in (
             "/buckets/latest/props", "/buckets/both/props", "/types/carts/props", "/types/once/props",
-            "/admin/bucket-types/waiting", "/admin/settings/repair.items_per_second", "/admin/settings/chat.r")},
+            "/admin/bucket-types/waiting", "/admin/settings/repair.items_per_second", "/admin/settings/chat.r", *items)},
         **more,
     }
 
@@ -211,7 +239,7 @@ def alone(program, root, out):
     cli(node, "set", "chat.r", "one")
     keyed, cursor = fill_chat(node)
     paths = fill_kv(node)
-    what = found(node, paths, keyed=keyed, cursor=cursor)
+    what = found(node, paths, fill_items(node), keyed=keyed, cursor=cursor)
     node.end(signal.SIGTERM)
     keep(root, out, [node], what)
 
@@ -245,7 +273,7 @@ def cluster(program, root, out):
     cli(stays, "set", "chat.r", "one")
     cli(stays, "set", "handoff.bytes_per_second", "256KiB")
     keyed, cursor = fill_chat(stays)
-    paths = fill_kv(stays)
+    paths, items = fill_kv(stays), fill_items(stays)
     for number in range(6):  # enough for a transfer to be under way for some seconds
         path = "/buckets/large/keys/%d" % number
         stays.put(path, "0123456789abcde%d" % number * 50000)
@@ -260,7 +288,7 @@ def cluster(program, root, out):
         paths.append("/buckets/hinted/keys/%d" % number)
 
     cursor["texts"] += ["hinted %d" % number for number in range(5)]
-    what = found(stays, paths, keyed=keyed, cursor=cursor, aliases={"user": "keyed", "ids": sorted(ids), "text": "twice"})
+    what = found(stays, paths, items, keyed=keyed, cursor=cursor, aliases={"user": "keyed", "ids": sorted(ids), "text": "twice"})
 
     # Create marks by writing to partitions that are being transferred.
     third = Node(program, root, 3, seed=stays, settings=KV)

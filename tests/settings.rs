@@ -151,6 +151,13 @@ fn a_later_layer_wins_and_each_value_tells_where_it_came_from() {
 }
 
 #[test]
+fn misspelt_variable_is_refused() {
+    let said = messages(&from_environment(&[("RINGWORK_SECURITY_REQUIRED", "true")]));
+    assert!(said[0].contains("RINGWORK__SECURITY__REQUIRED"), "{said:?}");
+    assert!(Settings::load(&from_environment(&[("RINGWORK_NODE", "http://n1")])).is_ok());
+}
+
+#[test]
 fn every_key_can_be_set_by_its_variable_and_by_a_flag() {
     for key in keys() {
         let value = match (key.default)() {

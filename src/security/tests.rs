@@ -118,7 +118,9 @@ async fn guessing_bars_one_user_at_one_address() {
 
 #[test]
 fn long_names_are_not_kept() {
-    let login = read_login(basic(&"n".repeat(90_000), "x").as_bytes());
+    assert!(read_login(basic(&"n".repeat(90_000), "x").as_bytes()).is_none());
+
+    let login = read_login(basic(&"n".repeat(700), "x").as_bytes());
     assert!(
         matches!(login, Some(Credentials::Password { name, .. }) if name.len() < 100 && check_name(&name).is_err())
     );

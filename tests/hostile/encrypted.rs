@@ -32,7 +32,7 @@ fn put(directory: &Path, authority: &Issued, issued: &Issued) {
 }
 
 /// Returns the settings of a closed node and an operator's TLS client configuration for it.
-fn closed() -> (Settings, Arc<ClientConfig>, TempDir) {
+pub(crate) fn closed() -> (Settings, Arc<ClientConfig>, TempDir) {
     let directory = tempfile::tempdir().unwrap();
     let now = Duration::from_millis(Clock::system().wall_ms());
     let created = Authority::create("test", now).unwrap();
@@ -48,7 +48,7 @@ fn closed() -> (Settings, Arc<ClientConfig>, TempDir) {
 
 /// Starts a proxy that forwards plain connections to `node` over TLS with an operator's certificate. Returns the
 /// proxy's address.
-fn start_tls_proxy(node: SocketAddr, config: Arc<ClientConfig>) -> SocketAddr {
+pub(crate) fn start_tls_proxy(node: SocketAddr, config: Arc<ClientConfig>) -> SocketAddr {
     let (sender, receiver) = std::sync::mpsc::channel();
     std::thread::spawn(move || {
         run(async move {
@@ -131,10 +131,18 @@ fn only_pages_of_allowed_sites_may_read_and_write() {
             let answer = client.exchange(&preflight, false).await.unwrap();
             assert_eq!(answer.status == 204, is_allowed, "{origin}");
             assert_eq!(answer.header("access-control-allow-headers"), is_allowed.then_some("x-a"));
+            assert_eq!(
+                answer.header("access-control-allow-methods").is_some_and(|all| all.contains("PATCH")),
+                is_allowed
+            );
             let put = request("PUT", "/buckets/b/keys/k", &[from, ("content-type", "text/plain")], b"v");
             let answer = client.exchange(&put, false).await.unwrap();
             assert_eq!(answer.status == 204, is_allowed, "{origin}: {}", answer.status);
             assert_eq!(answer.header("access-control-allow-origin"), is_allowed.then_some(origin));
+            assert_eq!(
+                answer.header("access-control-expose-headers").is_some_and(|all| all.ends_with('*')),
+                is_allowed
+            );
         }
     });
 }

@@ -8,6 +8,7 @@
 #![allow(clippy::disallowed_methods, reason = "servers and clients of tests have threads of their own")]
 #![allow(clippy::expect_used, clippy::unwrap_used, reason = "helpers of tests, which may fail like tests")]
 
+mod access;
 mod client;
 mod dialects;
 mod encrypted;

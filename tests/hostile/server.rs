@@ -4,7 +4,8 @@
 use crate::client::Connection;
 use ringwork::core::module::store::memory::MemoryStore;
 use ringwork::core::module::store::{KeyspaceId, OpenTree, Store, StoreError, Write};
-use ringwork::server::{Served, serve, serve_given};
+use ringwork::modules::Modules;
+use ringwork::server::{Served, serve_given, serve_program};
 use ringwork::settings::{Engine, Settings};
 use serde_json::Value;
 use std::future::Future;
@@ -66,20 +67,30 @@ pub(crate) fn settings() -> Settings {
 impl TestServer {
     /// Starts a node.
     pub(crate) fn start(settings: Settings) -> Self {
-        Self::start_with(settings, None, false)
+        Self::start_with(settings, None, false, Modules::default)
+    }
+
+    /// Starts a node with further modules.
+    pub(crate) fn start_hosting(settings: Settings, modules: fn() -> Modules) -> Self {
+        Self::start_with(settings, None, false, modules)
     }
 
     /// Starts a node on a store that the test provides.
     pub(crate) fn start_over(settings: Settings, store: Arc<dyn Store>) -> Self {
-        Self::start_with(settings, Some(store), false)
+        Self::start_with(settings, Some(store), false, Modules::default)
     }
 
     /// As [`Self::start_over`], while no other test runs.
     pub(crate) fn start_alone_over(settings: Settings, store: Arc<dyn Store>) -> Self {
-        Self::start_with(settings, Some(store), true)
+        Self::start_with(settings, Some(store), true, Modules::default)
     }
 
-    fn start_with(settings: Settings, store: Option<Arc<dyn Store>>, alone: bool) -> Self {
+    fn start_with(
+        settings: Settings,
+        store: Option<Arc<dyn Store>>,
+        alone: bool,
+        modules: fn() -> Modules,
+    ) -> Self {
         note_panics();
         open_files_max();
         let turn = match alone {
@@ -92,7 +103,7 @@ impl TestServer {
             actix_rt::System::new().block_on(async move {
                 let served: Served = match store {
                     Some(store) => serve_given(&settings, store).await,
-                    None => serve(&settings).await,
+                    None => serve_program(&settings, false, Vec::new(), modules()).await,
                 }
                 .expect("the node starts");
                 let threads = format!("actix-rt|system:{}|", actix_rt::System::current().id());

@@ -15,7 +15,7 @@ const WORKERS: u64 = 6;
 const LEASE: Duration = Duration::from_secs(5);
 
 /// An example, which `cargo test` builds beside the programs under test.
-fn example(name: &str) -> PathBuf {
+pub(crate) fn example(name: &str) -> PathBuf {
     let program = PathBuf::from(env!("CARGO_BIN_EXE_ringwork")).parent().unwrap().join("examples").join(name);
     assert!(program.exists(), "{} is not there: cargo build --example {name}", program.display());
     program

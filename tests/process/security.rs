@@ -1,6 +1,8 @@
 //! Secures a running cluster by the steps in docs/security.md. No request may fail, and afterwards clients and nodes
 //! without credentials must be rejected.
 
+mod members;
+
 use crate::cluster::harness::Cluster;
 use crate::node::{Answer, Launch, ask, program, wait_until};
 use serde_json::Value;

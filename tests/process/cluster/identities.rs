@@ -132,3 +132,29 @@ fn additions_to_an_old_copy_that_is_alone_are_counted() {
         assert_eq!(cluster.ask(0, "GET", &path(number), "").body, "111", "c{number}");
     }
 }
+
+/// The snapshot is of the node's last run, so the directory looks as after a crash.
+#[test]
+fn rollback_to_snapshot_loses_no_later_write() {
+    let mut cluster = Cluster::start(3, &["cluster.ring_size=16"]);
+    let path = |number: u32| format!("/buckets/b/counters/c{number}");
+    let add = |cluster: &Cluster, amount: &str| {
+        (0..20).for_each(|number| assert_eq!(cluster.ask(2, "POST", &path(number), amount).status, 204));
+    };
+    cluster.ask(2, "PUT", "/buckets/b/props", r#"{"props": {"allow_mult": true}}"#);
+    add(&cluster, "1");
+
+    let data = cluster.launches[2].data().to_owned();
+    cluster.node(2).signal("STOP");
+    copy(&data, &data.with_extension("snapshot"));
+    cluster.node(2).signal("CONT");
+    wait_until("it takes writes again", || cluster.ask(2, "PUT", "/buckets/b/keys/k?pw=3", "").status == 204);
+    add(&cluster, "10");
+
+    cluster.kill(2);
+    write_over(&data.with_extension("snapshot"), &data);
+    cluster.start_again(2);
+    add(&cluster, "100");
+    cluster.wait_settled();
+    (0..20).for_each(|number| assert_eq!(cluster.ask(0, "GET", &path(number), "").body, "111"));
+}

@@ -1,19 +1,26 @@
 //! Data directories written by earlier releases (tests/process/stored). The current program must serve all their data
 //! and accept new writes. scripts/stored-sample.py creates a sample and the list of its expected contents.
 
-use super::harness::{Cluster, take_turn};
+use super::harness::{Cluster, launches, take_turn};
+use crate::modules::example;
 use crate::node::{Answer, Launch, RunningNode, ask, waited_for};
 use serde_json::Value;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-const RELEASED: &str = "53a7b6e";
+/// The released commits. The samples of the second one also have documents, users, and items of the example `notes`.
+const FIRST: &str = "53a7b6e";
+const SECOND: &str = "fb13881";
 /// The settings that the samples were created with, plus a tombstone retention that outlasts the samples.
 const SETTINGS: [&str; 3] = ["cluster.ring_size=8", "kv.delete_mode=keep", "kv.tombstone_keep=3650d"];
 
 fn sample(name: &str) -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/process/stored").join(format!("{RELEASED}-{name}"))
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/process/stored").join(name)
+}
+
+fn program_for(release: &str) -> PathBuf {
+    if release == FIRST { env!("CARGO_BIN_EXE_ringwork").into() } else { example("notes") }
 }
 
 /// Unpacks a sample and returns its expected contents.
@@ -34,6 +41,9 @@ fn entries<'a>(list: &'a Value, what: &str) -> impl Iterator<Item = (&'a String,
 fn says_as_much(now: &Value, before: &Value) -> bool {
     match before {
         Value::Object(before) => before.iter().all(|(name, value)| says_as_much(&now[name], value)),
+        Value::Array(before) => now.as_array().is_some_and(|now| {
+            now.len() == before.len() && now.iter().zip(before).all(|(now, before)| says_as_much(now, before))
+        }),
         _ => now == before,
     }
 }
@@ -134,15 +144,26 @@ fn check_goes_on(node: SocketAddr, list: &Value) {
     let put = ask(node, "PUT", siblings, &[("x-riak-vclock", context)], "one of them").unwrap();
     assert_eq!(put.status, 204, "{}", put.body);
     assert_eq!(values(node, siblings), ["one of them"], "all that the context had seen is replaced");
+
+    if list["json"]["/notes/ann/milk"].is_object() {
+        assert_eq!(ask(node, "PUT", "/notes/ann/milk", &[], "more").unwrap().json()["edits"], 3);
+        let update = r#"[{"id": "updated", "sold_i": {"inc": 1}}]"#;
+        assert_eq!(ask(node, "POST", "/solr/books/update?commit=true", &[], update).unwrap().status, 200);
+        assert_eq!(get(node, "/solr/books/select?q=id:updated").json()["response"]["docs"][0]["sold_i"], 43);
+    }
 }
 
 #[test]
 fn all_data_of_a_gracefully_stopped_node_is_served() {
+    [FIRST, SECOND].into_iter().for_each(check_node);
+}
+
+fn check_node(release: &str) {
     let _turn = take_turn();
     let directory = tempfile::tempdir().unwrap();
-    let list = unpack("alone", directory.path());
+    let list = unpack(&format!("{release}-alone"), directory.path());
     let data = directory.path().join("n1");
-    let launch = Launch::new(&data).named("n1").set(&SETTINGS);
+    let launch = Launch::new(&data).by(&program_for(release)).named("n1").set(&SETTINGS);
     let start = || launch.attempt().unwrap_or_else(|(code, said)| panic!("no start: {code:?}\n{said}"));
     let node = start();
     check_found(node.address, &list);
@@ -158,10 +179,17 @@ fn all_data_of_a_gracefully_stopped_node_is_served() {
 
 #[test]
 fn all_data_of_a_cluster_killed_with_hints_and_a_running_transfer_is_served() {
+    [FIRST, SECOND].into_iter().for_each(check_cluster);
+}
+
+fn check_cluster(release: &str) {
+    let turn = take_turn();
     let directory = tempfile::tempdir().unwrap();
-    let list = unpack("cluster", directory.path());
+    let list = unpack(&format!("{release}-cluster"), directory.path());
     // The nodes have new addresses and find each other through their seeds.
-    let cluster = Cluster::over(directory, 3, &SETTINGS);
+    let nodes =
+        launches(directory.path(), 3, &SETTINGS).into_iter().map(|launch| launch.by(&program_for(release)));
+    let cluster = Cluster::of(nodes.collect(), directory, turn);
     cluster.wait_settled();
     for number in 0..3 {
         check_found(cluster.address(number), &list);

@@ -7,6 +7,7 @@ use super::kv_client::Client;
 use super::load::{Acknowledged, Load, check_all_there};
 use super::moving::wait_home;
 use crate::node::{Launch, wait_until};
+use serde_json::json;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -66,6 +67,30 @@ fn check_objects(nodes: &[SocketAddr], round: &str) {
     }
 }
 
+/// Adds, deletes, adds again and updates documents, each step through another node.
+fn rewrite_documents(cluster: &Cluster, round: &str) {
+    for id in 0..OBJECTS {
+        let added = json!({ "id": id.to_string(), "round_s": round, "sold_i": 1 });
+        let steps = [
+            (json!([{ "id": id.to_string(), "sold_i": 7 }]), json!(7)),
+            (json!({ "delete": { "id": id.to_string() } }), json!(null)),
+            (json!([added]), json!(1)),
+            (json!([{ "id": id.to_string(), "sold_i": { "inc": 2 } }]), json!(3)),
+        ];
+        for (step, (change, sold)) in steps.into_iter().enumerate() {
+            let changed =
+                cluster.ask((id + step) % 3, "POST", "/solr/books/update?commit=true", &change.to_string());
+            assert_eq!(changed.status, 200, "{change} {round}: {}", changed.body);
+            let select = format!("/solr/books/select?q=id:{id}");
+            wait_until(&format!("all show {change} {round}"), || {
+                (0..3).all(|node| {
+                    cluster.ask(node, "GET", &select, "").json()["response"]["docs"][0]["sold_i"] == sold
+                })
+            });
+        }
+    }
+}
+
 /// Whatever nodes say to each other is understood: replicas are compared, users and settings are known to all.
 fn check_all_understand(cluster: &Cluster, users: usize, round: &str) {
     let running = cluster.running();
@@ -95,6 +120,12 @@ fn nodes_are_replaced_by_todays_one_by_one_and_clients_go_on() {
     let mut cluster = cluster_of(&earlier, 3, &[]);
     let all: Vec<SocketAddr> = (0..3).map(|number| cluster.address(number)).collect();
     rewrite_objects(&all, "by earlier ones");
+    // The first release has no search.
+    let has_search = cluster.ask(0, "PUT", "/search/index/books", "{}").status < 300;
+    if has_search {
+        rewrite_documents(&cluster, "by earlier ones");
+    }
+
     let mut acknowledged: Vec<Acknowledged> = Vec::new();
     for number in 0..3 {
         let name = format!("n{}", number + 1);
@@ -113,6 +144,9 @@ fn nodes_are_replaced_by_todays_one_by_one_and_clients_go_on() {
         acknowledged.extend(replaced.acknowledged().into_iter().chain(mixed.acknowledged()));
         check_all_there(&all, &acknowledged);
         rewrite_objects(&all, &name);
+        if has_search {
+            rewrite_documents(&cluster, &name);
+        }
         check_all_understand(&cluster, acknowledged.len(), &name);
     }
 }
@@ -183,8 +217,7 @@ fn hints_of_a_new_module_are_kept_until_the_member_runs_it() {
     wait_until("all know the index", || {
         (0..3).all(|number| cluster.ask(number, "GET", "/search/index/books", "").status == 200)
     });
-    let documents =
-        serde_json::Value::from_iter((0..40).map(|id| serde_json::json!({ "id": id.to_string() })));
+    let documents = serde_json::Value::from_iter((0..40).map(|id| json!({ "id": id.to_string() })));
     assert_eq!(cluster.ask(0, "POST", "/solr/books/update", &documents.to_string()).status, 200);
     wait_until("the member refuses the hints", || {
         (0..3).any(|number| cluster.ask(number, "GET", "/admin/handoff", "").body.contains("search"))

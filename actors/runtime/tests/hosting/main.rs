@@ -7,6 +7,7 @@
 mod feeds;
 mod heard;
 mod log;
+mod manual;
 mod names;
 mod releases;
 mod seen;

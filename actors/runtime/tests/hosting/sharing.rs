@@ -31,6 +31,7 @@ pub(crate) struct Machine {
     pub(crate) gate: Gate,
     pub(crate) repair: RepairSettings,
     pub(crate) limits: NodeLimits,
+    pub(crate) ring_size: u32,
     starts: u64,
 }
 
@@ -51,6 +52,7 @@ impl Machine {
             gate: Gate::default(),
             repair: RepairSettings::default(),
             limits: NodeLimits::default(),
+            ring_size: 8,
             starts: 0,
         }
     }
@@ -85,6 +87,7 @@ impl Machine {
             features: own,
             repair: self.repair,
             limits: self.limits,
+            ring_size: self.ring_size.try_into().unwrap(),
             ..options(Placement::Own(1), store)
         };
         Node::builder(options).service::<V>(()).start().await.unwrap()

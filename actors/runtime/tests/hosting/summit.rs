@@ -8,6 +8,7 @@ use ringwork_core::module::store::{Direction, Flow, KeyRange, StoreError};
 use ringwork_core::module::vnode::{After, Item, Merged, Outcome, Resolution, Turn, Vnode};
 use ringwork_core::wire::Wire;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use std::thread::{ThreadId, current};
 use std::time::Duration;
 
 /// The previous release, which encodes items differently.
@@ -80,6 +81,14 @@ pub(crate) enum Ask {
     Panic,
     PanicAfterWriting(String),
     PanicOnThePool,
+    /// Counts which of `init` and offloaded work run on another thread than turns.
+    OtherThreads,
+    /// Replicates the numbers up to this one, and counts those that were accepted.
+    Replicate(String, u64),
+    /// Sets so many timers.
+    Later(u64),
+    /// The same, and counts those that were accepted.
+    TryLater(u64),
 }
 
 impl Wire for Ask {
@@ -98,6 +107,7 @@ impl Wire for SummitReply {
 
 pub(crate) struct Summit<const RELEASE: u16 = NOW> {
     store: Keyspace,
+    opened_on: ThreadId,
 }
 
 fn number(bytes: Option<bytes::Bytes>) -> u64 {
@@ -129,7 +139,7 @@ impl<const RELEASE: u16> Vnode for Summit<RELEASE> {
     type Error = StoreError;
 
     fn init(_: Partition, _: &(), store: Keyspace) -> Result<Self, StoreError> {
-        Ok(Self { store })
+        Ok(Self { store, opened_on: current().id() })
     }
 
     fn handle_command(
@@ -169,6 +179,26 @@ impl<const RELEASE: u16> Vnode for Summit<RELEASE> {
                 self.store.put(name.clone().into_bytes(), vec![0xff]);
                 self.store.changed(Some(&Highest::<RELEASE> { name, number }), None);
                 Ok(Outcome::Reply(SummitReply::Number(number)))
+            }
+            Ask::OtherThreads => {
+                let (opened_on, turn_on) = (self.opened_on, current().id());
+                Ok(Outcome::Offload(Box::new(move |_| {
+                    let others = [opened_on, current().id()].into_iter().filter(|thread| *thread != turn_on);
+                    Ok(After::Reply(SummitReply::Number(others.count() as u64)))
+                })))
+            }
+            Ask::Replicate(name, count) => {
+                let accepted = (1..=count)
+                    .filter(|number| turn.replicate(Highest { name: name.clone(), number: *number }));
+                Ok(Outcome::Reply(SummitReply::Number(accepted.count() as u64)))
+            }
+            Ask::Later(count) => {
+                (0..count).for_each(|_| turn.later(Duration::from_secs(3600), Ask::Panic));
+                Ok(Outcome::Reply(SummitReply::Number(count)))
+            }
+            Ask::TryLater(count) => {
+                let accepted = (0..count).filter(|_| turn.try_later(Duration::from_secs(3600), Ask::Panic));
+                Ok(Outcome::Reply(SummitReply::Number(accepted.count() as u64)))
             }
             Ask::Panic => panic!("planted"),
             Ask::PanicAfterWriting(name) => {
