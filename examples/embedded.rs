@@ -12,11 +12,9 @@
 
 use actix::prelude::{Actor, Context, Handler, Message, ResponseFuture};
 use actix_web::{App, HttpServer, web};
-use ringwork::core::prelude::*;
-use ringwork::http::Problem;
-use ringwork::modules::{CallError, Service};
-use ringwork::runtime::node::Node;
-use ringwork::runtime::platform::spawner::Placement;
+use ringwork::modules::{CallError, Problem, Service};
+use ringwork::node::{Node, Placement};
+use ringwork::prelude::*;
 use ringwork::server::trial_options;
 use serde::{Deserialize, Serialize};
 use std::time::Duration;

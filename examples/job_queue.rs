@@ -6,9 +6,8 @@
 //! - `DELETE /jobs/mail/17` says that it is done.
 
 use actix_web::{HttpResponse, web};
-use ringwork::core::prelude::*;
-use ringwork::http::Problem;
-use ringwork::modules::{Calls, Modules};
+use ringwork::modules::{Calls, Modules, Problem};
+use ringwork::prelude::*;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use std::time::Duration;
@@ -96,7 +95,7 @@ fn main() -> std::process::ExitCode {
 
 #[test]
 fn the_queue_is_lawful() {
-    use ringwork::core::module::testing::commands::{call, check_module, save};
+    use ringwork::testing::{call, check_module, save};
     check_module::<Jobs>(|draw| {
         let name = draw.below(3).to_string();
         match draw.below(2) {

@@ -1,9 +1,8 @@
 //! Notes that people keep, on all nodes: the module that docs/modules.md builds, and that `ringwork new` begins with.
 
 use actix_web::{HttpResponse, web};
-use ringwork::core::prelude::*;
-use ringwork::http::Problem;
-use ringwork::modules::{Calls, Modules};
+use ringwork::modules::{Calls, Modules, Problem};
+use ringwork::prelude::*;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
@@ -116,9 +115,8 @@ fn main() -> std::process::ExitCode {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use ringwork::core::module::testing::commands::{call, check_module, harness, run};
-    use ringwork::core::module::testing::format::check_format;
     use ringwork::modules::Service;
+    use ringwork::testing::{call, check_format, check_module, harness, run};
     use ringwork_sim::{Client, Ended, Observed, Operations, Workload, check_history, simulate};
     use std::cell::Cell;
     use std::rc::Rc;

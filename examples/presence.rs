@@ -2,9 +2,8 @@
 //! `examples/notes.rs` is written with items and commands.
 
 use actix_web::{HttpResponse, web};
-use ringwork::core::prelude::*;
-use ringwork::http::Problem;
-use ringwork::modules::{Modules, Service};
+use ringwork::modules::{Modules, Problem, Service};
+use ringwork::prelude::*;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use std::collections::BTreeMap;
@@ -111,7 +110,7 @@ fn main() -> std::process::ExitCode {
 
 #[test]
 fn presence_is_lawful() {
-    use ringwork::core::module::testing::{Draw, check_laws, check_listing_laws};
+    use ringwork::testing::{Draw, check_laws, check_listing_laws};
     // Few users and few times, so that items with the same key occur.
     let seen = |draw: &mut Draw| Seen { user: draw.below(4).to_string(), at: HybridTime(draw.below(5)) };
     check_laws::<Presence>(&(), seen);
@@ -120,8 +119,7 @@ fn presence_is_lawful() {
 
 #[test]
 fn the_later_of_two_sightings_is_read() {
-    use ringwork::core::module::testing::harness::TestHarness;
-    let mut vnode = TestHarness::<Presence>::new((), 1);
+    let mut vnode = ringwork::testing::TestHarness::<Presence>::new((), 1);
     for at in [7, 9, 8] {
         vnode.merge(Seen { user: "ann".into(), at: HybridTime(at) });
     }

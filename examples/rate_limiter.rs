@@ -1,9 +1,8 @@
 //! A rate limiter that all nodes share: `POST /limit/ann?per_minute=5` is answered 204 while ann may go on, else 429.
 
 use actix_web::{HttpResponse, web};
-use ringwork::core::prelude::*;
-use ringwork::http::Problem;
-use ringwork::modules::{Calls, Modules};
+use ringwork::modules::{Calls, Modules, Problem};
+use ringwork::prelude::*;
 use serde::{Deserialize, Serialize};
 
 const MINUTE_MS: u64 = 60_000;
@@ -67,7 +66,7 @@ fn main() -> std::process::ExitCode {
 
 #[test]
 fn the_limiter_is_lawful() {
-    use ringwork::core::module::testing::commands::{call, check_module};
+    use ringwork::testing::{call, check_module};
     check_module::<RateLimiter>(|draw| {
         call::<RateLimiter, _>(draw.below(3).to_string(), Take { per_minute: draw.below(50) })
     });

@@ -14,7 +14,7 @@ commit="$(git rev-parse --short HEAD 2>/dev/null || echo 'a tree without a commi
 git diff --quiet HEAD -- . ':!docs' 2>/dev/null || commit="$commit with changes"
 
 build() { cargo build --release "$@" --message-format=json-render-diagnostics; }
-built="$(build -p ringwork -p ringwork-index --bin ringwork --bench echo --bench transfer --bench suite --bench beside_tantivy)"
+built="$(build -p ringwork -p ringwork-benches -p ringwork-index --bin ringwork --bench echo --bench transfer --bench suite --bench beside_tantivy)"
 # Prints the path of the named executable that cargo built.
 program() {
   local path

@@ -4,11 +4,11 @@
 //!
 //! Everything runs on the calling thread, except for a timer thread (`timetable`).
 
-use crate::command::access;
-use crate::command::client::{
+use awc::http::Method;
+use ringwork_node::command::access;
+use ringwork_node::command::client::{
     CliError, DEFAULT_NODE_URL, NODE_VARIABLE, NodeClient, NodeUrl, json_line, write_line,
 };
-use awc::http::Method;
 use rustls::pki_types::ServerName;
 use std::io::Write;
 use std::time::Duration;

@@ -1,19 +1,60 @@
-//! The paths and fields of release 0.1 that have moved.
+//! Paths and functions of earlier releases that the program itself does not use.
 
-use crate::front::AppState;
-use crate::services::chat::ChatState;
+/// The built-in modules without their registrations.
+pub(crate) mod services {
+    use crate::services::chat::commands::ChatArguments;
+    use crate::services::kv::bucket_type_commands::BucketTypeArguments;
+    use crate::services::kv::commands::KvArguments;
+    use crate::services::search::commands::SearchArguments;
+    use crate::services::{chat, kv, search};
+    use crate::settings::Settings;
+    use ringwork_node::command::client::CliError;
+    use ringwork_node::modules::Modules;
 
-/// Provides `state.chat` and `state.text_bytes_max`. Deprecated: use `state.module::<ChatState>()`.
-///
-/// # Panics
-///
-/// If the node runs with `chat.enabled = false`.
-impl std::ops::Deref for AppState {
-    type Target = ChatState;
+    /// The built-in modules that the settings enable.
+    pub fn own(settings: &Settings) -> Modules {
+        let enabled = [
+            settings.chat.enabled.then(|| chat::module(settings)),
+            settings.search.enabled.then(|| search::module(settings)),
+            settings.kv.enabled.then(|| kv::module(settings)),
+        ];
+        enabled.into_iter().flatten().fold(Modules::default(), Modules::and)
+    }
 
-    #[allow(clippy::expect_used)] // reading a field cannot return an error
-    fn deref(&self) -> &ChatState {
-        self.module().expect("this program uses AppState::chat, so it needs chat.enabled = true")
+    /// The commands of these modules.
+    #[derive(clap::Subcommand)]
+    pub enum ModuleCommand {
+        /// Sends, reads and follows chat messages.
+        Chat(ChatArguments),
+        /// Gets, puts and deletes objects, and lists keys.
+        Kv(KvArguments),
+        /// Finds documents, adds and deletes them, manages indexes.
+        Search(SearchArguments),
+        /// Creates, activates, changes and lists bucket types.
+        BucketType(BucketTypeArguments),
+    }
+
+    /// Carries out a module's command.
+    pub async fn run(command: ModuleCommand) -> Result<(), CliError> {
+        match command {
+            ModuleCommand::Chat(arguments) => chat::run_command(arguments).await,
+            ModuleCommand::Kv(arguments) => kv::run_command(arguments).await,
+            ModuleCommand::Search(arguments) => search::run_command(arguments).await,
+            ModuleCommand::BucketType(arguments) => kv::run_bucket_type_command(arguments).await,
+        }
+    }
+}
+
+/// The `start` command.
+pub mod start {
+    pub use ringwork_node::start::*;
+
+    use ringwork_node::command::client::CliError;
+    use ringwork_node::modules::Modules;
+
+    /// Runs a node with the built-in modules and `modules` until it is asked to stop.
+    pub async fn run(arguments: &StartArguments, modules: Modules) -> Result<(), CliError> {
+        ringwork_node::start::run(arguments, crate::services::all().join(modules)).await
     }
 }
 

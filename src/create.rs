@@ -1,9 +1,9 @@
 //! `ringwork new`: creates a project with a module, its tests and a script for a local cluster. The module is the
 //! example from the guide for module authors.
 
-use crate::command::client::{CliError, write_line};
 use crate::settings::toml_value;
 use ringwork_core::module::vnode::is_service_name;
+use ringwork_node::command::client::{CliError, write_line};
 use std::fs;
 use std::io::Write;
 use std::path::{Path, PathBuf};
@@ -91,7 +91,7 @@ fn module(name: &str) -> String {
 
 fn manifest(name: &str, ringwork: &Path) -> String {
     let path = |inner: &str| toml_value(&ringwork.join(inner).display().to_string().into());
-    let (ringwork, simulator) = (path(""), path("actors/sim"));
+    let (ringwork, simulator) = (path("actors/node"), path("actors/sim"));
     format!(
         r#"[package]
 name = "{name}"
@@ -99,13 +99,18 @@ version = "0.1.0"
 edition = "2024"
 
 [dependencies]
-ringwork = {{ path = {ringwork} }}
+# A node without chat, kv and search. To have them, too, remove `package` and the `/actors/node` of the path.
+ringwork = {{ package = "ringwork-node", path = {ringwork} }}
 actix-web = {{ version = "4.18", default-features = false }}
 serde = {{ version = "1", features = ["derive"] }}
 serde_json = "1"
 
 [dev-dependencies]
 ringwork-sim = {{ path = {simulator} }}
+
+# Dependencies compile faster without debug information.
+[profile.dev.package."*"]
+debug = false
 "#
     )
 }

@@ -1,8 +1,8 @@
 //! Parsers of this crate that are not public, for the targets in `fuzz/`. Nothing else uses them.
 
-use crate::front::read_requests_in_pieces;
-use crate::security;
 use crate::services::kv::riak;
+use ringwork_node::front::read_requests_in_pieces;
+use ringwork_node::security;
 
 /// Reads the requests of a connection whose bytes come in pieces of this size.
 pub fn read_requests(bytes: &[u8], piece: usize) {

@@ -1,10 +1,17 @@
 //! ringwork: a masterless, actor-based node runtime. You give it a vnode module (a small state machine over
 //! keyed items that merge), and it gives you partitioning, replication, quorums, durability and operations.
 //!
-//! The facade: what a module author or an embedder imports. [`core`] has the rules and the contract
-//! ([`core::vnode::Vnode`]), [`runtime`] the actors, [`chat`], [`kv`] and [`search`] the modules that come with it;
-//! [`settings`], [`security`], [`http`] and [`server`] are the node that the `ringwork` program runs. A program of
-//! one's own adds [`modules`] to such a node and is run by [`program::run`]; `examples/presence.rs` is one.
+//! This crate is a node with chat, kv and search. The crate `ringwork-node` has the same paths without these three, and
+//! compiles much faster.
+//!
+//! | to | see |
+//! |---|---|
+//! | write a module | [`prelude`] |
+//! | add it to a node, and call it from routes | [`modules`], [`program::run`] |
+//! | test it | [`testing`], and the crate `ringwork-sim` |
+//! | run a node inside another program | [`server`] and [`settings`], or [`node`] without HTTP |
+//!
+//! The inner parts are hidden here. What a release has made public keeps compiling all the same.
 //!
 //! A node inside another program, with its data in memory:
 //!
@@ -12,8 +19,7 @@
 //! use ringwork::chat::{Chat, ChatConfig, ChatItem, Content, MessageId};
 //! use ringwork::core::clock::hybrid::HybridTime;
 //! use ringwork::core::routing::quorum::Verdict;
-//! use ringwork::runtime::node::Node;
-//! use ringwork::runtime::platform::spawner::Placement;
+//! use ringwork::node::{Node, Placement};
 //!
 //! # fn main() -> Result<(), Box<dyn std::error::Error>> {
 //! actix_rt::System::new().block_on(async {
@@ -31,29 +37,31 @@
 //! # }
 //! ```
 
+#[doc(hidden)]
 pub mod bench;
-pub mod command;
 mod compat;
-pub mod config;
+#[doc(hidden)]
 pub mod create;
-pub mod dev;
-pub mod front;
+#[cfg(test)]
+#[path = "../actors/node/src/command/client/fake_node.rs"]
+mod fake_node;
 #[doc(hidden)]
 pub mod fuzzing;
-mod logging;
-pub mod operate;
 pub mod program;
+#[doc(hidden)]
 pub mod reference;
-pub mod security;
 pub mod server;
+#[doc(hidden)]
 pub mod services;
 pub mod settings;
-pub mod start;
 
-pub use compat::{cli, http};
-pub use ringwork_chat as chat;
-pub use ringwork_core as core;
-pub use ringwork_runtime as runtime;
-pub use ringwork_search as search;
-pub use services::kv::store as kv;
-pub use services::registration as modules;
+#[doc(inline)]
+pub use ringwork_node::{declare, modules, node, prelude, testing};
+#[doc(hidden)]
+pub use {
+    compat::{cli, http, start},
+    ringwork_chat as chat,
+    ringwork_node::{command, config, core, dev, front, operate, runtime, security},
+    ringwork_search as search,
+    services::kv::store as kv,
+};

@@ -1,115 +1,25 @@
-//! Runs a complete node: converts settings to options, starts the runtime, the modules and the HTTP server, and stops
-//! them in order. It chooses the number of threads and decides when the node is ready. It is independent of the command
-//! line.
+//! Runs a node with chat, kv and search inside another program.
 
-use crate::front::listener::{self, Bounds, Listeners};
-use crate::front::problem;
-use crate::front::{AppState, Door, ModuleStates, access, admit, nowhere};
-use crate::operate;
-use crate::security::proxies::Proxies;
-use crate::security::{SECURITY_REQUIRED, Security, TRUSTED_PROXIES};
+#[doc(hidden)]
+pub use ringwork_node::server::look_around;
+pub use ringwork_node::server::{ServeError, Served, trial_options};
+
 use crate::services;
-use crate::services::registration::{Module, Modules, Stopping};
-use crate::settings::{self, ClusterSettings, Engine, QuorumSetting, Settings};
-use actix_web::dev::ServerHandle;
-use actix_web::{App, web};
-use ringwork_core::cluster::metadata::Family;
+use crate::settings::Settings;
 use ringwork_core::module::store::Store;
-use ringwork_core::ring::{RingSize, RingSizeError};
-use ringwork_core::routing::quorum::{Count, QuorumDefaults};
-use ringwork_runtime::context::handoff_monitor::{HandoffSettings, TransferPriority};
-use ringwork_runtime::context::repair_monitor::RepairSettings;
+use ringwork_node::front::AppState;
+use ringwork_node::modules::Modules;
+use ringwork_node::server;
 use ringwork_runtime::context::run_time_settings::RunTimeSetting;
-use ringwork_runtime::net::Transport;
-use ringwork_runtime::net::certificates::{CertificateError, Certificates};
-use ringwork_runtime::node::{ClusterOptions, Ending, Keep, Node, NodeLimits, NodeOptions, StartError};
-use ringwork_runtime::platform::open_files;
-use ringwork_runtime::platform::randomness::Randomness;
+use ringwork_runtime::node::{Node, NodeOptions, StartError};
 use ringwork_runtime::platform::spawner::Placement;
-use ringwork_runtime::platform::time::Clock;
-use ringwork_runtime::storage::{Durability, QueueLimits};
-use std::cell::Cell;
 use std::net::SocketAddr;
-use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
 use tokio::sync::watch;
-
-/// The timeout for starting the HTTP worker threads.
-const WORKERS_APPEAR_WITHIN: Duration = Duration::from_secs(30);
-
-/// How long a starting node waits to hear from the other members. Running members respond sooner.
-const LOOK_AROUND_WITHIN: Duration = Duration::from_secs(3);
-
-/// Time for the workers to flush pending refusals at shutdown.
-const FLUSH_GRACE: Duration = Duration::from_millis(100);
-
-thread_local! {
-    /// Whether the node runs actors on this thread.
-    static ADOPTED: Cell<bool> = const { Cell::new(false) };
-}
-
-/// Why a node did not come up.
-#[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
-pub enum ServeError {
-    /// The address cannot be bound.
-    #[error(
-        "cannot listen on {address}: {source}. Is a node running there already? Choose another with --http"
-    )]
-    Listen {
-        /// The address.
-        address: SocketAddr,
-        /// The error from the operating system.
-        source: std::io::Error,
-    },
-    /// The runtime failed to start.
-    #[error(transparent)]
-    Start(#[from] StartError),
-    /// The ring size is invalid.
-    #[error("cluster.ring_size: {0}")]
-    RingSize(#[from] RingSizeError),
-    /// The HTTP server failed to start.
-    #[error("the HTTP server cannot run: {0}")]
-    Server(std::io::Error),
-    /// The certificates are unusable.
-    #[error("the node has no certificates that it can use: {0}")]
-    Certificates(#[from] CertificateError),
-    /// Security is required, but this directory has no certificate.
-    #[error(
-        "security.required is true, and there is no certificate in {}: copy this node's files from \
-         'ringwork cert create' there", .0.display()
-    )]
-    Open(PathBuf),
-    /// A custom module cannot be set up, for example because of invalid settings.
-    #[error("{0}")]
-    Module(String),
-}
-
-/// A running node. Stop it with [`Served::stop`]; dropping it skips the graceful shutdown.
-pub struct Served {
-    node: Node,
-    state: web::Data<AppState>,
-    handle: ServerHandle,
-    closing: watch::Sender<bool>,
-    shutdown_timeout: Duration,
-    stopping: Vec<Stopping>,
-}
 
 /// Starts the node that `settings` describe and serves HTTP. Must run in an actix system.
 pub async fn serve(settings: &Settings) -> Result<Served, ServeError> {
-    serve_over(settings, keep_of(settings), false, Vec::new(), Modules::default()).await
-}
-
-fn keep_of(settings: &Settings) -> Keep {
-    match settings.store.engine {
-        Engine::Disk => Keep::Directory {
-            path: settings.node.data_dir.clone(),
-            cache_bytes: settings.store.cache_bytes.bytes(),
-        },
-        Engine::Memory => Keep::Nowhere,
-    }
+    server::serve(&settings.into(), services::all()).await
 }
 
 /// Like [`serve`], with custom run-time settings and modules. With `rebuild`, the node replaces a lost store with an
@@ -120,382 +30,27 @@ pub async fn serve_program(
     run_time: Vec<RunTimeSetting>,
     modules: Modules,
 ) -> Result<Served, ServeError> {
-    serve_over(settings, keep_of(settings), rebuild, run_time, modules).await
+    server::serve_program(&settings.into(), rebuild, run_time, services::all().join(modules)).await
 }
 
 /// Like [`serve`], with a store supplied by the caller.
+#[doc(hidden)]
 pub async fn serve_given(settings: &Settings, store: Arc<dyn Store>) -> Result<Served, ServeError> {
-    let keep = Keep::Given { store, directory: None, machine_boot: None };
-    serve_over(settings, keep, false, Vec::new(), Modules::default()).await
-}
-
-async fn serve_over(
-    settings: &Settings,
-    keep: Keep,
-    rebuild: bool,
-    run_time: Vec<RunTimeSetting>,
-    modules: Modules,
-) -> Result<Served, ServeError> {
-    let wanted = settings.http.address;
-    let refused = |source| ServeError::Listen { address: wanted, source };
-    // Before anything else: a second node on this address must not touch the first one's data.
-    let listener = listener::listen(wanted).map_err(refused)?;
-    let address = listener.local_addr().map_err(refused)?;
-    let workers = settings.http.workers_on(std::thread::available_parallelism().map_or(1, usize::from));
-    let for_operators = settings.http.operators_address.parse().ok();
-    let for_operators = for_operators
-        .map(|address| listener::listen(address).map_err(|source| ServeError::Listen { address, source }))
-        .transpose()?;
-    let certificates = certificates(settings)?;
-    let mut options = node_options(settings, keep, Placement::Adopted(workers))?;
-    options.transport = Transport::secured(certificates.clone());
-    options.cluster = Some(cluster_options(settings));
-    options.rebuild = rebuild;
-    let mut builder = Node::builder(options);
-    builder = builder.transfer_priority(match settings.handoff.priority {
-        crate::settings::TransferPriority::Balanced => TransferPriority::Balanced,
-        crate::settings::TransferPriority::Requests => TransferPriority::Requests,
-        crate::settings::TransferPriority::Transfers => TransferPriority::Transfers,
-    });
-    if settings.cluster.ring_size == 0 {
-        builder = builder.take_any_ring_size();
-    }
-    // A path is looked up in this order: most requests are for the modules that come with ringwork, and no other
-    // module can take a path of the operators.
-    let operators = Module::only_routes(operate::routes);
-    let (builder, mut hosted) = services::own(settings)
-        .and(operators)
-        .join(modules)
-        .host(builder, settings)
-        .map_err(ServeError::Module)?;
-    let security = Security::new(Some(certificates.clone()), hosted.permissions(), Clock::system());
-    security.require(settings.security.required);
-    let security = Arc::new(security);
-    let run_time =
-        run_time.into_iter().chain([security_setting(settings, &security), proxies_setting(&security)]);
-    let node = run_time.fold(builder, |builder, setting| builder.setting(setting)).start().await?;
-    let (closing, closes) = watch::channel(false);
-    let states = hosted.states(&node);
-    let state =
-        AppState { modules: states, ..state_of(settings, &node, address, (closes.clone(), security)) };
-    let state = web::Data::new(state);
-    follow_accounts(&node, &state.security, closes);
-    let (all_routes, stopping) = hosted.routes(&node, &state);
-    let (spawner, shared) = (node.core().spawner.clone(), state.clone());
-    // Further connections wait in the backlog, so that they cannot use up the store's file descriptors.
-    let connections_max = open_files::for_connections(open_files::allowed(), settings.http.connections_max);
-    let bounds = Bounds {
-        workers,
-        connections_max,
-        head_timeout: settings.http.head_timeout.duration(),
-        keep_alive: settings.http.keep_alive.duration(),
-    };
-    let listeners = Listeners { clients: listener, operators: for_operators };
-    let server = listener::serve(listeners, Some(certificates), &bounds, move || {
-        // This closure runs once per address on each thread, but the node must adopt a thread only once.
-        if !ADOPTED.replace(true) {
-            spawner.adopt_current_thread();
-        }
-        App::new()
-            .app_data(shared.clone())
-            .configure(problem::of_extractors)
-            .wrap(actix_web::middleware::from_fn(admit))
-            .configure(|app| all_routes.iter().for_each(|routes| routes(app)))
-            .default_service(web::to(nowhere))
-    })
-    .map_err(ServeError::Server)?;
-    let handle = server.handle();
-    actix_rt::spawn(server);
-    let appear = async {
-        while !node.core().spawner.complete() {
-            tokio::time::sleep(Duration::from_millis(2)).await;
-        }
-    };
-    if tokio::time::timeout(WORKERS_APPEAR_WITHIN, appear).await.is_err() {
-        return Err(ServeError::Server(std::io::Error::other("its worker threads do not start")));
-    }
-    look_around(&node).await;
-    if access::is_locked(&state) {
-        tracing::warn!(
-            "this node accepts only operators' certificates until another member confirms its security settings"
-        );
-    } else {
-        warn_if_open(settings, &state.security);
-    }
-    state.ready.store(true, Ordering::Relaxed);
-    let shutdown_timeout = settings.http.shutdown_timeout.duration();
-    Ok(Served { node, state, handle, closing, shutdown_timeout, stopping })
+    server::serve_given(&settings.into(), store, services::all()).await
 }
 
 /// Builds the handler state, marked as not ready. `closes` becomes true when streams must end.
+#[doc(hidden)]
 pub fn app_state(
     settings: &Settings,
     node: &Node,
     address: SocketAddr,
     closes: watch::Receiver<bool>,
 ) -> Result<AppState, StartError> {
-    // Creating the built-in modules cannot fail, and they have no `module.NAME` sections.
-    let settings_of_own = Settings { module: Default::default(), ..settings.clone() };
-    let builder = Node::builder(trial_options(Placement::Here));
-    let hosted = services::own(settings).host(builder, &settings_of_own);
-    let modules = hosted.map_or_else(|_| ModuleStates::default(), |(_, mut hosted)| hosted.states(node));
-    let security = Arc::new(Security::new(None, Vec::new(), Clock::system()));
-    Ok(AppState { modules, ..state_of(settings, node, address, (closes, security)) })
-}
-
-fn state_of(
-    settings: &Settings,
-    node: &Node,
-    address: SocketAddr,
-    (closes, security): (watch::Receiver<bool>, Arc<Security>),
-) -> AppState {
-    AppState {
-        core: node.core().clone(),
-        administration: node.administration(),
-        modules: ModuleStates::default(),
-        census: Box::new(node.census()),
-        door: Door::new(settings.http.requests_in_flight_max),
-        answers: Arc::default(),
-        ready: AtomicBool::new(false),
-        closing: closes,
-        address,
-        durability: match settings.store.durability {
-            settings::Durability::Sync => "sync",
-            settings::Durability::Interval => "interval",
-            settings::Durability::Os => "os",
-        },
-        body_bytes_max: settings.http.body_bytes_max.bytes_usize(),
-        request_timeout: settings.http.request_timeout.duration(),
-        security,
-        allowed_origins: settings.http.allowed_origins.clone(),
-        has_operators_address: !settings.http.operators_address.is_empty(),
-    }
-}
-
-/// Opens the certificate directory. It may be empty unless security is required.
-fn certificates(settings: &Settings) -> Result<Arc<Certificates>, ServeError> {
-    let directory = settings.security.directory(&settings.node.data_dir);
-    let certificates = Certificates::open_for(&directory, Some(&settings.node.name))?;
-    if settings.security.required && certificates.current().is_none() {
-        return Err(ServeError::Open(directory));
-    }
-    certificates.require(settings.security.required);
-    Ok(certificates)
-}
-
-/// `security.required`, which operators can set while nodes run.
-fn security_setting(settings: &Settings, security: &Arc<Security>) -> RunTimeSetting {
-    let configured = settings.security.required;
-    let read = move |text: &str| match text.parse::<bool>() {
-        Ok(false) if configured => Err("the configuration of this node requires it".to_owned()),
-        Ok(required) => Ok(required),
-        Err(_) => Err("it takes true or false".to_owned()),
-    };
-    let security = security.clone();
-    RunTimeSetting {
-        key: SECURITY_REQUIRED.to_owned(),
-        family: Family::Settings,
-        takes: "true or false".to_owned(),
-        configured: configured.to_string(),
-        check: Box::new(move |text| read(text).map(|_| ())),
-        apply: Box::new(move |text| read(text).map(|required| security.require(required))),
-    }
-}
-
-/// `security.trusted_proxies`, which is set only while nodes run.
-fn proxies_setting(security: &Arc<Security>) -> RunTimeSetting {
-    let security = security.clone();
-    RunTimeSetting {
-        key: TRUSTED_PROXIES.to_owned(),
-        family: Family::Settings,
-        takes: "addresses and networks, such as 127.0.0.1,10.0.0.0/24; or none".to_owned(),
-        configured: "none".to_owned(),
-        check: Box::new(|text| Proxies::parse(text).map(drop)),
-        apply: Box::new(move |text| Proxies::parse(text).map(|proxies| security.trust(proxies))),
-    }
-}
-
-/// Keeps the accounts in sync with the cluster metadata until the node stops.
-fn follow_accounts(node: &Node, security: &Arc<Security>, mut closes: watch::Receiver<bool>) {
-    let (mut changes, security) = (node.core().metadata.subscribe(), security.clone());
-    let core = node.core().clone();
-    security.follow(&core.metadata);
-    actix_rt::spawn(async move {
-        loop {
-            tokio::select! {
-                changed = changes.changed() => if changed.is_err() { return },
-                _ = closes.wait_for(|closes| *closes) => return,
-            }
-            security.follow(&core.metadata);
-        }
-    });
-}
-
-fn warn_if_open(settings: &Settings, security: &Security) {
-    let addresses = [settings.http.address, settings.cluster.address];
-    let has_certificates = security.certificates().is_some_and(|own| own.current().is_some());
-    let is_reached = addresses.iter().any(|address| !address.ip().is_loopback());
-    if !security.is_required() && (is_reached || has_certificates) {
-        tracing::warn!(
-            "this node is open: everybody who reaches its ports can read and change all data; docs/security.md says \
-             how to close it"
-        );
-    }
-}
-
-/// Waits a limited time to hear from the other members. A node that served requests before that would consider them all
-/// down and act as their fallback.
-pub async fn look_around(node: &Node) {
-    let looked_around = node.has_looked_around();
-    let look = async {
-        while !looked_around() {
-            tokio::time::sleep(Duration::from_millis(10)).await;
-        }
-    };
-    if tokio::time::timeout(LOOK_AROUND_WITHIN, look).await.is_err() {
-        tracing::warn!("some members do not answer; the node serves without them");
-    }
-}
-
-impl Served {
-    /// Where it listens.
-    pub fn address(&self) -> SocketAddr {
-        self.state.address
-    }
-
-    /// Its metrics, as `GET /metrics` answers.
-    pub fn metrics(&self) -> String {
-        operate::health::prometheus(&self.state)
-    }
-
-    /// The node behind HTTP.
-    pub fn node(&self) -> &Node {
-        &self.node
-    }
-
-    /// Completes, with the reason, when the node must stop by itself: its store has failed permanently, or it is no
-    /// longer a cluster member.
-    pub async fn ending(&self) -> Ending {
-        let core = self.node.core();
-        tokio::select! {
-            error = core.storage.failure() => Ending::Failed(format!("the store has failed: {error}")),
-            ending = core.ending() => ending,
-        }
-    }
-
-    /// Shuts down gracefully: refuses new requests, finishes those in flight, stops the vnodes and syncs the store.
-    pub async fn stop(self) -> Result<(), StartError> {
-        self.node.refuse_new_work();
-        self.closing.send_replace(true);
-        let empty = async {
-            while self.state.door.inside() > 0 {
-                tokio::time::sleep(Duration::from_millis(5)).await;
-            }
-        };
-        if tokio::time::timeout(self.shutdown_timeout, empty).await.is_err() {
-            let inside = self.state.door.inside();
-            tracing::warn!(inside, "requests were still under way after {:?}", self.shutdown_timeout);
-        }
-        for stopping in self.stopping {
-            if tokio::time::timeout(self.shutdown_timeout, stopping()).await.is_err() {
-                tracing::warn!("a module was not ready to stop after {:?}", self.shutdown_timeout);
-            }
-        }
-        self.node.stop(self.shutdown_timeout).await?;
-        let sent = async {
-            while self.state.door.sending() > 0 {
-                tokio::time::sleep(Duration::from_millis(5)).await;
-            }
-        };
-        if tokio::time::timeout(self.shutdown_timeout, sent).await.is_err() {
-            let answers = self.state.door.sending();
-            tracing::warn!(answers, "clients had not taken their answers after {:?}", self.shutdown_timeout);
-        }
-        // A short grace for refusals, which are not waited for. A graceful stop of the server would wait for every idle
-        // connection instead.
-        tokio::time::sleep(FLUSH_GRACE).await;
-        self.handle.stop(false).await;
-        Ok(())
-    }
-}
-
-fn cluster_options(settings: &Settings) -> ClusterOptions {
-    let ClusterSettings { address, seeds, .. } = &settings.cluster;
-    let advertise = &settings.cluster.advertise.to_string();
-    ClusterOptions {
-        listen: *address,
-        advertise: (!advertise.is_empty()).then(|| advertise.clone()),
-        seeds: seeds.iter().map(ToString::to_string).collect(),
-        location: (!settings.node.location.is_empty()).then(|| settings.node.location.clone()),
-    }
-}
-
-fn node_options(settings: &Settings, keep: Keep, placement: Placement) -> Result<NodeOptions, RingSizeError> {
-    let count = |setting: &QuorumSetting| match setting {
-        QuorumSetting::Count(count) => Count::Exactly(*count),
-        QuorumSetting::One => Count::One,
-        QuorumSetting::Quorum => Count::Quorum,
-        QuorumSetting::All => Count::All,
-    };
-    Ok(NodeOptions {
-        name: settings.node.name.clone(),
-        keep,
-        ring_size: match settings.cluster.ring_size {
-            0 => RingSize::DEFAULT,
-            size => RingSize::try_from(size)?,
-        },
-        cluster: None,
-        rebuild: false,
-        durability: match settings.store.durability {
-            settings::Durability::Sync => Durability::Sync,
-            settings::Durability::Interval => Durability::Interval(settings.store.sync_interval.duration()),
-            settings::Durability::Os => Durability::Os,
-        },
-        queue: QueueLimits {
-            writes_max: settings.store.queue_writes_max,
-            bytes_max: settings.store.queue_bytes_max.bytes_usize(),
-        },
-        limits: NodeLimits {
-            vnode_in_flight_max: settings.runtime.vnode_in_flight_max,
-            pool_threads: settings.runtime.pool_threads,
-            pool_queue_max: settings.runtime.pool_queue_max,
-            ..NodeLimits::default()
-        },
-        placement,
-        quorum: QuorumDefaults {
-            n_val: settings.quorum.n_val,
-            r: count(&settings.quorum.r),
-            w: count(&settings.quorum.w),
-        },
-        handoff: HandoffSettings {
-            limit: settings.handoff.limit,
-            bytes_per_second: settings.handoff.bytes_per_second.bytes_per_second(),
-        },
-        features: ringwork_core::cluster::metadata::features::own(),
-        repair: RepairSettings {
-            enabled: settings.repair.exchanges > 0,
-            interval: settings.repair.interval.duration(),
-            exchanges: settings.repair.exchanges as usize,
-            items_per_second: settings.repair.items_per_second.into(),
-            rebuild_interval: settings.repair.rebuild_interval.duration(),
-        },
-        clock: Clock::system(),
-        randomness: Randomness::system(),
-        transport: Transport::tcp(),
-    })
+    server::app_state(&settings.into(), services::all(), node, address, closes)
 }
 
 /// Options of a node inside another program: its data on disk and its cluster as `settings` say, without HTTP.
 pub fn options(settings: &Settings, placement: Placement) -> Result<NodeOptions, ServeError> {
-    let mut options = node_options(settings, keep_of(settings), placement)?;
-    options.cluster = Some(cluster_options(settings));
-    Ok(options)
-}
-
-/// Options of a node that keeps its data in memory, otherwise as the default settings say: for trials,
-/// examples and tests.
-pub fn trial_options(placement: Placement) -> NodeOptions {
-    let settings = Settings::default();
-    #[allow(clippy::expect_used)] // the default ring size is checked at compile time
-    node_options(&settings, Keep::Nowhere, placement).expect("the default settings are valid")
+    server::options(&settings.into(), placement)
 }

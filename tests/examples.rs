@@ -6,6 +6,9 @@
 #[path = "../examples/job_queue.rs"]
 #[allow(dead_code)] // its own program, and its own test
 mod job_queue;
+#[path = "../examples/notes.rs"]
+#[allow(dead_code)]
+mod notes;
 #[path = "../examples/rate_limiter.rs"]
 #[allow(dead_code)]
 mod rate_limiter;
@@ -15,6 +18,7 @@ use rate_limiter::{RateLimiter, Take, Used};
 use ringwork_core::module::item_module::OfItems;
 use ringwork_core::prelude::*;
 use ringwork_runtime::request::CallError;
+use ringwork_sim::runs::scaled;
 use ringwork_sim::{Client, Workload, simulate};
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -128,7 +132,7 @@ impl Workload for QueueClients {
 
 #[test]
 fn no_job_is_lost_and_none_is_given_to_two_workers() {
-    simulate(0..100, QueueClients::default);
+    simulate(0..scaled(3, 100), QueueClients::default);
 }
 
 const USERS: [&str; 2] = ["ann", "bob"];
@@ -213,7 +217,7 @@ impl Workload for LimiterClients {
 
 #[test]
 fn what_was_allowed_is_counted_while_nodes_die() {
-    simulate(0..100, LimiterClients::default);
+    simulate(0..scaled(3, 100), LimiterClients::default);
     let all_ran = std::env::var_os("RINGWORK_SEED").is_none();
     assert!(
         !all_ran || COMPARED.load(Ordering::Relaxed) > 20,

@@ -19,7 +19,7 @@ use ringwork::core::ring::KeyHash;
 use ringwork::core::routing::quorum::Verdict;
 use ringwork::core::wire::codec;
 use ringwork::core::wire::frame::{FrameDecoder, FrameHeader, FrameKind, encode_into};
-use ringwork::http::{admit, routes};
+use ringwork::front::admit;
 use ringwork::kv::{Conflicts, Content as Value, Kv, KvStore, Object, ObjectName, PutRequest, Request};
 use ringwork::runtime::node::Node;
 use ringwork::runtime::request::Answered;
@@ -182,7 +182,11 @@ fn through_http(operations: u64, request: impl Fn(u64) -> TestRequest, status: u
     let (_closing, closes) = watch::channel(false);
     let state = app_state(&Settings::default(), node, ([10, 0, 0, 1], 8098).into(), closes)?;
     state.ready.store(true, Ordering::Relaxed);
-    let app = App::new().app_data(web::Data::new(state)).wrap(from_fn(admit)).configure(routes);
+    let app = App::new()
+        .app_data(web::Data::new(state))
+        .wrap(from_fn(admit))
+        .configure(ringwork::services::chat::routes)
+        .configure(ringwork::operate::routes);
     let app = system.block_on(actix_web::test::init_service(app));
     let warm_up = (4 * KEYS) as usize;
     let mut requests: Vec<TestRequest> = (0..warm_up as u64 + operations).map(request).collect();

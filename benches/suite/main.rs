@@ -10,7 +10,6 @@ mod fill;
 mod items;
 mod load;
 mod members;
-mod memory;
 mod moves;
 mod node;
 mod requests;
@@ -106,7 +105,6 @@ fn main() -> Outcome {
         echo: arguments.echo,
         transfer: arguments.transfer,
         beside_tantivy: arguments.beside_tantivy,
-        memory: memory::Memory::new(),
     };
     let suite = Suite { programs, rounds: arguments.rounds, directory };
     let (clock, errors) = (ringwork::runtime::platform::time::Clock::system(), &mut std::io::stderr());
@@ -117,7 +115,6 @@ fn main() -> Outcome {
             continue;
         }
         writeln!(errors, "{name} …")?;
-        suite.programs.memory.begin(name);
         let begun = clock.moment();
         // Continue after a failure, to keep the results of the other parts.
         if let Err(error) = part(&suite, &mut table) {
@@ -125,9 +122,6 @@ fn main() -> Outcome {
             failed.push(format!("{name}: {error}"));
         }
         writeln!(errors, "{name} took {} s", (clock.moment() - begun).as_secs())?;
-    }
-    if let Some((ns, of_parts)) = suite.programs.memory.found() {
-        table.row("a read of memory, anywhere, on this machine", table::Bar::None, ns, "ns", of_parts);
     }
     let text = table.markdown(&arguments.commit, clock.wall_ms());
     writeln!(std::io::stdout(), "{text}")?;

@@ -2,7 +2,6 @@
 //! them, and reads their resource use from `/proc`. It does not generate load.
 
 use crate::Outcome;
-use crate::memory::Memory;
 use serde_json::Value;
 use std::fs::File;
 use std::io::{Read, Write};
@@ -21,8 +20,6 @@ pub struct Programs {
     pub transfer: PathBuf,
     /// The bench of a node's index.
     pub beside_tantivy: PathBuf,
-    /// The memory latency probe.
-    pub memory: Memory,
 }
 
 const ANSWER_WITHIN: Duration = Duration::from_secs(30);

@@ -4,8 +4,8 @@
 use super::load::Phase;
 use super::tally::Tally;
 use super::tenths::{OfTenths, Tenths};
-use crate::command::client::{CliError, write_line};
 use hdrhistogram::Histogram;
+use ringwork_node::command::client::{CliError, write_line};
 use serde::Serialize;
 use std::collections::BTreeMap;
 use std::io::Write;

@@ -3,8 +3,8 @@
 
 use super::request::Operation;
 use super::tenths::Tenths;
-use crate::command::client::{CliError, explanation};
 use hdrhistogram::Histogram;
+use ringwork_node::command::client::{CliError, explanation};
 use std::collections::BTreeMap;
 use std::time::Duration;
 

@@ -2,7 +2,7 @@
 //! counts, not the speed.
 
 use super::*;
-use crate::command::client::fake_node::FakeNode;
+use crate::fake_node::FakeNode;
 use clap::Parser;
 use serde_json::Value;
 use std::sync::LazyLock;

@@ -2,34 +2,71 @@
 
 pub mod commands;
 mod messages;
+pub(crate) mod settings;
 mod stream;
 mod users;
 
-use super::registration::{Module, Needed, Route};
-use crate::front::{Problem, event_stream, only_get};
+pub use ringwork_node::compat::ChatState;
+
 use crate::settings::Settings;
 use actix_web::http::Method;
 use actix_web::{HttpRequest, web};
 use ringwork_chat::{Chat, ChatConfig};
-use ringwork_runtime::request::Service;
+use ringwork_node::command::client::CliError;
+use ringwork_node::declare;
+use ringwork_node::front::{Problem, event_stream, input, only_get};
+use ringwork_node::modules::{Examples, Metric, Module, Modules, Needed, Permissions, Route};
+use settings::ChatSettings;
+use std::io::{stderr, stdout};
 
-/// The state shared by the chat handlers.
-pub struct ChatState {
-    /// The handle for calling the chat service.
-    pub chat: Service<Chat>,
-    /// Longest text of a message.
-    pub text_bytes_max: usize,
+const _: () = assert!(input::IDEMPOTENCY_KEY_BYTES_MAX == ringwork_chat::limits::KEY_BYTES_MAX);
+
+declare!(Permissions::of("chat").read(&["read"]).write(&["send", "delete"]));
+declare!(Examples {
+    for_node: |settings, url| {
+        let send = format!(
+            r#"curl -H 'content-type: application/json' -d '{{"text": "hello"}}' {url}/chat/users/ann/messages"#
+        );
+        settings.section::<ChatSettings>().enabled.then_some(send)
+    },
+    for_cluster: |one, other| {
+        vec![
+            format!("ringwork chat send ann hello --node {one}"),
+            format!("ringwork chat get ann --node {other}"),
+        ]
+    },
+});
+
+/// The module, if the settings enable it, and its command.
+pub(crate) fn register() -> Modules {
+    let help = "Stored rows of chat skipped because they could not be read.";
+    let unreadable =
+        Metric::gauge("ringwork_chat_rows_unreadable", help, || ringwork_chat::unreadable_rows() as f64);
+    Modules::default()
+        .built_in(|settings| {
+            let chat: ChatSettings = settings.section();
+            if chat.enabled { configured(&chat) } else { Module::without_vnodes() }.metric(unreadable)
+        })
+        .named_command("chat", "Sends, reads and follows chat messages", run_command)
+}
+
+pub(crate) async fn run_command(arguments: commands::ChatArguments) -> Result<(), CliError> {
+    commands::run(arguments, &mut stdout(), &mut stderr()).await
 }
 
 /// The module as the settings describe it.
 pub fn module(settings: &Settings) -> Module {
-    let retention = &settings.chat.retention;
+    configured(&settings.chat)
+}
+
+fn configured(settings: &ChatSettings) -> Module {
+    let retention = &settings.retention;
     let config = ChatConfig {
         retention_age: retention.age.limit().map(|span| span.duration()),
         retention_count: (retention.count > 0).then_some(retention.count),
         ..ChatConfig::default()
     };
-    let text_bytes_max = settings.chat.text_bytes_max.bytes_usize();
+    let text_bytes_max = settings.text_bytes_max.bytes_usize();
     Module::new::<Chat>(config)
         .state(move |node| Some(ChatState { chat: node.service::<Chat>()?, text_bytes_max }))
         .routes(routes)
@@ -44,11 +81,6 @@ fn permission(route: &Route) -> Option<Needed> {
         _ => return None,
     };
     Some(Needed::new(permission, route.parts.get(2..3).unwrap_or_default()))
-}
-
-pub(crate) fn gauge() -> (&'static str, &'static str, usize) {
-    let help = "Stored rows of chat skipped because they could not be read.";
-    ("chat_rows_unreadable", help, ringwork_chat::unreadable_rows() as usize)
 }
 
 /// Adds the chat routes; handlers find a [`ChatState`] among the node's module states.

@@ -5,18 +5,68 @@ pub mod bucket_type_commands;
 mod bucket_types;
 pub mod commands;
 pub mod riak;
+pub(crate) mod settings;
 pub mod store;
 
-use super::registration::Module;
-use crate::settings::{self, Settings};
+use crate::settings::Settings;
 use actix_web::web;
 use riak::Riak;
+use ringwork_core::module::vnode::Vnode;
+use ringwork_node::command::client::CliError;
+use ringwork_node::declare;
+use ringwork_node::modules::{Buckets, Metric, Module, Modules, Permissions, Problem};
+use settings::KvSettings;
+use std::io::{IsTerminal, stderr, stdout};
 use std::sync::Arc;
-use store::{DeleteMode, Kv, KvConfig, KvStore};
+use store::{DEFAULT_TYPE, DeleteMode, Kv, KvConfig, KvStore, ObjectName};
+
+declare!(
+    Permissions::of("kv")
+        .aliases(&["riak_kv", "riak_core"])
+        .read(&["get", "list_keys", "list_buckets", "get_bucket", "get_bucket_type", "get_preflist"])
+        .write(&["put", "delete"])
+        .administer(&["set_bucket", "set_bucket_type"])
+        .implied(&[("kv.get", "kv.get_preflist")])
+        .resource_parts_max(
+            2,
+            "kv has bucket types and buckets, as in default/fruit; write / in a name as %2F"
+        )
+);
+
+/// The module, if the settings enable it, and its commands.
+pub(crate) fn register() -> Modules {
+    let help = "Stored objects that could not be read.";
+    let unreadable =
+        Metric::gauge("ringwork_kv_rows_unreadable", help, || ringwork_kv::unreadable_rows() as f64);
+    Modules::default()
+        .built_in(|settings| {
+            let kv: KvSettings = settings.section();
+            if kv.enabled { configured(&kv) } else { Module::without_vnodes() }.metric(unreadable)
+        })
+        .named_command("kv", "Gets, puts and deletes objects, and lists keys", run_command)
+        .named_command(
+            "bucket-type",
+            "Creates, activates, changes and lists bucket types",
+            run_bucket_type_command,
+        )
+}
+
+pub(crate) async fn run_command(arguments: commands::KvArguments) -> Result<(), CliError> {
+    commands::run(arguments, stdout().is_terminal(), &mut stdout(), &mut stderr()).await
+}
+
+pub(crate) async fn run_bucket_type_command(
+    arguments: bucket_type_commands::BucketTypeArguments,
+) -> Result<(), CliError> {
+    bucket_type_commands::run(arguments, &mut stdout()).await
+}
 
 /// Builds the module's registration from the settings.
 pub fn module(settings: &Settings) -> Module {
-    let kv = &settings.kv;
+    configured(&settings.kv)
+}
+
+fn configured(kv: &KvSettings) -> Module {
     let config = KvConfig {
         object_bytes_max: kv.object_bytes_max.bytes_usize(),
         siblings_warn: kv.siblings_warn,
@@ -36,12 +86,37 @@ pub fn module(settings: &Settings) -> Module {
             let riak = web::Data::new(Riak::new(app.clone(), store, bytes_max).warn_from(bytes_warn));
             Some(Arc::new(move |config: &mut web::ServiceConfig| {
                 config.app_data(riak.clone());
+                let riak = riak.clone();
+                config.app_data(Buckets {
+                    service: Kv::SERVICE,
+                    locate: Box::new(move |bucket_type, bucket, key| {
+                        locate(riak.store(), bucket_type, bucket, key)
+                    }),
+                });
                 riak::routes(config);
             }))
         })
         .permissions(riak::permission)
 }
 
-pub(crate) fn gauge() -> (&'static str, &'static str, usize) {
-    ("kv_rows_unreadable", "Stored objects that could not be read.", ringwork_kv::unreadable_rows() as usize)
+/// The routing key of an object and its number of replicas. The key alone would give the wrong nodes.
+fn locate(
+    store: &KvStore,
+    bucket_type: Option<&str>,
+    bucket: Option<&str>,
+    key: &str,
+) -> Result<(Vec<u8>, usize), Problem> {
+    let Some(bucket) = bucket else {
+        let detail = "a kv key needs a bucket; use ?service=kv&bucket=fruit&key=apple, for example, and add &type= \
+             if the bucket has a type";
+        return Err(Problem::bad_request("missing-parameter", detail.to_owned()));
+    };
+
+    let bucket_type = bucket_type.unwrap_or(DEFAULT_TYPE);
+    let wrong = |error: String| Problem::bad_request("bad-parameter", error);
+    let name = ObjectName::new(bucket_type, bucket.as_bytes(), key.as_bytes())
+        .map_err(|error| wrong(error.to_string()))?;
+    let props =
+        store.bucket_props(bucket_type, bucket.as_bytes()).map_err(|error| wrong(error.to_string()))?;
+    Ok((name.bytes().to_vec(), props.n_val))
 }

@@ -9,22 +9,26 @@ mod directory;
 mod frequencies;
 mod indexing;
 mod searching;
+pub(crate) mod settings;
 mod solr;
 mod sources;
 mod writing;
 
 pub use searching::Searcher;
 
-use super::registration::{Metric, Module, Needed, Route};
-use crate::front::AppState;
 use crate::settings::{Engine, Settings};
 use actix_web::http::Method;
 use actix_web::web;
 use ringwork_core::module::item_module::OfItems;
+use ringwork_node::command::client::CliError;
+use ringwork_node::declare;
+use ringwork_node::front::AppState;
+use ringwork_node::modules::{Metric, Module, Modules, Needed, Permissions, Route};
 use ringwork_runtime::context::node_core::NodeCore;
 use ringwork_runtime::node::Node;
 use ringwork_runtime::request::Service;
 use ringwork_search::items::Documents;
+use settings::SearchSettings;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -51,8 +55,31 @@ pub fn follow(node: &Node, directory: Option<&Path>) {
     indexing::start(node, directory);
 }
 
+declare!(Permissions::of("search").read(&["query"]).write(&["update"]).administer(&["admin"]));
+
+/// The module, if the settings enable it, and its command.
+pub(crate) fn register() -> Modules {
+    Modules::default()
+        .built_in(|settings| {
+            if settings.section::<SearchSettings>().enabled {
+                configured(settings)
+            } else {
+                Module::without_vnodes()
+            }
+        })
+        .named_command("search", "Finds documents, adds and deletes them, manages indexes", run_command)
+}
+
+pub(crate) async fn run_command(arguments: commands::SearchArguments) -> Result<(), CliError> {
+    commands::run(arguments, &mut std::io::stdout()).await
+}
+
 /// Builds the module's registration from the settings.
 pub fn module(settings: &Settings) -> Module {
+    configured(&settings.into())
+}
+
+fn configured(settings: &ringwork_node::settings::Settings) -> Module {
     let on_disk = settings.store.engine != Engine::Memory;
     let directory = on_disk.then(|| settings.node.data_dir.join("search"));
     Module::rare::<OfItems<Documents>>(())

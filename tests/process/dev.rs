@@ -125,7 +125,6 @@ fn an_interrupted_cluster_stops_gracefully_and_keeps_its_data() {
 
 #[test]
 fn three_nodes_form_a_cluster_and_keep_their_data_across_restarts() {
-    let _turn = crate::cluster::take_turn();
     let directory = tempfile::tempdir().unwrap();
     let data = directory.path().join("dev");
     let mut base_port = free_base_port(3);
@@ -217,7 +216,6 @@ fn the_death_of_the_only_node_is_reported_with_the_end_of_its_log() {
 
 #[test]
 fn when_a_node_dies_the_others_keep_serving_and_the_printed_command_restarts_it() {
-    let _turn = crate::cluster::take_turn();
     let directory = tempfile::tempdir().unwrap();
     let data = directory.path().join("dev");
     let base_port = free_base_port(3);

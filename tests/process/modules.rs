@@ -1,7 +1,7 @@
 //! Runs programs with custom modules as three processes: a job queue and a rate limiter while one node is killed and
 //! another joins, and a module whose item type changes between releases.
 
-use crate::cluster::harness::{Cluster, launches, take_turn};
+use crate::cluster::harness::{Cluster, launches};
 use crate::node::{Answer, Launch, ask, wait_until};
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -22,10 +22,10 @@ pub(crate) fn example(name: &str) -> PathBuf {
 }
 
 fn cluster_of(program: &str) -> Cluster {
-    let (program, turn) = (example(program), take_turn());
+    let program = example(program);
     let directory = tempfile::tempdir().unwrap();
     let nodes = launches(directory.path(), 3, &SETTINGS).into_iter().map(|launch| launch.by(&program));
-    let cluster = Cluster::of(nodes.collect(), directory, turn);
+    let cluster = Cluster::of(nodes.collect(), directory);
     cluster.form();
     cluster
 }

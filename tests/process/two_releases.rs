@@ -2,9 +2,8 @@
 //! another. `RELEASE=2` selects it.
 
 use actix_web::{HttpResponse, web};
-use ringwork::core::prelude::*;
-use ringwork::http::Problem;
-use ringwork::modules::{Calls, Metric, Module, Modules};
+use ringwork::modules::{Calls, Metric, Module, Modules, Problem};
+use ringwork::prelude::*;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use std::collections::BTreeSet;

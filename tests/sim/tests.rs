@@ -6,44 +6,13 @@ use crate::plan::{plan_of, run, with_one_wrong_clock};
 use libtest_mimic::{Arguments, Failed, Trial};
 use ringwork_sim::faults;
 use ringwork_sim::plan::Plan;
-use ringwork_sim::runs::summary;
+use ringwork_sim::runs::{scaled, summary};
 use std::process::ExitCode;
 use std::time::Duration;
 
-/// Seeds that once failed, with the bug that each found. A change to the simulator may change the run of a seed. The
-/// bug is then covered only by its own test, which docs/internals/testing.md names.
-const REGRESSIONS: [(u64, &str); 9] = [
-    (
-        35,
-        "after a loss of power and a kill: a journal taken for damaged, and a vnode counting on as an actor of before",
-    ),
-    (53, "a connection that was to end while its socket took nothing spun for ever"),
-    (
-        200_410,
-        "a batch of hints failed, those behind it were merged, and the transfer was resumed behind the gap",
-    ),
-    (
-        820_158,
-        "a claimant was removed before members that were cut off knew its successor: strangers for ever",
-    ),
-    (830_689, "metadata changed right after a join was acknowledged and dropped"),
-    (830_778, "the same"),
-    (850_272, "a deletion through an id that became an alias"),
-    (
-        860_337,
-        "a key's smaller id lay below a deletion that its node did not know, and won: an acknowledged send was gone",
-    ),
-    (850_752, "the oracle: nodes may see each other up by a third one's word, and not be connected"),
-];
-
-/// Seeds that are run twice.
-const TWICE: u64 = 20;
-
-/// The number of seeds for the search workload.
-const LIBRARY_SEEDS: u64 = 5;
-
-/// The number of seeds for the history check of each module.
-const HISTORY_SEEDS: u64 = 10;
+/// Seeds that once failed. A change to the simulator may change the run of a seed, so each bug also needs a test of its
+/// own.
+const REGRESSIONS: [u64; 9] = [35, 53, 200_410, 820_158, 830_689, 830_778, 850_272, 860_337, 850_752];
 
 /// Runs the tests with the arguments of `cargo test` or `cargo nextest`.
 pub fn main() -> ExitCode {
@@ -54,7 +23,7 @@ pub fn main() -> ExitCode {
         Trial::test("one_clock_of_three_may_be_an_hour_wrong", one_clock_of_three_may_be_an_hour_wrong),
     ];
     trials.push(Trial::test("documents_are_found_once", || {
-        documents_are_found_once(0..LIBRARY_SEEDS);
+        documents_are_found_once(0..scaled(1, 5));
         Ok(())
     }));
     for module in histories::MODULES {
@@ -68,12 +37,12 @@ pub fn main() -> ExitCode {
 }
 
 fn later_writes_win(module: &str) -> Result<(), Failed> {
-    let mut reports = (0..HISTORY_SEEDS).map(|seed| histories::run(module, seed, false));
+    let mut reports = (0..scaled(1, 20)).map(|seed| histories::run(module, seed, false));
     reports.find(|report| !report.violations.is_empty()).map_or(Ok(()), |report| Err(summary(&report).into()))
 }
 
 fn one_seed_is_one_run_to_the_byte() -> Result<(), Failed> {
-    for seed in 0..TWICE {
+    for seed in 0..scaled(1, 20) {
         let (first, second) = (run(plan_of(seed), true), run(plan_of(seed), true));
         let differing = first.text.iter().zip(&second.text).position(|(one, other)| one != other);
         if let Some(line) = differing {
@@ -88,10 +57,10 @@ fn one_seed_is_one_run_to_the_byte() -> Result<(), Failed> {
 }
 
 fn what_was_found_once_stays_away() -> Result<(), Failed> {
-    for (seed, what) in REGRESSIONS {
+    for seed in REGRESSIONS.into_iter().take(scaled(1, REGRESSIONS.len() as u64) as usize) {
         let report = run(plan_of(seed), false);
         if !report.violations.is_empty() {
-            return Err(format!("{what}, or something else: {}", summary(&report)).into());
+            return Err(summary(&report).into());
         }
     }
     Ok(())

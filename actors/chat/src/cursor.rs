@@ -10,6 +10,8 @@ use crate::item::ChatItem;
 use crate::limits::{CURSOR_LOOK_BACK_MS, CURSOR_SEEN_MAX};
 use crate::page::{PageQuery, PageReply};
 use crate::shared::SharedItem;
+use base64::Engine;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use std::collections::BTreeSet;
 use std::fmt;
 use std::str::FromStr;
@@ -21,7 +23,6 @@ const BACKWARD: u8 = 2;
 const CHECK_BYTES: usize = 4;
 const BYTES_MAX: usize = 2 + 20 + 8 * CURSOR_SEEN_MAX + CHECK_BYTES;
 const CHARACTERS_MAX: usize = BYTES_MAX.div_ceil(3) * 4;
-const ALPHABET: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
 
 /// The position where a reader continues.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -174,7 +175,7 @@ impl fmt::Display for Cursor {
             }
         }
         bytes.extend(check(&bytes));
-        f.write_str(&to_text(&bytes))
+        f.write_str(&URL_SAFE_NO_PAD.encode(&bytes))
     }
 }
 
@@ -212,42 +213,11 @@ fn forward(after: Option<MessageId>, rest: &[u8]) -> Result<Cursor, CursorError>
     Ok(Cursor::Forward(Position { after, seen }))
 }
 
-/// Base 64 with the URL-safe alphabet, without padding.
-fn to_text(bytes: &[u8]) -> String {
-    let mut text = String::with_capacity(bytes.len().div_ceil(3) * 4);
-    for chunk in bytes.chunks(3) {
-        let bits = (0..3).fold(0u32, |bits, at| bits << 8 | u32::from(*chunk.get(at).unwrap_or(&0)));
-        for at in 0..=chunk.len() {
-            text.push(char::from(ALPHABET[(bits >> (18 - 6 * at) & 63) as usize]));
-        }
-    }
-    text
-}
-
 fn from_text(text: &str) -> Option<Vec<u8>> {
     if text.len() > CHARACTERS_MAX {
         return None;
     }
-    let mut bytes = Vec::with_capacity(text.len());
-    for chunk in text.as_bytes().chunks(4) {
-        let mut bits = 0u32;
-        for at in 0..4 {
-            let digit = match chunk.get(at) {
-                Some(character) => ALPHABET.iter().position(|known| known == character)? as u32,
-                None => 0,
-            };
-            bits = bits << 6 | digit;
-        }
-        let [_, decoded @ ..] = bits.to_be_bytes();
-        let whole = chunk.len().checked_sub(1).filter(|whole| *whole > 0)?;
-        // Each cursor has exactly one text, so unused bits must be 0.
-        let (kept, over) = decoded.split_at(whole);
-        if over.iter().any(|byte| *byte != 0) {
-            return None;
-        }
-        bytes.extend_from_slice(kept);
-    }
-    Some(bytes)
+    URL_SAFE_NO_PAD.decode(text).ok()
 }
 
 #[cfg(test)]

@@ -13,7 +13,7 @@ use crate::routing::quorum::{ReadQuorum, ReadStep};
 
 macro_rules! moved {
     ($($old:ident => $($new:ident)::+ $({ $($also:item)+ })?;)+) => {$(
-        #[deprecated(since = "0.2.0", note = "it has moved: the front page of ringwork_core says where to")]
+        #[deprecated(since = "0.1.1", note = "it has moved: the front page of ringwork_core says where to")]
         pub mod $old {
             pub use crate::$($new)::+::*;
             $($($also)+)?
@@ -56,65 +56,65 @@ moved! {
 }
 
 impl ClusterState {
-    #[deprecated(since = "0.2.0", note = "use ownership")]
+    #[deprecated(since = "0.1.1", note = "use ownership")]
     pub fn possession(&self) -> &[Ownership] {
         self.ownership()
     }
 
-    #[deprecated(since = "0.2.0", note = "use hinted")]
+    #[deprecated(since = "0.1.1", note = "use hinted")]
     pub fn strays(&self) -> impl Iterator<Item = (NodeId, Partition)> + '_ {
         self.hinted()
     }
 
-    #[deprecated(since = "0.2.0", note = "use ownership_notices")]
+    #[deprecated(since = "0.1.1", note = "use ownership_notices")]
     pub fn bequests(&self, me: NodeId) -> impl Iterator<Item = (Partition, NodeId)> + '_ {
         self.ownership_notices(me)
     }
 
-    #[deprecated(since = "0.2.0", note = "use ownership_notice")]
+    #[deprecated(since = "0.1.1", note = "use ownership_notice")]
     pub fn bequest(&self, me: NodeId, partition: Partition) -> Option<NodeId> {
         self.ownership_notice(me, partition)
     }
 }
 
 impl RingView {
-    #[deprecated(since = "0.2.0", note = "use completeness_epoch")]
+    #[deprecated(since = "0.1.1", note = "use completeness_epoch")]
     pub fn doubts(&self) -> u64 {
         self.completeness_epoch()
     }
 
-    #[deprecated(since = "0.2.0", note = "use ownership")]
+    #[deprecated(since = "0.1.1", note = "use ownership")]
     pub fn possession(&self, partition: Partition) -> Option<Ownership> {
         self.ownership(partition)
     }
 
-    #[deprecated(since = "0.2.0", note = "use hinted_of")]
+    #[deprecated(since = "0.1.1", note = "use hinted_of")]
     pub fn strays_of(&self, service: &str, partitions: &[Partition]) -> Vec<PreflistEntry> {
         self.hinted_of(service, partitions)
     }
 }
 
 impl ReadQuorum {
-    #[deprecated(since = "0.2.0", note = "use hinted_asked")]
+    #[deprecated(since = "0.1.1", note = "use hinted_asked")]
     pub fn strays_asked(&mut self, count: usize) {
         self.hinted_asked(count);
     }
 
-    #[deprecated(since = "0.2.0", note = "use hinted_answered")]
+    #[deprecated(since = "0.1.1", note = "use hinted_answered")]
     pub fn stray_answered(&mut self) {
         self.hinted_answered();
     }
 }
 
 impl Outbound {
-    #[deprecated(since = "0.2.0", note = "use passed_on")]
+    #[deprecated(since = "0.1.1", note = "use passed_on")]
     pub fn bequeathed(&self, now: Ownership) -> Option<GenerationId> {
         self.passed_on(now)
     }
 }
 
 impl Schedule {
-    #[deprecated(since = "0.2.0", note = "use root_comparison_ended")]
+    #[deprecated(since = "0.1.1", note = "use root_comparison_ended")]
     pub fn survey_ended(
         &mut self,
         now_ms: u64,
@@ -126,11 +126,11 @@ impl Schedule {
 }
 
 impl Role {
-    #[deprecated(since = "0.2.0", note = "use Hinted")]
+    #[deprecated(since = "0.1.1", note = "use Hinted")]
     pub const Stray: Self = Self::Hinted;
 }
 
 impl ReadStep {
-    #[deprecated(since = "0.2.0", note = "use AskHinted")]
+    #[deprecated(since = "0.1.1", note = "use AskHinted")]
     pub const AskStrays: Self = Self::AskHinted;
 }

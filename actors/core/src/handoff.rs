@@ -40,6 +40,4 @@ pub use schedule::{Schedule, Surroundings};
 pub use sending::{Outbound, Outcome, Sending, SendingEffect, SendingEvent, SendingPlan};
 
 #[cfg(test)]
-mod simulation;
-#[cfg(test)]
 mod tests;

@@ -188,7 +188,7 @@ pub const REPAIR_EXCHANGES_MAX: usize = 16;
 /// reads 32 KiB.
 pub const ROOT_COMPARISON_TREES_MAX: usize = 256;
 /// Its name in release 0.1.
-#[deprecated(since = "0.2.0", note = "use ROOT_COMPARISON_TREES_MAX")]
+#[deprecated(since = "0.1.1", note = "use ROOT_COMPARISON_TREES_MAX")]
 pub const SURVEY_TREES_MAX: usize = ROOT_COMPARISON_TREES_MAX;
 /// The shortest interval between two comparisons of a pair, in milliseconds. Each costs a message.
 pub const REPAIR_INTERVAL_MS_MIN: u64 = 1000;

@@ -10,7 +10,7 @@
 //! The model has one service, whose items are sets of bits. It does not include the messages of gossip and failure
 //! detection: it is random when a node gets a state, and when it sees another one as down.
 //!
-//! [`crate::handoff`] has another simulation, of one partition. It is closer to single messages, and has no requests.
+//! Unlike the simulator, it can leave out single rules of rebuilds ([`step::Omission`]) and show what is lost then.
 
 mod disk;
 mod laws;

@@ -90,6 +90,9 @@ pub enum Mutant {
     ChangeStaleMetadata,
     /// A conditional removal also removes a version that was written after its check.
     RemoveNewerVersion,
+    /// Has no effect: commands are never forwarded.
+    #[deprecated(since = "0.1.1", note = "this fault cannot be planted any more")]
+    ForwardCommand,
 }
 
 impl Mutant {

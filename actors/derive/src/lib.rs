@@ -67,20 +67,19 @@ impl<'a> Field<'a> {
     }
 }
 
-/// Where core is for the crate that uses this: it may depend on core, or on `ringwork` alone.
+/// Where core is for the crate that uses this: it may depend on core, on `ringwork` or on `ringwork-node`.
 fn core_path() -> TokenStream {
-    let named = |name: &str| Ident::new(name, Span::call_site());
-    match (crate_name("ringwork-core"), crate_name("ringwork")) {
-        (Ok(FoundCrate::Name(core)), _) => {
-            let core = named(&core);
-            quote!(::#core)
-        }
-        (Ok(FoundCrate::Itself), _) | (Err(_), Err(_)) => quote!(::ringwork_core),
-        (_, Ok(FoundCrate::Name(ringwork))) => {
-            let ringwork = named(&ringwork);
-            quote!(::#ringwork::core)
-        }
-        (_, Ok(FoundCrate::Itself)) => quote!(::ringwork::core),
+    let found = |package: &str| {
+        let name = match crate_name(package).ok()? {
+            FoundCrate::Name(name) => name,
+            FoundCrate::Itself => package.replace('-', "_"),
+        };
+        Some(Ident::new(&name, Span::call_site()))
+    };
+    match (found("ringwork-core"), found("ringwork").or_else(|| found("ringwork-node"))) {
+        (Some(core), _) => quote!(::#core),
+        (None, Some(node)) => quote!(::#node::core),
+        (None, None) => quote!(::ringwork_core),
     }
 }
 

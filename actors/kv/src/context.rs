@@ -8,12 +8,13 @@
 
 use crate::limits::CONTEXT_TEXT_BYTES_MAX;
 use crate::name::ObjectName;
+use base64::Engine;
+use base64::engine::general_purpose::{STANDARD, STANDARD_NO_PAD};
 use ringwork_core::clock::dotted::CausalContext;
 use ringwork_core::ids::{ActorId, Dot};
 
 const LAYOUT: u8 = 1;
 const CHECKSUM_BYTES: usize = 4;
-const ALPHABET: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
 
 /// The error for a text that is not a causal context of this object. Nothing was changed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
@@ -96,47 +97,12 @@ pub(crate) fn read_number(bytes: &[u8]) -> Option<(u64, &[u8])> {
 
 /// Base 64 with padding (RFC 4648 §4), as Riak's clients send it back.
 pub fn to_base64(bytes: &[u8]) -> String {
-    let mut text = String::with_capacity(bytes.len().div_ceil(3) * 4);
-    for chunk in bytes.chunks(3) {
-        let byte = |at: usize| u32::from(chunk.get(at).copied().unwrap_or_default());
-        let bits = byte(0) << 16 | byte(1) << 8 | byte(2);
-        for place in 0..4 {
-            let digit = ALPHABET[(bits >> (18 - 6 * place) & 63) as usize];
-            text.push(if place <= chunk.len() { char::from(digit) } else { '=' });
-        }
-    }
-    text
+    STANDARD.encode(bytes)
 }
 
 /// Decodes base 64; `None` for other texts. The padding can be omitted.
 pub fn from_base64(text: &str) -> Option<Vec<u8>> {
-    let digits = text.as_bytes();
-    let end = digits.iter().position(|digit| *digit == b'=').unwrap_or(digits.len());
-    let (digits, padding) = digits.split_at(end);
-    let lawful_padding =
-        padding.is_empty() || (padding.iter().all(|p| *p == b'=') && text.len().is_multiple_of(4));
-    if !lawful_padding || padding.len() > 2 || digits.len() % 4 == 1 {
-        return None;
-    }
-    let mut bytes = Vec::with_capacity(digits.len() / 4 * 3 + 2);
-    for chunk in digits.chunks(4) {
-        let mut bits = 0u32;
-        for place in 0..4 {
-            let value = match chunk.get(place) {
-                Some(digit) => ALPHABET.iter().position(|letter| letter == digit)? as u32,
-                None => 0,
-            };
-            bits = bits << 6 | value;
-        }
-        let [_, one, two, three] = bits.to_be_bytes();
-        let whole = chunk.len() - 1;
-        // The unused bits of the last character must be 0, so each sequence of bytes has exactly one text.
-        if [one, two, three].iter().skip(whole).any(|byte| *byte != 0) {
-            return None;
-        }
-        bytes.extend([one, two, three].iter().take(whole));
-    }
-    Some(bytes)
+    if text.ends_with('=') { STANDARD } else { STANDARD_NO_PAD }.decode(text).ok()
 }
 
 #[cfg(test)]

@@ -10,6 +10,7 @@ use crate::limits::{KvInputError, TYPE_BYTES_MAX, check_type};
 use crate::name::DEFAULT_TYPE;
 use crate::props::BucketProps;
 use crate::props::change::{Overrides, PropProblems, Target};
+use percent_encoding::percent_decode_str;
 use ringwork_core::cluster::metadata::lifecycle::ActivationRefusal;
 use ringwork_core::cluster::metadata::{At, EntryRefusal, Metadata, NamespaceName, Stage};
 use ringwork_core::ids::NodeId;
@@ -59,7 +60,7 @@ fn namespace(name: &str) -> Result<NamespaceName, DirectoryError> {
 }
 
 /// The key of a bucket in the metadata. Keys are text, so bytes other than letters, digits, `-`, `_` and `.` are
-/// written as `%` and their hexadecimal value.
+/// written as `%` and their hexadecimal value. Stored keys have lower-case digits, which the library does not write.
 fn bucket_key(bucket_type: &str, bucket: &[u8]) -> Result<String, DirectoryError> {
     let mut key = String::new();
     for (place, part) in [bucket_type.as_bytes(), bucket].into_iter().enumerate() {
@@ -81,22 +82,7 @@ fn bucket_key(bucket_type: &str, bucket: &[u8]) -> Result<String, DirectoryError
 /// The type and the bucket of a key in the metadata.
 fn bucket_of(key: &str) -> Option<(String, Vec<u8>)> {
     let (bucket_type, bucket) = key.split_once('/')?;
-    let decoded = |text: &str| -> Option<Vec<u8>> {
-        let (mut bytes, mut rest) = (Vec::new(), text.as_bytes());
-        while let Some((first, more)) = rest.split_first() {
-            rest = more;
-            bytes.push(match first {
-                b'%' => {
-                    let digits = std::str::from_utf8(rest.get(..2)?).ok()?;
-                    rest = &rest[2..];
-                    u8::from_str_radix(digits, 16).ok()?
-                }
-                other => *other,
-            });
-        }
-        Some(bytes)
-    };
-    Some((String::from_utf8(decoded(bucket_type)?).ok()?, decoded(bucket)?))
+    Some((percent_decode_str(bucket_type).decode_utf8().ok()?.into(), percent_decode_str(bucket).collect()))
 }
 
 /// The search indexes that objects belong to, each with a text that says which buckets do. The text differs as soon as

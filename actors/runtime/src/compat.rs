@@ -1,9 +1,14 @@
 //! Paths of release 0.1 for items that have moved since. Programs that use them still compile, with a warning that says
 //! where to look.
 
+use crate::cluster::ring_manager::RingMessage;
+use crate::net::Responder;
+use ringwork_core::cluster::membership::{Ownership, StatePart};
+use ringwork_core::ids::NodeId;
+
 macro_rules! moved {
     ($($old:ident => $($new:ident)::+;)+) => {$(
-        #[deprecated(since = "0.2.0", note = "it has moved: the front page of ringwork_runtime says where to")]
+        #[deprecated(since = "0.1.1", note = "it has moved: the front page of ringwork_runtime says where to")]
         #[allow(missing_docs)]
         pub mod $old {
             pub use crate::$($new)::+::*;
@@ -32,7 +37,7 @@ moved! {
 
 macro_rules! renamed {
     ($($old:ident => $($new:ident)::+ { $($now:ident as $was:ident),+ })+) => {$(
-        #[deprecated(since = "0.2.0", note = "it has moved: the front page of ringwork_runtime says where to")]
+        #[deprecated(since = "0.1.1", note = "it has moved: the front page of ringwork_runtime says where to")]
         #[allow(missing_docs)]
         pub mod $old {
             pub use crate::$($new)::+::*;
@@ -51,7 +56,7 @@ renamed! {
 
 /// The same for a module whose parts have moved to several places.
 #[deprecated(
-    since = "0.2.0",
+    since = "0.1.1",
     note = "it is in ringwork_runtime::repair and ringwork_runtime::context::repair_monitor"
 )]
 pub mod antientropy {
@@ -62,7 +67,7 @@ pub mod antientropy {
 }
 
 /// Likewise.
-#[deprecated(since = "0.2.0", note = "it is in ringwork_runtime::partition::vnode")]
+#[deprecated(since = "0.1.1", note = "it is in ringwork_runtime::partition::vnode")]
 pub mod vnode {
     pub use crate::context::incarnation::Incarnation;
     pub use crate::partition::vnode::*;
@@ -75,5 +80,24 @@ impl<V: ringwork_core::module::vnode::Vnode> crate::partition::vnode_master::Rou
     #[deprecated(note = "use `default`: a table has room for any number of partitions")]
     pub fn new(_partitions: usize) -> Self {
         Self::default()
+    }
+}
+
+/// Messages of the first release that have other names now. They can be built, but not matched.
+#[allow(non_snake_case, missing_docs)]
+impl RingMessage {
+    #[deprecated(since = "0.1.1", note = "use HintedAsked")]
+    pub fn StraysAsked(node: NodeId, generation: u64, respond: Responder) -> Self {
+        Self::HintedAsked(node, generation, respond)
+    }
+
+    #[deprecated(since = "0.1.1", note = "use HintedReply")]
+    pub fn StraysTold(node: NodeId, round: u64, part: Option<StatePart>) -> Self {
+        Self::HintedReply(node, round, part)
+    }
+
+    #[deprecated(since = "0.1.1", note = "use AskState")]
+    pub fn Heard(ownership: Ownership) -> Self {
+        Self::AskState(ownership.holder)
     }
 }

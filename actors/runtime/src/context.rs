@@ -20,5 +20,6 @@ pub(crate) mod pulse;
 pub mod repair_monitor;
 pub mod resting;
 pub mod run_time_settings;
+pub(crate) mod shared_state;
 pub mod start_error;
 pub(crate) mod unverified;

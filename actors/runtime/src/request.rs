@@ -304,7 +304,7 @@ impl<V: Vnode> Keyed<'_, V> {
             }
             let is_back = lost.is_empty();
             has_lost = true;
-            node.awaited.note(lost);
+            node.peers.awaited.note(lost);
             tokio::time::sleep(LOOK_INTERVAL).await;
             if is_back {
                 return Some(self.preflist(rules));

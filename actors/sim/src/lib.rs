@@ -9,24 +9,42 @@
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic)] // a test that cannot go on has failed
 #![allow(clippy::print_stdout, clippy::print_stderr)] // test output
 
+#[doc(hidden)]
 pub mod clock;
+#[doc(hidden)]
 pub mod disk;
+#[doc(hidden)]
 pub mod faults;
+#[doc(hidden)]
 pub mod history;
+#[doc(hidden)]
 pub mod host;
+#[doc(hidden)]
 pub mod invariants;
+#[doc(hidden)]
 pub mod last_look;
 mod lister;
+#[doc(hidden)]
 pub mod machine;
+#[doc(hidden)]
 pub mod network;
+#[doc(hidden)]
 pub mod order;
 mod own_requests;
+#[doc(hidden)]
 pub mod plan;
+#[doc(hidden)]
 pub mod runs;
+#[doc(hidden)]
 pub mod service;
+#[doc(hidden)]
 pub mod trace;
+#[doc(hidden)]
 pub mod workload;
+#[doc(hidden)]
 pub mod world;
 
+#[doc(inline)]
 pub use order::{Ended, Observed, Operations, check_history};
+#[doc(inline)]
 pub use workload::{Client, Workload, simulate};

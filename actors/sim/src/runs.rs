@@ -65,3 +65,8 @@ pub fn summary(report: &Report) -> String {
     }
     text
 }
+
+/// The number of seeds for a test: `full` with `RINGWORK_TEST_SCALE=full`, which wants an optimized build.
+pub fn scaled(quick: u64, full: u64) -> u64 {
+    if std::env::var("RINGWORK_TEST_SCALE").is_ok_and(|scale| scale == "full") { full } else { quick }
+}

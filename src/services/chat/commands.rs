@@ -1,12 +1,12 @@
 //! `ringwork chat`: sends, reads and follows messages, and lists users. Terminal control characters in messages are
 //! escaped. Cursors are opaque and are passed back to the node unchanged.
 
-use crate::command::client::{
-    CliError, NodeArguments, json_line, percent_encode, printable, query_string, write_line,
-};
-use crate::command::source::{self, STANDARD_INPUT};
 use awc::http::Method;
 use ringwork_chat::limits::TEXT_BYTES_MAX;
+use ringwork_node::command::client::{
+    CliError, NodeArguments, json_line, percent_encode, printable, query_string, write_line,
+};
+use ringwork_node::command::source::{self, STANDARD_INPUT};
 use serde_json::{Value, json};
 use std::borrow::Cow;
 use std::io::Write;
@@ -285,7 +285,7 @@ async fn send(arguments: SendArguments, output: &mut dyn Write) -> Result<(), Cl
 fn client_for(
     node: &NodeArguments,
     quorum: &QuorumArguments,
-) -> Result<crate::command::client::NodeClient, CliError> {
+) -> Result<ringwork_node::command::client::NodeClient, CliError> {
     let client = node.client()?;
     Ok(match quorum.timeout {
         Some(timeout) => client.with_answer_timeout(timeout.saturating_add(GRACE)),

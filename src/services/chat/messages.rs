@@ -5,9 +5,6 @@ mod keyed;
 pub(super) mod written;
 
 use super::ChatState;
-use crate::front::AppState;
-use crate::front::input::{self, Query};
-use crate::front::problem::Problem;
 use actix_web::http::header::{HeaderValue, LOCATION};
 use actix_web::web::Payload;
 use actix_web::{HttpRequest, HttpResponse, web};
@@ -20,6 +17,9 @@ use ringwork_core::clock::hybrid::HybridTime;
 use ringwork_core::limits::CLOCK_AHEAD_MS_MAX;
 use ringwork_core::module::vnode::Merged;
 use ringwork_core::routing::quorum::{QuorumOptions, Refusal, Verdict};
+use ringwork_node::front::AppState;
+use ringwork_node::front::input::{self, Query};
+use ringwork_node::front::problem::Problem;
 use ringwork_runtime::platform::time::Moment;
 use ringwork_runtime::request::{Answered, Service, Written};
 use serde::{Deserialize, Serialize};
@@ -195,8 +195,14 @@ fn answer_send<R>(
     // A page after the preceding id starts with this message. The smallest id has no predecessor.
     let after =
         id.previous().map(|below| [b"after=", &below.characters()[..], b"&"].concat()).unwrap_or_default();
-    let location =
-        [b"/chat/users/", encode_segment(user).as_bytes(), b"/messages?", &after, b"limit=1"].concat();
+    let location = [
+        b"/chat/users/",
+        ringwork_node::percent::encode(user.as_bytes()).as_bytes(),
+        b"/messages?",
+        &after,
+        b"limit=1",
+    ]
+    .concat();
     let sent = Sent { id: text, user, acks: written.acks, nodes, alone: written.alone };
     let mut response = HttpResponse::Created();
     if let Ok(value) = HeaderValue::from_bytes(&location) {
@@ -230,19 +236,6 @@ async fn merge(
     bounds: Bounds,
 ) -> Result<Written<ChatReply>, Problem> {
     Ok(chat(state)?.key(user.as_bytes()).quorum(bounds.quorum).within(bounds.left(state)).merge(item).await?)
-}
-
-/// Percent-encodes everything but letters, digits and `-._~`.
-fn encode_segment(text: &str) -> String {
-    let mut encoded = String::with_capacity(text.len());
-    for byte in text.bytes() {
-        if byte.is_ascii_alphanumeric() || b"-._~".contains(&byte) {
-            encoded.push(char::from(byte));
-        } else {
-            encoded.push_str(&format!("%{byte:02X}"));
-        }
-    }
-    encoded
 }
 
 /// A query for the newest messages, optionally only those before an id.

@@ -4,15 +4,15 @@
 
 use super::messages::written::{Calendar, push_message};
 use super::messages::{Bounds, Page, chat, read_page, stream_start, user_of, watch_user};
-use crate::front::AppState;
-use crate::front::event_stream::put_off;
-use crate::front::problem::Problem;
 use actix_web::{HttpRequest, HttpResponse, web};
 use futures_util::stream::unfold;
 use ringwork_chat::limits::PAGE_MESSAGES_DEFAULT;
 use ringwork_chat::{Chat, ChatItem, MessageId, PageQuery, SharedItem};
 use ringwork_core::limits::CLOCK_AHEAD_MS_MAX;
 use ringwork_core::routing::quorum::{QuorumOptions, Refusal};
+use ringwork_node::front::AppState;
+use ringwork_node::front::event_stream::put_off;
+use ringwork_node::front::problem::Problem;
 use ringwork_runtime::partition::watch::{Heard, Watch};
 use std::collections::{BTreeSet, VecDeque};
 use std::convert::Infallible;

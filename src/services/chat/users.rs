@@ -3,15 +3,15 @@
 //! error. The runtime chooses the vnodes to query.
 
 use super::messages::chat;
-use crate::front::AppState;
-use crate::front::input::{self, Query};
-use crate::front::problem::Problem;
 use actix_web::{HttpRequest, HttpResponse, web};
 use futures_util::StreamExt;
 use futures_util::stream::unfold;
 use ringwork_chat::limits::validate_user_prefix;
 use ringwork_chat::{Chat, UserList, UserRow, validate_user};
 use ringwork_core::routing::quorum::Refusal;
+use ringwork_node::front::AppState;
+use ringwork_node::front::input::{self, Query};
+use ringwork_node::front::problem::Problem;
 use ringwork_runtime::request::Listing;
 use serde::Serialize;
 use serde_json::json;

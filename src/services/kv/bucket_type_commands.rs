@@ -1,11 +1,11 @@
 //! `ringwork bucket-type`: manages bucket types. This file formats the output and waits until a new type can be
 //! activated. The node validates the types.
 
-use crate::command::client::{
+use awc::http::Method;
+use ringwork_node::command::client::{
     CliError, NodeArguments, NodeClient, json_line, percent_encode, printable, write_line,
 };
-use crate::command::table::{Align, Table};
-use awc::http::Method;
+use ringwork_node::command::table::{Align, Table};
 use serde_json::{Map, Value, json};
 use std::io::Write;
 use std::time::Duration;

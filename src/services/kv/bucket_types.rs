@@ -1,14 +1,14 @@
 //! Operator routes that list, create, activate and update bucket types. Riak has no HTTP routes for the first three.
 //! This file translates between HTTP and the store; the kv module validates the types.
 
-use crate::front::changes::{answer, needed, nothing};
-use crate::front::{AppState, Problem, input, only_get, only_post};
 use crate::services::kv::riak::Riak;
 use crate::services::kv::store::{AskedProps, ChangeFailure, DEFAULT_TYPE, DirectoryError};
 use actix_web::web::Payload;
 use actix_web::{HttpRequest, HttpResponse, web};
 use input::Query;
 use ringwork_core::cluster::metadata::lifecycle::ActivationRefusal;
+use ringwork_node::front::changes::{answer, needed, nothing};
+use ringwork_node::front::{AppState, Problem, input, only_get, only_post};
 use ringwork_runtime::context::administration::AdministrationRefusal;
 use serde::Deserialize;
 use serde_json::{Value, json};

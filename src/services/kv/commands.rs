@@ -1,13 +1,13 @@
 //! `ringwork kv`: gets, puts and deletes objects, and lists keys. It uses the same routes as Riak's clients and formats
 //! the responses. Storage and sibling handling are up to the node.
 
-use crate::command::client::{
+use awc::http::Method;
+use bytes::Bytes;
+use ringwork_node::command::client::{
     Answer, CliError, NodeArguments, NodeClient, json_line, percent_encode, printable, query_string,
     write_line,
 };
-use crate::command::source::{self, STANDARD_INPUT};
-use awc::http::Method;
-use bytes::Bytes;
+use ringwork_node::command::source::{self, STANDARD_INPUT};
 use serde_json::{Value, json};
 use std::io::Write;
 use std::path::PathBuf;

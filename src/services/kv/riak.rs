@@ -18,13 +18,8 @@ mod render;
 mod value;
 mod walk;
 
-use crate::front::AppState;
-use crate::front::input;
-use crate::front::{Problem, access};
-use crate::security::permission::encode;
 use crate::services::kv::store::AskedProps;
 use crate::services::kv::store::{KvStore, WITHIN_DEFAULT};
-use crate::services::registration::{Needed, Route};
 use actix_web::http::Method;
 use actix_web::web::{Bytes, Payload};
 use actix_web::{HttpRequest, HttpResponse, web};
@@ -35,6 +30,11 @@ use ringwork_core::cluster::metadata::features::LONG_OBJECT_NAMES;
 use ringwork_core::routing::quorum::Refusal;
 use ringwork_kv::ObjectName;
 use ringwork_kv::limits::{NAME_BYTES_FIRST_RELEASE, OBJECT_BYTES_WARN_DEFAULT};
+use ringwork_node::front::AppState;
+use ringwork_node::front::input;
+use ringwork_node::front::{Problem, access};
+use ringwork_node::modules::{Needed, Route};
+use ringwork_node::security::permission::encode;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
@@ -112,7 +112,7 @@ impl Riak {
         request: &HttpRequest,
         payload: Payload,
         bytes_max: usize,
-    ) -> Result<(Bytes, crate::front::budget::Reserved), Fault> {
+    ) -> Result<(Bytes, ringwork_node::front::budget::Reserved), Fault> {
         let announced = input::header(request, "content-length")?.and_then(|text| text.parse::<usize>().ok());
         // Without a Content-Length, the reservation grows as the body arrives.
         let at_once = announced.filter(|length| *length <= bytes_max).unwrap_or_default();
@@ -138,7 +138,7 @@ impl Riak {
             return Err(Fault::media_type("application/json"));
         }
         let body = self.body(request, payload, DOCUMENT_BYTES_MAX).await?.0;
-        crate::front::audit::note_body(request, &body);
+        ringwork_node::front::audit::note_body(request, &body);
         Ok(body.slice_ref(input::without_mark(&body)))
     }
 
@@ -180,7 +180,7 @@ impl Riak {
     }
 
     /// Charges a response body to the memory budget.
-    fn held(&self, bytes: Bytes) -> Result<crate::front::budget::HeldAnswer, Fault> {
+    fn held(&self, bytes: Bytes) -> Result<ringwork_node::front::budget::HeldAnswer, Fault> {
         self.app.answers.hold(bytes).ok_or_else(|| Fault::refused(&Refusal::Overloaded))
     }
 }
@@ -232,8 +232,8 @@ pub fn routes(config: &mut web::ServiceConfig) {
         config.service(web::resource(path).default_service(web::to(off)));
     }
     config
-        .service(crate::front::only_get("/", web::get().to(about::resources)))
-        .service(crate::front::only_get("/stats", web::get().to(about::stats)))
+        .service(ringwork_node::front::only_get("/", web::get().to(about::resources)))
+        .service(ringwork_node::front::only_get("/stats", web::get().to(about::stats)))
         .configure(super::bucket_types::routes);
 }
 

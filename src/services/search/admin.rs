@@ -3,13 +3,13 @@
 
 use super::SearchNode;
 use super::solr::directory_problem;
-use crate::front::changes::{answer, optional};
-use crate::front::{Problem, input, only_get};
 use actix_web::web::Payload;
 use actix_web::{HttpRequest, HttpResponse, web};
 use input::Query;
 use ringwork_core::cluster::metadata::{At, Metadata};
 use ringwork_kv::directory::search_indexes;
+use ringwork_node::front::changes::{answer, optional};
+use ringwork_node::front::{Problem, input, only_get};
 use ringwork_runtime::context::administration::AdministrationRefusal;
 use ringwork_runtime::context::metadata::{catch_up, change};
 use ringwork_search::directory::{self, DirectoryError, IndexEntry};

@@ -3,13 +3,13 @@
 use super::SearchNode;
 use super::solr::{directory_problem, problem};
 use super::sources::MESSAGES_INDEX;
-use crate::front::changes::answer;
-use crate::front::{Problem, access, input, only_get};
-use crate::security::permission::{Needed, encode};
 use actix_web::{HttpRequest, HttpResponse, web};
 use input::Query;
 use ringwork_chat::Chat;
 use ringwork_core::module::vnode::Vnode;
+use ringwork_node::front::changes::answer;
+use ringwork_node::front::{Problem, access, input, only_get};
+use ringwork_node::security::permission::{Needed, encode};
 use ringwork_search::order::{CURSOR_START, SortBy, cursor, cursor_after};
 use ringwork_search::request::{Hit, Search};
 use serde_json::{Value, json};

@@ -1,13 +1,13 @@
 //! `ringwork search`: finds documents, adds and deletes them, manages indexes and schemas. It speaks the routes that
 //! the clients of Solr and Riak speak.
 
-use crate::command::client::{
+use awc::http::Method;
+use ringwork_node::command::client::{
     Answer, CliError, NodeArguments, NodeClient, json_line, percent_encode, printable, query_string,
     write_line,
 };
-use crate::command::source;
-use crate::command::table::{Align, Table, bytes};
-use awc::http::Method;
+use ringwork_node::command::source;
+use ringwork_node::command::table::{Align, Table, bytes};
 use serde_json::{Value, json};
 use std::io::Write;
 use std::path::PathBuf;
@@ -359,7 +359,7 @@ async fn status(node: NodeArguments, output: &mut dyn Write) -> Result<(), CliEr
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::command::client::fake_node::FakeNode;
+    use crate::fake_node::FakeNode;
     use clap::Parser;
 
     #[derive(Parser)]

@@ -10,10 +10,10 @@ mod terms;
 mod update;
 
 use super::SearchNode;
-use crate::front::{Problem, input};
 use actix_web::http::{Method, StatusCode};
 use actix_web::web::Payload;
 use actix_web::{HttpRequest, HttpResponse, web};
+use ringwork_node::front::{Problem, input};
 use ringwork_search::directory::DirectoryError;
 use ringwork_search::request::{Hit, SearchFailure};
 use serde_json::{Map, Value, json};

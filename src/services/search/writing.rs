@@ -2,10 +2,10 @@
 //! distinct ids, so that the last write wins if a document occurs twice.
 
 use super::SearchNode;
-use crate::front::Problem;
 use futures_util::StreamExt;
 use futures_util::stream;
 use ringwork_core::module::item::ItemFields;
+use ringwork_node::front::Problem;
 use ringwork_runtime::platform::time::Moment;
 use ringwork_search::directory::IndexEntry;
 use ringwork_search::document::{Fields, id_of, is_partial, prepare};

@@ -1,7 +1,7 @@
 //! Builds a first cluster with the command line only, following docs/cluster.md, and tries the wrong steps on the way.
 //! Each must fail with a one-line error that says what to do, and must change nothing.
 
-use super::harness::{Cluster, take_turn};
+use super::harness::Cluster;
 use crate::node::{Launch, RunningNode, wait_until};
 use serde_json::Value;
 use std::collections::BTreeSet;
@@ -132,7 +132,6 @@ fn start_all<const COUNT: usize>(launches: [&Launch; COUNT]) -> [RunningNode; CO
 
 #[test]
 fn three_nodes_by_hand_become_one_cluster_and_wrong_steps_change_nothing() {
-    let _turn = take_turn();
     let directory = tempfile::tempdir().unwrap();
     let addresses = Addresses { port: two_free_ports() };
     let launch = |host| addresses.launch(directory.path(), host);
@@ -223,7 +222,6 @@ fn everyone_serves_everything(nodes: &[&RunningNode]) {
 /// A node started with an unreachable seed keeps retrying, is not ready meanwhile, and logs the reason.
 #[test]
 fn a_node_whose_seed_does_not_answer_says_so_and_joins_when_it_does() {
-    let _turn = take_turn();
     let directory = tempfile::tempdir().unwrap();
     let launch = |name: &str| Launch::new(&directory.path().join(name)).named(name);
     let addresses = Addresses { port: two_free_ports() };

@@ -1,7 +1,7 @@
 //! Network partitions: both sides keep serving, and after healing there is one cluster with all writes that either side
 //! acknowledged.
 
-use super::harness::{Cluster, send, take_turn, texts};
+use super::harness::{Cluster, send, texts};
 use super::namespaces::Namespaces;
 use crate::node::{Launch, ask, text, wait_until};
 use std::collections::BTreeSet;
@@ -60,7 +60,6 @@ fn repairs(cluster: &Cluster) -> u64 {
 
 /// Starts a cluster in network namespaces. Returns `None` if this machine cannot create them.
 fn in_namespaces(count: u8) -> Option<(Namespaces, Cluster)> {
-    let turn = take_turn();
     let namespaces = match Namespaces::create(count) {
         Ok(namespaces) => namespaces,
         Err(why) => {
@@ -81,7 +80,7 @@ fn in_namespaces(count: u8) -> Option<(Namespaces, Cluster)> {
         }
         launches.push(launch);
     }
-    let cluster = Cluster::of(launches, directory, turn);
+    let cluster = Cluster::of(launches, directory);
     cluster.form();
     Some((namespaces, cluster))
 }

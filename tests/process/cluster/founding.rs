@@ -1,6 +1,6 @@
 //! Nodes with the same seeds form exactly one cluster, regardless of which nodes are unreachable at which time.
 
-use super::harness::{own_loopback, take_turn};
+use super::harness::own_loopback;
 use crate::node::{Launch, RunningNode, free_address, wait_until};
 use std::net::SocketAddr;
 use std::path::Path;
@@ -36,7 +36,6 @@ fn commit(node: &RunningNode) {
 
 #[test]
 fn nodes_that_start_at_once_with_host_names_for_seeds_found_one_cluster() {
-    let _turn = take_turn();
     let directory = tempfile::tempdir().unwrap();
     let clusters: Vec<SocketAddr> = (0..3).map(|_| free_address()).collect();
     let seeds: Vec<String> = clusters.iter().map(|at| format!("localhost:{}", at.port())).collect();
@@ -54,7 +53,6 @@ fn nodes_that_start_at_once_with_host_names_for_seeds_found_one_cluster() {
 /// After a power outage, the first node in the seed list starts before the others, with an empty disk.
 #[test]
 fn a_node_that_founded_a_cluster_alone_joins_the_old_one_with_its_data() {
-    let _turn = take_turn();
     let directory = tempfile::tempdir().unwrap();
     let clusters: Vec<SocketAddr> = (0..2).map(|_| SocketAddr::new(own_loopback(), 8099)).collect();
     let seeds = format!("{},{}", clusters[0], clusters[1]);

@@ -6,7 +6,6 @@ use serde_json::Value;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU32, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 use tempfile::TempDir;
 
@@ -14,13 +13,6 @@ const HTTP_PORT: u16 = 8098;
 const CLUSTER_PORT: u16 = 8099;
 /// Lines of each node's log that a failed test shows.
 const LOG_LINES_SHOWN: usize = 25;
-
-/// Cluster tests run one at a time, because their load would distort each other's measurements.
-static TURN: Mutex<()> = Mutex::new(());
-
-pub(crate) fn take_turn() -> MutexGuard<'static, ()> {
-    TURN.lock().unwrap_or_else(PoisonError::into_inner)
-}
 
 /// Returns an unused loopback address that differs between concurrent tests.
 pub(crate) fn own_loopback() -> IpAddr {
@@ -54,9 +46,8 @@ pub(crate) fn launches(directory: &Path, count: usize, settings: &[&str]) -> Vec
 pub(crate) struct Cluster {
     nodes: Vec<Option<RunningNode>>,
     pub(crate) launches: Vec<Launch>,
-    // Dropped last, in this order.
+    // Dropped last.
     directory: TempDir,
-    _turn: MutexGuard<'static, ()>,
 }
 
 impl Cluster {
@@ -67,14 +58,13 @@ impl Cluster {
 
     /// Like [`Self::apart`], on the data in `directory`. Node n1 has its data in `n1`.
     pub(crate) fn over(directory: TempDir, count: usize, settings: &[&str]) -> Self {
-        let turn = take_turn();
-        Self::of(launches(directory.path(), count, settings), directory, turn)
+        Self::of(launches(directory.path(), count, settings), directory)
     }
 
     /// Starts the given nodes and waits until they are live.
-    pub(crate) fn of(launches: Vec<Launch>, directory: TempDir, turn: MutexGuard<'static, ()>) -> Self {
+    pub(crate) fn of(launches: Vec<Launch>, directory: TempDir) -> Self {
         let nodes = launches.iter().map(|launch| Some(launch.spawn())).collect();
-        let mut cluster = Self { nodes, launches, directory, _turn: turn };
+        let mut cluster = Self { nodes, launches, directory };
         for node in cluster.nodes.iter_mut().flatten() {
             assert_eq!(node.wait_until_answers("/health/live"), None, "{}", node.log());
         }

@@ -27,5 +27,3 @@ mod settings;
 mod stored;
 mod upgrade;
 mod versions;
-
-pub(crate) use self::harness::take_turn;

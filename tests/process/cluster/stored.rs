@@ -1,7 +1,7 @@
 //! Data directories written by earlier releases (tests/process/stored). The current program must serve all their data
 //! and accept new writes. scripts/stored-sample.py creates a sample and the list of its expected contents.
 
-use super::harness::{Cluster, launches, take_turn};
+use super::harness::{Cluster, launches};
 use crate::modules::example;
 use crate::node::{Answer, Launch, RunningNode, ask, waited_for};
 use serde_json::Value;
@@ -159,7 +159,6 @@ fn all_data_of_a_gracefully_stopped_node_is_served() {
 }
 
 fn check_node(release: &str) {
-    let _turn = take_turn();
     let directory = tempfile::tempdir().unwrap();
     let list = unpack(&format!("{release}-alone"), directory.path());
     let data = directory.path().join("n1");
@@ -183,13 +182,12 @@ fn all_data_of_a_cluster_killed_with_hints_and_a_running_transfer_is_served() {
 }
 
 fn check_cluster(release: &str) {
-    let turn = take_turn();
     let directory = tempfile::tempdir().unwrap();
     let list = unpack(&format!("{release}-cluster"), directory.path());
     // The nodes have new addresses and find each other through their seeds.
     let nodes =
         launches(directory.path(), 3, &SETTINGS).into_iter().map(|launch| launch.by(&program_for(release)));
-    let cluster = Cluster::of(nodes.collect(), directory, turn);
+    let cluster = Cluster::of(nodes.collect(), directory);
     cluster.wait_settled();
     for number in 0..3 {
         check_found(cluster.address(number), &list);

@@ -2,7 +2,7 @@
 //! of either release join the other's cluster. scripts/upgrade.sh builds the earlier program and names it to these
 //! tests; without it they say that they have shown nothing.
 
-use super::harness::{Cluster, launches, send, take_turn, texts};
+use super::harness::{Cluster, launches, send, texts};
 use super::kv_client::Client;
 use super::load::{Acknowledged, Load, check_all_there};
 use super::moving::wait_home;
@@ -27,12 +27,11 @@ fn earlier_program() -> Option<PathBuf> {
 }
 
 fn cluster_of(program: &Path, count: usize, settings: &[&str]) -> Cluster {
-    let turn = take_turn();
     let directory = tempfile::tempdir().unwrap();
     let nodes = launches(directory.path(), count, &SETTINGS)
         .into_iter()
         .map(|launch| launch.by(program).set(settings));
-    let cluster = Cluster::of(nodes.collect(), directory, turn);
+    let cluster = Cluster::of(nodes.collect(), directory);
     cluster.form();
     cluster
 }
@@ -182,10 +181,10 @@ fn nodes_of_either_release_join_the_others_cluster() {
 /// As in an upgrade, but without the earlier program.
 #[test]
 fn replicas_stay_complete_while_only_some_members_run_a_new_module() {
-    let (turn, directory) = (take_turn(), tempfile::tempdir().unwrap());
+    let directory = tempfile::tempdir().unwrap();
     let with_search = launches(directory.path(), 3, &SETTINGS);
     let without = with_search.iter().map(|launch| launch.clone().set(&["search.enabled=false"]));
-    let mut cluster = Cluster::of(without.collect(), directory, turn);
+    let mut cluster = Cluster::of(without.collect(), directory);
     cluster.form();
 
     cluster.stop(0);

@@ -1,14 +1,14 @@
 //! A closed cluster stays closed when members start with old or no knowledge, are removed, or lose their certificate.
 
 use super::*;
-use crate::cluster::harness::{launches, take_turn};
+use crate::cluster::harness::launches;
 use crate::node::free_address;
 
 const OBJECT: &str = "/buckets/b/keys/k";
 
 /// Two nodes with certificates, which are still open.
 fn with_certificates() -> (Cluster, Operator) {
-    let (turn, directory) = (take_turn(), tempfile::tempdir().unwrap());
+    let directory = tempfile::tempdir().unwrap();
     let nodes = launches(directory.path(), 2, &["cluster.ring_size=8"]);
     let certificates = directory.path().join("certificates");
     for (name, node) in ["n1", "n2"].iter().zip(&nodes) {
@@ -18,7 +18,7 @@ fn with_certificates() -> (Cluster, Operator) {
         copy(&certificates.join(name), &node.data().join("certificates"));
     }
 
-    let cluster = Cluster::of(nodes, directory, turn);
+    let cluster = Cluster::of(nodes, directory);
     cluster.form();
     let url = format!("https://{}", cluster.address(0));
     (cluster, Operator { certificates, url })

@@ -5,7 +5,7 @@ use actix_web::http::Method;
 use actix_web::test::TestRequest;
 use actix_web::{App, web};
 use ringwork::chat::{Chat, ChatConfig};
-use ringwork::http::{AppState, admit, routes};
+use ringwork::front::{AppState, admit};
 use ringwork::server::app_state;
 use ringwork::settings::Settings;
 use ringwork_core::ids::{Generation, Partition};
@@ -44,8 +44,10 @@ impl Service for ChatService {
         state.ready.store(true, Ordering::Relaxed);
         let state: web::Data<AppState> = web::Data::new(state);
         Box::pin(async move {
-            let app =
-                App::new().app_data(state).wrap(actix_web::middleware::from_fn(admit)).configure(routes);
+            let app = App::new()
+                .app_data(state)
+                .wrap(actix_web::middleware::from_fn(admit))
+                .configure(ringwork::services::chat::routes);
             let app = actix_web::test::init_service(app).await;
             let app = Rc::new(app);
             let call = move |request: TestRequest| -> Later<(u16, Value)> {

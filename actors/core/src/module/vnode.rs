@@ -238,7 +238,7 @@ pub trait Vnode: Sized + Send + Unpin + 'static {
 
     /// The former name of [`Self::digest`].
     #[doc(hidden)]
-    #[deprecated(since = "0.2.0", note = "implement `digest`")]
+    #[deprecated(since = "0.1.1", note = "implement `digest`")]
     fn glance(command: &Self::Command) -> Option<Self::Command> {
         let _ = command;
         None
@@ -254,7 +254,7 @@ pub trait Vnode: Sized + Send + Unpin + 'static {
 
     /// The former name of [`Self::needs_full_read`].
     #[doc(hidden)]
-    #[deprecated(since = "0.2.0", note = "implement `needs_full_read`")]
+    #[deprecated(since = "0.1.1", note = "implement `needs_full_read`")]
     fn unseen(command: &Self::Command, replies: &[Self::Reply]) -> Vec<usize> {
         let _ = (command, replies);
         Vec::new()
@@ -383,7 +383,7 @@ impl<'a, V: Vnode> Turn<'a, V> {
 
     /// The former name of [`Self::replicate`].
     #[doc(hidden)]
-    #[deprecated(since = "0.2.0", note = "use `replicate`")]
+    #[deprecated(since = "0.1.1", note = "use `replicate`")]
     pub fn touched(&mut self, item: V::Item) -> bool {
         self.replicate(item)
     }

@@ -149,7 +149,7 @@ impl GossipAgent {
         let seed = || node.randomness.bytes::<8>().map(u64::from_be_bytes);
         let generation = first_generation(node.boot);
         let detector = FailureDetector::new(node.id, generation, seed()?, now_ms, DetectorConfig::default());
-        node.generation.store(generation, Ordering::SeqCst);
+        node.completeness.generation.store(generation, Ordering::SeqCst);
         let shared = Spreading::of(node.ring.load().state());
         let spread = Spread::new(now_ms, seed()?, SpreadConfig::default(), &shared);
         let health = checks
@@ -212,19 +212,10 @@ impl GossipAgent {
                         Availability::Down => tracing::warn!(node = %name, "a node is down"),
                     }
                 }
-                DetectorEffect::Renewed { generation } => {
-                    // This must happen before any node can see this node as up again. From now on no replica here is
-                    // complete.
-                    if !planted(Mutant::NoDoubt) {
-                        self.node.completeness_epoch.fetch_add(1, Ordering::SeqCst);
-                        self.ring_manager.post_control(RingMessage::Doubt);
-                    }
-                    self.node.generation.store(generation, Ordering::SeqCst);
-                    self.node.telemetry.taken_for_down.increment();
-                    tracing::warn!("other nodes had seen this node as down; it is up again");
-                }
+                DetectorEffect::Renewed { generation } => self.begin_life(generation),
             }
         }
+
         if changed {
             let available: BTreeMap<NodeId, (u64, Availability)> = self
                 .detector
@@ -233,6 +224,19 @@ impl GossipAgent {
                 .collect();
             self.ring_manager.post_control(RingMessage::Availability(available));
         }
+    }
+
+    /// Other nodes have seen this node as down.
+    fn begin_life(&mut self, generation: u64) {
+        // This must happen before any node can see this node as up again. From now on no replica here is
+        // complete.
+        if !planted(Mutant::NoDoubt) {
+            self.node.completeness.epoch.fetch_add(1, Ordering::SeqCst);
+            self.ring_manager.post_control(RingMessage::Doubt);
+        }
+        self.node.completeness.generation.store(generation, Ordering::SeqCst);
+        self.node.telemetry.taken_for_down.increment();
+        tracing::warn!("other nodes had seen this node as down; it is up again");
     }
 
     fn send_gossip(&mut self, effects: Effects<Spreading>) {
@@ -310,7 +314,7 @@ impl GossipAgent {
     fn tick(&mut self) {
         self.node.pulse.tick(self.node.clock.moment(), self.node.cluster_clock.machine_ms());
         let now_ms = now_ms(&self.node);
-        for node in self.node.awaited.take() {
+        for node in self.node.peers.awaited.take() {
             // A node that is only slow still sends something: replies to other requests, for instance.
             let heard = self.network.last_heard(node);
             if heard.is_some_and(|heard| heard + TICK > self.node.clock.moment()) {
@@ -333,7 +337,7 @@ impl GossipAgent {
     fn look_for_detours(&mut self) {
         let nodes: BTreeSet<NodeId> = self.detector.heard_by_others().collect();
         let names: Vec<String> = nodes.iter().map(|node| self.node.name_of(*node).to_string()).collect();
-        if self.node.detours.set(nodes) {
+        if self.node.peers.detours.set(nodes) {
             match names.is_empty() {
                 true => tracing::info!("this node reaches all nodes that are up again"),
                 false => tracing::warn!(
@@ -472,7 +476,7 @@ impl Handler<Posted<AgentMessage>> for GossipAgent {
             AgentMessage::Leave(done) => {
                 // Members that get this message act as fallbacks from then on. This node still answers for a moment,
                 // without the writes that they take in.
-                self.node.leaving.store(true, Ordering::SeqCst);
+                self.node.completeness.leaving.store(true, Ordering::SeqCst);
                 let effects = self.detector.leave();
                 self.carry_out(effects);
                 let _ = done.send(());

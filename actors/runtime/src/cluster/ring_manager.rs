@@ -197,6 +197,7 @@ impl RingManager {
         if manager.state.stamp() == manager.kept {
             manager.publish();
         }
+
         let mut postbox = None;
         let _ = Self::create(|ctx| {
             let me = Postbox::new(ctx.address(), Permits::new(IN_FLIGHT_MAX));
@@ -220,6 +221,7 @@ impl RingManager {
             self.tell_waiting(Ok(()));
             return;
         }
+
         self.keeping = true;
         let (file, state) = (self.file.clone(), self.state.clone());
         let kept_state = state.clone();
@@ -247,6 +249,7 @@ impl RingManager {
                 }
             }
         };
+
         ctx.spawn(write.into_actor(self).map(move |result, manager, ctx| {
             manager.keeping = false;
             match result {
@@ -324,12 +327,12 @@ impl RingManager {
     }
 
     fn begin_completeness_epoch(&mut self) {
-        self.node.completeness_epoch.fetch_add(1, Ordering::SeqCst);
+        self.node.completeness.epoch.fetch_add(1, Ordering::SeqCst);
         self.mark_all_incomplete();
     }
 
     fn mark_all_incomplete(&mut self) {
-        let counted = self.node.completeness_epoch.load(Ordering::SeqCst);
+        let counted = self.node.completeness.epoch.load(Ordering::SeqCst);
         self.completeness.doubt_everything();
         self.completeness_epoch = counted;
     }
@@ -344,6 +347,7 @@ impl RingManager {
         let view = RingView::new(self.node.id, state, &availability, incomplete)
             .after_doubts(before.completeness_epoch());
         self.node.ring.store(Arc::new(view));
+
         self.release_requests(&before);
     }
 
@@ -352,38 +356,11 @@ impl RingManager {
         let me = self.node.id;
         let before = self.node.ring.load_full();
         self.look_at_itself();
-        self.completeness.observe(&self.state);
-        if !planted(Mutant::CompleteAfterWipe) {
-            // Only data that is lost here. The state itself says which holders by force lack their data, and it may be
-            // older than the repair.
-            let mut lost = self.node.generations.lost();
-            lost.retain(|partition| self.state.holder(*partition) == Some(me));
-            self.completeness.lack(lost);
-        }
-        let generation = self.node.generation.load(Ordering::SeqCst);
-        self.inherited.retain(|_, theirs| *theirs == generation);
-        let come = |partition: &Partition| self.state.holder(*partition) == Some(me);
-        let new_owner_of: Vec<Partition> = self.inherited.keys().copied().filter(come).collect();
-        self.completeness.inherit(&new_owner_of);
-        self.inherited.retain(|partition, _| !new_owner_of.contains(partition));
+        self.update_completeness();
         self.mark_what_was_taken(before.state());
-        for partition in self.node.strays.marked() {
-            if self.state.holder(partition) == Some(me) {
-                self.node.strays.clear(partition);
-            }
-        }
-        let hinted = self.node.strays.marked();
-        let incomplete = self.incomplete();
-        let is_behind = !self.completeness.incomplete(&self.state).is_empty();
-        let stamp = self.state.stamp();
-        let seen = if is_behind { Report::catching_up(stamp) } else { stamp };
-        if self.report.seen != seen || self.report.strays != hinted {
-            self.report.seen = seen;
-            self.report.strays = hinted;
-            self.report.sequence = own::next_sequence(self.report.sequence, self.life);
-            self.state.report(me, self.report.clone());
-        }
-        self.node.maybe_hinted.store(Arc::new(self.completeness.in_doubt(&self.state)));
+        let incomplete = self.update_report();
+
+        self.node.completeness.maybe_hinted.store(Arc::new(self.completeness.in_doubt(&self.state)));
         let state = Arc::new(self.state.clone());
         let availability = self.availability.iter().map(|(node, (_, seen))| (*node, *seen)).collect();
         let view =
@@ -397,9 +374,66 @@ impl RingManager {
                 service.came(came.clone());
             }
         }
+        self.update_peers(&state);
+        if let Some(agent) = &self.agent {
+            agent.post_control(AgentMessage::StateChanged);
+        }
+        self.node.look_at_transfers();
+        self.may_pass_on = true;
+        self.pass_on_what_is_empty();
+        self.ask_for_hinted();
+    }
+
+    /// Tells the rule of completeness which partitions here are lost, and which have arrived complete.
+    fn update_completeness(&mut self) {
+        let me = self.node.id;
+        self.completeness.observe(&self.state);
+        if !planted(Mutant::CompleteAfterWipe) {
+            // Only data that is lost here. The state itself says which holders by force lack their data, and it may be
+            // older than the repair.
+            let mut lost = self.node.generations.lost();
+            lost.retain(|partition| self.state.holder(*partition) == Some(me));
+            self.completeness.lack(lost);
+        }
+
+        let generation = self.node.completeness.generation.load(Ordering::SeqCst);
+        self.inherited.retain(|_, theirs| *theirs == generation);
+        let come = |partition: &Partition| self.state.holder(*partition) == Some(me);
+        let new_owner_of: Vec<Partition> = self.inherited.keys().copied().filter(come).collect();
+        self.completeness.inherit(&new_owner_of);
+        self.inherited.retain(|partition, _| !new_owner_of.contains(partition));
+    }
+
+    /// Renews what this node reports about itself in the state. Returns its incomplete partitions.
+    fn update_report(&mut self) -> BTreeSet<Partition> {
+        let me = self.node.id;
+        for partition in self.node.strays.marked() {
+            if self.state.holder(partition) == Some(me) {
+                self.node.strays.clear(partition);
+            }
+        }
+
+        let hinted = self.node.strays.marked();
+        let incomplete = self.incomplete();
+        let is_behind = !self.completeness.incomplete(&self.state).is_empty();
+        let stamp = self.state.stamp();
+        let seen = if is_behind { Report::catching_up(stamp) } else { stamp };
+        if self.report.seen != seen || self.report.strays != hinted {
+            self.report.seen = seen;
+            self.report.strays = hinted;
+            self.report.sequence = own::next_sequence(self.report.sequence, self.life);
+            self.state.report(me, self.report.clone());
+        }
+        incomplete
+    }
+
+    /// Connects to new members and forgets removed ones.
+    fn update_peers(&mut self, state: &ClusterState) {
+        let me = self.node.id;
         let member = |node| state.status(node).is_some_and(|status| status != Status::Removed);
-        self.node.latencies.retain(member);
-        self.node.command_latencies.retain(member);
+        self.node.peers.latencies.retain(member);
+        self.node.peers.command_latencies.retain(member);
+
         if let Some(network) = self.node.network() {
             let others = state.members().filter(|(node, _)| *node != me);
             let peers: Vec<PeerSpec> = others
@@ -420,13 +454,6 @@ impl RingManager {
                 network.set_peers(peers);
             }
         }
-        if let Some(agent) = &self.agent {
-            agent.post_control(AgentMessage::StateChanged);
-        }
-        self.node.look_at_transfers();
-        self.may_pass_on = true;
-        self.pass_on_what_is_empty();
-        self.ask_for_hinted();
     }
 
     fn change(&mut self, change: Change, done: oneshot::Sender<Changed>, ctx: &mut Context<Self>) {
@@ -466,6 +493,70 @@ impl RingManager {
 fn tell(waiting: Vec<Waiting>, kept: Result<Arc<ClusterState>, &FileError>) {
     for waiting in waiting {
         waiting(kept.clone());
+    }
+}
+
+impl RingManager {
+    /// A member that is back in a new life may have hints for this node.
+    fn set_availability(
+        &mut self,
+        availability: BTreeMap<NodeId, (u64, Availability)>,
+        ctx: &mut Context<Self>,
+    ) {
+        if self.availability != availability {
+            for (node, (generation, _)) in &availability {
+                let before = self.availability.get(node).map_or(0, |(before, _)| *before);
+                if before > 0 && *generation > before && !planted(Mutant::NoDoubt) {
+                    self.completeness.returned(*node);
+                    self.node.completeness.returns.fetch_add(1, Ordering::SeqCst);
+                }
+            }
+            self.availability = availability;
+            self.settle(ctx);
+            if self.keeping {
+                self.publish_availability();
+            }
+        }
+    }
+
+    fn set_services(&mut self, services: BTreeSet<String>, ctx: &mut Context<Self>) {
+        if self.report.services != services {
+            if !services.is_subset(&self.report.services) {
+                // While a service was not healthy, other nodes acted as fallbacks for this one.
+                self.begin_completeness_epoch();
+            }
+            self.report.services = services;
+            self.report.seen = Report::UNSAID; // so that a report is due whatever else has changed
+            self.settle(ctx);
+        }
+    }
+
+    /// Tells a member which hinted partitions this node has, once no further ones can arise for it.
+    fn report_hinted(&mut self, node: NodeId, generation: u64, respond: Responder, ctx: &mut Context<Self>) {
+        self.settle(ctx);
+        // Requests must also see the member as up, because only then this node is no longer a fallback for it.
+        let published = self.node.ring.load().availability(node) == Availability::Up;
+        let seen = self.availability.get(&node).is_some_and(|(known, _)| *known >= generation);
+        let asked = self.asks_for_all_its_services(node, generation);
+        let settled = published && !self.keeping && self.report.strays == self.node.strays.marked();
+        let part = (settled && asked && seen && self.is_up(node)).then(|| {
+            let sections = Section::all().filter(|section| matches!(section, Section::Reports(_)));
+            self.node.ring.load().state().part(sections)
+        });
+        let _ = respond.reply(families::VERSION, |out| codec::encode_into(&part, out));
+    }
+
+    fn merge_hinted(&mut self, node: NodeId, round: u64, part: Option<StatePart>, ctx: &mut Context<Self>) {
+        self.asking_hinted.remove(&node);
+        if let Some(part) = part {
+            match self.state.merge_part(&part) {
+                Ok(_) => self.completeness.answered(node, round),
+                Err(error) => {
+                    tracing::warn!(%error, "a member sent invalid hinted partitions; asking it again")
+                }
+            }
+            self.settle(ctx);
+        }
     }
 }
 
@@ -550,62 +641,16 @@ impl Handler<Posted<RingMessage>> for RingManager {
             RingMessage::JoinCluster(state, filled, leaves_others, done) => {
                 self.join_cluster(*state, (filled, leaves_others), done, ctx);
             }
-            RingMessage::Availability(availability) => {
-                if self.availability != availability {
-                    for (node, (generation, _)) in &availability {
-                        let before = self.availability.get(node).map_or(0, |(before, _)| *before);
-                        if before > 0 && *generation > before && !planted(Mutant::NoDoubt) {
-                            self.completeness.returned(*node);
-                            self.node.returns.fetch_add(1, Ordering::SeqCst);
-                        }
-                    }
-                    self.availability = availability;
-                    self.settle(ctx);
-                    if self.keeping {
-                        self.publish_availability();
-                    }
-                }
-            }
+            RingMessage::Availability(availability) => self.set_availability(availability, ctx),
             RingMessage::Doubt => {
                 self.mark_all_incomplete();
                 self.settle(ctx);
             }
-            RingMessage::Services(services) => {
-                if self.report.services != services {
-                    if !services.is_subset(&self.report.services) {
-                        // While a service was not healthy, other nodes acted as fallbacks for this one.
-                        self.begin_completeness_epoch();
-                    }
-                    self.report.services = services;
-                    self.report.seen = Report::UNSAID; // so that a report is due whatever else has changed
-                    self.settle(ctx);
-                }
-            }
+            RingMessage::Services(services) => self.set_services(services, ctx),
             RingMessage::HintedAsked(node, generation, respond) => {
-                self.settle(ctx);
-                // Requests must also see the member as up, because only then this node is no longer a fallback for it.
-                let published = self.node.ring.load().availability(node) == Availability::Up;
-                let seen = self.availability.get(&node).is_some_and(|(known, _)| *known >= generation);
-                let asked = self.asks_for_all_its_services(node, generation);
-                let settled = published && !self.keeping && self.report.strays == self.node.strays.marked();
-                let part = (settled && asked && seen && self.is_up(node)).then(|| {
-                    let sections = Section::all().filter(|section| matches!(section, Section::Reports(_)));
-                    self.node.ring.load().state().part(sections)
-                });
-                let _ = respond.reply(families::VERSION, |out| codec::encode_into(&part, out));
+                self.report_hinted(node, generation, respond, ctx)
             }
-            RingMessage::HintedReply(node, round, part) => {
-                self.asking_hinted.remove(&node);
-                if let Some(part) = part {
-                    match self.state.merge_part(&part) {
-                        Ok(_) => self.completeness.answered(node, round),
-                        Err(error) => {
-                            tracing::warn!(%error, "a member sent invalid hinted partitions; asking it again")
-                        }
-                    }
-                    self.settle(ctx);
-                }
-            }
+            RingMessage::HintedReply(node, round, part) => self.merge_hinted(node, round, part, ctx),
             RingMessage::Frozen(asked, empty) => {
                 self.frozen(asked, empty);
                 self.settle(ctx);

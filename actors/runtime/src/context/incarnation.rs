@@ -59,7 +59,8 @@ impl Incarnation {
     /// Takes a new actor id if the vnode has one from before the node's start and the data directory has since proved
     /// to be an old copy.
     pub(crate) fn renew_if_set_back(&mut self, node: &NodeCore) -> std::io::Result<()> {
-        let outdated = self.kept && node.set_back.load(Ordering::Relaxed) && !planted(Mutant::ReuseActor);
+        let outdated =
+            self.kept && node.old_data.set_back.load(Ordering::Relaxed) && !planted(Mutant::ReuseActor);
         if outdated { self.renew(&node.randomness) } else { Ok(()) }
     }
 
@@ -68,7 +69,7 @@ impl Incarnation {
     /// Reads and later writes do without, because each actor id makes version vectors longer.
     pub(crate) fn renew_if_alone(&mut self, node: &NodeCore) {
         if self.kept
-            && node.alone.load(Ordering::Relaxed)
+            && node.old_data.alone.load(Ordering::Relaxed)
             && !planted(Mutant::ReuseActor)
             && let Err(error) = self.renew(&node.randomness)
         {

@@ -1,20 +1,18 @@
 //! State that all parts of a node share: its identity, time, the store, its view of the ring, the connections to other
 //! nodes. This module decides nothing. Every actor gets a reference to it, because there are no globals.
 
-use crate::context::awaited::AwaitedNodes;
 use crate::context::cluster_clock::ClusterClock;
-use crate::context::detours::Detours;
 use crate::context::founding::Founding;
 use crate::context::generations::Generations;
 use crate::context::handoff_monitor::HandoffMonitor;
 use crate::context::hinted::HintedPartitions;
 use crate::context::incarnation::boot_write;
-use crate::context::latencies::PeerLatencies;
 use crate::context::metadata::{MetadataChange, PublishedMetadata};
 use crate::context::node_calls::NodeCalls;
 use crate::context::pulse::Pulse;
 use crate::context::repair_monitor::RepairMonitor;
 use crate::context::resting::Resting;
+use crate::context::shared_state::{CompletenessState, OldDataState, PeerState};
 use crate::context::unverified::Unverified;
 use crate::net::Network;
 use crate::net::{Responder, TransferStream};
@@ -169,29 +167,16 @@ pub struct NodeCore {
     pub resting: Resting,
     /// Partitions that may lack acknowledged writes since the machine went down.
     pub(crate) unverified: Unverified,
+    /// How the other nodes answer requests.
+    pub(crate) peers: PeerState,
+    /// What decides whether the replicas here are complete.
+    pub(crate) completeness: CompletenessState,
+    /// What shows that the data directory is old or a copy.
+    pub(crate) old_data: OldDataState,
     /// Whether this process was stopped or suspended a moment ago.
     pub(crate) pulse: Pulse,
-    /// Typical response times of the other nodes.
-    pub(crate) latencies: PeerLatencies,
-    /// The same for commands that write, including those to this node's own vnodes.
-    pub(crate) command_latencies: PeerLatencies,
-    /// Nodes for which requests wait.
-    pub(crate) awaited: AwaitedNodes,
     /// The services that have a health check. Only these can come and go while a process runs.
     pub(crate) checked_services: OnceLock<BTreeSet<&'static str>>,
-    /// Nodes that only others can reach.
-    pub(crate) detours: Detours,
-    /// The completeness epoch: how often all replicas of this node became incomplete. Raised before any other node can
-    /// see this node as up again.
-    pub(crate) completeness_epoch: AtomicU64,
-    /// How often a member came back in a new life. What it took in as hints for this node is then unknown.
-    pub(crate) returns: AtomicU64,
-    /// Other nodes have been told, or are being told, that this node stops. From then on no replica here is complete.
-    pub(crate) leaving: AtomicBool,
-    /// Partitions of this node for which other members may have hints, as last published by the ring manager.
-    pub(crate) maybe_hinted: ArcSwap<BTreeSet<Partition>>,
-    /// The life of this node as the failure detector announces it.
-    pub(crate) generation: AtomicU64,
     /// Empty until the parts have started, and again after the stop, because it holds references to the node.
     pub(crate) started: ArcSwapOption<Started>,
     /// The data generations of each partition on this node.
@@ -209,14 +194,6 @@ pub struct NodeCore {
     pub founding: Founding,
     /// The address that other nodes use to reach this node, once it is known.
     pub(crate) address: OnceLock<String>,
-    /// A check whether another process has this node's identity is running.
-    pub(crate) looks_for_twin: AtomicBool,
-    /// The cluster has shown since this start that the data directory is an old copy.
-    pub(crate) set_back: AtomicBool,
-    /// Set by every write that this node coordinates, and cleared while it sees a majority.
-    pub(crate) has_written: AtomicBool,
-    /// There are other members, and none has been reached since this start.
-    pub(crate) alone: AtomicBool,
 }
 
 impl NodeCore {

@@ -17,6 +17,7 @@ use crate::platform::time::Clock;
 use actix::{Actor, ActorFutureExt, AsyncContext, Context, Handler, SpawnHandle, WrapFuture};
 use ringwork_core::cluster::membership::ClusterState;
 use ringwork_core::gossip::detector::Availability;
+use ringwork_core::handoff::schedule::Decisions;
 use ringwork_core::handoff::schedule::{Repair, Running, Start};
 use ringwork_core::handoff::{
     Amount, GenerationId, Kind, Outcome, RepairAnswer, Repairs, Schedule, SendingEvent, SendingPlan,
@@ -24,6 +25,7 @@ use ringwork_core::handoff::{
 };
 use ringwork_core::ids::{NodeId, Partition};
 use ringwork_core::limits::{BATCH_BYTES_MAX, BATCH_ITEMS_MAX};
+use ringwork_core::routing::preflist::RingView;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -204,7 +206,8 @@ impl HandoffManager {
         hints
     }
 
-    fn look(&mut self, ctx: &mut Context<Self>) {
+    /// Starts and cancels transfers so that they match the cluster state.
+    fn reconcile(&mut self, ctx: &mut Context<Self>) {
         if let Some(alarm) = self.alarm.take() {
             ctx.cancel_future(alarm);
         }
@@ -212,26 +215,13 @@ impl HandoffManager {
         if node.is_outside() {
             return;
         }
+
         let now_ms = self.now_ms();
         let view = node.ring.load_full();
         let state = view.state().clone();
-        let up: BTreeSet<NodeId> = state
-            .members()
-            .map(|(member, _)| member)
-            .filter(|member| *member != node.id && view.availability(*member) == Availability::Up)
-            .collect();
-        if !self.seen_state.as_ref().is_some_and(|seen| Arc::ptr_eq(seen, &state)) {
-            let stamp = state.stamp();
-            if stamp != self.seen {
-                self.seen = stamp;
-                self.schedule.state_changed();
-            }
-            self.seen_state = Some(state.clone());
-        }
-        for back in up.difference(&self.up) {
-            self.schedule.peer_ready(*back);
-        }
+        let up = self.observe_cluster(&view);
         self.settle_inbound(&state);
+
         let hints = self.hints(&state);
         self.filled.retain(|partition| state.holder(*partition) == Some(node.id));
         let mut filled = self.filled.clone();
@@ -243,24 +233,9 @@ impl HandoffManager {
         filled.retain(|partition| {
             state.ownership_notice(node.id, *partition).is_some() && !lacking.contains(partition)
         });
-        self.repairs.retain(|repair| {
-            state.holder(repair.partition) == Some(repair.to) && state.holder(repair.source) == Some(node.id)
-        });
-        // A source is not used while it still waits for hints or has hints to merge, because these would be missing. A
-        // source that was lost itself sends what it has.
-        let unmerged = &**node.maybe_hinted.load() | &self.generations().with_sealed();
-        let repairs =
-            self.repairs.iter().filter(|repair| !unmerged.contains(&repair.source)).copied().collect();
-        let running: Vec<Running> = self
-            .order
-            .iter()
-            .filter_map(|session| {
-                let out = self.out.get(session)?;
-                let (kind, partition, to) = (out.kind, out.partition, out.to);
-                let revocable = out.revocable.load(Ordering::SeqCst);
-                Some(Running { session: *session, kind, partition, to, revocable })
-            })
-            .collect();
+
+        let repairs = self.due_repairs(&state);
+        let running = self.running();
         let around = Surroundings {
             me: node.id,
             state: &state,
@@ -274,8 +249,70 @@ impl HandoffManager {
             paused: node.handoff.paused() || node.is_stopping(),
         };
         let decisions = self.schedule.decide(now_ms, &around);
+
         self.show_waiting(&hints, &filled, &state, &decisions.start);
         self.up = up;
+        let wake_at_ms = decisions.wake_at_ms;
+        self.apply(decisions, &state, now_ms, ctx);
+        self.set_alarm(wake_at_ms, now_ms, ctx);
+    }
+
+    /// Tells the schedule what has changed in the cluster. Returns the other members that are up.
+    fn observe_cluster(&mut self, view: &RingView) -> BTreeSet<NodeId> {
+        let (state, me) = (view.state(), self.context.node.id);
+        let up: BTreeSet<NodeId> = state
+            .members()
+            .map(|(member, _)| member)
+            .filter(|member| *member != me && view.availability(*member) == Availability::Up)
+            .collect();
+
+        if !self.seen_state.as_ref().is_some_and(|seen| Arc::ptr_eq(seen, state)) {
+            let stamp = state.stamp();
+            if stamp != self.seen {
+                self.seen = stamp;
+                self.schedule.state_changed();
+            }
+            self.seen_state = Some(state.clone());
+        }
+        for back in up.difference(&self.up) {
+            self.schedule.peer_ready(*back);
+        }
+        up
+    }
+
+    /// The repairs that other members have asked for and that can be sent now.
+    fn due_repairs(&mut self, state: &ClusterState) -> BTreeSet<Repair> {
+        let node = self.context.node.clone();
+        self.repairs.retain(|repair| {
+            state.holder(repair.partition) == Some(repair.to) && state.holder(repair.source) == Some(node.id)
+        });
+
+        // A source is not used while it still waits for hints or has hints to merge, because these would be missing. A
+        // source that was lost itself sends what it has.
+        let unmerged = &**node.completeness.maybe_hinted.load() | &self.generations().with_sealed();
+        self.repairs.iter().filter(|repair| !unmerged.contains(&repair.source)).copied().collect()
+    }
+
+    /// The outgoing transfers, oldest first.
+    fn running(&self) -> Vec<Running> {
+        self.order
+            .iter()
+            .filter_map(|session| {
+                let out = self.out.get(session)?;
+                let (kind, partition, to) = (out.kind, out.partition, out.to);
+                let revocable = out.revocable.load(Ordering::SeqCst);
+                Some(Running { session: *session, kind, partition, to, revocable })
+            })
+            .collect()
+    }
+
+    fn apply(
+        &mut self,
+        decisions: Decisions,
+        state: &Arc<ClusterState>,
+        now_ms: u64,
+        ctx: &mut Context<Self>,
+    ) {
         for (session, reason) in decisions.cancel {
             if let Some(out) = self.out.get(&session) {
                 out.postbox.post_control(Happened(SendingEvent::Cancel(reason)));
@@ -288,17 +325,22 @@ impl HandoffManager {
             self.absorb(partition, now_ms, ctx);
         }
         for start in decisions.start {
-            self.begin(start, &state);
+            debug_assert!(start.to != self.context.node.id, "a transfer to this node");
+            self.begin(start, state);
         }
-        self.clear_hinted(&state, ctx);
+
+        self.clear_hinted(state, ctx);
         if self.crossed.iter().any(|offered| offered.is_late(now_ms)) {
             self.judge_crossed();
         }
-        let in_ms = decisions.wake_at_ms.map_or(u64::MAX, |at| at.saturating_sub(now_ms).max(1));
+    }
+
+    fn set_alarm(&mut self, wake_at_ms: Option<u64>, now_ms: u64, ctx: &mut Context<Self>) {
+        let in_ms = wake_at_ms.map_or(u64::MAX, |at| at.saturating_sub(now_ms).max(1));
         let pause = Duration::from_millis(in_ms).min(self.context.node.ticker.until_next(LOOK_INTERVAL));
         self.alarm = Some(ctx.run_later(pause, |manager, ctx| {
             manager.alarm = None;
-            manager.look(ctx);
+            manager.reconcile(ctx);
         }));
     }
 
@@ -408,7 +450,7 @@ impl HandoffManager {
             _ => {}
         }
         self.context.ring_manager.post_control(RingNotice::HintedChanged);
-        self.look(ctx);
+        self.reconcile(ctx);
         self.judge_crossed();
     }
 
@@ -431,7 +473,7 @@ impl HandoffManager {
                 manager.clearing.remove(&partition);
                 if cleared {
                     manager.emptied.remove(&partition);
-                    manager.look(ctx);
+                    manager.reconcile(ctx);
                 }
             }));
         }
@@ -453,7 +495,7 @@ impl HandoffManager {
                 let after = manager.now_ms() + ABSORB_PAUSE.as_millis() as u64;
                 manager.absorb_after_ms.insert(partition, after);
             } else {
-                manager.look(ctx);
+                manager.reconcile(ctx);
             }
         }));
     }
@@ -527,7 +569,7 @@ impl Actor for HandoffManager {
     type Context = Context<Self>;
 
     fn started(&mut self, ctx: &mut Self::Context) {
-        self.look(ctx);
+        self.reconcile(ctx);
     }
 }
 
@@ -536,10 +578,10 @@ impl Handler<Posted<HandoffNotice>> for HandoffManager {
 
     fn handle(&mut self, posted: Posted<HandoffNotice>, ctx: &mut Self::Context) {
         match posted.message {
-            HandoffNotice::Look => self.look(ctx),
+            HandoffNotice::Look => self.reconcile(ctx),
             HandoffNotice::Filled(partitions) => {
                 self.filled.extend(partitions);
-                self.look(ctx);
+                self.reconcile(ctx);
             }
             HandoffNotice::Connected(from, stream) => self.connected(from, stream, ctx),
             HandoffNotice::RepairWanted(to, wanted, respond) => self.repair_wanted(to, wanted, respond, ctx),
@@ -559,7 +601,7 @@ impl Handler<Posted<ManagerMessage>> for HandoffManager {
                 if let Some((partition, source)) = repaired {
                     self.wanted.received(partition, source);
                 }
-                self.look(ctx);
+                self.reconcile(ctx);
                 self.judge_crossed();
             }
             ManagerMessage::RepairAnswered(asked, answers) => {
@@ -567,7 +609,7 @@ impl Handler<Posted<ManagerMessage>> for HandoffManager {
                 for ((partition, source), answer) in asked.into_iter().zip(answers) {
                     self.wanted.answered(now_ms, partition, source, answer);
                 }
-                self.look(ctx);
+                self.reconcile(ctx);
             }
         }
     }

@@ -278,11 +278,15 @@ async fn store(
     let gone = || Err("the generation is gone".to_owned());
     let node = &context.node;
     let Some(held) = node.generations.held(partition) else { return gone() };
+
     let mut unreadable = 0;
     // The last batches are sent while the holder holds requests back, so there are no pauses then.
     let rests = !matches!(batch.position, None | Some(Position::End));
     let items: Vec<_> = batch.each().collect();
     let name = mine.services.get(usize::from(batch.stream));
+    let service =
+        |name: &str| context.by_name(name).ok_or_else(|| format!("service {name} does not run here"));
+
     match into {
         Into::Live => {
             let Some(ownership) = node.ring.load().ownership(partition) else { return gone() };
@@ -294,9 +298,7 @@ async fn store(
                 return gone();
             }
             if let Some(name) = name.filter(|_| !items.is_empty()) {
-                let Some(service) = context.by_name(name) else {
-                    return Err(format!("service {name} does not run here"));
-                };
+                let service = service(name)?;
                 let merge = |items| service.merge(partition, ownership, items);
                 unreadable = by_turns(node, items, rests, stands, merge).await?;
             }
@@ -315,15 +317,9 @@ async fn store(
                 let known = open.borrow().get(&batch.stream).cloned();
                 let collecting = match known {
                     Some(collecting) => collecting,
-                    None => {
-                        let Some(service) = context.by_name(name) else {
-                            return Err(format!("service {name} does not run here"));
-                        };
-                        let opened = Rc::new(service.collect(partition, mine.generation.number).await?);
-                        open.borrow_mut().insert(batch.stream, opened.clone());
-                        opened
-                    }
+                    None => Rc::new(service(name)?.collect(partition, mine.generation.number).await?),
                 };
+                open.borrow_mut().insert(batch.stream, collecting.clone());
                 unreadable = by_turns(node, items, rests, stands, |items| collecting.merge(items)).await?;
             }
             if !stands() {
@@ -331,6 +327,7 @@ async fn store(
             }
         }
     }
+
     if let Some(record) = record {
         node.generations.keep_inbound(partition, record);
     }

@@ -214,6 +214,7 @@ impl HandoffSender {
         let Some(plan) = self.machine.as_ref().map(|machine| machine.plan().clone()) else { return };
         let (context, partition) = (self.context.clone(), plan.partition);
         let most = self.context.node.limits.handoff_batch_items_max.max(1);
+
         match effect {
             SendingEffect::Send(says) => {
                 if let Some(out) = &self.out {
@@ -238,34 +239,19 @@ impl HandoffSender {
                 let snapshots = self.snapshots.clone();
                 self.beside(async move { scan(&context, &plan, &snapshots, after, range).await }, ctx);
             }
-            SendingEffect::Fetch { stream, items_max, bytes_max } => self.beside(
-                async move {
-                    let Some(service) = context.service(&plan, stream) else { return lost_service() };
-                    match service
-                        .fetch(partition, items_max.min(most).min(FETCHED_AT_A_TIME), bytes_max)
-                        .await
-                    {
-                        Some(Some(Fetched { failure: Some(why), .. })) => SendingEvent::Failed(why),
-                        Some(Some(fetched)) => SendingEvent::Fetched {
-                            stream,
-                            items: fetched.items,
-                            keys: fetched.keys,
-                            waiting: fetched.waiting,
-                        },
-                        Some(None) => SendingEvent::MarksLost,
-                        None => SendingEvent::Failed("the vnode does not answer".to_owned()),
-                    }
-                },
-                ctx,
-            ),
+            SendingEffect::Fetch { stream, items_max, bytes_max } => {
+                self.beside(
+                    async move { fetch(&context, &plan, stream, items_max.min(most), bytes_max).await },
+                    ctx,
+                );
+            }
             SendingEffect::Clean { stream, keys } => self.beside(
                 async move {
                     let Some(service) = context.service(&plan, stream) else { return lost_service() };
-                    match service.clean(partition, keys).await {
-                        Some(Some(waiting)) => SendingEvent::Dirty { stream, waiting },
-                        Some(None) => SendingEvent::MarksLost,
-                        None => SendingEvent::Failed("the vnode does not answer".to_owned()),
-                    }
+                    from_vnode(service.clean(partition, keys).await, |waiting| SendingEvent::Dirty {
+                        stream,
+                        waiting,
+                    })
                 },
                 ctx,
             ),
@@ -456,6 +442,32 @@ async fn mark(
     SendingEvent::Marking { waiting }
 }
 
+/// Reads items that have changed since the snapshot.
+async fn fetch(
+    context: &HandoffContext,
+    plan: &SendingPlan,
+    stream: u8,
+    items_max: usize,
+    bytes_max: usize,
+) -> SendingEvent {
+    let Some(service) = context.service(plan, stream) else { return lost_service() };
+    let fetched = service.fetch(plan.partition, items_max.min(FETCHED_AT_A_TIME), bytes_max).await;
+    from_vnode(fetched, |fetched| match fetched {
+        Fetched { failure: Some(why), .. } => SendingEvent::Failed(why),
+        Fetched { items, keys, waiting, .. } => SendingEvent::Fetched { stream, items, keys, waiting },
+    })
+}
+
+/// The event for a vnode's answer about its marks.
+fn from_vnode<T>(answer: Option<Option<T>>, event: impl FnOnce(T) -> SendingEvent) -> SendingEvent {
+    match answer {
+        Some(Some(answer)) => event(answer),
+        Some(None) => SendingEvent::MarksLost,
+        None => SendingEvent::Failed("the vnode does not answer".to_owned()),
+    }
+}
+
+/// Reads the next batch from the snapshots, service by service.
 async fn scan(
     context: &Arc<HandoffContext>,
     plan: &SendingPlan,
@@ -473,12 +485,14 @@ async fn scan(
             return SendingEvent::Failed(why);
         }
     }
+
     let (mut stream, mut unreadable) = (0, 0);
     match after {
         Position::Start => {}
         Position::After(Place { stream: of, key }) => (stream, range.after) = (of, Some(key)),
         Position::End => stream = u8::MAX,
     }
+
     while let Some(service) = context.service(plan, stream) {
         let snapshot = snapshots.borrow().get(&stream).cloned();
         if let Some(snapshot) = snapshot {
@@ -511,6 +525,7 @@ async fn scan(
         }
         (stream, range.after) = (stream + 1, None);
     }
+
     let stream = plan.services.len().saturating_sub(1) as u8;
     SendingEvent::Scanned { stream, items: Vec::new(), position: Position::End, unreadable }
 }

@@ -100,7 +100,7 @@ impl OldDataCheck {
         while let Some(node) = node.upgrade().filter(|node| !node.is_stopping()) {
             let (cluster, now_ms, sees_majority) =
                 (node.ring.load().state().cluster(), node.clock.wall_ms(), sees_majority(&node));
-            let has_written = node.has_written.fetch_and(!sees_majority, Ordering::Relaxed);
+            let has_written = node.old_data.has_written.fetch_and(!sees_majority, Ordering::Relaxed);
             self.known().uptime.note_running(cluster, now_ms, (sees_majority, has_written), self.retention());
 
             let situation = Some((cluster, sees_majority));
@@ -177,7 +177,7 @@ impl OldDataCheck {
             |heard: &Position| ours.iter().flatten().any(|ours| ours.0 == heard.0 && ours.1 < heard.1);
         if yours.iter().flatten().any(is_ahead)
             && !planted(Mutant::IgnoreSnapshot)
-            && !node.set_back.load(Ordering::Relaxed)
+            && !node.old_data.set_back.load(Ordering::Relaxed)
             && let Some(started) = node.started.load().as_ref()
         {
             started.ring.post_control(RingNotice::RolledBack);

@@ -27,6 +27,7 @@ use crate::context::node_calls::NodeCalls;
 use crate::context::node_core::{NodeCore, Started};
 use crate::context::repair_monitor::{RepairMonitor, RepairSettings};
 use crate::context::run_time_settings::{self, RunTimeSettings};
+use crate::context::shared_state::{CompletenessState, OldDataState};
 use crate::context::start_error::StartError;
 use crate::context::unverified::Unverified;
 use crate::handoff::manager::{HandoffContext, HandoffManager};
@@ -419,17 +420,13 @@ fn share(
         quorum: options.quorum,
         unverified: begun.unverified,
         pulse: Default::default(),
-        latencies: Default::default(),
-        command_latencies: Default::default(),
-        awaited: Default::default(),
+        peers: Default::default(),
         checked_services: Default::default(),
-        detours: Default::default(),
-        completeness_epoch: AtomicU64::new(0),
-        returns: AtomicU64::new(0),
-        leaving: AtomicBool::new(false),
-        // Until all members have answered.
-        maybe_hinted: ArcSwap::from_pointee(state.held_set(identity.node)),
-        generation: AtomicU64::new(0),
+        // Any partition may have hints elsewhere, until all members have answered.
+        completeness: CompletenessState {
+            maybe_hinted: ArcSwap::from_pointee(state.held_set(identity.node)),
+            ..Default::default()
+        },
         started: Default::default(),
         generations: begun.generations,
         handoff: Arc::new(HandoffMonitor::new(options.handoff, options.clock.clone())),
@@ -438,15 +435,15 @@ fn share(
         metadata: PublishedMetadata::new(metadata, begun.origin, options.features.clone()),
         requests: AtomicU64::new(1),
         stopping: AtomicBool::new(false),
-        has_written: AtomicBool::new(false),
         takes_any_ring_size,
         outside: AtomicBool::new(outside),
         ending: watch::Sender::new(None),
         founding: Default::default(),
         address: Default::default(),
-        looks_for_twin: AtomicBool::new(false),
-        set_back: AtomicBool::new(false),
-        alone: AtomicBool::new(state.members().any(|(member, _)| member != identity.node)),
+        old_data: OldDataState {
+            alone: AtomicBool::new(state.members().any(|(member, _)| member != identity.node)),
+            ..Default::default()
+        },
     })
 }
 

@@ -310,7 +310,7 @@ impl NetworkHandler for Wiring {
 
     fn connected(&self, node: NodeId, channel: Channel) {
         self.old_data.tell(&self.node, node, channel);
-        self.node.alone.store(false, Ordering::Relaxed);
+        self.node.old_data.alone.store(false, Ordering::Relaxed);
         if channel == Channel::Control {
             self.tell_agent(AgentMessage::Connected(node));
         }

@@ -37,14 +37,14 @@ pub(crate) fn moving(node: &NodeCore) -> BTreeSet<Partition> {
 fn lacks_more_than_a_comparison(node: &NodeCore, view: &RingView, partition: Partition) -> bool {
     view.incomplete().contains(&partition)
         && (!node.unverified.partitions().contains(&partition)
-            || node.maybe_hinted.load().contains(&partition)
+            || node.completeness.maybe_hinted.load().contains(&partition)
             || node.generations.lacking(view.state(), node.id).contains(&partition))
 }
 
 /// The reason why the vnodes of a partition cannot be compared now, if there is one.
 pub(crate) fn not_now(node: &NodeCore, partition: Partition, moving: &BTreeSet<Partition>) -> Option<NotNow> {
     let view = node.ring.load();
-    let epoch_changed = view.completeness_epoch() != node.completeness_epoch.load(Ordering::SeqCst);
+    let epoch_changed = view.completeness_epoch() != node.completeness.epoch.load(Ordering::SeqCst);
     match () {
         () if !node.repair.settings().compares() => Some(NotNow::Disabled),
         () if node.is_stopping() => Some(NotNow::Stopping),

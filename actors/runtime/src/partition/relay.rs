@@ -37,11 +37,11 @@ pub(crate) fn relay_to(node: &NodeCore, network: &Network, to: NodeId) -> Option
         *other != node.id
             && *other != to
             && view.availability(*other) == Availability::Up
-            && !node.detours.contains(*other)
+            && !node.peers.detours.contains(*other)
             && network.has_feature(*other, Channel::Request, FEATURE_RELAY)
     };
     let relays: Vec<NodeId> = view.state().members().map(|(other, _)| other).filter(can).collect();
-    relays.get(node.detours.next_turn() % relays.len().max(1)).copied()
+    relays.get(node.peers.detours.next_turn() % relays.len().max(1)).copied()
 }
 
 /// Asks a vnode on the node `to` through `relay`.

@@ -224,7 +224,7 @@ impl<V: Vnode> ServiceCore<V> {
     }
 
     fn reaches_directly(&self, network: &Network, node: NodeId) -> bool {
-        network.is_connected(node, Channel::Request) && !self.node.detours.contains(node)
+        network.is_connected(node, Channel::Request) && !self.node.peers.detours.contains(node)
     }
 
     #[cold]
@@ -268,7 +268,7 @@ impl<V: Vnode> ServiceCore<V> {
             return reply.answer(VnodeAnswer::Refused(Refusal::Unavailable(format!("node {name}: {why}"))));
         }
         let now = self.node.clock.moment();
-        let latency = self.node.latencies.of(entry.node);
+        let latency = self.node.peers.latencies.of(entry.node);
         let clock = self.node.clock.clone();
         // If the request cannot be sent, it is dropped with its reply handle, which then gives this reason.
         let reply = reply.or_if_dropped(Refusal::Overloaded);

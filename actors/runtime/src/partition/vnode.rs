@@ -15,6 +15,7 @@ use crate::partition::messages::{Asked, ReplyTo, Request, Task, VnodeAnswer};
 use crate::partition::service_core::ServiceCore;
 use crate::partition::vnode_master::{MasterMessage, VnodeMaster};
 use crate::platform::post::{Postbox, Posted};
+use crate::platform::telemetry::Telemetry;
 use crate::storage::Committed;
 use actix::{Actor, ActorContext, AsyncContext, Context, Handler};
 use ringwork_core::clock::hybrid::{HybridTime, Stamp};
@@ -212,6 +213,7 @@ impl<V: Vnode> VnodeActor<V> {
         if let Err(error) = state.incarnation.renew_if_set_back(&node) {
             return Err(TurnFailure::Module(format!("no randomness: {error}")));
         }
+
         let Incarnation { actor, counter, kept, .. } = state.incarnation;
         let mut host = TurnHost { node: &node, incarnation: &mut state.incarnation, minted: false };
         let vnode = &mut state.vnode;
@@ -221,6 +223,7 @@ impl<V: Vnode> VnodeActor<V> {
             (value, turn.finish())
         }));
         let minted = host.minted;
+
         match result {
             Ok((Ok(value), effects)) => {
                 let mut sealed = state.host.seal();
@@ -321,8 +324,8 @@ impl<V: Vnode> VnodeActor<V> {
                 Err(VnodeAnswer::Moved(ownership))
             }
             Judgement::Serve { complete } => {
-                let certain = completeness_epoch == node.completeness_epoch.load(Ordering::SeqCst);
-                let complete = complete && certain && !node.leaving.load(Ordering::SeqCst);
+                let certain = completeness_epoch == node.completeness.epoch.load(Ordering::SeqCst);
+                let complete = complete && certain && !node.completeness.leaving.load(Ordering::SeqCst);
                 if asked.complete_only && !complete {
                     return Err(VnodeAnswer::Refused(Refusal::Incomplete));
                 }
@@ -419,6 +422,7 @@ impl<V: Vnode> VnodeActor<V> {
             let fed: Vec<Vec<u8>> = changed.iter().filter_map(|item| self.fed_key(item)).collect();
             self.mark_fed(fed, &mut sealed.writes);
         }
+
         match value {
             Outcome::Reply(answer) => {
                 // If no coordinator waits that could send the items on, the vnode itself sends them to the other
@@ -494,37 +498,19 @@ impl<V: Vnode> VnodeActor<V> {
         let snapshot = state.host.snapshot();
         let spawner = self.service.node.spawner.clone();
         let telemetry = self.service.node.telemetry.clone();
+
         self.tell_watchers_and(sealed, sync, changed, move |result, changed| {
             if let Err(error) = result {
                 return reply.answer(VnodeAnswer::Failed(error.to_string()));
             }
             service.replicate(changed);
+
             let holder = Arc::new(std::sync::Mutex::new(Some(reply)));
             let inner = holder.clone();
             let queued = spawner.on_pool(move || {
                 let Some(reply) = take(&inner) else { return };
-                match catch_unwind(AssertUnwindSafe(|| work(&snapshot))) {
-                    Ok(Ok(After::Reply(answer))) => reply.answer(match reads {
-                        Some(Complete(complete)) => VnodeAnswer::Reply { reply: answer, complete },
-                        None => VnodeAnswer::Ran { reply: answer, touched: Vec::new(), durable: false },
-                    }),
-                    Ok(Ok(After::Command(command))) => {
-                        me.post_control(Continue { command, reply, sync, reads });
-                    }
-                    Ok(Err(error)) => {
-                        reply.answer(VnodeAnswer::Refused(Refusal::Unavailable(error.to_string())));
-                    }
-                    Err(payload) => {
-                        telemetry.vnode_panics.increment();
-                        let text = panic_text(&*payload);
-                        tracing::error!(
-                            service = V::SERVICE,
-                            panic = text,
-                            "work of a vnode panicked on the pool"
-                        );
-                        reply.answer(VnodeAnswer::Refused(Refusal::Unavailable(text)));
-                    }
-                }
+                let result = catch_unwind(AssertUnwindSafe(|| work(&snapshot)));
+                Self::finish_offloaded(result, (reply, sync, reads), &me, &telemetry);
             });
             if queued.is_err()
                 && let Some(reply) = take(&holder)
@@ -532,6 +518,33 @@ impl<V: Vnode> VnodeActor<V> {
                 reply.answer(VnodeAnswer::Refused(Refusal::Overloaded));
             }
         });
+    }
+
+    /// Runs on the pool: answers the request, or sends the command that continues it to the vnode.
+    fn finish_offloaded(
+        result: std::thread::Result<Result<After<V>, V::Error>>,
+        (reply, sync, reads): (ReplyTo<V>, bool, Option<Complete>),
+        me: &Postbox<Self>,
+        telemetry: &Telemetry,
+    ) {
+        match result {
+            Ok(Ok(After::Reply(answer))) => reply.answer(match reads {
+                Some(Complete(complete)) => VnodeAnswer::Reply { reply: answer, complete },
+                None => VnodeAnswer::Ran { reply: answer, touched: Vec::new(), durable: false },
+            }),
+            Ok(Ok(After::Command(command))) => {
+                me.post_control(Continue { command, reply, sync, reads });
+            }
+            Ok(Err(error)) => {
+                reply.answer(VnodeAnswer::Refused(Refusal::Unavailable(error.to_string())));
+            }
+            Err(payload) => {
+                telemetry.vnode_panics.increment();
+                let text = panic_text(&*payload);
+                tracing::error!(service = V::SERVICE, panic = text, "work of a vnode panicked on the pool");
+                reply.answer(VnodeAnswer::Refused(Refusal::Unavailable(text)));
+            }
+        }
     }
 
     fn fail(&mut self, failure: TurnFailure, reply: ReplyTo<V>, ctx: &mut Context<Self>) {

@@ -345,6 +345,7 @@ impl<V: Vnode> VnodeMaster<V> {
                 Some(Life::Starting { .. } | Life::Frozen { .. }) => {}
             }
         }
+
         let (node, of_pool) = (self.service.node.clone(), unopened.clone());
         let work = async move {
             let opener = node.clone();
@@ -359,6 +360,7 @@ impl<V: Vnode> VnodeMaster<V> {
             }
             empty
         };
+
         let replying = work.into_actor(self).map(move |empty, master, ctx| {
             let full = unopened.into_iter().filter(|partition| !empty.contains(partition)).collect();
             master.thaw(full, ctx);

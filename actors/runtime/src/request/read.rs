@@ -232,7 +232,7 @@ impl<V: Vnode> ReadGather<V> {
     fn patience(&self) -> Duration {
         let state = self.state();
         let waiting = state.places.iter().filter(|place| place.asked && place.reply.is_none());
-        self.service.0.node.latencies.patience_with(waiting.map(|place| place.entry.node))
+        self.service.0.node.peers.latencies.patience_with(waiting.map(|place| place.entry.node))
     }
 
     /// Waits for a reply. Returns whether there was one. Meanwhile it notes the nodes that are late.
@@ -260,7 +260,7 @@ impl<V: Vnode> ReadGather<V> {
         let late: Vec<NodeId> = (state.places.iter_mut().enumerate())
             .filter(|(_, place)| waiting(place) && place.entry.node != node.id)
             .map(|(replica, place)| {
-                if !place.by_detour && node.detours.contains(place.entry.node) {
+                if !place.by_detour && node.peers.detours.contains(place.entry.node) {
                     place.by_detour = true;
                     by_detour.push(replica);
                 }
@@ -268,7 +268,7 @@ impl<V: Vnode> ReadGather<V> {
             })
             .collect();
         drop(state);
-        node.awaited.note(late);
+        node.peers.awaited.note(late);
         by_detour.into_iter().for_each(|replica| self.ask(replica));
     }
 

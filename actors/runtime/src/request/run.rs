@@ -203,7 +203,7 @@ impl<V: Vnode> Keyed<'_, V> {
         let service = self.service;
         let Some(again) = command.again().filter(|_| service.knows_commands(at.node)) else { return done };
         let left = command.deadline.saturating_sub(service.0.node.clock.moment());
-        let patience = service.0.node.command_latencies.command_patience(at.node).min(left);
+        let patience = service.0.node.peers.command_latencies.command_patience(at.node).min(left);
         let asked = service.run_at(at, Asked::from(at), again, command.deadline, command.sync);
         match timeout(patience, asked).await {
             Ok(Ran::Done { changed, durable, .. }) if !changed.is_empty() => (changed, durable),
@@ -220,7 +220,7 @@ impl<V: Vnode> Keyed<'_, V> {
     ) -> Result<Coordinated<V>, Verdict> {
         let node = &self.service.0.node;
         // Response times of this node's own vnodes are not measured by the network, so this node is never late.
-        let is_late = |other| other != node.id && node.latencies.is_late(other);
+        let is_late = |other| other != node.id && node.peers.latencies.is_late(other);
         let mut coordination = Coordination::new(preflist, is_late);
         if may_have_run {
             coordination.has_run_elsewhere();
@@ -238,7 +238,7 @@ impl<V: Vnode> Keyed<'_, V> {
                 },
                 CoordinationStep::Ask { replica, complete_only, again } => {
                     let Some(entry) = preflist.get(replica) else { continue };
-                    let patience = node.command_latencies.command_patience(entry.node) + command.takes;
+                    let patience = node.peers.command_latencies.command_patience(entry.node) + command.takes;
                     (last_asked, late_at) = (entry.node, node.clock.moment() + patience);
                     waits_for.push(entry.node);
                     asked.push(async move {
@@ -256,7 +256,7 @@ impl<V: Vnode> Keyed<'_, V> {
                     }
                     match answered {
                         Err(_) if patience > LOOK_INTERVAL => {
-                            node.awaited.note(waits_for.iter().copied().filter(|of| *of != node.id));
+                            node.peers.awaited.note(waits_for.iter().copied().filter(|of| *of != node.id));
                         }
                         Ok(Some((replica, again, (at, ran)))) => match ran {
                             Ran::Done { reply, changed, durable } => {
@@ -286,7 +286,7 @@ impl<V: Vnode> Keyed<'_, V> {
                         },
                         Err(_) if hurries && command.again().is_some() => {
                             node.telemetry.commands_repeated.increment();
-                            node.latencies.note_late(last_asked);
+                            node.peers.latencies.note_late(last_asked);
                             coordination.late();
                         }
                         Err(_) if hurries => late_at = command.deadline,
@@ -336,7 +336,7 @@ impl<V: Vnode> Keyed<'_, V> {
                 ran => {
                     if matches!(ran, Ran::Done { .. }) {
                         let took = node.clock.moment().saturating_sub(began + command.takes);
-                        node.command_latencies.of(entry.node).observe(took);
+                        node.peers.command_latencies.of(entry.node).observe(took);
                     }
                     return (entry, ran);
                 }

@@ -140,7 +140,7 @@ impl<V: Vnode> WriteGather<V> {
         sending: Sending,
     ) -> Arc<Self> {
         // Reading first keeps the threads from contending for the flag.
-        let has_written = &service.core().node.has_written;
+        let has_written = &service.core().node.old_data.has_written;
         if !has_written.load(Ordering::Relaxed) {
             has_written.store(true, Ordering::Relaxed);
         }
@@ -229,7 +229,7 @@ impl<V: Vnode> WriteGather<V> {
                     }
                     place.entry
                 }
-                None if !place.by_detour && node.detours.contains(place.entry.node) => {
+                None if !place.by_detour && node.peers.detours.contains(place.entry.node) => {
                     place.by_detour = true;
                     place.entry
                 }
@@ -250,7 +250,7 @@ impl<V: Vnode> WriteGather<V> {
             .map(|(replica, place)| (replica, place.entry.node))
             .collect();
         let node = &self.service.0.node;
-        node.awaited.note(waiting.iter().map(|(_, of)| *of).filter(|of| *of != node.id));
+        node.peers.awaited.note(waiting.iter().map(|(_, of)| *of).filter(|of| *of != node.id));
         waiting.into_iter().for_each(|(replica, _)| self.replace(replica));
     }
 

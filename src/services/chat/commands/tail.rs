@@ -3,7 +3,9 @@
 
 use super::events::{Event, EventParser};
 use super::{TailArguments, message_line, user_path};
-use crate::command::client::{CliError, NodeClient, explanation, json_line, query_string, write_line};
+use ringwork_node::command::client::{
+    CliError, NodeClient, explanation, json_line, query_string, write_line,
+};
 use serde_json::Value;
 use std::collections::{HashSet, VecDeque};
 use std::io::Write;

@@ -1,7 +1,7 @@
 //! Tests the requests, output and diagnostics of the chat commands against a fake node.
 
 use super::*;
-use crate::command::client::fake_node::FakeNode;
+use crate::fake_node::FakeNode;
 use clap::Parser;
 
 #[derive(Parser)]

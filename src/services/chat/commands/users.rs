@@ -2,10 +2,10 @@
 //! if part of it was printed.
 
 use super::UsersArguments;
-use crate::command::client::{
+use bytes::BytesMut;
+use ringwork_node::command::client::{
     CliError, NodeClient, NodeStream, explanation, json_line, printable, query_string, write_line,
 };
-use bytes::BytesMut;
 use serde_json::Value;
 use std::io::Write;
 use std::time::Duration;

@@ -4,13 +4,13 @@
 use super::{
     Bounds, MINT_ATTEMPTS_MAX, answer_send, chat, failed_send, merge, newest, read_page, reused_key,
 };
-use crate::front::{AppState, Problem};
 use actix_web::HttpResponse;
 use ringwork_chat::{ChatCommand, ChatItem, ChatReply, Content, MessageId};
 use ringwork_core::clock::hybrid::HybridTime;
 use ringwork_core::cluster::metadata::features::ORDERED_WRITES;
 use ringwork_core::module::vnode::Merged;
 use ringwork_core::routing::quorum::Verdict;
+use ringwork_node::front::{AppState, Problem};
 use ringwork_runtime::request::Objections;
 
 pub(super) async fn send(

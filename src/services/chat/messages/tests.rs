@@ -1,8 +1,6 @@
 //! Tests of the chat routes on a real node, in states that a client cannot create by itself.
 
 use super::*;
-use crate::front::admit;
-use crate::http::routes;
 use crate::server::{app_state, trial_options};
 use actix_web::App;
 use actix_web::http::Method;
@@ -11,6 +9,7 @@ use actix_web::test::{TestRequest, call_service, init_service, read_body_json};
 use ringwork_chat::ChatConfig;
 use ringwork_core::clock::hybrid::Stamp;
 use ringwork_core::ids::{Boot, NodeId};
+use ringwork_node::front::admit;
 use ringwork_runtime::node::Node;
 use ringwork_runtime::platform::spawner::Placement;
 use serde_json::Value;
@@ -46,7 +45,11 @@ fn before_a_node_is_ready<F: Future<Output = ()>>(body: impl FnOnce(web::Data<Ap
 #[test]
 fn a_starting_node_serves_only_monitoring_routes() {
     before_a_node_is_ready(async |state| {
-        let app = App::new().app_data(state.clone()).wrap(from_fn(admit)).configure(routes);
+        let app = App::new()
+            .app_data(state.clone())
+            .wrap(from_fn(admit))
+            .configure(crate::services::chat::routes)
+            .configure(crate::operate::routes);
         let app = init_service(app).await;
         let get = async |uri: &str| call_service(&app, TestRequest::with_uri(uri).to_request()).await;
         let early = get("/chat/users/anna/messages").await;
@@ -67,7 +70,11 @@ fn a_starting_node_serves_only_monitoring_routes() {
 fn deleting_by_an_id_that_a_message_had_deletes_the_message_and_nothing_above_that_id() {
     before_a_node_is_ready(async |state| {
         state.ready.store(true, Ordering::Relaxed);
-        let app = App::new().app_data(state.clone()).wrap(from_fn(admit)).configure(routes);
+        let app = App::new()
+            .app_data(state.clone())
+            .wrap(from_fn(admit))
+            .configure(crate::services::chat::routes)
+            .configure(crate::operate::routes);
         let app = init_service(app).await;
         // Both sides of a network partition accepted the same send, and another message falls between the two ids.
         let content = Content { text: "between".into(), from: None };

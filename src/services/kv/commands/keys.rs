@@ -1,8 +1,8 @@
 //! `ringwork kv keys`: prints keys as they arrive, and fails if the list is incomplete. The node plans the coverage.
 
 use super::{KeysArguments, bucket_path};
-use crate::command::client::{CliError, explanation, json_line, printable, query_string, write_line};
 use bytes::{Buf, BytesMut};
+use ringwork_node::command::client::{CliError, explanation, json_line, printable, query_string, write_line};
 use serde_json::{Value, json};
 use std::io::Write;
 use std::time::Duration;

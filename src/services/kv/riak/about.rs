@@ -5,11 +5,11 @@ use super::accept::Accept;
 use super::fault::Fault;
 use super::path::Bucket;
 use super::{Riak, json};
-use crate::front::access;
-use crate::security::permission::Needed;
 use actix_web::http::header::LINK;
 use actix_web::{HttpRequest, HttpResponse, web};
 use ringwork_core::routing::preflist::Role;
+use ringwork_node::front::access;
+use ringwork_node::security::permission::Needed;
 use serde_json::{Map, Value, json};
 use std::sync::atomic::Ordering;
 

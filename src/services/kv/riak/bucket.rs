@@ -4,12 +4,12 @@ use super::fault::Fault;
 use super::path::Bucket;
 use super::query::Parameters;
 use super::{Riak, json, list};
-use crate::front::input;
 use crate::services::kv::store::AskedProps;
 use actix_web::web::Payload;
 use actix_web::{HttpRequest, HttpResponse};
 use ringwork_kv::DEFAULT_TYPE;
 use ringwork_kv::props::change::read_document;
+use ringwork_node::front::input;
 
 pub(super) fn props(riak: &Riak, bucket: &Bucket) -> Result<HttpResponse, Fault> {
     let props = riak.store.bucket_props(&bucket.bucket_type, &bucket.name)?;

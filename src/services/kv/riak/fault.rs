@@ -4,7 +4,6 @@
 //! `x-ringwork-outcome` distinguishes them: `refused` (nothing was written) or `unknown` (the write may have been
 //! applied, or may be applied later).
 
-use crate::front::problem::{OUTCOME, Problem, quoted};
 use crate::services::kv::store::{BucketsFailure, ChangeFailure, KvFailure};
 use actix_web::HttpResponse;
 use actix_web::http::StatusCode;
@@ -12,6 +11,7 @@ use actix_web::http::header::{ALLOW, CONTENT_TYPE, RETRY_AFTER};
 use ringwork_core::listing::state::CoverageFailure;
 use ringwork_core::routing::quorum::Refusal;
 use ringwork_kv::{ConditionFailure, ContextError, DirectoryError, KvInputError, PutRefusal};
+use ringwork_node::front::problem::{OUTCOME, Problem, quoted};
 
 /// Whether a failed write may have been applied.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -7,7 +7,6 @@ use super::path::Bucket;
 use super::query::Parameters;
 use super::render::{Shown, View};
 use super::{Riak, TIMEOUT_MAX, count, value};
-use crate::front::input;
 use crate::services::kv::store::{Deleted, PutRequest, Request, WITHIN_DEFAULT};
 use actix_web::http::StatusCode;
 use actix_web::http::header::{HeaderName, HeaderValue, LOCATION, VARY};
@@ -16,6 +15,7 @@ use actix_web::{HttpRequest, HttpResponse};
 use ringwork_core::clock::hybrid::HybridTime;
 use ringwork_core::ids::{ActorId, Dot};
 use ringwork_kv::{BucketProps, ObjectName, OperationKey, ReadJudgement, vtag};
+use ringwork_node::front::input;
 use std::str::FromStr;
 
 /// Fewer complete replicas than asked for could answer: something acknowledged may be missing.

@@ -1,9 +1,12 @@
 //! Parses the paths of Riak's routes, in both of its URL schemes, and builds paths for links. A `+` in a path means a
 //! space, because Riak's clients encode it that way. The caller checks the method.
 
+pub(super) use ringwork_node::percent::encode;
+
 use super::fault::Fault;
-use crate::front::problem::quoted;
 use ringwork_kv::DEFAULT_TYPE;
+use ringwork_node::front::problem::quoted;
+use ringwork_node::percent;
 
 /// The URL scheme of a request, which the response uses too.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -173,49 +176,14 @@ fn text(raw: &str) -> Result<String, Fault> {
 
 /// Percent-decodes a path segment.
 pub(super) fn decode(raw: &str) -> Result<Vec<u8>, Fault> {
-    decoded(raw, false).ok_or_else(|| {
+    percent::is_valid(raw).then(|| decode_leniently(raw)).ok_or_else(|| {
         Fault::bad_request("the path has a '%' that is not followed by two hexadecimal digits")
     })
 }
 
 /// Percent-decodes a text but keeps a `%` that starts no valid escape, as occurs in links from clients.
 pub(super) fn decode_leniently(raw: &str) -> Vec<u8> {
-    decoded(raw, true).unwrap_or_default()
-}
-
-fn decoded(raw: &str, lenient: bool) -> Option<Vec<u8>> {
-    let mut bytes = Vec::with_capacity(raw.len());
-    let mut rest = raw.as_bytes();
-    let digit = |byte: Option<&u8>| byte.and_then(|byte| char::from(*byte).to_digit(16));
-    while let Some((byte, behind)) = rest.split_first() {
-        rest = behind;
-        match byte {
-            b'+' => bytes.push(b' '),
-            b'%' => match (digit(behind.first()), digit(behind.get(1))) {
-                (Some(high), Some(low)) => {
-                    bytes.push((high * 16 + low) as u8);
-                    rest = behind.get(2..).unwrap_or_default();
-                }
-                _ if lenient => bytes.push(b'%'),
-                _ => return None,
-            },
-            other => bytes.push(*other),
-        }
-    }
-    Some(bytes)
-}
-
-/// Bytes as a segment of a path: everything but letters, digits and `-._~` is percent-encoded.
-pub(super) fn encode(bytes: &[u8]) -> String {
-    let mut encoded = String::with_capacity(bytes.len());
-    for byte in bytes {
-        if byte.is_ascii_alphanumeric() || b"-._~".contains(byte) {
-            encoded.push(char::from(*byte));
-        } else {
-            encoded.push_str(&format!("%{byte:02X}"));
-        }
-    }
-    encoded
+    percent::decode(raw, true)
 }
 
 #[cfg(test)]

@@ -3,10 +3,10 @@
 mod degraded;
 mod statuses;
 
-use crate::command::client::{Answer, NodeClient};
 use crate::server::{Served, serve};
 use crate::settings::{Engine, Settings};
 use awc::http::Method;
+use ringwork_node::command::client::{Answer, NodeClient};
 use serde_json::{Value, json};
 
 const TEXT: (&str, &str) = ("content-type", "text/plain");

@@ -1,7 +1,7 @@
 //! Facets: the number of matching documents per value or range. A range facet becomes one query per range.
 
 use super::{Parameters, bad};
-use crate::front::Problem;
+use ringwork_node::front::Problem;
 use ringwork_search::request::{Facets, Found};
 use ringwork_search::schema::{Kind, Schema};
 use ringwork_search::value::{date, date_text, double};

@@ -1,8 +1,8 @@
 //! `select`: converts Solr's parameters to a search, and the results to Solr's response format.
 
 use super::{Answered, Parameters, bad, directory_problem, facets, problem, timeout};
-use crate::front::Problem;
 use crate::services::search::SearchNode;
+use ringwork_node::front::Problem;
 use ringwork_search::document::Fields;
 use ringwork_search::limits::RESULTS_MAX;
 use ringwork_search::order::{CURSOR_START, cursor, cursor_after, parse};

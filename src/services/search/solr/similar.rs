@@ -2,9 +2,9 @@
 
 use super::select::{self, fields, id_of};
 use super::{Answered, Parameters, bad, directory_problem, timeout};
-use crate::front::Problem;
 use crate::services::search::SearchNode;
 use ringwork_index::words_of;
+use ringwork_node::front::Problem;
 use ringwork_search::document::Fields;
 use ringwork_search::limits::CLAUSES_MAX;
 use ringwork_search::request::{Hit, Search};

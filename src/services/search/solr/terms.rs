@@ -1,8 +1,8 @@
 //! `terms`: lists the words of fields that start with a prefix, each with its document count. Used for autocompletion.
 
 use super::{Answered, Parameters, bad, directory_problem, problem, timeout};
-use crate::front::Problem;
 use crate::services::search::SearchNode;
+use ringwork_node::front::Problem;
 use ringwork_search::request::{Search, Words};
 use serde_json::{Map, Value, json};
 use std::collections::BTreeMap;

@@ -1,11 +1,11 @@
 //! Changes of documents, as JSON or XML: lists of documents, and the commands `add`, `delete`, `commit` and `optimize`.
 
 use super::{Answered, Parameters, bad, directory_problem};
-use crate::front::{Problem, input};
 use crate::services::search::SearchNode;
 use crate::services::search::writing::{Change, Target};
 use actix_web::HttpRequest;
 use actix_web::web::Payload;
+use ringwork_node::front::{Problem, input};
 use ringwork_search::document::Fields;
 use ringwork_search::value::text_of;
 use roxmltree::{Document, Node, ParsingOptions};

@@ -163,8 +163,8 @@ pub enum SendingEffect {
     /// Send this message to the receiver.
     Send(SenderSays),
     /// Begin the partition's next generation, so that this one no longer changes, and sync that. If a crash could undo
-    /// the seal, writes could be merged into a generation whose progress the receiver has already recorded (found by
-    /// simulation). Answered by `Sealed`.
+    /// the seal, writes could be merged into a generation whose progress the receiver has already recorded.
+    /// Answered by `Sealed`.
     Seal,
     /// Store this record, drop all marks if `anew` is true, mark every change from now on, and begin a session of the
     /// marks ([`crate::handoff::DirtyKeys::begin_session`]), all in one turn of each vnode. That turn also takes the

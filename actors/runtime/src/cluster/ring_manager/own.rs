@@ -99,7 +99,7 @@ impl RingManager {
         let (Some(own), Some(member)) = (self.node.address.get(), self.state.member(me)) else { return };
         if member.address.value() != own
             && member.is_member()
-            && !self.node.looks_for_twin.swap(true, Ordering::Relaxed)
+            && !self.node.old_data.looks_for_twin.swap(true, Ordering::Relaxed)
             && let Some(me) = self.me.clone()
         {
             let (node, known, own) = (self.node.clone(), member.address.value().clone(), own.clone());
@@ -113,7 +113,7 @@ impl RingManager {
                     };
                     me.post_control(RingMessage::Change(Box::new(introduce), done));
                 }
-                node.looks_for_twin.store(false, Ordering::Relaxed);
+                node.old_data.looks_for_twin.store(false, Ordering::Relaxed);
             });
         }
     }
@@ -128,7 +128,7 @@ impl RingManager {
         if let Some(later) = later {
             self.node.count_beyond(later);
         }
-        if self.node.set_back.swap(true, Ordering::SeqCst) {
+        if self.node.old_data.set_back.swap(true, Ordering::SeqCst) {
             return;
         }
 

@@ -222,7 +222,7 @@ impl RingManager {
         ctx: &mut Context<Self>,
     ) {
         let OwnershipNotice { generation, passed } = ownership_notice;
-        if generation == self.node.generation.load(Ordering::SeqCst) {
+        if generation == self.node.completeness.generation.load(Ordering::SeqCst) {
             for (partition, ownership) in passed {
                 let before = self.state.ownership().get(usize::from(partition.0)).copied();
                 let known = |before: Ownership| before.holder == from || before == ownership;
@@ -255,7 +255,8 @@ impl RingManager {
     /// Asks the members whose hints this node's replicas wait for.
     pub(super) fn ask_for_hinted(&mut self) {
         let (Some(network), Some(me)) = (self.node.network(), self.me.clone()) else { return };
-        let (round, generation) = (self.completeness.round(), self.node.generation.load(Ordering::SeqCst));
+        let (round, generation) =
+            (self.completeness.round(), self.node.completeness.generation.load(Ordering::SeqCst));
         for node in self.completeness.to_ask(&self.state) {
             if !self.is_up(node) || !self.asking_hinted.insert(node) {
                 continue;
@@ -314,8 +315,8 @@ struct CompletenessEpoch {
 impl CompletenessEpoch {
     fn of(node: &NodeCore) -> Self {
         Self {
-            own: node.completeness_epoch.load(Ordering::SeqCst),
-            returns: node.returns.load(Ordering::SeqCst),
+            own: node.completeness.epoch.load(Ordering::SeqCst),
+            returns: node.completeness.returns.load(Ordering::SeqCst),
         }
     }
 }

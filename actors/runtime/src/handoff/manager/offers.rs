@@ -14,7 +14,8 @@ use ringwork_core::cluster::membership::ClusterState;
 use ringwork_core::handoff::message::{ForReceiver, SenderSays};
 use ringwork_core::handoff::receiving::{Fate, Outgoing, Situation, fate_of, judge};
 use ringwork_core::handoff::{
-    ForSender, Into, Judgement, Kind, Offer, ReceiverSays, ReceivingEvent, Refusal, SendingEvent, SessionId,
+    ForSender, Inbound, Into, Judgement, Kind, Offer, ReceiverSays, ReceivingEvent, Refusal, SendingEvent,
+    SessionId,
 };
 use ringwork_core::ids::{NodeId, Partition};
 use ringwork_core::wire::codec;
@@ -117,6 +118,7 @@ impl HandoffManager {
         let view = node.ring.load_full();
         let state = view.state().clone();
         self.settle_inbound(&state);
+
         let partition = offered.offer.partition;
         let sending = self.out.values().find(|out| out.partition == partition && out.to == offered.from);
         let outgoing = match sending {
@@ -128,6 +130,7 @@ impl HandoffManager {
         let Ok(fresh) = self.generations().fresh(partition) else { return };
         let holds = state.holder(partition) == Some(node.id);
         let record = self.generations().inbound_record(partition, offered.from);
+
         // A new offer of the same sender replaces its previous one.
         let of_repair = |kind: Kind| matches!(kind, Kind::Repair { .. });
         let same = |coming: &Coming| {
@@ -135,6 +138,7 @@ impl HandoffManager {
             coming.partition == partition && coming.from == offered.from && alike
         };
         let running = self.coming.values().filter(|coming| !same(coming)).count() as u32;
+
         let situation = Situation {
             me: node.id,
             from: offered.from,
@@ -151,6 +155,7 @@ impl HandoffManager {
             inbound: held.as_ref().and_then(|held| held.inbound),
             fresh,
         };
+
         match judge(&offered.offer, &situation) {
             Judgement::Refuse(refusal) => {
                 if refusal == Refusal::Behind {
@@ -163,41 +168,49 @@ impl HandoffManager {
                     let event = SendingEvent::OfferFromReceiver(offered.offer.generation);
                     out.postbox.post_control(Happened(event));
                 }
-                if offered.is_late(self.now_ms()) {
-                    return refuse(*offered, Refusal::Crossed);
-                }
-                self.crossed.push(*offered);
+                self.judge_later(*offered);
             }
             Judgement::Accept { .. } if self.coming.values().any(same) => {
                 // Only one session at a time may write into a generation, so the old one has to end first.
                 for coming in self.coming.values().filter(|coming| same(coming)) {
                     coming.postbox.post_control(Received(ReceivingEvent::CutOff));
                 }
-                if offered.is_late(self.now_ms()) {
-                    return refuse(*offered, Refusal::Crossed);
-                }
-                self.crossed.push(*offered);
+                self.judge_later(*offered);
             }
             Judgement::Accept { record, into, ends_outgoing: false } => {
-                if into == Into::NewInbound {
-                    let (ownership, generation) = (record.possession, record.generation);
-                    self.generations().update(partition, |held| {
-                        // A generation for an older ownership that still exists was not sealed. No data is lost if it
-                        // is sealed now.
-                        if let Some((_, old)) = held.inbound.replace((ownership, generation)) {
-                            held.sealed.insert(old);
-                        }
-                        held.next.0 = held.next.0.max(generation.number.0 + 1);
-                    });
-                }
-                let Offered { from, session, offer, connection, .. } = *offered;
-                let kind = offer.kind;
-                let accepted = Accepted { session, record, into, partition, estimate: offer.estimate };
-                let Some(me) = self.me.clone() else { return };
-                let postbox = HandoffReceiver::start(self.context.clone(), me, accepted, connection);
-                self.coming.insert(session, Coming { postbox, partition, from, kind });
+                self.accept(*offered, record, into);
             }
         }
+    }
+
+    /// Keeps an offer until the transfer that is in its way has ended.
+    fn judge_later(&mut self, offered: Offered) {
+        if offered.is_late(self.now_ms()) {
+            return refuse(offered, Refusal::Crossed);
+        }
+        self.crossed.push(offered);
+    }
+
+    fn accept(&mut self, offered: Offered, record: Inbound, into: Into) {
+        let partition = offered.offer.partition;
+        if into == Into::NewInbound {
+            let (ownership, generation) = (record.possession, record.generation);
+            self.generations().update(partition, |held| {
+                // A generation for an older ownership that still exists was not sealed. No data is lost if it
+                // is sealed now.
+                if let Some((_, old)) = held.inbound.replace((ownership, generation)) {
+                    held.sealed.insert(old);
+                }
+                held.next.0 = held.next.0.max(generation.number.0 + 1);
+            });
+        }
+
+        let Offered { from, session, offer, connection, .. } = offered;
+        let kind = offer.kind;
+        let accepted = Accepted { session, record, into, partition, estimate: offer.estimate };
+        let Some(me) = self.me.clone() else { return };
+        let postbox = HandoffReceiver::start(self.context.clone(), me, accepted, connection);
+        self.coming.insert(session, Coming { postbox, partition, from, kind });
     }
 
     pub(super) fn judge_crossed(&mut self) {

@@ -49,7 +49,7 @@ impl HandoffManager {
             }
         }
         if !node.is_stopping() {
-            let in_doubt = node.maybe_hinted.load();
+            let in_doubt = node.completeness.maybe_hinted.load();
             let may = |repair| may_be_asked(state, &in_doubt, repair);
             for (holder, repairs) in self.wanted.to_ask(now_ms, state, node.id, up, may) {
                 self.ask(holder, repairs, ctx);
@@ -79,7 +79,7 @@ impl HandoffManager {
     /// Merges sources that are on this node, too, without a transfer.
     fn merge_own(&mut self, state: &ClusterState, ctx: &mut Context<Self>) {
         let node = self.context.node.clone();
-        let in_doubt = node.maybe_hinted.load_full();
+        let in_doubt = node.completeness.maybe_hinted.load_full();
         for repair in self.wanted.own(state, node.id) {
             let Repair { partition, source, .. } = repair;
             let waits = in_doubt.contains(&source)
@@ -95,7 +95,7 @@ impl HandoffManager {
                 match merged {
                     Ok(()) => {
                         manager.wanted.received(partition, source);
-                        manager.look(ctx);
+                        manager.reconcile(ctx);
                     }
                     // The next check tries again.
                     Err(why) => tracing::warn!(partition = partition.0, why, "a repair has failed"),
@@ -162,7 +162,7 @@ impl HandoffManager {
             })
             .collect();
         let _ = respond.reply(families::VERSION, |out| codec::encode_into(&answers, out));
-        self.look(ctx);
+        self.reconcile(ctx);
     }
 }
 

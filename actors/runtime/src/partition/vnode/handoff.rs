@@ -280,6 +280,7 @@ impl<V: Vnode> VnodeActor<V> {
                 }
             }
         }
+
         // Watchers must also get items that arrive as hints or by a comparison. These may be older than the last item
         // that a watcher has seen, and watchers do not look back that far in the store.
         let tell = move || news.iter().for_each(|(hash, item)| watchers.tell(hash, item));

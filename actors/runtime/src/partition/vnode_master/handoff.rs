@@ -102,9 +102,11 @@ impl<V: Vnode> VnodeMaster<V> {
             }),
             Some(Life::Resting { .. }) | None => {}
         }
+
         self.service.routes.forget(partition);
         self.service.node.resting.is_over(V::SERVICE, partition);
         self.lives.insert(partition, Life::Frozen { waiting: held });
+
         let retired = async move {
             match ended {
                 Some(ended) => ended.await.unwrap_or_default(),

@@ -1,0 +1,8 @@
+//! Code shared by the commands: the HTTP [`client`], reading input, and printing tables. No command opens a node's
+//! data.
+
+pub mod access;
+pub mod client;
+pub mod lifeline;
+pub mod source;
+pub mod table;

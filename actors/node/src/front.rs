@@ -1,0 +1,122 @@
+//! The HTTP server in front of a node: connections, admission, reading requests, problems. It translates between HTTP
+//! and typed calls, and knows no module; the routes are those of operators (`operate`) and of modules (`services`).
+//!
+//! Reading order: `listener` and `connection` (transport), `input` (parsing), `problem` (error responses), `admission`
+//! (admission control), `access` (logins), `audit` and `unread` (unread request bodies).
+
+pub mod access;
+mod admission;
+pub mod audit;
+pub mod budget;
+pub mod changes;
+mod connection;
+pub mod event_stream;
+pub mod input;
+pub(crate) mod listener;
+mod metric;
+mod origins;
+pub mod problem;
+mod unread;
+
+pub use admission::{Door, admit};
+pub use budget::AnswerBudget;
+pub use connection::read_requests_in_pieces;
+pub use metric::Metric;
+pub use problem::Problem;
+
+use crate::security::Security;
+use actix_web::{HttpRequest, HttpResponse, web};
+use ringwork_runtime::context::administration::Administration;
+use ringwork_runtime::node::{NodeCore, ServiceCensus};
+use std::any::{Any, TypeId};
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+use tokio::sync::watch;
+
+/// The state shared by all handlers.
+pub struct AppState {
+    /// The node.
+    pub core: Arc<NodeCore>,
+    /// The interface for operator queries and changes.
+    pub administration: Arc<dyn Administration>,
+    /// The handler state of each module.
+    pub modules: ModuleStates,
+    /// The state of the node's services.
+    pub census: Box<dyn Fn() -> Vec<ServiceCensus> + Send + Sync>,
+    /// Requests being handled.
+    pub door: Arc<Door>,
+    /// The memory budget for large responses.
+    pub answers: Arc<AnswerBudget>,
+    /// Set once every worker thread has started.
+    pub ready: AtomicBool,
+    /// Turns true when the node stops: streams end.
+    pub closing: watch::Receiver<bool>,
+    /// The address of the HTTP server.
+    pub address: SocketAddr,
+    /// The durability of acknowledged writes, in a word.
+    pub durability: &'static str,
+    /// The maximum size of a request body, except for kv objects.
+    pub body_bytes_max: usize,
+    /// The default request timeout.
+    pub request_timeout: Duration,
+    /// Authentication and authorization.
+    pub security: Arc<Security>,
+    /// Other sites whose pages may send requests.
+    pub allowed_origins: Vec<String>,
+    /// Whether operators have an address of their own, so that their routes are not served at the other one.
+    pub has_operators_address: bool,
+}
+
+impl AppState {
+    /// Whether the node serves.
+    pub fn is_ready(&self) -> bool {
+        self.ready.load(Ordering::Relaxed)
+            && !self.core.is_stopping()
+            && !self.core.is_outside()
+            && !access::is_locked(self)
+    }
+
+    /// Returns a module's handler state. Fails if the node does not run the module.
+    pub fn module<T: Any>(&self) -> Result<&T, Problem> {
+        let state = self.modules.states.get(&TypeId::of::<T>()).and_then(|state| state.downcast_ref());
+        state.ok_or_else(|| {
+            Problem::not_found("no-such-module", "this node does not run the module of this route")
+        })
+    }
+}
+
+/// The handler state of all modules, keyed by type.
+#[derive(Default)]
+pub struct ModuleStates {
+    states: BTreeMap<TypeId, Box<dyn Any + Send + Sync>>,
+    pub(crate) metrics: Vec<Metric>,
+}
+
+impl ModuleStates {
+    /// Adds a module's state.
+    pub fn add<T: Any + Send + Sync>(&mut self, state: T) {
+        self.states.insert(TypeId::of::<T>(), Box::new(state));
+    }
+}
+
+/// A resource that can only be read.
+pub fn only_get(path: &str, route: actix_web::Route) -> actix_web::Resource {
+    web::resource(path).route(route).default_service(web::to(|request: HttpRequest| async move {
+        Problem::method(request.method().as_str(), "GET, HEAD").response()
+    }))
+}
+
+/// A resource that accepts only POST.
+pub fn only_post(path: &str, route: actix_web::Route) -> actix_web::Resource {
+    web::resource(path).route(route).default_service(web::to(|request: HttpRequest| async move {
+        Problem::method(request.method().as_str(), "POST").response()
+    }))
+}
+
+/// Handles requests that match no route.
+pub async fn nowhere(request: HttpRequest) -> HttpResponse {
+    Problem::no_route(request.method().as_str(), request.path()).response()
+}

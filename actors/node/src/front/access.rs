@@ -1,0 +1,167 @@
+//! Applies the node's security to requests: which routes need a login, which certificates count, what a node refuses
+//! while it may not know the cluster's security settings, and when an open stream loses its access.
+
+use super::connection::Exchange;
+use super::{AppState, Problem};
+use crate::security::permission::Needed;
+use crate::security::{AccessRequest, Decision, Denied, Login};
+use actix_web::http::header::AUTHORIZATION;
+use actix_web::{HttpMessage, HttpRequest, web};
+use ringwork_core::cluster::membership::Status;
+use ringwork_runtime::net::certificates::Role;
+use ringwork_runtime::net::revocation::Shown;
+use std::time::Duration;
+
+/// The routes that need no login, for health checks and load balancers. They have no parameters, and come before those
+/// of modules, so a path that equals one of them is served by it.
+const PUBLIC_ROUTES: [&str; 3] = ["/ping", "/health/live", "/health/ready"];
+/// How often the certificate of an open stream is checked.
+const CERTIFICATE_CHECKED_EVERY: Duration = Duration::from_secs(1);
+
+/// The path as the router sees it, which ignores differences in percent-encoding.
+fn routed(request: &HttpRequest) -> &str {
+    request.match_info().as_str()
+}
+
+pub(super) fn is_public(request: &HttpRequest) -> bool {
+    PUBLIC_ROUTES.contains(&routed(request))
+}
+
+pub(super) fn is_for_operators(request: &HttpRequest) -> bool {
+    let is_theirs = |route: &str| route == "/metrics" || route.starts_with("/admin/");
+    // The first test only saves most requests the search for their route.
+    is_theirs(routed(request))
+        && request.resource_map().match_pattern(routed(request)).is_none_or(|route| is_theirs(&route))
+}
+
+/// Whether the node accepts nothing but certificates, because the cluster may have been secured, or users removed,
+/// without its knowledge.
+pub(crate) fn is_locked(state: &AppState) -> bool {
+    let (metadata, security) = (&state.core.metadata, &state.security);
+    let has_certificate = || security.certificates().is_some_and(|own| own.current().is_some());
+    !metadata.is_confirmed()
+        && (metadata.is_lost() || has_certificate() && (metadata.is_in_doubt() || !security.is_required()))
+}
+
+/// Whether a certificate has lost its rights: it is revoked, or of a node that is no member.
+fn is_withdrawn(state: &AppState, shown: &Shown) -> bool {
+    let (holder, view) = (&shown.details.holder, state.core.ring.load());
+    let is_member = || {
+        let mut admitted = view.state().members().filter(|(_, member)| member.status() != Status::Joining);
+        holder.name == state.core.name || admitted.any(|(node, _)| *view.name(node) == holder.name)
+    };
+    state.security.certificates().is_some_and(|own| own.is_revoked(shown))
+        || holder.role == Role::Node && !is_member()
+}
+
+/// The certificate by which a request logs in. An explicit login takes precedence.
+fn certificate<'a>(request: &HttpRequest, exchange: Option<&'a Exchange>) -> Option<&'a Shown> {
+    exchange?.client().certificate.get().filter(|_| !request.headers().contains_key(AUTHORIZATION))
+}
+
+/// Collects the inputs of the security checks.
+fn access_request(state: &AppState, request: &HttpRequest, exchange: Option<&Exchange>) -> AccessRequest {
+    AccessRequest {
+        method: request.method().clone(),
+        path: request.uri().path().to_owned(),
+        authorization: request.headers().get(AUTHORIZATION).map(|login| login.as_bytes().to_vec()),
+        from: state.security.client_address(request),
+        is_private: exchange
+            .map(Exchange::client)
+            .is_some_and(|client| client.is_encrypted.get() || client.is_local),
+        certificate: certificate(request, exchange).map(|shown| shown.details.clone()),
+    }
+}
+
+/// Whether [`check`] has anything to do.
+pub(super) fn is_checked(state: &AppState) -> bool {
+    // In this order: the settings are in force before the metadata counts as confirmed.
+    !state.core.metadata.is_confirmed() || state.security.is_required() || state.has_operators_address
+}
+
+/// Authenticates and authorizes a request. If it has logged in, its extensions then have the [`Login`].
+pub(super) async fn check(
+    state: &AppState,
+    request: &HttpRequest,
+    exchange: Option<&Exchange>,
+) -> Result<(), Problem> {
+    let is_elsewhere = exchange.is_none_or(|exchange| !exchange.client().is_at_operators_address);
+    if state.has_operators_address && is_elsewhere && is_for_operators(request) {
+        return Err(Problem::at_operators_address());
+    }
+    if is_public(request) {
+        return Ok(());
+    }
+
+    // A change of users would spread to the cluster, so it always waits for current knowledge.
+    let security = &state.security;
+    let changes_security = || {
+        !request.method().is_safe()
+            && security.needed(request.method(), request.path()).permission == "admin.users"
+    };
+    let needs_certificate = is_locked(state) || !state.core.metadata.is_confirmed() && changes_security();
+    if !needs_certificate && !security.is_required() {
+        return Ok(());
+    }
+
+    let access = access_request(state, request, exchange);
+    match certificate(request, exchange) {
+        Some(shown) if is_withdrawn(state, shown) => {
+            let _ = security.counted(Err(Denied::WrongLogin), access.from);
+            return Err(Problem::certificate_withdrawn());
+        }
+        None if needs_certificate => return Err(Problem::unconfirmed()),
+        _ => {}
+    }
+
+    security.follow(&state.core.metadata);
+    let has_others = || state.core.ring.load().state().members().count() > 1;
+    if access.certificate.is_none() && security.may_lack_accounts() && has_others() {
+        return Err(Problem::starting());
+    }
+    let checked = match security.check(&access) {
+        Decision::Made(outcome) => outcome,
+        Decision::Password(check) => security.finish(*check).await,
+    };
+    request.extensions_mut().insert(checked.map_err(|denied| Problem::denied(&denied))?);
+    Ok(())
+}
+
+/// Whether an admitted request has a permission that depends on its query or body.
+pub fn allows(state: &AppState, request: &HttpRequest, needed: &Needed) -> bool {
+    request.extensions().get().is_none_or(|login| state.security.allows(login, needed))
+}
+
+/// As [`allows`], and refuses the request if it has not.
+pub fn require(state: &AppState, request: &HttpRequest, needed: Needed) -> Result<(), Problem> {
+    if allows(state, request, &needed) {
+        return Ok(());
+    }
+    let who = request.extensions().get().map(|Login(name)| name.to_string()).unwrap_or_default();
+    let refused = state
+        .security
+        .counted(Err(Denied::Forbidden { who, needed }), state.security.client_address(request));
+    refused.map(drop).map_err(|denied| Problem::denied(&denied))
+}
+
+/// Completes when an admitted request would be refused.
+pub(super) fn until_denied(
+    state: &web::Data<AppState>,
+    request: &HttpRequest,
+    exchange: Option<&Exchange>,
+) -> impl Future<Output = ()> + use<> {
+    let denied = state.security.clone().until_denied(access_request(state, request, exchange));
+    let (state, shown) = (state.clone(), certificate(request, exchange).cloned());
+    async move {
+        let Some(shown) = shown else { return denied.await };
+        let withdrawn = async {
+            while !(state.security.is_required() && is_withdrawn(&state, &shown)) {
+                tokio::time::sleep(CERTIFICATE_CHECKED_EVERY).await;
+            }
+        };
+        tokio::select! {
+            () = denied => {}
+            () = withdrawn => {}
+        }
+    }
+}

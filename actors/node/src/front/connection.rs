@@ -1,0 +1,313 @@
+//! An adapter between a client's socket and the HTTP library. It passes on one request at a time, each after the
+//! previous response is written. `requests` finds request boundaries, and `head` parses and validates heads.
+//!
+//! This works around three problems of the library. It reads ahead, and then formats a response for the version, method
+//! and keep-alive mode of the last request read. It silently closes the connection after a request that offers a
+//! protocol upgrade, which some clients and proxies always do. And it answers malformed requests with a bare status. So
+//! the adapter also removes upgrade offers, and replaces a malformed request with a placeholder that [`super::admit`]
+//! refuses with an explanation.
+
+mod client_stream;
+mod head;
+mod requests;
+
+use super::admission::Sending;
+use super::problem::Problem;
+use actix_web::body::{BodySize, BoxBody, MessageBody};
+use actix_web::web::Bytes;
+use bytes::BytesMut;
+pub(crate) use client_stream::{Client, ClientStream};
+use requests::Requests;
+use ringwork_runtime::net::certificates::Certificates;
+use std::cell::Cell;
+use std::io;
+use std::pin::Pin;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::task::{Context, Poll, Waker};
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::net::TcpStream;
+
+/// The maximum bytes of pipelined requests to buffer while one is in flight.
+const HELD_BYTES_MAX: usize = head::HEAD_BYTES_MAX;
+
+/// A client's connection as the HTTP library sees it.
+pub(crate) struct Connection<Io> {
+    io: Io,
+    requests: Requests,
+    /// Bytes received but held back.
+    buffered: BytesMut,
+    /// Bytes to pass to the library next.
+    ready: BytesMut,
+    /// The client has closed its side of the connection.
+    ended: bool,
+    exchange: Rc<Exchange>,
+}
+
+/// State shared between the connection and its current request.
+#[derive(Default)]
+pub(super) struct Exchange {
+    answered: Cell<bool>,
+    /// The task to wake when the response is written.
+    reader: Cell<Option<Waker>>,
+    unreadable: Cell<Option<Problem>>,
+    /// Set while the response is written but not yet flushed.
+    unflushed: Cell<Option<Sending>>,
+    client: Rc<Client>,
+}
+
+impl Exchange {
+    /// What is known of the client.
+    pub(super) fn client(&self) -> &Client {
+        &self.client
+    }
+
+    /// Takes the parse error, if the current request is the placeholder for a malformed one.
+    pub(super) fn unreadable(&self) -> Option<Problem> {
+        self.unreadable.take()
+    }
+
+    /// Marks a request as in flight until the returned guard is dropped.
+    pub(super) fn begin(self: Rc<Self>, sending: Option<Sending>) -> Underway {
+        Underway { exchange: self, sending }
+    }
+}
+
+/// A request whose answer is not written yet.
+pub(super) struct Underway {
+    exchange: Rc<Exchange>,
+    sending: Option<Sending>,
+}
+
+impl Drop for Underway {
+    fn drop(&mut self) {
+        self.exchange.unflushed.set(self.sending.take());
+        self.exchange.answered.set(true);
+        if let Some(reader) = self.exchange.reader.take() {
+            reader.wake();
+        }
+    }
+}
+
+impl Connection<ClientStream> {
+    /// Wraps an accepted socket. It is encrypted if the client starts TLS and the node has certificates.
+    pub(super) fn accepted(
+        stream: TcpStream,
+        certificates: Option<Arc<Certificates>>,
+        is_at_operators_address: bool,
+    ) -> Self {
+        // Otherwise the second of two responses waits 40 ms for the client's delayed ACK of the first.
+        let _ = stream.set_nodelay(true);
+        // Traffic from one of the machine's own addresses does not cross the network.
+        let is_local = match (stream.peer_addr(), stream.local_addr()) {
+            (Ok(from), Ok(own)) => from.ip().to_canonical().is_loopback() || from.ip() == own.ip(),
+            _ => false,
+        };
+        let client = Rc::new(Client { is_at_operators_address, is_local, ..Client::default() });
+        let stream = ClientStream::new(stream, certificates, client.clone());
+        let exchange = Rc::new(Exchange { client, ..Exchange::default() });
+        Self { exchange, ..Self::new(stream) }
+    }
+}
+
+impl<Io> Connection<Io> {
+    fn new(io: Io) -> Self {
+        Self {
+            io,
+            requests: Requests::default(),
+            buffered: BytesMut::new(),
+            ready: BytesMut::new(),
+            ended: false,
+            exchange: Rc::default(),
+        }
+    }
+
+    /// The connection data that requests can access.
+    pub(super) fn exchange(&self) -> Rc<Exchange> {
+        self.exchange.clone()
+    }
+
+    /// Moves the buffered bytes that may be passed on to `ready`.
+    fn release(&mut self) {
+        if self.exchange.answered.take() {
+            self.requests.answered();
+        }
+        if self.buffered.is_empty() {
+            return;
+        }
+        let sorted = self.requests.sort(&self.buffered, self.ended);
+        let mut buffered = self.buffered.split_to(sorted.taken);
+        buffered.truncate(sorted.unchanged);
+        self.ready = buffered;
+        self.ready.extend_from_slice(&sorted.instead);
+        if sorted.unreadable.is_some() {
+            self.exchange.unreadable.set(sorted.unreadable);
+        }
+        if self.buffered.is_empty() {
+            self.buffered = BytesMut::new();
+        }
+    }
+
+    /// If bytes are held back, arranges to wake this task when the response is written.
+    fn wait(&self, context: &Context<'_>) {
+        if !self.buffered.is_empty() {
+            self.exchange.reader.set(Some(context.waker().clone()));
+        }
+    }
+}
+
+impl<Io: AsyncRead + Unpin> AsyncRead for Connection<Io> {
+    fn poll_read(
+        self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        into: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        let this = self.get_mut();
+        loop {
+            if this.ready.is_empty() {
+                this.release();
+            }
+            if !this.ready.is_empty() {
+                let bytes = this.ready.split_to(this.ready.len().min(into.remaining()));
+                into.put_slice(&bytes);
+                if this.ready.is_empty() {
+                    // Free the buffer, because most connections are idle.
+                    this.ready = BytesMut::new();
+                }
+                return Poll::Ready(Ok(()));
+            }
+            if this.ended && this.buffered.is_empty() {
+                return Poll::Ready(Ok(()));
+            }
+            if this.ended || this.buffered.len() >= HELD_BYTES_MAX {
+                this.wait(context);
+                return Poll::Pending;
+            }
+            let before = into.filled().len();
+            match Pin::new(&mut this.io).poll_read(context, into) {
+                Poll::Ready(Ok(())) => {}
+                Poll::Ready(Err(error)) => return Poll::Ready(Err(error)),
+                Poll::Pending => {
+                    this.wait(context);
+                    return Poll::Pending;
+                }
+            }
+            let new = &into.filled()[before..];
+            this.ended = new.is_empty();
+            // Fast path: a single complete request or a part of a body needs no copy.
+            let passed = if this.buffered.is_empty() { this.requests.pass(new) } else { 0 };
+            this.buffered.extend_from_slice(&new[passed..]);
+            into.set_filled(before + passed);
+            if passed > 0 {
+                return Poll::Ready(Ok(()));
+            }
+        }
+    }
+}
+
+impl<Io: AsyncWrite + Unpin> AsyncWrite for Connection<Io> {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.io).poll_write(context, bytes)
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        // The library flushes when it has written all that it has.
+        let flushed = Pin::new(&mut self.io).poll_flush(context);
+        if flushed.is_ready() {
+            self.exchange.unflushed.take();
+        }
+        flushed
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.io).poll_shutdown(context)
+    }
+}
+
+/// Reads requests that come in pieces of this size, each answered at once. For fuzzing.
+pub fn read_requests_in_pieces(bytes: &[u8], piece: usize) {
+    let (mut requests, mut waiting) = (Requests::default(), Vec::new());
+    for piece in bytes.chunks(piece.max(1)) {
+        waiting.extend_from_slice(piece);
+        loop {
+            let sorted = requests.sort(&waiting, false);
+            if sorted.taken == 0 {
+                break;
+            }
+            waiting.drain(..sorted.taken);
+            requests.answered();
+        }
+    }
+    let _ = requests.sort(&waiting, true);
+}
+
+/// A response body, and a value that is dropped with it.
+struct Held<T> {
+    body: BoxBody,
+    _held: T,
+}
+
+/// A response body that fails when `end` completes.
+struct Cut {
+    body: BoxBody,
+    end: Pin<Box<dyn Future<Output = ()>>>,
+}
+
+/// Aborts `body` with an error when `end` completes, so that the client cannot mistake it for a complete response.
+pub(super) fn cut_off_after(body: BoxBody, end: impl Future<Output = ()> + 'static) -> BoxBody {
+    BoxBody::new(Cut { body, end: Box::pin(end) })
+}
+
+impl MessageBody for Cut {
+    type Error = Box<dyn std::error::Error>;
+
+    fn size(&self) -> BodySize {
+        self.body.size()
+    }
+
+    fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Bytes, Self::Error>>> {
+        if self.end.as_mut().poll(cx).is_ready() {
+            return Poll::Ready(Some(Err("the login is no longer authorized for this request".into())));
+        }
+        Pin::new(&mut self.body).poll_next(cx)
+    }
+}
+
+/// Keeps `held` alive until `body` is written.
+pub(super) fn hold_until_written(body: BoxBody, held: impl Unpin + 'static) -> BoxBody {
+    BoxBody::new(Held { body, _held: held })
+}
+
+impl<T: Unpin> MessageBody for Held<T> {
+    type Error = <BoxBody as MessageBody>::Error;
+
+    fn size(&self) -> BodySize {
+        self.body.size()
+    }
+
+    fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Bytes, Self::Error>>> {
+        Pin::new(&mut self.body).poll_next(cx)
+    }
+}
+
+/// The body of a HEAD response: it reports the size of the GET response but has no content.
+pub(super) struct OnlySize(pub(super) BodySize);
+
+impl MessageBody for OnlySize {
+    type Error = std::convert::Infallible;
+
+    fn size(&self) -> BodySize {
+        self.0
+    }
+
+    fn poll_next(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<Option<Result<Bytes, Self::Error>>> {
+        Poll::Ready(None)
+    }
+}
+
+#[cfg(test)]
+mod tests;

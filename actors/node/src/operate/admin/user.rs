@@ -1,0 +1,360 @@
+//! The admin routes for users, roles and grants. They validate the input and store accounts in the cluster metadata.
+//! The `security` module enforces permissions.
+
+use super::{must_be_short, refused};
+use crate::front::changes::{answer, needed, nothing, optional};
+use crate::front::input::{self, Query};
+use crate::front::problem::Problem;
+use crate::front::{AppState, only_get, only_post};
+use crate::security::account::{
+    ANY, Account, Accounts, ROLE_PREFIX, check_name, parse_thing, read_token, stored_token,
+};
+use crate::security::{password, permission};
+use actix_web::web::Payload;
+use actix_web::{HttpRequest, HttpResponse, web};
+use ringwork_runtime::context::administration::AdministrationRefusal;
+use ringwork_runtime::context::metadata;
+use serde::Deserialize;
+use serde_json::{Value, json};
+use std::collections::BTreeSet;
+use std::time::{Duration, UNIX_EPOCH};
+
+const ACCOUNT_EXAMPLE: &str = r#"{"roles": ["writer"], "create": true}, where "create" may be left out"#;
+const PASSWORD_EXAMPLE: &str = r#"{"password": "correct horse"}, or no body for a random one"#;
+const TOKEN_EXAMPLE: &str = r#"{"name": "app", "expires_in": "90d"}, where "expires_in" may be left out"#;
+const GRANT_EXAMPLE: &str =
+    r#"{"permissions": ["kv.get"], "on": "default/fruit"}, where "on" may be left out for everything"#;
+/// Maximum number of roles or tokens per user, and of permissions per request.
+const ITEMS_MAX: usize = 100;
+/// The index of the path segment with the account's name.
+const NAME_SEGMENT: usize = 2;
+const TOKEN_SEGMENT: usize = 4;
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct AccountBody {
+    #[serde(default)]
+    roles: BTreeSet<String>,
+    /// `true`: fail if the account exists. `false`: fail if it does not.
+    create: Option<bool>,
+}
+
+#[derive(Deserialize, Default)]
+#[serde(deny_unknown_fields)]
+struct PasswordBody {
+    password: Option<String>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct TokenBody {
+    name: String,
+    expires_in: Option<String>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct GrantBody {
+    permissions: Vec<String>,
+    on: Option<String>,
+}
+
+pub(super) fn routes(config: &mut web::ServiceConfig) {
+    config
+        .service(only_get("/admin/users", web::get().to(list)))
+        .service(
+            web::resource("/admin/users/{name:[^/]*}")
+                .route(web::put().to(put))
+                .route(web::delete().to(remove))
+                .default_service(web::to(|request: HttpRequest| async move {
+                    Problem::method(request.method().as_str(), "PUT, DELETE").response()
+                })),
+        )
+        .service(only_post("/admin/users/{name:[^/]*}/password", web::post().to(set_password)))
+        .service(only_post("/admin/users/{name:[^/]*}/tokens", web::post().to(add_token)))
+        .service(
+            web::resource("/admin/users/{name:[^/]*}/tokens/{token:[^/]*}")
+                .route(web::delete().to(remove_token))
+                .default_service(web::to(|request: HttpRequest| async move {
+                    Problem::method(request.method().as_str(), "DELETE").response()
+                })),
+        )
+        .service(only_post("/admin/users/{name:[^/]*}/grant", web::post().to(grant)))
+        .service(only_post("/admin/users/{name:[^/]*}/revoke", web::post().to(revoke)));
+}
+
+fn bad(why: impl Into<String>) -> Problem {
+    Problem::bad_request("bad-account", why)
+}
+
+fn name(request: &HttpRequest) -> Result<String, Problem> {
+    let name = input::path_segment(request, NAME_SEGMENT, "user")?;
+    check_name(&name).map_err(bad)?;
+    Ok(name)
+}
+
+/// An account as JSON, without its secrets.
+fn shown(name: &str, account: &Account) -> Value {
+    let expiry = |(token, stored): (&String, &String)| {
+        let at = UNIX_EPOCH + Duration::from_millis(read_token(stored).1?);
+        Some((token.clone(), json!(humantime::format_rfc3339_seconds(at).to_string())))
+    };
+    json!({
+        "name": name,
+        "tokens_expire": account.tokens.iter().filter_map(expiry).collect::<serde_json::Map<_, _>>(),
+        "roles": account.roles,
+        "grants": account.grants,
+        "tokens": account.tokens.keys().collect::<Vec<_>>(),
+        "has_password": account.password.is_some(),
+    })
+}
+
+/// Changes an account in the metadata and returns it as JSON. If `change` returns `None`, the account is removed.
+async fn changed(
+    state: &AppState,
+    name: &str,
+    change: impl FnOnce(Option<Account>) -> Result<Option<Account>, Problem> + Send + 'static,
+) -> Result<Value, Problem> {
+    if state.core.is_outside() {
+        return Err(Problem::starting());
+    }
+    let of_change = std::sync::Arc::new(std::sync::Mutex::new(None));
+    let (problem, key) = (of_change.clone(), name.to_owned());
+    let stored = metadata::change(&state.core, move |metadata, at| {
+        let changed = Accounts::change(metadata, at, &key, |known| {
+            change(known).map_err(|found| {
+                let why = found.detail().to_owned();
+                *problem.lock().unwrap_or_else(std::sync::PoisonError::into_inner) = Some(found);
+                why
+            })
+        });
+        changed.map_err(|why| AdministrationRefusal::new("bad-account", why))
+    })
+    .await;
+    let found = of_change.lock().unwrap_or_else(std::sync::PoisonError::into_inner).take();
+    if let Some(problem) = found {
+        return Err(problem);
+    }
+    let accounts = Accounts::of(&*stored.map_err(refused)?);
+    let account = accounts.all().find(|(known, _)| *known == name).map(|(_, account)| shown(name, account));
+    Ok(account.unwrap_or_else(|| json!({ "name": name, "removed": true })))
+}
+
+fn existing(known: Option<Account>) -> Result<Account, Problem> {
+    known.ok_or_else(|| {
+        Problem::not_found(
+            "unknown-account",
+            "there is no such user or role; 'ringwork user list' shows them",
+        )
+    })
+}
+
+async fn list(state: web::Data<AppState>, request: HttpRequest) -> HttpResponse {
+    let query = Query::parse_only(&request, &[]);
+    let accounts = Accounts::of(&state.core.metadata.current());
+    answer(query.map(|_| {
+        let all: Vec<_> = accounts.all().map(|(name, account)| shown(name, account)).collect();
+        json!({ "accounts": all })
+    }))
+}
+
+async fn put(state: web::Data<AppState>, request: HttpRequest, payload: Payload) -> HttpResponse {
+    answer(try_put(&state, &request, payload).await)
+}
+
+async fn try_put(state: &AppState, request: &HttpRequest, payload: Payload) -> Result<Value, Problem> {
+    let name = name(request)?;
+    let AccountBody { roles, create } = needed(state, request, payload, ACCOUNT_EXAMPLE).await?;
+    metadata::catch_up(&state.core).await;
+    let accounts = Accounts::of(&state.core.metadata.current());
+    if let Some(unknown) = roles.iter().find(|role| !accounts.has_role(role)) {
+        return Err(bad(format!(
+            "there is no role {:?}; there are admin, monitor, reader, writer, and those that a grant to role:NAME \
+             creates",
+            crate::front::problem::quoted(unknown)
+        )));
+    }
+    if !roles.is_empty() && name.starts_with(ROLE_PREFIX) {
+        return Err(bad("a role has no roles; grant it permissions"));
+    }
+    if roles.len() > ITEMS_MAX {
+        return Err(bad(format!("a user has at most {ITEMS_MAX} roles")));
+    }
+    changed(state, &name, move |known| {
+        if create == Some(true) && known.is_some() {
+            return Err(Problem::conflict("account-exists", "there is a user or role of this name already"));
+        }
+        let account = if create == Some(false) { existing(known)? } else { known.unwrap_or_default() };
+        Ok(Some(Account { roles, ..account }))
+    })
+    .await
+}
+
+async fn remove(state: web::Data<AppState>, request: HttpRequest, payload: Payload) -> HttpResponse {
+    let removed = async {
+        let name = name(&request)?;
+        nothing(&state, &request, payload).await?;
+        changed(&state, &name, |known| existing(known).map(|_| None)).await
+    };
+    answer(removed.await)
+}
+
+async fn set_password(state: web::Data<AppState>, request: HttpRequest, payload: Payload) -> HttpResponse {
+    answer(try_set_password(&state, &request, payload).await)
+}
+
+fn random<const N: usize>(state: &AppState) -> Result<[u8; N], Problem> {
+    state
+        .core
+        .randomness
+        .bytes()
+        .map_err(|error| Problem::failed(format!("there are no random bytes: {error}")))
+}
+
+async fn try_set_password(
+    state: &AppState,
+    request: &HttpRequest,
+    payload: Payload,
+) -> Result<Value, Problem> {
+    let name = name(request)?;
+    if name.starts_with(ROLE_PREFIX) {
+        return Err(bad("a role has no password; give the role to a user"));
+    }
+    let given = optional::<PasswordBody>(state, request, payload, PASSWORD_EXAMPLE).await?.password;
+    given.as_deref().map(password::check).transpose().map_err(bad)?;
+    let (is_random, salt) = (given.is_none(), random(state)?);
+    let password = match given {
+        Some(given) => given,
+        None => password::random(&random(state)?),
+    };
+
+    let (plain, turn) =
+        (password.clone(), state.security.turn_to_hash().await.map_err(|busy| Problem::denied(&busy))?);
+    let hashed = tokio::task::spawn_blocking(move || (password::hash(&plain, &salt), turn)).await;
+    let hash =
+        hashed.map_err(|error| error.to_string()).and_then(|(hash, _)| hash).map_err(Problem::failed)?;
+
+    let mut account =
+        changed(state, &name, |known| Ok(Some(Account { password: Some(hash), ..existing(known)? }))).await?;
+    if is_random {
+        account["password"] = json!(password);
+    }
+    Ok(account)
+}
+
+async fn add_token(state: web::Data<AppState>, request: HttpRequest, payload: Payload) -> HttpResponse {
+    answer(try_add_token(&state, &request, payload).await)
+}
+
+async fn try_add_token(state: &AppState, request: &HttpRequest, payload: Payload) -> Result<Value, Problem> {
+    let name = name(request)?;
+    if name.starts_with(ROLE_PREFIX) {
+        return Err(bad("a role has no tokens; give the role to a user"));
+    }
+    let TokenBody { name: token_name, expires_in } = needed(state, request, payload, TOKEN_EXAMPLE).await?;
+    check_name(&token_name).map_err(bad)?;
+    let token = password::token(&random(state)?);
+    let lifetime = expires_in.as_deref().map(password::token_lifetime).transpose().map_err(bad)?;
+    let hash = stored_token(
+        &token,
+        lifetime.map(|lifetime| state.core.clock.wall_ms() + lifetime.as_millis() as u64),
+    );
+
+    let mut account = changed(state, &name, move |known| {
+        let mut account = existing(known)?;
+        if account.tokens.len() >= ITEMS_MAX {
+            return Err(bad(format!("a user has at most {ITEMS_MAX} tokens; remove one first")));
+        }
+        if account.tokens.insert(token_name, hash).is_some() {
+            return Err(Problem::conflict("account-exists", "the user has a token of this name already"));
+        }
+        Ok(Some(account))
+    })
+    .await?;
+    account["token"] = json!(token);
+    Ok(account)
+}
+
+async fn remove_token(state: web::Data<AppState>, request: HttpRequest, payload: Payload) -> HttpResponse {
+    let removed = async {
+        let name = name(&request)?;
+        let token = input::path_segment(&request, TOKEN_SEGMENT, "token")?;
+        nothing(&state, &request, payload).await?;
+        changed(&state, &name, move |known| {
+            let mut account = existing(known)?;
+            match account.tokens.remove(&token) {
+                Some(_) => Ok(Some(account)),
+                None => Err(Problem::not_found("unknown-account", "the user has no token of this name")),
+            }
+        })
+        .await
+    };
+    answer(removed.await)
+}
+
+async fn permissions(
+    state: &AppState,
+    request: &HttpRequest,
+    payload: Payload,
+) -> Result<(BTreeSet<String>, String), Problem> {
+    let GrantBody { permissions, on } = needed(state, request, payload, GRANT_EXAMPLE).await?;
+    let permissions: Result<BTreeSet<_>, _> =
+        permissions.iter().map(|text| permission::parse(text)).collect();
+    let permissions = permissions.map_err(bad)?;
+    if permissions.is_empty() || permissions.len() > ITEMS_MAX {
+        return Err(bad(format!("name from 1 to {ITEMS_MAX} permissions")));
+    }
+    let on = on.unwrap_or_else(|| ANY.to_owned());
+    must_be_short("on", &on, super::NAME_BYTES_MAX, "bad-account")?;
+    let on = parse_thing(&on).map_err(bad)?;
+    let checked: Vec<_> = permissions.iter().map(|one| permission::check_resource(one, &on)).collect();
+    if let Some(Err(why)) = checked.first().filter(|_| checked.iter().all(Result::is_err)) {
+        return Err(bad(*why));
+    }
+    Ok((permissions, on))
+}
+
+async fn grant(state: web::Data<AppState>, request: HttpRequest, payload: Payload) -> HttpResponse {
+    let granted = async {
+        let name = name(&request)?;
+        let (permissions, on) = permissions(&state, &request, payload).await?;
+        let is_role = name.starts_with(ROLE_PREFIX);
+        changed(&state, &name, move |known| {
+            // The first grant to a role creates it.
+            let mut account = if is_role { known.unwrap_or_default() } else { existing(known)? };
+            account.grant(&permissions, &on);
+            Ok(Some(account))
+        })
+        .await
+    };
+    answer(granted.await)
+}
+
+async fn revoke(state: web::Data<AppState>, request: HttpRequest, payload: Payload) -> HttpResponse {
+    let revoked = async {
+        let name = name(&request)?;
+        let (permissions, on) = permissions(&state, &request, payload).await?;
+        let revoked = (permissions.clone(), on.clone());
+        let mut account = changed(&state, &name, move |known| {
+            let mut account = existing(known)?;
+            if !account.revoke(&revoked.0, &revoked.1) {
+                return Err(Problem::not_found(
+                    "unknown-account",
+                    "it has no such grant; 'ringwork user list' shows them",
+                ));
+            }
+            Ok(Some(account))
+        })
+        .await?;
+
+        let accounts = Accounts::of(&state.core.metadata.current());
+        let warning = |permission: &String| {
+            let sources = accounts.sources(&name, permission, &on);
+            (!sources.is_empty())
+                .then(|| format!("{name} still has {permission} through {}", sources.join(" and ")))
+        };
+        account["warnings"] = permissions.iter().filter_map(warning).collect();
+        Ok(account)
+    };
+    answer(revoked.await)
+}

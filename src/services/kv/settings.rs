@@ -1,0 +1,75 @@
+//! The settings of kv. The comments appear in `config/reference.toml`.
+
+use ringwork_node::settings::{Kind, Rule, SettingsOfModule, Size, Span};
+use ringwork_node::{declare, section};
+use serde::{Deserialize, Serialize};
+
+const KIB: u64 = 1024;
+
+declare!(SettingsOfModule::of::<KvSettings>().with_rule(Rule {
+    key: "kv.siblings_warn",
+    relation: "less than",
+    other: "kv.siblings_max",
+    holds: |settings| {
+        let kv = settings.section::<KvSettings>();
+        kv.siblings_warn < kv.siblings_max
+    },
+}));
+
+/// How long clients can see the tombstone of a deleted object.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum DeleteMode {
+    /// For `kv.delete_delay`.
+    Delayed,
+    /// Not at all.
+    Immediate,
+    /// For `kv.tombstone_keep`.
+    Keep,
+}
+
+section! {
+    /// The kv module: objects under buckets and keys. The same on all nodes.
+    KvSettings at "kv" {
+        /// Whether the node runs the object store. The same on all nodes of a cluster.
+        enabled: bool = true, Kind::Flag;
+        /// Maximum size of a write's body, and of all siblings of an object together with their metadata;
+        /// larger writes get 413. Every read, write and repair moves the whole object and holds several
+        /// copies in memory on each node involved: see *Large objects* in docs/kv.md, and lower it if memory
+        /// is scarce. A body must arrive within `http.request_timeout` plus one second per 256 KiB received.
+        /// Riak's default.
+        object_bytes_max: Size = Size::from_bytes(ringwork_kv::limits::OBJECT_BYTES_DEFAULT as u64),
+            Kind::Size {
+                min: Size::from_bytes(4 * KIB),
+                max: Size::from_bytes(ringwork_kv::limits::OBJECT_BYTES_MAX as u64),
+            };
+        /// Each write of an object larger than this is logged. Riak's default.
+        object_bytes_warn: Size = Size::from_bytes(ringwork_kv::limits::OBJECT_BYTES_WARN_DEFAULT as u64),
+            Kind::Size {
+                min: Size::from_bytes(KIB),
+                max: Size::from_bytes(ringwork_kv::limits::OBJECT_BYTES_MAX as u64),
+            };
+        /// Maximum siblings of an object; a write that would add more is refused. Siblings pile up when a
+        /// client writes without the causal context from its read, and every read returns them all. Must be
+        /// larger than `kv.siblings_warn`.
+        siblings_max: usize = ringwork_kv::limits::SIBLINGS_MAX_DEFAULT, Kind::Count { min: 2, max: 10_000 };
+        /// A write that leaves more siblings than this gets a warning. Must be smaller than
+        /// `kv.siblings_max`.
+        siblings_warn: usize = ringwork_kv::limits::SIBLINGS_WARN_DEFAULT, Kind::Count { min: 1, max: 10_000 };
+        /// How long clients see the tombstone of a deleted object and its causal context. `delayed`: for
+        /// `kv.delete_delay`. `immediate`: not at all. `keep`: for `kv.tombstone_keep`. Deleted objects stay
+        /// deleted in every mode.
+        delete_mode: DeleteMode = DeleteMode::Delayed, Kind::Choice(&["delayed", "immediate", "keep"]);
+        /// See `kv.delete_mode`. Make it long enough for a client to rewrite an object that it has just
+        /// deleted.
+        delete_delay: Span = Span::from_secs(3),
+            Kind::Span { min: Span::from_millis(10), max: Span::from_secs(86_400) };
+        /// How long nodes keep tombstones. A node that was away for longer does not start with its old data,
+        /// and must be rebuilt. Each tombstone takes a few hundred bytes.
+        tombstone_keep: Span = Span::from_secs(10 * 86_400),
+            Kind::Span { min: Span::from_secs(60), max: Span::from_secs(3650 * 86_400) };
+        /// How often each vnode looks for tombstones older than `kv.tombstone_keep`.
+        sweep_interval: Span = Span::from_secs(60),
+            Kind::Span { min: Span::from_secs(1), max: Span::from_secs(86_400) };
+    }
+}
