@@ -6,7 +6,7 @@
 #   scripts/guard.sh send get          some of them
 #   scripts/guard.sh --record          renews the record; say in the commit why it changed
 #
-# What is counted is the code of the development profile, which the gate has compiled anyway; a release build would
+# What is counted is the code that scripts/sim.sh has compiled anyway; a release build would
 # cost minutes more. It wants valgrind, and passes over the comparison, loudly, where there is none.
 set -euo pipefail
 cd "$(dirname "$0")/.."
@@ -14,7 +14,6 @@ cd "$(dirname "$0")/.."
 record=benches/instructions.toml
 grown_percent_max=15
 export CARGO_TERM_COLOR=never
-export CARGO_INCREMENTAL=0   # an incremental build divides the code in other pieces, and its counts are others
 
 renew=
 if [ "${1:-}" = --record ]; then renew=yes; shift; fi
@@ -28,13 +27,8 @@ if [ -z "$renew" ] && ! grep -qxF "host = \"$host\"" "$record"; then
   loudly "$record is of another kind of machine than $host."
 fi
 
-# One piece for each of our crates: else which function is inlined where depends on how a crate was divided, and that on
-# code that a path never runs.
-whole=()
-for package in $(sed -n '/^\[package\]/,/^$/s/^name = "\(.*\)"/\1/p' Cargo.toml actors/*/Cargo.toml); do
-  whole+=(--config "profile.dev.package.$package.codegen-units=1")
-done
-program="$(cargo build "${whole[@]}" --workspace --bench counted --message-format=json-render-diagnostics |
+program="$(cargo build --profile test --config .cargo/optimized.toml --workspace --bench counted \
+  --message-format=json-render-diagnostics |
   sed -n 's/.*"executable":"\([^"]*\/counted-[^"]*\)".*/\1/p' | tail -n 1)"
 [ -x "$program" ] || { echo "cargo has not said where it put benches/counted" >&2; exit 1; }
 
@@ -72,7 +66,7 @@ xargs -P "$(nproc)" -L 1 bash -c 'count "$1" "$2"' _ <"$work/chosen"
 if [ -n "$renew" ]; then
   [ $# -eq 0 ] || { echo "--record renews all of them" >&2; exit 2; }
   {
-    echo "# Instructions of one operation of each path of benches/counted, in the development profile."
+    echo "# Instructions of one operation of each path of benches/counted, in the build of scripts/sim.sh."
     echo "# Made by scripts/guard.sh --record; compared by scripts/guard.sh, which .ci/run calls."
     echo "toolchain = \"$toolchain\""
     echo "host = \"$host\""

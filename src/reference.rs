@@ -47,8 +47,24 @@ const METRICS_HEAD: &str = "
 |---|---|---|
 ";
 const COMMANDS_HEAD: &str = "
-`ringwork COMMAND --help` says more. Commands that ask a node take its address from `--node` or `RINGWORK_NODE`.
+`ringwork COMMAND --help` prints the same. Every command that asks a node also has these options:
+
+| option | meaning |
+|---|---|
+| `--node URL` | the node to ask. The default is `RINGWORK_NODE`, or else http://127.0.0.1:8098 |
+| `--json` | print JSON with stable field names, for scripts |
+
+A subcommand also has the options of the command above it.
 ";
+
+/// The ends of lines of help texts that would be repeated for most commands.
+const COMMON_HELP: [&str; 5] = [
+    "The node to ask [env: RINGWORK_NODE=] [default: http://127.0.0.1:8098]",
+    "Print JSON with stable field names, for scripts",
+    "Print help",
+    "Print help (see more with '--help')",
+    "Print this message or the help of the given subcommand(s)",
+];
 
 /// The page of errors.
 pub fn errors() -> String {
@@ -102,18 +118,26 @@ pub fn commands(program: Command) -> String {
     let mut program = program.term_width(100);
     program.build();
     let mut text = format!("# Commands\n\n{GENERATED}{COMMANDS_HEAD}");
-    describe(&mut program, &mut text);
+    describe(&mut program, &[], &mut text);
     text
 }
 
-fn describe(command: &mut Command, text: &mut String) {
+/// Adds the help of the subcommands, without the lines for options that are `inherited` or common.
+fn describe(command: &mut Command, inherited: &[&str], text: &mut String) {
     for inner in
         command.get_subcommands_mut().filter(|inner| inner.get_name() != "help" && !inner.is_hide_set())
     {
         let name = inner.get_bin_name().unwrap_or_default().to_owned();
         let help = inner.render_help().to_string();
-        let help: Vec<&str> = help.lines().map(str::trim_end).collect();
-        let _ = write!(text, "\n## {name}\n\n```text\n{}\n```\n", help.join("\n").trim());
-        describe(inner, text);
+        let is_new =
+            |line: &&str| !inherited.contains(line) && !COMMON_HELP.iter().any(|end| line.ends_with(end));
+        let lines: Vec<&str> = help.lines().map(str::trim_end).filter(is_new).collect();
+
+        let shown = format!("{}\n\n", lines.join("\n")).replace("Options:\n\n", "");
+        let _ = write!(text, "\n## {name}\n\n```text\n{}\n```\n", shown.trim());
+
+        let options: Vec<&str> =
+            lines.into_iter().filter(|line| line.trim_start().starts_with("--")).collect();
+        describe(inner, &options, text);
     }
 }

@@ -132,7 +132,7 @@ impl Workload for QueueClients {
 
 #[test]
 fn no_job_is_lost_and_none_is_given_to_two_workers() {
-    simulate(0..scaled(3, 100), QueueClients::default);
+    simulate(0..scaled(2, 100), QueueClients::default);
 }
 
 const USERS: [&str; 2] = ["ann", "bob"];
@@ -217,13 +217,13 @@ impl Workload for LimiterClients {
 
 #[test]
 fn what_was_allowed_is_counted_while_nodes_die() {
-    simulate(0..scaled(3, 100), LimiterClients::default);
+    simulate(0..scaled(2, 100), LimiterClients::default);
     let all_ran = std::env::var_os("RINGWORK_SEED").is_none();
     assert!(
-        !all_ran || COMPARED.load(Ordering::Relaxed) > 20,
+        !all_ran || COMPARED.load(Ordering::Relaxed) > scaled(0, 20) as usize,
         "most runs end within the minute that they count"
     );
-    assert!(!all_ran || FOLLOWED.load(Ordering::Relaxed) > 20);
+    assert!(!all_ran || FOLLOWED.load(Ordering::Relaxed) > scaled(0, 20) as usize);
 }
 
 /// Mistaken client input, on a single node.

@@ -197,7 +197,7 @@ fn the_guide_for_modules_shows_the_code_of_the_examples() {
 }
 
 /// For each crate its modules, in the order in which they may import: a module uses those before it, never those after.
-const LAYERS: [(&str, &[&str]); 3] = [
+const LAYERS: [(&str, &[&str]); 4] = [
     (
         "actors/core/src",
         &[
@@ -238,26 +238,15 @@ const LAYERS: [(&str, &[&str]); 3] = [
         ],
     ),
     (
-        "src",
+        "actors/node/src",
         &[
-            "settings",
-            "logging",
-            "command",
-            "security",
-            "front",
-            "services",
-            "operate",
-            "server",
-            "start",
-            "config",
-            "dev",
-            "bench",
-            "create",
-            "reference",
-            "program",
-            "fuzzing",
-            "compat",
+            "percent", "settings", "logging", "command", "security", "front", "modules", "operate", "server",
+            "start", "config", "dev", "program", "facade", "compat",
         ],
+    ),
+    (
+        "src",
+        &["settings", "services", "server", "bench", "create", "reference", "program", "fuzzing", "compat"],
     ),
 ];
 
@@ -325,6 +314,21 @@ fn imports_point_downward() {
                     }
                 }
             }
+        }
+    }
+    complain(wrong);
+}
+
+#[test]
+fn old_paths_are_not_used() {
+    let old = ["ringwork::http", "ringwork::cli", "crate::http", "crate::cli::", "services::registration"];
+    let mut wrong = Vec::new();
+    for (path, text) in files("rs").into_iter().chain(files("md")) {
+        let may = ["tests/released", "tests/released.rs", "tests/tidy.rs", "CHANGELOG.md"];
+        for name in
+            old.iter().filter(|name| text.contains(**name) && !may.iter().any(|may| path.starts_with(may)))
+        {
+            wrong.push(format!("{}: {name}", path.display()));
         }
     }
     complain(wrong);

@@ -1,4 +1,4 @@
-//! What users with few permissions can reach on a closed node, and requests that only look like special ones.
+//! What users with few permissions can reach on a secured node, and requests that only look like special ones.
 
 use crate::client::{Answer, Connection, request};
 use crate::encrypted::{closed, start_tls_proxy};
@@ -21,21 +21,21 @@ fn modules() -> Modules {
     }))
 }
 
-#[derive(Clone, PartialEq, Debug, ringwork::core::prelude::Item)]
+#[derive(Clone, PartialEq, Debug, ringwork::prelude::Item)]
 struct Patient {
     #[item(key)]
     name: String,
-    visits: ringwork::core::prelude::Counter,
+    visits: ringwork::prelude::Counter,
 }
 
 struct Health;
 
-impl ringwork::core::prelude::ItemModule for Health {
+impl ringwork::prelude::ItemModule for Health {
     const SERVICE: &'static str = "health";
     type Item = Patient;
 }
 
-struct Closed {
+struct Secured {
     server: TestServer,
     /// Requests to this address have the operator's certificate.
     for_operator: SocketAddr,
@@ -57,7 +57,7 @@ fn basic(login: &str) -> String {
     format!("Basic {}", base64::engine::general_purpose::STANDARD.encode(login))
 }
 
-impl Closed {
+impl Secured {
     fn start() -> Self {
         let (settings, operator, files) = closed();
         let server = TestServer::start_hosting(settings, modules);
@@ -93,7 +93,7 @@ impl Closed {
 #[test]
 fn module_named_health_needs_login() {
     run(async {
-        let node = Closed::start();
+        let node = Secured::start();
         for (target, status) in [("/health/ann", 401), ("/health/live/x", 401), ("/health/live", 200)] {
             assert_eq!(
                 Connection::open(node.server.address).await.get(target).await.status,
@@ -101,14 +101,15 @@ fn module_named_health_needs_login() {
                 "{target}"
             );
         }
-        assert_eq!(node.status(&node.add_user("health.read", "*").await, "/health/ann").await, 200);
+        assert_eq!(node.status(&node.add_user("health.read", "any").await, "/health/ann").await, 200);
     });
 }
 
 async fn open_socket(address: SocketAddr, headers: &str) -> Connection {
     let mut socket = Connection::open(address).await;
     let head = format!(
-        "GET /health/socket HTTP/1.1\r\nhost: n\r\nupgrade: websocket\r\nconnection: upgrade\r\n{headers}\r\n"
+        "GET /health/socket HTTP/1.1\r\nhost: n\r\nupgrade: websocket\r\nconnection: upgrade\r\n\
+         sec-websocket-key: x\r\n{headers}\r\n"
     );
     socket.write(head.as_bytes()).await;
     assert_eq!(socket.head().await.unwrap().status, 101);
@@ -118,8 +119,8 @@ async fn open_socket(address: SocketAddr, headers: &str) -> Connection {
 #[test]
 fn websocket_ends_with_its_user() {
     run(async {
-        let node = Closed::start();
-        let login = format!("authorization: {}\r\n", node.add_user("health.read", "*").await);
+        let node = Secured::start();
+        let login = format!("authorization: {}\r\n", node.add_user("health.read", "any").await);
         let mut socket = open_socket(node.server.address, &login).await;
 
         node.operate("DELETE /admin/users/bob", Value::Null).await;
@@ -130,7 +131,7 @@ fn websocket_ends_with_its_user() {
 #[test]
 fn revocation_reaches_open_connections() {
     run(async {
-        let node = Closed::start();
+        let node = Secured::start();
         let mut socket = open_socket(node.for_operator, "").await;
         let mut open = Connection::open(node.for_operator).await;
         assert_eq!(open.get("/admin/users").await.status, 200);
@@ -146,8 +147,8 @@ fn revocation_reaches_open_connections() {
 #[test]
 fn users_change_only_their_own_password() {
     run(async {
-        let node = Closed::start();
-        let (token, old) = (node.add_user("kv.get", "*").await, basic("bob:correct horse"));
+        let node = Secured::start();
+        let (token, old) = (node.add_user("kv.get", "any").await, basic("bob:correct horse"));
         node.operate("PUT /admin/users/ann", json!({ "roles": ["admin"] })).await;
 
         for (login, user, status) in
@@ -166,8 +167,8 @@ fn users_change_only_their_own_password() {
 #[test]
 fn tokens_expire() {
     run(async {
-        let node = Closed::start();
-        node.add_user("kv.get", "*").await;
+        let node = Secured::start();
+        node.add_user("kv.get", "any").await;
         let token = async |time: &str| {
             let body = json!({ "name": format!("for{time}"), "expires_in": time });
             format!("Bearer {}", node.operate("POST /admin/users/bob/tokens", body).await.text("token"))
@@ -182,8 +183,8 @@ fn tokens_expire() {
 #[test]
 fn clients_behind_trusted_proxy_are_counted_apart() {
     run(async {
-        let node = Closed::start();
-        node.add_user("kv.get", "*").await;
+        let node = Secured::start();
+        node.add_user("kv.get", "any").await;
         node.operate("PUT /admin/settings/security.trusted_proxies", json!({ "value": "127.0.0.0/8" })).await;
         let status = async |password: &str, from| {
             let headers = [("authorization", &*basic(&format!("bob:{password}"))), ("x-forwarded-for", from)];
@@ -201,12 +202,12 @@ fn clients_behind_trusted_proxy_are_counted_apart() {
 #[test]
 fn grant_on_bucket_stays_within_it() {
     run(async {
-        let node = Closed::start();
+        let node = Secured::start();
         let bob = node.add_user("kv.*", "default/fruit").await;
         let stats = node.ask_as(&bob, "GET /stats", Value::Null).await.json();
         assert!(stats["riak_kv_version"].is_string() && stats["ring_members"].is_null(), "{stats}");
 
-        node.operate("PUT /search/index/chat", json!({})).await;
+        node.operate("PUT /search/index/chat", json!({ "timeout": 0 })).await;
         let props = json!({ "props": { "search_index": "chat" } });
         assert_eq!(node.ask_as(&bob, "PUT /buckets/fruit/props", props.clone()).await.status, 403);
 
@@ -219,6 +220,23 @@ fn grant_on_bucket_stays_within_it() {
         })
         .await;
         assert_eq!(node.operate("GET /chat/search?q=hello", Value::Null).await.json()["messages"], json!([]));
+    });
+}
+
+#[test]
+fn grant_on_index_changes_no_shared_schema() {
+    run(async {
+        let node = Secured::start();
+        let bob = node.add_user("search.*", "mine").await;
+        let schema = node.operate("GET /search/schema/_yz_default", Value::Null).await.body;
+        let put = async || {
+            let put = request("PUT", "/search/schema/mine", &[("authorization", &bob)], &schema);
+            Connection::open(node.server.address).await.exchange(&put, false).await.unwrap().status
+        };
+        assert_eq!(put().await, 204);
+
+        node.operate("PUT /search/index/payroll", json!({ "schema": "mine", "timeout": 0 })).await;
+        assert_eq!(put().await, 403);
     });
 }
 

@@ -1,4 +1,4 @@
-//! Runs the table of invalid requests against a closed node (HTTPS, login required). Also tests incomplete TLS
+//! Runs the table of invalid requests against a secured node (HTTPS, login required). Also tests incomplete TLS
 //! handshakes, cross-origin requests, and operator requests at the wrong address.
 
 use crate::client::{Connection, request};
@@ -31,7 +31,7 @@ fn put(directory: &Path, authority: &Issued, issued: &Issued) {
     }
 }
 
-/// Returns the settings of a closed node and an operator's TLS client configuration for it.
+/// Returns the settings of a secured node and an operator's TLS client configuration for it.
 pub(crate) fn closed() -> (Settings, Arc<ClientConfig>, TempDir) {
     let directory = tempfile::tempdir().unwrap();
     let now = Duration::from_millis(Clock::system().wall_ms());

@@ -41,7 +41,10 @@ fn slow_clients_are_closed_by_their_deadlines_and_the_others_are_served_meanwhil
         ("a body for nobody", 50, in_chunks("POST", "/nowhere"), b"1\r\n \r\n", 404),
     ];
     run(async {
-        let server = TestServer::start(short_timeouts());
+        // All clients share one thread, so on a busy machine the last ones send their heads late.
+        let mut settings = short_timeouts();
+        settings.http.head_timeout = Span::from_secs(5);
+        let server = TestServer::start(settings);
         let address = server.address;
         let mut slow = JoinSet::new();
         for (name, count, at_once, byte_by_byte, status) in &kinds {

@@ -3,11 +3,11 @@
 //! byte.
 //!
 //! ```console
-//! $ cargo test --test sim                        # the tests of the simulator, and some seeds
-//! $ cargo test --test sim -- --seed 17           # one seed, and what happened in it
-//! $ cargo test --test sim -- --seeds 300         # that many, from 0 on, on all processors
-//! $ cargo test --test sim -- --seeds 300 --from 5000
-//! $ cargo test --test sim -- --seeds 300 --history kv   # the history check: chat, kv, search, items
+//! $ cargo test --test sim          # the tests of the simulator, and some seeds
+//! $ scripts/sim.sh --seed 17           # one seed, and what happened in it
+//! $ scripts/sim.sh --seeds 300         # that many, from 0 on, on all processors
+//! $ scripts/sim.sh --seeds 300 --from 5000
+//! $ scripts/sim.sh --seeds 300 --history kv   # the history check: chat, kv, search, items
 //! ```
 //!
 //! The simulator is the crate `ringwork-sim`. This test adds our services (`services`, one file each), the choice of

@@ -39,7 +39,7 @@ impl Wanted {
     /// The command that reproduces a failed run.
     fn reproduce(&self, report: &Report) -> String {
         let history = self.history.as_ref().map(|module| format!(" --history {module}")).unwrap_or_default();
-        format!("  REPRODUCE: cargo test --test sim -- --seed {}{history}\n", report.seed)
+        format!("  REPRODUCE: scripts/sim.sh --seed {}{history}\n", report.seed)
     }
 }
 

@@ -123,7 +123,14 @@ async fn update(
         let name = name_of(&request)?;
         let PropsBody { props } = needed(&state, &request, payload, EXAMPLE).await?;
         riak.check_index_access(&request, &name, None, &props)?;
-        riak.store().update_type(&name, props).await.map_err(refused)?;
+        riak.store().update_type(&name, props).await.map_err(|failure| match failure {
+            ChangeFailure::Directory(DirectoryError::UnknownType(_)) if found(&riak, &name).is_ok() => {
+                let why =
+                    format!("the bucket type {name:?} is not active; activate it first, or create it again");
+                Problem::not_found("unknown-bucket-type", why)
+            }
+            other => refused(other),
+        })?;
         found(&riak, &name)
     };
     answer(updated.await)

@@ -9,7 +9,9 @@ use input::Query;
 use ringwork_core::cluster::metadata::{At, Metadata};
 use ringwork_kv::directory::search_indexes;
 use ringwork_node::front::changes::{answer, optional};
-use ringwork_node::front::{Problem, input, only_get};
+use ringwork_node::front::{Problem, access, input, only_get};
+use ringwork_node::modules::Needed;
+use ringwork_node::percent;
 use ringwork_runtime::context::administration::AdministrationRefusal;
 use ringwork_runtime::context::metadata::{catch_up, change};
 use ringwork_search::directory::{self, DirectoryError, IndexEntry};
@@ -167,6 +169,15 @@ async fn put_schema(search: web::Data<SearchNode>, request: HttpRequest, payload
         let body = input::body(&request, payload, SCHEMA_BYTES_MAX, search.app.request_timeout).await?;
         let text = String::from_utf8(body.to_vec())
             .map_err(|_| Problem::bad_request("bad-index", "the schema is not UTF-8"))?;
+
+        // Indexes can share a schema, and a grant on one of them must not change the others.
+        catch_up(search.core()).await;
+        for (index, entry) in directory::indexes(&search.core().metadata.current()) {
+            if entry.schema == name {
+                let needed = Needed::new("search.admin", &[&percent::encode(index.as_bytes())]);
+                access::require(&search.app, &request, needed)?;
+            }
+        }
         changed(&search, move |metadata, at| directory::put_schema(metadata, &name, &text, at)).await
     };
     stored.await.map_or_else(|problem| problem.response(), |()| HttpResponse::NoContent().finish())

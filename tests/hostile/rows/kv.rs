@@ -323,7 +323,12 @@ pub(super) fn bodies() -> Vec<Row> {
         row("kv: a value of 1 MiB", object(&[], &vec![b'v'; 1024 * KIB]), Status(204)),
         row("kv: chunks beyond 1 MiB", in_chunks(chunked(&vec![b'v'; 1025 * KIB], 10_000)), too_large()),
         row("kv: a value in chunks", in_chunks(chunked(b"value", 2)), Status(204)),
-        ended("kv: a length that never comes", object(&[("Content-Length", "1000000000000")], b""), unread()),
+        ended("kv: a length that never comes", object(&[("Content-Length", "1000000")], b""), unread()),
+        ended(
+            "kv: a terabyte is announced",
+            object(&[("Content-Length", "1000000000000")], b""),
+            too_large(),
+        ),
         ended(
             "kv: a value that is cut off",
             [object(&[("Content-Length", "100")], b""), b"half".to_vec()].concat(),

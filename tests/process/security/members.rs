@@ -1,4 +1,4 @@
-//! A closed cluster stays closed when members start with old or no knowledge, are removed, or lose their certificate.
+//! A secured cluster stays secured when members start with old or no knowledge, are removed, or lose their certificate.
 
 use super::*;
 use crate::cluster::harness::launches;
@@ -29,23 +29,23 @@ fn succeeds(command: &mut Command) -> bool {
 }
 
 /// Returns the token of the administrator ann.
-fn close(operator: &Operator) -> String {
+fn secure(operator: &Operator) -> String {
     let ann = operator.run(&["user", "add", "ann", "--role", "admin", "--token", "--json"]);
-    wait_until("the cluster is closed", || {
+    wait_until("the cluster is secured", || {
         succeeds(&mut operator.command(&["set", "security.required", "true"]))
     });
     serde_json::from_str::<Value>(&ann).unwrap()["token"].as_str().unwrap().to_owned()
 }
 
 #[test]
-fn member_with_old_knowledge_stays_closed() {
+fn member_with_old_knowledge_stays_secured() {
     let (mut cluster, operator) = with_certificates();
     let (launch, data) = (cluster.launches[1].clone(), cluster.launches[1].data().to_owned());
     let before = data.with_extension("open");
     cluster.stop(1);
     copy(&data, &before);
     cluster.start_again(1);
-    let ann = format!("Bearer {}", close(&operator));
+    let ann = format!("Bearer {}", secure(&operator));
 
     for loss in ["metadata", "old metadata", "metadata and store", "old directory"] {
         (0..2).for_each(|number| cluster.stop(number));
@@ -85,7 +85,7 @@ fn member_with_old_knowledge_stays_closed() {
 #[test]
 fn restored_member_admits_no_removed_user() {
     let (mut cluster, operator) = with_certificates();
-    close(&operator);
+    secure(&operator);
     let bob: Value =
         serde_json::from_str(&operator.run(&["user", "add", "bob", "--token", "--json"])).unwrap();
     let bob = format!("Bearer {}", bob["token"].as_str().unwrap());
@@ -107,9 +107,36 @@ fn restored_member_admits_no_removed_user() {
 }
 
 #[test]
+fn revoked_operator_adds_no_user_at_starting_member() {
+    let (mut cluster, operator) = with_certificates();
+    secure(&operator);
+    let stolen = operator.certificates.with_extension("stolen");
+    copy(&operator.certificates.join("operator"), &stolen);
+    cluster.stop(1);
+    operator.run(&["cert", "create", "--out", operator.certificates.to_str().unwrap()]);
+    operator.run(&["cert", "revoke", stolen.to_str().unwrap()]);
+    cluster.stop(0);
+
+    let thief = Operator {
+        certificates: operator.certificates.clone(),
+        url: format!("https://{}", cluster.address(1)),
+    };
+    let adds_user = || {
+        succeeds(
+            thief.command(&["user", "add", "mal", "--role", "admin"]).env("RINGWORK_CERTIFICATES", &stolen),
+        )
+    };
+    cluster.start_again(1);
+    assert!(!adds_user(), "the member is alone");
+    cluster.start_again(0);
+    assert!(!adds_user());
+    assert!(!operator.run(&["user", "list"]).contains("mal"));
+}
+
+#[test]
 fn removed_node_loses_its_rights() {
     let (_cluster, operator) = with_certificates();
-    close(&operator);
+    secure(&operator);
     let is_admitted = || {
         succeeds(
             operator
@@ -130,7 +157,7 @@ fn removed_node_loses_its_rights() {
 #[test]
 fn revoked_member_is_cut_off_until_renewed() {
     let (cluster, operator) = with_certificates();
-    let ann = format!("Bearer {}", close(&operator));
+    let ann = format!("Bearer {}", secure(&operator));
     let reaches_both = || ask_as(&cluster, 0, &format!("{OBJECT}?pr=3&timeout=500"), &ann).status == 404;
     wait_until("both nodes answer", reaches_both);
 
@@ -146,7 +173,7 @@ fn revoked_member_is_cut_off_until_renewed() {
 #[test]
 fn audit_names_change_but_no_password() {
     let (cluster, operator) = with_certificates();
-    let token = close(&operator);
+    let token = secure(&operator);
     let grant = ["user", "grant", "ann", "kv.put", "--on", "default/fruit"];
     output_of(operator.command(&grant).env("RINGWORK_LOGIN", format!("{token}\r\n")));
     let login = [("authorization", &*format!("Bearer {token}"))];

@@ -8,6 +8,7 @@ use crate::security::{AccessRequest, Decision, Denied, Login};
 use actix_web::http::header::AUTHORIZATION;
 use actix_web::{HttpMessage, HttpRequest, web};
 use ringwork_core::cluster::membership::Status;
+use ringwork_runtime::context::metadata::catch_up;
 use ringwork_runtime::net::certificates::Role;
 use ringwork_runtime::net::revocation::Shown;
 use std::time::Duration;
@@ -17,6 +18,8 @@ use std::time::Duration;
 const PUBLIC_ROUTES: [&str; 3] = ["/ping", "/health/live", "/health/ready"];
 /// How often the certificate of an open stream is checked.
 const CERTIFICATE_CHECKED_EVERY: Duration = Duration::from_secs(1);
+/// How long a change waits for a member to confirm this node's metadata.
+const CONFIRMED_WITHIN: Duration = Duration::from_secs(1);
 
 /// The path as the router sees it, which ignores differences in percent-encoding.
 fn routed(request: &HttpRequest) -> &str {
@@ -93,24 +96,59 @@ pub(super) async fn check(
         return Ok(());
     }
 
-    // A change of users would spread to the cluster, so it always waits for current knowledge.
-    let security = &state.security;
-    let changes_security = || {
-        !request.method().is_safe()
-            && security.needed(request.method(), request.path()).permission == "admin.users"
-    };
-    let needs_certificate = is_locked(state) || !state.core.metadata.is_confirmed() && changes_security();
-    if !needs_certificate && !security.is_required() {
-        return Ok(());
+    let (security, metadata) = (&state.security, &state.core.metadata);
+    let permission = || security.needed(request.method(), request.path()).permission;
+    let is_change = !request.method().is_safe();
+    let changes_security = is_change && is_for_operators(request) && permission() == "admin.users";
+    let is_checked = is_locked(state) || security.is_required();
+    if is_checked {
+        log_in(state, request, exchange).await?;
     }
 
+    // The certificate or the user may have been revoked while this node was down or slow. A change of users would spread
+    // to the cluster and outlast that, so the node asks the other members first.
+    let has_certificate = is_checked && certificate(request, exchange).is_some();
+    if changes_security && (is_checked || !metadata.is_confirmed())
+        || has_certificate && !metadata.is_confirmed()
+    {
+        catch_up(&state.core).await;
+        if is_change {
+            wait_confirmed(state).await;
+        }
+        if is_locked(state) || security.is_required() {
+            log_in(state, request, exchange).await?;
+        }
+    }
+
+    // Nobody has answered. Only somebody on this machine may declare the other members lost.
+    let is_local = exchange.is_some_and(|exchange| exchange.client().is_local);
+    let changes_cluster = || is_checked && is_change && !is_local && permission() == "admin.change";
+    if !metadata.is_confirmed() && (changes_security || !state.core.is_outside() && changes_cluster()) {
+        return Err(Problem::unconfirmed());
+    }
+    Ok(())
+}
+
+/// Members report their metadata a moment after an exchange.
+async fn wait_confirmed(state: &AppState) {
+    let confirmed = async {
+        while !state.core.metadata.is_confirmed() {
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    };
+    let _ = tokio::time::timeout(CONFIRMED_WITHIN, confirmed).await;
+}
+
+/// Checks the certificate or login by what this node knows now.
+async fn log_in(state: &AppState, request: &HttpRequest, exchange: Option<&Exchange>) -> Result<(), Problem> {
+    let security = &state.security;
     let access = access_request(state, request, exchange);
     match certificate(request, exchange) {
         Some(shown) if is_withdrawn(state, shown) => {
             let _ = security.counted(Err(Denied::WrongLogin), access.from);
             return Err(Problem::certificate_withdrawn());
         }
-        None if needs_certificate => return Err(Problem::unconfirmed()),
+        None if is_locked(state) => return Err(Problem::unconfirmed()),
         _ => {}
     }
 

@@ -114,7 +114,7 @@ impl Problem {
     pub(crate) fn unconfirmed() -> Self {
         let detail = format!(
             "this node has not reached another member since it started, so its users and security settings may be out \
-             of date. Start another member, use an operator's certificate, or see \
+             of date. Start another member, or see \
              docs/security.md{NOTHING_WRITTEN}"
         );
         let mut problem = Self::new(StatusCode::SERVICE_UNAVAILABLE, "starting", "Not ready yet", detail);

@@ -47,16 +47,20 @@ pub(crate) struct ClusterClock {
 
 impl TimeSource for ClusterClock {
     fn wall_ms(&self) -> u64 {
+        self.wall_ms_and_micros().0
+    }
+
+    fn wall_ms_and_micros(&self) -> (u64, u16) {
         let (least, most) = (self.least_ms.load(Ordering::Relaxed), self.most_ms.load(Ordering::Relaxed));
-        let wall_ms = self.machine.wall_ms();
+        let (wall_ms, micros) = self.machine.wall_ms_and_micros();
         if (least, most) == (NO_LEAST, NO_MOST) || planted(Mutant::TrustOwnClock) {
-            return wall_ms;
+            return (wall_ms, micros);
         }
         let bounds = Bounds {
             least_ms: Some(least).filter(|least| *least != NO_LEAST),
             most_ms: Some(most).filter(|most| *most != NO_MOST),
         };
-        bounds.correct(wall_ms, moment_ms(&self.machine))
+        (bounds.correct(wall_ms, moment_ms(&self.machine)), micros)
     }
 
     fn moment(&self) -> Moment {

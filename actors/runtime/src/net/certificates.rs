@@ -314,11 +314,13 @@ pub struct OwnCertificate {
     pub(super) from_nodes: Arc<ServerConfig>,
     /// For connections of clients. They may show a certificate of the cluster.
     pub from_clients: Arc<ServerConfig>,
+    shown: Option<Shown>,
 }
 
 impl OwnCertificate {
     fn new(material: Material, version: u64) -> Result<Self, rustls::Error> {
         let Material { authorities, chain, key, details, https, first_expiry } = material;
+        let shown = chain.first().and_then(|own| Shown::of(own).ok());
         let builder = || WebPkiClientVerifier::builder_with_provider(authorities.clone(), provider());
         let unusable =
             |error: rustls::server::VerifierBuilderError| rustls::Error::General(error.to_string());
@@ -345,6 +347,7 @@ impl OwnCertificate {
         from_clients.alpn_protocols = vec![b"http/1.1".to_vec()];
 
         Ok(Self {
+            shown,
             details,
             first_expiry,
             version,
@@ -458,6 +461,12 @@ impl Certificates {
     #[doc(hidden)]
     pub fn is_revoked(&self, certificate: &Shown) -> bool {
         self.revocations.load().contains(certificate)
+    }
+
+    /// Whether this node knows that its own certificate is revoked.
+    #[doc(hidden)]
+    pub fn is_own_revoked(&self) -> bool {
+        self.current().is_some_and(|own| own.shown.as_ref().is_some_and(|shown| self.is_revoked(shown)))
     }
 
     pub(crate) fn set_revocations(&self, revocations: Revocations) {

@@ -10,10 +10,17 @@ use std::time::Duration;
 /// A time on the monotonic clock, counted from the origin of that clock.
 pub type Moment = Duration;
 
+/// A millisecond takes half of the hybrid clock's counter. The rest is for many events at its end.
+const COUNTS_PER_MICROSECOND: u64 = 32;
+
 /// A source of time.
 pub trait TimeSource: Send + Sync {
     /// Milliseconds since 1970.
     fn wall_ms(&self) -> u64;
+    /// The same, and the microseconds within that millisecond if the source has them.
+    fn wall_ms_and_micros(&self) -> (u64, u16) {
+        (self.wall_ms(), 0)
+    }
     /// The monotonic time. Never goes back.
     fn moment(&self) -> Moment;
 }
@@ -38,6 +45,10 @@ impl Clock {
         self.0.wall_ms()
     }
 
+    pub(crate) fn wall_ms_and_micros(&self) -> (u64, u16) {
+        self.0.wall_ms_and_micros()
+    }
+
     /// The present monotonic time.
     pub fn moment(&self) -> Moment {
         self.0.moment()
@@ -54,10 +65,14 @@ fn monotonic_now() -> tokio::time::Instant {
 }
 
 impl TimeSource for SystemSource {
-    #[allow(clippy::disallowed_methods)] // only this file may use them
     fn wall_ms(&self) -> u64 {
-        let since = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH);
-        since.map_or(0, |d| d.as_millis() as u64)
+        self.wall_ms_and_micros().0
+    }
+
+    #[allow(clippy::disallowed_methods)] // only this file may use them
+    fn wall_ms_and_micros(&self) -> (u64, u16) {
+        let since = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap_or_default();
+        (since.as_millis() as u64, (since.subsec_micros() % 1000) as u16)
     }
 
     fn moment(&self) -> Moment {
@@ -85,10 +100,15 @@ impl HybridClock {
     /// Returns a time later than all that were returned or observed, and later than `above` unless that is too far
     /// ahead.
     pub fn next_above(&self, above: HybridTime) -> HybridTime {
-        let now_ms = self.clock.wall_ms();
+        // A client can send two requests to two nodes within a millisecond. The counter begins at the microsecond, so
+        // that they keep their order as far as the clocks agree.
+        let (now_ms, micros) = self.clock.wall_ms_and_micros();
+        let now =
+            HybridTime(HybridTime::at_ms(now_ms).0 | (u64::from(micros.min(999)) * COUNTS_PER_MICROSECOND));
+
         let step = |last: u64| {
             let seen = HybridTime(last).observe(above, now_ms).unwrap_or(HybridTime(last));
-            self.unless_used(seen.next(now_ms))
+            self.unless_used(seen.next(now_ms).max(now))
         };
         let mut last = self.last.load(Ordering::SeqCst);
         loop {
@@ -165,6 +185,28 @@ mod tests {
         });
         all.sort();
         assert!(all.windows(2).all(|pair| pair[0] < pair[1]));
+    }
+
+    #[test]
+    fn two_nodes_keep_order_within_a_millisecond() {
+        struct At(u16);
+
+        impl TimeSource for At {
+            fn wall_ms(&self) -> u64 {
+                7
+            }
+            fn wall_ms_and_micros(&self) -> (u64, u16) {
+                (7, self.0)
+            }
+            fn moment(&self) -> Moment {
+                Duration::ZERO
+            }
+        }
+
+        let [busy, later] = [100, 300].map(|micros| HybridClock::new(Clock::of(Arc::new(At(micros)))));
+        let first = (0..100).map(|_| busy.next_above(HybridTime(0))).max().unwrap();
+        let second = later.next_above(HybridTime(0));
+        assert!(first < second && second.milliseconds() == 7);
     }
 
     struct Wall(AtomicU64);

@@ -48,6 +48,7 @@ impl FakeNode {
         self.state.lock().unwrap()
     }
 
+    #[allow(dead_code)] // the crate ringwork includes this file, too
     pub(crate) fn client(&self) -> crate::command::client::NodeClient {
         crate::command::client::NodeClient::new(&self.url).unwrap()
     }

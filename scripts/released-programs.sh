@@ -1,0 +1,25 @@
+#!/usr/bin/env bash
+# The examples, tests and benchmarks of a release are programs that were written against it. This compiles them,
+# unchanged, with today's crates. scripts/interface.py compares the interfaces themselves.
+set -euo pipefail
+cd "$(dirname "$0")/.."
+
+for commit in 53a7b6e fb13881; do
+  programs="$PWD/target/released/$commit"
+  rm -rf "$programs"
+  mkdir -p "$programs"
+  git archive "$commit" | tar -x -C "$programs"
+  cp Cargo.lock "$programs"
+  mv "$programs"/actors/runtime/tests/* "$programs/tests"
+  mv "$programs"/actors/{core,runtime}/benches/*.rs "$programs/examples"
+  rm "$programs/src/lib.rs"
+  # A known difference: this test matches all variants of `settings::Kind`.
+  [ "$commit" != 53a7b6e ] || rm "$programs/tests/settings.rs"
+
+  sed -i -e '/^\(default-\)\?members = /d' -e '/^\[lib\]/,/^$/d' -e 's|path = "actors/|path = "../../../actors/|' \
+    -e '/^\[package\]/,/^$/s/^name = .*/name = "programs"/' \
+    -e 's|^\[dependencies\]|&\nringwork = { path = "../../..", version = "0.1" }|' "$programs/Cargo.toml"
+  cargo check --manifest-path "$programs/Cargo.toml" --target-dir target --all-targets --keep-going \
+    --message-format short 2>"$programs.log" || { grep error "$programs.log" >&2; exit 1; }
+  echo "the programs of $commit compile"
+done
