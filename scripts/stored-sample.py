@@ -161,6 +161,16 @@ def fill_kv(node):
     return paths
 
 
+def without_run_details(answer: object) -> object:
+    """Leaves out what is not stored: the time that a search took, and who is the claimant now."""
+    if not isinstance(answer, dict):
+        return answer
+    answer.pop("responseHeader", None)
+    if isinstance(props := answer.get("props"), dict):
+        props.pop("claimant", None)
+    return answer
+
+
 def fill_items(node: Node) -> list[str]:
     """Stores documents, items and users. Returns the paths that show them."""
     cli(node, "search", "index", "create", "books")
@@ -202,7 +212,7 @@ def found(node, paths, items, **more):
         "users": node.json("/chat/users")["users"],
         "objects": [read(node, path) for path in paths],
         "counters": {"/buckets/both/counters/visits": node.must("GET", "/buckets/both/counters/visits")[1]},
-        "json": {path: node.json(path) for path in (
+        "json": {path: without_run_details(node.json(path)) for path in (
             "/buckets/latest/props", "/buckets/both/props", "/types/carts/props", "/types/once/props",
             "/admin/bucket-types/waiting", "/admin/settings/repair.items_per_second", "/admin/settings/chat.r", *items)},
         **more,

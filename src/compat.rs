@@ -45,6 +45,27 @@ pub(crate) mod services {
     }
 }
 
+pub(crate) mod modules {
+    use crate::services;
+    use crate::settings::Settings;
+    use ringwork_node::modules::Module;
+
+    /// The module as the settings describe it.
+    pub fn chat(settings: &Settings) -> Module {
+        services::chat::configured(&settings.chat)
+    }
+
+    /// The module as the settings describe it.
+    pub fn kv(settings: &Settings) -> Module {
+        services::kv::configured(&settings.kv)
+    }
+
+    /// The module as the settings describe it.
+    pub fn search(settings: &Settings) -> Module {
+        services::search::configured(&settings.into())
+    }
+}
+
 /// The `start` command.
 pub mod start {
     pub use ringwork_node::start::*;

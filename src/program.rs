@@ -9,7 +9,8 @@ use ringwork_node::program;
 use std::io::{Write, stderr, stdout};
 use std::process::ExitCode;
 
-const ABOUT: &str = "A masterless, actor-based node: replicated, repairing, rebalancing state, and a chat service on top of it";
+const ABOUT: &str = "A masterless, actor-based node: replicated, repairing, rebalancing state, \
+    and a chat service on top of it";
 const FIRST_STEPS: &str = "\
 Begin with: ringwork start
 Then, in another terminal: ringwork chat send ann hello

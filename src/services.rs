@@ -1,4 +1,5 @@
-//! The built-in modules. Each registers its own routes, commands, settings, permissions and metrics, as any module does.
+//! The built-in modules. Each registers its own routes, commands, settings, permissions and metrics, as any module
+//! does.
 
 pub mod chat;
 pub mod kv;

@@ -116,3 +116,26 @@ fn handlers_find_chat_in_the_shared_state() {
         node.stop(std::time::Duration::from_secs(5)).await.unwrap();
     });
 }
+
+ringwork_node::section! {
+    /// Settings that a later release adds to a released section.
+    LaterSettings at "search" {
+        /// A setting for which the released struct has no field.
+        later_max: usize = 3, ringwork::settings::Kind::Count { min: 1, max: 9 };
+    }
+}
+ringwork::declare!(ringwork::settings::SettingsOfModule::of::<LaterSettings>());
+
+#[test]
+fn new_setting_needs_no_new_field() {
+    use ringwork::settings::{Override, Settings, Sources, reference};
+
+    let load = |value| {
+        let overrides = vec![Override::new("search.later_max", value, "--set")];
+        Settings::load(&Sources { overrides, ..Sources::default() })
+    };
+    let of_node = ringwork_node::settings::Settings::from(&load("7").unwrap().settings);
+    assert_eq!((of_node.section::<LaterSettings>().later_max, of_node.module.len()), (7, 0));
+    assert!(load("10").is_err());
+    assert_eq!(reference().parse::<toml::Table>().unwrap()["search"]["later_max"].as_integer(), Some(3));
+}

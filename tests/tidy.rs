@@ -88,7 +88,8 @@ fn core_and_the_modules_stay_pure() {
         "std::thread",
         "std::env",
         "std::process",
-        "SystemTime",
+        "SystemTime::now",
+        ".elapsed()",
         "Instant",
         "getrandom",
         "RandomState",
@@ -246,7 +247,7 @@ const LAYERS: [(&str, &[&str]); 4] = [
     ),
     (
         "src",
-        &["settings", "services", "server", "bench", "create", "reference", "program", "fuzzing", "compat"],
+        &["services", "settings", "server", "bench", "create", "reference", "program", "fuzzing", "compat"],
     ),
 ];
 

@@ -8,7 +8,8 @@ mod users;
 
 pub use ringwork_node::compat::ChatState;
 
-use crate::settings::Settings;
+pub use crate::compat::modules::chat as module;
+
 use actix_web::http::Method;
 use actix_web::{HttpRequest, web};
 use ringwork_chat::{Chat, ChatConfig};
@@ -54,12 +55,7 @@ pub(crate) async fn run_command(arguments: commands::ChatArguments) -> Result<()
     commands::run(arguments, &mut stdout(), &mut stderr()).await
 }
 
-/// The module as the settings describe it.
-pub fn module(settings: &Settings) -> Module {
-    configured(&settings.chat)
-}
-
-fn configured(settings: &ChatSettings) -> Module {
+pub(crate) fn configured(settings: &ChatSettings) -> Module {
     let retention = &settings.retention;
     let config = ChatConfig {
         retention_age: retention.age.limit().map(|span| span.duration()),

@@ -8,7 +8,8 @@ pub mod riak;
 pub(crate) mod settings;
 pub mod store;
 
-use crate::settings::Settings;
+pub use crate::compat::modules::kv as module;
+
 use actix_web::web;
 use riak::Riak;
 use ringwork_core::module::vnode::Vnode;
@@ -61,12 +62,7 @@ pub(crate) async fn run_bucket_type_command(
     bucket_type_commands::run(arguments, &mut stdout()).await
 }
 
-/// Builds the module's registration from the settings.
-pub fn module(settings: &Settings) -> Module {
-    configured(&settings.kv)
-}
-
-fn configured(kv: &KvSettings) -> Module {
+pub(crate) fn configured(kv: &KvSettings) -> Module {
     let config = KvConfig {
         object_bytes_max: kv.object_bytes_max.bytes_usize(),
         siblings_warn: kv.siblings_warn,

@@ -16,7 +16,8 @@ mod writing;
 
 pub use searching::Searcher;
 
-use crate::settings::{Engine, Settings};
+pub use crate::compat::modules::search as module;
+
 use actix_web::http::Method;
 use actix_web::web;
 use ringwork_core::module::item_module::OfItems;
@@ -24,6 +25,7 @@ use ringwork_node::command::client::CliError;
 use ringwork_node::declare;
 use ringwork_node::front::AppState;
 use ringwork_node::modules::{Metric, Module, Modules, Needed, Permissions, Route};
+use ringwork_node::settings::{Engine, Settings};
 use ringwork_runtime::context::node_core::NodeCore;
 use ringwork_runtime::node::Node;
 use ringwork_runtime::request::Service;
@@ -74,12 +76,7 @@ pub(crate) async fn run_command(arguments: commands::SearchArguments) -> Result<
     commands::run(arguments, &mut std::io::stdout()).await
 }
 
-/// Builds the module's registration from the settings.
-pub fn module(settings: &Settings) -> Module {
-    configured(&settings.into())
-}
-
-fn configured(settings: &ringwork_node::settings::Settings) -> Module {
+pub(crate) fn configured(settings: &Settings) -> Module {
     let on_disk = settings.store.engine != Engine::Memory;
     let directory = on_disk.then(|| settings.node.data_dir.join("search"));
     Module::rare::<OfItems<Documents>>(())

@@ -3,6 +3,7 @@
 use ringwork_core::clock::hybrid::HybridTime;
 use ringwork_core::cluster::metadata::{At, Metadata};
 use ringwork_core::ids::{ClusterId, NodeId};
+use ringwork_node::modules::Examples;
 use ringwork_node::security::account::{Account, Accounts, check_name, parse_thing};
 use ringwork_node::security::permission::{self, Needed};
 use std::collections::BTreeSet;
@@ -106,4 +107,12 @@ fn permissions_resources_and_names_are_validated() {
     for name in ["", "any", "self", "a b", "a:b", "role:", "role:admin", "ä", &"x".repeat(65)] {
         assert!(check_name(name).is_err(), "{name}");
     }
+}
+
+#[test]
+fn examples_name_the_node() {
+    let examples = inventory::iter::<Examples>().next().unwrap();
+    let curl = (examples.for_node)(&Default::default(), "http://n1").unwrap();
+    assert!(curl.starts_with("curl ") && curl.ends_with(" http://n1/chat/users/ann/messages"), "{curl}");
+    assert_eq!((examples.for_cluster)("http://n1", "http://n3")[1], "ringwork chat get ann --node http://n3");
 }

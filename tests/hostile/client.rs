@@ -187,7 +187,7 @@ async fn read_head(reader: &mut OwnedReadHalf, buffer: &mut Vec<u8>) -> Result<A
             Ok((name.to_owned(), value.trim().to_owned()))
         });
         let headers = headers.collect::<Result<_>>()?;
-        if status >= 200 {
+        if status != 100 {
             return Ok(Answer { status, headers, body: Vec::new() });
         }
     }

@@ -14,22 +14,31 @@ use std::time::Duration;
 /// own.
 const REGRESSIONS: [u64; 9] = [35, 53, 200_410, 820_158, 830_689, 830_778, 850_272, 860_337, 850_752];
 
+/// The faults that `cargo test` tries. scripts/sim.sh tries all.
+const QUICK_FAULTS: [&str; 2] = ["halves", "kill"];
+
 /// Runs the tests with the arguments of `cargo test` or `cargo nextest`.
 pub fn main() -> ExitCode {
     let arguments = Arguments::from_args();
+    let is_full = scaled(0, 1) == 1;
     let mut trials = vec![
         Trial::test("one_seed_is_one_run_to_the_byte", one_seed_is_one_run_to_the_byte),
         Trial::test("what_was_found_once_stays_away", what_was_found_once_stays_away),
-        Trial::test("one_clock_of_three_may_be_an_hour_wrong", one_clock_of_three_may_be_an_hour_wrong),
     ];
-    trials.push(Trial::test("documents_are_found_once", || {
-        documents_are_found_once(0..scaled(1, 5));
-        Ok(())
-    }));
+    if is_full {
+        trials.push(Trial::test(
+            "one_clock_of_three_may_be_an_hour_wrong",
+            one_clock_of_three_may_be_an_hour_wrong,
+        ));
+        trials.push(Trial::test("documents_are_found_once", || {
+            documents_are_found_once(0..5);
+            Ok(())
+        }));
+    }
     for module in histories::MODULES {
         trials.push(Trial::test(format!("later_writes_win_in_{module}"), move || later_writes_win(module)));
     }
-    for fault in faults::all() {
+    for fault in faults::all().into_iter().filter(|fault| is_full || QUICK_FAULTS.contains(&fault.name())) {
         let name = format!("{}_happens", fault.name().replace('-', "_"));
         trials.push(Trial::test(name, move || happens(fault)));
     }
@@ -42,7 +51,7 @@ fn later_writes_win(module: &str) -> Result<(), Failed> {
 }
 
 fn one_seed_is_one_run_to_the_byte() -> Result<(), Failed> {
-    for seed in 0..scaled(1, 20) {
+    for seed in (0..20).rev().take(scaled(1, 20) as usize) {
         let (first, second) = (run(plan_of(seed), true), run(plan_of(seed), true));
         let differing = first.text.iter().zip(&second.text).position(|(one, other)| one != other);
         if let Some(line) = differing {

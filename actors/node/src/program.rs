@@ -68,7 +68,8 @@ enum Command {
 }
 
 /// The `main` of a program that is a node with `modules`. Without a command it starts, with the flags of
-/// `ringwork start`. It has the commands for operators, such as `status`, and `dev` runs a cluster of it on this machine.
+/// `ringwork start`. It has the commands for operators, such as `status`, and `dev` runs a cluster of it on this
+/// machine.
 pub fn run(modules: Modules) -> ExitCode {
     let first =
         std::env::args_os().nth(1).map(|first| first.to_string_lossy().into_owned()).unwrap_or_default();

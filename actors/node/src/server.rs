@@ -402,6 +402,7 @@ impl Served {
 
     /// Shuts down gracefully: refuses new requests, finishes those in flight, stops the vnodes and syncs the store.
     pub async fn stop(self) -> Result<(), StartError> {
+        let timeout = self.shutdown_timeout;
         self.node.refuse_new_work();
         self.closing.send_replace(true);
         let empty = async {
@@ -411,11 +412,11 @@ impl Served {
         };
         if tokio::time::timeout(self.shutdown_timeout, empty).await.is_err() {
             let inside = self.state.door.inside();
-            tracing::warn!(target: LOG_TARGET, inside, "requests were still under way after {:?}", self.shutdown_timeout);
+            tracing::warn!(target: LOG_TARGET, inside, "requests were still under way after {timeout:?}");
         }
         for stopping in self.stopping {
             if tokio::time::timeout(self.shutdown_timeout, stopping()).await.is_err() {
-                tracing::warn!(target: LOG_TARGET, "a module was not ready to stop after {:?}", self.shutdown_timeout);
+                tracing::warn!(target: LOG_TARGET, "a module was not ready to stop after {timeout:?}");
             }
         }
         self.node.stop(self.shutdown_timeout).await?;
@@ -426,7 +427,7 @@ impl Served {
         };
         if tokio::time::timeout(self.shutdown_timeout, sent).await.is_err() {
             let answers = self.state.door.sending();
-            tracing::warn!(target: LOG_TARGET, answers, "clients had not taken their answers after {:?}", self.shutdown_timeout);
+            tracing::warn!(target: LOG_TARGET, answers, "clients had not taken their answers after {timeout:?}");
         }
         // A short grace for refusals, which are not waited for. A graceful stop of the server would wait for every idle
         // connection instead.

@@ -1,8 +1,9 @@
 //! A node's settings: their definitions, sources and validation. They are loaded once, before anything starts. The
 //! caller passes in the environment and the command line.
 //!
-//! Reading order: `schema` (the node's settings), `declared` (those of modules), `keys`, `table` (lookup), `kind`, `values`, `endpoint` (value types),
-//! `sources`, `file`, `layer` (where values come from), `problem` (errors), `reference`.
+//! Reading order: `schema` (the node's settings), `declared` (those of modules), `keys`, `table` (lookup), `kind`,
+//! `values`, `endpoint` (value types), `sources`, `file`, `layer` (where values come from), `problem` (errors),
+//! `reference`.
 
 mod declared;
 mod endpoint;

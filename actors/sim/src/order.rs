@@ -1,7 +1,7 @@
 //! The history check for any module: a write or removal that begins after another one was acknowledged is never
 //! replaced by it. Clients write, remove and read keys back to back through changing nodes, and each answer is compared
-//! with the history of its key (`ledger`). Meanwhile nodes pause and links lag briefly, and one node at a time has a larger
-//! fault, so that a majority of the replicas is always reachable.
+//! with the history of its key (`ledger`). Meanwhile nodes pause and links lag briefly, and one node at a time has a
+//! larger fault, so that a majority of the replicas is always reachable.
 
 mod ledger;
 

@@ -142,8 +142,8 @@ impl Riak {
         Ok(body.slice_ref(input::without_mark(&body)))
     }
 
-    /// Properties that connect a bucket to an index let its objects into that index. So they need the permission to write
-    /// to it. Without `bucket` they are those of a type.
+    /// Properties that connect a bucket to an index let its objects into that index. So they need the permission to
+    /// write to it. Without `bucket` they are those of a type.
     pub(super) fn check_index_access(
         &self,
         request: &HttpRequest,

@@ -1,13 +1,8 @@
 //! Changes to a running cluster: members join, get locations, leave, are marked down and return.
 
 use super::harness::Cluster;
+use super::steps::done;
 use crate::node::wait_until;
-
-pub(super) fn done(cluster: &Cluster, number: usize, verb: &str, body: &str) -> serde_json::Value {
-    let answer = cluster.ask(number, "POST", &format!("/admin/cluster/{verb}"), body);
-    assert_eq!(answer.status, 200, "{verb} {body}: {}", answer.body);
-    answer.json()
-}
 
 /// How many partitions each of the members has, as a node sees it.
 fn shares(cluster: &Cluster, by: usize) -> Vec<u64> {

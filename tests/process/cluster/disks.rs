@@ -2,9 +2,10 @@
 
 use super::harness::Cluster;
 use ringwork::chat::Chat;
+use ringwork::kv::Kv;
 use ringwork_core::ids::Partition;
 use ringwork_core::module::keyspace::Snapshot;
-use ringwork_core::module::store::{Flow, KeyRange, KeyspaceId, Store};
+use ringwork_core::module::store::{Direction, Flow, KeyRange, KeyspaceId, Store, Write};
 use ringwork_core::module::vnode::{Item, Vnode};
 use ringwork_core::ring::{KeyHash, RingSize};
 use ringwork_runtime::storage::engine::disk::{DiskOptions, DiskStore};
@@ -107,4 +108,30 @@ impl Disks {
         }
         count
     }
+}
+
+/// Deletes all rows of one kv partition from a node's disk, and nothing else. Returns the number of rows.
+pub(super) fn wipe(directory: &Path, partition: u16) -> usize {
+    let options = DiskOptions { directory: directory.join("store"), cache_bytes: CACHE_BYTES };
+    let store = DiskStore::open(&options, true).unwrap();
+    let mut writes = Vec::new();
+    for keyspace in store.keyspaces().unwrap() {
+        let KeyspaceId::Vnode { service, partition: of, .. } = &keyspace else { continue };
+        if service != Kv::SERVICE || of.0 != partition {
+            continue;
+        }
+        let opened = store.open(&keyspace).unwrap();
+        let range = KeyRange::all();
+        opened
+            .tree
+            .scan(&range, Direction::Ascending, &mut |key, _| {
+                writes.push(Write { tree: opened.slot, key: key.to_vec().into(), value: None });
+                Flow::Continue(())
+            })
+            .unwrap();
+    }
+    let rows = writes.len();
+    store.commit(&mut writes).unwrap();
+    store.sync().unwrap();
+    rows
 }

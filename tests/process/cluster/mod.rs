@@ -5,25 +5,27 @@ mod by_hand;
 mod changes;
 mod cut;
 mod deaths;
+#[allow(dead_code)] // shared with tests/long
 mod disks;
+#[allow(dead_code)] // shared with tests/long
 mod fill;
 mod founding;
+#[allow(dead_code)] // shared with tests/long
 pub(crate) mod harness;
 mod identities;
+#[allow(dead_code)] // shared with tests/long
 mod kv_client;
-mod kv_listing;
-mod large;
-mod listing;
+#[allow(dead_code)] // shared with tests/long
 mod load;
-mod moving;
 mod namespaces;
 mod objects;
 mod quorums;
 mod repair;
 mod replacement;
 mod restart;
-mod searches;
 mod settings;
+#[allow(dead_code)] // shared with tests/long
+mod steps;
 mod stored;
 mod upgrade;
 mod versions;

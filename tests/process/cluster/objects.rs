@@ -2,10 +2,11 @@
 //! and acknowledged writes survive joins, leaves and kills. `RINGWORK_TEST_SCALE=full` runs the number of rounds that
 //! the quality targets refer to.
 
-use super::changes::done;
+use super::disks::wipe;
 use super::fill::scaled;
 use super::harness::Cluster;
 use super::kv_client::{Client, Found, keep_siblings};
+use super::steps::done;
 use crate::node::wait_until;
 use ringwork::kv::{Kv, ObjectName};
 use ringwork_core::module::store::{Direction, Flow, KeyRange, KeyspaceId, Store, Write};
@@ -24,32 +25,6 @@ const RING_SIZE: u32 = 16;
 
 fn path(bucket: &str, key: &str) -> String {
     format!("/buckets/{bucket}/keys/{key}")
-}
-
-/// Deletes all rows of one kv partition from a node's disk, and nothing else. Returns the number of rows.
-pub(super) fn wipe(directory: &Path, partition: u16) -> usize {
-    let options = DiskOptions { directory: directory.join("store"), cache_bytes: CACHE_BYTES };
-    let store = DiskStore::open(&options, true).unwrap();
-    let mut writes = Vec::new();
-    for keyspace in store.keyspaces().unwrap() {
-        let KeyspaceId::Vnode { service, partition: of, .. } = &keyspace else { continue };
-        if service != Kv::SERVICE || of.0 != partition {
-            continue;
-        }
-        let opened = store.open(&keyspace).unwrap();
-        let range = KeyRange::all();
-        opened
-            .tree
-            .scan(&range, Direction::Ascending, &mut |key, _| {
-                writes.push(Write { tree: opened.slot, key: key.to_vec().into(), value: None });
-                Flow::Continue(())
-            })
-            .unwrap();
-    }
-    let rows = writes.len();
-    store.commit(&mut writes).unwrap();
-    store.sync().unwrap();
-    rows
 }
 
 /// riak_kv#679: such a vnode restarted its counter under its old actor id, so the other replicas discarded its

@@ -4,6 +4,7 @@
 use super::disks::check_disks;
 use super::fill::{scaled, send_to_all};
 use super::harness::{Cluster, send};
+use super::steps::{compared, wait_equal};
 use crate::node::{wait_until, waited_for};
 use ringwork_core::module::store::{Direction, Flow, KeyRange, KeyspaceId, Store, Write};
 use ringwork_runtime::storage::engine::disk::{DiskOptions, DiskStore};
@@ -41,36 +42,6 @@ fn damage(data: &Path, one_in: usize, lose: bool) -> usize {
     store.sync().unwrap();
     store.prepare_to_close();
     count
-}
-
-/// Returns, across all nodes: whether every hash tree is built, the number of differences found so far, and the age of
-/// the oldest comparison that found a pair equal. The age is `None` until every pair has been found equal.
-pub(super) fn compared(cluster: &Cluster, service: &str) -> (bool, u64, Option<u64>) {
-    let (mut built, mut differed, mut oldest) = (true, 0, Some(0));
-    for number in cluster.running() {
-        let status = cluster.ask(number, "GET", "/admin/repair", "").json();
-        let one = &status["services"][service];
-        let count = |name: &str| one[name].as_u64().unwrap_or(u64::MAX);
-        built &= count("trees_in_doubt") == 0 && count("trees_building") == 0 && count("pairs") > 0;
-        differed += count("differed");
-        let age = one["oldest_ms"].as_u64().filter(|_| count("never_equal") == 0);
-        oldest = oldest.zip(age).map(|(oldest, age)| oldest.max(age));
-    }
-    (built, differed, oldest)
-}
-
-/// Waits until every pair of replicas has been found equal, later than both `since` and the last difference.
-pub(super) fn wait_equal(cluster: &Cluster, service: &str, since: Instant) {
-    let (mut last, mut changed) = (0, since);
-    let waited = waited_for(|| {
-        let begun = Instant::now();
-        let (built, differed, oldest) = compared(cluster, service);
-        if differed != last {
-            (last, changed) = (differed, begun);
-        }
-        built && oldest.is_some_and(|oldest| Duration::from_millis(oldest) < begun - changed)
-    });
-    waited.unwrap_or_else(|patience| panic!("not within {patience:?}: {:?}", compared(cluster, service)));
 }
 
 #[test]

@@ -1,8 +1,8 @@
 //! Replacing and removing nodes. A running node hands off its own data; a lost node is removed or replaced by force. A
 //! node that was removed by force is rejected if it returns.
 
-use super::changes::done;
 use super::harness::{Cluster, send, texts};
+use super::steps::done;
 use crate::node::wait_until;
 use std::collections::BTreeMap;
 

@@ -5,7 +5,7 @@
 use super::harness::{Cluster, launches, send, texts};
 use super::kv_client::Client;
 use super::load::{Acknowledged, Load, check_all_there};
-use super::moving::wait_home;
+use super::steps::wait_home;
 use crate::node::{Launch, wait_until};
 use serde_json::json;
 use std::net::SocketAddr;

@@ -1,6 +1,6 @@
 //! When the cluster was running, as far as one node has heard. Members merge what they know whenever they are
-//! connected. So a period that another member knows and this node does not is one that this node has missed. If it began
-//! before the oldest deletions that are still remembered, this node's data must not be used.
+//! connected. So a period that another member knows and this node does not is one that this node has missed. If it
+//! began before the oldest deletions that are still remembered, this node's data must not be used.
 //!
 //! Nobody knows of a period in which all nodes were off, so such a cluster starts normally.
 
@@ -107,8 +107,8 @@ impl Uptime {
         }
     }
 
-    /// Takes in what another member knows. If this node has missed deletions that are forgotten by now, nothing changes,
-    /// and the error says how many milliseconds ago its absence began.
+    /// Takes in what another member knows. If this node has missed deletions that are forgotten by now, nothing
+    /// changes, and the error says how many milliseconds ago its absence began.
     pub fn merge(&mut self, theirs: &Self, now_ms: u64, retention: Retention) -> Result<(), u64> {
         if theirs.cluster != self.cluster {
             return Ok(());

@@ -144,8 +144,8 @@ pub trait Vnode: Sized + Send + Unpin + 'static {
     /// Merges an item that comes from another replica, a handoff, a repair, or a coordinator that created it.
     fn merge(&mut self, item: Self::Item) -> Result<Merged, Self::Error>;
 
-    /// As [`Self::merge`], for a single item that a coordinator has sent. If this replica knows of an earlier write that
-    /// hides the item, it also returns an *objection*, so that the caller can write again.
+    /// As [`Self::merge`], for a single item that a coordinator has sent. If this replica knows of an earlier write
+    /// that hides the item, it also returns an *objection*, so that the caller can write again.
     fn merge_or_object(&mut self, item: Self::Item) -> Result<(Merged, Option<Self::Reply>), Self::Error> {
         Ok((self.merge(item)?, None))
     }

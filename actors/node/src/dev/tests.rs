@@ -58,5 +58,5 @@ fn the_greeting_says_where_the_nodes_are_and_what_to_try() {
         text.starts_with("three nodes serve:\n  n1  http://127.0.0.1:8110  (log: ./dev-data/n1.log)\n"),
         "{text}"
     );
-    assert!(text.contains("ringwork chat get ann --node http://127.0.0.1:8130"), "{text}");
+    assert!(text.contains("ringwork cluster status --node http://127.0.0.1:8110"), "{text}");
 }

@@ -105,8 +105,8 @@ pub(super) async fn check(
         log_in(state, request, exchange).await?;
     }
 
-    // The certificate or the user may have been revoked while this node was down or slow. A change of users would spread
-    // to the cluster and outlast that, so the node asks the other members first.
+    // The certificate or the user may have been revoked while this node was down or slow. A change of users would
+    // spread to the cluster and outlast that, so the node asks the other members first.
     let has_certificate = is_checked && certificate(request, exchange).is_some();
     if changes_security && (is_checked || !metadata.is_confirmed())
         || has_certificate && !metadata.is_confirmed()

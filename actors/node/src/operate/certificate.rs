@@ -198,8 +198,8 @@ impl Store {
         }
         if known.is_some() && cluster_of(&file).is_none() {
             return Err(CliError::Usage(format!(
-                "the authority in {} is from elsewhere, and its key would be overwritten: put the new certificate at the \
-                 top of that file, and its key into {AUTHORITY_KEY_FILE}",
+                "the authority in {} is from elsewhere, and its key would be overwritten: put the new certificate at \
+                 the top of that file, and its key into {AUTHORITY_KEY_FILE}",
                 file.display()
             )));
         }

@@ -30,8 +30,8 @@ pub(super) const NAME_BYTES_MAX: usize = 64;
 /// How long the tombstone of a removed account is kept: a week, to outlast network partitions.
 const TOMBSTONE_MS: u64 = 7 * 24 * 3600 * 1000;
 
-/// The built-in roles and their permissions, which apply to all resources. `*.read` and `*.write` cover the modules that
-/// declare no permissions, but not the routes of operators.
+/// The built-in roles and their permissions, which apply to all resources. `*.read` and `*.write` cover the modules
+/// that declare no permissions, but not the routes of operators.
 static BUILT_IN_ROLES: LazyLock<[(&str, Vec<String>); 4]> = LazyLock::new(|| {
     [
         (ADMINISTRATOR, vec!["*".into()]),
@@ -206,7 +206,8 @@ impl Accounts {
                     accounts.by_name.insert(name.to_owned(), account);
                 }
                 Err(_) => {
-                    tracing::warn!(target: LOG_TARGET, name, "an account cannot be read by this release and has no rights here")
+                    let what = "an account cannot be read by this release and has no rights here";
+                    tracing::warn!(target: LOG_TARGET, name, "{what}");
                 }
             }
         }

@@ -17,7 +17,8 @@ use std::path::PathBuf;
 pub struct Sources {
     /// The file named with `--config`, if any.
     pub file: Option<PathBuf>,
-    /// Environment variables; those that do not begin with `RINGWORK__` are ignored, unless they misspell a setting.
+    /// Environment variables; those that do not begin with `RINGWORK__` are ignored, unless they misspell a security
+    /// setting.
     pub environment: BTreeMap<String, String>,
     /// Settings from the command line. If a key repeats, the last value wins.
     pub overrides: Vec<Override>,
@@ -59,11 +60,12 @@ pub fn environment(variables: impl IntoIterator<Item = (OsString, OsString)>) ->
         .collect()
 }
 
-/// The setting whose variable differs from this one only in case and underscores.
+/// The security setting whose variable differs from this one only in case and underscores. Other misspelt variables are
+/// ignored, as in earlier releases, because they cannot leave a node open.
 fn meant_by(variable: &str) -> Option<&'static Key> {
     let letters = |name: &str| name.replace('_', "").to_ascii_uppercase();
     let given = Some(letters(variable)).filter(|given| given.starts_with("RINGWORK"))?;
-    keys().find(|key| letters(&key.variable()) == given)
+    keys().find(|key| key.name.starts_with("security.") && letters(&key.variable()) == given)
 }
 
 fn read_defaults(problems: &mut Problems) -> Layer {

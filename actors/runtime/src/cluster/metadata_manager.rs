@@ -92,7 +92,11 @@ impl MetadataManager {
         let shared = SharedMetadata::of(Arc::new(metadata.clone()));
         let spread = Spread::new(now_ms(&node), seed, SpreadConfig::default(), &shared);
         let life = metadata.begin_life(node.id, node.hybrid.next_above(HybridTime::default()));
-        let (kept, state) = (metadata.stamp(), node.ring.load().state().clone());
+        // Entries that came from the copy in the store must be written to a new file.
+        let lacks_file =
+            file.as_ref().is_some_and(|file| !file.exists()) && metadata.namespaces().next().is_some();
+        let kept = if lacks_file { !metadata.stamp() } else { metadata.stamp() };
+        let state = node.ring.load().state().clone();
         let waiting = Vec::new();
         let mut manager = Self {
             node,
@@ -397,8 +401,8 @@ impl MetadataManager {
     }
 }
 
-/// What a node brings along when its cluster joins another one. Anybody could have changed a cluster that was not secured,
-/// so its users and security settings stay behind.
+/// What a node brings along when its cluster joins another one. Anybody could have changed a cluster that was not
+/// secured, so its users and security settings stay behind.
 fn brought(metadata: Metadata, was_secured: bool) -> Metadata {
     if was_secured {
         return metadata;

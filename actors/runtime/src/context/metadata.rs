@@ -142,7 +142,8 @@ pub async fn catch_up(node: &NodeCore) {
 
 /// Changes the metadata with a function that does the whole change or refuses. If a majority of the members can be
 /// reached, the function sees all changes that were acknowledged before. When this returns `Ok`, the change is on disk
-/// and in force, here and on the members that answer. After a refusal with the code `deadline`, it may still take effect.
+/// and in force, here and on the members that answer. After a refusal with the code `deadline`, it may still take
+/// effect.
 pub async fn change(
     node: &NodeCore,
     change: impl FnOnce(&mut Metadata, At) -> Result<(), AdministrationRefusal> + Send + 'static,

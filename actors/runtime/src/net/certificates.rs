@@ -269,6 +269,7 @@ impl Material {
         let file = |name| directory.join(name);
         let pair = |certificate, key_file| {
             let (chain, key) = (read_certificates(&file(certificate))?, read_key(&file(key_file))?);
+            Summary::all_in(&file(certificate))?;
             match CertifiedKey::from_der(chain.clone(), key.clone_key(), &provider()) {
                 Ok(_) => Ok((chain, key)),
                 Err(error) => {
@@ -304,7 +305,8 @@ fn provider() -> Arc<rustls::crypto::CryptoProvider> {
 pub struct OwnCertificate {
     /// What it says.
     pub details: Details,
-    /// The file that expires first, and when: this certificate, that of its authority, or the one that clients are shown.
+    /// The file that expires first, and when: this certificate, that of its authority, or the one that clients are
+    /// shown.
     pub first_expiry: (Duration, &'static str),
     /// Rises with each change of the files.
     pub version: u64,

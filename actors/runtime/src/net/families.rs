@@ -52,8 +52,8 @@ pub const MODULE: u16 = 18;
 /// A request to a vnode that the receiver passes on to another node: `relay`. Request connection.
 pub const RELAY: u16 = 19;
 
-/// When the cluster ran, and how far the stores of sender and receiver have come: `old_data`. Both connections, one way.
-/// Releases that do not know it drop it.
+/// When the cluster ran, and how far the stores of sender and receiver have come: `old_data`. Both connections, one
+/// way. Releases that do not know it drop it.
 pub(crate) const PROGRESS: u16 = 20;
 
 /// The version of all message bodies.

@@ -172,9 +172,15 @@ impl<V: Vnode> WriteGather<V> {
     pub(super) fn send(self: &Arc<Self>, replica: usize) {
         let found = self.state().places.get(replica).map(|place| (place.entry, place.attempt));
         let Some((entry, attempt)) = found else { return };
-        for number in 0..self.items.len() {
+        for number in 0..self.items.len().min(self.window()) {
             self.send_item(replica, number, &entry, attempt);
         }
+    }
+
+    /// How many items may be on their way to one replica. A turn can change more than a vnode's mailbox takes, so each
+    /// further item is sent when an earlier one is acknowledged.
+    fn window(&self) -> usize {
+        (self.service.0.node.limits.vnode_in_flight_max / 4).max(1)
     }
 
     fn send_item(self: &Arc<Self>, replica: usize, number: usize, entry: &PreflistEntry, attempt: u32) {
@@ -324,7 +330,9 @@ impl<V: Vnode> WriteGather<V> {
                     place.left = place.left.saturating_sub(1);
                     place.durable &= durable;
                     if place.left > 0 {
-                        return;
+                        let entry = place.entry;
+                        drop(state);
+                        return self.send_item(replica, number + self.window(), &entry, attempt);
                     }
                     Answer::Done { durable: place.durable }
                 }

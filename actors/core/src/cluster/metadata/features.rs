@@ -16,7 +16,8 @@ pub const CHAT_DIGESTS: &str = "chat-digests";
 /// kv object names longer than 1024 bytes. A node without this feature cannot read messages or rows that contain one.
 pub const LONG_OBJECT_NAMES: &str = "long-object-names";
 
-/// Every write to an item reads first, and a send with an idempotency key is stored under the proposed id or not at all.
+/// Every write to an item reads first, and a send with an idempotency key is stored under the proposed id or not at
+/// all.
 pub const ORDERED_WRITES: &str = "ordered-writes";
 
 /// The features of commit fb13881; [`own`] has all. A release must not remove one that a member may still rely on.

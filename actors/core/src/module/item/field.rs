@@ -148,7 +148,8 @@ impl<T: Serialize + DeserializeOwned + Clone + PartialEq + Default + Debug + Sen
 pub struct Latest<T> {
     written: Option<Stamp>,
     value: T,
-    /// The bytes that the value was read from. A hash map would be written in another order, and replicas compare bytes.
+    /// The bytes that the value was read from. A hash map would be written in another order, and replicas compare
+    /// bytes.
     encoded: Option<Arc<[u8]>>,
 }
 
@@ -387,8 +388,8 @@ impl Lease {
         })
     }
 
-    /// Turns `vote`, for which a majority has voted, into a claim. It has the next number, and so replaces the votes for
-    /// other callers. `None` if the lease has changed since.
+    /// Turns `vote`, for which a majority has voted, into a claim. It has the next number, and so replaces the votes
+    /// for other callers. `None` if the lease has changed since.
     #[doc(hidden)]
     pub fn won(&self, vote: &Self, until_ms: u64) -> Option<Self> {
         let (number, holder) = vote.claim.0;

@@ -1,6 +1,6 @@
-//! The order of writes to items. The replica that runs a write may lack an earlier one, and clocks differ. So the caller
-//! first reads the records that the write uses from a majority, and sends them along with a time that is later than
-//! theirs. Which records a command uses is found by a *trial*: a run whose changes are dropped.
+//! The order of writes to items. The replica that runs a write may lack an earlier one, and clocks differ. So the
+//! caller first reads the records that the write uses from a majority, and sends them along with a time that is later
+//! than theirs. Which records a command uses is found by a *trial*: a run whose changes are dropped.
 //!
 //! A write that two replicas may run depends on nothing but this message, so a late run changes nothing. If the first
 //! replica has newer records, it does not write, and the caller asks again for a single run.

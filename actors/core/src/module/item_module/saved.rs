@@ -217,7 +217,8 @@ impl<'a, 'b, M: ItemModule> SavedItems<'a, 'b, M> {
         self.write(key, after).map(|()| saved)
     }
 
-    /// Stores an item in place of the one with its id, without a join. Of two replacements or removals the later counts.
+    /// Stores an item in place of the one with its id, without a join. Of two replacements or removals the later
+    /// counts.
     pub fn replace(&mut self, item: M::Item) -> Result<(), ItemsError> {
         let key = self.check(&item)?;
         match self.time_of_removal(&key)? {

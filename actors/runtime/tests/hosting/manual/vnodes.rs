@@ -36,7 +36,7 @@ fn turn_replicates_up_to_limit() {
     on_one_node(async |summit| {
         let all = calls::all_replicas();
         let written = summit.key(b"k2").quorum(all).run(Ask::Replicate("k2".into(), 5000)).await.unwrap();
-        assert_eq!(written.reply, Some(SummitReply::Number(4096)));
+        assert_eq!((written.verdict, written.reply), (Verdict::Done, Some(SummitReply::Number(4096))));
         assert_eq!(get(summit, "k2").await.unwrap().reply, SummitReply::Number(4096));
     });
 }

@@ -1,9 +1,8 @@
 //! Search in a cluster. The query table of `ringwork-index` must give the same results on every node, and each
 //! acknowledged document must be found exactly once despite node failures and membership changes.
 
-use super::changes::done;
 use super::harness::Cluster;
-use super::moving::{commit, wait_home};
+use super::steps::{commit, done, wait_home};
 use crate::node::{Answer, PATIENCE, RunningNode, ask, wait_until, waited_for};
 use plain::{Corpus, QUERIES, documents};
 use serde_json::{Value, json};
@@ -13,7 +12,7 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-#[path = "../../../actors/index/tests/queries/plain.rs"]
+#[path = "../../actors/index/tests/queries/plain.rs"]
 mod plain;
 
 const INDEX: &str = "/search/index/books";

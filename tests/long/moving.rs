@@ -1,11 +1,11 @@
 //! Data transfers under load and while nodes are killed: ownership handoff, hinted handoff, and the rebuild of a lost
 //! disk. `RINGWORK_TEST_SCALE=full` uses the message counts that the quality targets refer to.
 
-use super::changes::done;
 use super::disks::{check_disks, counted};
 use super::fill::{Filled, check_filled, fill, is_full_scale, scaled};
 use super::harness::Cluster;
 use super::load::{Load, check_all_there};
+use super::steps::{MOVED_WITHIN, commit, done, wait_home};
 use crate::node::{wait_until, waited_for_at};
 use ringwork_core::limits::{BATCH_ITEMS_MAX, WINDOW_BATCHES_MAX};
 use ringwork_core::ring::RingSize;
@@ -13,42 +13,8 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
-/// How long data may take to move in a test; a test that waits this long has failed.
-const MOVED_WITHIN: Duration = Duration::from_secs(300);
-
 fn addresses(cluster: &Cluster) -> Vec<SocketAddr> {
     cluster.running().into_iter().map(|number| cluster.address(number)).collect()
-}
-
-/// The polling interval for the end of handoff. Each poll costs as much as a few sends and disturbs the measured load.
-const POLL_INTERVAL: Duration = Duration::from_millis(250);
-
-/// Waits until no node has pending transfers, hinted partitions or running rebuilds.
-pub(super) fn wait_home(cluster: &Cluster) -> Duration {
-    let mut last = String::new();
-    let home = waited_for_at(POLL_INTERVAL, MOVED_WITHIN, || {
-        cluster.running().iter().all(|by| {
-            let (ring, handoff) =
-                (cluster.ask(*by, "GET", "/admin/ring", ""), cluster.ask(*by, "GET", "/admin/handoff", ""));
-            let (ring, handoff) = (ring.json(), handoff.json());
-            last = format!("n{}: {ring} {handoff}", by + 1);
-            let empty = |value: &serde_json::Value| value.as_array().is_some_and(Vec::is_empty);
-            ring["settled"] == true
-                && empty(&ring["strays"])
-                && empty(&ring["pending"])
-                && empty(&ring["incomplete"])
-                && empty(&handoff["running"])
-                && empty(&handoff["repairing"])
-        })
-    });
-    home.unwrap_or_else(|waited| panic!("not everything is home after {waited:?}: {last}"))
-}
-
-pub(super) fn commit(cluster: &Cluster, by: usize) {
-    wait_until("the change is committed", || {
-        let planned = cluster.ask(by, "POST", "/admin/cluster/plan", "");
-        planned.status == 200 && cluster.ask(by, "POST", "/admin/cluster/commit", "").status == 200
-    });
 }
 
 /// Runs one load before a change and one during it, at all nodes except `but`. Both must pass the usual load checks.

@@ -1,11 +1,10 @@
 //! Objects of 50 MiB on real nodes. Every node returns them unchanged while small requests continue, and they survive a
 //! killed node, a join and a lost disk.
 
+use super::disks::wipe;
 use super::harness::Cluster;
 use super::kv_client::{Client, keep_siblings};
-use super::moving::{commit, wait_home};
-use super::objects::wipe;
-use super::repair::{compared, wait_equal};
+use super::steps::{commit, compared, wait_equal, wait_home};
 use crate::node::wait_until;
 use ringwork::kv::Kv;
 use ringwork_core::module::keyspace::Snapshot;
