@@ -30,6 +30,9 @@ FACADE_ITEMS_MAX = 300
 IGNORED_TRAITS = {"Freeze", "UnsafeUnpin", "StructuralPartialEq", "UnwindSafe", "RefUnwindSafe", "TrivialClone"}
 # Facts that a type cannot gain: a program may list all its members, or implement all that it requires.
 CLOSED = ("lists", "requires")
+# Bounds that have changed since fb13881. All types that these fields could hold meet the new ones, which takes a
+# compiler to see: `fields_take_released_types` in tests/released.rs.
+WIDENED = re.compile(r"lost: ‹[\w:]*::field::(Max|Min)› (has|implements) .*(raise:|Default, |::Field›)")
 
 Json = Any
 # What a fact is about, its kind, and its content.
@@ -84,7 +87,7 @@ class Interface:
             return crate, crate.index[key]
         path = crate.paths.get(key)
         home = path and self.crates.get(path["path"][0])
-        if not path or not home:
+        if not path or not home or path["kind"] == "proc_derive":
             return None
         return home, home.index[home.by_path[tuple(path["path"]), path["kind"]]]
 
@@ -222,8 +225,8 @@ class Interface:
 
 def namespace(item: Json) -> str:
     kind, _ = kind_of(item)
-    if kind in ("macro", "proc_macro"):
-        return "macro"
+    if kind in ("macro", "proc_macro", "use"):
+        return "import" if kind == "use" else "macro"
     return "value" if kind in ("function", "constant", "static") else "type"
 
 
@@ -233,6 +236,9 @@ def read_tree(tree: Path) -> Interface:
     cargo = ["cargo", "metadata", "--no-deps", "--format-version", "1"]
     packages = json.loads(subprocess.check_output(cargo, cwd=tree))["packages"]
     names = [one["name"] for package in packages for one in package["targets"] if {"lib", "proc-macro"} & {*one["kind"]}]
+
+    for name in names:
+        (target / "doc" / f"{name}.json").unlink(missing_ok=True)
 
     # JSON output is unstable. Build scripts would run again if they saw this variable, so only rustdoc gets it.
     with tempfile.TemporaryDirectory() as directory:
@@ -297,6 +303,7 @@ def check() -> bool:
     for commit in RELEASES:
         release = read_release(commit)
         breaks = differences(release, interface.facts) - differences(release, last)
+        breaks = {line for line in breaks if not WIDENED.match(line)}
         print(*sorted(breaks), f"{commit}: {len(release)} facts, {len(breaks)} new differences", sep="\n")
         is_good &= not breaks
 

@@ -139,3 +139,22 @@ fn new_setting_needs_no_new_field() {
     assert!(load("10").is_err());
     assert_eq!(reference().parse::<toml::Table>().unwrap()["search"]["later_max"].as_integer(), Some(3));
 }
+
+#[test]
+fn fields_take_released_types() {
+    use ringwork::core::module::item::field::{Field, FromLeast, Max, Min};
+    use ringwork::core::module::item::order::Ordered;
+
+    fn largest<T: FromLeast>(value: T) -> T {
+        let mut field = Max::<T>::default();
+        field.raise(value);
+        field.join(Max::default());
+        field.0
+    }
+    fn smallest<T: Ordered + Ord + Clone + std::fmt::Debug + Send + Sync + 'static>(value: T) -> Option<T> {
+        let mut field = Min::default();
+        field.join(Min(Some(value)));
+        field.0
+    }
+    assert_eq!((largest(7_u8), smallest(7_i64)), (7, Some(7)));
+}

@@ -21,8 +21,10 @@ mod node;
 #[path = "../process/cluster/steps.rs"]
 mod steps;
 
+mod deaths;
 mod kv_listing;
 mod large;
 mod listing;
 mod moving;
+mod repair;
 mod searches;

@@ -6,7 +6,7 @@ use super::fill::{Filled, check_filled, fill, is_full_scale, scaled};
 use super::harness::Cluster;
 use super::load::{Load, check_all_there};
 use super::steps::{MOVED_WITHIN, commit, done, wait_home};
-use crate::node::{wait_until, waited_for_at};
+use crate::node::wait_until;
 use ringwork_core::limits::{BATCH_ITEMS_MAX, WINDOW_BATCHES_MAX};
 use ringwork_core::ring::RingSize;
 use std::collections::BTreeSet;

@@ -145,6 +145,8 @@ fn bench_measures_a_node_and_its_cpu_time() {
         "8",
         "--read-share",
         "0.2",
+        "--users",
+        "20",
         "--json",
     ]);
     assert_eq!(bench.status.code(), Some(0), "{}", stderr_of(&bench));

@@ -46,7 +46,9 @@ pub fn main() -> ExitCode {
 }
 
 fn later_writes_win(module: &str) -> Result<(), Failed> {
-    let mut reports = (0..scaled(1, 20)).map(|seed| histories::run(module, seed, false));
+    // A seed of the metadata takes five times as long as others.
+    let seeds = scaled(1, if module == "metadata" { 4 } else { 20 });
+    let mut reports = (0..seeds).map(|seed| histories::run(module, seed, false));
     reports.find(|report| !report.violations.is_empty()).map_or(Ok(()), |report| Err(summary(&report).into()))
 }
 

@@ -1,6 +1,8 @@
 //! A node's settings: their definitions, sources and validation. They are loaded once, before anything starts. The
 //! caller passes in the environment and the command line.
 //!
+//! `ringwork config reference` describes every setting.
+//!
 //! Reading order: `schema` (the node's settings), `declared` (those of modules), `keys`, `table` (lookup), `kind`,
 //! `values`, `endpoint` (value types), `sources`, `file`, `layer` (where values come from), `problem` (errors),
 //! `reference`.
@@ -18,24 +20,37 @@ mod sources;
 mod table;
 mod values;
 
+#[doc(hidden)]
 pub use declared::{Rule, SettingsOfModule};
+#[doc(hidden)]
 pub use file::CONFIG_FILE_BYTES_MAX;
+#[doc(hidden)]
 pub use keys::{ENVIRONMENT_PREFIX, ENVIRONMENT_SEPARATOR, Key, Section, SectionValues, Values, read_field};
+#[doc(hidden)]
 pub use kind::{
     Kind, LOCATION_CHARACTERS_MAX, LOG_FILTER_BYTES_MAX, NODE_NAME_CHARACTERS_MAX, PATH_BYTES_MAX,
 };
-pub use problem::{Origin, PROBLEMS_MAX, Problem, SettingsError, Stated};
+#[doc(hidden)]
+pub use problem::{Origin, PROBLEMS_MAX, Problem, Stated};
+#[doc(hidden)]
 pub use reference::{reference, toml_value};
+#[doc(hidden)]
 pub use schema::{
     ClusterSettings, HandoffSettings, HttpSettings, LogSettings, NodeSettings, QuorumSettings,
     RepairSettings, RuntimeSettings, SecuritySettings, StoreSettings,
 };
-pub use sources::{Override, Sources, environment};
+#[doc(hidden)]
+pub use sources::environment;
+#[doc(hidden)]
 pub use table::{keys, sections};
+#[doc(hidden)]
 pub use values::{
     Durability, Engine, LogFormat, QuorumSetting, Rate, RetentionAge, Size, Span, TransferPriority,
     ValueError,
 };
+
+pub use problem::SettingsError;
+pub use sources::{Override, Sources};
 
 use config::builder::DefaultState;
 use config::{ConfigBuilder, ConfigError};

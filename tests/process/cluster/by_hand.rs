@@ -7,6 +7,7 @@ use serde_json::Value;
 use std::collections::BTreeSet;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::path::Path;
+use std::sync::atomic::{AtomicU32, Ordering};
 
 /// Below the ephemeral port range.
 const PORTS: std::ops::Range<u32> = 30_000..32_000;
@@ -16,8 +17,9 @@ const PORTS: std::ops::Range<u32> = 30_000..32_000;
 fn two_free_ports() -> u16 {
     let is_free = |host, port| TcpListener::bind((Ipv4Addr::new(127, 0, 0, host), port)).is_ok();
     let pairs = PORTS.len() as u32 / 2;
+    static NEXT: AtomicU32 = AtomicU32::new(0);
     (0..pairs)
-        .map(|step| PORTS.start + 2 * ((std::process::id() * 7 + step) % pairs))
+        .map(|_| PORTS.start + 2 * ((std::process::id() * 7 + NEXT.fetch_add(1, Ordering::Relaxed)) % pairs))
         .map(|port| u16::try_from(port).unwrap())
         .find(|port| (1..=6).all(|host| is_free(host, *port) && is_free(host, *port + 1)))
         .expect("no free ports")

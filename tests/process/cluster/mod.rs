@@ -4,7 +4,6 @@
 mod by_hand;
 mod changes;
 mod cut;
-mod deaths;
 #[allow(dead_code)] // shared with tests/long
 mod disks;
 #[allow(dead_code)] // shared with tests/long
@@ -20,7 +19,6 @@ mod load;
 mod namespaces;
 mod objects;
 mod quorums;
-mod repair;
 mod replacement;
 mod restart;
 mod settings;

@@ -3,6 +3,7 @@
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::process::Command;
+use std::sync::atomic::{AtomicU8, Ordering};
 
 /// A set of namespaces and their bridges.
 pub(super) struct Namespaces {
@@ -23,8 +24,11 @@ fn ip(arguments: &str) -> Result<(), String> {
 impl Namespaces {
     /// Creates the namespaces, or returns the reason why this machine cannot.
     pub(super) fn create(count: u8) -> Result<Self, String> {
-        let process = std::process::id();
-        let made = Self { tag: format!("rw{process}"), subnet: process.to_le_bytes()[0] & !1, count };
+        static NEXT: AtomicU8 = AtomicU8::new(0);
+        let (process, number) = (std::process::id(), NEXT.fetch_add(1, Ordering::Relaxed));
+        let subnet = process.to_le_bytes()[0].wrapping_mul(8).wrapping_add(2 * number);
+
+        let made = Self { tag: format!("rw{process}x{number}"), subnet, count };
         made.build().map(|()| made)
     }
 

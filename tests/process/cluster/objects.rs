@@ -9,18 +9,14 @@ use super::kv_client::{Client, Found, keep_siblings};
 use super::steps::done;
 use crate::node::wait_until;
 use ringwork::kv::{Kv, ObjectName};
-use ringwork_core::module::store::{Direction, Flow, KeyRange, KeyspaceId, Store, Write};
 use ringwork_core::module::vnode::Vnode;
 use ringwork_core::ring::{KeyHash, RingSize};
-use ringwork_runtime::storage::engine::disk::{DiskOptions, DiskStore};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
-use std::path::Path;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Instant;
 
-const CACHE_BYTES: u64 = 16 << 20;
 const RING_SIZE: u32 = 16;
 
 fn path(bucket: &str, key: &str) -> String {

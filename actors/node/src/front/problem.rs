@@ -68,11 +68,13 @@ impl Problem {
     }
 
     /// 400, 414 or 431: the request is not valid HTTP/1.1, or its head is too large.
+    #[doc(hidden)]
     pub fn unreadable(status: StatusCode, detail: impl Into<String>) -> Self {
         Self::new(status, "unreadable-request", "The request cannot be read", detail)
     }
 
     /// 403: a cross-site request from a browser.
+    #[doc(hidden)]
     pub fn foreign_origin(origin: &str) -> Self {
         let detail = format!(
             "the request comes from a web page of {:?}, and only this node's own pages may change the \
@@ -83,6 +85,7 @@ impl Problem {
     }
 
     /// 401, 403, 426, 429 or 503: access is denied.
+    #[doc(hidden)]
     pub fn denied(denied: &Denied) -> Self {
         let (status, code, title) = match denied {
             Denied::NotEncrypted => (StatusCode::UPGRADE_REQUIRED, "https-needed", "HTTPS is needed"),
@@ -123,12 +126,14 @@ impl Problem {
     }
 
     /// 404: operator routes are served at another address.
+    #[doc(hidden)]
     pub fn at_operators_address() -> Self {
         let detail = "operator routes are served at another address of this node, http.operators_address";
         Self::new(StatusCode::NOT_FOUND, "no-such-route", "No such route", detail)
     }
 
     /// A failed operator request. The code determines the status; the default is 409.
+    #[doc(hidden)]
     pub fn administration(refusal: AdministrationRefusal) -> Self {
         let AdministrationRefusal { code, detail } = refusal;
         let (status, title, retry) = match code.as_str() {
@@ -152,6 +157,7 @@ impl Problem {
     }
 
     /// 404: there is no such route.
+    #[doc(hidden)]
     pub fn no_route(method: &str, path: &str) -> Self {
         let (method, path) = (quoted(method), quoted(path));
         let detail = format!(
@@ -188,6 +194,7 @@ impl Problem {
     }
 
     /// 408: the body did not come in time.
+    #[doc(hidden)]
     pub fn slow_body() -> Self {
         let detail = "the request's body did not arrive in time; nothing was written";
         Self::new(StatusCode::REQUEST_TIMEOUT, "body-timeout", "The body is too slow", detail)
@@ -210,6 +217,7 @@ impl Problem {
     }
 
     /// 500: an internal error.
+    #[doc(hidden)]
     pub fn failed(detail: impl Into<String>) -> Self {
         Self::new(StatusCode::INTERNAL_SERVER_ERROR, "failed", "The node has failed", detail)
     }
@@ -233,6 +241,7 @@ impl Problem {
     }
 
     /// 503: the node does not serve yet.
+    #[doc(hidden)]
     pub fn starting() -> Self {
         let detail =
             format!("the node is starting and is still contacting the other members{NOTHING_WRITTEN}");
@@ -242,6 +251,7 @@ impl Problem {
     }
 
     /// 503: some partitions have no reachable complete replica, so a listing would be incomplete.
+    #[doc(hidden)]
     pub fn uncovered(detail: impl Into<String>) -> Self {
         let mut problem =
             Self::new(StatusCode::SERVICE_UNAVAILABLE, "uncovered", "The list would not be whole", detail);
@@ -250,6 +260,7 @@ impl Problem {
     }
 
     /// 503: a search was stopped at its time limit.
+    #[doc(hidden)]
     pub fn search_too_slow(detail: impl Into<String>) -> Self {
         Self::new(StatusCode::SERVICE_UNAVAILABLE, "search-too-slow", "The search takes too long", detail)
     }
@@ -260,6 +271,7 @@ impl Problem {
     }
 
     /// Adapts the message for a read by removing "nothing was written".
+    #[doc(hidden)]
     pub fn of_a_read(mut self) -> Self {
         if let Some(kept) = self.detail.strip_suffix(NOTHING_WRITTEN).map(str::len) {
             self.detail.truncate(kept);
@@ -274,11 +286,13 @@ impl Problem {
     }
 
     /// Its code.
+    #[doc(hidden)]
     pub fn code(&self) -> &str {
         &self.code
     }
 
     /// Its message.
+    #[doc(hidden)]
     pub fn detail(&self) -> &str {
         &self.detail
     }

@@ -139,6 +139,7 @@ impl Needed {
     }
 
     /// For a route that every user may ask, or whose handler checks the permission.
+    #[doc(hidden)]
     pub fn login() -> Self {
         Self::new(LOGIN, &[])
     }

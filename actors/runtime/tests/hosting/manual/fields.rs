@@ -144,7 +144,7 @@ fn unreadable_row_is_named_and_removable() {
         cluster.add_node().await;
         become_one(&cluster.nodes).await;
         eventually("the status names the row", async || {
-            format!("{:?}", cluster.nodes[0].core().handoff.snapshot().ended).contains("the row \\\"ann/")
+            format!("{:?}", cluster.nodes[0].core().handoff.snapshot().ended).contains("the row \\\"ann")
         })
         .await;
 

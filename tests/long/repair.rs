@@ -5,7 +5,7 @@ use super::disks::check_disks;
 use super::fill::{scaled, send_to_all};
 use super::harness::{Cluster, send};
 use super::steps::{compared, wait_equal};
-use crate::node::{wait_until, waited_for};
+use crate::node::wait_until;
 use ringwork_core::module::store::{Direction, Flow, KeyRange, KeyspaceId, Store, Write};
 use ringwork_runtime::storage::engine::disk::{DiskOptions, DiskStore};
 use std::path::Path;
