@@ -35,6 +35,10 @@ pub fn main() -> ExitCode {
             Ok(())
         }));
     }
+    trials.push(Trial::test("delete_by_query_at_start_keeps_new_version", || {
+        let report = histories::run("search", 3_600_035, false);
+        if report.violations.is_empty() { Ok(()) } else { Err(summary(&report).into()) }
+    }));
     for module in histories::MODULES {
         trials.push(Trial::test(format!("later_writes_win_in_{module}"), move || later_writes_win(module)));
     }

@@ -167,7 +167,10 @@ impl<V: Vnode> Client<V> {
         self.world.asked(false);
         let asked_at = self.now();
         let answer = timeout(PATIENCE, self.world.machine(node).inside(what((*calls).clone()))).await;
-        let answer = answer.ok().flatten();
+        // A machine that is cut off for good cannot reach its clients either.
+        let is_gone = !self.world.invited.borrow().contains(&node)
+            && self.world.history.borrow().wipes.iter().any(|wipe| wipe.node == node && wipe.at >= asked_at);
+        let answer = answer.ok().flatten().filter(|_| !is_gone);
         if answer.is_some() {
             self.world.asked(true);
         }
