@@ -14,6 +14,13 @@ use std::time::Duration;
 /// own.
 const REGRESSIONS: [u64; 9] = [35, 53, 200_410, 820_158, 830_689, 830_778, 850_272, 860_337, 850_752];
 
+/// The same for the history check.
+const HISTORY_REGRESSIONS: [(&str, &str, u64); 3] = [
+    ("delete_by_query_at_start_keeps_new_version", "search", 3_600_035),
+    ("absence_right_after_join_is_noticed", "kv", 3_600_315),
+    ("repeated_tombstone_is_buried_once", "kv", 3_600_269),
+];
+
 /// The faults that `cargo test` tries. scripts/sim.sh tries all.
 const QUICK_FAULTS: [&str; 2] = ["halves", "kill"];
 
@@ -35,10 +42,12 @@ pub fn main() -> ExitCode {
             Ok(())
         }));
     }
-    trials.push(Trial::test("delete_by_query_at_start_keeps_new_version", || {
-        let report = histories::run("search", 3_600_035, false);
-        if report.violations.is_empty() { Ok(()) } else { Err(summary(&report).into()) }
-    }));
+    for (name, module, seed) in HISTORY_REGRESSIONS {
+        trials.push(Trial::test(name, move || {
+            let report = histories::run(module, seed, false);
+            if report.violations.is_empty() { Ok(()) } else { Err(summary(&report).into()) }
+        }));
+    }
     for module in histories::MODULES {
         trials.push(Trial::test(format!("later_writes_win_in_{module}"), move || later_writes_win(module)));
     }

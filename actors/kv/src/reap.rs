@@ -104,8 +104,11 @@ impl Kv {
 
     /// Selects the objects that have not changed since, and returns them with their state before and after burying.
     fn buried_of(&self, dead: &[DeadName]) -> Result<Vec<(KvItem, KvItem)>, KvError> {
-        let mut buried = Vec::new();
-        for DeadName { latest, name } in dead {
+        let (mut buried, mut seen) = (Vec::new(), std::collections::BTreeSet::new());
+        // A tombstone that was written twice is listed twice. The hash trees must learn of its burial only once.
+        for DeadName { latest, name } in
+            dead.iter().filter(|dead| seen.insert((dead.latest, dead.name.bytes())))
+        {
             let Some(before) = self.load_if_readable(name)?.filter(|item| item.object.latest() == *latest)
             else {
                 continue;

@@ -88,6 +88,15 @@ impl Uptime {
         Self { cluster, any: periods.clone(), majority: periods }
     }
 
+    /// What a node that starts in `cluster` knows. If it has joined since this was stored, its data is at most as old
+    /// as that.
+    pub fn at_start_in(self, cluster: ClusterId) -> Self {
+        if cluster == self.cluster {
+            return self;
+        }
+        Self::new(cluster, self.any.periods.last().map_or(self.any.since_ms, |(_, end_ms)| *end_ms))
+    }
+
     /// Records that this node runs in `cluster` now. `has_written` is about the time since it last saw a majority.
     pub fn note_running(
         &mut self,

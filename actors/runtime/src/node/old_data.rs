@@ -74,9 +74,9 @@ impl OldDataCheck {
     ) -> Result<Arc<Self>, FileError> {
         let stored =
             file.as_deref().map(|file| files::read_whole(file, Kind::Directory, FILE_VERSION)).transpose()?;
-        let uptime = stored
-            .flatten()
-            .unwrap_or_else(|| Uptime::new(node.ring.load().state().cluster(), node.clock.wall_ms()));
+        let cluster = node.ring.load().state().cluster();
+        let uptime = stored.flatten().map(|stored: Uptime| stored.at_start_in(cluster));
+        let uptime = uptime.unwrap_or_else(|| Uptime::new(cluster, node.clock.wall_ms()));
         let known = Mutex::new(Known { uptime, heard: BTreeMap::new() });
         Ok(Arc::new(Self { file, keep, last_run, known, is_outdated: AtomicBool::new(false) }))
     }
