@@ -12,6 +12,8 @@ use std::time::{Duration, Instant};
 
 const SETTINGS: [&str; 3] = ["cluster.ring_size=16", "chat.enabled=false", "kv.enabled=false"];
 const WORKERS: u64 = 6;
+/// Each worker does at least this much, however slow the machine is.
+const ROUNDS_MIN: u64 = 60;
 const LEASE: Duration = Duration::from_secs(5);
 
 /// An example, which `cargo test` builds beside the programs under test.
@@ -116,7 +118,7 @@ fn no_job_is_lost_and_none_has_two_workers_while_nodes_come_and_go() {
     let jobs = Jobs::default();
     while_nodes_come_and_go(&mut cluster, "job_queue", |worker, nodes, ended| {
         for round in 0.. {
-            if ended.load(Ordering::Relaxed) {
+            if ended.load(Ordering::Relaxed) && round >= ROUNDS_MIN {
                 return;
             }
             let node = nodes[(worker + round) as usize % nodes.len()];
@@ -150,7 +152,7 @@ fn a_limit_counts_what_it_has_allowed_while_nodes_come_and_go() {
     let (allowed, refused) = (AtomicU64::new(0), AtomicU64::new(0));
     while_nodes_come_and_go(&mut cluster, "rate_limiter", |worker, nodes, ended| {
         for round in 0.. {
-            if ended.load(Ordering::Relaxed) {
+            if ended.load(Ordering::Relaxed) && round >= ROUNDS_MIN {
                 return;
             }
             let node = nodes[(worker + round) as usize % nodes.len()];

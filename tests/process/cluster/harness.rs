@@ -180,7 +180,14 @@ impl Cluster {
 
     /// Fetches `/admin/members` from a node.
     pub(crate) fn members(&self, number: usize) -> Value {
-        let answer = self.ask(number, "GET", "/admin/members", "");
+        let mut answer = self.ask(number, "GET", "/admin/members", "");
+        // A node with a certificate that has just joined waits for a member to confirm its security settings.
+        let _ = waited_for(|| {
+            if answer.status == 503 {
+                answer = self.ask(number, "GET", "/admin/members", "");
+            }
+            answer.status != 503
+        });
         assert_eq!(answer.status, 200, "{}", answer.body);
         answer.json()
     }
