@@ -6,6 +6,7 @@ mod coverage;
 pub mod feed;
 mod following;
 mod items;
+mod ordering;
 mod read;
 mod run;
 mod write;
@@ -13,6 +14,8 @@ mod write;
 pub use coverage::{Covering, Listing};
 pub use following::Following;
 pub use items::{At, CallError, Claimed};
+#[doc(hidden)]
+pub use ordering::are_writes_ordered;
 
 use crate::context::awaited::LOOK_INTERVAL;
 use crate::partition::messages::{Lost, ReplyTo};

@@ -7,11 +7,10 @@ use super::{
 use actix_web::HttpResponse;
 use ringwork_chat::{ChatCommand, ChatItem, ChatReply, Content, MessageId};
 use ringwork_core::clock::hybrid::HybridTime;
-use ringwork_core::cluster::metadata::features::ORDERED_WRITES;
 use ringwork_core::module::vnode::Merged;
 use ringwork_core::routing::quorum::Verdict;
 use ringwork_node::front::{AppState, Problem};
-use ringwork_runtime::request::Objections;
+use ringwork_runtime::request::{Objections, are_writes_ordered};
 
 pub(super) async fn send(
     state: &AppState,
@@ -20,15 +19,15 @@ pub(super) async fn send(
     content: Content,
     bounds: Bounds,
 ) -> Result<HttpResponse, Problem> {
+    let is_ordered = are_writes_ordered(&state.core, bounds.ends).await;
+
     let (mut above, mut may_have_run) = (HybridTime::default(), false);
     for attempt in 1..=MINT_ATTEMPTS_MAX {
         let command = {
             let (user, key, content) = (user.to_owned(), key.clone(), content.clone());
             let id = MessageId::from_stamp(state.core.stamp_above(above));
             match () {
-                () if !state.core.metadata.is_active(ORDERED_WRITES) => {
-                    ChatCommand::Send { user, key, content, id }
-                }
+                () if !is_ordered => ChatCommand::Send { user, key, content, id },
                 () if attempt < MINT_ATTEMPTS_MAX => ChatCommand::send_exactly(user, key, content, id),
                 // Other sends were faster each time. One replica chooses the id, and no second one is asked.
                 () => ChatCommand::SendKeyed { user, key, content },

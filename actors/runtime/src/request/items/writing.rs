@@ -4,10 +4,8 @@
 use super::{At, CallError, Id, done};
 use crate::platform::time::Moment;
 use crate::request::write::Declining;
-use crate::request::{Keyed, Objections, ReadFailure, Written};
+use crate::request::{Keyed, Objections, ReadFailure, Written, are_writes_ordered};
 use ringwork_core::clock::hybrid::{HybridTime, Stamp};
-use ringwork_core::cluster::metadata::features::ORDERED_WRITES;
-use ringwork_core::gossip::detector::Availability;
 use ringwork_core::module::item::record::Record;
 use ringwork_core::module::item_module::prepared::{self, Applied, Knowledge, Prepared};
 use ringwork_core::module::item_module::{ItemModule, ItemsCommand, ItemsReply, OfItems};
@@ -15,12 +13,9 @@ use ringwork_core::routing::quorum::{Count, QuorumOptions, Refusal, Verdict};
 use ringwork_core::wire::blob::Blob;
 use ringwork_core::wire::{WireError, codec};
 use serde::de::DeserializeOwned;
-use std::time::Duration;
 
 /// The most reads before a write. More than one are needed if replicas differ and items name other items.
 const READS_MAX: usize = 4;
-/// How long a write waits to learn the features of members that are up.
-const FEATURES_KNOWN_WITHIN: Duration = Duration::from_secs(2);
 
 /// One write. All its requests share one deadline.
 pub(super) struct Writing<'a, M: ItemModule> {
@@ -90,35 +85,12 @@ impl<'a, M: ItemModule> Writing<'a, M> {
         prepared::decode(&self.apply_encoded(command, is_repeatable).await?).map_err(wrong)
     }
 
-    /// Whether no member writes as earlier releases do. A node that has just started may not know the features of the
-    /// others yet. Treating them as old would let a conditional removal take a newer version with it.
-    async fn are_writes_ordered(&self) -> bool {
-        let node = &self.at.service.core().node;
-        let mut until = None;
-        while !node.metadata.is_active(ORDERED_WRITES) {
-            let (metadata, view) = (node.metadata.current(), node.ring.load_full());
-            let members = view.state().members().filter(|(_, member)| member.status().is_waited_for());
-            let lacking = metadata.lacking(ORDERED_WRITES, &members.map(|(id, _)| id).collect::<Vec<_>>());
-
-            let now = node.clock.moment();
-            let is_late = now >= *until.get_or_insert(self.deadline.min(now + FEATURES_KNOWN_WITHIN));
-            if is_late || lacking.iter().any(|member| metadata.said(*member).is_some()) {
-                return false;
-            }
-            if lacking.iter().all(|member| view.availability(*member) == Availability::Down) {
-                break;
-            }
-            tokio::time::sleep(Duration::from_millis(10)).await;
-        }
-        true
-    }
-
     async fn apply_encoded(
         &self,
         command: ItemsCommand<M::Item>,
         is_repeatable: bool,
     ) -> Result<Blob, CallError> {
-        let are_writes_ordered = self.are_writes_ordered().await;
+        let are_writes_ordered = are_writes_ordered(&self.at.service.core().node, self.deadline).await;
         let Some(mut prepared) = Prepared::of(&command, self.at.now_ms(), are_writes_ordered) else {
             return self.unprepared(command).await;
         };

@@ -1,0 +1,33 @@
+//! Decides whether a write may use the protocol that keeps writes in order.
+
+use crate::context::node_core::NodeCore;
+use crate::platform::time::Moment;
+use ringwork_core::cluster::metadata::features::ORDERED_WRITES;
+use ringwork_core::gossip::detector::Availability;
+use std::time::Duration;
+
+/// How long a write waits to learn the features of members that are up.
+const FEATURES_KNOWN_WITHIN: Duration = Duration::from_secs(2);
+
+/// Whether no member writes as earlier releases do. A node that has just started may not know the features of the
+/// others yet. Treating them as old would let a late write or removal replace a newer one.
+#[doc(hidden)]
+pub async fn are_writes_ordered(node: &NodeCore, deadline: Moment) -> bool {
+    let mut until = None;
+    while !node.metadata.is_active(ORDERED_WRITES) {
+        let (metadata, view) = (node.metadata.current(), node.ring.load_full());
+        let members = view.state().members().filter(|(_, member)| member.status().is_waited_for());
+        let lacking = metadata.lacking(ORDERED_WRITES, &members.map(|(id, _)| id).collect::<Vec<_>>());
+
+        let now = node.clock.moment();
+        let is_late = now >= *until.get_or_insert(deadline.min(now + FEATURES_KNOWN_WITHIN));
+        if is_late || lacking.iter().any(|member| metadata.said(*member).is_some()) {
+            return false;
+        }
+        if lacking.iter().all(|member| view.availability(*member) == Availability::Down) {
+            break;
+        }
+        tokio::time::sleep(Duration::from_millis(10)).await;
+    }
+    true
+}
