@@ -6,6 +6,7 @@
 
 mod feeds;
 mod heard;
+mod joins;
 mod log;
 mod manual;
 mod names;

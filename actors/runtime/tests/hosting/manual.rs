@@ -18,7 +18,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, SystemTime};
 
 #[derive(Clone, PartialEq, Debug, Item)]
-struct Thing {
+pub(crate) struct Thing {
     #[item(key)]
     key: String,
     #[item(id)]
@@ -49,7 +49,7 @@ fn thing(id: u32) -> Thing {
     Thing::with_key(KEY.to_owned(), id)
 }
 
-struct Things;
+pub(crate) struct Things;
 
 impl ItemModule for Things {
     const SERVICE: &'static str = "things";

@@ -71,11 +71,16 @@ impl Machine {
         seed: Option<SocketAddr>,
         own: BTreeSet<String>,
     ) -> Node {
+        Node::builder(self.options(seed, own)).service::<V>(()).start().await.unwrap()
+    }
+
+    /// The options of the next start.
+    pub(crate) fn options(&mut self, seed: Option<SocketAddr>, own: BTreeSet<String>) -> NodeOptions {
         self.starts += 1;
         let seeds = seed.map(|seed| seed.to_string()).into_iter().collect();
         let seed = u64::from(self.listen.port()) << 16 | self.starts;
         let store = Arc::new(GatedStore { inner: self.store.clone(), gate: self.gate.clone() });
-        let options = NodeOptions {
+        NodeOptions {
             name: self.name.clone(),
             keep: Keep::Given {
                 store: store.clone(),
@@ -89,8 +94,7 @@ impl Machine {
             limits: self.limits,
             ring_size: self.ring_size.try_into().unwrap(),
             ..options(Placement::Own(1), store)
-        };
-        Node::builder(options).service::<V>(()).start().await.unwrap()
+        }
     }
 }
 

@@ -61,7 +61,7 @@ impl Store for FailingStore {
 
 /// Blocks commits while it is closed.
 #[derive(Clone, Default)]
-pub(crate) struct Gate(Arc<(Mutex<bool>, Condvar)>);
+pub(crate) struct Gate(Arc<(Mutex<bool>, Condvar)>, Arc<Mutex<Option<&'static str>>>);
 
 impl Gate {
     pub(crate) fn close(&self) {
@@ -71,6 +71,11 @@ impl Gate {
     pub(crate) fn open(&self) {
         *self.0.0.lock().unwrap() = false;
         self.0.1.notify_all();
+    }
+
+    /// Makes the keyspaces of a service fail to open, or with `None` of no service.
+    pub(crate) fn refuse(&self, service: Option<&'static str>) {
+        *self.1.lock().unwrap() = service;
     }
 
     fn pass(&self) {
@@ -87,6 +92,10 @@ pub(crate) struct GatedStore {
 
 impl Store for GatedStore {
     fn open(&self, keyspace: &KeyspaceId) -> Result<OpenTree, StoreError> {
+        let refused = *self.gate.1.lock().unwrap();
+        if matches!(keyspace, KeyspaceId::Vnode { service, .. } if Some(service.as_str()) == refused) {
+            return Err(StoreError::Damaged("refused by the test".to_owned()));
+        }
         self.inner.open(keyspace)
     }
     fn keyspaces(&self) -> Result<Vec<KeyspaceId>, StoreError> {

@@ -188,7 +188,10 @@ impl<V: Vnode> VnodeActor<V> {
 
     fn begin_marking(&mut self, anew: bool, done: oneshot::Sender<Marking>) {
         if !anew && self.marks.is_none() {
-            return; // marking has ended meanwhile: the session gets no reply, and restarts
+            // Marking has ended, or the session that wrote the record ended before it reached this vnode. This
+            // session gets no reply. Without the record, the next one begins anew.
+            self.service.node.generations.update(self.partition, |held| held.outbound = None);
+            return;
         }
         if anew {
             self.remove_marks();
