@@ -6,6 +6,7 @@ pub(crate) mod answering;
 pub(crate) mod changed_feeds;
 pub(crate) mod hosted;
 pub(crate) mod items;
+pub(crate) mod late_copies;
 pub mod messages;
 pub(crate) mod relay;
 pub(crate) mod remote;

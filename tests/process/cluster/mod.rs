@@ -14,6 +14,7 @@ pub(crate) mod harness;
 mod identities;
 #[allow(dead_code)] // shared with tests/long
 mod kv_client;
+mod late_copies;
 #[allow(dead_code)] // shared with tests/long
 mod load;
 mod namespaces;

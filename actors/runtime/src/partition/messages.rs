@@ -8,7 +8,8 @@ use ringwork_core::module::question::Question;
 use ringwork_core::module::vnode::{Merged, Vnode};
 use ringwork_core::routing::preflist::{PreflistEntry, Role};
 use ringwork_core::routing::quorum::Refusal;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
+use tokio::sync::oneshot;
 
 /// The role in which a vnode is asked, and the ownership that the sender knows.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -149,6 +150,12 @@ impl<V: Vnode> ReplyTo<V> {
         Self { to: Some((sink, replica)), begun: false, if_dropped: None }
     }
 
+    /// A handle whose reply can be awaited.
+    pub(crate) fn channel() -> (Self, oneshot::Receiver<Result<VnodeAnswer<V>, Lost>>) {
+        let (sender, receiver) = oneshot::channel();
+        (Self::new(Arc::new(OneShot(Mutex::new(Some(sender)))), 0), receiver)
+    }
+
     /// A handle for a request whose reply is not needed.
     pub fn nobody() -> Self {
         Self { to: None, begun: false, if_dropped: None }
@@ -196,5 +203,27 @@ impl<V: Vnode> Drop for ReplyTo<V> {
             };
             sink.answer(replica, answer);
         }
+    }
+}
+
+type Awaited<V> = Result<VnodeAnswer<V>, Lost>;
+
+struct OneShot<V: Vnode>(Mutex<Option<oneshot::Sender<Awaited<V>>>>);
+
+impl<V: Vnode> OneShot<V> {
+    fn send(&self, answer: Awaited<V>) {
+        if let Some(sender) = self.0.lock().unwrap_or_else(PoisonError::into_inner).take() {
+            let _ = sender.send(answer);
+        }
+    }
+}
+
+impl<V: Vnode> Sink<V> for OneShot<V> {
+    fn answer(&self, _: usize, answer: VnodeAnswer<V>) {
+        self.send(Ok(answer));
+    }
+
+    fn lost(&self, _: usize, lost: Lost) {
+        self.send(Err(lost));
     }
 }

@@ -6,6 +6,7 @@ use crate::context::run_time_settings::RunTimeSetting;
 use crate::net::families;
 use crate::net::{Channel, LinkError, Network, SendError};
 use crate::partition::changed_feeds::ChangedFeeds;
+use crate::partition::late_copies::LateCopies;
 use crate::partition::messages::{Asked, Lost, ReplyTo, Request, VnodeAnswer};
 use crate::partition::relay::{self, relay_to};
 use crate::partition::remote::{Ask, decode_answer, encode_request};
@@ -48,6 +49,8 @@ pub struct ServiceCore<V: Vnode> {
     pub(crate) changed_feeds: ChangedFeeds,
     /// State of the hash trees of each vnode on this node.
     pub(crate) trees: TreeTable,
+    /// Acknowledged writes that a replica still lacks.
+    pub(crate) late_copies: LateCopies<V>,
     pub(crate) master: OnceLock<Postbox<VnodeMaster<V>>>,
 }
 
@@ -106,6 +109,7 @@ impl<V: Vnode> ServiceCore<V> {
             listings: Default::default(),
             changed_feeds: ChangedFeeds::default(),
             trees: TreeTable::new(),
+            late_copies: LateCopies::default(),
             master: OnceLock::new(),
             node,
         }

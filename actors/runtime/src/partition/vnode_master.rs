@@ -531,6 +531,8 @@ impl<V: Vnode> Actor for VnodeMaster<V> {
     type Context = Context<Self>;
 
     fn started(&mut self, ctx: &mut Self::Context) {
+        self.service.start_late_copies();
+
         let (Some(me), true) = (self.me.clone(), V::starts_early(&self.service.config)) else { return };
         let node = self.service.node.clone();
         let one_by_one = async move {

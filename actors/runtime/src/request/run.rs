@@ -6,7 +6,7 @@ use super::{Keyed, MOVES_FOLLOWED_MAX, Objections, Service, Written};
 use crate::context::awaited::LOOK_INTERVAL;
 use crate::context::latencies::time_of_bytes;
 use crate::net::Channel;
-use crate::partition::messages::{Asked, Lost, ReplyTo, Sink, VnodeAnswer};
+use crate::partition::messages::{Asked, Lost, ReplyTo, VnodeAnswer};
 use crate::partition::remote::Ask;
 use crate::platform::time::Moment;
 use futures_util::StreamExt;
@@ -19,8 +19,8 @@ use ringwork_core::routing::preflist::{Preflist, PreflistEntry, Role};
 use ringwork_core::routing::quorum::{Answer, ImpossibleQuorum, Refusal, Verdict};
 use ringwork_core::wire::handshake::FEATURE_REPEATED_COMMANDS;
 use smallvec::SmallVec;
+use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 use tokio::time::timeout;
 
@@ -71,9 +71,8 @@ impl<V: Vnode> Service<V> {
         deadline: Moment,
         sync: bool,
     ) -> Ran<V> {
-        let (sender, receiver) = tokio::sync::oneshot::channel();
-        let sink = Arc::new(OneShot(Mutex::new(Some(sender))));
-        self.0.ask(entry, asked, &Ask::Run(command), ReplyTo::new(sink, 0), deadline, sync);
+        let (reply, receiver) = ReplyTo::channel();
+        self.0.ask(entry, asked, &Ask::Run(command), reply, deadline, sync);
         match receiver.await {
             Ok(Ok(VnodeAnswer::Ran { reply, touched: changed, durable })) => {
                 Ran::Done { reply, changed, durable }
@@ -342,27 +341,5 @@ impl<V: Vnode> Keyed<'_, V> {
                 }
             }
         }
-    }
-}
-
-type RunAnswer<V> = Result<VnodeAnswer<V>, Lost>;
-
-struct OneShot<V: Vnode>(Mutex<Option<tokio::sync::oneshot::Sender<RunAnswer<V>>>>);
-
-impl<V: Vnode> OneShot<V> {
-    fn send(&self, answer: RunAnswer<V>) {
-        if let Some(sender) = self.0.lock().unwrap_or_else(PoisonError::into_inner).take() {
-            let _ = sender.send(answer);
-        }
-    }
-}
-
-impl<V: Vnode> Sink<V> for OneShot<V> {
-    fn answer(&self, _: usize, answer: VnodeAnswer<V>) {
-        self.send(Ok(answer));
-    }
-
-    fn lost(&self, _: usize, lost: Lost) {
-        self.send(Err(lost));
     }
 }

@@ -3,14 +3,15 @@
 //! request waits any more, because that replica is needed, too.
 //!
 //! If a replica's node is lost while the request waits, the items go to the node that replaces it, soon after the lost
-//! one is seen as down. A replica that gets an item twice keeps it once.
+//! one is seen as down. A replica that gets an item twice keeps it once. What a replica has not confirmed in the end is
+//! queued as a late copy.
 
 use super::{MOVES_FOLLOWED_MAX, Objections, Service, Written};
 use crate::partition::messages::{Lost, ReplyTo, Sink, VnodeAnswer};
 use crate::partition::remote::Ask;
 use crate::platform::time::Moment;
 use ringwork_core::cluster::membership::Ownership;
-use ringwork_core::ids::NodeId;
+use ringwork_core::ids::{NodeId, Partition};
 use ringwork_core::module::vnode::{Merged, Vnode};
 use ringwork_core::ring::KeyHash;
 use ringwork_core::routing::preflist::{Preflist, PreflistEntry, Role};
@@ -67,6 +68,8 @@ struct ReplicaWrite {
     durable: bool,
     followed: u8,
     answered: bool,
+    /// The answer was that the replica has the items, or later ones.
+    confirmed: bool,
     /// How often the items were sent. Replies to earlier attempts do not count.
     attempt: u32,
     /// The node cannot be reached, and the replica has no other one yet.
@@ -88,6 +91,7 @@ impl ReplicaWrite {
             durable: true,
             followed: 0,
             answered: false,
+            confirmed: false,
             attempt: 0,
             lost: None,
             may_be_done: false,
@@ -122,6 +126,7 @@ impl WriteState {
         }
         if let Some(place) = self.places.get_mut(replica) {
             place.answered = true;
+            place.confirmed = matches!(answer, Answer::Done { .. } | Answer::Declined);
             if place.may_be_done && matches!(answer, Answer::Refused(_)) {
                 answer = Answer::Failed;
             }
@@ -386,6 +391,22 @@ impl<V: Vnode> WriteGather<V> {
         }
         let alone = w > 1 && nodes.len() == 1;
         Written { verdict, declined: state.declined, reply, acks, nodes, alone }
+    }
+}
+
+/// The gather is dropped when its request has ended and no more replies can come.
+impl<V: Vnode> Drop for WriteGather<V> {
+    fn drop(&mut self) {
+        let state = self.state.get_mut().unwrap_or_else(PoisonError::into_inner);
+        let (Some(Verdict::Done), Some((_, n))) = (&state.verdict, self.sending.replaced_from) else {
+            return;
+        };
+
+        let lacking = state.places.iter().filter(|place| !place.confirmed);
+        let lacking: SmallVec<[Partition; 5]> = lacking.map(|place| place.entry.partition).collect();
+        if !lacking.is_empty() && !self.items.is_empty() {
+            self.service.0.send_later(std::mem::take(&mut self.items), &lacking, n);
+        }
     }
 }
 

@@ -1,0 +1,217 @@
+//! Copies of acknowledged writes that a replica has not confirmed. They are sent again: to the same node, or as hints
+//! to its fallback once that node is seen as down. So a node that returns is not complete before it has them. What does
+//! not fit here, or cannot be delivered in time, is left to the comparison of replicas.
+
+use crate::context::awaited::LOOK_INTERVAL;
+use crate::partition::messages::{ReplyTo, VnodeAnswer};
+use crate::partition::remote::Ask;
+use crate::partition::service_core::ServiceCore;
+use crate::platform::time::Moment;
+use futures_util::future::join_all;
+use ringwork_core::ids::Partition;
+use ringwork_core::module::vnode::{Item, Vnode};
+use ringwork_core::ring::KeyHash;
+use ringwork_core::wire::codec;
+use std::collections::VecDeque;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+use tokio::sync::Notify;
+
+/// The most copies that wait, for each service, and the most bytes in them.
+const COPIES_MAX: usize = 65_536;
+const BYTES_MAX: usize = 64 << 20;
+/// The most copies that are on their way at a time.
+const IN_FLIGHT_MAX: usize = 128;
+/// How long a copy is tried. A node that has failed is seen as down well before.
+const KEPT_FOR: Duration = Duration::from_secs(20);
+/// The time limit of one attempt.
+const ATTEMPT_WITHIN: Duration = Duration::from_secs(2);
+
+struct LateCopy<I> {
+    item: Arc<I>,
+    bytes: usize,
+    /// The replica that lacks it, and the number of replicas of its key.
+    partition: Partition,
+    n: usize,
+    due: Moment,
+    until: Moment,
+    /// The pause after the next failure of the replica. It doubles each time.
+    pause: Duration,
+}
+
+struct Queue<I> {
+    copies: VecDeque<LateCopy<I>>,
+    bytes: usize,
+    given_up: usize,
+}
+
+/// See the module's head.
+pub(crate) struct LateCopies<V: Vnode> {
+    queue: Mutex<Queue<V::Item>>,
+    added: Arc<Notify>,
+}
+
+impl<V: Vnode> Default for LateCopies<V> {
+    fn default() -> Self {
+        Self {
+            queue: Mutex::new(Queue { copies: VecDeque::new(), bytes: 0, given_up: 0 }),
+            added: Arc::default(),
+        }
+    }
+}
+
+impl<I> Queue<I> {
+    fn push(&mut self, copy: LateCopy<I>) {
+        if self.copies.len() >= COPIES_MAX || self.bytes + copy.bytes > BYTES_MAX {
+            self.given_up += 1;
+            return;
+        }
+        self.bytes += copy.bytes;
+        self.copies.push_back(copy);
+    }
+
+    /// Takes the next copies to send, and drops those that are too old.
+    fn take_due(&mut self, now: Moment) -> Vec<LateCopy<I>> {
+        let mut due = Vec::new();
+        for _ in 0..self.copies.len() {
+            let Some(copy) = self.copies.pop_front() else { break };
+            self.bytes -= copy.bytes;
+            match copy {
+                copy if now >= copy.until => self.given_up += 1,
+                copy if now >= copy.due => due.push(copy),
+                copy => self.push(copy),
+            }
+            if due.len() == IN_FLIGHT_MAX {
+                break;
+            }
+        }
+        due
+    }
+}
+
+/// How one attempt ended.
+enum Attempt {
+    Delivered,
+    /// The nodes do not agree yet on who takes the copy. Asking again costs little.
+    NoTaker,
+    Failed,
+}
+
+impl<V: Vnode> ServiceCore<V> {
+    fn late_copy_queue(&self) -> MutexGuard<'_, Queue<V::Item>> {
+        self.late_copies.queue.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Queues the items of a write for those of its `n` replicas that have not confirmed them.
+    #[cold]
+    pub(crate) fn send_later(&self, items: Vec<V::Item>, partitions: &[Partition], n: usize) {
+        // A copy must not arrive after a later deletion of its item was forgotten.
+        let kept_for =
+            V::forgets_deletions_after(&self.config).map_or(KEPT_FOR, |time| KEPT_FOR.min(time / 2));
+        let now = self.node.clock.moment();
+        let (due, until, pause) = (now + LOOK_INTERVAL, now + kept_for, LOOK_INTERVAL * 2);
+
+        for item in items.into_iter().map(Arc::new) {
+            let mut bytes = 0;
+            if codec::encode_in_pieces(&*item, &mut |piece| bytes += piece.len()).is_err() {
+                continue;
+            }
+            let mut queue = self.late_copy_queue();
+            for partition in partitions.iter().copied() {
+                queue.push(LateCopy { item: item.clone(), bytes, partition, n, due, until, pause });
+            }
+        }
+        self.late_copies.added.notify_one();
+    }
+
+    /// Starts the task that sends the copies. It does not keep the service alive while it has nothing to do.
+    pub(crate) fn start_late_copies(self: &Arc<Self>) {
+        let (service, added) = (Arc::downgrade(self), self.late_copies.added.clone());
+        self.node.spawner.on_handoff(move || {
+            actix_rt::spawn(async move {
+                loop {
+                    added.notified().await;
+                    let Some(service) = service.upgrade() else { return };
+                    service.send_late_copies().await;
+                }
+            });
+        });
+    }
+
+    async fn send_late_copies(self: &Arc<Self>) {
+        while !self.node.is_stopping() && !self.late_copy_queue().copies.is_empty() {
+            let due = self.late_copy_queue().take_due(self.node.clock.moment());
+            if due.is_empty() {
+                tokio::time::sleep(LOOK_INTERVAL).await;
+            }
+
+            let attempts = join_all(due.iter().map(|copy| self.attempt(copy))).await;
+            let (now, mut queue) = (self.node.clock.moment(), self.late_copy_queue());
+            for (copy, attempt) in due.into_iter().zip(attempts) {
+                match attempt {
+                    Attempt::Delivered => {}
+                    Attempt::NoTaker => queue.push(LateCopy { due: now + LOOK_INTERVAL * 2, ..copy }),
+                    Attempt::Failed => {
+                        queue.push(LateCopy { due: now + copy.pause, pause: copy.pause * 2, ..copy });
+                    }
+                }
+            }
+        }
+
+        let copies = std::mem::take(&mut self.late_copy_queue().given_up);
+        if copies > 0 {
+            tracing::info!(service = V::SERVICE, copies, "some replicas lack writes until they are compared");
+        }
+    }
+
+    /// Sends a copy to the node that has its replica now: the holder or a fallback.
+    async fn attempt(self: &Arc<Self>, copy: &LateCopy<V::Item>) -> Attempt {
+        let hash = KeyHash::of(V::SERVICE, copy.item.routing_key());
+        let preflist = self.node.ring.load().preflist(V::SERVICE, &hash, copy.n);
+        let entry = preflist.into_iter().find(|entry| entry.partition == copy.partition);
+        let Some(entry) = entry.filter(|entry| self.reaches(entry.node)) else { return Attempt::NoTaker };
+
+        let (reply, answer) = ReplyTo::channel();
+        let deadline = self.node.clock.moment() + ATTEMPT_WITHIN;
+        self.ask(&entry, (&entry).into(), &Ask::Merge(&*copy.item), reply, deadline, false);
+        match tokio::time::timeout(ATTEMPT_WITHIN, answer).await {
+            Ok(Ok(Ok(VnodeAnswer::Merged { .. } | VnodeAnswer::Ran { .. }))) => Attempt::Delivered,
+            Ok(Ok(Ok(VnodeAnswer::Moved(ownership)))) => {
+                self.node.learn(copy.partition, ownership);
+                Attempt::NoTaker
+            }
+            _ => Attempt::Failed,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn copy(bytes: usize, due_s: u64) -> LateCopy<()> {
+        let (due, until) = (Duration::from_secs(due_s), Duration::from_secs(10));
+        LateCopy {
+            item: Arc::new(()),
+            bytes,
+            partition: Partition(0),
+            n: 3,
+            due,
+            until,
+            pause: Duration::ZERO,
+        }
+    }
+
+    #[test]
+    fn the_queue_is_bounded_in_bytes_and_time() {
+        let mut queue = Queue { copies: VecDeque::new(), bytes: 0, given_up: 0 };
+        queue.push(copy(BYTES_MAX - 1, 5));
+        queue.push(copy(1, 1));
+        queue.push(copy(1, 1));
+        assert_eq!((queue.copies.len(), queue.given_up), (2, 1));
+
+        assert_eq!(queue.take_due(Duration::from_secs(1)).len(), 1);
+        assert!(queue.take_due(Duration::from_secs(10)).is_empty());
+        assert_eq!((queue.bytes, queue.given_up), (0, 2));
+    }
+}
