@@ -120,6 +120,7 @@ impl Kv {
         if let Some(read) = &read {
             object.join(read);
         }
+
         if let Some(operation) = &operation {
             let key_use = operation.key.map_or(KeyUse::New, |key| object.use_of(key, &content));
             if key_use == KeyUse::Other {
@@ -135,6 +136,7 @@ impl Kv {
                 return self.store(before, KvItem { name, object }, shows, turn);
             }
         }
+
         // If a write replaces whatever is stored, it does not matter what the writer has seen. For a delete it does:
         // without the value that it deletes, the value and the tombstone would become siblings.
         let looks_at_seen = rules.conflicts != Conflicts::Overwrite || content.deleted;
@@ -160,6 +162,7 @@ impl Kv {
                 turn,
             );
         }
+
         let deletes = content.deleted;
         content.modified = match &operation {
             // If the clock is far behind the stored values, it does not follow them. The time of the write must still
@@ -179,6 +182,7 @@ impl Kv {
                 }
             },
         };
+
         let replaces = if rules.conflicts == Conflicts::Siblings { seen.clone() } else { object.context() };
         let replaced = object.remembered(&replaces, content.modified);
         let key_entry = operation.as_ref().and_then(|operation| content.key_entry(operation));
@@ -190,6 +194,7 @@ impl Kv {
         if !object.put(content, &seen, dot, rules.conflicts) {
             return Err(KvError::NoNewDot(name));
         }
+
         if object.len() > self.config.siblings_max && object.len() > siblings_before {
             let max = self.config.siblings_max;
             return Ok(PutReply::Refused(PutRefusal::TooManySiblings { siblings: siblings_before, max }));
@@ -199,6 +204,7 @@ impl Kv {
             let (bytes, siblings) = (object.bytes(), object.len());
             return Ok(PutReply::Refused(PutRefusal::TooLarge { bytes, siblings, max }));
         }
+
         if self.config.delete_mode == DeleteMode::Immediate {
             object.bury();
         }

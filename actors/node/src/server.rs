@@ -21,7 +21,9 @@ use ringwork_runtime::context::repair_monitor::RepairSettings;
 use ringwork_runtime::context::run_time_settings::RunTimeSetting;
 use ringwork_runtime::net::Transport;
 use ringwork_runtime::net::certificates::{CertificateError, Certificates};
-use ringwork_runtime::node::{ClusterOptions, Ending, Keep, Node, NodeLimits, NodeOptions, StartError};
+use ringwork_runtime::node::{
+    ClusterOptions, Ending, Keep, Node, NodeBuilder, NodeLimits, NodeOptions, StartError,
+};
 use ringwork_runtime::platform::open_files;
 use ringwork_runtime::platform::randomness::Randomness;
 use ringwork_runtime::platform::spawner::Placement;
@@ -154,20 +156,13 @@ async fn serve_over(
     let for_operators = for_operators
         .map(|address| listener::listen(address).map_err(|source| ServeError::Listen { address, source }))
         .transpose()?;
+
     let certificates = certificates(settings)?;
     let mut options = node_options(settings, keep, Placement::Adopted(workers))?;
     options.transport = Transport::secured(certificates.clone());
-    options.cluster = Some(cluster_options(settings));
     options.rebuild = rebuild;
-    let mut builder = Node::builder(options);
-    builder = builder.transfer_priority(match settings.handoff.priority {
-        crate::settings::TransferPriority::Balanced => TransferPriority::Balanced,
-        crate::settings::TransferPriority::Requests => TransferPriority::Requests,
-        crate::settings::TransferPriority::Transfers => TransferPriority::Transfers,
-    });
-    if settings.cluster.ring_size == 0 {
-        builder = builder.take_any_ring_size();
-    }
+    let builder = member_builder(settings, options);
+
     // A path is looked up in this order: most requests are for the modules that come with ringwork, and no other
     // module can take a path of the operators.
     let operators = Module::without_vnodes().routes(operate::routes);
@@ -176,12 +171,14 @@ async fn serve_over(
         .join(modules)
         .host(builder, settings)
         .map_err(ServeError::Module)?;
+
     let security = Security::new(Some(certificates.clone()), hosted.permissions(), Clock::system());
     security.require(settings.security.required);
     let security = Arc::new(security);
     let run_time =
         run_time.into_iter().chain([security_setting(settings, &security), proxies_setting(&security)]);
     let node = run_time.fold(builder, |builder, setting| builder.setting(setting)).start().await?;
+
     let (closing, closes) = watch::channel(false);
     let states = hosted.states(&node);
     let state =
@@ -190,6 +187,7 @@ async fn serve_over(
     follow_accounts(&node, &state.security, closes);
     let (all_routes, stopping) = hosted.routes(&node, &state);
     let (spawner, shared) = (node.core().spawner.clone(), state.clone());
+
     // Further connections wait in the backlog, so that they cannot use up the store's file descriptors.
     let connections_max = open_files::for_connections(open_files::allowed(), settings.http.connections_max);
     let bounds = Bounds {
@@ -214,14 +212,8 @@ async fn serve_over(
     .map_err(ServeError::Server)?;
     let handle = server.handle();
     actix_rt::spawn(server);
-    let appear = async {
-        while !node.core().spawner.complete() {
-            tokio::time::sleep(Duration::from_millis(2)).await;
-        }
-    };
-    if tokio::time::timeout(WORKERS_APPEAR_WITHIN, appear).await.is_err() {
-        return Err(ServeError::Server(std::io::Error::other("its worker threads do not start")));
-    }
+
+    wait_for_workers(&node).await?;
     look_around(&node).await;
     if access::is_locked(&state) {
         tracing::warn!(
@@ -231,9 +223,32 @@ async fn serve_over(
     } else {
         warn_if_open(settings, &state.security);
     }
+
     state.ready.store(true, Ordering::Relaxed);
     let shutdown_timeout = settings.http.shutdown_timeout.duration();
     Ok(Served { node, state, handle, closing, shutdown_timeout, stopping })
+}
+
+/// Begins to build a node that takes part in a cluster.
+fn member_builder(settings: &Settings, options: NodeOptions) -> NodeBuilder {
+    let options = NodeOptions { cluster: Some(cluster_options(settings)), ..options };
+    let builder = Node::builder(options).transfer_priority(match settings.handoff.priority {
+        crate::settings::TransferPriority::Balanced => TransferPriority::Balanced,
+        crate::settings::TransferPriority::Requests => TransferPriority::Requests,
+        crate::settings::TransferPriority::Transfers => TransferPriority::Transfers,
+    });
+    if settings.cluster.ring_size == 0 { builder.take_any_ring_size() } else { builder }
+}
+
+/// Waits until the node has adopted all HTTP threads. Its vnodes run on them.
+async fn wait_for_workers(node: &Node) -> Result<(), ServeError> {
+    let appear = async {
+        while !node.core().spawner.complete() {
+            tokio::time::sleep(Duration::from_millis(2)).await;
+        }
+    };
+    let late = |_| ServeError::Server(std::io::Error::other("its worker threads do not start"));
+    tokio::time::timeout(WORKERS_APPEAR_WITHIN, appear).await.map_err(late)
 }
 
 /// Builds the handler state, marked as not ready. `closes` becomes true when streams must end.

@@ -7,8 +7,8 @@ use crate::cluster::ring_manager::{RingManager, RingMessage};
 use crate::context::node_core::NodeCore;
 use crate::net::families;
 use crate::net::{Channel, Network};
-use crate::platform::post::{Permits, Postbox, Posted};
-use actix::{Actor, AsyncContext, Context, Handler};
+use crate::platform::post::{Postbox, Posted};
+use actix::{Actor, Context, Handler};
 use bytes::Bytes;
 use ringwork_core::clock::hybrid::HybridTime;
 use ringwork_core::cluster::membership::{ClusterState, Section, StatePart};
@@ -160,7 +160,7 @@ impl GossipAgent {
                 due_ms: Some(now_ms),
             })
             .collect();
-        let mut agent = Self {
+        let agent = Self {
             node,
             network,
             ring_manager,
@@ -175,14 +175,7 @@ impl GossipAgent {
             introduced: BTreeMap::new(),
             disbelieved: BTreeSet::new(),
         };
-        let mut postbox = None;
-        let _ = Self::create(|ctx| {
-            let me = Postbox::new(ctx.address(), Permits::new(IN_FLIGHT_MAX));
-            agent.me = Some(me.clone());
-            postbox = Some(me);
-            agent
-        });
-        postbox.ok_or_else(|| std::io::Error::other("the gossip agent cannot be started"))
+        Ok(Postbox::start(IN_FLIGHT_MAX, |me| Self { me: Some(me), ..agent }))
     }
 
     fn carry_out(&mut self, effects: Vec<DetectorEffect>) {

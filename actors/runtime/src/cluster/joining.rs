@@ -191,6 +191,7 @@ async fn ask_and_take_over(
         member_of: None,
         rebuilds: node.generations.has_lost(),
     };
+
     let mut number = 1;
     let (welcome, theirs) = loop {
         let body = codec::encode(&joiner)
@@ -235,6 +236,7 @@ async fn ask_and_take_over(
             Err(_) => return Err(other_size(welcome.ring_size, joiner.ring_size).into()),
         }
     };
+
     let (by, cluster) = (welcome.name, welcome.cluster);
     if theirs.cluster() != cluster || theirs.size() != joiner.ring_size || theirs.status(node.id).is_none() {
         let detail = format!("{seed} answered with a state that does not know this node; try again");
@@ -248,6 +250,7 @@ async fn ask_and_take_over(
         let kept = node.storage.barrier(true).await;
         kept.map_err(|error| AdministrationRefusal::new("store-failed", error.to_string()))?;
     }
+
     let (done, joined) = oneshot::channel();
     let leaves_others = brings == Brings::ItsShare;
     node.founding.set_brings(brings != Brings::Nothing);
@@ -255,6 +258,7 @@ async fn ask_and_take_over(
     let gone = || AdministrationRefusal::new("stopping", "the node is shutting down");
     joined.await.unwrap_or_else(|_| Err(gone()))?;
     node.outside.store(false, Ordering::Relaxed);
+
     if joiner.name != name {
         tracing::warn!(
             name = joiner.name,

@@ -14,7 +14,7 @@ use crate::net::certificates::Certificates;
 use crate::net::families;
 use crate::net::revocation::{self, Revocations};
 use crate::platform::files::FileError;
-use crate::platform::post::{Permits, Postbox, Posted};
+use crate::platform::post::{Postbox, Posted};
 use actix::{Actor, ActorFutureExt, AsyncContext, Context, Handler, WrapFuture};
 use bytes::Bytes;
 use file::MetadataFile;
@@ -115,12 +115,7 @@ impl MetadataManager {
         manager.publish();
         manager.copy_to_store();
         exchange::serve(&manager.node);
-        let mut postbox = None;
-        let _ = Self::create(|ctx| {
-            postbox = Some(Postbox::new(ctx.address(), Permits::new(IN_FLIGHT_MAX)));
-            manager
-        });
-        postbox.ok_or_else(|| std::io::Error::other("the metadata manager cannot be started"))
+        Ok(Postbox::start(IN_FLIGHT_MAX, |_| manager))
     }
 
     fn at(&mut self) -> At {

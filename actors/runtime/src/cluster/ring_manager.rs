@@ -18,7 +18,7 @@ use crate::net::{PeerSpec, Responder};
 use crate::partition::hosted::Services;
 use crate::partition::switch;
 use crate::platform::files::FileError;
-use crate::platform::post::{Permits, Postbox, Posted};
+use crate::platform::post::{Postbox, Posted};
 use actix::{Actor, ActorFutureExt, AsyncContext, Context, Handler, WrapFuture};
 use file::RingFile;
 use ringwork_core::cluster::completeness::Completeness;
@@ -198,15 +198,7 @@ impl RingManager {
             manager.publish();
         }
 
-        let mut postbox = None;
-        let _ = Self::create(|ctx| {
-            let me = Postbox::new(ctx.address(), Permits::new(IN_FLIGHT_MAX));
-            manager.me = Some(me.clone());
-            postbox = Some(me);
-            manager
-        });
-        #[allow(clippy::expect_used)] // `create` has run the closure before it returns
-        postbox.expect("the context gives an address")
+        Postbox::start(IN_FLIGHT_MAX, |me| Self { me: Some(me), ..manager })
     }
 
     /// Stores a change if necessary, and then publishes it.

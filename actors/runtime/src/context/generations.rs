@@ -166,6 +166,7 @@ impl Generations {
                 birth
             }
         };
+
         let mut held = Places::new(birth, state.size().count());
         let mut inbound = found.inbound;
         for (id, lost) in store.missing() {
@@ -178,12 +179,14 @@ impl Generations {
                 return Err(lost.into());
             }
         }
+
         for partition in state.size().partitions() {
             let before = found.held.get(&partition).cloned();
             let keyspaces = found.keyspaces.get(&partition);
             if before.is_none() && keyspaces.is_none() && !lost {
                 continue;
             }
+
             let fresh = || mark(&randomness);
             let mut now = before.clone().unwrap_or_else(|| first(keyspaces, birth.mark_of(partition)));
             for (number, filled) in keyspaces.into_iter().flatten() {
@@ -200,6 +203,7 @@ impl Generations {
                     }
                 }
             }
+
             let is_filled = |id: &GenerationId| {
                 keyspaces.is_some_and(|all| all.get(&id.number).copied().unwrap_or_default())
             };
@@ -221,6 +225,7 @@ impl Generations {
             if ownership.is_some_and(|now| passed_on.is_some_and(|intent| intent.passed_on(now).is_some())) {
                 now.seal(fresh()?);
             }
+
             for empty in now.sealed.clone().into_iter().filter(|id| !is_filled(id)) {
                 now.sealed.remove(&empty);
                 removed.push((partition, empty.number));
@@ -230,6 +235,7 @@ impl Generations {
             if planted(Mutant::ForgetStrays) {
                 now.sealed.clear();
             }
+
             let is_initial = before.is_none() && now == birth.initial_record(partition);
             if !is_initial && before.as_ref() != Some(&now) {
                 writes.push(write_of(own.slot, partition, &now));
@@ -238,6 +244,7 @@ impl Generations {
                 held.put(partition, now);
             }
         }
+
         let inbound_writes = inbound
             .iter()
             .filter(|(_, record)| record.inherited)
@@ -246,6 +253,7 @@ impl Generations {
         if !writes.is_empty() {
             store.commit(&mut writes)?;
         }
+
         let sealed = held.modified().map(|(_, held)| held.sealed.len()).sum();
         let generations = Arc::new(Self {
             store,

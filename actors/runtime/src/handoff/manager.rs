@@ -12,7 +12,7 @@ use crate::net::Network;
 use crate::partition::hosted::{HostedService, Services};
 use crate::partition::items::{Filter, ScanRange, sealed_snapshot};
 use crate::partition::switch;
-use crate::platform::post::{Permits, Postbox, Posted};
+use crate::platform::post::{Postbox, Posted};
 use crate::platform::time::Clock;
 use actix::{Actor, ActorFutureExt, AsyncContext, Context, Handler, SpawnHandle, WrapFuture};
 use ringwork_core::cluster::membership::ClusterState;
@@ -156,36 +156,29 @@ pub(crate) struct HandoffManager {
 impl HandoffManager {
     /// Starts the manager on the calling thread.
     pub(crate) fn start(context: Arc<HandoffContext>) -> Postbox<Self> {
-        let mut postbox = None;
-        let _ = Self::create(|ctx| {
-            let me = Postbox::new(ctx.address(), Permits::new(IN_FLIGHT_MAX));
-            postbox = Some(me.clone());
-            Self {
-                context,
-                me: Some(me),
-                schedule: Schedule::default(),
-                out: BTreeMap::new(),
-                order: Vec::new(),
-                coming: BTreeMap::new(),
-                filled: BTreeSet::new(),
-                repairs: BTreeSet::new(),
-                wanted: Repairs::default(),
-                whole: BTreeSet::new(),
-                merging: BTreeSet::new(),
-                sessions: 0,
-                absorbing: BTreeSet::new(),
-                absorb_after_ms: BTreeMap::new(),
-                emptied: BTreeSet::new(),
-                clearing: BTreeSet::new(),
-                crossed: Vec::new(),
-                seen_state: None,
-                seen: 0,
-                up: BTreeSet::new(),
-                alarm: None,
-            }
-        });
-        #[allow(clippy::expect_used)] // `create` has run the closure before it returns
-        postbox.expect("the context gives an address")
+        Postbox::start(IN_FLIGHT_MAX, |me| Self {
+            context,
+            me: Some(me),
+            schedule: Schedule::default(),
+            out: BTreeMap::new(),
+            order: Vec::new(),
+            coming: BTreeMap::new(),
+            filled: BTreeSet::new(),
+            repairs: BTreeSet::new(),
+            wanted: Repairs::default(),
+            whole: BTreeSet::new(),
+            merging: BTreeSet::new(),
+            sessions: 0,
+            absorbing: BTreeSet::new(),
+            absorb_after_ms: BTreeMap::new(),
+            emptied: BTreeSet::new(),
+            clearing: BTreeSet::new(),
+            crossed: Vec::new(),
+            seen_state: None,
+            seen: 0,
+            up: BTreeSet::new(),
+            alarm: None,
+        })
     }
 
     fn now_ms(&self) -> u64 {
@@ -394,6 +387,7 @@ impl HandoffManager {
         else {
             return;
         };
+
         self.sessions += 1;
         let session = SessionId { node: node.id, boot: node.boot, number: self.sessions };
         let eldest = held.sealed.first().copied().filter(|_| kind == Kind::Hinted);
@@ -414,6 +408,7 @@ impl HandoffManager {
             bequeathed: intent.and_then(|intent| intent.passed_on(*ownership)),
             bytes_per_second: node.handoff.bytes_per_second(),
         };
+
         let filter = match kind {
             Kind::Repair { source } => Some(repair::filter(&node, partition, source)),
             Kind::Hinted | Kind::Ownership => None,

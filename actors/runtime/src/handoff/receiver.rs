@@ -9,7 +9,7 @@ use crate::context::node_core::NodeCore;
 use crate::net::{TransferReader, TransferWriter};
 use crate::partition::items::Collecting;
 use crate::partition::switch;
-use crate::platform::post::{Permits, Postbox, Posted};
+use crate::platform::post::{Postbox, Posted};
 use crate::platform::time::Clock;
 use actix::{Actor, ActorContext, ActorFutureExt, AsyncContext, Context, Handler, SpawnHandle, WrapFuture};
 use bytes::Bytes;
@@ -81,10 +81,7 @@ impl HandoffReceiver {
         let (session, record, estimate) = (accepted.session, accepted.record.clone(), accepted.estimate);
         let (machine, effects) = Receiving::begin(session, record, WINDOW_BATCHES_MAX, estimate, now_ms);
         let (out, outgoing) = mpsc::unbounded_channel();
-        let mut postbox = None;
-        let _ = Self::create(|ctx| {
-            let me = Postbox::new(ctx.address(), Permits::new(IN_FLIGHT_MAX));
-            postbox = Some(me.clone());
+        Postbox::start(IN_FLIGHT_MAX, |me| {
             actix_rt::spawn(write(writer, outgoing, me.clone()));
             actix_rt::spawn(read(reader, session, me, context.node.clock.clone()));
             Self {
@@ -99,9 +96,7 @@ impl HandoffReceiver {
                 alarm: None,
                 closed: false,
             }
-        });
-        #[allow(clippy::expect_used)] // `create` has run the closure before it returns
-        postbox.expect("the context gives an address")
+        })
     }
 
     fn now_ms(&self) -> u64 {

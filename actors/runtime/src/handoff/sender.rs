@@ -10,7 +10,7 @@ use crate::net::{TransferReader, TransferWriter};
 use crate::partition::items::{Filter, ScanRange, sealed_snapshot};
 use crate::partition::switch::{self, HeldPartition};
 use crate::partition::vnode::Fetched;
-use crate::platform::post::{Permits, Postbox, Posted};
+use crate::platform::post::{Postbox, Posted};
 use crate::platform::time::Clock;
 use actix::{Actor, ActorContext, ActorFutureExt, AsyncContext, Context, Handler, SpawnHandle, WrapFuture};
 use ringwork_core::handoff::message::ForReceiver;
@@ -78,31 +78,24 @@ impl HandoffSender {
         revocable: Arc<AtomicBool>,
     ) -> Postbox<Self> {
         let session = plan.session;
-        let mut postbox = None;
-        let _ = Self::create(|ctx| {
-            let me = Postbox::new(ctx.address(), Permits::new(IN_FLIGHT_MAX));
-            postbox = Some(me.clone());
-            Self {
-                context,
-                manager,
-                me: Some(me),
-                session,
-                plan: Some(plan),
-                machine: None,
-                revocable,
-                out: None,
-                effects: VecDeque::new(),
-                busy: false,
-                snapshots: Rc::default(),
-                held: Rc::default(),
-                alarm: None,
-                filter,
-                outcome: None,
-                unreachable: None,
-            }
-        });
-        #[allow(clippy::expect_used)] // `create` has run the closure before it returns
-        postbox.expect("the context gives an address")
+        Postbox::start(IN_FLIGHT_MAX, |me| Self {
+            context,
+            manager,
+            me: Some(me),
+            session,
+            plan: Some(plan),
+            machine: None,
+            revocable,
+            out: None,
+            effects: VecDeque::new(),
+            busy: false,
+            snapshots: Rc::default(),
+            held: Rc::default(),
+            alarm: None,
+            filter,
+            outcome: None,
+            unreachable: None,
+        })
     }
 
     fn now_ms(&self) -> u64 {

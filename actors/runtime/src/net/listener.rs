@@ -149,6 +149,7 @@ async fn take_in(
             Err(unknown) => Err(unknown),
         }
     });
+
     let (mut socket, buffer, hello) = match greeted.await {
         Ok(Ok(greeted)) => greeted,
         Ok(Err(Stranger::Http)) => {
@@ -158,6 +159,7 @@ async fn take_in(
         Ok(Err(Stranger::Unclear(refusal))) => return inner.note_refused(from, &refusal.to_string()),
         Err(_) => return inner.note_refused(from, "it did not greet in time"),
     };
+
     match verdict(inner, &mut socket, &hello, guests) {
         Verdict::Refused(refused) => {
             // A member that this node has to connect to has knocked, so it is back.

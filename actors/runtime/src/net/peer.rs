@@ -12,7 +12,7 @@ use super::link::{Link, LinkEnd};
 use super::network::{Inner, PeerSpec};
 use super::socket::Socket;
 use crate::platform::lasting::Lasting;
-use crate::platform::post::{Permit, Permits, Postbox, Posted};
+use crate::platform::post::{Permit, Postbox, Posted};
 use crate::platform::time::Moment;
 use actix::{Actor, ActorContext, AsyncContext, Context, Handler, SpawnHandle};
 use arc_swap::ArcSwapOption;
@@ -204,25 +204,17 @@ impl Peer {
         slot: Arc<PeerSlot>,
         shard: usize,
     ) -> Postbox<Self> {
-        let mut postbox = None;
-        let _ = Self::create(|ctx| {
-            // The senders limit the number of messages to a peer actor: one for each connection, attempt or change of
-            // peers.
-            let me = Postbox::new(ctx.address(), Permits::new(0));
-            postbox = Some(me.clone());
-            Self {
-                inner,
-                spec,
-                slot,
-                me: Some(me),
-                shard,
-                lines: Default::default(),
-                retired: Vec::new(),
-                stopping: None,
-            }
-        });
-        #[allow(clippy::expect_used)] // `create` has run the closure before it returns
-        postbox.expect("the context gives an address")
+        // The senders limit the number of messages to a peer actor: one for each connection, attempt or change of peers.
+        Postbox::start(0, |me| Self {
+            inner,
+            spec,
+            slot,
+            me: Some(me),
+            shard,
+            lines: Default::default(),
+            retired: Vec::new(),
+            stopping: None,
+        })
     }
 
     fn dials(&self) -> bool {

@@ -165,19 +165,16 @@ pub struct VnodeMaster<V: Vnode> {
 impl<V: Vnode> VnodeMaster<V> {
     /// Starts the master of `service` on the calling thread.
     pub(crate) fn start(service: Arc<ServiceCore<V>>) -> Postbox<Self> {
-        let permits = Permits::new(service.node.limits.master_in_flight_max);
+        let in_flight_max = service.node.limits.master_in_flight_max;
         let (lives, deaths, runners) = Default::default();
-        let master = Self { service, me: None, lives, deaths, runners, stopping: false };
-        let mut postbox = None;
-        let _ = Self::create(|ctx| {
-            let mut master = master;
-            let me = Postbox::new(ctx.address(), permits);
-            master.me = Some(me.clone());
-            postbox = Some(me);
-            master
-        });
-        #[allow(clippy::expect_used)] // `create` has run the closure before it returns
-        postbox.expect("the context gives an address")
+        Postbox::start(in_flight_max, |me| Self {
+            service,
+            me: Some(me),
+            lives,
+            deaths,
+            runners,
+            stopping: false,
+        })
     }
 
     fn wanted(&mut self, partition: Partition, request: Request<V>, ctx: &mut Context<Self>) {

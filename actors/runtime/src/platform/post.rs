@@ -4,7 +4,7 @@
 //! permit until the receiver has processed it. If the mailbox is full, the sender gets an error and never waits.
 
 use actix::dev::ToEnvelope;
-use actix::{Actor, Addr, Handler, Message};
+use actix::{Actor, Addr, AsyncContext, Context, Handler, Message};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -72,6 +72,16 @@ pub struct Postbox<A: Actor> {
 impl<A: Actor> Clone for Postbox<A> {
     fn clone(&self) -> Self {
         Self { address: self.address.clone(), permits: self.permits.clone() }
+    }
+}
+
+impl<A: Actor<Context = Context<A>>> Postbox<A> {
+    /// Starts an actor on the calling thread. `create` gets the postbox of the new actor.
+    pub(crate) fn start(in_flight_max: usize, create: impl FnOnce(Self) -> A) -> Self {
+        let context = Context::new();
+        let postbox = Self::new(context.address(), Permits::new(in_flight_max));
+        context.run(create(postbox.clone()));
+        postbox
     }
 }
 

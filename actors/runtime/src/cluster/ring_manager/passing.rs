@@ -33,6 +33,7 @@ impl RingManager {
             self.state.ownership_notices(self.node.id).collect();
         self.may_pass_on = !ownership_notices.is_empty();
         self.filled.retain(|partition| ownership_notices.contains_key(partition));
+
         // Partitions without their data are repaired first, because the new owner may treat them as complete.
         let lacking = generations.lacking(&self.state, self.node.id);
         let has_nothing_else = |partition: Partition| {
@@ -54,6 +55,7 @@ impl RingManager {
                 partitions.push(partition);
             }
         }
+
         let Some(me) = self.me.clone().filter(|_| !partitions.is_empty()) else { return };
         self.passing_on = true;
         let frozen: Vec<_> = self.services.iter().map(|service| service.freeze(partitions.clone())).collect();
@@ -172,6 +174,7 @@ impl RingManager {
         if !filled.is_empty() && self.node.tell_handoff(HandoffNotice::Filled(filled.clone())) {
             self.filled.extend(filled);
         }
+
         for partition in &asked {
             if !empty.contains(partition) {
                 continue;
@@ -183,6 +186,7 @@ impl RingManager {
                 to.entry(ownership.holder).or_default().push((*partition, ownership));
             }
         }
+
         let generation_of =
             |new_owner: &NodeId| self.availability.get(new_owner).map_or(0, |(generation, _)| *generation);
         let to: BTreeMap<NodeId, (u64, Vec<(Partition, Ownership)>)> = to
@@ -191,6 +195,7 @@ impl RingManager {
             .collect();
         let (services, node, me) = (self.services.clone(), self.node.clone(), self.me.clone());
         let thawed: Vec<Partition> = asked.into_iter().collect();
+
         // Requests are released when this node knows the new holders, so that they are sent there.
         self.waiting.push(Box::new(move |kept| {
             for service in services.iter() {

@@ -48,6 +48,7 @@ impl HandoffManager {
                 self.wanted.comes(now_ms, coming.partition, source);
             }
         }
+
         if !node.is_stopping() {
             let in_doubt = node.completeness.maybe_hinted.load();
             let may = |repair| may_be_asked(state, &in_doubt, repair);
@@ -59,6 +60,7 @@ impl HandoffManager {
         for partition in self.wanted.repaired() {
             self.whole_again(partition, ctx);
         }
+
         let lines = self.wanted.awaited().map(|awaited| RepairLine {
             partition: awaited.partition,
             from: awaited
