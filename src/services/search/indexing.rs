@@ -24,6 +24,7 @@ use siphasher::sip::SipHasher13;
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::Hasher;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard};
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
@@ -95,11 +96,13 @@ pub(crate) struct Indexes {
     /// `None`: in memory.
     pub(super) directory: Option<PathBuf>,
     open: RwLock<BTreeMap<Version, OpenIndex>>,
+    /// The node's completeness epoch in which the ready partitions were determined.
+    epoch: AtomicU64,
 }
 
 impl Indexes {
     pub(crate) fn new(directory: Option<PathBuf>) -> Self {
-        Self { directory, open: RwLock::default() }
+        Self { directory, open: RwLock::default(), epoch: AtomicU64::new(0) }
     }
 
     pub(super) fn all(&self) -> RwLockReadGuard<'_, BTreeMap<Version, OpenIndex>> {
@@ -108,6 +111,12 @@ impl Indexes {
 
     pub(super) fn change<T>(&self, change: impl FnOnce(&mut BTreeMap<Version, OpenIndex>) -> T) -> T {
         change(&mut self.open.write().unwrap_or_else(PoisonError::into_inner))
+    }
+
+    /// Whether the ready partitions still hold. In a later epoch the node was seen as down, and its vnodes may have got
+    /// hints that are not indexed yet.
+    fn is_of(&self, epoch: u64) -> bool {
+        self.epoch.load(Ordering::Acquire) >= epoch
     }
 
     /// Returns a snapshot of the index for a search, the requested partitions that are ready, and the total number of
@@ -187,19 +196,19 @@ impl Sources {
         Some(Box::new(move || drop(actix_rt::spawn(follower.run()))))
     }
 
-    fn of(&self, search: &Search) -> Result<&Arc<Indexes>, SearchFailure> {
-        let missing = || SearchFailure::Unavailable(format!("this node does not search {}", search.source));
-        self.indexes.get(search.source.as_str()).ok_or_else(missing)
+    fn of(&self, search: &Search, epoch: u64) -> Result<&Arc<Indexes>, SearchFailure> {
+        let missing = || SearchFailure::Unavailable(format!("this node cannot search {} now", search.source));
+        self.indexes.get(search.source.as_str()).filter(|indexes| indexes.is_of(epoch)).ok_or_else(missing)
     }
 
-    fn answer(&self, question: Question, clock: &Clock) -> Answer {
+    fn answer(&self, question: Question, clock: &Clock, epoch: u64) -> Answer {
         let answered = match question {
             Question::Find(search) => {
-                let found = self.of(&search).and_then(|indexes| indexes.find(*search, clock));
+                let found = self.of(&search, epoch).and_then(|indexes| indexes.find(*search, clock));
                 found.map(|found| Answer::Found(Box::new(found)))
             }
             Question::Count(search) => {
-                let counted = self.of(&search).and_then(|indexes| indexes.count(&search));
+                let counted = self.of(&search, epoch).and_then(|indexes| indexes.count(&search));
                 counted.map(|counted| Answer::Counted(Box::new(counted)))
             }
             Question::Status => {
@@ -268,7 +277,7 @@ pub(super) fn start(node: &Node, directory: Option<&Path>) {
     ];
     core.spawner.on_own_thread(move || followers.into_iter().flatten().for_each(|start| start()));
     let (spawner, clock) = (core.spawner.clone(), core.clock.clone());
-    let sources = Arc::new(sources);
+    let (sources, ring) = (Arc::new(sources), core.ring.clone());
     core.calls.answer(SERVICE, move |question, answer| {
         let Ok(question) = codec::decode::<Question>(&question) else { return };
         let reply = |answer: NodeAnswer, answered: &Answer| {
@@ -284,20 +293,21 @@ pub(super) fn start(node: &Node, directory: Option<&Path>) {
             return;
         }
         // If a pool is full, the answer is dropped, and another node is asked.
+        let epoch = ring.load().completeness_epoch();
         let (sources, clock, background) = (sources.clone(), clock.clone(), spawner.clone());
         let asked_at = clock.moment();
         let _ = spawner.on_pool(move || {
             let Some(first) = first_attempt(&question) else {
-                return reply(answer, &sources.answer(question, &clock));
+                return reply(answer, &sources.answer(question, &clock, epoch));
             };
-            let answered = sources.answer(first, &clock);
+            let answered = sources.answer(first, &clock, epoch);
             if !matches!(answered, Answer::Failed(SearchFailure::TooSlow)) {
                 return reply(answer, &answered);
             }
             SLOW.increment();
             let _ = background.on_background(move || {
                 let question = with_time_left(question, clock.moment().saturating_sub(asked_at));
-                reply(answer, &sources.answer(question, &clock));
+                reply(answer, &sources.answer(question, &clock, epoch));
             });
         });
     });

@@ -20,6 +20,7 @@ use siphasher::sip::SipHasher13;
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::Hasher;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
 
@@ -157,20 +158,29 @@ impl<S: Source> Follower<S> {
         let size = self.core.ring.load().size();
         self.follow(size).await?;
         let fed = self.withdraw(size)?;
-        let complete: BTreeSet<Partition> = {
-            let holders = self.core.ring.load().listing_holders(S::Vnode::SERVICE);
+        let (complete, epoch): (BTreeSet<Partition>, u64) = {
+            let view = self.core.ring.load();
+            let holders = view.listing_holders(S::Vnode::SERVICE);
             let own = |of: &Partition| holders.complete_node(*of) == Some(self.core.id);
-            self.feeds.keys().copied().filter(own).collect()
+            (self.feeds.keys().copied().filter(own).collect(), view.completeness_epoch())
         };
+        if !self.indexes.is_of(epoch) {
+            self.caught_up.clear();
+        }
+        // A vnode that has just become complete may have hints of which it has not told yet.
+        self.changed.extend(complete.difference(&self.caught_up));
+
         let more = self.take_changes(size).await?;
         self.read_missing(size).await?;
         self.commit()?;
+
         // A vnode that was complete before its changes were taken is now fully indexed.
         self.caught_up.retain(|partition| complete.contains(partition));
         if !more {
             self.caught_up.extend(complete);
         }
         self.publish(size, &fed);
+        self.indexes.epoch.store(epoch, Ordering::Release);
         if !more && self.reading.is_empty() {
             self.answer_waiting();
         }

@@ -3,6 +3,7 @@
 use super::*;
 use ringwork_chat::{Chat, ChatConfig, ChatItem, Content, MessageId};
 use ringwork_core::cluster::metadata::Metadata;
+use ringwork_core::routing::preflist::RingView;
 use ringwork_runtime::node::Node;
 use ringwork_runtime::platform::spawner::Placement;
 use ringwork_search::schema::DEFAULT_XML;
@@ -125,4 +126,21 @@ async fn no_work_is_left_after_the_last_index_is_deleted() {
     follower.round().await.unwrap();
     assert!(follower.changed.is_empty() && follower.reading.is_empty(), "the follower would never wait");
     node.stop(Duration::from_secs(5)).await.unwrap();
+}
+
+#[actix_rt::test]
+async fn an_index_waits_for_a_round_after_its_node_was_seen_as_down() {
+    let (node, mut follower, _) = interrupted(&["all"]).await;
+    read_all(&mut follower).await;
+    let view = node.core().ring.load_full();
+    let epoch = view.completeness_epoch() + 1;
+    assert!(follower.indexes.is_of(epoch - 1) && !follower.indexes.is_of(epoch));
+
+    // Hints have arrived, and the node is complete again before the follower has looked.
+    send(&follower.calls, 1).await;
+    let later = RingView::new(node.core().id, view.state().clone(), &BTreeMap::new(), BTreeSet::new());
+    node.core().ring.store(Arc::new(later.after_doubts(epoch)));
+    follower.round().await.unwrap();
+    assert!(follower.indexes.is_of(epoch));
+    assert_eq!(finish(node, follower).await, 2 * MESSAGES);
 }
