@@ -10,10 +10,29 @@ mod tests;
 pub use crate::compat::services::*;
 pub use ringwork_node::modules as registration;
 
-use ringwork_node::modules::Modules;
+use ringwork_node::front::SwitchedOff;
+use ringwork_node::modules::{Module, Modules};
+use ringwork_node::settings::Settings;
 
 /// chat, search and kv.
 pub(crate) fn all() -> Modules {
     // search comes before kv, which reports the search routes as unavailable.
-    chat::register().join(search::register()).join(kv::register())
+    chat::register().join(search::register()).join(kv::register()).built_in(switched_off)
+}
+
+/// Lets the paths of modules that are switched off say so, unless another module takes them.
+fn switched_off(settings: &Settings) -> Module {
+    let modules: [(&str, bool, &[&str]); 3] = [
+        (
+            "search",
+            settings.section::<search::settings::SearchSettings>().enabled,
+            &["/search", "/solr", "/chat/search"],
+        ),
+        ("chat", settings.section::<chat::settings::ChatSettings>().enabled, &["/chat"]),
+        ("kv", settings.section::<kv::settings::KvSettings>().enabled, &["/buckets", "/types", "/riak"]),
+    ];
+    let off = modules.into_iter().filter(|(_, is_enabled, _)| !is_enabled);
+    let off: SwitchedOff =
+        off.flat_map(|(module, _, paths)| paths.iter().map(move |path| (*path, module))).collect();
+    Module::without_vnodes().routes(move |app| _ = app.app_data(off.clone()))
 }

@@ -108,6 +108,7 @@ pub(super) const REQUESTS: &[Row] = &[
         "",
     ),
     ("404", &["no-such-route"], "no such path", ""),
+    ("501", &["switched-off"], "the module of this path is switched off on this node", ""),
     ("404", &["unknown-bucket-type"], "there is no such bucket type", ""),
     (
         "409",

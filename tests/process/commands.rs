@@ -229,3 +229,27 @@ fn every_command_explains_itself_with_an_example() {
         }
     }
 }
+
+#[test]
+fn modules_that_are_switched_off_say_so_and_searches_go_on() {
+    let directory = tempfile::tempdir().unwrap();
+    let node = RunningNode::start(&directory.path().join("data"), &[]);
+    assert!(node.run(&["search", "index", "create", "chat"]).status.success());
+    assert_eq!(node.ask("PUT", "/buckets/b/props", r#"{"props": {"search_index": "chat"}}"#).status, 204);
+    assert_eq!(node.ask("POST", "/solr/chat/update", r#"[{"id": "1"}]"#).status, 200);
+    node.stop();
+
+    let node =
+        RunningNode::start(&directory.path().join("data"), &["chat.enabled=false", "kv.enabled=false"]);
+    for (path, status, said) in [
+        ("/solr/chat/select?q=*:*", 200, r#""numFound":1"#),
+        ("/chat/search?q=a", 503, "chat is switched off"),
+        ("/chat/users", 501, "chat.enabled is off"),
+        ("/buckets/b/keys/k", 501, "kv.enabled is off"),
+        ("/bucketsful", 404, "no-such-route"),
+    ] {
+        let answer = node.ask("GET", path, "");
+        assert!(answer.status == status && answer.body.contains(said), "{path}: {}", answer.body);
+    }
+    node.stop();
+}

@@ -118,5 +118,25 @@ pub fn only_post(path: &str, route: actix_web::Route) -> actix_web::Resource {
 
 /// Handles requests that match no route.
 pub async fn nowhere(request: HttpRequest) -> HttpResponse {
-    Problem::no_route(request.method().as_str(), request.path()).response()
+    let is_below = |start: &str| {
+        request.path().strip_prefix(start).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
+    };
+    let off =
+        request.app_data::<SwitchedOff>().and_then(|off| off.0.iter().find(|(start, _)| is_below(start)));
+    match off {
+        Some((_, module)) => Problem::switched_off(module).response(),
+        None => Problem::no_route(request.method().as_str(), request.path()).response(),
+    }
+}
+
+/// The starts of paths whose modules are switched off, each with its module. Clients of kv would take a 404 for "no
+/// such key".
+#[doc(hidden)]
+#[derive(Clone)]
+pub struct SwitchedOff(Vec<(&'static str, &'static str)>);
+
+impl FromIterator<(&'static str, &'static str)> for SwitchedOff {
+    fn from_iter<I: IntoIterator<Item = (&'static str, &'static str)>>(paths: I) -> Self {
+        Self(paths.into_iter().collect())
+    }
 }

@@ -65,6 +65,13 @@ impl Searcher {
     pub async fn find(&self, search: Search) -> Result<Found, SearchFailure> {
         SEARCHES.increment();
         let core = self.core();
+        if !search.source.is_empty() && !self.is_run(&search.source) {
+            return Err(SearchFailure::Unavailable(format!(
+                "{} is switched off on all nodes",
+                search.source
+            )));
+        }
+
         let begun = core.clock.moment();
         let ends = begun + Duration::from_millis(search.within_ms);
         let (mut each, mut wanted) = self.parts(&search);
@@ -125,6 +132,12 @@ impl Searcher {
         }
     }
 
+    /// Whether any member runs a module, even one that is down. The data of other modules is not searched.
+    fn is_run(&self, source: &str) -> bool {
+        let view = self.core.ring.load();
+        source == SERVICE || view.state().reports().values().any(|report| report.services.contains(source))
+    }
+
     /// The search for each source of its index, or for the one that it names, and all parts to search.
     fn parts(&self, search: &Search) -> (Vec<Search>, Vec<Part>) {
         let core = self.core();
@@ -132,6 +145,7 @@ impl Searcher {
         let each: Vec<Search> = sources
             .into_iter()
             .filter(|(source, _)| search.source.is_empty() || search.source == *source)
+            .filter(|(source, _)| self.is_run(source))
             .map(|(source, incarnation)| Search { source: source.to_owned(), incarnation, ..search.clone() })
             .collect();
         let partitions: Vec<Partition> = core.ring.load().size().partitions().collect();

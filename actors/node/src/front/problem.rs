@@ -166,6 +166,12 @@ impl Problem {
         Self::new(StatusCode::NOT_FOUND, "no-such-route", "No such route", detail)
     }
 
+    /// 501: the module of the route is switched off.
+    pub(crate) fn switched_off(module: &str) -> Self {
+        let detail = format!("{module}.enabled is off on this node");
+        Self::new(StatusCode::NOT_IMPLEMENTED, "switched-off", "The module is switched off", detail)
+    }
+
     /// 404: the route exists, but the requested resource does not.
     pub fn not_found(code: &'static str, detail: impl Into<String>) -> Self {
         Self::new(StatusCode::NOT_FOUND, code, "Not found", detail)
