@@ -77,7 +77,7 @@ fn plan_for(mutant: ringwork_core::mutant::Mutant, seed: u64) -> Plan {
         Mutant::ListIncomplete => {
             Plan { service: "chat", forgets: 0, transfer_bytes_per_second: Some(4000), ..only("wipe", 5) }
         }
-        Mutant::IgnoreOldCopy => only("set-back", 5),
+        Mutant::IgnoreOldCopy => Plan { service: "chat", ..only("set-back", 5) },
         Mutant::TrustOwnClock => with_one_wrong_clock(seed),
         _ => plan_of(seed),
     }

@@ -3,7 +3,7 @@
 //! down cannot know of them yet. So are copies lost with a disk or in a power loss before the sync.
 
 use super::{Invariant, Promise};
-use crate::history::History;
+use crate::history::{History, WriteFacts};
 use crate::world::World;
 use ringwork_core::ids::Partition;
 use ringwork_core::module::store::{KeyspaceId, Store};
@@ -22,6 +22,11 @@ const LOOK_PAUSE: Duration = Duration::from_millis(300);
 
 inventory::submit!(Promise(|| Box::new(CompleteHasAll::default())));
 
+fn is_on_two_nodes(facts: &WriteFacts) -> bool {
+    let holders = facts.confirmed.iter().map(|(_, name)| name).filter(|name| !facts.stand_ins.contains(name));
+    holders.collect::<BTreeSet<_>>().len() >= 2
+}
+
 impl Invariant for CompleteHasAll {
     fn name(&self) -> &'static str {
         "a complete replica has what was confirmed in its partition"
@@ -29,7 +34,9 @@ impl Invariant for CompleteHasAll {
 
     fn holds(&mut self, world: &World) -> Result<(), String> {
         let (hops, now) = (super::confirmed_is_kept::hops(world), world.now());
-        if hops <= self.hops || now < self.looked + LOOK_PAUSE {
+        // If old copies of disks are the only fault, each is rebuilt before the next, and no write of two nodes is lost.
+        let is_rebuilt = world.plan().faults == ["set-back"];
+        if (hops <= self.hops && !is_rebuilt) || now < self.looked + LOOK_PAUSE {
             return Ok(());
         }
         (self.hops, self.looked) = (hops, now);
@@ -42,7 +49,7 @@ impl Invariant for CompleteHasAll {
                 facts.acknowledged.is_some()
                     && !facts.deleted
                     && !History::may_be_forgotten(facts, &forgets)
-                    && !history.wiped_since(facts)
+                    && (!history.wiped_since(facts) || is_rebuilt && is_on_two_nodes(facts))
             })
             .collect();
         let service = &world.around.service;
@@ -55,7 +62,7 @@ impl Invariant for CompleteHasAll {
             let store = &machine.disk.memory;
             let keyspaces = store.keyspaces().unwrap_or_default();
             for partition in view.state().held_by(core.id).filter(|p| !view.incomplete().contains(p)) {
-                let due = |facts: &crate::history::WriteFacts| {
+                let due = |facts: &WriteFacts| {
                     let by_holder = |name: &String| !facts.stand_ins.contains(name);
                     let sure = history.places_due(facts).any(|place| place == partition.0);
                     let confirmed = &facts.confirmed;
