@@ -14,9 +14,8 @@ step "clusters with much data"
 RUST_TEST_THREADS="${RUST_TEST_THREADS:-1}" cargo test --workspace --config .cargo/optimized.toml --test long -- "$@"
 [ $# -eq 0 ] || exit 0
 
-step "tests: more generated cases, and all sweeps of placement"
+step "tests: more generated cases"
 PROPTEST_CASES=256 cargo test --workspace
-RINGWORK_TEST_SCALE=full cargo test --workspace --lib placement::
 
 step "simulator: 300 seeds, and its tests with all their seeds"
 scripts/sim.sh --seeds 300

@@ -12,11 +12,6 @@ mod sweep;
 
 type Walk = SimulationRow;
 
-/// Whether the slowest sweeps try all their cases. scripts/long-tests.sh asks for that.
-fn is_full_scale() -> bool {
-    std::env::var("RINGWORK_TEST_SCALE").is_ok_and(|scale| scale == "full")
-}
-
 fn size(q: u32) -> RingSize {
     RingSize::try_from(q).unwrap()
 }

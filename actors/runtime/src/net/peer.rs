@@ -204,7 +204,7 @@ impl Peer {
         slot: Arc<PeerSlot>,
         shard: usize,
     ) -> Postbox<Self> {
-        // The senders limit the number of messages to a peer actor: one for each connection, attempt or change of peers.
+        // The senders limit the messages to a peer actor: one for each connection, attempt or change of peers.
         Postbox::start(0, |me| Self {
             inner,
             spec,

@@ -34,7 +34,7 @@ impl Invariant for CompleteHasAll {
 
     fn holds(&mut self, world: &World) -> Result<(), String> {
         let (hops, now) = (super::confirmed_is_kept::hops(world), world.now());
-        // If old copies of disks are the only fault, each is rebuilt before the next, and no write of two nodes is lost.
+        // With no other fault, each old disk is rebuilt before the next, so no write of two nodes is lost.
         let is_rebuilt = world.plan().faults == ["set-back"];
         if (hops <= self.hops && !is_rebuilt) || now < self.looked + LOOK_PAUSE {
             return Ok(());

@@ -1,7 +1,7 @@
 //! Comparison with Riak's two algorithms (v2 and v4 of OpenRiak 3.2) on the same paths, as measured on a reference
 //! machine. Claim must reach the better of the two in each column.
 
-use super::{Walk, is_full_scale, nodes_in, size, walk};
+use super::{Walk, nodes_in, size, walk};
 use crate::ids::NodeId;
 use crate::placement::{ClaimNode, ClaimRequest, STEPS_DEFAULT, claim, least_violations};
 
@@ -257,7 +257,7 @@ const LOCATED: [(u32, [Located; 13]); 2] = [
 #[test]
 fn locations_are_never_worse_than_riak_s() {
     for (q, rows) in LOCATED {
-        for (sizes, n, fresh, grown) in rows.into_iter().take(if is_full_scale() { usize::MAX } else { 4 }) {
+        for (sizes, n, fresh, grown) in rows {
             let mut owners: Vec<Option<NodeId>> = vec![Some(nodes_in(sizes)[0].node); q as usize];
             let mut more = sizes.to_vec();
             more[0] += 1;

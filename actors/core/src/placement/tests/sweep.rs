@@ -1,7 +1,7 @@
 //! Sweeps over every ring size up to 1024 with up to 64 nodes, which join one by one and in groups, leave, and are in
 //! two to five locations. The benchmark `claim` runs the larger ones.
 
-use super::{Walk, is_full_scale, walk};
+use super::{Walk, walk};
 
 const SIZES: [u32; 8] = [8, 16, 32, 64, 128, 256, 512, 1024];
 
@@ -53,7 +53,7 @@ fn joining_and_leaving_in_groups_is_clean_and_moves_little() {
 /// The lower bounds of repeats are reached, so they are exact. The moves are close to their lower bound.
 #[test]
 fn locations_repeat_as_little_as_can_be() {
-    for q in [8, 64].into_iter().filter(|q| *q == 8 || is_full_scale()) {
+    for q in [8, 64] {
         let mut sum = Sum::default();
         for locations in 2..=5 {
             let counts = [locations + 1, 2 * locations, 7, 10, 13, 5];
