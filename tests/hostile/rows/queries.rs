@@ -135,7 +135,7 @@ pub(super) fn places(given: &Given) -> Vec<Row> {
         for text in ["", "garbage", "0", "-1", "null", "%00", "../..", &id[1..], &format!("{id}0")] {
             queries.push((format!("{name}={text}"), neither()));
         }
-        queries.push((format!("{name}={}", flipped(id, 3).replace('B', "U")), neither()));
+        queries.push((format!("{name}={}U{}", &id[..3], &id[4..]), neither()));
         queries.push((format!("{name}={}", "A".repeat(60_000)), neither()));
     }
     for (name, cursor) in [("after", forward), ("before", backward)] {
@@ -175,7 +175,7 @@ pub(super) fn deletes(given: &Given) -> Vec<Row> {
         ("through=".into(), wrong("32 characters")),
         ("through=garbage".into(), wrong("32 characters")),
         (format!("through={id}0"), wrong("32 characters")),
-        (format!("through={}", flipped(id, 3).replace('B', "U")), wrong("byte at 3")),
+        (format!("through={}U{}", &id[..3], &id[4..]), wrong("byte at 3")),
         (format!("through={}", given.forward), wrong("32 characters")),
         (format!("through={far}"), wrong("future")),
         (format!("through={}", MessageId::LARGEST), wrong("future")),
