@@ -25,11 +25,18 @@ impl Namespaces {
     /// Creates the namespaces, or returns the reason why this machine cannot.
     pub(super) fn create(count: u8) -> Result<Self, String> {
         static NEXT: AtomicU8 = AtomicU8::new(0);
-        let (process, number) = (std::process::id(), NEXT.fetch_add(1, Ordering::Relaxed));
-        let subnet = process.to_le_bytes()[0].wrapping_mul(8).wrapping_add(2 * number);
-
-        let made = Self { tag: format!("rw{process}x{number}"), subnet, count };
-        made.build().map(|()| made)
+        // Another run may use a subnet, or may have left it behind when it was killed.
+        let routes = Command::new("ip").arg("route").output().map_err(|error| error.to_string())?;
+        let routes = String::from_utf8_lossy(&routes.stdout);
+        for _ in 0..128 {
+            let (process, number) = (std::process::id(), NEXT.fetch_add(1, Ordering::Relaxed));
+            let subnet = process.to_le_bytes()[0].wrapping_mul(8).wrapping_add(number.wrapping_mul(2));
+            if !routes.contains(&format!("10.217.{}.0/24", subnet + 1)) {
+                let made = Self { tag: format!("rw{process}x{number}"), subnet, count };
+                return made.build().map(|()| made);
+            }
+        }
+        Err("all subnets of 10.217.0.0/16 are in use".to_owned())
     }
 
     fn build(&self) -> Result<(), String> {
