@@ -155,7 +155,10 @@ pub(crate) async fn two_that_are_equal(exchanges: usize) -> ([Machine; 2], [Node
 
 async fn all_share(nodes: &[Node]) {
     for node in nodes {
-        eventually("everybody can share settings", async || node.core().metadata.is_active(SHARED_SETTINGS))
+        // Until its next tick, a node still has the features that were active before the others joined.
+        let (core, members) = (node.core(), nodes.iter().map(|node| node.core().id).collect::<Vec<_>>());
+        let have_all = || core.metadata.current().lacking(SHARED_SETTINGS, &members).is_empty();
+        eventually("all can share settings", async || have_all() && core.metadata.is_active(SHARED_SETTINGS))
             .await;
     }
 }
@@ -306,7 +309,7 @@ fn a_member_of_the_release_before_keeps_a_feature_from_being_used_until_it_is_up
         };
         for node in &nodes {
             eventually("both have said what they can do", async || knows(node)).await;
-            assert!(!node.core().metadata.is_active(SHARED_SETTINGS));
+            eventually("the feature is off", async || !node.core().metadata.is_active(SHARED_SETTINGS)).await;
             assert!(node.administration().cluster_status().features.is_empty());
         }
         let refusal = set(&nodes[0], "handoff.limit", "9", None).await.unwrap_err();
