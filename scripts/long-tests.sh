@@ -1,9 +1,14 @@
 #!/usr/bin/env bash
-# Runs the tests of clusters with much data (tests/long), in the optimized build of scripts/sim.sh. They run one at a time.
+# The checks that take too long for .ci/run, in the optimized build of scripts/sim.sh. Run them before a release, and
+# after a change to replication, handoff or storage.
 #
-#   scripts/long-tests.sh                                     all of them
-#   RINGWORK_TEST_SCALE=full scripts/long-tests.sh moving     these, with the sizes of docs/measurements.md
+#   scripts/long-tests.sh                                     many seeds, and all clusters with much data (tests/long)
+#   RINGWORK_TEST_SCALE=full scripts/long-tests.sh moving     only these clusters, with the sizes of docs/measurements.md
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
+if [ $# -eq 0 ]; then
+  scripts/sim.sh --seeds 300
+  scripts/sim.sh
+fi
 RUST_TEST_THREADS="${RUST_TEST_THREADS:-1}" cargo test --workspace --config .cargo/optimized.toml --test long -- "$@"
