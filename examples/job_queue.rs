@@ -5,8 +5,6 @@
 //! - `POST /jobs/mail/next?seconds=60` gives a worker a job for so long, or 204 if there is none.
 //! - `DELETE /jobs/mail/17` says that it is done.
 
-use actix_web::{HttpResponse, web};
-use ringwork::modules::{Calls, Modules, Problem};
 use ringwork::prelude::*;
 use serde::{Deserialize, Serialize};
 use serde_json::json;

@@ -1,7 +1,5 @@
-//! Notes that people keep, on all nodes: the module that docs/modules.md builds, and that `ringwork new` begins with.
+//! Notes that people keep, on all nodes: the module that docs/items.md builds, and that `ringwork new` begins with.
 
-use actix_web::{HttpResponse, web};
-use ringwork::modules::{Calls, Modules, Problem};
 use ringwork::prelude::*;
 use serde::{Deserialize, Serialize};
 use serde_json::json;

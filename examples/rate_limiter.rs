@@ -1,7 +1,5 @@
 //! A rate limiter that all nodes share: `POST /limit/ann?per_minute=5` is answered 204 while ann may go on, else 429.
 
-use actix_web::{HttpResponse, web};
-use ringwork::modules::{Calls, Modules, Problem};
 use ringwork::prelude::*;
 use serde::{Deserialize, Serialize};
 

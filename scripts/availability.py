@@ -9,7 +9,7 @@ The example is a whole node with a module of items. With target/release/ringwork
 Each client repeats one kind of request, always at the same node, and remembers what was acknowledged. The table says how
 requests were served at the nodes without trouble; then every node is asked for everything. Ends with 1 if more than one
 request of 1000 failed (in a rolling restart: any), if a second passed in which a kind of request was never served, or if
-anything was lost, doubled or overtaken. Edits of items count, so they wait for a node that hangs (docs/modules.md):
+anything was lost, doubled or overtaken. Edits of items count, so they wait for a node that hangs (docs/items.md):
 only their results are judged. Needs root and `ip`: the nodes have network namespaces of their own.
 """
 

@@ -9,6 +9,9 @@ cd "$(dirname "$0")/.."
 options=(--workspace --config .cargo/optimized.toml)
 case "$*" in *--mutant*) options+=(--features ringwork/mutants) ;; esac
 
+if [ "$*" = --mutants ]; then
+  cargo test "${options[@]}" --test examples planted
+fi
 if [ $# -eq 0 ]; then
   RINGWORK_TEST_SCALE=full cargo test "${options[@]}" --test sim --test examples
 else

@@ -1,5 +1,5 @@
 //! `ringwork new`: creates a project with a module, its tests and a script for a local cluster. The module is the
-//! example from the guide for module authors.
+//! example from the guide for items, or from that for actors.
 
 use crate::settings::toml_value;
 use ringwork_core::module::vnode::is_service_name;
@@ -11,9 +11,22 @@ use std::path::{Path, PathBuf};
 const MODULE: &str = include_str!("../examples/notes.rs");
 /// The name of the example's module.
 const EXAMPLE: &str = "notes";
+/// The same for `--actor`, and the clients of its test.
+const ACTOR: &str = include_str!("../examples/memory_chat.rs");
+const ACTOR_EXAMPLE: &str = "log";
+const ACTOR_CLIENTS: &str = include_str!("../tests/examples/chat_clients.rs");
+const ACTOR_TEST: &str = "
+#[cfg(test)]
+mod clients;
+
+#[test]
+fn no_message_is_lost_while_nodes_fail() {
+    ringwork_sim::simulate(0..2, clients::Writers::<Chat>::default);
+}
+";
 /// The modules and routes of a node, the dependencies of a project, and the names that cargo reserves.
 const TAKEN: &str = "admin buckets chat health kv mapred metrics ping riak search solr stats types \
-    alloc core ringwork serde std test \
+    actix alloc core ringwork serde std test \
     build deps examples incremental";
 
 const NEW_HELP: &str = "\
@@ -31,6 +44,9 @@ pub struct NewArguments {
     /// The name of the project, of its module and of its routes: lower-case letters and digits.
     #[arg(value_parser = checked_name)]
     name: String,
+    /// Write the module as an actix actor, instead of as items.
+    #[arg(long)]
+    actor: bool,
     /// A checkout of ringwork.
     #[arg(long, value_name = "DIR", default_value = "../ringwork")]
     ringwork: PathBuf,
@@ -47,7 +63,7 @@ fn checked_name(name: &str) -> Result<String, String> {
 
 /// Creates the project in a directory with the same name.
 pub fn run(arguments: NewArguments, output: &mut impl Write) -> Result<(), CliError> {
-    let NewArguments { name, ringwork } = arguments;
+    let NewArguments { name, actor, ringwork } = arguments;
     let ringwork = match ringwork.canonicalize() {
         Ok(path) if path.join("actors/sim/Cargo.toml").exists() => path,
         _ => {
@@ -61,12 +77,15 @@ pub fn run(arguments: NewArguments, output: &mut impl Write) -> Result<(), CliEr
     fs::create_dir(directory).map_err(failed)?;
     fs::create_dir(directory.join("src")).map_err(failed)?;
     let script = directory.join("three-nodes.sh");
-    for (file, text) in [
+    let code = if actor { actor_module(&name) } else { module(&name) };
+    let clients = actor.then(|| (directory.join("src/clients.rs"), ACTOR_CLIENTS.to_owned()));
+    let files = [
         (directory.join("Cargo.toml"), manifest(&name, &ringwork)),
-        (directory.join("src/main.rs"), module(&name)),
+        (directory.join("src/main.rs"), code),
         (directory.join(".gitignore"), "/target\n/dev-data\n".to_owned()),
         (script.clone(), format!("#!/bin/sh\n# Three nodes on this machine; Ctrl-C stops them.\n{SCRIPT}")),
-    ] {
+    ];
+    for (file, text) in files.into_iter().chain(clients) {
         fs::write(file, text).map_err(failed)?;
     }
     #[cfg(unix)]
@@ -80,11 +99,20 @@ pub fn run(arguments: NewArguments, output: &mut impl Write) -> Result<(), CliEr
 const SCRIPT: &str = "cd \"$(dirname \"$0\")\" && exec cargo run -- dev \"$@\"\n";
 
 fn module(name: &str) -> String {
-    let head = format!("//! The module {name}: docs/modules.md of ringwork explains each part.\n\n");
-    let code = MODULE.split_once("\n\n").map_or(MODULE, |(_, code)| code);
+    renamed((MODULE, EXAMPLE), name, "items")
+}
+
+fn actor_module(name: &str) -> String {
+    renamed((ACTOR, ACTOR_EXAMPLE), name, "actors") + ACTOR_TEST
+}
+
+/// The code of an example, with the project's name as its service and in its routes.
+fn renamed((code, example): (&str, &str), name: &str, page: &str) -> String {
+    let head = format!("//! The module {name}: docs/{page}.md of ringwork explains each part.\n\n");
+    let code = code.split_once("\n\n").map_or(code, |(_, code)| code);
     let quoted =
-        |before: &str, after: &str| (format!("{before}{EXAMPLE}{after}"), format!("{before}{name}{after}"));
-    let (service, own_service) = quoted("SERVICE: &'static str = \"", "\"");
+        |before: &str, after: &str| (format!("{before}{example}{after}"), format!("{before}{name}{after}"));
+    let (service, own_service) = quoted("str = \"", "\"");
     let (route, own_route) = quoted("\"/", "/");
     head + &code.replace(&service, &own_service).replace(&route, &own_route)
 }
@@ -101,6 +129,7 @@ edition = "2024"
 [dependencies]
 # A node without chat, kv and search. To have them, too, remove `package` and the `/actors/node` of the path.
 ringwork = {{ package = "ringwork-node", path = {ringwork} }}
+actix = "0.13"
 actix-web = {{ version = "4.18", default-features = false }}
 serde = {{ version = "1", features = ["derive"] }}
 serde_json = "1"
@@ -124,6 +153,8 @@ mod tests {
         let code = module("shop");
         assert!(code.contains("SERVICE: &'static str = \"shop\"") && code.contains("\"/shop/{user}\""));
         assert!(!code.contains("\"/notes") && code.starts_with("//! The module shop"));
+        let code = actor_module("shop");
+        assert!(code.contains("SERVICE: &str = \"shop\"") && code.contains("\"/shop/{user}\""));
         assert!(manifest("shop", Path::new("/a \"b")).parse::<toml::Table>().is_ok());
     }
 

@@ -3,6 +3,16 @@
 
 #![allow(clippy::unwrap_used, clippy::expect_used)] // a test that cannot go on has failed
 
+#[path = "../examples/auction.rs"]
+#[allow(dead_code)]
+mod auction;
+#[path = "examples/bidders.rs"]
+mod bidders;
+#[path = "examples/chat_clients.rs"]
+mod chat_clients;
+#[path = "process/durable_chat.rs"]
+#[allow(dead_code)]
+mod durable_chat;
 #[path = "../examples/job_queue.rs"]
 #[allow(dead_code)] // its own program, and its own test
 mod job_queue;
@@ -12,14 +22,21 @@ mod notes;
 #[path = "../examples/rate_limiter.rs"]
 #[allow(dead_code)]
 mod rate_limiter;
+#[path = "examples/registers.rs"]
+mod registers;
 
+use bidders::Bidders;
+use chat_clients::Writers;
+use durable_chat::DurableChat;
+use durable_chat::memory_chat::{Append, Chat, Show};
 use job_queue::{Done, Job, Jobs};
 use rate_limiter::{RateLimiter, Take, Used};
+use registers::Register;
 use ringwork_core::module::item_module::OfItems;
 use ringwork_core::prelude::*;
 use ringwork_runtime::request::CallError;
 use ringwork_sim::runs::scaled;
-use ringwork_sim::{Client, Workload, simulate};
+use ringwork_sim::{Client, Workload, check_history, simulate};
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -246,4 +263,79 @@ fn a_lease_without_end_has_one_worker_and_a_wrong_key_is_refused() {
         }
         node.stop(Duration::from_secs(5)).await.unwrap();
     });
+}
+
+/// The seeds for actors and timers. `RINGWORK_SEEDS=5000..5300` names others.
+fn seeds() -> std::ops::Range<u64> {
+    let named = std::env::var("RINGWORK_SEEDS").ok().map(|range| {
+        let (first, end) = range.split_once("..").expect("RINGWORK_SEEDS is FIRST..END");
+        first.parse().unwrap()..end.parse().unwrap()
+    });
+    named.unwrap_or(0..scaled(1, 100))
+}
+
+#[test]
+fn the_chat_in_memory_keeps_its_messages() {
+    simulate(seeds(), Writers::<Chat>::default);
+}
+
+#[test]
+fn the_durable_chat_keeps_its_messages() {
+    simulate(seeds(), Writers::<DurableChat>::default);
+}
+
+#[test]
+fn every_auction_is_closed_and_charged_once() {
+    simulate(seeds(), Bidders::default);
+}
+
+#[test]
+fn commands_with_timers_and_messages_are_lawful() {
+    use auction::{Auctions, Step};
+    ringwork::testing::check_module::<Auctions>(|draw| {
+        let step = match draw.below(3) {
+            0 => Step::Open { seconds: draw.below(2) as u32 },
+            1 => Step::Bid { price: draw.below(9), user: "ann".to_owned() },
+            _ => Step::Close,
+        };
+        ringwork::testing::call::<Auctions, _>("vase", step)
+    });
+}
+
+#[test]
+fn a_later_message_to_all_replicas_wins() {
+    check_history(seeds(), Register::<false>::default);
+}
+
+#[test]
+fn a_later_message_to_the_first_replica_wins() {
+    check_history(seeds(), Register::<true>::default);
+}
+
+#[cfg(feature = "mutants")]
+mod planted {
+    use super::*;
+    use ringwork_core::mutant::{Mutant, plant};
+
+    /// Each run creates its workload on its own thread.
+    fn simulate_with<W: Workload<Module: Vnode<Config: Default>> + Default>(mutant: Mutant) {
+        for seed in 0..50 {
+            simulate([seed], || {
+                plant(Some(mutant));
+                W::default()
+            });
+        }
+    }
+
+    #[test]
+    #[should_panic(expected = "two minutes after the faults")]
+    fn a_lost_timer_is_found() {
+        simulate_with::<Bidders>(Mutant::LoseClaimedJob);
+    }
+
+    #[test]
+    #[should_panic(expected = "acknowledged, and lost")]
+    fn a_message_lost_in_handoff_is_found() {
+        simulate_with::<Writers>(Mutant::SkipHandoffData);
+    }
 }

@@ -184,10 +184,23 @@ fn the_tests_that_the_manual_names_exist() {
 
 #[test]
 fn the_guide_for_modules_shows_the_code_of_the_examples() {
-    let examples = ["examples/notes.rs", "examples/job_queue.rs", "tests/process/two_releases.rs"];
+    let examples = [
+        "examples/notes.rs",
+        "examples/job_queue.rs",
+        "examples/memory_chat.rs",
+        "examples/auction.rs",
+        "tests/process/two_releases.rs",
+    ];
     let code: Vec<String> =
         examples.iter().map(|file| fs::read_to_string(root().join(file)).unwrap()).collect();
-    let pages = ["docs/modules.md", "docs/module-tests.md"];
+    let pages = [
+        "README.md",
+        "docs/modules.md",
+        "docs/items.md",
+        "docs/actors.md",
+        "docs/timers.md",
+        "docs/module-tests.md",
+    ];
     let guide = pages.map(|page| fs::read_to_string(root().join(page)).unwrap()).concat();
     let blocks: Vec<&str> =
         guide.split("```rust\n").skip(1).filter_map(|rest| rest.split("```").next()).collect();
@@ -231,6 +244,8 @@ const LAYERS: [(&str, &[&str]); 4] = [
             "partition",
             "cluster",
             "request",
+            "outbox",
+            "actor",
             "repair",
             "handoff",
             "operator",

@@ -6,6 +6,7 @@
 
 #![allow(unreachable_pub)] // nothing here is reachable from anywhere
 
+mod actors;
 mod fill;
 mod items;
 mod load;
@@ -76,7 +77,7 @@ pub struct Suite {
 type Part = (&'static str, fn(&Suite, &mut Table) -> Outcome);
 
 /// The parts, in the order of the table.
-const PARTS: [Part; 11] = [
+const PARTS: [Part; 13] = [
     ("sends", requests::sends),
     ("three", requests::three_nodes),
     ("tail", requests::tail),
@@ -85,12 +86,18 @@ const PARTS: [Part; 11] = [
     ("moves", moves::moves),
     ("transfer", moves::transfer),
     ("items", items::items),
+    ("actors", actors::actors),
+    ("timers", actors::waiting_timers),
     ("search", search::search),
     ("security", security::security),
     ("rules", rules::rules),
 ];
 
 fn main() -> Outcome {
+    if let Ok(task) = std::env::var(actors::ALONE_VARIABLE) {
+        return actors::alone(serde_json::from_str(&task)?);
+    }
+
     let arguments = Arguments::parse();
     let names = || PARTS.map(|(name, _)| name).join(", ");
     if let Some(unknown) = arguments.only.iter().find(|only| PARTS.iter().all(|(name, _)| name != only)) {

@@ -189,6 +189,7 @@ pub(super) const REQUESTS: &[Row] = &[
          still appear. Retry with the same key; simply repeat a read",
         "",
     ),
+    ("404", &["not-failing"], "no timer, message or effect with this id fails", ""),
     ("404", &["no-such-module"], "the node does not run the module of this route", ""),
 ];
 

@@ -4,6 +4,7 @@
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic)] // a test that cannot go on has failed
 #![allow(clippy::disallowed_methods)] // a slow store sleeps, and the tests' own threads are not the node's
 
+mod actors;
 mod feeds;
 mod heard;
 mod joins;
@@ -11,6 +12,7 @@ mod log;
 mod manual;
 mod names;
 mod releases;
+mod routes;
 mod seen;
 mod sharing;
 mod skipping;

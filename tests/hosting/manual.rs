@@ -1,8 +1,9 @@
-//! The statements in the tables of docs/modules.md, tested through the public calls on three nodes. This file has the
+//! The statements in the tables of docs/items.md, tested through the public calls on three nodes. This file has the
 //! module that the tests share.
 
 mod calls;
 mod fields;
+mod overviews;
 mod vnodes;
 
 use crate::sharing::{Machine, become_one};
@@ -54,7 +55,8 @@ pub(crate) struct Things;
 impl ItemModule for Things {
     const SERVICE: &'static str = "things";
     type Item = Thing;
-    const COMMANDS: &'static [Runs<Self>] = &[Runs::command::<Do>(), Runs::command::<SetText>()];
+    const COMMANDS: &'static [Runs<Self>] =
+        &[Runs::command::<Do>(), Runs::command::<SetText>(), Runs::ranking::<overviews::BySigned>()];
 }
 
 #[derive(Serialize, Deserialize)]

@@ -5,6 +5,7 @@
 #![allow(clippy::disallowed_methods)] // the tests' own clock and threads, not the node's
 #![allow(clippy::print_stdout, clippy::print_stderr)] // tests print measurements and skip notices
 
+mod actors;
 mod cluster;
 mod commands;
 mod damage;

@@ -5,12 +5,12 @@ use crate::cluster::harness::{Cluster, launches};
 use crate::node::{Answer, Launch, ask, wait_until};
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-const SETTINGS: [&str; 3] = ["cluster.ring_size=16", "chat.enabled=false", "kv.enabled=false"];
+pub(crate) const SETTINGS: [&str; 3] = ["cluster.ring_size=16", "chat.enabled=false", "kv.enabled=false"];
 const WORKERS: u64 = 6;
 /// Each worker does at least this much, however slow the machine is.
 const ROUNDS_MIN: u64 = 60;
@@ -23,7 +23,7 @@ pub(crate) fn example(name: &str) -> PathBuf {
     program
 }
 
-fn cluster_of(program: &str) -> Cluster {
+pub(crate) fn cluster_of(program: &str) -> Cluster {
     let program = example(program);
     let directory = tempfile::tempdir().unwrap();
     let nodes = launches(directory.path(), 3, &SETTINGS).into_iter().map(|launch| launch.by(&program));
@@ -33,9 +33,10 @@ fn cluster_of(program: &str) -> Cluster {
 }
 
 /// Runs `worker` on some threads while a node is killed and comes back, and another one joins.
-fn while_nodes_come_and_go(
+pub(crate) fn while_nodes_come_and_go(
     cluster: &mut Cluster,
     program: &str,
+    set_up: impl FnOnce(Launch) -> Launch,
     worker: impl Fn(u64, &[SocketAddr], &AtomicBool) + Sync,
 ) {
     let nodes: Vec<SocketAddr> = (0..3).map(|number| cluster.address(number)).collect();
@@ -52,17 +53,26 @@ fn while_nodes_come_and_go(
         pause();
         pause();
         cluster.start_again(1);
-        cluster.add_by(&example(program), &SETTINGS);
-        wait_until("the join is committed", || {
-            let planned = cluster.ask(0, "POST", "/admin/cluster/plan", "");
-            planned.status == 200 && cluster.ask(0, "POST", "/admin/cluster/commit", "").status == 200
-        });
-        cluster.wait_settled();
+        join(cluster, &example(program), set_up);
         pause();
     });
 }
 
-struct SetOnDrop<'a>(&'a AtomicBool);
+/// Adds a node, and waits until it has its partitions.
+pub(crate) fn join(cluster: &mut Cluster, program: &Path, set_up: impl FnOnce(Launch) -> Launch) {
+    cluster.add_with(|launch| set_up(launch.by(program).set(&SETTINGS)));
+    commit(cluster);
+    cluster.wait_settled();
+}
+
+pub(crate) fn commit(cluster: &Cluster) {
+    wait_until("the change is committed", || {
+        let planned = cluster.ask(0, "POST", "/admin/cluster/plan", "");
+        planned.status == 200 && cluster.ask(0, "POST", "/admin/cluster/commit", "").status == 200
+    });
+}
+
+pub(crate) struct SetOnDrop<'a>(pub(crate) &'a AtomicBool);
 
 impl Drop for SetOnDrop<'_> {
     fn drop(&mut self) {
@@ -116,24 +126,29 @@ impl Jobs {
 fn no_job_is_lost_and_none_has_two_workers_while_nodes_come_and_go() {
     let mut cluster = cluster_of("job_queue");
     let jobs = Jobs::default();
-    while_nodes_come_and_go(&mut cluster, "job_queue", |worker, nodes, ended| {
-        for round in 0.. {
-            if ended.load(Ordering::Relaxed) && round >= ROUNDS_MIN {
-                return;
-            }
-            let node = nodes[(worker + round) as usize % nodes.len()];
-            let name = format!("{worker}-{round}");
-            let added = ask(node, "PUT", &format!("/jobs/mail/{name}"), &[], "hello");
-            jobs.of(&name, |job| job.is_added = added.is_some_and(|answer| answer.status == 204));
-            if let Some(name) = jobs.claim(node) {
-                // Some workers abandon their job, as if they had crashed.
-                if round % 5 > 0 {
-                    jobs.done(node, &name);
+    while_nodes_come_and_go(
+        &mut cluster,
+        "job_queue",
+        |launch| launch,
+        |worker, nodes, ended| {
+            for round in 0.. {
+                if ended.load(Ordering::Relaxed) && round >= ROUNDS_MIN {
+                    return;
                 }
+                let node = nodes[(worker + round) as usize % nodes.len()];
+                let name = format!("{worker}-{round}");
+                let added = ask(node, "PUT", &format!("/jobs/mail/{name}"), &[], "hello");
+                jobs.of(&name, |job| job.is_added = added.is_some_and(|answer| answer.status == 204));
+                if let Some(name) = jobs.claim(node) {
+                    // Some workers abandon their job, as if they had crashed.
+                    if round % 5 > 0 {
+                        jobs.done(node, &name);
+                    }
+                }
+                std::thread::sleep(Duration::from_millis(10));
             }
-            std::thread::sleep(Duration::from_millis(10));
-        }
-    });
+        },
+    );
     std::thread::sleep(LEASE + Duration::from_secs(2));
     let node = cluster.address(0);
     wait_until("every job that was added has been given to a worker", || {
@@ -150,19 +165,24 @@ fn no_job_is_lost_and_none_has_two_workers_while_nodes_come_and_go() {
 fn a_limit_counts_what_it_has_allowed_while_nodes_come_and_go() {
     let mut cluster = cluster_of("rate_limiter");
     let (allowed, refused) = (AtomicU64::new(0), AtomicU64::new(0));
-    while_nodes_come_and_go(&mut cluster, "rate_limiter", |worker, nodes, ended| {
-        for round in 0.. {
-            if ended.load(Ordering::Relaxed) && round >= ROUNDS_MIN {
-                return;
+    while_nodes_come_and_go(
+        &mut cluster,
+        "rate_limiter",
+        |launch| launch,
+        |worker, nodes, ended| {
+            for round in 0.. {
+                if ended.load(Ordering::Relaxed) && round >= ROUNDS_MIN {
+                    return;
+                }
+                let node = nodes[(worker + round) as usize % nodes.len()];
+                let status =
+                    ask(node, "POST", "/limit/ann?per_minute=1000000", &[], "").map(|answer| answer.status);
+                allowed.fetch_add(u64::from(status == Some(204)), Ordering::Relaxed);
+                refused.fetch_add(u64::from(status == Some(429)), Ordering::Relaxed);
+                std::thread::sleep(Duration::from_millis(10));
             }
-            let node = nodes[(worker + round) as usize % nodes.len()];
-            let status =
-                ask(node, "POST", "/limit/ann?per_minute=1000000", &[], "").map(|answer| answer.status);
-            allowed.fetch_add(u64::from(status == Some(204)), Ordering::Relaxed);
-            refused.fetch_add(u64::from(status == Some(429)), Ordering::Relaxed);
-            std::thread::sleep(Duration::from_millis(10));
-        }
-    });
+        },
+    );
     assert_eq!(refused.load(Ordering::Relaxed), 0, "nobody has used up so many");
     assert!(allowed.load(Ordering::Relaxed) > 100);
     // A limit of five admits five requests across all nodes. Retry, because the minute may roll over meanwhile.

@@ -1,8 +1,7 @@
 //! Two releases of one program, for the rolling upgrade test. The later release adds one field to the item and removes
 //! another. `RELEASE=2` selects it.
 
-use actix_web::{HttpResponse, web};
-use ringwork::modules::{Calls, Metric, Module, Modules, Problem};
+use ringwork::modules::Metric;
 use ringwork::prelude::*;
 use serde::{Deserialize, Serialize};
 use serde_json::json;

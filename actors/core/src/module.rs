@@ -1,10 +1,13 @@
 //! The interface for modules: the contract ([`vnode`]), storage ([`store`], [`keyspace`]), listings ([`question`],
 //! [`page`]), item hashes ([`fingerprint`]), and checks of the contract for a module's tests ([`testing`]).
 
+pub mod call_id;
+pub mod entries;
 pub mod fingerprint;
 pub mod item;
 pub mod item_module;
 pub mod keyspace;
+pub mod outbox;
 pub mod page;
 pub mod question;
 pub mod store;

@@ -93,6 +93,10 @@ pub enum Mutant {
     /// Has no effect: commands are never forwarded.
     #[deprecated(since = "0.1.1", note = "this fault cannot be planted any more")]
     ForwardCommand,
+    /// A timer or message whose attempt is interrupted is not tried again.
+    LoseClaimedJob,
+    /// A new actor does not get the entries that were handed off to its vnode.
+    SkipHandoffData,
 }
 
 impl Mutant {

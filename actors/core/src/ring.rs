@@ -50,6 +50,11 @@ impl KeyHash {
         Some(Self(hash))
     }
 
+    /// A hash whose preference list begins with this partition.
+    pub fn in_partition(size: RingSize, partition: Partition) -> Self {
+        Self(size.index_of(size.clockwise(partition, size.count() - 1)).0)
+    }
+
     fn top64(&self) -> u64 {
         let [a, b, c, d, e, f, g, h, ..] = self.0;
         u64::from_be_bytes([a, b, c, d, e, f, g, h])

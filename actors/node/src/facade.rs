@@ -6,8 +6,21 @@ pub mod prelude {
     pub use ringwork_core::prelude::*;
     #[doc(inline)]
     pub use ringwork_core::prelude::{
-        After, Command, Counter, Item, ItemModule, ItemsError, Keyspace, Latest, Lease, Max, Merged, Min,
-        OfItems, Once, Outcome, Resolution, Runs, SavedItems, Turn, Vnode, Wire,
+        After, CallId, Command, Counter, Effect, Item, ItemModule, ItemsError, Keyspace, Latest, Lease, Max,
+        Merged, Min, OfItems, Once, Outcome, Outgoing, Ranking, Resolution, Runs, SavedItems, Turn, Vnode,
+        Wire,
+    };
+    #[doc(inline)]
+    pub use ringwork_runtime::actor::{ActorModule, Call, Entries, Handles, OfActor, VnodeHandle};
+    #[doc(no_inline)]
+    pub use {
+        crate::declare,
+        crate::modules::{
+            Actors, CallError, Calls, LoggedIn, Module, Modules, Needed, Permissions, Problem, Service,
+            events,
+        },
+        actix_web::{HttpRequest, HttpResponse, web},
+        ringwork_core::routing::quorum::{Count, QuorumOptions},
     };
 }
 

@@ -11,6 +11,7 @@ pub mod budget;
 pub mod changes;
 mod connection;
 pub mod event_stream;
+pub(crate) mod for_modules;
 pub mod input;
 pub(crate) mod listener;
 mod metric;

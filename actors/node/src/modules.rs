@@ -7,21 +7,29 @@ use crate::security::permission::Classify;
 use crate::settings::Settings;
 use actix_web::web;
 use clap::ArgMatches;
+use ringwork_core::module::call_id::CallId;
 use ringwork_core::module::item_module::{ItemModule, OfItems};
+use ringwork_core::module::outbox::Effect;
 use ringwork_core::module::vnode::Vnode;
+use ringwork_runtime::actor::{ActorModule, OfActor, VnodeHandle};
 use ringwork_runtime::node::{Node, NodeBuilder};
 use serde::de::DeserializeOwned;
 use std::any::Any;
 use std::pin::Pin;
 use std::sync::Arc;
 
+pub use crate::front::for_modules::{LoggedIn, events};
 pub use crate::front::{AppState, Metric, Problem};
 pub use crate::security::permission::{Needed, Permissions, Route};
+pub use ringwork_runtime::actor::{ActorAt, ActorFactory};
 pub use ringwork_runtime::request::Service;
-pub use ringwork_runtime::request::{At, CallError, Claimed, Following};
+pub use ringwork_runtime::request::{At, CallError, Claimed, Following, FollowingAll};
 
 /// How a handler calls a module of items: `calls.at("ann").run(…)`.
 pub type Calls<M> = web::Data<Service<OfItems<M>>>;
+
+/// How a handler calls an actor module: `chat.at("ann").send(…)`.
+pub type Actors<A> = web::Data<Service<OfActor<A>>>;
 
 /// Adds a module's routes; each HTTP worker calls it once.
 pub type Routes = Arc<dyn Fn(&mut web::ServiceConfig) + Send + Sync>;
@@ -86,6 +94,11 @@ impl Module {
     /// Hosts a module of items.
     pub fn of_items<M: ItemModule>() -> Self {
         Self::new::<OfItems<M>>(())
+    }
+
+    /// Hosts an actor module. `create` makes the actor of each partition.
+    pub fn of_actor<A: ActorModule>(create: impl Fn(VnodeHandle<A>) -> A + Send + Sync + 'static) -> Self {
+        Self::new::<OfActor<A>>(ActorFactory::new(create))
     }
 
     /// Hosts no vnodes: for routes or metrics alone.
@@ -198,6 +211,36 @@ impl Modules {
         routes: impl Fn(&mut web::ServiceConfig) + Send + Sync + 'static,
     ) -> Self {
         self.with::<OfItems<M>>((), routes)
+    }
+
+    /// As [`Self::items`], with the settings in `[module.SERVICE]`: see [`Self::configured`]. Handlers get them as
+    /// `web::Data<T>`, and pass them on in commands, so that all replicas use the same value.
+    pub fn configured_items<M: ItemModule, T: DeserializeOwned + Send + Sync + 'static>(
+        self,
+        routes: impl Fn(&mut web::ServiceConfig) + Send + Sync + 'static,
+    ) -> Self {
+        self.configured(M::SERVICE, |settings: T| {
+            let settings = web::Data::new(settings);
+            Module::of_items::<M>().routes_to::<OfItems<M>>(move |app| routes(app.app_data(settings.clone())))
+        })
+    }
+
+    /// Hosts an actor module, and adds `routes`. `create` makes the actor of each partition. Handlers call it through
+    /// [`Actors`].
+    pub fn actor<A: ActorModule>(
+        self,
+        create: impl Fn(VnodeHandle<A>) -> A + Send + Sync + 'static,
+        routes: impl Fn(&mut web::ServiceConfig) + Send + Sync + 'static,
+    ) -> Self {
+        self.with::<OfActor<A>>(ActorFactory::new(create), routes)
+    }
+
+    /// Says how an effect is carried out: see [`NodeBuilder::effect`].
+    pub fn effect<E: Effect>(
+        self,
+        run: impl AsyncFn(E, CallId) -> Result<(), String> + Send + Sync + 'static,
+    ) -> Self {
+        self.and(Module { host: Box::new(|builder| builder.effect(run)), rest: Rest::default() })
     }
 
     /// Adds a module.

@@ -5,6 +5,7 @@ pub mod certificate;
 pub mod cluster;
 pub mod handoff;
 pub(crate) mod health;
+pub(crate) mod outbox;
 pub mod repair;
 pub mod ring;
 pub mod setting;
@@ -22,5 +23,6 @@ pub fn routes(config: &mut web::ServiceConfig) {
         .service(only_get("/health/ready", web::get().to(health::ready)))
         .service(only_get("/metrics", web::get().to(health::metrics)))
         .service(only_get("/admin/status", web::get().to(health::status)))
+        .configure(outbox::routes)
         .configure(admin::routes);
 }

@@ -57,6 +57,8 @@ enum Command {
     Unset(UnsetArguments),
     /// Shows the status of anti-entropy.
     Repair(RepairArguments),
+    /// Shows, retries and drops timers, messages and effects that fail.
+    Outbox(crate::operate::outbox::OutboxArguments),
     /// Manages users, roles and grants.
     User(UserArguments),
     /// Creates and shows the certificates that secure a cluster.
@@ -142,6 +144,7 @@ async fn perform(command: Command, modules: Modules) -> Result<(), CliError> {
         Command::Get(arguments) => setting::get(arguments, &mut out).await,
         Command::Unset(arguments) => setting::unset(arguments, &mut out).await,
         Command::Repair(arguments) => repair::run(arguments, &mut out).await,
+        Command::Outbox(arguments) => crate::operate::outbox::run(arguments, &mut out).await,
         Command::User(arguments) => user::run(arguments, &mut std::io::stdin(), &mut out).await,
         Command::Cert(arguments) => certificate::run(arguments, &mut out).await,
         Command::Status(arguments) => status::status(arguments, &mut out).await,

@@ -12,6 +12,8 @@
 //! | [`partition`] | vnodes, their masters, requests to them |
 //! | [`cluster`] | ring manager, gossip agent, joining, claimant |
 //! | [`request`] | the coordinator: writes, reads, listings |
+//! | [`outbox`] | timers, messages between keys, effects |
+//! | [`actor`] | modules that are actix actors |
 //! | [`repair`] | anti-entropy |
 //! | [`handoff`] | transfers of partitions |
 //! | [`operator`] | requests of operators, status and metrics |
@@ -22,6 +24,7 @@
 //! actor's mailbox. [`platform::spawner::Spawner`] decides on which thread an actor starts. [`platform::time`] and
 //! [`platform::randomness`] are the only sources of time and random bytes.
 
+pub mod actor;
 pub mod cluster;
 mod compat;
 pub mod context;
@@ -29,6 +32,7 @@ pub mod handoff;
 pub mod net;
 pub mod node;
 pub mod operator;
+pub mod outbox;
 pub mod partition;
 pub mod platform;
 pub mod repair;

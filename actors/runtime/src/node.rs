@@ -16,6 +16,7 @@ use crate::cluster::gossip_agent::{AgentMessage, GossipAgent, HealthCheck};
 use crate::cluster::ring_manager::RingManager;
 use crate::context::administration::Administration;
 use crate::context::handoff_monitor::TransferPriority;
+use crate::context::modules::{Reachable, RunEffect};
 pub use crate::context::node_core::{Ending, NodeCore, NodeLimits};
 use crate::context::run_time_settings::RunTimeSetting;
 pub use crate::context::start_error::StartError;
@@ -30,6 +31,9 @@ use crate::request::Service;
 use identity::Identity;
 pub use options::{ClusterOptions, Keep, NodeOptions};
 use ringwork_core::gossip::detector::Availability;
+use ringwork_core::module::call_id::CallId;
+use ringwork_core::module::entries;
+use ringwork_core::module::outbox::Effect;
 use ringwork_core::module::vnode::{Vnode, service_name};
 use std::any::{Any, TypeId};
 use std::collections::BTreeMap;
@@ -49,6 +53,8 @@ struct ServiceStart {
     name: &'static str,
     /// Its vnodes get their keyspaces when they are needed, and not when the node starts.
     is_rare: bool,
+    /// See [`Vnode::IN_MEMORY`].
+    is_in_memory: bool,
     /// See [`Vnode::forgets_deletions_after`].
     forgets_after: Option<Duration>,
     module: TypeId,
@@ -58,6 +64,7 @@ struct ServiceStart {
 struct StartedService {
     handle: Box<dyn Any>,
     hosted: Arc<dyn HostedService>,
+    reachable: Arc<dyn Reachable>,
     properties: Vec<RunTimeSetting>,
     start_master: Box<dyn FnOnce() + Send>,
     start_repair: Box<dyn FnOnce() + Send>,
@@ -67,6 +74,7 @@ struct StartedService {
 pub struct NodeBuilder {
     options: NodeOptions,
     services: Vec<ServiceStart>,
+    effects: Vec<(&'static str, RunEffect)>,
     checks: Vec<HealthCheck>,
     settings: Vec<RunTimeSetting>,
     pub(crate) takes_any_ring_size: bool,
@@ -92,6 +100,7 @@ impl NodeBuilder {
             StartedService {
                 handle: Box::new(core.clone()),
                 properties: core.properties(),
+                reachable: core.clone(),
                 hosted: Arc::new(Hosting(core)),
                 start_master: Box::new(move || {
                     let postbox = VnodeMaster::start(for_master.clone());
@@ -104,6 +113,7 @@ impl NodeBuilder {
         self.services.push(ServiceStart {
             name,
             is_rare: false,
+            is_in_memory: V::IN_MEMORY,
             forgets_after,
             module: TypeId::of::<V>(),
             start,
@@ -121,6 +131,24 @@ impl NodeBuilder {
     ) -> Self {
         self.checks.push(HealthCheck { service: V::SERVICE, check: Box::new(check) });
         self.service::<V>(config)
+    }
+
+    /// Says how the effect `E` is carried out. `run` gets an id that is the same in every attempt. After an error, or
+    /// ten seconds, it is tried again.
+    pub fn effect<E: Effect>(
+        mut self,
+        run: impl AsyncFn(E, CallId) -> Result<(), String> + Send + Sync + 'static,
+    ) -> Self {
+        let run = Arc::new(run);
+        let run: RunEffect = Box::new(move |delivery| {
+            let run = run.clone();
+            Box::pin(async move {
+                let effect = entries::decode(&delivery.action.body).map_err(|error| error.to_string())?;
+                run(effect, delivery.id).await
+            })
+        });
+        self.effects.push((E::NAME, run));
+        self
     }
 
     /// Registers a setting that operators can change while the node runs.
@@ -145,8 +173,16 @@ pub struct Node {
 impl Node {
     /// Begins to build a node with these options.
     pub fn builder(options: NodeOptions) -> NodeBuilder {
-        let (services, checks, settings, transfer_priority) = Default::default();
-        NodeBuilder { options, services, checks, settings, takes_any_ring_size: false, transfer_priority }
+        let (services, effects, checks, settings, transfer_priority) = Default::default();
+        NodeBuilder {
+            options,
+            services,
+            effects,
+            checks,
+            settings,
+            takes_any_ring_size: false,
+            transfer_priority,
+        }
     }
 
     /// The state that all parts of the node share.

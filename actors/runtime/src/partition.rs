@@ -4,6 +4,7 @@
 
 pub(crate) mod answering;
 pub(crate) mod changed_feeds;
+pub(crate) mod due_jobs;
 pub(crate) mod hosted;
 pub(crate) mod items;
 pub(crate) mod late_copies;

@@ -152,6 +152,7 @@ impl<V: Vnode> AntiEntropy<V> {
             }
             self.begin_due(&held, ctx);
             self.verify(&held);
+            self.note_refilled(view.state());
         }
         self.show(&held);
         let rest_ms = self.now_ms().saturating_add(milliseconds(REST_MAX));
@@ -181,7 +182,8 @@ impl<V: Vnode> AntiEntropy<V> {
             size: view.size(),
             n: node.quorum.n_val,
             ready: &ready,
-            unverified: &node.unverified.of(V::SERVICE),
+            unverified: &(&node.unverified.of(V::SERVICE)
+                | &node.refills.open(V::SERVICE, view.state(), node.id)),
             holder: &holder,
             limit: settings.exchanges,
             interval_ms: milliseconds(settings.interval),
@@ -215,6 +217,17 @@ impl<V: Vnode> AntiEntropy<V> {
         open.retain(|partition| !held.contains(partition) || self.schedule.is_verified(size, n, *partition));
         if node.unverified.compared(V::SERVICE, &open) {
             node.note_verified();
+        }
+    }
+
+    /// Records which partitions of a service in memory have been compared with all other replicas.
+    fn note_refilled(&self, state: &ClusterState) {
+        let node = &self.service.node;
+        let mut open = node.refills.open(V::SERVICE, state, node.id);
+        open.retain(|partition| self.schedule.is_verified(state.size(), node.quorum.n_val, *partition));
+        if !open.is_empty() {
+            node.refills.compared(V::SERVICE, state, &open);
+            node.note_complete();
         }
     }
 

@@ -5,17 +5,21 @@
 mod coverage;
 pub mod feed;
 mod following;
+mod following_all;
 mod items;
 mod ordering;
 mod read;
+mod replicas;
 mod run;
 mod write;
 
 pub use coverage::{Covering, Listing};
 pub use following::Following;
+pub use following_all::FollowingAll;
 pub use items::{At, CallError, Claimed};
 #[doc(hidden)]
 pub use ordering::are_writes_ordered;
+pub(crate) use replicas::{before_write, done, of_majority};
 
 use crate::context::awaited::LOOK_INTERVAL;
 use crate::partition::messages::{Lost, ReplyTo};

@@ -13,6 +13,7 @@
 
 mod committer;
 pub mod engine;
+pub(crate) mod in_memory;
 mod mark;
 mod queue;
 

@@ -173,9 +173,10 @@ impl World {
         };
         let held = |number: u8, partition: Partition| {
             let machine = self.machine(number);
-            let live = machine.core().and_then(|core| core.generations.live(partition));
-            let Some(live) = live else { return Replica::new() };
-            let items: Items = service.items(&machine.disk.memory, partition, live.number);
+            let Some(core) = machine.core() else { return Replica::new() };
+            let Some(live) = core.generations.live(partition) else { return Replica::new() };
+            let items: Items = (service.items_in_memory(&*core.store, partition, live.number))
+                .unwrap_or_else(|| service.items(&machine.disk.memory, partition, live.number));
             items.get(&service.routing_key(key)).cloned().unwrap_or_default()
         };
         places

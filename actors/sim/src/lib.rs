@@ -47,4 +47,4 @@ pub mod world;
 #[doc(inline)]
 pub use order::{Ended, Observed, Operations, check_history};
 #[doc(inline)]
-pub use workload::{Client, Workload, simulate};
+pub use workload::{Client, Workload, simulate, simulate_with};

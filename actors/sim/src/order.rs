@@ -84,6 +84,7 @@ pub fn run<O: Operations>(seed: u64, operations: O, readable: bool) -> Report {
         config: check.operations.config(),
         keys: &[],
         clients: Rc::new(check.clone()),
+        host: Box::new(|builder| builder),
         started: Box::new(move |node| check.operations.started(node)),
     };
 

@@ -41,6 +41,20 @@ pub trait Service {
     }
     /// The items of one generation of a partition in a store.
     fn items(&self, store: &MemoryStore, partition: Partition, generation: Generation) -> Items;
+    /// The same for a service in memory, which has nothing on the disk; `None` for other services.
+    fn items_in_memory(
+        &self,
+        store: &dyn Store,
+        partition: Partition,
+        generation: Generation,
+    ) -> Option<Items> {
+        let _ = (store, partition, generation);
+        None
+    }
+    /// Whether its data is lost with a process. Faults then wait until the cluster has recovered from the last one.
+    fn is_in_memory(&self) -> bool {
+        false
+    }
     /// The serial of the write that created an item, given as text; `None` if items are not single writes.
     fn serial_of(&self, item: &str) -> Option<u64> {
         let _ = item;
@@ -133,6 +147,10 @@ pub trait OwnRequests {
 
 /// [`Service::items`] of a module.
 pub fn items_of<V: Vnode>(store: &MemoryStore, partition: Partition, generation: Generation) -> Items {
+    items_in::<V>(store, partition, generation)
+}
+
+pub(crate) fn items_in<V: Vnode>(store: &dyn Store, partition: Partition, generation: Generation) -> Items {
     let mut items = Items::new();
     let keyspace = KeyspaceId::Vnode { service: V::SERVICE.to_owned(), partition, generation };
     let opened = store.open(&keyspace).unwrap();

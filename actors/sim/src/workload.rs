@@ -3,9 +3,10 @@
 use crate::history::{Operation, Outcome};
 use crate::plan::Plan;
 use crate::runs::{quiet_planted_panics, runs, summary};
-use crate::service::{Clients, Face, Items, Later, Service, items_of};
+use crate::service::{Clients, Face, Items, Later, Service, items_in, items_of};
 use crate::world::{Report, World, run};
 use ringwork_core::ids::{Generation, Partition};
+use ringwork_core::module::store::Store;
 use ringwork_core::module::store::memory::MemoryStore;
 use ringwork_core::module::testing::Draw;
 use ringwork_core::module::vnode::Vnode;
@@ -26,6 +27,8 @@ use tokio::time::{sleep, timeout};
 /// They need an oracle that knows which writes may be lost.
 const NOT_FOR_WORKLOADS: [&str; 8] =
     ["wipe", "gone", "removed-alive", "set-back", "snapshot", "unheard-life", "clock-jump", "metadata"];
+/// Faults that can end several processes at once. A module in memory does not outlast that.
+const NOT_FOR_MEMORY: [&str; 4] = ["disk-failure", "power-loss", "replicas-away", "long-absence"];
 /// How far the clocks of two nodes differ at most, as with a time server.
 const SKEW_MS_MAX: i64 = 200;
 /// How long a client waits for an answer before it gives up on the node.
@@ -41,6 +44,11 @@ pub trait Workload: Sized + 'static {
     const KEYS: &'static [&'static str];
     /// The number of concurrent clients.
     const CLIENTS: u64 = 5;
+
+    /// Adds further modules, and effects, to each node. Clients reach the modules with `calls.module()`.
+    fn host(&self, builder: NodeBuilder) -> NodeBuilder {
+        builder
+    }
 
     /// Called when a node has started, for modules that need additional setup then.
     fn started(&self, node: &Node) {
@@ -61,10 +69,21 @@ pub fn simulate<W: Workload>(seeds: impl IntoIterator<Item = u64>, workload: imp
 where
     <W::Module as Vnode>::Config: Default,
 {
+    simulate_with(Default::default(), seeds, workload);
+}
+
+/// As [`simulate`], with the module's configuration. For an actor module that is an `ActorFactory`.
+pub fn simulate_with<W: Workload>(
+    config: <W::Module as Vnode>::Config,
+    seeds: impl IntoIterator<Item = u64>,
+    workload: impl Fn() -> W + Sync,
+) {
     run_seeds(seeds, &|seed, readable| {
         let workload = Rc::new(workload());
+        let hosting = workload.clone();
         let service = Simulated::<W::Module> {
-            config: Default::default(),
+            config: config.clone(),
+            host: Box::new(move |builder| hosting.host(builder)),
             keys: W::KEYS,
             clients: Rc::new(ClientsOf(workload.clone())),
             started: Box::new(move |node| workload.started(node)),
@@ -100,6 +119,7 @@ pub(crate) fn run_seeds(seeds: impl IntoIterator<Item = u64>, one: &(dyn Fn(u64,
 fn plan_of<W: Workload>(seed: u64) -> Plan {
     let mut plan = Plan::of(seed, |_| W::Module::SERVICE);
     plan.faults.retain(|name| !NOT_FOR_WORKLOADS.contains(name));
+    plan.faults.retain(|name| !(W::Module::IN_MEMORY && NOT_FOR_MEMORY.contains(name)));
     plan.skews_ms.iter_mut().for_each(|skew_ms| *skew_ms %= SKEW_MS_MAX / 2);
     plan.keys = W::KEYS.len() as u64;
     if plan.faults.contains(&"power-loss") {
@@ -197,6 +217,7 @@ pub(crate) struct Simulated<V: Vnode> {
     pub(crate) config: V::Config,
     pub(crate) keys: &'static [&'static str],
     pub(crate) clients: Rc<dyn Clients>,
+    pub(crate) host: Box<dyn Fn(NodeBuilder) -> NodeBuilder>,
     pub(crate) started: Box<dyn Fn(&Node)>,
 }
 
@@ -206,7 +227,7 @@ impl<V: Vnode> Service for Simulated<V> {
     }
 
     fn host(&self, builder: NodeBuilder) -> NodeBuilder {
-        builder.service::<V>(self.config.clone())
+        (self.host)(builder.service::<V>(self.config.clone()))
     }
 
     fn face(&self, node: &Node) -> Later<Rc<dyn Face>> {
@@ -227,6 +248,19 @@ impl<V: Vnode> Service for Simulated<V> {
 
     fn items(&self, store: &MemoryStore, partition: Partition, generation: Generation) -> Items {
         items_of::<V>(store, partition, generation)
+    }
+
+    fn items_in_memory(
+        &self,
+        store: &dyn Store,
+        partition: Partition,
+        generation: Generation,
+    ) -> Option<Items> {
+        V::IN_MEMORY.then(|| items_in::<V>(store, partition, generation))
+    }
+
+    fn is_in_memory(&self) -> bool {
+        V::IN_MEMORY
     }
 
     fn clients(&self) -> Option<Rc<dyn Clients>> {

@@ -557,6 +557,11 @@ impl World {
         while self.faults_on() {
             let pause = draw.below(self.plan().fault_pause_max.as_millis() as u64);
             self.while_faults(Duration::from_millis(100 + pause)).await;
+            let is_recovering =
+                || !under_way.iter().all(tokio::task::JoinHandle::is_finished) || !self.is_whole();
+            if self.around.service.is_in_memory() && is_recovering() {
+                continue;
+            }
             if let Some(kind) = draw.pick(&kinds).copied().filter(|_| self.faults_on()) {
                 let (world, mut draw) = (self.clone(), self.draw());
                 under_way.push(tokio::task::spawn_local(async move {

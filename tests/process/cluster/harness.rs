@@ -102,12 +102,16 @@ impl Cluster {
 
     /// Like [`Self::add`], but the node runs `program`.
     pub(crate) fn add_by(&mut self, program: &Path, settings: &[&str]) -> usize {
+        self.add_with(|launch| launch.by(program).set(settings))
+    }
+
+    /// Like [`Self::add`], with any other options.
+    pub(crate) fn add_with(&mut self, set_up: impl FnOnce(Launch) -> Launch) -> usize {
         let (number, address) = (self.launches.len(), own_loopback());
         let name = format!("n{}", number + 1);
         let (http, cluster) = (SocketAddr::new(address, HTTP_PORT), SocketAddr::new(address, CLUSTER_PORT));
-        let launch =
-            Launch::new(&self.directory.path().join(&name)).by(program).named(&name).at(http, cluster);
-        self.launches.push(launch.set(settings).join(self.launches[0].cluster));
+        let launch = Launch::new(&self.directory.path().join(&name)).named(&name).at(http, cluster);
+        self.launches.push(set_up(launch).join(self.launches[0].cluster));
         self.nodes.push(None);
         self.spawn_again(number);
         wait_until("its join is staged, for all to see", || {

@@ -29,7 +29,8 @@ impl HybridTime {
     }
 
     /// The earliest time after this one.
-    pub(crate) fn successor(self) -> Self {
+    #[doc(hidden)]
+    pub fn successor(self) -> Self {
         Self(self.0.saturating_add(1))
     }
 

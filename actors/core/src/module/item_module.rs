@@ -2,28 +2,34 @@
 //! writes; [`OfItems`] makes a vnode of it: storage, merging, removal, expiry, handoff, comparison and listings follow
 //! from the items.
 
+mod jobs;
 mod listed;
 #[doc(hidden)]
 pub mod prepared;
+#[doc(hidden)]
+pub mod ranked;
 mod saved;
 mod sweep;
 #[cfg(test)]
 mod tests;
 
 pub use listed::LiveItems;
+pub use ranked::Ranking;
 pub use saved::SavedItems;
 
 use crate::clock::hybrid::{HybridTime, Stamp};
-use crate::ids::Partition;
+use crate::ids::{Boot, NodeId, Partition};
+use crate::module::call_id::CallId;
 use crate::module::item::ItemFields;
 use crate::module::item::record::{REMOVAL_KEPT, Record};
 use crate::module::item::value;
 use crate::module::keyspace::items::{Items, ItemsError};
 use crate::module::keyspace::{Keyspace, Snapshot};
-use crate::module::store::KeyRange;
+use crate::module::outbox::{Outbox, Outgoing};
+use crate::module::store::{Direction, KeyRange};
 use crate::module::vnode::{Item, Merged, Outcome, Resolution, Turn, VisitItem, Vnode, service_name};
-use crate::wire::Wire;
 use crate::wire::blob::Blob;
+use crate::wire::{Wire, codec};
 use saved::Stamps;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -72,6 +78,11 @@ pub trait ItemModule: Sized + Send + Unpin + 'static {
     type Item: ItemFields;
     /// What can be run at a replica. Saving, reading, listing and removing items need no command.
     const COMMANDS: &'static [Runs<Self>] = &[];
+
+    /// Addresses a command to a key, so that another command or an actor can send it.
+    fn to<C: Command<Self>>(key: impl AsRef<[u8]>, command: C) -> Outgoing {
+        Outgoing::new(Self::SERVICE, key.as_ref(), Runs::<Self>::named(C::NAME).map(|_| C::NAME), &command)
+    }
 }
 
 /// A request that one replica decides. It sees all writes that were acknowledged before the call, but two replicas may
@@ -96,13 +107,34 @@ type RunEncoded<M> = fn(&[u8], &mut SavedItems<'_, '_, M>) -> Result<Vec<u8>, It
 pub struct Runs<M: ItemModule> {
     name: &'static str,
     is_repeatable: bool,
-    run: RunEncoded<M>,
+    work: Work<M>,
+}
+
+/// Reads an encoded ranking.
+type DecodeRanking<M> = fn(&[u8]) -> Result<ranked::Score<<M as ItemModule>::Item>, ItemsError>;
+
+enum Work<M: ItemModule> {
+    Command(RunEncoded<M>),
+    Ranking(DecodeRanking<M>),
 }
 
 impl<M: ItemModule> Runs<M> {
     /// The entry of the command `C`.
     pub const fn command<C: Command<M>>() -> Self {
-        Self { name: C::NAME, is_repeatable: C::REPEATABLE, run: run::<M, C> }
+        Self { name: C::NAME, is_repeatable: C::REPEATABLE, work: Work::Command(run::<M, C>) }
+    }
+
+    /// The entry of the ranking `R`.
+    pub const fn ranking<R: Ranking<M>>() -> Self {
+        Self { name: R::NAME, is_repeatable: false, work: Work::Ranking(ranked::decode::<M, R>) }
+    }
+
+    fn command_named(name: &str) -> Option<RunEncoded<M>> {
+        if let Work::Command(run) = Self::named(name)?.work { Some(run) } else { None }
+    }
+
+    fn ranking_named(name: &str) -> Option<DecodeRanking<M>> {
+        if let Work::Ranking(decode) = Self::named(name)?.work { Some(decode) } else { None }
     }
 
     fn named(name: &str) -> Option<&'static Self> {
@@ -137,7 +169,11 @@ fn run<M: ItemModule, C: Command<M>>(
     items: &mut SavedItems<'_, '_, M>,
 ) -> Result<Vec<u8>, ItemsError> {
     let command: C = value::decode(body).map_err(ItemsError::Command)?;
-    value::encode_message(&command.run(items)?).map_err(ItemsError::Unwritable)
+    let reply = command.run(items)?;
+
+    // Earlier releases neither send nor read values with names.
+    let encode = if value::is_named(body) { value::encode_named } else { value::encode_message };
+    encode(&reply).map_err(ItemsError::Unwritable)
 }
 
 /// What is asked of the vnode of a module of items.
@@ -185,6 +221,19 @@ impl<I: ItemFields> ItemsCommand<I> {
     ) -> Result<Self, ItemsError> {
         let body = value::encode_message(command).map_err(ItemsError::Unwritable)?.into();
         Ok(Self::Run { key: key.into(), name: C::NAME.to_owned(), body, asked_at, is_again: false })
+    }
+
+    /// Reads the items with a routing key from the last one back: up to `most`, before the stored key `before`.
+    #[doc(hidden)]
+    pub fn last(key: &[u8], before: Option<Blob>, most: u32) -> Self {
+        // Bytes and numbers can always be encoded.
+        Self::reserved(listed::LAST, key, codec::encode(&(before, most)).unwrap_or_default())
+    }
+
+    /// A command of the vnode itself. It has a name that no module can use, and needs no time.
+    fn reserved(name: &str, key: &[u8], body: Vec<u8>) -> Self {
+        let asked_at = Stamp { time: HybridTime::default(), node: NodeId([0; 16]), boot: Boot(0) };
+        Self::Run { key: key.into(), name: name.to_owned(), body: body.into(), asked_at, is_again: false }
     }
 
     /// Whether a module lists a command with this name.
@@ -255,6 +304,9 @@ impl<M: ItemModule> OfItems<M> {
         };
         if stored.as_ref() != Some(&after) {
             self.items.replace(stored.as_ref(), &after)?;
+            if let Some(job) = after.job() {
+                job.index(stored.as_ref().and_then(Record::job), self.items.keyspace());
+            }
             self.due_ms = self.due_ms.min(after.due_ms().unwrap_or(u64::MAX));
         }
         Ok((after, merged))
@@ -266,6 +318,7 @@ impl<M: ItemModule> Vnode for OfItems<M> {
         let () = Runs::<M>::NAMES_DIFFER;
         service_name(M::SERVICE)
     };
+    const OUTBOX: Option<Outbox<Self>> = Some(jobs::outbox());
     type Config = ();
     type Command = ItemsCommand<M::Item>;
     type Reply = ItemsReply<M::Item>;
@@ -297,20 +350,31 @@ impl<M: ItemModule> Vnode for OfItems<M> {
     ) -> Result<Outcome<Self>, ItemsError> {
         self.now_ms = turn.now_ms();
         let reply = match command {
-            ItemsCommand::Run { key, name, body, asked_at, is_again } => match Runs::<M>::named(&name) {
-                Some(command) => {
-                    let stamps = if is_again {
-                        Stamps::Repeated(asked_at)
-                    } else {
-                        Stamps::Above(HybridTime::default())
-                    };
-                    let mut items = SavedItems::of(self, turn, &key, stamps)?;
-                    let reply = (command.run)(&body, &mut items)?;
-                    items.commit()?;
-                    ItemsReply::Ran(reply.into())
+            ItemsCommand::Run { name, body, .. } if name == jobs::CLAIM => self.claim(&body, turn)?,
+            ItemsCommand::Run { name, body, .. } if name == ranked::TOP => {
+                return ranked::top(&body, turn.place());
+            }
+            ItemsCommand::Run { key, name, body, .. } if name == listed::LAST => {
+                let (before, most) = codec::decode(&body).map_err(ItemsError::Command)?;
+                return Ok(listed::list(key, (before, Direction::Descending), most, false, self.now_ms));
+            }
+            ItemsCommand::Run { key, name, body, asked_at, is_again } => {
+                match Runs::<M>::command_named(&name) {
+                    Some(run) => {
+                        let stamps = if is_again {
+                            Stamps::Repeated(asked_at)
+                        } else {
+                            Stamps::Above(HybridTime::default())
+                        };
+                        let mut items = SavedItems::of(self, turn, &key, stamps)?;
+                        items.begin_call(CallId::of(asked_at));
+                        let reply = run(&body, &mut items)?;
+                        items.commit()?;
+                        ItemsReply::Ran(reply.into())
+                    }
+                    None => self.run_prepared(&key, &name, &body, (asked_at, is_again), turn)?,
                 }
-                None => self.run_prepared(&key, &name, &body, (asked_at, is_again), turn)?,
-            },
+            }
             ItemsCommand::Save(item) => {
                 let mut items =
                     SavedItems::of(self, turn, item.routing_key(), Stamps::Above(HybridTime::default()))?;
@@ -321,7 +385,7 @@ impl<M: ItemModule> Vnode for OfItems<M> {
             }
             ItemsCommand::Get(key) => ItemsReply::Records(self.get(&key)?.into_iter().collect()),
             ItemsCommand::List { key, after, most, only_free } => {
-                return Ok(listed::list(key, after, most, only_free, self.now_ms));
+                return Ok(listed::list(key, (after, Direction::Ascending), most, only_free, self.now_ms));
             }
             ItemsCommand::Sweep(sweep) => return self.sweep(sweep, turn),
         };
@@ -351,7 +415,7 @@ impl<M: ItemModule> Vnode for OfItems<M> {
     fn again(command: &Self::Command) -> Option<Self::Command> {
         let is_repeatable = match command {
             ItemsCommand::Run { name, .. } => {
-                name == prepared::REPEATABLE
+                [prepared::REPEATABLE, jobs::CLAIM].contains(&name.as_str())
                     || Runs::<M>::named(name).is_some_and(|command| command.is_repeatable)
             }
             ItemsCommand::Save(_) => true,
@@ -376,10 +440,16 @@ impl<M: ItemModule> Vnode for OfItems<M> {
             ItemsCommand::Run { name, .. } if name == prepared::TRIAL => {
                 return prepared::resolve_trial(replies);
             }
+            ItemsCommand::Run { name, body, .. } if name == listed::LAST => {
+                let (_, most): (Option<Blob>, u32) = codec::decode(body).ok()?;
+                return listed::resolve(most as usize, Direction::Descending, replies);
+            }
+            // These records have no times of removals, so they must not repair anything.
+            ItemsCommand::Run { name, .. } if name == ranked::TOP => (usize::MAX, true),
             ItemsCommand::List { most, only_free, .. } => (*most as usize, *only_free),
             _ => (usize::MAX, false),
         };
-        let mut resolution = listed::resolve(most, replies)?;
+        let mut resolution = listed::resolve(most, Direction::Ascending, replies)?;
         if only_free {
             // What a replica has left out it does not lack.
             resolution.repairs.clear();

@@ -11,10 +11,12 @@ use crate::clock::hybrid::{HybridTime, Stamp};
 use crate::ids::{Dot, Partition};
 use crate::limits::{LATER_COMMANDS_MAX, SERVICE_NAME_BYTES_MAX, TURN_ITEMS_MAX};
 use crate::module::keyspace::{Keyspace, Snapshot};
+use crate::module::outbox::Outbox;
 use crate::module::question::Question;
 use crate::module::store::{Flow, KeyRange, StoreError};
 use crate::ring::{KeyHash, RingSize};
 use crate::wire::Wire;
+use std::any::Any;
 use std::fmt::Debug;
 use std::time::Duration;
 
@@ -117,6 +119,12 @@ pub trait Vnode: Sized + Send + Unpin + 'static {
     /// refuses writes for a short time, because clients may have given up on them and written something newer
     /// elsewhere.
     const REFUSES_OLD_WRITES: bool = true;
+    /// Whether the keyspaces are kept in memory only, and refilled from the other replicas after a start.
+    #[doc(hidden)]
+    const IN_MEMORY: bool = false;
+    /// Set if the module has timers, messages and effects.
+    #[doc(hidden)]
+    const OUTBOX: Option<Outbox<Self>> = None;
     /// Settings for the operator.
     type Config: Clone + Send + Sync + 'static;
     /// All requests to the module, as one enum.
@@ -258,6 +266,13 @@ pub trait Vnode: Sized + Send + Unpin + 'static {
     fn unseen(command: &Self::Command, replies: &[Self::Reply]) -> Vec<usize> {
         let _ = (command, replies);
         Vec::new()
+    }
+
+    /// What starts the actor beside each vnode of an actor module. Only the runtime knows its type.
+    #[doc(hidden)]
+    fn actors(config: &Self::Config) -> Option<Box<dyn Any + Send + Sync>> {
+        let _ = config;
+        None
     }
 
     /// Called last when the vnode stops without an error.

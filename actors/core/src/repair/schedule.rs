@@ -217,7 +217,11 @@ impl Schedule {
             .collect();
         self.states.retain(|pair, state| !state.is_at_rest() || wanted.contains_key(pair));
         for pair in wanted.keys() {
-            self.states.entry(*pair).or_default();
+            let state = self.states.entry(*pair).or_default();
+            // A replica waits for this comparison, so the pauses must not grow.
+            if !state.was_compared && around.unverified.contains(&pair.mine) {
+                state.failures = 0;
+            }
         }
         let limit = match around.pressure {
             PRESSURE_STOP.. => 0,

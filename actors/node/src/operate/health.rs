@@ -71,6 +71,7 @@ pub(crate) fn prometheus(state: &AppState) -> String {
     text.push_str(&security_metrics(state));
     text.push_str(&ringwork_runtime::operator::handoff_metrics::prometheus(&state.core.handoff.snapshot()));
     text.push_str(&state.core.repair.prometheus());
+    text.push_str(&ringwork_runtime::outbox::failing::prometheus(&state.core));
     text.push_str(&crate::logging::prometheus());
     state.modules.metrics.iter().for_each(|metric| metric.write(&mut text));
     text

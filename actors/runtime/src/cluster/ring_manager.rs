@@ -407,7 +407,8 @@ impl RingManager {
 
         let hinted = self.node.strays.marked();
         let incomplete = self.incomplete();
-        let is_behind = !self.completeness.incomplete(&self.state).is_empty();
+        let is_behind = !self.completeness.incomplete(&self.state).is_empty()
+            || self.node.refills.are_open(&self.state, me);
         let stamp = self.state.stamp();
         let seen = if is_behind { Report::catching_up(stamp) } else { stamp };
         if self.report.seen != seen || self.report.strays != hinted {

@@ -8,8 +8,10 @@ use crate::context::handoff_monitor::HandoffMonitor;
 use crate::context::hinted::HintedPartitions;
 use crate::context::incarnation::boot_write;
 use crate::context::metadata::{MetadataChange, PublishedMetadata};
+use crate::context::modules::Modules;
 use crate::context::node_calls::NodeCalls;
 use crate::context::pulse::Pulse;
+use crate::context::refills::Refills;
 use crate::context::repair_monitor::RepairMonitor;
 use crate::context::resting::Resting;
 use crate::context::shared_state::{CompletenessState, OldDataState, PeerState};
@@ -167,6 +169,10 @@ pub struct NodeCore {
     pub resting: Resting,
     /// Partitions that may lack acknowledged writes since the machine went down.
     pub(crate) unverified: Unverified,
+    /// Which partitions of the services in memory have their data.
+    pub(crate) refills: Refills,
+    /// The modules and effects that run here.
+    pub(crate) modules: Modules,
     /// How the other nodes answer requests.
     pub(crate) peers: PeerState,
     /// What decides whether the replicas here are complete.
@@ -303,6 +309,11 @@ impl NodeCore {
                 Err(error) => tracing::warn!(%error, "cannot record that all partitions were compared"),
             }
         }
+        self.note_complete();
+    }
+
+    /// Has the ring manager find out again which replicas are complete.
+    pub(crate) fn note_complete(&self) {
         if let Some(started) = self.started.load().as_ref() {
             started.ring.post_control(RingNotice::HintedChanged);
         }

@@ -82,4 +82,7 @@ pub enum StartError {
         "service name {0:?} is not 1 to {SERVICE_NAME_BYTES_MAX} lower-case letters and digits, or is taken"
     )]
     ServiceName(&'static str),
+    /// A module cannot run as it is set up. Nothing was changed.
+    #[error("{0}")]
+    Module(String),
 }

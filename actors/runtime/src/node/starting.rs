@@ -23,8 +23,10 @@ use crate::context::handoff_monitor::HandoffMonitor;
 use crate::context::hinted::HintedPartitions;
 use crate::context::incarnation::forget_incarnations;
 use crate::context::metadata::{Origin, PublishedMetadata};
+use crate::context::modules::RunEffect;
 use crate::context::node_calls::NodeCalls;
 use crate::context::node_core::{NodeCore, Started};
+use crate::context::refills::Refills;
 use crate::context::repair_monitor::{RepairMonitor, RepairSettings};
 use crate::context::run_time_settings::{self, RunTimeSettings};
 use crate::context::shared_state::{CompletenessState, OldDataState};
@@ -41,6 +43,7 @@ use crate::platform::ticker::Ticker;
 use crate::platform::time::{Clock, HybridClock};
 use crate::storage::engine::disk::{DiskOptions, DiskStore};
 use crate::storage::engine::rescue::{JournalRescue, with_rescue};
+use crate::storage::in_memory::WithMemory;
 use crate::storage::{CommitMark, Durability, Storage, last_commit_ms, last_commit_number, machine_went_on};
 use arc_swap::ArcSwap;
 use ringwork_core::clock::hybrid::HybridTime;
@@ -72,12 +75,15 @@ impl NodeBuilder {
     /// Starts the node. A vnode starts with its first request.
     pub async fn start(self) -> Result<Node, StartError> {
         check_service_names(&self.services)?;
+        let effects = effects_by_name(self.effects)?;
         let mut options = self.options;
         let cluster_clock = ClusterClock::over(options.clock.clone());
         options.clock = Clock::of(cluster_clock.clone());
 
         let mut directory = DataDirectory::open(&options)?;
-        let opened = directory.open_store(&options)?;
+        let in_memory = self.services.iter().filter(|service| service.is_in_memory);
+        let in_memory: Vec<_> = in_memory.map(|service| service.name).collect();
+        let opened = directory.open_store(&options)?.with_memory(&in_memory, &options)?;
         let cluster = KeptCluster::load(&options, &directory, self.takes_any_ring_size)?;
         let spawner =
             Spawner::start(options.placement, options.limits.pool_threads, options.limits.pool_queue_max)
@@ -87,9 +93,10 @@ impl NodeBuilder {
         metadata_manager::file::join_copy(&mut metadata, &*begun.store)?;
         let last_run = begun.last_run;
 
-        let shared = (cluster_clock, spawner.clone(), self.takes_any_ring_size);
+        let shared = (cluster_clock, spawner.clone(), self.takes_any_ring_size, Refills::of(&in_memory));
         let core = share(&options, &directory.identity, begun, (&state, metadata, outside), shared);
         let _ = core.checked_services.set(self.checks.iter().map(|check| check.service).collect());
+        let _ = core.modules.effects.set(effects);
         let forgets_after = self.services.iter().filter_map(|service| service.forgets_after).min();
         let old_data = OldDataCheck::open(&core, directory.file("uptime"), forgets_after, last_run)?;
         let mut run_time_settings = self.settings;
@@ -121,6 +128,7 @@ impl NodeBuilder {
         if let Some(cluster) = options.cluster {
             look_for_cluster(&core, &ring_manager, cluster.seeds, outside, moved);
         }
+        start_jobs(&core);
         Ok(Node {
             core,
             services: services.handles,
@@ -142,6 +150,18 @@ fn check_service_names(services: &[ServiceStart]) -> Result<(), StartError> {
         }
     }
     Ok(())
+}
+
+fn effects_by_name(
+    effects: Vec<(&'static str, RunEffect)>,
+) -> Result<BTreeMap<&'static str, RunEffect>, StartError> {
+    let mut by_name = BTreeMap::new();
+    for (name, run) in effects {
+        if by_name.insert(name, run).is_some() {
+            return Err(StartError::Module(format!("two effects are named {name:?}")));
+        }
+    }
+    Ok(by_name)
 }
 
 /// Phase 1: identify the data directory and how its last run ended.
@@ -201,6 +221,24 @@ struct OpenedStore {
     rescue: Option<JournalRescue>,
     /// The machine went down before all acknowledged writes were synced.
     may_have_lost: bool,
+}
+
+impl OpenedStore {
+    /// Keeps the keyspaces of these services in memory.
+    fn with_memory(self, services: &[&'static str], options: &NodeOptions) -> Result<Self, StartError> {
+        let Some(first) = services.first() else { return Ok(self) };
+        if options.cluster.is_some() && !options.repair.compares() {
+            let why = format!(
+                "{first} is not DURABLE, and is refilled by anti-entropy: repair.exchanges must not be 0"
+            );
+            return Err(StartError::Module(why));
+        }
+
+        let store = WithMemory::over(self.store, services.to_vec())?.map_err(|service| {
+            StartError::Module(format!("{service} has data in the store, so it has to stay DURABLE"))
+        })?;
+        Ok(Self { store: Arc::new(store), ..self })
+    }
 }
 
 impl DataDirectory {
@@ -393,7 +431,7 @@ fn share(
     identity: &Identity,
     begun: Begun,
     (state, metadata, outside): (&ClusterState, Metadata, bool),
-    (cluster_clock, spawner, takes_any_ring_size): (Arc<ClusterClock>, Spawner, bool),
+    (cluster_clock, spawner, takes_any_ring_size, refills): (Arc<ClusterClock>, Spawner, bool, Refills),
 ) -> Arc<NodeCore> {
     let view = RingView::new(identity.node, Arc::new(state.clone()), &BTreeMap::new(), BTreeSet::new());
     let repair =
@@ -419,6 +457,8 @@ fn share(
         limits: options.limits,
         quorum: options.quorum,
         unverified: begun.unverified,
+        refills,
+        modules: Default::default(),
         pulse: Default::default(),
         peers: Default::default(),
         checked_services: Default::default(),
@@ -467,8 +507,16 @@ async fn start_services(
     }
     mark_hinted(core)?;
     let (mut hosted, mut handles, mut repairing) = (Vec::new(), BTreeMap::new(), Vec::new());
-    for ServiceStart { module, start, .. } in services {
-        let service: StartedService = start(core.clone());
+    let services =
+        services.into_iter().map(|service| (service.name, service.module, (service.start)(core.clone())));
+    let services: Vec<(_, _, StartedService)> = services.collect();
+    // An actor may look for another module as soon as it is created.
+    let _ = core
+        .modules
+        .services
+        .set(services.iter().map(|(name, _, it)| (*name, Arc::downgrade(&it.reachable))).collect());
+
+    for (_, module, service) in services {
         start_there(&core.spawner, service.start_master).await;
         hosted.push(service.hosted);
         handles.insert(module, service.handle);
@@ -644,6 +692,22 @@ fn look_for_cluster(
             actix_rt::spawn(founding::go_on(core, manager, search));
         });
     }
+}
+
+/// Phase 12: timers, messages and effects. They run on a shard, like the requests of clients.
+fn start_jobs(core: &Arc<NodeCore>) {
+    crate::outbox::failing::answer(core);
+
+    let node = core.clone();
+    let start = async move {
+        while !node.spawner.complete() && !node.is_stopping() {
+            tokio::time::sleep(Duration::from_millis(5)).await;
+        }
+        for (number, (_, service)) in node.modules.all().into_iter().enumerate() {
+            node.spawner.on_shard(number, move || service.start_jobs());
+        }
+    };
+    core.spawner.on_control(move || drop(actix_rt::spawn(start)));
 }
 
 async fn start_there(spawner: &Spawner, start: Box<dyn FnOnce() + Send>) {

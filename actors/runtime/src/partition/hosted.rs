@@ -108,17 +108,22 @@ impl<V: Vnode> Hosting<V> {
     }
 
     /// Sends a task to the vnode, if it runs.
+    fn post(&self, partition: Partition, task: HandoffTask) {
+        self.0.routes.find(partition, |postbox| {
+            if let Some(postbox) = postbox {
+                postbox.post_control(task);
+            }
+        });
+    }
+
+    /// The same, and returns its answer.
     fn give<T: 'static>(
         &self,
         partition: Partition,
         task: HandoffTask,
         answer: oneshot::Receiver<T>,
     ) -> Later<Option<T>> {
-        self.0.routes.find(partition, |postbox| {
-            if let Some(postbox) = postbox {
-                postbox.post_control(task);
-            }
-        });
+        self.post(partition, task);
         Box::pin(async move { answer.await.ok() })
     }
 }
@@ -153,6 +158,10 @@ impl<V: Vnode> HostedService for Hosting<V> {
     }
 
     fn came(&self, partitions: Vec<Partition>) {
+        for partition in partitions.iter().copied().filter(|_| V::OUTBOX.is_some()) {
+            self.0.due_jobs.note(partition, 0);
+            self.post(partition, HandoffTask::Came);
+        }
         if V::starts_early(&self.0.config) {
             partitions.into_iter().for_each(|partition| self.tell(MasterMessage::Ensure(partition)));
         }
@@ -173,8 +182,12 @@ impl<V: Vnode> HostedService for Hosting<V> {
     fn reopen(&self, partition: Partition) -> Later<()> {
         let (done, reopened) = oneshot::channel();
         self.tell(MasterMessage::Reopen(partition, done));
+        let service = self.0.clone();
         Box::pin(async move {
             let _ = reopened.await;
+            if V::OUTBOX.is_some() {
+                service.due_jobs.note(partition, 0);
+            }
         })
     }
 
@@ -205,11 +218,7 @@ impl<V: Vnode> HostedService for Hosting<V> {
     }
 
     fn forget(&self, partition: Partition) {
-        self.0.routes.find(partition, |postbox| {
-            if let Some(postbox) = postbox {
-                postbox.post_control(HandoffTask::Forget);
-            }
-        });
+        self.post(partition, HandoffTask::Forget);
     }
 
     fn scan(&self, snapshot: Arc<Snapshot>, range: ScanRange) -> Later<Result<Scanned, String>> {

@@ -6,12 +6,14 @@ use crate::context::run_time_settings::RunTimeSetting;
 use crate::net::families;
 use crate::net::{Channel, LinkError, Network, SendError};
 use crate::partition::changed_feeds::ChangedFeeds;
+use crate::partition::due_jobs::DueJobs;
 use crate::partition::late_copies::LateCopies;
 use crate::partition::messages::{Asked, Lost, ReplyTo, Request, VnodeAnswer};
 use crate::partition::relay::{self, relay_to};
 use crate::partition::remote::{Ask, decode_answer, encode_request};
 use crate::partition::sealed_read::with_sealed;
 use crate::partition::tree_table::TreeTable;
+use crate::partition::vnode::Actors;
 use crate::partition::vnode_master::{MasterMessage, Routes, VnodeMaster};
 use crate::partition::watch::Watchers;
 use crate::platform::post::{Full, Permit, Permits, Postbox};
@@ -51,6 +53,10 @@ pub struct ServiceCore<V: Vnode> {
     pub(crate) trees: TreeTable,
     /// Acknowledged writes that a replica still lacks.
     pub(crate) late_copies: LateCopies<V>,
+    /// When the vnodes have timers, messages or effects to carry out.
+    pub(crate) due_jobs: DueJobs,
+    /// Set for an actor module.
+    pub(crate) actors: Option<Box<dyn Actors<V>>>,
     pub(crate) master: OnceLock<Postbox<VnodeMaster<V>>>,
 }
 
@@ -104,6 +110,8 @@ impl<V: Vnode> ServiceCore<V> {
         Self {
             routes: Arc::default(),
             watchers: Watchers::new(node.limits.watchers_max),
+            due_jobs: DueJobs::default(),
+            actors: V::actors(&config).and_then(|actors| actors.downcast().ok()).map(|actors| *actors),
             config,
             quorum: ArcSwap::from_pointee(node.quorum),
             listings: Default::default(),

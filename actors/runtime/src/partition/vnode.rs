@@ -2,8 +2,9 @@
 //! only this vnode. It submits what a turn wrote to the storage thread, and sends the reply once that is committed. It
 //! decides nothing about data. It does not know how requests find it, or what happens after it ends (the vnode master
 //! does). `vnode/handoff.rs` has its tasks for transfers, `vnode/change_feed.rs` those for indexes, `vnode/listing.rs`
-//! those for listings, `vnode/trees.rs` those for hash trees.
+//! those for listings, `vnode/trees.rs` those for hash trees, `vnode/beside.rs` those for the actor of an actor module.
 
+mod beside;
 mod change_feed;
 mod handoff;
 mod listing;
@@ -22,6 +23,7 @@ use ringwork_core::clock::hybrid::{HybridTime, Stamp};
 use ringwork_core::ids::{Dot, Partition};
 use ringwork_core::limits::LATER_COMMANDS_MAX;
 use ringwork_core::module::keyspace::{KeyspaceHost, Sealed, Sequence};
+use ringwork_core::module::outbox;
 use ringwork_core::module::store::StoreError;
 use ringwork_core::module::vnode::{
     After, Host, Item, Merged, Outcome, Turn, TurnEffects, TurnPlace, Vnode, Work,
@@ -39,6 +41,7 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 
 use crate::context::incarnation::Incarnation;
+pub(crate) use beside::{Actors, Awaited, Beside, Notice, Place};
 pub(crate) use change_feed::{ChangeFeed, FeedTask};
 pub use change_feed::{FeedChanges, FeedState};
 use handoff::Marks;
@@ -67,6 +70,7 @@ enum Waiting<V: Vnode> {
     Request(Posted<Request<V>>),
     Continue(Continue<V>),
     Own(V::Command),
+    Finish(beside::Finish<V>),
 }
 
 /// See the module's head.
@@ -88,6 +92,10 @@ pub struct VnodeActor<V: Vnode> {
     marks: Option<Marks>,
     /// Set while an index on this node follows the vnode.
     feed: Option<ChangeFeed>,
+    /// Set for an actor module.
+    beside: Option<Box<dyn Beside<V>>>,
+    /// Each request that the actor has holds a reference.
+    awaited: Arc<()>,
 }
 
 /// Asks whether the vnode is empty. If so, requests are held back until [`Thaw`], so that it stays empty.
@@ -188,6 +196,8 @@ impl<V: Vnode> VnodeActor<V> {
             held_back: None,
             marks,
             feed,
+            beside: None,
+            awaited: Arc::default(),
         }
     }
 
@@ -230,6 +240,9 @@ impl<V: Vnode> VnodeActor<V> {
                 if minted {
                     sealed.writes.push(state.incarnation.write());
                 }
+                if let Some(beside) = &mut self.beside {
+                    beside.after_turn(&mut state.vnode);
+                }
                 self.take_changes(std::mem::take(&mut sealed.changes));
                 Ok(Ended { value, effects, sealed })
             }
@@ -261,9 +274,16 @@ impl<V: Vnode> VnodeActor<V> {
             return then(Ok(Committed { durable: false }));
         }
         let committed = self.committed.clone();
+        let added = sealed.writes.iter().filter(|write| V::OUTBOX.is_some() && write.value.is_some());
+        let due_ms = added.filter_map(|write| outbox::due_ms_of(&write.key)).min();
+        let job = due_ms.map(|due_ms| (self.service.clone(), self.partition, due_ms));
+
         self.service.node.storage.submit(sealed.writes, sync, move |result| {
             if result.is_ok() && written.0 > 0 {
                 committed.store(written.0, Ordering::Release);
+            }
+            if let Some((service, partition, due_ms)) = job {
+                service.due_jobs.note(partition, due_ms);
             }
             then(result);
         });
@@ -277,7 +297,9 @@ impl<V: Vnode> VnodeActor<V> {
             node.telemetry.requests_expired.increment();
             return reply.answer(VnodeAnswer::Refused(Refusal::Expired));
         }
-        if !task.only_reads() && !node.storage.has_room() {
+        let has_room =
+            || node.storage.has_room() && !self.beside.as_ref().is_some_and(|beside| beside.is_behind());
+        if !task.only_reads() && !has_room() {
             node.telemetry.requests_overloaded.increment();
             let refusal = if node.is_stopping() { Refusal::Stopping } else { Refusal::Overloaded };
             return reply.answer(VnodeAnswer::Refused(refusal));
@@ -286,10 +308,16 @@ impl<V: Vnode> VnodeActor<V> {
             Ok(complete) => complete,
             Err(answer) => return reply.answer(answer),
         };
+        let reads = task.only_reads().then_some(Complete(complete));
         match task {
+            Task::Read(command) | Task::Run(command)
+                if self.beside.as_ref().is_some_and(|to| to.takes(&command)) =>
+            {
+                self.pass_on((command, reply), (asked, complete), (deadline, sync), reads);
+            }
             Task::Merge(item) => self.merge(item, reply, sync, ctx),
             Task::MergeMany(items) => self.merge_many(items, reply, sync, ctx),
-            Task::Read(command) => self.run(command, reply, false, Some(Complete(complete)), ctx),
+            Task::Read(command) => self.run(command, reply, false, reads, ctx),
             Task::Run(command) => self.run(command, reply, sync, None, ctx),
             Task::Page(ask) => self.show_page(ask, reply, deadline),
         }
@@ -326,6 +354,9 @@ impl<V: Vnode> VnodeActor<V> {
             Judgement::Serve { complete } => {
                 let certain = completeness_epoch == node.completeness.epoch.load(Ordering::SeqCst);
                 let complete = complete && certain && !node.completeness.leaving.load(Ordering::SeqCst);
+                let is_refilled =
+                    || node.refills.is_done(V::SERVICE, node.ring.load().state(), self.partition);
+                let complete = complete && (!V::IN_MEMORY || is_refilled());
                 if asked.complete_only && !complete {
                     return Err(VnodeAnswer::Refused(Refusal::Incomplete));
                 }
@@ -558,7 +589,7 @@ impl<V: Vnode> VnodeActor<V> {
                     panic = text,
                     "a vnode panicked; it will be restarted from its store"
                 );
-                self.state = None;
+                (self.state, self.beside) = (None, None);
                 self.show_standing();
                 // The order matters: a request that finds no route goes to the master, which must know the reason by
                 // then.
@@ -578,7 +609,7 @@ fn take<T>(slot: &std::sync::Mutex<Option<T>>) -> Option<T> {
     slot.lock().unwrap_or_else(std::sync::PoisonError::into_inner).take()
 }
 
-fn panic_text(payload: &(dyn Any + Send)) -> String {
+pub(crate) fn panic_text(payload: &(dyn Any + Send)) -> String {
     let text = payload.downcast_ref::<&str>().map(|s| (*s).to_owned());
     text.or_else(|| payload.downcast_ref::<String>().cloned()).unwrap_or_else(|| "without a message".into())
 }
@@ -589,6 +620,7 @@ impl<V: Vnode> Actor for VnodeActor<V> {
     fn started(&mut self, ctx: &mut Self::Context) {
         self.show_standing();
         self.report_found_changes();
+        self.start_beside();
         match self.turn(|vnode, turn| vnode.started(turn).map(|()| Outcome::Nothing)) {
             Ok(ended) => self.conclude(ended, ReplyTo::nobody(), false, None, ctx),
             Err(failure) => self.fail(failure, ReplyTo::nobody(), ctx),
@@ -612,6 +644,7 @@ impl<V: Vnode> Handler<Posted<Freeze>> for VnodeActor<V> {
 
     fn handle(&mut self, posted: Posted<Freeze>, _: &mut Self::Context) {
         let empty = matches!(self.turn(|vnode, _| vnode.is_empty()), Ok(Ended { value: true, .. }));
+        let empty = empty && self.awaited() == 0;
         if empty {
             self.held_back.get_or_insert_default();
         }
@@ -628,8 +661,10 @@ impl<V: Vnode> Handler<Posted<Thaw>> for VnodeActor<V> {
                 Waiting::Request(posted) => self.handle_request(posted.message, ctx),
                 Waiting::Continue(next) => self.go_on(next, ctx),
                 Waiting::Own(command) => self.run_own(command, ctx),
+                Waiting::Finish(finish) => self.finish(finish, ctx),
             }
         }
+        self.notice_if_gone();
     }
 }
 
@@ -649,6 +684,7 @@ impl<V: Vnode> Handler<Posted<Stop>> for VnodeActor<V> {
 
     fn handle(&mut self, posted: Posted<Stop>, ctx: &mut Self::Context) {
         self.keep_trees();
+        self.beside = None;
         if let Some(mut state) = self.state.take() {
             let ended = catch_unwind(AssertUnwindSafe(|| state.vnode.terminate()));
             if ended.is_err() {

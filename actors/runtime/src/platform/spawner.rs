@@ -180,6 +180,22 @@ impl Spawner {
         locked(&self.0.own).push(arbiter);
     }
 
+    /// Runs a future on a thread that it has for itself and may block. The thread ends with it.
+    pub(crate) fn on_new_thread<F: Future<Output = ()> + 'static>(
+        &self,
+        start: impl FnOnce() -> F + Send + 'static,
+    ) {
+        if self.0.placement == Placement::Here {
+            return drop(actix_rt::spawn(start()));
+        }
+        Arbiter::new().spawn_fn(|| {
+            actix_rt::spawn(async move {
+                start().await;
+                Arbiter::current().stop();
+            });
+        });
+    }
+
     /// Runs `job` on the worker pool, or at once if there is none. Never waits.
     pub fn on_pool(&self, job: impl FnOnce() + Send + 'static) -> Result<(), PoolFull> {
         self.on(&self.0.pool, job)

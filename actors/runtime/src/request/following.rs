@@ -7,9 +7,9 @@ use ringwork_core::module::item_module::{ItemModule, OfItems};
 use std::time::Duration;
 
 /// How often an item is read on a node without a replica.
-const FOLLOW_INTERVAL: Duration = Duration::from_millis(500);
+pub(super) const FOLLOW_INTERVAL: Duration = Duration::from_millis(500);
 /// How often it is read on a node with a replica, to find writes that reached only the other replicas.
-const LOOK_AROUND_INTERVAL: Duration = Duration::from_secs(15);
+pub(super) const LOOK_AROUND_INTERVAL: Duration = Duration::from_secs(15);
 
 type Key<M> = <<M as ItemModule>::Item as ItemFields>::Key;
 type Id<M> = <<M as ItemModule>::Item as ItemFields>::Id;

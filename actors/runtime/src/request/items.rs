@@ -3,7 +3,8 @@
 
 mod writing;
 
-use super::{Following, Keyed, ReadFailure, Service};
+use super::{Following, FollowingAll, Keyed, ReadFailure, Service, done, of_majority};
+use futures_util::StreamExt;
 use ringwork_core::clock::hybrid::{HybridTime, Stamp};
 use ringwork_core::limits::{ROUTING_KEY_BYTES_MAX, STORE_KEY_BYTES_MAX};
 use ringwork_core::listing::state::CoverageFailure;
@@ -11,11 +12,14 @@ use ringwork_core::module::item::field::Lease;
 use ringwork_core::module::item::record::{ENDED_KEPT, Record};
 use ringwork_core::module::item::{ItemFields, stored_key};
 use ringwork_core::module::item_module::prepared::Prepared;
-use ringwork_core::module::item_module::{Command, ItemModule, ItemsCommand, ItemsReply, LiveItems, OfItems};
+use ringwork_core::module::item_module::ranked::{self, TOP_MAX};
+use ringwork_core::module::item_module::{
+    Command, ItemModule, ItemsCommand, ItemsReply, LiveItems, OfItems, Ranking,
+};
 use ringwork_core::module::question::ItemRow;
 use ringwork_core::module::vnode::Item;
 use ringwork_core::mutant::{Mutant, planted};
-use ringwork_core::routing::quorum::{Count, ImpossibleQuorum, QuorumOptions, Refusal, Verdict};
+use ringwork_core::routing::quorum::{ImpossibleQuorum, QuorumOptions, Refusal, Verdict};
 use std::time::Duration;
 use writing::Writing;
 
@@ -98,6 +102,32 @@ impl<M: ItemModule> Service<OfItems<M>> {
             Err(uncovered) => Err(CallError::Refused(Refusal::Unavailable(uncovered.to_string()))),
         }
     }
+
+    /// The `most` items of the whole cluster with the highest scores, the best one first. Replicas read all their
+    /// items, and send only their best. Only what was written a moment ago may be missing.
+    pub async fn top<R: Ranking<M>>(&self, ranking: R, most: usize) -> Result<Vec<M::Item>, CallError> {
+        if most > TOP_MAX {
+            return Err(CallError::Wrong(format!("the best {most} items: up to {TOP_MAX} are allowed")));
+        }
+        if !ItemsCommand::<M::Item>::is_known::<M>(R::NAME) {
+            return Err(CallError::Wrong(format!("{:?} is not in COMMANDS of {}", R::NAME, M::SERVICE)));
+        }
+
+        let ask = |group| {
+            ranked::ask::<M, R>(&ranking, group, most).map_err(|error| CallError::Wrong(error.to_string()))
+        };
+        let (mut replies, mut best) = (std::pin::pin!(self.read_groups(ask)), Vec::new());
+        while let Some(reply) = replies.next().await {
+            let ItemsReply::Records(records) = reply? else {
+                let why = format!("it runs a release of {} without the ranking {:?}", M::SERVICE, R::NAME);
+                return Err(CallError::Refused(Refusal::Unavailable(why)));
+            };
+            let items = records.into_iter().filter_map(|record| record.at(0));
+            best.extend(items.filter_map(|item| Some((ranking.score(&item)?, item))));
+            ranked::keep_best(&mut best, most);
+        }
+        Ok(best.into_iter().map(|(_, item)| item).collect())
+    }
 }
 
 /// What a claim has won: see [`At::claim`].
@@ -127,8 +157,7 @@ impl<M: ItemModule> At<'_, M> {
     /// Has these calls answered by a majority of the replicas that own the key, or refused. A read then sees every
     /// write that was made so, whatever fails in between.
     pub fn by_majority(mut self) -> Self {
-        let majority = Some(Count::Quorum);
-        self.options = QuorumOptions { r: majority, w: majority, pr: majority, pw: majority, ..self.options };
+        self.options = of_majority(self.options);
         self
     }
 
@@ -138,7 +167,7 @@ impl<M: ItemModule> At<'_, M> {
     }
 
     /// The routing key has an allowed length.
-    fn check_key(&self) -> Result<(), CallError> {
+    pub(super) fn check_key(&self) -> Result<(), CallError> {
         let bytes = self.key.as_ref().len();
         let why = format!("a key of {bytes} bytes: 1 to {ROUTING_KEY_BYTES_MAX} are allowed");
         if (1..=ROUTING_KEY_BYTES_MAX).contains(&bytes) { Ok(()) } else { Err(CallError::Wrong(why)) }
@@ -163,10 +192,7 @@ impl<M: ItemModule> At<'_, M> {
         if !ItemsCommand::<M::Item>::is_known::<M>(C::NAME) {
             return Err(CallError::Wrong(format!("{:?} is not in COMMANDS of {}", C::NAME, M::SERVICE)));
         }
-        let asked_at = self.service.core().node.stamp_above(HybridTime::default());
-        let command = ItemsCommand::run::<M, C>(self.key.as_ref(), &command, asked_at);
-        let command = command.map_err(|error| CallError::Wrong(error.to_string()))?;
-        Writing::new(self).apply(command, C::REPEATABLE).await
+        Writing::new(self).run(command).await
     }
 
     /// Joins an item with the stored one. Returns what is stored then, or [`CallError::Conflict`].
@@ -175,10 +201,13 @@ impl<M: ItemModule> At<'_, M> {
             return Err(CallError::Wrong("the item has another key than the call".to_owned()));
         }
         self.stored(&item.name().1)?;
-        Writing::new(self).apply(ItemsCommand::Save(Box::new(item)), true).await
+        Writing::new(self).save(item).await
     }
 
-    async fn read(&self, command: ItemsCommand<M::Item>) -> Result<(Vec<Record<M::Item>>, bool), CallError> {
+    pub(super) async fn read(
+        &self,
+        command: ItemsCommand<M::Item>,
+    ) -> Result<(Vec<Record<M::Item>>, bool), CallError> {
         let request = self.service.key(self.key.as_ref()).quorum(self.options).within(self.within);
         let answered = request.read(command).await??;
         match answered.reply {
@@ -197,6 +226,27 @@ impl<M: ItemModule> At<'_, M> {
     /// An empty page is the end.
     pub async fn list(&self, after: Option<Id<M>>, most: usize) -> Result<Vec<M::Item>, CallError> {
         self.listed(after, u32::try_from(most).unwrap_or(u32::MAX), false).await
+    }
+
+    /// The last `most` items with this key, in the order of their ids.
+    pub async fn last(&self, most: usize) -> Result<Vec<M::Item>, CallError> {
+        self.check_key()?;
+        let (mut found, mut before) = (Vec::new(), None);
+        while found.len() < most {
+            let missing = u32::try_from(most - found.len()).unwrap_or(u32::MAX);
+            // A page that has begun with removed items may be followed by many more of them.
+            let page = if before.is_some() { u32::MAX } else { missing };
+            let (records, _) = self.read(ItemsCommand::last(self.key.as_ref(), before, page)).await?;
+            let Some(first) = records.first() else { break };
+            before = Some(first.key().into());
+
+            let now_ms = self.now_ms();
+            found.extend(
+                records.into_iter().rev().filter_map(|record| record.at(now_ms)).take(missing as usize),
+            );
+        }
+        found.reverse();
+        Ok(found)
     }
 
     async fn listed(
@@ -224,6 +274,11 @@ impl<M: ItemModule> At<'_, M> {
     /// node. `None`: this node has too many such subscriptions.
     pub fn follow(&self, id: Id<M>) -> Option<Following<M>> {
         Following::new(self.service.clone(), self.key.clone(), id)
+    }
+
+    /// The same for all items with this key: see [`FollowingAll::next`].
+    pub fn follow_all(&self) -> Option<FollowingAll<M>> {
+        FollowingAll::new(self.service.clone(), self.key.clone())
     }
 
     /// Removes an item. What replicas write at the same time is removed, too.
@@ -339,9 +394,7 @@ impl<M: ItemModule> At<'_, M> {
     }
 
     fn of_majority(&self) -> Keyed<'_, OfItems<M>> {
-        let majority = Some(Count::Quorum);
-        let options = QuorumOptions { r: majority, w: majority, pr: majority, pw: majority, ..self.options };
-        self.service.key(self.key.as_ref()).quorum(options).within(self.within)
+        self.service.key(self.key.as_ref()).quorum(of_majority(self.options)).within(self.within)
     }
 
     /// An item as no acknowledged write can have changed it, and when its name was last removed.
@@ -380,13 +433,4 @@ impl<M: ItemModule> At<'_, M> {
 fn end_of(now_ms: u64, time: Duration) -> u64 {
     let time_ms = u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
     now_ms.saturating_add(time_ms).min(u64::MAX - 1)
-}
-
-fn done(verdict: Verdict) -> Result<(), CallError> {
-    match verdict {
-        Verdict::Done => Ok(()),
-        Verdict::Declined => Err(CallError::Conflict),
-        Verdict::Refused(refusal) => Err(CallError::Refused(refusal)),
-        Verdict::Unknown => Err(CallError::Unknown),
-    }
 }

@@ -44,10 +44,17 @@ pub(super) struct Sending {
 /// Items are sent to the same node again after one look of a request, then after two, four and so on up to this many.
 const LOOKS_PAUSED_MAX: u32 = 16;
 
+/// The reply of a replica to a command, and the items that it has changed.
+pub(crate) type Ran<V> = (<V as Vnode>::Reply, Vec<<V as Vnode>::Item>);
+
 /// See the module's head.
 pub(super) struct WriteGather<V: Vnode> {
     service: Service<V>,
     items: Vec<V::Item>,
+    /// What every replica runs, in place of merging items.
+    command: Option<V::Command>,
+    /// What the replicas that have run it have returned.
+    ran: Mutex<Vec<Ran<V>>>,
     sending: Sending,
     state: Mutex<WriteState>,
     objections: Mutex<Objections<V::Reply>>,
@@ -144,17 +151,33 @@ impl<V: Vnode> WriteGather<V> {
         items: Vec<V::Item>,
         sending: Sending,
     ) -> Arc<Self> {
+        Self::with_command(service, quorum, preflist, (items, None), sending)
+    }
+
+    /// Sends either items or a command.
+    pub(super) fn with_command(
+        service: &Service<V>,
+        quorum: WriteQuorum,
+        preflist: Preflist,
+        (items, command): (Vec<V::Item>, Option<V::Command>),
+        sending: Sending,
+    ) -> Arc<Self> {
+        debug_assert!(items.is_empty() || command.is_none());
+
         // Reading first keeps the threads from contending for the flag.
         let has_written = &service.core().node.old_data.has_written;
         if !has_written.load(Ordering::Relaxed) {
             has_written.store(true, Ordering::Relaxed);
         }
 
-        let places = preflist.into_iter().map(|entry| ReplicaWrite::new(entry, items.len())).collect();
+        let parts = items.len() + usize::from(command.is_some());
+        let places = preflist.into_iter().map(|entry| ReplicaWrite::new(entry, parts)).collect();
         let state = WriteState { quorum, places, verdict: None, declined: None, waker: None };
         Arc::new(Self {
             service: service.clone(),
             items,
+            command,
+            ran: Mutex::default(),
             sending,
             state: Mutex::new(state),
             objections: Mutex::default(),
@@ -169,6 +192,15 @@ impl<V: Vnode> WriteGather<V> {
         self.objections.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    pub(super) fn ran(&self) -> MutexGuard<'_, Vec<Ran<V>>> {
+        self.ran.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The number of requests that each replica gets.
+    fn parts(&self) -> usize {
+        self.items.len() + usize::from(self.command.is_some())
+    }
+
     pub(super) fn replicas(&self) -> usize {
         self.state().places.len()
     }
@@ -177,7 +209,7 @@ impl<V: Vnode> WriteGather<V> {
     pub(super) fn send(self: &Arc<Self>, replica: usize) {
         let found = self.state().places.get(replica).map(|place| (place.entry, place.attempt));
         let Some((entry, attempt)) = found else { return };
-        for number in 0..self.items.len().min(self.window()) {
+        for number in 0..self.parts().min(self.window()) {
             self.send_item(replica, number, &entry, attempt);
         }
     }
@@ -189,11 +221,13 @@ impl<V: Vnode> WriteGather<V> {
     }
 
     fn send_item(self: &Arc<Self>, replica: usize, number: usize, entry: &PreflistEntry, attempt: u32) {
-        let Some(item) = self.items.get(number) else { return };
+        let Some(ask) = self.items.get(number).map(Ask::Merge).or(self.command.as_ref().map(Ask::Run)) else {
+            return;
+        };
         let sink: Arc<dyn Sink<V>> = Arc::new(Confirmation { gather: self.clone(), attempt });
-        let reply = ReplyTo::new(sink, replica * self.items.len() + number);
+        let reply = ReplyTo::new(sink, replica * self.parts() + number);
         let Sending { deadline, sync, .. } = self.sending;
-        self.service.0.ask(entry, entry.into(), &Ask::Merge(item), reply, deadline, sync);
+        self.service.0.ask(entry, entry.into(), &ask, reply, deadline, sync);
     }
 
     /// The node of a replica cannot be reached. The answer counts only if no other node replaces it before the
@@ -247,7 +281,7 @@ impl<V: Vnode> WriteGather<V> {
                 None => return,
             };
             place.may_be_done |= place.lost.is_none();
-            (place.entry, place.lost, place.left, place.durable) = (next, None, self.items.len(), true);
+            (place.entry, place.lost, place.left, place.durable) = (next, None, self.parts(), true);
             place.attempt += 1;
             state.quorum.relocate(replica, next.node, next.role == Role::Primary);
         }
@@ -281,7 +315,7 @@ impl<V: Vnode> WriteGather<V> {
                 return;
             }
             place.followed += 1;
-            let limit = MOVES_FOLLOWED_MAX.saturating_mul(u8::try_from(self.items.len()).unwrap_or(u8::MAX));
+            let limit = MOVES_FOLLOWED_MAX.saturating_mul(u8::try_from(self.parts()).unwrap_or(u8::MAX));
             (place.followed <= limit).then_some(place.entry)
         };
         match next {
@@ -317,6 +351,10 @@ impl<V: Vnode> WriteGather<V> {
                 }
             }
             VnodeAnswer::Merged { durable, .. } => (Answer::Done { durable }, None),
+            VnodeAnswer::Ran { reply, touched, durable } if self.command.is_some() => {
+                self.ran().push((reply, touched));
+                (Answer::Done { durable }, None)
+            }
             VnodeAnswer::Ran { reply, durable, .. } => {
                 self.objections().replies.push(reply);
                 (Answer::Done { durable }, None)
@@ -404,6 +442,11 @@ impl<V: Vnode> Drop for WriteGather<V> {
 
         let lacking = state.places.iter().filter(|place| !place.confirmed);
         let lacking: SmallVec<[Partition; 5]> = lacking.map(|place| place.entry.partition).collect();
+        let ran = self.ran.get_mut().unwrap_or_else(PoisonError::into_inner);
+        if !lacking.is_empty() {
+            ran.dedup_by(|one, other| one.1 == other.1);
+            self.items.extend(ran.drain(..).flat_map(|(_, changed)| changed));
+        }
         if !lacking.is_empty() && !self.items.is_empty() {
             self.service.0.send_later(std::mem::take(&mut self.items), &lacking, n);
         }
@@ -418,11 +461,11 @@ struct Confirmation<V: Vnode> {
 
 impl<V: Vnode> Sink<V> for Confirmation<V> {
     fn answer(&self, place: usize, answer: VnodeAnswer<V>) {
-        let items = self.gather.items.len().max(1);
+        let items = self.gather.parts().max(1);
         self.gather.item_answered(place / items, place % items, self.attempt, answer);
     }
 
     fn lost(&self, place: usize, lost: Lost) {
-        self.gather.lost(place / self.gather.items.len().max(1), self.attempt, lost);
+        self.gather.lost(place / self.gather.parts().max(1), self.attempt, lost);
     }
 }

@@ -2,6 +2,7 @@
 //! submitters. This module decides the size of batches, and when to sync in the background. It does not know whether it
 //! runs on the storage thread, a shard, or in a task.
 
+use super::in_memory::is_in_memory;
 use super::mark::CommitMark;
 use super::queue::Queue;
 use super::{COMMIT_NUMBER_KEY, Committed, Durability, Entry, Shared};
@@ -163,6 +164,12 @@ impl Committer {
     ) -> Result<Committed, StoreError> {
         if let Some(error) = &self.broken {
             return Err(error.clone());
+        }
+        if !writes.is_empty() && writes.iter().all(is_in_memory) {
+            // Nothing reaches the disk, so the commit needs no number.
+            if let Err(error) = self.store.commit(writes) {
+                return Err(self.fail(shared, error));
+            }
         }
         if !writes.is_empty() {
             self.telemetry.storage_commits.increment();

@@ -34,8 +34,16 @@ impl Fields {
 
     /// Adds a part of the item's key.
     pub fn put_key<K: Ordered>(&mut self, name: &'static str, key: &K) {
+        self.put_bytes(name, key.ordered().into());
+    }
+
+    pub(super) fn put_bytes(&mut self, name: &'static str, value: Blob) {
         let name = Blob(bytes::Bytes::from_static(name.as_bytes()));
-        self.insert(Encoded { name, rule: Rule::LARGEST.number(), value: key.ordered().into() });
+        self.insert(Encoded { name, rule: Rule::LARGEST.number(), value });
+    }
+
+    pub(super) fn take_bytes(&mut self, name: &str) -> Option<Blob> {
+        self.take_encoded(name).map(|field| field.value)
     }
 
     fn insert(&mut self, field: Encoded) {

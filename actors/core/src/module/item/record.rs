@@ -4,8 +4,9 @@
 use super::ItemFields;
 use super::fields::Fields;
 use crate::clock::hybrid::HybridTime;
+use crate::module::outbox::Job;
 use crate::module::vnode::{Item, Merged};
-use crate::wire::Wire;
+use crate::wire::{Wire, codec};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use std::time::Duration;
 
@@ -15,6 +16,16 @@ pub const ENDED_KEPT: Duration = Duration::from_secs(10 * 60);
 /// How long a removal is kept. A node that was away for longer has to be rebuilt.
 pub const REMOVAL_KEPT: Duration = Duration::from_secs(10 * 24 * 60 * 60);
 
+/// The only field of a record that is a job. Releases without jobs cannot read such a record, and refuse it.
+const JOB_FIELD: &str = "\0job";
+
+#[derive(Clone, PartialEq, Debug)]
+enum Content<I> {
+    Item(I),
+    /// A job of the outbox. `removed_at` is the time of its version.
+    Job(Box<Job>),
+}
+
 /// See the module's head.
 #[derive(Clone, Debug)]
 pub struct Record<I> {
@@ -22,7 +33,7 @@ pub struct Record<I> {
     pub(crate) removed_at: HybridTime,
     /// Whether it is removed, and was not written again.
     pub(crate) is_removed: bool,
-    pub(crate) item: I,
+    content: Content<I>,
     /// Fields of other releases of the program.
     others: Fields,
     /// Its size when it was read; 0 if it was not.
@@ -32,7 +43,7 @@ pub struct Record<I> {
 impl<I: PartialEq> PartialEq for Record<I> {
     fn eq(&self, other: &Self) -> bool {
         (self.removed_at, self.is_removed) == (other.removed_at, other.is_removed)
-            && self.item == other.item
+            && self.content == other.content
             && self.others == other.others
     }
 }
@@ -40,7 +51,48 @@ impl<I: PartialEq> PartialEq for Record<I> {
 impl<I: ItemFields> Record<I> {
     /// An item written after the removal at `removed_at`.
     pub fn new(item: I, removed_at: HybridTime) -> Self {
-        Self { removed_at, is_removed: false, item, others: Fields::default(), bytes: 0 }
+        Self {
+            removed_at,
+            is_removed: false,
+            content: Content::Item(item),
+            others: Fields::default(),
+            bytes: 0,
+        }
+    }
+
+    pub(crate) fn of_job(job: Job) -> Self {
+        let (removed_at, bytes) = (job.version().time(), job.action().map_or(0, |action| action.body.len()));
+        Self {
+            removed_at,
+            is_removed: false,
+            content: Content::Job(Box::new(job)),
+            others: Fields::default(),
+            bytes,
+        }
+    }
+
+    /// The item, also if it is removed or has expired; `None` for a job.
+    pub(crate) fn item(&self) -> Option<&I> {
+        if let Content::Item(item) = &self.content { Some(item) } else { None }
+    }
+
+    pub(crate) fn job(&self) -> Option<&Job> {
+        if let Content::Job(job) = &self.content { Some(job) } else { None }
+    }
+
+    /// The id of the item; `None` for a job.
+    pub fn id(&self) -> Option<I::Id> {
+        self.item().map(|item| item.name().1)
+    }
+
+    fn expires_ms(&self) -> u64 {
+        self.item().map_or(0, I::expires_ms)
+    }
+
+    /// Whether the two are of the same life of an item, and have different values in a field that is written once.
+    pub(crate) fn conflicts(&self, other: &Self) -> bool {
+        self.removed_at == other.removed_at
+            && self.item().zip(other.item()).is_some_and(|(one, other)| one.conflicts(other))
     }
 
     /// The removal of an item.
@@ -50,14 +102,17 @@ impl<I: ItemFields> Record<I> {
 
     /// The item, if there is one at that time.
     pub fn at(self, now_ms: u64) -> Option<I> {
-        let expires_ms = self.item.expires_ms();
-        (!self.is_removed && (expires_ms == 0 || now_ms < expires_ms)).then_some(self.item)
+        let is_there = self.is_there(now_ms);
+        if let Content::Item(item) = self.content { is_there.then_some(item) } else { None }
+    }
+
+    fn is_there(&self, now_ms: u64) -> bool {
+        !self.is_removed && !(1..=now_ms).contains(&self.expires_ms())
     }
 
     /// Whether there is an item at that time that nobody has a lease on.
     pub(crate) fn is_free(&self, now_ms: u64) -> bool {
-        let expires_ms = self.item.expires_ms();
-        !self.is_removed && (expires_ms == 0 || now_ms < expires_ms) && !self.item.is_taken(now_ms)
+        self.is_there(now_ms) && self.item().is_some_and(|item| !item.is_taken(now_ms))
     }
 
     /// When the last name was removed.
@@ -68,7 +123,7 @@ impl<I: ItemFields> Record<I> {
     /// The `removed_at` of an item that is saved after this record. An item that has expired counts as removed at that
     /// time, so that a new one does not inherit its fields and its end.
     pub(crate) fn removed_at_for_next(&self, now_ms: u64) -> HybridTime {
-        match self.item.expires_ms() {
+        match self.expires_ms() {
             expires_ms if (1..=now_ms).contains(&expires_ms) => {
                 HybridTime::at_ms(expires_ms).max(self.removed_at.successor())
             }
@@ -78,10 +133,11 @@ impl<I: ItemFields> Record<I> {
 
     /// When it can be deleted; `None` while it is of use.
     pub(crate) fn due_ms(&self) -> Option<u64> {
-        let ended_ms = match self.item.expires_ms() {
-            _ if self.is_removed => self.removed_at.milliseconds() + REMOVAL_KEPT.as_millis() as u64,
-            0 => return None,
-            expires_ms => expires_ms,
+        let removed_ms = self.is_removed.then(|| self.removed_at.milliseconds());
+        let ended_ms = match (removed_ms.or_else(|| self.job()?.done_ms()), self.expires_ms()) {
+            (Some(removed_ms), _) => removed_ms.saturating_add(REMOVAL_KEPT.as_millis() as u64),
+            (None, 0) => return None,
+            (None, expires_ms) => expires_ms,
         };
         Some(ended_ms.saturating_add(ENDED_KEPT.as_millis() as u64))
     }
@@ -93,11 +149,13 @@ impl<I: ItemFields> Record<I> {
 
     /// What it means for `self`, which is stored, that `other` arrives.
     pub(crate) fn judge(&self, other: &Self, joined: &Self) -> Merged {
+        if let Some((stored, other)) = self.job().zip(other.job()) {
+            return stored.judge(other);
+        }
         if other.removed_at < self.removed_at {
             return Merged::Absorbed;
         }
-        let both = other.removed_at == self.removed_at && !self.is_removed && !other.is_removed;
-        if both && self.item.conflicts(&other.item) {
+        if !self.is_removed && !other.is_removed && self.conflicts(other) {
             Merged::Conflicting
         } else if self == joined {
             Merged::Unchanged
@@ -109,11 +167,17 @@ impl<I: ItemFields> Record<I> {
 
 impl<I: ItemFields> Item for Record<I> {
     fn routing_key(&self) -> &[u8] {
-        self.item.routing_key()
+        match &self.content {
+            Content::Item(item) => item.routing_key(),
+            Content::Job(job) => job.name().key(),
+        }
     }
 
     fn key(&self) -> Vec<u8> {
-        self.item.key()
+        match &self.content {
+            Content::Item(item) => item.key(),
+            Content::Job(job) => job.name().stored_key(),
+        }
     }
 
     fn bytes_about(&self) -> usize {
@@ -127,7 +191,12 @@ impl<I: ItemFields> Item for Record<I> {
             std::cmp::Ordering::Less => other,
             std::cmp::Ordering::Greater => self,
             std::cmp::Ordering::Equal => Self {
-                item: self.item.join(other.item),
+                content: match (self.content, other.content) {
+                    (Content::Item(one), Content::Item(other)) => Content::Item(one.join(other)),
+                    (Content::Job(one), Content::Job(other)) => Content::Job(one.max(other)),
+                    // The two never have the same key.
+                    (job @ Content::Job(_), _) | (_, job) => job,
+                },
                 others: self.others.joined(other.others),
                 bytes: self.bytes.max(other.bytes),
                 ..self
@@ -141,7 +210,11 @@ impl<I: ItemFields> Wire for Record<I> {}
 impl<I: ItemFields> Serialize for Record<I> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let mut fields = self.others.clone();
-        self.item.put_fields(&mut fields).map_err(serde::ser::Error::custom)?;
+        let put = match &self.content {
+            Content::Item(item) => item.put_fields(&mut fields),
+            Content::Job(job) => codec::encode(job).map(|job| fields.put_bytes(JOB_FIELD, job.into())),
+        };
+        put.map_err(serde::ser::Error::custom)?;
         (self.removed_at, self.is_removed, fields).serialize(serializer)
     }
 }
@@ -149,8 +222,12 @@ impl<I: ItemFields> Serialize for Record<I> {
 impl<'de, I: ItemFields> Deserialize<'de> for Record<I> {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let (removed_at, is_removed, mut fields) = <(_, _, Fields)>::deserialize(deserializer)?;
+        if let Some(job) = fields.take_bytes(JOB_FIELD) {
+            return codec::decode(&job).map(Self::of_job).map_err(serde::de::Error::custom);
+        }
+
         let bytes = fields.bytes();
         let item = I::take_fields(&mut fields).map_err(serde::de::Error::custom)?;
-        Ok(Self { removed_at, is_removed, item, others: fields, bytes })
+        Ok(Self { removed_at, is_removed, content: Content::Item(item), others: fields, bytes })
     }
 }

@@ -6,7 +6,7 @@ use crate::module::item::{ItemFields, prefix_of};
 use crate::module::keyspace::Snapshot;
 use crate::module::keyspace::items::{Items, ItemsError};
 use crate::module::question::{ItemRow, Question, Seen};
-use crate::module::store::{Flow, KeyRange};
+use crate::module::store::{Direction, Flow, KeyRange};
 use crate::module::vnode::{After, Item, Outcome, Resolution};
 use crate::wire::Wire;
 use crate::wire::blob::Blob;
@@ -15,6 +15,8 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::ops::Bound;
 
+/// The reserved name of the command that lists from the last item back.
+pub(super) const LAST: &str = "\0last";
 /// Items in one answer at most.
 pub(super) const LISTED_MAX: u32 = 1000;
 /// Their size at most, except for the last one.
@@ -64,17 +66,25 @@ pub(super) fn range_of<I: ItemFields>(key: &[u8], after: Option<Blob>) -> KeyRan
     KeyRange { start: after.map_or(Bound::Included(first.into()), |after| Bound::Excluded(after.0)), end }
 }
 
-/// The items of a routing key, read on the worker pool.
+/// The items of a routing key that follow the stored key `from` in a direction, read on the worker pool.
 pub(super) fn list<M: ItemModule>(
     key: Blob,
-    after: Option<Blob>,
+    (from, direction): (Option<Blob>, Direction),
     most: u32,
     only_free: bool,
     now_ms: u64,
 ) -> Outcome<OfItems<M>> {
+    let range = match (from, direction) {
+        (Some(before), Direction::Descending) => {
+            let all = range_of::<M::Item>(&key, None);
+            if all.contains(&before) { KeyRange { end: Bound::Excluded(before.0), ..all } } else { all }
+        }
+        (after, _) => range_of::<M::Item>(&key, after),
+    };
+
     Outcome::Offload(Box::new(move |snapshot| {
         let (mut records, mut bytes) = (Vec::new(), 0);
-        Items::fold(snapshot, &range_of::<M::Item>(&key, after), &mut |record: Record<M::Item>| {
+        Items::fold_in(snapshot, &range, direction, &mut |record: Record<M::Item>| {
             let is_listed = if only_free { record.is_free(now_ms) } else { !record.is_over(now_ms) };
             if is_listed {
                 bytes += record.bytes_about();
@@ -91,6 +101,7 @@ pub(super) fn list<M: ItemModule>(
 /// more behind its last item than it could tell, so the result ends there.
 pub(super) fn resolve<M: ItemModule>(
     most: usize,
+    direction: Direction,
     replies: &[ItemsReply<M::Item>],
 ) -> Option<Resolution<OfItems<M>>> {
     let mut pages = Vec::new();
@@ -104,12 +115,14 @@ pub(super) fn resolve<M: ItemModule>(
         let bytes: usize = page.values().map(|record| record.bytes_about()).sum();
         page.len() >= most.min(LISTED_MAX as usize) || bytes > LISTED_BYTES_MAX
     };
-    let ends =
-        pages.iter().filter(is_full).filter_map(|page| page.last_key_value().map(|(key, _)| key.clone()));
-    let end = ends.min();
+    let full = pages.iter().filter(is_full);
+    let end = match direction {
+        Direction::Ascending => full.filter_map(|page| page.keys().next_back()).min(),
+        Direction::Descending => full.filter_map(|page| page.keys().next()).max(),
+    };
     let mut joined: BTreeMap<Vec<u8>, Record<M::Item>> = BTreeMap::new();
     for (key, record) in pages.iter().flatten() {
-        if end.as_ref().is_some_and(|end| key > end) {
+        if end.is_some_and(|end| if direction == Direction::Ascending { key > end } else { key < end }) {
             continue;
         }
         let record = (*record).clone();

@@ -8,11 +8,13 @@
 //! The messages are commands with reserved names. Earlier releases answer that they do not know them.
 
 use super::saved::{Records, Stamps};
-use super::{ItemModule, ItemsCommand, ItemsReply, OfItems, Runs, SavedItems};
+use super::{Command, ItemModule, ItemsCommand, ItemsReply, OfItems, Runs, SavedItems};
 use crate::clock::hybrid::{HybridTime, Stamp};
+use crate::module::call_id::CallId;
 use crate::module::item::record::Record;
 use crate::module::item::{ItemFields, value};
 use crate::module::keyspace::items::ItemsError;
+use crate::module::outbox::{Delivery, JobName};
 use crate::module::vnode::{Item, Resolution, Turn};
 use crate::mutant::{Mutant, planted};
 use crate::wire::blob::Blob;
@@ -52,6 +54,9 @@ pub struct Prepared<I: ItemFields> {
     now_ms: u64,
     /// See [`SavedItems::are_writes_ordered`].
     are_writes_ordered: bool,
+    id: CallId,
+    /// See [`Delivery`].
+    timer: Option<(JobName, CallId)>,
 }
 
 /// The reply to a write.
@@ -99,19 +104,31 @@ pub fn decode<T: DeserializeOwned>(reply: &[u8]) -> Result<T, WireError> {
 
 impl<I: ItemFields> Prepared<I> {
     fn new(action: Action<I>, now_ms: u64) -> Self {
-        Self { action, known: Records::new(), now_ms, are_writes_ordered: false }
+        let (known, id) = Default::default();
+        Self { action, known, now_ms, are_writes_ordered: false, id, timer: None }
     }
 
-    /// Prepares a command or a save; `None` for anything else.
-    pub fn of(command: &ItemsCommand<I>, now_ms: u64, are_writes_ordered: bool) -> Option<Self> {
-        let action = match command {
-            ItemsCommand::Run { name, body, .. } => {
-                Action::Command { name: name.clone(), body: body.clone() }
-            }
-            ItemsCommand::Save(item) => Action::Save(I::clone(item)),
-            _ => return None,
-        };
-        Some(Self { are_writes_ordered, ..Self::new(action, now_ms) })
+    /// Prepares a command of the module `M`.
+    pub fn command<M: ItemModule<Item = I>, C: Command<M>>(
+        command: &C,
+        id: CallId,
+        now_ms: u64,
+        are_writes_ordered: bool,
+    ) -> Result<Self, WireError> {
+        let action = Action::Command { name: C::NAME.to_owned(), body: value::encode_named(command)?.into() };
+        Ok(Self { are_writes_ordered, id, ..Self::new(action, now_ms) })
+    }
+
+    /// Prepares a command that a job sends.
+    pub(super) fn of_delivery(delivery: Delivery, now_ms: u64, are_writes_ordered: bool) -> Self {
+        let Delivery { id, action, timer } = delivery;
+        let action = Action::Command { name: action.name, body: action.body };
+        Self { are_writes_ordered, id, timer, ..Self::new(action, now_ms) }
+    }
+
+    /// Prepares a save.
+    pub fn save(item: I, now_ms: u64) -> Self {
+        Self::new(Action::Save(item), now_ms)
     }
 
     /// Prepares a removal.
@@ -161,7 +178,10 @@ impl<I: ItemFields> Prepared<I> {
 
     /// The earliest time that the write may have.
     pub fn earliest(&self) -> HybridTime {
-        let times = self.known.values().map(|record| record.removed_at.max(record.item.written_at()));
+        let times = self
+            .known
+            .values()
+            .map(|record| record.removed_at.max(record.item().map(I::written_at).unwrap_or_default()));
         times.max().unwrap_or_default().successor()
     }
 
@@ -230,9 +250,7 @@ pub(super) fn resolve_trial<M: ItemModule>(
 impl<M: ItemModule> OfItems<M> {
     fn vote(&mut self, record: Record<M::Item>, turn: &mut Turn<'_, Self>) -> Result<Applied, ItemsError> {
         let stored = self.get(&record.key())?;
-        if stored.is_some_and(|stored| {
-            stored.removed_at == record.removed_at && stored.item.conflicts(&record.item)
-        }) {
+        if stored.is_some_and(|stored| stored.conflicts(&record)) {
             return Ok(Applied::Conflict);
         }
 
@@ -252,17 +270,23 @@ impl<M: ItemModule> OfItems<M> {
         if ![TRIAL, REPEATABLE, SINGLE].contains(&name) {
             return Ok(ItemsReply::NoSuchCommand);
         }
-        let Prepared::<M::Item> { action, known, now_ms, are_writes_ordered } =
+        let Prepared::<M::Item> { action, known, now_ms, are_writes_ordered, id, timer } =
             codec::decode(body).map_err(ItemsError::Command)?;
+        if let Some((timer, version)) = timer.filter(|_| name != TRIAL)
+            && self.job(&timer)?.is_some_and(|job| job.version() > version)
+        {
+            return reply(&Applied::Done(Blob::default()));
+        }
 
         let stamps = if name == SINGLE { Stamps::Above(asked_at.time) } else { Stamps::Repeated(asked_at) };
         let mut items = SavedItems::of(self, turn, key, stamps)?;
         (items.known, items.now_ms, items.is_trial) = (known, now_ms, name == TRIAL);
         (items.ignores_store, items.are_writes_ordered) = (is_again, are_writes_ordered);
+        items.begin_call(id);
 
         let result = match action {
-            Action::Command { name, body } => match Runs::<M>::named(&name) {
-                Some(command) => (command.run)(&body, &mut items),
+            Action::Command { name, body } => match Runs::<M>::command_named(&name) {
+                Some(run) => run(&body, &mut items),
                 None => return Ok(ItemsReply::NoSuchCommand),
             },
             Action::Remove(item) => {
@@ -294,6 +318,7 @@ impl<M: ItemModule> OfItems<M> {
                 error @ (ItemsError::Unwritable(_)
                 | ItemsError::Key { .. }
                 | ItemsError::OtherKey { .. }
+                | ItemsError::Outbox(_)
                 | ItemsError::TooMany),
             ) => reply(&Applied::Wrong(error.to_string())),
             Err(error) => Err(error),

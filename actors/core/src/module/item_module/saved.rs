@@ -2,20 +2,23 @@
 //! the command has succeeded and may write (see `prepared`).
 
 use super::listed::{LISTED_MAX, range_of};
-use super::{ItemModule, OfItems};
+use super::{Command, ItemModule, OfItems};
 use crate::clock::hybrid::{HybridTime, Stamp};
 use crate::ids::{ActorId, Boot, Dot};
 use crate::limits::{ROUTING_KEY_BYTES_MAX, STORE_KEY_BYTES_MAX, TURN_ITEMS_MAX};
+use crate::module::call_id::CallId;
 use crate::module::item::field::{Field, Latest, Plain};
 use crate::module::item::fields::Fields;
 use crate::module::item::record::Record;
 use crate::module::item::{ItemFields, RoutingKey, stored_key};
 use crate::module::keyspace::items::ItemsError;
+use crate::module::outbox::{self, Effect, Outgoing, Starter};
 use crate::module::store::Flow;
 use crate::module::vnode::{Item, Turn};
 use crate::mutant::{Mutant, planted};
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 type Key<M> = <<M as ItemModule>::Item as ItemFields>::Key;
 type Id<M> = <<M as ItemModule>::Item as ItemFields>::Id;
@@ -30,6 +33,10 @@ pub(super) enum Stamps {
     Above(HybridTime),
     /// From the call; this is the next one. Every run of the command gets the same stamps, however late it is.
     Repeated(Stamp),
+}
+
+fn reserved_key() -> ItemsError {
+    ItemsError::Outbox("keys that begin with the bytes ff ff and \"outbox\" are reserved".to_owned())
 }
 
 /// The items with one routing key at one replica, for a command.
@@ -49,6 +56,7 @@ pub struct SavedItems<'a, 'b, M: ItemModule> {
     /// The stored records that the command has used, if they have anything that is not in `known`.
     pub(super) news: RefCell<Records<M::Item>>,
     written: Records<M::Item>,
+    starter: Starter,
 }
 
 impl<'a, 'b, M: ItemModule> SavedItems<'a, 'b, M> {
@@ -73,12 +81,21 @@ impl<'a, 'b, M: ItemModule> SavedItems<'a, 'b, M> {
             are_writes_ordered: false,
             news,
             written,
+            starter: Starter::new(CallId::default(), now_ms),
         })
+    }
+
+    /// Sets the id of the call, once its time is set.
+    pub(super) fn begin_call(&mut self, id: CallId) {
+        self.starter = Starter::new(id, self.now_ms);
     }
 
     /// Stores what the command has written, and has it replicated.
     pub(super) fn commit(self) -> Result<(), ItemsError> {
-        for record in self.written.into_values() {
+        // The keys of jobs sort last. Jobs are sent first, so that a replica that has the items also has them.
+        let mut items = self.written;
+        let jobs: Vec<_> = items.extract_if(.., |_, record| record.job().is_some()).collect();
+        for (_, record) in jobs.into_iter().chain(items) {
             let (after, _) = self.vnode.join(record)?;
             if !self.turn.replicate(after) {
                 return Err(ItemsError::TooMany);
@@ -91,8 +108,7 @@ impl<'a, 'b, M: ItemModule> SavedItems<'a, 'b, M> {
     pub(super) fn check_conflicts(&self) -> Result<(), ItemsError> {
         for (key, record) in self.written.iter().filter(|_| self.ignores_store) {
             if let Ok(Some(stored)) = self.vnode.get(key)
-                && stored.removed_at == record.removed_at
-                && stored.item.conflicts(&record.item)
+                && stored.conflicts(record)
             {
                 return Err(ItemsError::Conflict);
             }
@@ -202,10 +218,7 @@ impl<'a, 'b, M: ItemModule> SavedItems<'a, 'b, M> {
         let after = match self.record(&key)? {
             Some(before) => {
                 let record = Record::new(item, before.removed_at_for_next(self.now_ms));
-                if refuses_conflict
-                    && record.removed_at == before.removed_at
-                    && before.item.conflicts(&record.item)
-                {
+                if refuses_conflict && before.conflicts(&record) {
                     return Err(ItemsError::Conflict);
                 }
                 before.join(record)
@@ -213,7 +226,7 @@ impl<'a, 'b, M: ItemModule> SavedItems<'a, 'b, M> {
             None => Record::new(item, HybridTime::default()),
         };
 
-        let saved = after.item.clone();
+        let saved = after.item().cloned().ok_or_else(reserved_key)?;
         self.write(key, after).map(|()| saved)
     }
 
@@ -231,7 +244,7 @@ impl<'a, 'b, M: ItemModule> SavedItems<'a, 'b, M> {
     pub fn remove(&mut self, id: Id<M>) -> Result<(), ItemsError> {
         // The removal is written even if there is no item here: a replica that cannot be reached may have one.
         let key = stored_key::<M::Item>(self.key.as_ref(), &id);
-        if key.len() > STORE_KEY_BYTES_MAX {
+        if key.len() > STORE_KEY_BYTES_MAX || outbox::is_reserved(&key) {
             return Ok(());
         }
         match self.time_of_removal(&key)? {
@@ -253,6 +266,9 @@ impl<'a, 'b, M: ItemModule> SavedItems<'a, 'b, M> {
         if !(1..=ROUTING_KEY_BYTES_MAX).contains(&routing_key.len()) || key.len() > STORE_KEY_BYTES_MAX {
             return Err(ItemsError::Key { routing_key: routing_key.len(), key: key.len() });
         }
+        if outbox::is_reserved(&key) {
+            return Err(reserved_key());
+        }
         if routing_key != self.key.as_ref() {
             let shown = |key: &[u8]| String::from_utf8_lossy(key).into_owned();
             return Err(ItemsError::OtherKey { called: shown(self.key.as_ref()), saved: shown(routing_key) });
@@ -269,6 +285,50 @@ impl<'a, 'b, M: ItemModule> SavedItems<'a, 'b, M> {
         }
         self.written.insert(key, record);
         Ok(())
+    }
+
+    /// The id of the call. A timer or message that is delivered again has the same one.
+    pub fn call_id(&self) -> CallId {
+        self.starter.id()
+    }
+
+    /// Runs `command` for this key after `delay`. It replaces the key's timer with the same name.
+    pub fn set_timer<C: Command<M>>(
+        &mut self,
+        name: &str,
+        delay: Duration,
+        command: C,
+    ) -> Result<(), ItemsError> {
+        self.write_timer(name, Some((delay, M::to(&self.key, command))))
+    }
+
+    /// Cancels the key's timer with this name, if there is one.
+    pub fn cancel_timer(&mut self, name: &str) -> Result<(), ItemsError> {
+        self.write_timer(name, None)
+    }
+
+    fn write_timer(&mut self, name: &str, set: Option<(Duration, Outgoing)>) -> Result<(), ItemsError> {
+        let name = Starter::timer_name(self.key.as_ref(), name).map_err(ItemsError::Outbox)?;
+        let key = name.stored_key();
+        let before = self.removed_at(&key)?;
+        let stamp = self.stamp_above(before);
+        if stamp.time <= before {
+            return Ok(());
+        }
+
+        let timer = self.starter.timer(name, CallId::of(stamp), set).map_err(ItemsError::Outbox)?;
+        self.write(key, Record::of_job(timer))
+    }
+
+    /// Sends a message to another key or module once this command is stored: `items.send(Wallets::to("ann", charge))`.
+    pub fn send(&mut self, message: Outgoing) -> Result<(), ItemsError> {
+        let job = self.starter.message(self.key.as_ref(), message).map_err(ItemsError::Outbox)?;
+        self.write(job.name().stored_key(), Record::of_job(job))
+    }
+
+    /// Starts an effect once this command is stored.
+    pub fn start<E: Effect>(&mut self, effect: E) -> Result<(), ItemsError> {
+        self.send(Outgoing::effect(&effect))
     }
 
     /// Gives a field of an item a new value, later than its last one. When another replica may have run the command

@@ -4,6 +4,7 @@
 
 use super::{Keyspace, Snapshot};
 use crate::limits::{ROUTING_KEY_BYTES_MAX, STORE_KEY_BYTES_MAX, TURN_ITEMS_MAX};
+use crate::module::outbox;
 use crate::module::store::{Direction, Flow, KeyRange, StoreError, Visit};
 use crate::module::vnode::{Item, Merged, VisitItem};
 use crate::wire::{WireError, codec};
@@ -68,6 +69,9 @@ pub enum ItemsError {
     /// A field that is written only once has another value already. The item was not saved.
     #[error("a field that is written only once has another value already")]
     Conflict,
+    /// A timer, message or effect cannot be stored, or an item has a key reserved for them. Nothing was changed.
+    #[error("{0}")]
+    Outbox(String),
 }
 
 /// A keyspace in which every row is an item.
@@ -85,6 +89,16 @@ impl<I: Item> Items<I> {
     /// The item with this key.
     pub fn get(&self, key: &[u8]) -> Result<Option<I>, ItemsError> {
         self.keyspace.get(key)?.map(|row| read_row(key, &row)).transpose()
+    }
+
+    /// As [`Self::get`], without adding the row to the cache.
+    pub(crate) fn get_once(&self, key: &[u8]) -> Result<Option<I>, ItemsError> {
+        self.keyspace.get_once(key)?.map(|row| read_row(key, &row)).transpose()
+    }
+
+    /// For the index of the outbox, whose rows are no items.
+    pub(crate) fn keyspace(&self) -> &Keyspace {
+        &self.keyspace
     }
 
     /// Joins an item with the stored item of the same key. Writes nothing if that changes nothing.
@@ -161,7 +175,17 @@ impl<I: Item> Items<I> {
     /// Visits the items of `range` in key order until `visit` breaks; an implementation of
     /// [`crate::module::vnode::Vnode::fold`]. Stops with an error at an unreadable row.
     pub fn fold(snapshot: &Snapshot, range: &KeyRange, visit: VisitItem<'_, I>) -> Result<(), ItemsError> {
-        visit_rows(visit, |visit| snapshot.scan(range, Direction::Ascending, visit))
+        Self::fold_in(snapshot, range, Direction::Ascending, visit)
+    }
+
+    /// The same in either direction.
+    pub(crate) fn fold_in(
+        snapshot: &Snapshot,
+        range: &KeyRange,
+        direction: Direction,
+        visit: VisitItem<'_, I>,
+    ) -> Result<(), ItemsError> {
+        visit_rows(visit, |visit| snapshot.scan(range, direction, visit))
     }
 }
 
@@ -170,13 +194,16 @@ fn visit_rows<I: Item>(
     scan: impl FnOnce(Visit<'_>) -> Result<(), StoreError>,
 ) -> Result<(), ItemsError> {
     let mut failed = None;
-    scan(&mut |key, row| match read_row(key, row) {
-        Ok(item) => visit(item),
-        Err(error) => {
-            failed = Some(error);
-            Flow::Break(())
-        }
-    })?;
+    scan(
+        &mut |key, row| match (!row.is_empty() || !outbox::is_index_row(key)).then(|| read_row(key, row)) {
+            None => Flow::Continue(()),
+            Some(Ok(item)) => visit(item),
+            Some(Err(error)) => {
+                failed = Some(error);
+                Flow::Break(())
+            }
+        },
+    )?;
     failed.map_or(Ok(()), Err)
 }
 

@@ -198,7 +198,7 @@ impl<M: ItemModule> Commands<M> {
             item.put_fields(&mut fields).map(|()| fields)
         };
         for pair in self.saved.windows(2) {
-            let [Record { item: one, .. }, Record { item: other, .. }] = pair else { continue };
+            let (Some(one), Some(other)) = (pair[0].item(), pair[1].item()) else { continue };
             if one.key() != other.key() {
                 continue;
             }

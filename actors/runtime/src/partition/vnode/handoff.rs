@@ -2,7 +2,7 @@
 //! requests, and ends so that its next run uses another data generation. The state machine of the transfer decides when
 //! each of these is due.
 
-use super::{Ended, VnodeActor, Waiting};
+use super::{Ended, Notice, VnodeActor, Waiting};
 use crate::context::generations::mark_prefix;
 use crate::context::node_core::NodeCore;
 use crate::partition::messages::{ReplyTo, Request, VnodeAnswer};
@@ -99,6 +99,8 @@ pub(crate) enum HandoffTask {
     },
     /// Stop marking changes, and remove the marks.
     Forget,
+    /// This node has become the holder.
+    Came,
 }
 
 /// Ends the vnode after a hold. The requests that were held back go to its next run, in another data generation.
@@ -164,7 +166,11 @@ impl<V: Vnode> VnodeActor<V> {
             HandoffTask::Forget => {
                 self.marks = None;
                 self.remove_marks();
+                if self.beside.is_some() && self.is_held() {
+                    self.notice(Notice::Staying);
+                }
             }
+            HandoffTask::Came => self.notice_if_held(),
         }
     }
 
@@ -193,6 +199,7 @@ impl<V: Vnode> VnodeActor<V> {
             self.service.node.generations.update(self.partition, |held| held.outbound = None);
             return;
         }
+        self.notice(Notice::Sending);
         if anew {
             self.remove_marks();
             let node = self.service.node.clone();
@@ -323,6 +330,10 @@ impl<V: Vnode> Handler<Posted<Retire<V>>> for VnodeActor<V> {
     type Result = ();
 
     fn handle(&mut self, posted: Posted<Retire<V>>, ctx: &mut Self::Context) {
+        if self.beside.is_some() && !self.is_held() {
+            self.notice(Notice::Gone);
+        }
+        self.beside = None;
         if let Some(mut state) = self.state.take() {
             self.show_standing();
             let ended = catch_unwind(AssertUnwindSafe(|| state.vnode.terminate()));
@@ -333,7 +344,7 @@ impl<V: Vnode> Handler<Posted<Retire<V>>> for VnodeActor<V> {
         let mut waiting = Vec::new();
         for held in *self.held_back.take().unwrap_or_default() {
             // The next run of the vnode schedules its own commands again. For a command that work on the pool has
-            // returned, the dropped reply handle answers.
+            // returned, the dropped reply handle answers. An actor's changes go to the holder when they are dropped.
             if let Waiting::Request(posted) = held {
                 waiting.push(posted.message);
             }

@@ -4,15 +4,15 @@
 use super::{At, CallError, Id, done};
 use crate::platform::time::Moment;
 use crate::request::write::Declining;
-use crate::request::{Keyed, Objections, ReadFailure, Written, are_writes_ordered};
+use crate::request::{Keyed, Objections, ReadFailure, Written, are_writes_ordered, before_write};
 use ringwork_core::clock::hybrid::{HybridTime, Stamp};
+use ringwork_core::module::call_id::CallId;
 use ringwork_core::module::item::record::Record;
 use ringwork_core::module::item_module::prepared::{self, Applied, Knowledge, Prepared};
-use ringwork_core::module::item_module::{ItemModule, ItemsCommand, ItemsReply, OfItems};
-use ringwork_core::routing::quorum::{Count, QuorumOptions, Refusal, Verdict};
+use ringwork_core::module::item_module::{Command, ItemModule, ItemsCommand, ItemsReply, OfItems};
+use ringwork_core::routing::quorum::{Refusal, Verdict};
 use ringwork_core::wire::blob::Blob;
 use ringwork_core::wire::{WireError, codec};
-use serde::de::DeserializeOwned;
 
 /// The most reads before a write. More than one are needed if replicas differ and items name other items.
 const READS_MAX: usize = 4;
@@ -52,11 +52,7 @@ impl<'a, M: ItemModule> Writing<'a, M> {
 
     /// Reads the records that the write uses. Returns whether all of them are known now.
     pub(super) async fn prepare(&self, prepared: &mut Prepared<M::Item>) -> Result<bool, CallError> {
-        // The read must not need more replicas than the write.
-        let rules = self.at.options.resolve(&self.at.service.quorum_defaults())?;
-        let at_most_majority = |count: usize| Some(Count::Exactly(count.min(Count::Quorum.of(rules.n))));
-        let (r, pr) = (at_most_majority(rules.w.max(rules.pw)), at_most_majority(rules.pw));
-        let options = QuorumOptions { r, pr, ..self.at.options };
+        let options = before_write(self.at.options, &self.at.service.quorum_defaults())?;
 
         let (key, mut was_refused) = (self.at.key.as_ref(), false);
         for _ in 0..READS_MAX {
@@ -76,34 +72,49 @@ impl<'a, M: ItemModule> Writing<'a, M> {
         Ok(false)
     }
 
-    /// Runs a command or a save, and returns its reply.
-    pub(super) async fn apply<R: DeserializeOwned>(
-        &self,
-        command: ItemsCommand<M::Item>,
-        is_repeatable: bool,
-    ) -> Result<R, CallError> {
-        prepared::decode(&self.apply_encoded(command, is_repeatable).await?).map_err(wrong)
+    /// Runs a command, and returns its reply.
+    pub(super) async fn run<C: Command<M>>(&self, command: C) -> Result<C::Reply, CallError> {
+        let node = &self.at.service.core().node;
+        let asked_at = node.stamp_above(HybridTime::default());
+        let is_ordered = are_writes_ordered(node, self.deadline).await;
+        let prepared =
+            Prepared::command::<M, C>(&command, CallId::of(asked_at), self.at.now_ms(), is_ordered);
+
+        let reply = match self.apply(prepared.map_err(wrong)?, C::REPEATABLE).await? {
+            Some(reply) => reply,
+            None => {
+                let command = ItemsCommand::run::<M, C>(self.at.key.as_ref(), &command, asked_at);
+                self.unprepared(command.map_err(|error| CallError::Wrong(error.to_string()))?).await?
+            }
+        };
+        prepared::decode(&reply).map_err(wrong)
     }
 
-    async fn apply_encoded(
-        &self,
-        command: ItemsCommand<M::Item>,
-        is_repeatable: bool,
-    ) -> Result<Blob, CallError> {
-        let are_writes_ordered = are_writes_ordered(&self.at.service.core().node, self.deadline).await;
-        let Some(mut prepared) = Prepared::of(&command, self.at.now_ms(), are_writes_ordered) else {
-            return self.unprepared(command).await;
+    /// Saves an item, and returns what is stored then.
+    pub(super) async fn save(&self, item: M::Item) -> Result<M::Item, CallError> {
+        let reply = match self.apply(Prepared::save(item.clone(), self.at.now_ms()), true).await? {
+            Some(reply) => reply,
+            None => self.unprepared(ItemsCommand::Save(Box::new(item))).await?,
         };
+        prepared::decode(&reply).map_err(wrong)
+    }
+
+    /// Returns the encoded reply; `None` if the replica runs a release that does not know the write.
+    async fn apply(
+        &self,
+        mut prepared: Prepared<M::Item>,
+        is_repeatable: bool,
+    ) -> Result<Option<Blob>, CallError> {
         let mut may_run_twice = self.prepare(&mut prepared).await? && is_repeatable;
 
         loop {
             let write =
                 prepared.write(self.at.key.as_ref(), self.stamp(&prepared), may_run_twice).map_err(wrong)?;
             let ItemsReply::Ran(applied) = reply_of(self.request().run(write).await?)? else {
-                return self.unprepared(command).await;
+                return Ok(None);
             };
             match codec::decode(&applied) {
-                Ok(Applied::Done(reply)) => return Ok(reply),
+                Ok(Applied::Done(reply)) => return Ok(Some(reply)),
                 // No other replica can run the first attempt any more, or the request would have ended as unknown.
                 Ok(Applied::Outdated) if may_run_twice => may_run_twice = false,
                 Ok(Applied::Conflict) => return Err(CallError::Conflict),

@@ -1,0 +1,137 @@
+//! Tests of the versions of entries, and of the comparison of replicas.
+
+use super::*;
+use crate::clock::hybrid::{HybridTime, Stamp};
+use crate::ids::{Boot, NodeId};
+use crate::module::outbox::{Outgoing, Starter};
+use crate::module::testing::{Draw, check_laws};
+
+/// With `JOINS`, the larger value is kept.
+struct Plain<const JOINS: bool>;
+
+impl<const JOINS: bool> EntryModule for Plain<JOINS> {
+    const SERVICE: &'static str = "plain";
+    const DURABLE: bool = true;
+    const REMOVALS_KEPT: Duration = Duration::MAX;
+    const JOIN: Option<JoinEncoded> = if JOINS { Some(|one, other| one.max(other).clone()) } else { None };
+    type Config = ();
+
+    fn actors(_: &()) -> Box<dyn Any + Send + Sync> {
+        Box::new(())
+    }
+}
+
+fn call(time: u64) -> CallId {
+    CallId::of(Stamp { time: HybridTime(time), node: NodeId([0; 16]), boot: Boot(0) })
+}
+
+fn change<M: EntryModule>(versions: &mut Versions<M>, value: Option<&str>, time: u64) -> Option<Change> {
+    versions.change((&"ann".into(), b"1"), value.map(Blob::from), Writer::new(call(time), false, false))
+}
+
+fn written<M: EntryModule>(versions: &mut Versions<M>, value: Option<&str>, time: u64) -> Entry {
+    let Some(Change::Written(entry)) = change(versions, value, time) else { panic!("{value:?} at {time}") };
+    entry
+}
+
+fn drawn<const JOINS: bool>(draw: &mut Draw) -> Stored<Plain<JOINS>> {
+    if draw.one_in(4) {
+        let message = Outgoing::new("other", b"bob", Some("hello"), &draw.below(2));
+        let job = Starter::new(call(draw.below(2)), 5).message(b"ann", message).unwrap();
+        let steps = [job.clone(), job.claimed(5).unwrap(), job.clone().failed(6, "no"), job.done(7)];
+        return Stored::of_job(draw.pick(&steps).unwrap().clone());
+    }
+    let value = draw.pick(&[None, Some("a"), Some("b")]).unwrap().map(Blob::from);
+    let changed = (JOINS && value.is_some()).then(|| call(3 + draw.below(3)));
+    let id = vec![draw.below(2) as u8].into();
+    Stored::of_entry(Entry { key: "ann".into(), id, replaced: call(draw.below(3)), changed, value })
+}
+
+#[test]
+fn entries_and_jobs_are_lawful() {
+    check_laws::<OfEntries<Plain<false>>>(&(), drawn);
+    check_laws::<OfEntries<Plain<true>>>(&(), drawn);
+}
+
+#[test]
+fn a_late_call_does_not_replace_a_later_one() {
+    let mut versions = Versions::<Plain<false>>::default();
+    let later = written(&mut versions, Some("later"), 9);
+    assert_eq!(change(&mut versions, Some("later"), 10), None);
+
+    let Some(Change::Overtaken(late)) = change(&mut versions, None, 5) else { panic!() };
+    assert!(late.written() > later.written());
+    assert_eq!(versions.join(later.clone(), || None), Some(later));
+}
+
+#[test]
+fn changes_follow_a_call_that_may_touch_any_entry() {
+    let mut versions = Versions::<Plain<false>>::default();
+    let mut follows = |time, names| versions.follows(b"ann", Writer::new(call(time), false, names));
+    assert_eq!([follows(20, true), follows(10, false)], [None, None]);
+    assert_eq!([follows(9, true), follows(11, true)], [Some(call(10)), None]);
+}
+
+#[test]
+fn old_news_do_not_undo_a_change() {
+    let mut versions = Versions::<Plain<false>>::default();
+    let old = written(&mut versions, Some("old"), 1);
+    written(&mut versions, Some("new"), 2);
+    assert_eq!(versions.join(old, || None), None);
+}
+
+#[test]
+fn values_are_joined_until_a_removal() {
+    let (mut here, mut there) = (Versions::<Plain<true>>::default(), Versions::<Plain<true>>::default());
+    written(&mut here, Some("a"), 9);
+    let theirs = written(&mut there, Some("z"), 5);
+    assert_eq!(here.join(theirs.clone(), || Some("a".into())).unwrap().value, Some("z".into()));
+
+    let removal = written(&mut here, None, 10);
+    assert!(matches!(change(&mut here, Some("late"), 7), Some(Change::Overtaken(_))));
+    let anew = written(&mut here, Some("b"), 11);
+    assert_eq!(theirs.join::<Plain<true>>(anew.clone()).join::<Plain<true>>(removal), anew);
+}
+
+#[test]
+fn a_reply_counts_if_replicas_agree_or_were_compared() {
+    let answer = |partition, digest| {
+        let mut answer =
+            Answer::<Plain<false>>::new(Partition(partition), Handled::Done(vec![digest].into()));
+        answer.digest = digest.into();
+        EntriesReply::Answer(answer)
+    };
+    let handled = |compared: &[Partition], replies: &[_]| {
+        let mut head = CallHead::new(b"ann", Default::default(), Mode::Read, call(1), 0);
+        head.compared = compared.to_vec();
+        match OfEntries::resolve(&EntriesCommand::Call(Box::new(head)), replies).unwrap().reply {
+            EntriesReply::Answer(answer) => answer.handled,
+            _ => panic!(),
+        }
+    };
+
+    assert_eq!(handled(&[], &[answer(1, 7), answer(2, 7)]), Handled::Done(vec![7].into()));
+    assert_eq!(handled(&[], &[answer(1, 7), answer(2, 8)]), Handled::Differs);
+    assert_eq!(handled(&[Partition(2)], &[answer(1, 7), answer(2, 8)]), Handled::Done(vec![8].into()));
+}
+
+#[test]
+fn pages_are_compared_up_to_the_shortest() {
+    let entry = |id: u8, time| Entry {
+        key: "ann".into(),
+        id: vec![id].into(),
+        replaced: call(time),
+        changed: None,
+        value: Some("v".into()),
+    };
+    let (mut one, mut other) = (Page::of(Partition(1)), Page::of(Partition(2)));
+    one.entries = vec![entry(1, 1), entry(2, 1), entry(3, 1)];
+    one.end = Some(entry(3, 1).stored_key().into());
+    other.entries = vec![entry(1, 1), entry(3, 2), entry(4, 1)];
+
+    let list = EntriesCommand::<Plain<false>>::List { key: "ann".into(), after: None };
+    let replies = [EntriesReply::Page(one.clone()), EntriesReply::Page(other)];
+    let EntriesReply::Page(page) = OfEntries::resolve(&list, &replies).unwrap().reply else { panic!() };
+    assert_eq!((page.entries, page.differing), (vec![entry(1, 1)], vec![entry(2, 1), entry(3, 2)]));
+    assert_eq!(page.end, one.end);
+}

@@ -1,0 +1,190 @@
+//! The version of each entry that an actor has. The actor is ahead of its vnode by the changes that are not committed
+//! yet, and behind it by the news that it has not got yet. This module decides which of the actor's entries a call has
+//! changed, which version they get, and which news the actor takes.
+
+use super::EntryModule;
+use super::stored::{Entry, stored_key};
+use crate::clock::hybrid::HybridTime;
+use crate::module::call_id::CallId;
+use crate::module::item::prefix_of;
+use crate::wire::blob::Blob;
+use siphasher::sip::SipHasher13;
+use std::collections::BTreeMap;
+use std::marker::PhantomData;
+use std::ops::Bound;
+
+#[derive(Clone, Copy)]
+struct Version {
+    replaced: CallId,
+    written: CallId,
+    is_removed: bool,
+    /// The hash of the encoded value that the actor has; 0 if it has none.
+    hash: u64,
+}
+
+/// What follows from the actor's present value of an entry.
+#[derive(Clone, PartialEq, Debug)]
+#[non_exhaustive]
+pub enum Change {
+    /// This version has to be stored.
+    Written(Entry),
+    /// A later call has written the entry, so the actor has to get that version back. This one would follow it.
+    Overtaken(Entry),
+}
+
+/// The call that has changed an entry.
+#[derive(Clone, Copy)]
+pub struct Writer {
+    call: CallId,
+    is_alone: bool,
+    names_entries: bool,
+}
+
+impl Writer {
+    /// A call that `is_alone` runs at no other replica, so it cannot be late, and follows whatever is here. A call that
+    /// `names_entries` has said which ones it writes.
+    pub fn new(call: CallId, is_alone: bool, names_entries: bool) -> Self {
+        Self { call, is_alone, names_entries }
+    }
+}
+
+/// See the module's head.
+pub struct Versions<M> {
+    entries: BTreeMap<Box<[u8]>, Version>,
+    /// The latest call to all replicas that has not named its entries, by the hash of its key. See [`Self::follows`].
+    unnamed: BTreeMap<u8, CallId>,
+    module: PhantomData<M>,
+}
+
+impl<M> Default for Versions<M> {
+    fn default() -> Self {
+        Self { entries: BTreeMap::new(), unnamed: BTreeMap::new(), module: PhantomData }
+    }
+}
+
+fn hash_of(value: Option<&[u8]>) -> u64 {
+    value.map_or(0, |value| SipHasher13::new().hash(value).max(1))
+}
+
+/// Keys that share a slot only cause some needless writes.
+fn slot_of(key: &[u8]) -> u8 {
+    SipHasher13::new().hash(key) as u8
+}
+
+impl<M: EntryModule> Versions<M> {
+    /// Records a call, and returns an earlier one with a later version that its changes have to follow. That one may
+    /// still be on its way to another replica, where it would change entries that it has not seen here.
+    pub fn follows(&mut self, key: &[u8], writer: Writer) -> Option<CallId> {
+        let slot = slot_of(key);
+        let later = self.unnamed.get(&slot).copied().filter(|latest| *latest > writer.call);
+        if later.is_none() && !writer.is_alone && !writer.names_entries {
+            self.unnamed.insert(slot, writer.call);
+        }
+        later.filter(|_| M::JOIN.is_none())
+    }
+
+    fn of_key<'a>(&'a self, prefix: &'a [u8]) -> impl Iterator<Item = (&'a [u8], &'a Version)> {
+        let from = self.entries.range::<[u8], _>((Bound::Included(prefix), Bound::Unbounded));
+        from.map_while(move |(stored, version)| Some((stored.strip_prefix(prefix)?, version)))
+    }
+
+    /// The encoded ids of the entries that the actor had of a key.
+    pub fn ids(&self, key: &[u8]) -> Vec<Vec<u8>> {
+        let prefix = prefix_of(key);
+        self.of_key(&prefix).filter(|(_, version)| version.hash != 0).map(|(id, _)| id.to_vec()).collect()
+    }
+
+    /// The digest of the entries of a key, and the time of its last change. Removals are not part of the digest,
+    /// because replicas forget them at different times.
+    pub fn digest(&self, key: &[u8]) -> (u64, HybridTime) {
+        let (mut digest, mut latest) =
+            (0_u64, self.unnamed.get(&slot_of(key)).copied().unwrap_or_default().time());
+        for (id, version) in self.of_key(&prefix_of(key)) {
+            latest = latest.max(version.written.time());
+            if !version.is_removed {
+                let hasher = SipHasher13::new_with_keys(version.hash, version.written.time().0);
+                digest = digest.wrapping_add(hasher.hash(id));
+            }
+        }
+        (digest, latest)
+    }
+
+    /// Whether the actor has these entries, each in this version or a later one.
+    pub fn has(&self, needs: &[(Blob, CallId)]) -> bool {
+        needs.iter().all(|(stored, least)| {
+            self.entries.get(&**stored).is_some_and(|version| version.written >= *least)
+        })
+    }
+
+    /// Whether `value` is another one than the actor had.
+    pub fn differs(&self, key: &[u8], id: &[u8], value: Option<&[u8]>) -> bool {
+        self.entries.get(&*stored_key(key, id)).map_or(0, |version| version.hash) != hash_of(value)
+    }
+
+    /// Records the actor's value after a call; `None` if that is no change.
+    pub fn change(
+        &mut self,
+        (key, id): (&Blob, &[u8]),
+        value: Option<Blob>,
+        writer: Writer,
+    ) -> Option<Change> {
+        let Writer { call, is_alone, names_entries } = writer;
+        let (hash, is_removed) = (hash_of(value.as_deref()), value.is_none());
+        let place = self.entries.entry(stored_key(key, id).into());
+        let before = match &place {
+            std::collections::btree_map::Entry::Occupied(before) => Some(*before.get()),
+            std::collections::btree_map::Entry::Vacant(_) => None,
+        };
+        // A named entry is written even if it looks the same: this replica may lack the value that the call replaces.
+        let is_forced = names_entries && before.is_none_or(|before| before.written < call);
+        if before.map_or(0, |before| before.hash) == hash && !is_forced {
+            return None;
+        }
+
+        let written = before.map_or(call, |before| call.above(before.written));
+        let is_joined = M::JOIN.is_some() && !is_removed;
+        let replaced =
+            if is_joined { before.map(|before| before.replaced).unwrap_or_default() } else { written };
+        let changed = is_joined.then_some(written);
+        let entry = Entry { key: key.clone(), id: id.into(), replaced, changed, value };
+
+        // Values that are joined do not replace each other, so their order does not matter.
+        let hides = |before: &Version| before.written > call && (before.is_removed || !is_joined);
+        let (version, change) = match before.filter(|before| !is_alone && hides(before)) {
+            Some(before) => (Version { hash, ..before }, Change::Overtaken(entry)),
+            None => (Version { replaced, written, is_removed, hash }, Change::Written(entry)),
+        };
+        *place.or_insert(version) = version;
+        Some(change)
+    }
+
+    /// What the actor has to have once it learns of `news`; `None` if it has something later. `current` encodes its
+    /// present value.
+    pub fn join(&self, news: Entry, current: impl FnOnce() -> Option<Blob>) -> Option<Entry> {
+        let Some(version) = self.entries.get(&*news.stored_key()) else { return Some(news) };
+        match news.rank().cmp(&(version.replaced, !version.is_removed)) {
+            std::cmp::Ordering::Less => None,
+            std::cmp::Ordering::Equal if M::JOIN.is_some() && !version.is_removed => {
+                let ours = Entry { changed: Some(version.written), value: current(), ..news.clone() };
+                Some(news.join::<M>(ours))
+            }
+            _ => Some(news),
+        }
+    }
+
+    /// Records that the actor has got `entry`, and encodes it as `value`.
+    pub fn got(&mut self, entry: &Entry, value: Option<&[u8]>) {
+        let (replaced, written, is_removed) = (entry.replaced, entry.written(), entry.value.is_none());
+        self.entries.insert(
+            entry.stored_key().into(),
+            Version { replaced, written, is_removed, hash: hash_of(value) },
+        );
+    }
+
+    /// Drops a removal that the vnode has forgotten.
+    pub fn forget(&mut self, stored: &[u8], written: CallId) {
+        if self.entries.get(stored).is_some_and(|version| version.is_removed && version.written == written) {
+            self.entries.remove(stored);
+        }
+    }
+}

@@ -1,0 +1,199 @@
+//! Modules that are actix actors. [`ActorModule`] is what their author writes. One actor runs beside the vnode of each
+//! partition, which keeps an encoded copy of its entries ([`ringwork_core::module::entries`]).
+//!
+//! Reading order: `entries` (the state of an actor), `call` (what a handler gets), `calling` (the coordinator),
+//! `supervision` (how an actor starts and ends), `handling` (what happens inside of it).
+
+mod call;
+mod calling;
+mod entries;
+mod handling;
+mod supervision;
+
+pub use call::{Call, VnodeHandle};
+pub use calling::ActorAt;
+pub use entries::Entries;
+
+use crate::partition::vnode::Actors;
+use actix::{Actor, Context, Handler, Message};
+use handling::Started;
+use ringwork_core::module::entries::{EntryModule, JoinEncoded, Mode, OfEntries, decode, encode};
+use ringwork_core::module::item::order::Ordered;
+use ringwork_core::module::outbox::Outgoing;
+use ringwork_core::wire::blob::Blob;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use std::any::{Any, TypeId};
+use std::marker::PhantomData;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Makes an actix actor a module. One actor runs for each partition, and keeps the *entries* of its keys in any form.
+/// ringwork reads the entries of a key after each message, and replicates those that have changed. `docs/actors.md` is
+/// the guide.
+#[allow(unused_variables)]
+pub trait ActorModule: Actor<Context = Context<Self>> {
+    /// 1 to 32 lower-case letters and digits. It is part of every key's hash, and can never change.
+    const SERVICE: &'static str;
+    /// The messages that can be sent to it.
+    const MESSAGES: &'static [Handles<Self>];
+    /// Whether entries and timers are kept in the node's store. Otherwise only the other replicas outlast a restart.
+    const DURABLE: bool = false;
+    /// Whether each actor gets a thread of its own, so that it may block or compute for long.
+    const BLOCKS: bool = false;
+    /// How long a removal is remembered. A node that is cut off for longer can bring the entry back.
+    const REMOVALS_KEPT: Duration = Duration::from_secs(if Self::DURABLE { 10 * 24 * 3600 } else { 3600 });
+    /// Joins the values of two replicas. It must be commutative, associative and idempotent. Without it, the value of
+    /// the later call counts.
+    const JOIN: Option<Join<Self::Entry>> = None;
+
+    /// Tells the entries of a key apart: text, a number, a `CallId`, or `()` for one entry.
+    type Id: Ordered;
+    /// The value of an entry.
+    type Entry: Serialize + DeserializeOwned + PartialEq + 'static;
+
+    /// Where the actor keeps its entries.
+    fn entries(&mut self) -> &mut impl Entries<Self::Id, Self::Entry>;
+
+    /// The partition begins to move to another node. Messages keep coming.
+    fn handoff_starting(&mut self, ctx: &mut Context<Self>) {}
+    /// The partition stays after all.
+    fn handoff_cancelled(&mut self, ctx: &mut Context<Self>) {}
+    /// Another node has the entries now. The actor stops once it has replied to all messages.
+    fn handoff_finished(&mut self, ctx: &mut Context<Self>) {}
+    /// Called last after a handoff, to delete what the actor keeps outside of itself.
+    fn delete(&mut self) {}
+
+    /// Addresses a message to a key, so that a command or an actor can send it.
+    fn to<M: Message + Serialize + DeserializeOwned + 'static>(key: impl AsRef<str>, message: M) -> Outgoing
+    where
+        Self: Handler<Call<M>>,
+    {
+        Outgoing::new(Self::SERVICE, key.as_ref().as_bytes(), name_of::<Self>(TypeId::of::<M>()), &message)
+    }
+}
+
+/// Adds the second value to the first.
+type Join<T> = fn(&mut T, T);
+/// Decodes a message, and passes it to its handler.
+type Start<A> = fn(Call<&[u8]>, &mut A, &mut Context<A>) -> Result<Started, String>;
+
+/// A message in the list of an actor module. Its name is part of requests and stored timers, and can never change.
+pub struct Handles<A: Actor<Context = Context<A>>> {
+    name: &'static str,
+    mode: Mode,
+    message: TypeId,
+    start: Start<A>,
+}
+
+impl<A: Actor<Context = Context<A>>> Handles<A> {
+    /// All replicas handle the message, and the caller waits for a quorum. A replica may already have the entries that
+    /// the message writes, so handling it twice must do no harm.
+    pub const fn at_all<M>(name: &'static str) -> Self
+    where
+        A: Handler<Call<M>>,
+        M: Message<Result: Serialize + DeserializeOwned> + DeserializeOwned + 'static,
+    {
+        Self { name, mode: Mode::All, message: TypeId::of::<M>(), start: handling::start::<A, M> }
+    }
+
+    /// The first available replica handles the message, and the others get the entries that it has changed.
+    pub const fn at_first<M>(name: &'static str) -> Self
+    where
+        A: Handler<Call<M>>,
+        M: Message<Result: Serialize + DeserializeOwned> + DeserializeOwned + 'static,
+    {
+        Self { mode: Mode::First, ..Self::at_all::<M>(name) }
+    }
+
+    /// The message changes no entry. The reply comes from a replica that has every acknowledged write.
+    pub const fn read<M>(name: &'static str) -> Self
+    where
+        A: Handler<Call<M>>,
+        M: Message<Result: Serialize + DeserializeOwned> + DeserializeOwned + 'static,
+    {
+        Self { mode: Mode::Read, ..Self::at_all::<M>(name) }
+    }
+}
+
+fn handles<A: ActorModule>(message: TypeId) -> Option<&'static Handles<A>> {
+    A::MESSAGES.iter().find(|handles| handles.message == message)
+}
+
+fn name_of<A: ActorModule>(message: TypeId) -> Option<&'static str> {
+    handles::<A>(message).map(|handles| handles.name)
+}
+
+/// The vnode of an [`ActorModule`]: a program hosts `OfActor<A>`.
+pub type OfActor<A> = OfEntries<Hosted<A>>;
+
+/// Creates the actor of each partition, on its thread. It is the configuration of [`OfActor`].
+pub struct ActorFactory<A: ActorModule>(Arc<dyn Fn(VnodeHandle<A>) -> A + Send + Sync>);
+
+impl<A: ActorModule> ActorFactory<A> {
+    /// `create` is called again after each panic, and whenever a partition comes to the node.
+    pub fn new(create: impl Fn(VnodeHandle<A>) -> A + Send + Sync + 'static) -> Self {
+        Self(Arc::new(create))
+    }
+}
+
+impl<A: ActorModule> Clone for ActorFactory<A> {
+    fn clone(&self) -> Self {
+        Self(self.0.clone())
+    }
+}
+
+impl<A: ActorModule + Default> Default for ActorFactory<A> {
+    fn default() -> Self {
+        Self::new(|_| A::default())
+    }
+}
+
+/// What the vnode knows of the actor `A`.
+#[doc(hidden)]
+pub struct Hosted<A>(PhantomData<fn() -> A>);
+
+impl<A: ActorModule> EntryModule for Hosted<A> {
+    const SERVICE: &'static str = {
+        assert!(are_names_distinct(A::MESSAGES), "two messages of a module have the same name");
+        A::SERVICE
+    };
+    const DURABLE: bool = A::DURABLE;
+    const REMOVALS_KEPT: Duration = A::REMOVALS_KEPT;
+    const JOIN: Option<JoinEncoded> = if A::JOIN.is_some() { Some(join_encoded::<A>) } else { None };
+    type Config = ActorFactory<A>;
+
+    fn actors(factory: &ActorFactory<A>) -> Box<dyn Any + Send + Sync> {
+        Box::new(Box::new(factory.clone()) as Box<dyn Actors<OfActor<A>>>)
+    }
+}
+
+const fn are_names_distinct<A: ActorModule>(mut messages: &[Handles<A>]) -> bool {
+    while let [first, others @ ..] = messages {
+        let mut other = 0;
+        while other < others.len() {
+            if first.name.eq_ignore_ascii_case(others[other].name) {
+                return false;
+            }
+            other += 1;
+        }
+        messages = others;
+    }
+    true
+}
+
+/// Replicas compare bytes. So if the join equals one of the values, it keeps the bytes of that one.
+fn join_encoded<A: ActorModule>(one: &Blob, other: &Blob) -> Blob {
+    let (larger, smaller) = (one.max(other), one.min(other));
+    let read = |value: &Blob| decode::<A::Entry>(value).ok();
+    let joined = || {
+        let mut joined = read(larger)?;
+        A::JOIN?(&mut joined, read(smaller)?);
+        let same = [larger, smaller].into_iter().find(|value| read(value).as_ref() == Some(&joined));
+        same.cloned().or_else(|| encode(&joined).ok().map(Blob::from))
+    };
+
+    // Joins also run where nothing catches a panic.
+    let joined = std::panic::catch_unwind(std::panic::AssertUnwindSafe(joined));
+    joined.ok().flatten().unwrap_or_else(|| larger.clone())
+}

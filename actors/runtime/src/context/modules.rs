@@ -1,0 +1,46 @@
+//! The modules and effects of a node, so that one module can reach another. The node keeps them alive; these references
+//! do not.
+
+use crate::platform::post::Later;
+use ringwork_core::module::outbox::{Delivery, Job};
+use std::any::Any;
+use std::collections::BTreeMap;
+use std::sync::atomic::AtomicU64;
+use std::sync::{Arc, OnceLock, Weak};
+
+/// Carries out an effect. The error says why it has failed.
+pub(crate) type RunEffect = Box<dyn Fn(Delivery) -> Later<Result<(), String>> + Send + Sync>;
+
+/// A service without its type parameter. Services without an outbox refuse or ignore all of this.
+pub(crate) trait Reachable: Any + Send + Sync {
+    /// Has the module handle a timer or message.
+    fn deliver(self: Arc<Self>, delivery: Delivery) -> Later<Result<(), String>>;
+    /// Up to `most` jobs on this node whose last attempt has failed, and that are `wanted`. It reads from the disk.
+    fn failing(&self, wanted: &dyn Fn(&Job) -> bool, most: usize) -> Result<Vec<Job>, String>;
+    /// Writes a job to its replicas. Returns whether a quorum has confirmed it.
+    fn write(self: Arc<Self>, job: Job) -> Later<bool>;
+    /// Begins to carry out jobs, on the calling thread.
+    fn start_jobs(self: Arc<Self>);
+}
+
+/// See the module's head.
+#[derive(Default)]
+pub(crate) struct Modules {
+    pub(crate) services: OnceLock<BTreeMap<&'static str, Weak<dyn Reachable>>>,
+    pub(crate) effects: OnceLock<BTreeMap<&'static str, RunEffect>>,
+    /// The attempts of jobs that this node has made, those that failed, and the jobs that it has given up.
+    pub(crate) attempts: AtomicU64,
+    pub(crate) failures: AtomicU64,
+    pub(crate) given_up: AtomicU64,
+}
+
+impl Modules {
+    pub(crate) fn named(&self, service: &str) -> Option<Arc<dyn Reachable>> {
+        self.services.get()?.get(service)?.upgrade()
+    }
+
+    pub(crate) fn all(&self) -> Vec<(&'static str, Arc<dyn Reachable>)> {
+        let all = self.services.get().into_iter().flatten();
+        all.filter_map(|(name, service)| Some((*name, service.upgrade()?))).collect()
+    }
+}

@@ -1,0 +1,353 @@
+//! Carries out the timers, messages and effects of a service ([`ringwork_core::module::outbox`]). Each replica reads
+//! the jobs that are due from its index. It claims a job at the key's first replica, delivers it, and writes the
+//! result. A majority of the key's own replicas has to confirm a claim, so in a healthy cluster a job runs once.
+//!
+//! `failing` shows operators the jobs whose attempts fail.
+
+pub mod failing;
+
+use crate::context::modules::Reachable;
+use crate::context::node_core::NodeCore;
+use crate::partition::due_jobs::Duty;
+use crate::partition::service_core::ServiceCore;
+use crate::platform::post::Later;
+use crate::request::{Objections, Service, are_writes_ordered, done, of_majority};
+use bytes::Bytes;
+use futures_util::StreamExt;
+use ringwork_core::ids::Partition;
+use ringwork_core::module::keyspace::Snapshot;
+use ringwork_core::module::outbox::{self, ATTEMPT_WITHIN, Deliver, Delivery, Job, JobCommand, JobName};
+use ringwork_core::module::store::{Direction, Flow, KeyRange};
+use ringwork_core::module::vnode::Vnode;
+use ringwork_core::ring::KeyHash;
+use ringwork_core::routing::quorum::{QuorumOptions, Verdict};
+use std::ops::Bound;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+use tokio::sync::Semaphore;
+
+/// The attempts of one service that run on a node at a time.
+const ATTEMPTS_IN_FLIGHT_MAX: usize = 1024;
+const TIMER_TURNS: usize = 1024;
+/// The index rows that are read at a time, and how many of their jobs are claimed at a time.
+const PAGE_ROWS_MAX: usize = 256;
+const CLAIMS_IN_FLIGHT_MAX: usize = 16;
+/// The time limit for a claim, and for writing a result. Both together with an attempt fit into the claim.
+const WRITE_WITHIN: Duration = Duration::from_secs(2);
+const WRITE_TRIES: usize = 3;
+/// The pause before jobs that are still overdue are looked at again.
+const LOOK_AGAIN_MS: u64 = 1000;
+/// The longest wait for a job without a look at the clock, which may have been set.
+const SLEEP_MAX: Duration = Duration::from_secs(10);
+/// The most reads before a command.
+const READS_MAX: usize = 4;
+
+impl<V: Vnode> Reachable for ServiceCore<V> {
+    fn deliver(self: Arc<Self>, delivery: Delivery) -> Later<Result<(), String>> {
+        if let Some(actors) = &self.actors {
+            return actors.deliver(self.clone(), delivery);
+        }
+        Box::pin(async move {
+            let deliver =
+                V::OUTBOX.and_then(|outbox| outbox.deliver()).ok_or("the module takes no messages")?;
+            run_command(Service::new(self), deliver, delivery).await
+        })
+    }
+
+    fn failing(&self, wanted: &dyn Fn(&Job) -> bool, most: usize) -> Result<Vec<Job>, String> {
+        let Some(outbox) = V::OUTBOX else { return Ok(Vec::new()) };
+        let mut jobs = Vec::new();
+        for partition in self.node.ring.load_full().state().held_by(self.node.id) {
+            read_partition(&self.node, V::SERVICE, partition, |snapshot| {
+                let mut add = |row: &[u8], _: &[u8]| {
+                    let key: Bytes =
+                        outbox::name_of(row).map(|name| name.stored_key()).unwrap_or_default().into();
+                    let only = KeyRange { start: Bound::Included(key.clone()), end: Bound::Included(key) };
+                    // A job that cannot be read shows up as a problem of transfers and repairs.
+                    let _ = V::fold(snapshot, &only, &mut |item| {
+                        jobs.extend(outbox.job_in_item(&item).filter(|job| jobs.len() < most && wanted(job)));
+                        Flow::Break(())
+                    });
+                    if jobs.len() < most { Flow::Continue(()) } else { Flow::Break(()) }
+                };
+                snapshot
+                    .scan(&outbox::failing(), Direction::Ascending, &mut add)
+                    .map_err(|error| error.to_string())
+            })?;
+        }
+        Ok(jobs)
+    }
+
+    fn write(self: Arc<Self>, job: Job) -> Later<bool> {
+        Box::pin(async move {
+            let (service, Some(outbox)) = (Service::new(self), V::OUTBOX) else { return false };
+            let request = service.key(job.name().key()).within(WRITE_WITHIN);
+            for _ in 0..WRITE_TRIES {
+                if request.merge_all(vec![outbox.item(job.clone())]).await.is_ok() {
+                    return true;
+                }
+            }
+            false
+        })
+    }
+
+    fn start_jobs(self: Arc<Self>) {
+        if V::OUTBOX.is_some() {
+            self.node.ring.load().state().held_by(self.node.id).for_each(|held| self.due_jobs.note(held, 0));
+            actix_rt::spawn(run(self));
+        }
+    }
+}
+
+/// Begins each look when it is due. While it waits, it does not keep the service alive.
+async fn run<V: Vnode>(service: Arc<ServiceCore<V>>) {
+    let (changed, attempts) =
+        (service.due_jobs.changed.clone(), Arc::new(Semaphore::new(ATTEMPTS_IN_FLIGHT_MAX)));
+    let turns: Arc<[_]> = (0..TIMER_TURNS).map(|_| Arc::new(Semaphore::new(1))).collect();
+    let weak = Arc::downgrade(&service);
+    drop(service);
+
+    while let Some(service) = weak.upgrade().filter(|service| !service.node.is_stopping()) {
+        let now_ms = service.node.clock.wall_ms();
+        let (looks, next_ms) = service.due_jobs.begin(now_ms);
+        for (partition, duty, from_ms) in looks {
+            let look = Look {
+                service: Service::new(service.clone()),
+                attempts: attempts.clone(),
+                turns: turns.clone(),
+                partition,
+                duty,
+            };
+            actix_rt::spawn(look.run(from_ms));
+        }
+        drop(service);
+
+        match next_ms.map(|next_ms| Duration::from_millis(next_ms - now_ms).min(SLEEP_MAX)) {
+            Some(pause) => drop(tokio::time::timeout(pause, changed.notified()).await),
+            None => changed.notified().await,
+        }
+    }
+}
+
+/// One look at the jobs of a partition.
+struct Look<V: Vnode> {
+    service: Service<V>,
+    attempts: Arc<Semaphore>,
+    /// The timers of a key run one after the other, because they use the same data. Some keys share a turn.
+    turns: Arc<[Arc<Semaphore>]>,
+    partition: Partition,
+    duty: Duty,
+}
+
+impl<V: Vnode> Look<V> {
+    async fn run(self, from_ms: u64) {
+        let core = self.service.core();
+        let (next_ms, pause_ms) = self.take_up(from_ms).await.unwrap_or_else(|why| {
+            tracing::warn!(service = V::SERVICE, partition = self.partition.0, why, "cannot read the timers");
+            (from_ms, LOOK_AGAIN_MS)
+        });
+        let not_before_ms = if pause_ms == 0 { 0 } else { core.node.clock.wall_ms() + pause_ms };
+        core.due_jobs.end((self.partition, self.duty), next_ms, not_before_ms);
+    }
+
+    /// Takes up the jobs that are due. Returns the time from which the next look has to read, and the pause before it.
+    async fn take_up(&self, from_ms: u64) -> Result<(u64, u64), String> {
+        let (node, partition) = (&self.service.core().node, self.partition);
+        let until_ms = node.clock.wall_ms().saturating_sub(self.duty.delay_ms());
+        let (mut range, mut overdue_ms) = (outbox::due_from(from_ms), None);
+
+        loop {
+            let view = node.ring.load_full();
+            if node.is_stopping() || view.state().holder(partition) != Some(node.id) {
+                return Ok((u64::MAX, 0));
+            }
+            let (reader, part) = (node.clone(), range.clone());
+            let page = node
+                .spawner
+                .on_pool_in_turn(move || read_due(&reader, V::SERVICE, partition, &part, until_ms));
+            let (rows, next_ms) = page.await.map_err(|error| error.to_string())??;
+
+            let is_first =
+                |name: &JobName| view.size().partition_of(&KeyHash::of(V::SERVICE, name.key())) == partition;
+            let names = rows.iter().filter_map(|row| outbox::name_of(row));
+            let names = names.filter(|name| self.duty == Duty::Standby || is_first(name));
+            futures_util::stream::iter(names)
+                .for_each_concurrent(CLAIMS_IN_FLIGHT_MAX, |name| self.begin(name))
+                .await;
+
+            let first_ms = rows.first().and_then(|row| outbox::due_ms_of(row));
+            overdue_ms = overdue_ms.or(first_ms.filter(|_| self.duty == Duty::Standby));
+            match rows.last().filter(|_| next_ms <= until_ms) {
+                Some(last) => range.start = Bound::Excluded(last.clone()),
+                None => return Ok(overdue_ms.map_or((next_ms, 0), |overdue_ms| (overdue_ms, LOOK_AGAIN_MS))),
+            }
+        }
+    }
+
+    /// Claims a job, and begins its attempt.
+    async fn begin(&self, name: JobName) {
+        let turn = match name.timer().map(|_| crc32fast::hash(name.key()) as usize % TIMER_TURNS) {
+            Some(turn) => self.turns[turn].clone().acquire_owned().await.ok(),
+            None => None,
+        };
+        let (Ok(permit), Some(outbox)) = (self.attempts.clone().acquire_owned().await, V::OUTBOX) else {
+            return;
+        };
+        let core = self.service.core();
+        let request =
+            self.service.key(name.key()).quorum(of_majority(QuorumOptions::default())).within(WRITE_WITHIN);
+
+        let (claim, mut objections) =
+            (JobCommand::Claim(name.clone(), core.node.clock.wall_ms()), Objections::default());
+        let Ok(written) = request.run_checked(outbox.command(claim), &mut objections).await else { return };
+        if written.verdict != Verdict::Done {
+            return;
+        }
+
+        match written
+            .reply
+            .and_then(|reply| outbox.job_in_reply(reply))
+            .filter(|_| objections.declined.is_none())
+        {
+            Some(job) if job.is_given_up() => note_failure(&core.node, V::SERVICE, &job),
+            Some(job) => {
+                let attempt = attempt(core.node.clone(), V::SERVICE, core.clone(), job);
+                actix_rt::spawn(async move {
+                    attempt.await;
+                    drop((permit, turn));
+                });
+            }
+            // This replica or the first one has an old copy of the job. A read repairs that.
+            None => drop(request.read(outbox.command(JobCommand::Get(name))).await),
+        }
+    }
+}
+
+/// Reads the committed data of a partition, if it has any.
+fn read_partition(
+    node: &NodeCore,
+    service: &str,
+    partition: Partition,
+    read: impl FnOnce(&Snapshot) -> Result<(), String>,
+) -> Result<(), String> {
+    let _stays = node.generations.reading();
+    let opened = node.generations.open(service, partition, node.generation_of(partition));
+    opened.map_err(|error| error.to_string())?.map_or(Ok(()), |opened| read(&Snapshot::of(&opened.tree)))
+}
+
+/// A page of the index rows that are due, and the time of the row that follows.
+fn read_due(
+    node: &NodeCore,
+    service: &str,
+    partition: Partition,
+    range: &KeyRange,
+    until_ms: u64,
+) -> Result<(Vec<Bytes>, u64), String> {
+    let (mut rows, mut next_ms) = (Vec::new(), u64::MAX);
+    let mut add = |row: &[u8], _: &[u8]| {
+        let due_ms = outbox::due_ms_of(row).unwrap_or(u64::MAX);
+        if due_ms > until_ms || rows.len() == PAGE_ROWS_MAX {
+            next_ms = due_ms;
+            return Flow::Break(());
+        }
+        rows.push(Bytes::copy_from_slice(row));
+        Flow::Continue(())
+    };
+    read_partition(node, service, partition, |snapshot| {
+        snapshot.scan(range, Direction::Ascending, &mut add).map_err(|error| error.to_string())
+    })?;
+    Ok((rows, next_ms))
+}
+
+/// Delivers a claimed job, and writes the result. If that fails, the job is tried again when the claim ends.
+async fn attempt(node: Arc<NodeCore>, service: &'static str, owner: Arc<dyn Reachable>, job: Job) {
+    let Some(delivery) = Delivery::of(&job) else { return };
+    node.modules.attempts.fetch_add(1, Ordering::Relaxed);
+
+    // In a task of its own, a panic of an effect ends only the attempt.
+    let receivers = node.clone();
+    let delivered =
+        actix_rt::spawn(
+            async move { tokio::time::timeout(ATTEMPT_WITHIN, deliver(&receivers, delivery)).await },
+        );
+    let delivered = match delivered.await {
+        Ok(Ok(delivered)) => delivered,
+        Ok(Err(_)) => Err(format!("it has not ended within {} s", ATTEMPT_WITHIN.as_secs())),
+        Err(error) => Err(error.to_string()),
+    };
+
+    let now_ms = node.clock.wall_ms();
+    let job = match delivered {
+        Ok(()) => job.done(now_ms),
+        Err(why) => job.failed(now_ms, &why),
+    };
+    if job.error().is_some() {
+        note_failure(&node, service, &job);
+    }
+    owner.write(job).await;
+}
+
+fn note_failure(node: &NodeCore, service: &str, job: &Job) {
+    let (id, attempts, why) = (job.id(), job.attempts(), job.error());
+    node.modules.failures.fetch_add(1, Ordering::Relaxed);
+    if job.is_given_up() {
+        node.modules.given_up.fetch_add(1, Ordering::Relaxed);
+        tracing::error!(service, %id, attempts, why, "gave up a timer, message or effect; see 'ringwork outbox list'");
+    } else {
+        tracing::warn!(service, %id, attempts, why, "a timer, message or effect has failed; it will be tried again");
+    }
+}
+
+async fn deliver(node: &NodeCore, delivery: Delivery) -> Result<(), String> {
+    let action = &delivery.action;
+    if action.service.is_empty() {
+        let effect = node.modules.effects.get().and_then(|effects| effects.get(action.name.as_str()));
+        return effect.ok_or_else(|| format!("node {} has no effect {:?}", node.name, action.name))?(
+            delivery,
+        )
+        .await;
+    }
+    let receiver = node.modules.named(&action.service);
+    receiver
+        .ok_or_else(|| format!("node {} has no module {:?}", node.name, action.service))?
+        .deliver(delivery)
+        .await
+}
+
+/// Delivers a command to a module of items.
+async fn run_command<V: Vnode>(
+    service: Service<V>,
+    deliver: Deliver<V>,
+    delivery: Delivery,
+) -> Result<(), String> {
+    let node = &service.core().node;
+    let text = |error: crate::request::CallError| error.to_string();
+
+    // A timer often decides something for good, so it must see all that was written before.
+    let is_timer = delivery.timer.is_some();
+    let options = if is_timer { of_majority(QuorumOptions::default()) } else { QuorumOptions::default() };
+    let request = service.key(&delivery.action.key).quorum(options);
+    let is_ordered = are_writes_ordered(node, node.clock.moment() + ATTEMPT_WITHIN).await;
+    let mut delivering = deliver(delivery, node.clock.wall_ms(), is_ordered);
+    let stamp = |earliest| {
+        let stamp = node.stamp_above(earliest);
+        ringwork_core::clock::hybrid::Stamp { time: stamp.time.max(earliest), ..stamp }
+    };
+
+    for _ in 0..READS_MAX {
+        let read = request.read(delivering.read(stamp(delivering.earliest()))?).await;
+        let answered = read.map_err(|error| error.to_string())?.map_err(|failure| text(failure.into()))?;
+        if answered.degraded && is_timer {
+            return Err("too few replicas have all data now".to_owned());
+        }
+        if !delivering.learn(answered.reply) {
+            break;
+        }
+    }
+
+    let written = request.run(delivering.write(stamp(delivering.earliest()))?).await;
+    let written = written.map_err(|error| error.to_string())?;
+    done(written.verdict).map_err(text)?;
+    delivering.result(written.reply.ok_or("the replica has not replied")?)
+}

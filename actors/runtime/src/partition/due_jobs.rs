@@ -1,0 +1,103 @@
+//! When each partition of a service has to be looked at for jobs that are due. The jobs themselves stay in the store,
+//! so waiting ones take no memory. Vnodes report what they commit, and [`crate::outbox`] does the looking.
+
+use ringwork_core::ids::Partition;
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use tokio::sync::Notify;
+
+/// How long a job is left to its first replica.
+const STANDBY_AFTER_MS: u64 = 2000;
+
+/// Why a replica looks for jobs.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(crate) enum Duty {
+    /// For the keys of which it is the first replica. Each job is tried once, when it is due.
+    First,
+    /// For all its keys. Jobs that are overdue are tried until they are gone.
+    Standby,
+}
+
+impl Duty {
+    /// How long after its time a job is taken up.
+    pub(crate) fn delay_ms(self) -> u64 {
+        if self == Self::First { 0 } else { STANDBY_AFTER_MS }
+    }
+}
+
+struct Cursor {
+    /// No job is due before this time.
+    from_ms: u64,
+    /// The next look does not begin before this time. It is the largest one during a look.
+    not_before_ms: u64,
+}
+
+/// See the module's head.
+#[derive(Default)]
+pub(crate) struct DueJobs {
+    cursors: Mutex<BTreeMap<(Partition, Duty), Cursor>>,
+    pub(crate) changed: Arc<Notify>,
+}
+
+impl DueJobs {
+    fn cursors(&self) -> MutexGuard<'_, BTreeMap<(Partition, Duty), Cursor>> {
+        self.cursors.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The partition has a job with this time; 0 if it may have any.
+    pub(crate) fn note(&self, partition: Partition, due_ms: u64) {
+        let mut cursors = self.cursors();
+        for duty in [Duty::First, Duty::Standby] {
+            let cursor =
+                cursors.entry((partition, duty)).or_insert(Cursor { from_ms: u64::MAX, not_before_ms: 0 });
+            if due_ms < cursor.from_ms {
+                cursor.from_ms = due_ms;
+                self.changed.notify_one();
+            }
+        }
+    }
+
+    /// Begins the looks that are due, each from a time on. Also returns when the next one is.
+    pub(crate) fn begin(&self, now_ms: u64) -> (Vec<(Partition, Duty, u64)>, Option<u64>) {
+        let (mut looks, mut next_ms) = (Vec::new(), u64::MAX);
+        for ((partition, duty), cursor) in self.cursors().iter_mut() {
+            let due_ms = cursor.from_ms.saturating_add(duty.delay_ms()).max(cursor.not_before_ms);
+            if due_ms <= now_ms {
+                looks.push((*partition, *duty, cursor.from_ms));
+                *cursor = Cursor { from_ms: u64::MAX, not_before_ms: u64::MAX };
+            } else {
+                next_ms = next_ms.min(due_ms);
+            }
+        }
+        (looks, Some(next_ms).filter(|next_ms| *next_ms < u64::MAX))
+    }
+
+    /// Ends a look, which has left no job before `from_ms`.
+    pub(crate) fn end(&self, (partition, duty): (Partition, Duty), from_ms: u64, not_before_ms: u64) {
+        let mut cursors = self.cursors();
+        let noted_ms = cursors.remove(&(partition, duty)).map_or(u64::MAX, |cursor| cursor.from_ms);
+        let from_ms = from_ms.min(noted_ms);
+        if from_ms < u64::MAX {
+            cursors.insert((partition, duty), Cursor { from_ms, not_before_ms });
+            self.changed.notify_one();
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_job_that_arrives_during_a_look_is_found() {
+        let (due, partition) = (DueJobs::default(), Partition(3));
+        due.note(partition, 500);
+        assert_eq!(due.begin(499), (vec![], Some(500)));
+        assert_eq!(due.begin(500), (vec![(partition, Duty::First, 500)], Some(2500)));
+
+        due.note(partition, 400);
+        assert_eq!(due.begin(501), (vec![], Some(2400)));
+        due.end((partition, Duty::First), 9000, 0);
+        assert_eq!(due.begin(502).0, [(partition, Duty::First, 400)]);
+    }
+}

@@ -1,0 +1,275 @@
+//! Tasks of a vnode for the actor beside it, in an actor module. The vnode passes calls on, and commits what the actor
+//! has changed once it has replied. This module decides where that goes if the partition has moved meanwhile. It does
+//! not know what calls contain; [`crate::actor`] does.
+
+use super::{Complete, Continue, VnodeActor, Waiting};
+use crate::partition::messages::{Asked, ReplyTo, Sink, VnodeAnswer};
+use crate::partition::remote::Ask;
+use crate::partition::service_core::{REPLICATE_WITHIN, ServiceCore};
+use crate::platform::post::{Later, Postbox, Posted};
+use crate::platform::time::Moment;
+use actix::{Context, Handler};
+use ringwork_core::cluster::membership::Ownership;
+use ringwork_core::ids::Partition;
+use ringwork_core::module::keyspace::KeyspaceHost;
+use ringwork_core::module::outbox::Delivery;
+use ringwork_core::module::vnode::Vnode;
+use ringwork_core::routing::preflist::{PreflistEntry, Role};
+use ringwork_core::routing::quorum::Refusal;
+use std::sync::{Arc, Mutex, PoisonError, Weak};
+
+/// How many times changes follow a partition that has moved.
+const FORWARDS_MAX: u8 = 3;
+
+/// The actors of one service. [`Vnode::actors`] returns a box of this.
+pub(crate) trait Actors<V: Vnode>: Send + Sync {
+    /// What stands beside one run of a vnode. Its actor starts when it is needed.
+    fn beside(&self, place: Place<V>) -> Box<dyn Beside<V>>;
+    /// Marks a commit for a vnode whose actor has not made the changes itself.
+    fn forward(&self, commit: &mut V::Command);
+    /// Has an actor handle a timer or message.
+    fn deliver(&self, service: Arc<ServiceCore<V>>, delivery: Delivery) -> Later<Result<(), String>>;
+}
+
+/// The actor of one vnode. Dropping this ends it, once it has replied to all calls.
+pub(crate) trait Beside<V: Vnode>: Send + Sync {
+    /// Whether the command is for the actor.
+    fn takes(&self, command: &V::Command) -> bool;
+    /// Passes a command on.
+    fn take(&mut self, command: V::Command, awaited: Awaited<V>, vnode: &mut V, host: &KeyspaceHost);
+    /// Tells the actor what has happened to its partition.
+    fn notice(&mut self, notice: Notice, vnode: &mut V, host: &KeyspaceHost);
+    /// Passes on what a turn has changed.
+    fn after_turn(&mut self, vnode: &mut V);
+    /// Whether too many such changes wait for the actor.
+    fn is_behind(&self) -> bool;
+}
+
+/// What happens to a partition.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Notice {
+    /// This node holds it.
+    Held,
+    /// It is being sent to another node.
+    Sending,
+    /// That has ended, and it stays.
+    Staying,
+    /// Another node has its data now.
+    Gone,
+}
+
+/// The vnode of an actor.
+pub(crate) struct Place<V: Vnode> {
+    pub(crate) service: Arc<ServiceCore<V>>,
+    pub(crate) partition: Partition,
+    vnode: Postbox<VnodeActor<V>>,
+    awaited: Weak<()>,
+}
+
+impl<V: Vnode> Clone for Place<V> {
+    fn clone(&self) -> Self {
+        let (service, vnode, awaited) = (self.service.clone(), self.vnode.clone(), self.awaited.clone());
+        Self { service, partition: self.partition, vnode, awaited }
+    }
+}
+
+impl<V: Vnode> Place<V> {
+    /// For changes that the actor has made without a call.
+    pub(crate) fn unasked(&self) -> Awaited<V> {
+        let (reply, _counted) = (ReplyTo::nobody(), self.awaited.upgrade());
+        Awaited {
+            place: self.clone(),
+            asked: None,
+            deadline: Moment::MAX,
+            sync: false,
+            reads: None,
+            reply,
+            _counted,
+            guard: None,
+        }
+    }
+
+    /// Runs a command at this run of the vnode, if it still lasts.
+    pub(crate) fn tell(&self, command: V::Command) {
+        self.vnode.post_control(Continue { command, reply: ReplyTo::nobody(), sync: false, reads: None });
+    }
+}
+
+/// A request that an actor has. If this is dropped, it ends as *unknown*.
+pub(crate) struct Awaited<V: Vnode> {
+    place: Place<V>,
+    /// Also whether the replica was complete then.
+    asked: Option<(Asked, bool)>,
+    deadline: Moment,
+    sync: bool,
+    reads: Option<Complete>,
+    reply: ReplyTo<V>,
+    _counted: Option<Arc<()>>,
+    /// Dropped once the commit has run.
+    guard: Option<Box<dyn Send>>,
+}
+
+impl<V: Vnode> Awaited<V> {
+    pub(crate) fn is_expired(&self) -> bool {
+        self.place.service.node.clock.moment() > self.deadline
+    }
+
+    pub(crate) fn is_complete(&self) -> bool {
+        self.asked.is_some_and(|(_, is_complete)| is_complete)
+    }
+
+    /// The actor has not seen the request.
+    pub(crate) fn refuse(self, refusal: Refusal) {
+        self.reply.answer(VnodeAnswer::Refused(refusal));
+    }
+
+    /// Has `guard` dropped after the commit, when the actor has been told what that has changed.
+    pub(crate) fn with_guard(self, guard: impl Send + 'static) -> Self {
+        Self { guard: Some(Box::new(guard)), ..self }
+    }
+
+    /// Runs the command that stores the actor's changes and replies.
+    pub(crate) fn finish(self, commit: V::Command) {
+        self.place.vnode.clone().post_control(Finish(Some((self, commit))));
+    }
+}
+
+/// A commit on its way to the vnode. If the vnode has ended, it goes to the holder of the partition.
+pub(crate) struct Finish<V: Vnode>(Option<(Awaited<V>, V::Command)>);
+
+impl<V: Vnode> Drop for Finish<V> {
+    fn drop(&mut self) {
+        if let Some((awaited, commit)) = self.0.take().filter(|(awaited, _)| awaited.reads.is_none()) {
+            Forward::send(awaited, commit, None, 0);
+        }
+    }
+}
+
+/// A commit that was sent to the holder of its partition, and how often it has been.
+struct Forward<V: Vnode>(Mutex<Option<(Awaited<V>, V::Command)>>, u8);
+
+impl<V: Vnode> Forward<V> {
+    fn send(awaited: Awaited<V>, mut commit: V::Command, moved: Option<Ownership>, forwards: u8) {
+        let (service, partition, sync) =
+            (awaited.place.service.clone(), awaited.place.partition, awaited.sync);
+        let Some(possession) = service.node.ring.load().ownership(partition).max(moved) else { return };
+        let entry = PreflistEntry { partition, node: possession.holder, role: Role::Primary, possession };
+        service.actors.iter().for_each(|actors| actors.forward(&mut commit));
+
+        let sink = Arc::new(Self(Mutex::new(Some((awaited, commit.clone()))), forwards + 1));
+        let deadline = service.node.clock.moment() + REPLICATE_WITHIN;
+        service.ask(&entry, (&entry).into(), &Ask::Run(&commit), ReplyTo::new(sink, 0), deadline, sync);
+    }
+}
+
+impl<V: Vnode> Sink<V> for Forward<V> {
+    fn answer(&self, _: usize, answer: VnodeAnswer<V>) {
+        let Some((awaited, commit)) = self.0.lock().unwrap_or_else(PoisonError::into_inner).take() else {
+            return;
+        };
+        match answer {
+            VnodeAnswer::Moved(moved) if self.1 < FORWARDS_MAX => {
+                Self::send(awaited, commit, Some(moved), self.1)
+            }
+            VnodeAnswer::Ran { touched, .. } if awaited.reply.is_nobody() => {
+                awaited.place.service.replicate(touched)
+            }
+            ran @ VnodeAnswer::Ran { .. } => awaited.reply.answer(ran),
+            // The actor has run, so the request must not count as refused.
+            _ => {}
+        }
+    }
+}
+
+impl<V: Vnode> VnodeActor<V> {
+    pub(super) fn start_beside(&mut self) {
+        self.beside =
+            self.service.actors.as_ref().zip(self.place()).map(|(actors, place)| actors.beside(place));
+        self.notice_if_held();
+    }
+
+    fn place(&self) -> Option<Place<V>> {
+        let (service, awaited) = (self.service.clone(), Arc::downgrade(&self.awaited));
+        Some(Place { service, partition: self.partition, vnode: self.me.clone()?, awaited })
+    }
+
+    /// The number of requests that the actor has.
+    pub(super) fn awaited(&self) -> usize {
+        Arc::strong_count(&self.awaited) - 1
+    }
+
+    pub(super) fn is_held(&self) -> bool {
+        self.service.node.ring.load().state().holder(self.partition) == Some(self.service.node.id)
+    }
+
+    pub(super) fn notice(&mut self, notice: Notice) {
+        if let Some((beside, state)) = self.beside.as_mut().zip(self.state.as_mut()) {
+            beside.notice(notice, &mut state.vnode, &state.host);
+        }
+    }
+
+    pub(super) fn notice_if_held(&mut self) {
+        if self.beside.is_some() && self.is_held() {
+            self.notice(Notice::Held);
+        }
+    }
+
+    /// An empty partition changes hands without a transfer.
+    pub(super) fn notice_if_gone(&mut self) {
+        let is_idle = self.beside.is_some() && self.awaited() == 0 && !self.is_held();
+        if is_idle && self.turn(|vnode, _| vnode.is_empty()).is_ok_and(|ended| ended.value) {
+            self.notice(Notice::Gone);
+        }
+    }
+
+    /// Passes a command to the actor, unless it has too many.
+    pub(super) fn pass_on(
+        &mut self,
+        (command, reply): (V::Command, ReplyTo<V>),
+        asked: (Asked, bool),
+        (deadline, sync): (Moment, bool),
+        reads: Option<Complete>,
+    ) {
+        if self.awaited() >= self.service.node.limits.vnode_in_flight_max {
+            self.service.node.telemetry.requests_overloaded.increment();
+            return reply.answer(VnodeAnswer::Refused(Refusal::Overloaded));
+        }
+
+        let (place, _counted) = (self.place(), Some(self.awaited.clone()));
+        if let Some(((beside, state), place)) = self.beside.as_mut().zip(self.state.as_mut()).zip(place) {
+            let awaited =
+                Awaited { place, asked: Some(asked), deadline, sync, reads, reply, _counted, guard: None };
+            beside.take(command, awaited, &mut state.vnode, &state.host);
+        }
+    }
+
+    pub(super) fn finish(&mut self, mut finish: Finish<V>, ctx: &mut Context<Self>) {
+        let Some((awaited, commit)) = finish.0.take_if(|_| self.state.is_some()) else { return };
+
+        let own = || {
+            let role = if self.is_held() { Role::Primary } else { Role::Fallback };
+            let possession = self.service.node.ring.load().ownership(self.partition)?;
+            Some(Asked { role, possession, complete_only: false })
+        };
+        let asked = awaited.asked.map(|(asked, _)| Asked { complete_only: false, ..asked }).or_else(own);
+        if let Some(asked) = asked.filter(|_| awaited.reads.is_none())
+            && let Err(VnodeAnswer::Moved(moved)) = self.judge(asked, false)
+        {
+            return Forward::send(awaited, commit, Some(moved), 0);
+        }
+
+        self.run(commit, awaited.reply, awaited.sync, awaited.reads, ctx);
+        drop(awaited.guard);
+    }
+}
+
+impl<V: Vnode> Handler<Posted<Finish<V>>> for VnodeActor<V> {
+    type Result = ();
+
+    fn handle(&mut self, posted: Posted<Finish<V>>, ctx: &mut Self::Context) {
+        match &mut self.held_back {
+            Some(waiting) => waiting.push_back(Waiting::Finish(posted.message)),
+            None => self.finish(posted.message, ctx),
+        }
+    }
+}

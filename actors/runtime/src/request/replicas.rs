@@ -1,0 +1,120 @@
+//! Requests for actor modules and the outbox: a command that every replica runs, several items in one write, and one
+//! read for each partition of the ring.
+
+use super::write::{Declining, Ran, WriteGather};
+use super::{CallError, Keyed, REPLICATE_WITHIN, Service};
+use crate::partition::messages::ReplyTo;
+use crate::partition::remote::Ask;
+use futures_util::{Stream, StreamExt};
+use ringwork_core::ids::Partition;
+use ringwork_core::module::vnode::Vnode;
+use ringwork_core::ring::KeyHash;
+use ringwork_core::routing::quorum::{Count, QuorumDefaults, QuorumOptions, Refusal, Verdict};
+use std::any::Any;
+use std::sync::Arc;
+
+/// The partitions that are asked at a time.
+const GROUPS_IN_FLIGHT_MAX: usize = 16;
+
+/// The result of a write as a call returns it.
+pub(crate) fn done(verdict: Verdict) -> Result<(), CallError> {
+    match verdict {
+        Verdict::Done => Ok(()),
+        Verdict::Declined => Err(CallError::Conflict),
+        Verdict::Refused(refusal) => Err(CallError::Refused(refusal)),
+        Verdict::Unknown => Err(CallError::Unknown),
+    }
+}
+
+/// Only a majority of the replicas that own a key may answer.
+pub(crate) fn of_majority(options: QuorumOptions) -> QuorumOptions {
+    let majority = Some(Count::Quorum);
+    QuorumOptions { r: majority, w: majority, pr: majority, pw: majority, ..options }
+}
+
+/// The quorums of the read before a write. It must not need more replicas than the write.
+pub(crate) fn before_write(
+    options: QuorumOptions,
+    defaults: &QuorumDefaults,
+) -> Result<QuorumOptions, CallError> {
+    let rules = options.resolve(defaults)?;
+    let at_most_majority = |count: usize| Some(Count::Exactly(count.min(Count::Quorum.of(rules.n))));
+    Ok(QuorumOptions {
+        r: at_most_majority(rules.w.max(rules.pw)),
+        pr: at_most_majority(rules.pw),
+        ..options
+    })
+}
+
+impl<V: Vnode> Service<V> {
+    /// The handle of another module of the same node; `None` if the node does not host it.
+    pub fn module<Other: Vnode>(&self) -> Option<Service<Other>> {
+        let other: Arc<dyn Any + Send + Sync> = self.0.node.modules.named(Other::SERVICE)?;
+        other.downcast().ok().map(Service::new)
+    }
+
+    /// Sends each partition a read about the keys that hash to it, and returns the replies in the order of the
+    /// partitions. One complete replica answers each.
+    pub(crate) fn read_groups<'a>(
+        &'a self,
+        command: impl Fn(Partition) -> Result<V::Command, CallError> + 'a,
+    ) -> impl Stream<Item = Result<V::Reply, CallError>> + 'a {
+        let size = self.0.node.ring.load().size();
+        let ask = move |group| {
+            let command = command(group);
+            async move {
+                let one = QuorumOptions { r: Some(Count::One), ..QuorumOptions::default() };
+                let request = Keyed { hash: KeyHash::in_partition(size, group), ..self.key(&[]) }.quorum(one);
+                let answered = request.read(command?).await??;
+                if answered.degraded {
+                    Err(CallError::Refused(Refusal::Incomplete))
+                } else {
+                    Ok(answered.reply)
+                }
+            }
+        };
+        futures_util::stream::iter(size.partitions()).map(ask).buffered(GROUPS_IN_FLIGHT_MAX)
+    }
+}
+
+impl<V: Vnode> Keyed<'_, V> {
+    /// Runs a command at all replicas, and returns what the first w have replied and changed. A replica may get the
+    /// command twice. Those that do not confirm it get the changed items later.
+    pub(crate) async fn run_everywhere(&self, command: V::Command) -> Result<Vec<Ran<V>>, CallError> {
+        let gather = self.gather(Vec::new(), Some(command)).await?;
+        Ok(gather.ran().clone())
+    }
+
+    /// Writes items of this key. A replica that has later ones counts as a confirmation.
+    pub(crate) async fn merge_all(&self, items: Vec<V::Item>) -> Result<(), CallError> {
+        if items.is_empty() { Ok(()) } else { self.gather(items, None).await.map(drop) }
+    }
+
+    async fn gather(
+        &self,
+        items: Vec<V::Item>,
+        command: Option<V::Command>,
+    ) -> Result<Arc<WriteGather<V>>, CallError> {
+        let (rules, deadline) = self.begin()?;
+        let preflist = self.preflist(&rules);
+        let quorum = self.write_quorum(rules, &preflist).map_err(CallError::Refused)?;
+
+        let sending = self.sending(&rules, Declining::IsAsGoodAsDone, deadline);
+        let gather = WriteGather::with_command(self.service, quorum, preflist, (items, command), sending);
+        (0..gather.replicas()).for_each(|replica| gather.send(replica));
+        done(self.wait_for(&gather, deadline).await).map(|()| gather)
+    }
+
+    /// Sends a command to the first `replicas` replicas without waiting. Each sends what it changes to the others.
+    pub(crate) fn tell(&self, command: &V::Command, replicas: usize) -> Result<(), CallError> {
+        let (rules, _) = self.begin()?;
+        let preflist = self.preflist(&rules);
+        self.write_quorum(rules, &preflist).map_err(CallError::Refused)?;
+
+        let deadline = self.service.0.node.clock.moment() + REPLICATE_WITHIN;
+        for entry in preflist.iter().take(replicas) {
+            self.service.0.ask(entry, entry.into(), &Ask::Run(command), ReplyTo::nobody(), deadline, false);
+        }
+        Ok(())
+    }
+}
