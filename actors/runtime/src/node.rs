@@ -83,6 +83,7 @@ pub struct NodeBuilder {
 
 impl NodeBuilder {
     /// As [`Self::service`], for a module that many clusters do not use: until somebody does, it takes no room.
+    #[doc(hidden)]
     pub fn rare_service<V: Vnode>(self, config: V::Config) -> Self {
         let mut builder = self.service::<V>(config);
         if let Some(service) = builder.services.last_mut() {
@@ -204,6 +205,7 @@ impl Node {
     /// Whether this node has heard of every other member: whether it can be reached, and its report. A node that has
     /// just started sees all other members as down and does not know which services they run, so it would act as
     /// fallback for all of them.
+    #[doc(hidden)]
     pub fn has_looked_around(&self) -> impl Fn() -> bool + Send + Sync + use<> {
         let core = self.core.clone();
         move || {
@@ -222,12 +224,14 @@ impl Node {
     }
 
     /// Returns a function that reports the current state of the node's services.
+    #[doc(hidden)]
     pub fn census(&self) -> impl Fn() -> Vec<ServiceCensus> + Send + Sync + use<> {
         let hosted = self.hosted.clone();
         move || hosted.iter().map(|h| h.census()).collect()
     }
 
     /// Makes every vnode refuse new work from now on. Requests under way are finished.
+    #[doc(hidden)]
     pub fn refuse_new_work(&self) {
         self.core.stopping.store(true, Ordering::Relaxed);
     }

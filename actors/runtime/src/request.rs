@@ -147,6 +147,7 @@ impl<V: Vnode> Service<V> {
     }
 
     /// The quorums for requests that do not name any: from the configuration, or as changed by an operator.
+    #[doc(hidden)]
     pub fn quorum_defaults(&self) -> QuorumDefaults {
         **self.0.quorum.load()
     }
@@ -187,6 +188,7 @@ impl<V: Vnode> Service<V> {
     }
 
     /// Whether this node has one of the n replicas of the key.
+    #[doc(hidden)]
     pub fn is_replica(&self, key: &[u8]) -> bool {
         let view = self.0.node.ring.load();
         let list = view.primary_preflist(&KeyHash::of(V::SERVICE, key), self.0.node.quorum.n_val);

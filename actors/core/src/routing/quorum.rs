@@ -29,6 +29,7 @@ pub enum Count {
 
 impl Count {
     /// The number for `n` replicas.
+    #[doc(hidden)]
     pub fn of(self, n: usize) -> usize {
         match self {
             Self::Exactly(count) => count,
@@ -134,6 +135,7 @@ pub struct ImpossibleQuorum {
 
 impl QuorumOptions {
     /// Applies the defaults and checks the numbers.
+    #[doc(hidden)]
     pub fn resolve(&self, defaults: &QuorumDefaults) -> Result<Rules, ImpossibleQuorum> {
         let within = |name, given: usize, low: usize, high: usize| {
             if (low..=high).contains(&given) {

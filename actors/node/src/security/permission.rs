@@ -134,6 +134,7 @@ impl fmt::Display for Needed {
 
 impl Needed {
     /// Whether the permission changes how the cluster is run. Such requests go to the audit log.
+    #[doc(hidden)]
     pub fn is_administrative(&self) -> bool {
         declared(&self.permission).is_some_and(|(known, verb)| known.administer.contains(&verb))
     }

@@ -97,12 +97,14 @@ impl NodeBuilder {
     /// Says that [`NodeOptions::ring_size`] is only a default, for a cluster that this node creates. An existing ring
     /// keeps its size, and a node that joins a cluster takes the size of its ring. Without this call, another size is
     /// refused.
+    #[doc(hidden)]
     pub fn take_any_ring_size(mut self) -> Self {
         self.takes_any_ring_size = true;
         self
     }
 
     /// Whether transfers or requests have priority, until an operator changes it.
+    #[doc(hidden)]
     pub fn transfer_priority(mut self, priority: TransferPriority) -> Self {
         self.transfer_priority = priority;
         self

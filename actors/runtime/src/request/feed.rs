@@ -26,11 +26,13 @@ pub struct Feed<'a, V: Vnode> {
 
 impl<V: Vnode> Service<V> {
     /// The feed of the vnode of a partition that this node holds.
+    #[doc(hidden)]
     pub fn feed(&self, partition: Partition) -> Feed<'_, V> {
         Feed { service: self, partition }
     }
 
     /// Waits until feeds have changes, and returns the partitions of their vnodes.
+    #[doc(hidden)]
     pub async fn changed_feeds(&self) -> BTreeSet<Partition> {
         self.0.changed_feeds.next().await
     }
