@@ -253,6 +253,20 @@ impl RunningNode {
         let sent =
             Command::new("kill").args([&format!("-{name}"), &self.child.id().to_string()]).status().unwrap();
         assert!(sent.success());
+
+        // On a busy machine, threads go on until the one that takes the signal gets its turn.
+        if name == "STOP" && cfg!(target_os = "linux") {
+            wait_until("all threads have stopped", || self.is_stopped());
+        }
+    }
+
+    fn is_stopped(&self) -> bool {
+        let threads = std::fs::read_dir(format!("/proc/{}/task", self.child.id())).unwrap();
+        threads.flatten().all(|thread| {
+            // A thread that has just ended has no status.
+            let status = std::fs::read_to_string(thread.path().join("status")).unwrap_or_default();
+            status.is_empty() || status.contains("State:\tT")
+        })
     }
 
     /// Waits for the process to exit.
