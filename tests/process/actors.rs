@@ -3,6 +3,7 @@
 use crate::cluster::harness::{Cluster, launches};
 use crate::modules::{SETTINGS, SetOnDrop, cluster_of, example, join, while_nodes_come_and_go};
 use crate::node::{ask, wait_until};
+use ringwork_sim::runs::scaled;
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{BufRead, BufReader, Read, Write};
@@ -28,7 +29,7 @@ fn keeps_messages(mut cluster: Cluster, changes: impl FnOnce(&mut Cluster)) {
                     if answer.is_some_and(|answer| answer.status == 200) {
                         acknowledged.lock().unwrap().insert(serial);
                     }
-                    std::thread::sleep(Duration::from_millis(if cfg!(debug_assertions) { 30 } else { 1 }));
+                    std::thread::sleep(Duration::from_millis(scaled(30, 1)));
                 }
             });
         }
@@ -107,7 +108,7 @@ fn webhook(reports: Reports) -> &'static str {
 
 #[test]
 fn every_auction_closes_and_is_charged_once() {
-    let count = if cfg!(debug_assertions) { 120 } else { 1000 };
+    let count = scaled(120, 1000);
     let (reports, directory) = (Reports::default(), tempfile::tempdir().unwrap());
     let url = webhook(reports.clone());
     let set_up =

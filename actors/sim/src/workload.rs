@@ -28,7 +28,7 @@ use tokio::time::{sleep, timeout};
 const NOT_FOR_WORKLOADS: [&str; 8] =
     ["wipe", "gone", "removed-alive", "set-back", "snapshot", "unheard-life", "clock-jump", "metadata"];
 /// Faults that can end several processes at once. A module in memory does not outlast that.
-const NOT_FOR_MEMORY: [&str; 4] = ["disk-failure", "power-loss", "replicas-away", "long-absence"];
+const NOT_FOR_MEMORY: [&str; 3] = ["power-loss", "replicas-away", "long-absence"];
 /// How far the clocks of two nodes differ at most, as with a time server.
 const SKEW_MS_MAX: i64 = 200;
 /// How long a client waits for an answer before it gives up on the node.

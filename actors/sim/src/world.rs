@@ -206,6 +206,11 @@ impl World {
         }
     }
 
+    /// Whether the module keeps its data only in memory.
+    pub(crate) fn is_in_memory(&self) -> bool {
+        self.around.service.is_in_memory()
+    }
+
     /// Whether faults may still happen.
     pub fn faults_on(&self) -> bool {
         self.around.faults_on.get()
@@ -559,7 +564,7 @@ impl World {
             self.while_faults(Duration::from_millis(100 + pause)).await;
             let is_recovering =
                 || !under_way.iter().all(tokio::task::JoinHandle::is_finished) || !self.is_whole();
-            if self.around.service.is_in_memory() && is_recovering() {
+            if self.is_in_memory() && is_recovering() {
                 continue;
             }
             if let Some(kind) = draw.pick(&kinds).copied().filter(|_| self.faults_on()) {

@@ -122,6 +122,26 @@ fn a_write_that_races_with_a_timer_stays() {
 }
 
 #[test]
+fn a_timer_waits_for_the_call_that_cancels_it() {
+    on_nodes::<false>(1, async |cluster| {
+        cluster.first("ann", Do::Timer("t".into(), Some((2000, "cancelled".into())))).await.unwrap();
+        cluster.first("bob", Do::Timer("t".into(), Some((2500, "last".into())))).await.unwrap();
+
+        let watch = async {
+            until("the timer is overdue", async || cluster.journal.count("last") == 1).await;
+            assert_eq!(order(cluster.nodes[0].core(), Order::List).await.jobs.len(), 0, "nothing has failed");
+            cluster.journal.note("go on", "");
+        };
+        tokio::join!(cluster.first("ann", Do::CancelSlowly("t".into())), watch).0.unwrap();
+
+        // The timers of a key run one after the other.
+        cluster.first("ann", Do::Timer("v".into(), Some((0, "next".into())))).await.unwrap();
+        until("the next timer has run", async || cluster.journal.count("next") == 1).await;
+        assert_eq!(cluster.journal.count("cancelled"), 0);
+    });
+}
+
+#[test]
 fn a_message_from_all_replicas_arrives_once() {
     on_nodes::<false>(3, async |cluster| {
         for number in 0..40 {

@@ -68,6 +68,8 @@ pub(super) enum Do {
     CopyFrom(String),
     SetLater,
     SetWhenTold,
+    /// Cancels a timer, and replies when told.
+    CancelSlowly(String),
     /// Sets a timer that notes the text, or cancels it.
     Timer(String, Option<(u64, String)>),
     /// Sets `x`, and a timer that removes it if it still has that value.
@@ -163,6 +165,10 @@ impl<const BLOCKS: bool> Probe<BLOCKS> {
             }
             Do::Timer(name, Some((ms, event))) => {
                 call.set_timer(&name, Duration::from_millis(ms), Everywhere(Do::Note(event))).unwrap();
+            }
+            Do::CancelSlowly(name) => {
+                call.cancel_timer(&name).unwrap();
+                return self.perform(Do::SetWhenTold, call, ctx);
             }
             Do::Timer(name, None) => call.cancel_timer(&name).unwrap(),
             Do::Expiring(value, ms) => {

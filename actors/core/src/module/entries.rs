@@ -65,8 +65,8 @@ pub trait EntryModule: Sized + Send + Sync + Unpin + 'static {
 pub enum News {
     /// An entry, or its removal.
     Entry(Entry),
-    /// The removal with this stored key and version is forgotten.
-    Forgotten(Blob, CallId),
+    /// This removal is forgotten.
+    Forgotten(Entry),
 }
 
 /// See the module's head.
@@ -108,21 +108,21 @@ impl<M: EntryModule> OfEntries<M> {
         }
     }
 
-    /// Joins an item with the stored one. Returns the result, and what became of the item.
-    fn join(&mut self, item: Stored<M>) -> Result<(Stored<M>, Merged), ItemsError> {
+    /// Joins an item with the stored one. Returns the result, what became of the item, and whether the two are equal.
+    fn join(&mut self, item: Stored<M>) -> Result<(Stored<M>, Merged, bool), ItemsError> {
         let before = self.items.get_once(&item.key())?;
-        let (after, merged) = match &before {
+        let (after, merged, is_unmixed) = match &before {
             // Replicas that have forgotten a removal must not get it back from those that are about to.
-            None if item.is_over(self.now_ms) => return Ok((item, Merged::Absorbed)),
-            None => (item, Merged::Changed),
+            None if item.is_over(self.now_ms) => return Ok((item, Merged::Absorbed, true)),
+            None => (item, Merged::Changed, true),
             Some(before) => {
                 let after = before.clone().join(item.clone());
-                let merged = before.judge(&item, &after);
-                (after, merged)
+                let (merged, is_unmixed) = (before.judge(&item, &after), after == item);
+                (after, merged, is_unmixed)
             }
         };
         if before.as_ref() == Some(&after) {
-            return Ok((after, merged));
+            return Ok((after, merged, is_unmixed));
         }
 
         self.items.replace(before.as_ref(), &after)?;
@@ -131,7 +131,7 @@ impl<M: EntryModule> OfEntries<M> {
         }
         self.written = self.items.keyspace().turn();
         self.due_ms = self.due_ms.min(after.due_ms().unwrap_or(u64::MAX));
-        Ok((after, merged))
+        Ok((after, merged, is_unmixed))
     }
 
     /// Stores what the actor has changed in a call.
@@ -158,8 +158,8 @@ impl<M: EntryModule> OfEntries<M> {
                 }
             }
 
-            let (after, _) = self.join(item.clone())?;
-            if after != item || is_forwarded {
+            let (after, _, is_unmixed) = self.join(item)?;
+            if !is_unmixed || is_forwarded {
                 self.tell(&after);
             }
             if !turn.replicate(after) {
@@ -180,7 +180,7 @@ impl<M: EntryModule> OfEntries<M> {
         };
         let Some(claimed) = self.job(&name)?.and_then(|job| job.claimed(now_ms)) else { return Ok(None) };
 
-        let (after, _) = self.join(Stored::of_job(claimed.clone()))?;
+        let (after, ..) = self.join(Stored::of_job(claimed.clone()))?;
         turn.replicate(after).then_some(Some(claimed)).ok_or(ItemsError::TooMany)
     }
 
@@ -238,7 +238,7 @@ impl<M: EntryModule> OfEntries<M> {
 
         self.items.forget(&item);
         if let Some((news, entry)) = self.news.as_mut().zip(item.entry()) {
-            news.push(News::Forgotten(key, entry.written()));
+            news.push(News::Forgotten(entry.clone()));
         }
         Ok(())
     }
@@ -332,7 +332,7 @@ impl<M: EntryModule> Vnode for OfEntries<M> {
     }
 
     fn merge(&mut self, item: Stored<M>) -> Result<Merged, ItemsError> {
-        let (after, merged) = self.join(item)?;
+        let (after, merged, _) = self.join(item)?;
         if merged == Merged::Changed {
             self.tell(&after);
         }

@@ -79,7 +79,15 @@ pub fn stored_key<I: ItemFields>(key: &[u8], id: &I::Id) -> Vec<u8> {
 
 /// How the keys of all items begin that have an id and this routing key.
 pub fn prefix_of(key: &[u8]) -> Vec<u8> {
-    key.to_vec().ordered()
+    prefixed(key, &[])
+}
+
+/// The prefix of a key, followed by an encoded id.
+pub(crate) fn prefixed(key: &[u8], id: &[u8]) -> Vec<u8> {
+    let mut stored = Vec::with_capacity(key.len() + 2 + id.len());
+    order::put_bytes(key, &mut stored);
+    stored.extend_from_slice(id);
+    stored
 }
 
 /// The name of a type without the modules that it is in. For the derived implementations.

@@ -11,6 +11,10 @@ use std::fmt;
 use std::ops::{Bound, ControlFlow};
 use std::sync::Arc;
 
+/// A key of a map in memory. Usual keys lie in the map's nodes, so a search follows no pointer for each comparison.
+#[doc(hidden)]
+pub type InlineKey = smallvec::SmallVec<[u8; 39]>;
+
 /// Names a keyspace of a node's database: a data generation of a vnode, or the node's own keyspace.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub enum KeyspaceId {

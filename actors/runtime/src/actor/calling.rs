@@ -191,18 +191,11 @@ impl<A: ActorModule> ActorAt<'_, A> {
     }
 
     async fn at_all(&self, head: CallHead, deadline: Moment) -> Result<Blob, CallError> {
-        let request = self.request(deadline);
-        let ran = request.run_everywhere(command(head)).await?;
-        let are_equal = ran.windows(2).all(|two| two[0].1 == two[1].1);
-
         // What not all of them have written is not on enough replicas yet.
-        let (mut answers, mut items) = (Vec::new(), Vec::new());
-        for (reply, changed) in ran {
-            let mut answer = answer_of(reply)?;
-            items.extend(changed.into_iter().filter(|_| !are_equal));
-            items.append(&mut answer.overtaken);
-            answers.push(answer);
-        }
+        let (replies, mut items) = self.request(deadline).run_everywhere(command(head)).await?;
+        let mut answers = replies.into_iter().map(answer_of).collect::<Result<Vec<_>, _>>()?;
+        answers.iter_mut().for_each(|answer| items.append(&mut answer.overtaken));
+
         let has_written = !items.is_empty();
         if has_written {
             self.request(deadline).merge_all(items).await.map_err(|_| CallError::Unknown)?;

@@ -85,6 +85,8 @@ pub(super) struct Handling<A: ActorModule> {
     timers: RefCell<Timers>,
     /// The timers that were set or cancelled by calls whose handlers have not replied.
     open_timers: RefCell<Timers>,
+    /// The due timers that such a call replaces.
+    timers_put_off: RefCell<Vec<Work<A>>>,
     is_gone: Cell<bool>,
     is_ending: Cell<bool>,
 }
@@ -142,9 +144,17 @@ impl<A: ActorModule> ActorFuture<A> for Pump<A> {
     }
 }
 
+/// Freeing the versions takes as long as freeing the actor, and other actors wait for this thread.
+impl<A: ActorModule> Drop for Handling<A> {
+    fn drop(&mut self) {
+        let versions = self.versions.take();
+        let _ = self.node().spawner.on_background(move || drop(versions));
+    }
+}
+
 impl<A: ActorModule> Handling<A> {
     pub(super) fn new(inbox: Arc<Inbox<A>>, queue: UnboundedReceiver<Work<A>>) -> Self {
-        let (versions, waiting, restoring, put_off, timers, open_timers, is_gone, is_ending) =
+        let (versions, waiting, restoring, put_off, timers, open_timers, timers_put_off, is_gone, is_ending) =
             Default::default();
         Self {
             inbox,
@@ -155,6 +165,7 @@ impl<A: ActorModule> Handling<A> {
             put_off,
             timers,
             open_timers,
+            timers_put_off,
             is_gone,
             is_ending,
         }
@@ -172,7 +183,8 @@ impl<A: ActorModule> Handling<A> {
     pub(super) fn close(&self) -> Vec<Work<A>> {
         let mut queue = self.queue.borrow_mut();
         queue.close();
-        self.put_off.take().into_iter().chain(std::iter::from_fn(|| queue.try_recv().ok())).collect()
+        let put_off = self.put_off.take().into_iter().chain(self.timers_put_off.take());
+        put_off.chain(std::iter::from_fn(|| queue.try_recv().ok())).collect()
     }
 
     fn work(self: &Rc<Self>, work: Work<A>, actor: &mut A, ctx: &mut Context<A>) {
@@ -186,19 +198,8 @@ impl<A: ActorModule> Handling<A> {
             Work::TimersStored(timers) => {
                 timers.iter().for_each(|timer| _ = self.timers.borrow_mut().remove(timer))
             }
-            Work::Call(head, awaited) => self.call(*head, awaited, actor, ctx),
-            Work::News(news) => {
-                self.inbox.news_waiting.fetch_sub(news.len(), Ordering::Relaxed);
-                for news in news {
-                    match news {
-                        News::Entry(entry) => self.learn(actor, entry),
-                        News::Forgotten(stored, written) => {
-                            self.versions.borrow_mut().forget(&stored, written)
-                        }
-                        _ => {}
-                    }
-                }
-            }
+            Work::Call(head, awaited) => self.call(head, awaited, actor, ctx),
+            Work::News(news) => self.take_news(news, actor),
             Work::Changed => {
                 self.inbox.take_changed().into_iter().for_each(|key| self.commit_unasked(&key, actor))
             }
@@ -212,6 +213,17 @@ impl<A: ActorModule> Handling<A> {
             Work::End => {
                 self.is_ending.set(true);
                 self.end_if_idle(actor, ctx);
+            }
+        }
+    }
+
+    fn take_news(&self, news: Vec<News>, actor: &mut A) {
+        self.inbox.news_waiting.fetch_sub(news.len(), Ordering::Relaxed);
+        for news in news {
+            match news {
+                News::Entry(entry) => self.learn(actor, entry),
+                News::Forgotten(removal) => self.versions.borrow_mut().forget(&removal),
+                _ => {}
             }
         }
     }
@@ -262,7 +274,7 @@ impl<A: ActorModule> Handling<A> {
 
     fn call(
         self: &Rc<Self>,
-        head: CallHead,
+        head: Box<CallHead>,
         awaited: Awaited<OfActor<A>>,
         actor: &mut A,
         ctx: &mut Context<A>,
@@ -275,20 +287,21 @@ impl<A: ActorModule> Handling<A> {
         let mut answer = Answer::new(self.inbox.place.partition, Handled::Done(Blob::default()));
         answer.is_complete = awaited.is_complete();
         if matches!(head.mode, Mode::Read | Mode::Digest) {
-            (answer.digest, answer.latest) = self.versions.borrow().digest(&head.key);
+            (answer.digest, answer.latest) = self.versions.borrow_mut().digest(&head.key);
         }
         if !self.versions.borrow().has(&head.needs) {
             answer.handled = Handled::Differs;
         }
 
-        // An open call may still fail, so the timer that it replaces must be tried again.
-        if head.timer.as_ref().is_some_and(|timer| has_later(&self.open_timers.borrow(), timer)) {
-            return awaited
-                .refuse(Refusal::Unavailable("a call that sets this timer has not replied".to_owned()));
-        }
-        let is_replaced = head.timer.as_ref().is_some_and(|timer| has_later(&self.timers.borrow(), timer));
-        if head.mode == Mode::Digest || answer.handled == Handled::Differs || is_replaced {
+        let is_replaced_by = |timers: &RefCell<Timers>| {
+            head.timer.as_ref().is_some_and(|timer| has_later(&timers.borrow(), timer))
+        };
+        if head.mode == Mode::Digest || answer.handled == Handled::Differs || is_replaced_by(&self.timers) {
             return awaited.finish(EntriesCommand::reply(answer));
+        }
+        // An open call may still fail, so the timer that it replaces waits for its end.
+        if is_replaced_by(&self.open_timers) {
+            return self.timers_put_off.borrow_mut().push(Work::Call(head, awaited));
         }
 
         let shared = Arc::new(self.share(&head));
@@ -343,6 +356,10 @@ impl<A: ActorModule> Handling<A> {
         ctx.spawn(replied.map(move |handled, actor, ctx| {
             timers.iter().for_each(|timer| _ = handling.open_timers.borrow_mut().remove(timer));
             handling.commit(open, handled.unwrap_or(Handled::Unknown), actor);
+            if !timers.is_empty() {
+                handling.timers_put_off.take().into_iter().for_each(|timer| handling.work(timer, actor, ctx));
+            }
+
             handling.waiting.set(handling.waiting.get() - 1);
             handling.end_if_idle(actor, ctx);
         }));
@@ -419,12 +436,15 @@ impl<A: ActorModule> Handling<A> {
     fn find_changes(&self, key: &[u8], named: Vec<Vec<u8>>, actor: &mut A) -> (Vec<Found>, Option<String>) {
         let (text, versions, is_named) =
             (String::from_utf8_lossy(key), self.versions.borrow(), !named.is_empty());
-        let mut ids = BTreeSet::from_iter(named);
+        let mut ids = named;
         if !is_named {
             ids.extend(
                 actor.entries().entry_ids(&text).iter().map(Ordered::ordered).chain(versions.ids(key)),
             );
         }
+
+        ids.sort_unstable();
+        ids.dedup();
 
         let (mut found, mut wrong, prefix_bytes) = (Vec::new(), None, prefix_of(key).len());
         for id in ids {

@@ -1,7 +1,7 @@
 //! Requests for actor modules and the outbox: a command that every replica runs, several items in one write, and one
 //! read for each partition of the ring.
 
-use super::write::{Declining, Ran, WriteGather};
+use super::write::{Declining, WriteGather};
 use super::{CallError, Keyed, REPLICATE_WITHIN, Service};
 use crate::partition::messages::ReplyTo;
 use crate::partition::remote::Ask;
@@ -78,11 +78,19 @@ impl<V: Vnode> Service<V> {
 }
 
 impl<V: Vnode> Keyed<'_, V> {
-    /// Runs a command at all replicas, and returns what the first w have replied and changed. A replica may get the
-    /// command twice. Those that do not confirm it get the changed items later.
-    pub(crate) async fn run_everywhere(&self, command: V::Command) -> Result<Vec<Ran<V>>, CallError> {
+    /// Runs a command at all replicas, and returns the first w replies. Also returns what these replicas have
+    /// changed, unless all have changed the same. A replica may get the command twice. Those that do not confirm it get
+    /// the changed items later.
+    pub(crate) async fn run_everywhere(
+        &self,
+        command: V::Command,
+    ) -> Result<(Vec<V::Reply>, Vec<V::Item>), CallError> {
         let gather = self.gather(Vec::new(), Some(command)).await?;
-        Ok(gather.ran().clone())
+        let ran = gather.ran();
+
+        let are_equal = ran.windows(2).all(|two| two[0].1 == two[1].1);
+        let differing = ran.iter().filter(|_| !are_equal).flat_map(|(_, changed)| changed.iter().cloned());
+        Ok((ran.iter().map(|(reply, _)| reply.clone()).collect(), differing.collect()))
     }
 
     /// Writes items of this key. A replica that has later ones counts as a confirmation.

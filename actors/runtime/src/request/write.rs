@@ -45,7 +45,7 @@ pub(super) struct Sending {
 const LOOKS_PAUSED_MAX: u32 = 16;
 
 /// The reply of a replica to a command, and the items that it has changed.
-pub(crate) type Ran<V> = (<V as Vnode>::Reply, Vec<<V as Vnode>::Item>);
+pub(super) type Ran<V> = (<V as Vnode>::Reply, Vec<<V as Vnode>::Item>);
 
 /// See the module's head.
 pub(super) struct WriteGather<V: Vnode> {

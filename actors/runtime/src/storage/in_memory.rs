@@ -5,8 +5,8 @@
 use arc_swap::ArcSwap;
 use bytes::Bytes;
 use ringwork_core::module::store::{
-    Direction, Flow, HeldBack, KeyRange, KeyspaceId, OpenTree, Store, StoreError, Tree, TreeSlot, Visit,
-    Write,
+    Direction, Flow, HeldBack, InlineKey, KeyRange, KeyspaceId, OpenTree, Store, StoreError, Tree, TreeSlot,
+    Visit, Write,
 };
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -16,7 +16,7 @@ use std::time::Duration;
 /// The slots of keyspaces in memory begin here.
 const FIRST_SLOT: u32 = 1 << 31;
 
-type Map = imbl::OrdMap<Bytes, Bytes>;
+type Map = imbl::OrdMap<InlineKey, Bytes>;
 
 /// Whether a write goes to memory, so that nothing reaches the disk.
 pub(super) fn is_in_memory(write: &Write) -> bool {
@@ -116,8 +116,8 @@ impl Store for WithMemory {
             let mut map = trees.get(&slot.0).map(|rows| locked(&rows.0));
             while let Some(Write { key, value, .. }) = writes.next_if(|write| write.tree == slot) {
                 match (&mut map, value) {
-                    (Some(map), Some(value)) => drop(map.insert(key, value)),
-                    (Some(map), None) => drop(map.remove(&key)),
+                    (Some(map), Some(value)) => drop(map.insert(InlineKey::from_slice(&key), value)),
+                    (Some(map), None) => drop(map.remove(&*key)),
                     (None, _) => {}
                 }
             }

@@ -28,7 +28,13 @@ impl Fault for DiskFailure {
             world.note(&format!("the disk of n{number} is full"));
             faults.fails.store(true, Relaxed);
             world.while_faults(between(draw, 500, 3000)).await;
-            faults.failed.load(Relaxed) > before
+
+            // A module in memory outlasts one fault at a time, so this one must not strike during the next.
+            let has_struck = faults.failed.load(Relaxed) > before;
+            if !has_struck && world.is_in_memory() {
+                faults.fails.store(false, Relaxed);
+            }
+            has_struck
         })
     }
 }

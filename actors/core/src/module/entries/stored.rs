@@ -2,7 +2,7 @@
 
 use super::EntryModule;
 use crate::module::call_id::CallId;
-use crate::module::item::prefix_of;
+use crate::module::item::prefixed;
 use crate::module::item::record::ENDED_KEPT;
 use crate::module::outbox::Job;
 use crate::module::vnode::{Item, Merged};
@@ -47,7 +47,7 @@ impl Entry {
 
     /// The key of its row.
     pub fn stored_key(&self) -> Vec<u8> {
-        stored_key(&self.key, &self.id)
+        prefixed(&self.key, &self.id)
     }
 
     /// The same entry in a version after `other`.
@@ -71,12 +71,6 @@ impl Entry {
         };
         Self { changed: self.changed.max(other.changed), value, ..self }
     }
-}
-
-pub(super) fn stored_key(key: &[u8], id: &[u8]) -> Vec<u8> {
-    let mut stored = prefix_of(key);
-    stored.extend_from_slice(id);
-    stored
 }
 
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]

@@ -135,3 +135,26 @@ fn pages_are_compared_up_to_the_shortest() {
     assert_eq!((page.entries, page.differing), (vec![entry(1, 1)], vec![entry(2, 1), entry(3, 2)]));
     assert_eq!(page.end, one.end);
 }
+
+#[test]
+fn the_digest_of_a_large_key_follows_its_changes() {
+    let (mut read_often, mut read_once) =
+        (Versions::<Plain<false>>::default(), Versions::<Plain<false>>::default());
+    let mut draw = Draw::from_seed(7);
+    for time in 1..500 {
+        let (id, value) =
+            ([draw.below(100) as u8], draw.pick(&[None, Some("a"), Some("b")]).unwrap().map(Blob::from));
+        let writer = Writer::new(call(time), true, true);
+        let Some(Change::Written(entry)) = read_once.change((&"ann".into(), &id), value.clone(), writer)
+        else {
+            panic!()
+        };
+        if draw.one_in(2) {
+            read_often.got(&entry, value.as_deref());
+        } else {
+            read_often.change((&"ann".into(), &id), value, writer);
+        }
+        read_often.digest(b"ann");
+    }
+    assert_eq!(read_often.digest(b"ann"), read_once.digest(b"ann"));
+}

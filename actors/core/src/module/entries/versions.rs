@@ -3,15 +3,19 @@
 //! changed, which version they get, and which news the actor takes.
 
 use super::EntryModule;
-use super::stored::{Entry, stored_key};
+use super::stored::Entry;
 use crate::clock::hybrid::HybridTime;
 use crate::module::call_id::CallId;
-use crate::module::item::prefix_of;
+use crate::module::item::{prefix_of, prefixed};
+use crate::module::store::InlineKey;
 use crate::wire::blob::Blob;
 use siphasher::sip::SipHasher13;
 use std::collections::BTreeMap;
 use std::marker::PhantomData;
 use std::ops::Bound;
+
+/// A key with more entries than this gets a stored [`Summary`].
+const SUMMED_UP_ABOVE: usize = 32;
 
 #[derive(Clone, Copy)]
 struct Version {
@@ -20,6 +24,32 @@ struct Version {
     is_removed: bool,
     /// The hash of the encoded value that the actor has; 0 if it has none.
     hash: u64,
+}
+
+impl Version {
+    /// Removals are not part of a digest, because replicas forget them at different times.
+    fn digest(&self, id: &[u8]) -> u64 {
+        if self.is_removed {
+            0
+        } else {
+            SipHasher13::new_with_keys(self.hash, self.written.time().0).hash(id)
+        }
+    }
+}
+
+/// The digest of the entries of a key, and the time of their last change.
+#[derive(Clone, Copy, Default)]
+struct Summary {
+    digest: u64,
+    latest: HybridTime,
+}
+
+impl Summary {
+    fn replace(&mut self, id: &[u8], before: Option<Version>, after: &Version) {
+        let before = before.map_or(0, |before| before.digest(id));
+        self.digest = self.digest.wrapping_sub(before).wrapping_add(after.digest(id));
+        self.latest = self.latest.max(after.written.time());
+    }
 }
 
 /// What follows from the actor's present value of an entry.
@@ -50,7 +80,9 @@ impl Writer {
 
 /// See the module's head.
 pub struct Versions<M> {
-    entries: BTreeMap<Box<[u8]>, Version>,
+    entries: BTreeMap<InlineKey, Version>,
+    /// For the large keys that were read, so that the next read does not visit all their entries.
+    summaries: BTreeMap<InlineKey, Summary>,
     /// The latest call to all replicas that has not named its entries, by the hash of its key. See [`Self::follows`].
     unnamed: BTreeMap<u8, CallId>,
     module: PhantomData<M>,
@@ -58,7 +90,12 @@ pub struct Versions<M> {
 
 impl<M> Default for Versions<M> {
     fn default() -> Self {
-        Self { entries: BTreeMap::new(), unnamed: BTreeMap::new(), module: PhantomData }
+        Self {
+            entries: BTreeMap::new(),
+            summaries: BTreeMap::new(),
+            unnamed: BTreeMap::new(),
+            module: PhantomData,
+        }
     }
 }
 
@@ -94,19 +131,25 @@ impl<M: EntryModule> Versions<M> {
         self.of_key(&prefix).filter(|(_, version)| version.hash != 0).map(|(id, _)| id.to_vec()).collect()
     }
 
-    /// The digest of the entries of a key, and the time of its last change. Removals are not part of the digest,
-    /// because replicas forget them at different times.
-    pub fn digest(&self, key: &[u8]) -> (u64, HybridTime) {
-        let (mut digest, mut latest) =
-            (0_u64, self.unnamed.get(&slot_of(key)).copied().unwrap_or_default().time());
-        for (id, version) in self.of_key(&prefix_of(key)) {
-            latest = latest.max(version.written.time());
-            if !version.is_removed {
-                let hasher = SipHasher13::new_with_keys(version.hash, version.written.time().0);
-                digest = digest.wrapping_add(hasher.hash(id));
+    /// The digest of the entries of a key, and the time of its last change.
+    pub fn digest(&mut self, key: &[u8]) -> (u64, HybridTime) {
+        let summary = self.summaries.get(key).copied().unwrap_or_else(|| {
+            let (mut summary, prefix) = (Summary::default(), prefix_of(key));
+            let count = self.of_key(&prefix).map(|(id, version)| summary.replace(id, None, version)).count();
+            if count > SUMMED_UP_ABOVE {
+                self.summaries.insert(InlineKey::from_slice(key), summary);
             }
+            summary
+        });
+
+        let unnamed = self.unnamed.get(&slot_of(key)).copied().unwrap_or_default();
+        (summary.digest, summary.latest.max(unnamed.time()))
+    }
+
+    fn sum_up(&mut self, (key, id): (&[u8], &[u8]), before: Option<Version>, after: &Version) {
+        if let Some(summary) = self.summaries.get_mut(key) {
+            summary.replace(id, before, after);
         }
-        (digest, latest)
     }
 
     /// Whether the actor has these entries, each in this version or a later one.
@@ -118,7 +161,7 @@ impl<M: EntryModule> Versions<M> {
 
     /// Whether `value` is another one than the actor had.
     pub fn differs(&self, key: &[u8], id: &[u8], value: Option<&[u8]>) -> bool {
-        self.entries.get(&*stored_key(key, id)).map_or(0, |version| version.hash) != hash_of(value)
+        self.entries.get(&*prefixed(key, id)).map_or(0, |version| version.hash) != hash_of(value)
     }
 
     /// Records the actor's value after a call; `None` if that is no change.
@@ -130,7 +173,7 @@ impl<M: EntryModule> Versions<M> {
     ) -> Option<Change> {
         let Writer { call, is_alone, names_entries } = writer;
         let (hash, is_removed) = (hash_of(value.as_deref()), value.is_none());
-        let place = self.entries.entry(stored_key(key, id).into());
+        let place = self.entries.entry(InlineKey::from_slice(&prefixed(key, id)));
         let before = match &place {
             std::collections::btree_map::Entry::Occupied(before) => Some(*before.get()),
             std::collections::btree_map::Entry::Vacant(_) => None,
@@ -155,6 +198,7 @@ impl<M: EntryModule> Versions<M> {
             None => (Version { replaced, written, is_removed, hash }, Change::Written(entry)),
         };
         *place.or_insert(version) = version;
+        self.sum_up((key, id), before, &version);
         Some(change)
     }
 
@@ -175,16 +219,19 @@ impl<M: EntryModule> Versions<M> {
     /// Records that the actor has got `entry`, and encodes it as `value`.
     pub fn got(&mut self, entry: &Entry, value: Option<&[u8]>) {
         let (replaced, written, is_removed) = (entry.replaced, entry.written(), entry.value.is_none());
-        self.entries.insert(
-            entry.stored_key().into(),
-            Version { replaced, written, is_removed, hash: hash_of(value) },
-        );
+        let version = Version { replaced, written, is_removed, hash: hash_of(value) };
+        let before = self.entries.insert(InlineKey::from_slice(&entry.stored_key()), version);
+        self.sum_up((&entry.key, &entry.id), before, &version);
     }
 
     /// Drops a removal that the vnode has forgotten.
-    pub fn forget(&mut self, stored: &[u8], written: CallId) {
-        if self.entries.get(stored).is_some_and(|version| version.is_removed && version.written == written) {
-            self.entries.remove(stored);
+    pub fn forget(&mut self, removal: &Entry) {
+        let stored = removal.stored_key();
+        let is_same = |version: &Version| version.is_removed && version.written == removal.written();
+        if self.entries.get(&*stored).is_some_and(is_same) {
+            self.entries.remove(&*stored);
+            // The key may be small now.
+            self.summaries.remove(removal.key());
         }
     }
 }

@@ -19,7 +19,7 @@ pub trait Ordered: Sized {
 
     /// The encoding.
     fn ordered(&self) -> Vec<u8> {
-        let mut out = Vec::new();
+        let mut out = Vec::with_capacity(size_of::<Self>());
         self.put(&mut out);
         out
     }
@@ -157,7 +157,7 @@ impl Ordered for bool {
 }
 
 /// Bytes end with two zeros; a zero within them is followed by 255. So what is shorter sorts first.
-fn put_bytes(bytes: &[u8], out: &mut Vec<u8>) {
+pub(crate) fn put_bytes(bytes: &[u8], out: &mut Vec<u8>) {
     for byte in bytes {
         out.push(*byte);
         if *byte == 0 {

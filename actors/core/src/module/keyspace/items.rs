@@ -14,6 +14,8 @@ use std::ops::Bound;
 
 /// Size of the version number at the start of a row.
 const VERSION_BYTES: usize = 2;
+/// What a row usually needs beside the content of its item.
+const ROW_BYTES_USUAL: usize = 32;
 
 /// Errors when items are stored or read.
 #[derive(Debug, thiserror::Error)]
@@ -208,7 +210,8 @@ fn visit_rows<I: Item>(
 }
 
 fn row_of<I: Item>(item: &I) -> Result<Vec<u8>, ItemsError> {
-    let mut row = I::VERSION.to_be_bytes().to_vec();
+    let mut row = Vec::with_capacity(ROW_BYTES_USUAL + item.bytes_about());
+    row.extend_from_slice(&I::VERSION.to_be_bytes());
     codec::encode_into(item, &mut row).map_err(ItemsError::Unwritable)?;
     Ok(row)
 }
