@@ -41,7 +41,13 @@ impl<const BLOCKS: bool> Cluster<BLOCKS> {
                 Probe::new(vnode, journal.clone())
             }))
             .service::<OfItems<jobs::Counters>>(())
-            .effect(async move |webhook: Webhook, id| of_effect.run(webhook, id))
+            .effect(async move |webhook: Webhook, id| {
+                let (is_slow, result) = (webhook.0 == "slow", of_effect.run(webhook, id));
+                if is_slow && result.is_ok() {
+                    tokio::time::sleep(Duration::from_secs(1)).await;
+                }
+                result
+            })
             .start()
             .await
             .unwrap()

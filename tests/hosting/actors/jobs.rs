@@ -199,3 +199,29 @@ fn effects_that_fail_are_retried_and_shown() {
         until("nothing fails", async || failing().await.is_empty()).await;
     });
 }
+
+#[test]
+fn a_retry_by_hand_runs_each_effect_once() {
+    on_nodes::<false>(3, async |cluster| {
+        for key in 0..30 {
+            cluster
+                .probe(0)
+                .at(format!("user {key}"))
+                .send(Everywhere(Do::Start("slow".into())))
+                .await
+                .unwrap();
+        }
+        let failing = async || order(cluster.nodes[2].core(), Order::List).await.jobs;
+        until("all wait for a late attempt", async || {
+            let jobs = failing().await;
+            jobs.len() == 30 && jobs.iter().all(|job| job.attempts > 2)
+        })
+        .await;
+
+        cluster.journal.note("repaired slow", "");
+        order(cluster.nodes[1].core(), Order::Retry(None)).await;
+        until("nothing fails", async || failing().await.is_empty()).await;
+        tokio::time::sleep(Duration::from_millis(PAST_STANDBY_MS)).await;
+        assert_eq!(cluster.journal.count("sent slow"), 30);
+    });
+}

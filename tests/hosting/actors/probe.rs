@@ -37,7 +37,11 @@ impl Journal {
     pub(super) fn run(&self, Webhook(name): Webhook, id: CallId) -> Result<(), String> {
         self.note(&name, id);
         assert!(name != "panics", "the effect panics");
-        if self.count(&format!("repaired {name}")) > 0 { Ok(()) } else { Err(format!("{name} is down")) }
+        if self.count(&format!("repaired {name}")) == 0 {
+            return Err(format!("{name} is down"));
+        }
+        self.note(&format!("sent {name}"), id);
+        Ok(())
     }
 }
 

@@ -1,5 +1,5 @@
-//! The timers, messages and effects of a cluster whose last attempt has failed. Every member is asked for its copies,
-//! and retries or drops them if an operator says so.
+//! The timers, messages and effects of a cluster whose last attempt has failed. Every member is asked for its copies.
+//! If an operator says so, one member for each job retries or drops it.
 
 use crate::context::node_core::NodeCore;
 use futures_util::future::join_all;
@@ -7,7 +7,8 @@ use ringwork_core::module::call_id::CallId;
 use ringwork_core::module::outbox::Job;
 use ringwork_core::wire::{Wire, codec};
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -62,6 +63,15 @@ pub struct FailingJobs {
     pub problems: Vec<String>,
 }
 
+/// An order for one member.
+#[derive(Serialize, Deserialize)]
+struct Question {
+    order: Order,
+    /// The jobs that it applies to; `None` for all.
+    only: Option<BTreeSet<CallId>>,
+}
+
+impl Wire for Question {}
 impl Wire for Order {}
 impl Wire for FailingJobs {}
 
@@ -86,32 +96,29 @@ fn describe(service: &str, job: &Job) -> FailingJob {
 /// Has this node answer the other members.
 pub(crate) fn answer(node: &Arc<NodeCore>) {
     let weak = Arc::downgrade(node);
-    node.calls.answer(NAME, move |order, answer| {
-        let (Some(node), Ok(order)) = (weak.upgrade(), codec::decode(&order)) else { return };
+    node.calls.answer(NAME, move |question, answer| {
+        let (Some(node), Ok(question)) = (weak.upgrade(), codec::decode(&question)) else { return };
         node.spawner.clone().on_handoff(move || {
-            actix_rt::spawn(async move { codec::encode(&carry_out(&node, order).await).map(answer) });
+            actix_rt::spawn(async move { codec::encode(&carry_out(&node, question).await).map(answer) });
         });
     });
 }
 
-async fn carry_out(node: &NodeCore, order: Order) -> FailingJobs {
-    let id = match order {
-        Order::List => None,
-        Order::Retry(id) => id,
-        Order::Drop(id) => Some(id),
-    };
-
+async fn carry_out(node: &NodeCore, Question { order, only }: Question) -> FailingJobs {
     let mut report = FailingJobs::default();
     for (name, service) in node.modules.all() {
-        let reader = service.clone();
-        let read = node
-            .spawner
-            .on_pool_in_turn(move || reader.failing(&|job| id.is_none_or(|id| job.id() == id), JOBS_MAX));
-        let jobs = read.await.unwrap_or_else(|full| Err(full.to_string())).unwrap_or_else(|why| {
+        let (reader, only) = (service.clone(), only.clone());
+        let is_meant = move |job: &Job| only.as_ref().is_none_or(|ids| ids.contains(&job.id()));
+        let read = node.spawner.on_pool_in_turn(move || reader.failing(&is_meant, JOBS_MAX));
+        let mut jobs = read.await.unwrap_or_else(|full| Err(full.to_string())).unwrap_or_else(|why| {
             report.problems.push(format!("node {} cannot read {name}: {why}", node.name));
             Vec::new()
         });
         report.more |= jobs.len() == JOBS_MAX;
+
+        // A node may have several replicas of a key. The newest copy of each job counts.
+        jobs.sort_by_key(|job| (job.id(), Reverse(job.attempts())));
+        jobs.dedup_by_key(|job| job.id());
         report.jobs.extend(jobs.iter().map(|job| describe(name, job)));
 
         let now_ms = node.clock.wall_ms();
@@ -127,27 +134,41 @@ async fn carry_out(node: &NodeCore, order: Order) -> FailingJobs {
     report
 }
 
-/// Gives an order to all members.
+/// Carries out an order in the whole cluster.
 pub async fn order(node: &NodeCore, order: Order) -> FailingJobs {
+    let ask = async |member, question: Question| {
+        let answer = node.ask_node::<_, FailingJobs>(member, NAME, &question, ANSWER_WITHIN).await;
+        let problem = |why: String| FailingJobs { problems: vec![why], ..Default::default() };
+        (member, answer.unwrap_or_else(|error| problem(error.to_string())))
+    };
+    let only = match order {
+        Order::List | Order::Retry(None) => None,
+        Order::Retry(Some(id)) | Order::Drop(id) => Some(BTreeSet::from([id])),
+    };
     let members: Vec<_> = node.ring.load().state().members().map(|(member, _)| member).collect();
-    let asked = members
-        .into_iter()
-        .map(|member| node.ask_node::<_, FailingJobs>(member, NAME, &order, ANSWER_WITHIN));
+    let list = |member| ask(member, Question { order: Order::List, only: only.clone() });
 
     let (mut all, mut jobs) = (FailingJobs::default(), BTreeMap::new());
-    for answer in join_all(asked).await {
-        let report = answer
-            .unwrap_or_else(|error| FailingJobs { problems: vec![error.to_string()], ..Default::default() });
+    for (member, report) in join_all(members.into_iter().map(list)).await {
         all.more |= report.more;
         all.problems.extend(report.problems);
         for job in report.jobs {
-            let known = jobs.entry(job.id).or_insert_with(|| job.clone());
-            if job.attempts > known.attempts {
-                *known = job;
+            let known = jobs.entry(job.id).or_insert_with(|| (member, job.clone()));
+            if job.attempts > known.1.attempts {
+                *known = (member, job);
             }
         }
     }
-    FailingJobs { jobs: jobs.into_values().collect(), ..all }
+
+    // Only the member with the newest copy writes. A second retry would overtake the attempt that the first one starts.
+    let mut shares = BTreeMap::<_, BTreeSet<_>>::new();
+    for (id, (member, _)) in jobs.iter().filter(|_| order != Order::List) {
+        shares.entry(*member).or_default().insert(*id);
+    }
+    let changes = shares.into_iter().map(|(member, ids)| ask(member, Question { order, only: Some(ids) }));
+    all.problems.extend(join_all(changes).await.into_iter().flat_map(|(_, report)| report.problems));
+
+    FailingJobs { jobs: jobs.into_values().map(|(_, job)| job).collect(), ..all }
 }
 
 /// The counters of the outbox, in the text format of Prometheus.
