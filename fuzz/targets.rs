@@ -125,6 +125,8 @@ pub(crate) fn searches(data: &[u8]) {
         let _ = Schema::from_xml(&text);
     } else {
         let _ = parse(&text, kind % 2 == 0);
+        let _ = ringwork_search::query::dismax::Typed::read(&text, |name| name.len() < 3)
+            .extended(kind % 2 == 0, true);
     }
 }
 

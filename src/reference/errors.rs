@@ -9,7 +9,7 @@ pub(super) const REQUESTS: &[Row] = &[
     (
         "400, 414, 431",
         &["unreadable-request"],
-        "not an HTTP/1.1 request, such as TLS or HTTP/2; an invalid `Host`, `Content-Length` or \
+        "not an HTTP/1.1 request, such as TLS, or HTTP/2 outside `/solr/`; an invalid `Host`, `Content-Length` or \
          `Transfer-Encoding`; a target or head that is too long. The connection is closed",
         "",
     ),
@@ -96,8 +96,9 @@ pub(super) const REQUESTS: &[Row] = &[
     ("404", &["unknown-index", "unknown-schema"], "there is no such search index or schema", ""),
     (
         "409",
-        &["document-exists", "index-in-use", "schema-in-use"],
-        "`overwrite=false` was sent, and there is a document with this id; a bucket uses the index, or an \
+        &["document-exists", "version-conflict", "index-in-use", "schema-in-use"],
+        "`overwrite=false` was sent, and there is a document with this id; a document has another \
+         `_version_`; a bucket uses the index, or an \
          index the schema",
         "",
     ),

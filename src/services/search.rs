@@ -1,13 +1,16 @@
 //! Full-text search in a node: searchable data (`sources`), the indexes that follow the node's vnodes (`indexing`),
-//! cluster-wide searches (`searching`), writes (`writing`), Solr's HTTP interface (`solr`), indexes and schemas
-//! (`directory`, `admin`), and commands. The crate `ringwork-search` defines documents and queries.
+//! cluster-wide searches (`searching`), writes (`writing`, `deleting`), Solr's HTTP interface (`solr`), indexes and
+//! schemas (`directory`, `admin`, `schema_text`), and commands. The crate `ringwork-search` defines documents and
+//! queries.
 
 mod admin;
 mod chat;
 pub mod commands;
+mod deleting;
 mod directory;
 mod frequencies;
 mod indexing;
+mod schema_text;
 mod searching;
 pub(crate) mod settings;
 mod solr;
@@ -33,6 +36,7 @@ use ringwork_search::items::Documents;
 use settings::SearchSettings;
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 /// The handle for calls to the module's vnodes.
@@ -43,11 +47,29 @@ struct SearchNode {
     app: web::Data<AppState>,
     calls: Calls,
     cluster: Searcher,
+    /// When the refresh that was planned last begins, in milliseconds since 1970.
+    refresh_at_ms: AtomicU64,
 }
+
+/// A refresh is not planned further ahead.
+const REFRESH_DELAY_MS_MAX: u64 = 5000;
 
 impl SearchNode {
     fn core(&self) -> &Arc<NodeCore> {
         &self.app.core
+    }
+
+    /// Makes what is stored searchable within `ms`, half of which is left for doing it. Updates share a refresh.
+    fn refresh_within(&self, ms: u64, timeout: Duration) {
+        let (now_ms, delay_ms) = (self.core().clock.wall_ms(), (ms / 2).clamp(1, REFRESH_DELAY_MS_MAX));
+        let plan = |at_ms| (at_ms <= now_ms || at_ms > now_ms + delay_ms).then_some(now_ms + delay_ms);
+        if self.refresh_at_ms.fetch_update(Ordering::Relaxed, Ordering::Relaxed, plan).is_ok() {
+            let cluster = self.cluster.clone();
+            actix_rt::spawn(async move {
+                actix_rt::time::sleep(Duration::from_millis(delay_ms)).await;
+                cluster.refresh(timeout).await;
+            });
+        }
     }
 }
 
@@ -83,8 +105,15 @@ pub(crate) fn configured(settings: &Settings) -> Module {
         .routes_over(move |node, app| {
             let calls = node.service::<OfItems<Documents>>()?;
             follow(node, directory.as_deref());
+            let sweeper = calls.clone();
+            node.core().spawner.on_control(move || drop(actix_rt::spawn(deleting::sweep(sweeper))));
             let cluster = Searcher::new(node.core().clone());
-            let search = web::Data::new(SearchNode { app: app.clone(), calls, cluster });
+            let search = web::Data::new(SearchNode {
+                app: app.clone(),
+                calls,
+                cluster,
+                refresh_at_ms: AtomicU64::new(0),
+            });
             Some(Arc::new(move |config: &mut web::ServiceConfig| {
                 config.app_data(search.clone());
                 admin::routes(config);
@@ -116,7 +145,11 @@ fn permission(route: &Route) -> Option<Needed> {
         ["search", "index" | "schema", name, ..] if reads => ("search.query", Some(name)),
         ["search", "index" | "schema", name, ..] => ("search.admin", Some(name)),
         ["search", ..] => ("search.query", None),
-        ["solr", index, "select" | "query" | "mlt" | "terms" | "admin", ..] => ("search.query", Some(index)),
+        ["solr", index, "schema", ..] if reads => ("search.query", Some(index)),
+        ["solr", index, "schema", ..] => ("search.admin", Some(index)),
+        ["solr", index, "select" | "query" | "get" | "mlt" | "terms" | "admin", ..] => {
+            ("search.query", Some(index))
+        }
         ["solr", index, ..] => ("search.update", Some(index)),
         _ => return None,
     };

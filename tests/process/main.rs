@@ -17,3 +17,4 @@ mod modules;
 #[allow(dead_code)] // shared with tests/long
 mod node;
 mod security;
+mod solr;

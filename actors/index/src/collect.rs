@@ -29,7 +29,7 @@ pub(crate) struct Best {
     /// Which partitions count, by their number; `None` if all do.
     pub(crate) partitions: Option<Arc<Vec<bool>>>,
     pub(crate) sort: Vec<SortBy>,
-    /// For each criterion its slot. A field that no document has here is left `None`, too, and is missing everywhere.
+    /// For each criterion its slot. `None` for the score.
     pub(crate) slots: Vec<Option<Slot>>,
     pub(crate) results_max: usize,
     pub(crate) after: Option<Vec<SortValue>>,
@@ -37,7 +37,7 @@ pub(crate) struct Best {
     /// Whether all documents have the score 1, as those in a range.
     pub(crate) is_constant: bool,
     /// The fields whose values are counted.
-    pub(crate) facets: Vec<(Option<Slot>, Kind)>,
+    pub(crate) facets: Vec<(Slot, Kind)>,
     pub(crate) deadline: Deadline,
     /// The best results of a search in the order by score, of all parts so far. So a later part only looks at documents
     /// that are better than these.
@@ -486,15 +486,15 @@ impl Collector for Best {
             }
             None => None,
         };
-        let counter = |(slot, kind): &(Option<Slot>, Kind)| -> tantivy::Result<Counter> {
-            Ok(match slot.as_ref().map(|slot| columns.of(slot, segment)).transpose()? {
-                Some(Values::Word(column)) => {
+        let counter = |(slot, kind): &(Slot, Kind)| -> tantivy::Result<Counter> {
+            Ok(match columns.of(slot, segment)? {
+                Values::Word(column) => {
                     let counts = WordCounts::of(&column);
                     Counter::Word(column, counts)
                 }
-                Some(Values::Long(column)) => Counter::Long(column, BTreeMap::new(), kind.clone()),
-                Some(Values::Double(column)) => Counter::Double(column, BTreeMap::new()),
-                Some(Values::None) | None => Counter::None,
+                Values::Long(column) => Counter::Long(column, BTreeMap::new(), kind.clone()),
+                Values::Double(column) => Counter::Double(column, BTreeMap::new()),
+                Values::None => Counter::None,
             })
         };
         Ok(PartBest {

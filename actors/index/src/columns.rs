@@ -3,7 +3,7 @@
 use crate::slots::{NUMBER, PARTITION, Slot, SlotKind};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock, PoisonError, RwLock};
-use tantivy::columnar::{Column, ColumnValues, StrColumn};
+use tantivy::columnar::{Column, ColumnValues, DynamicColumn, NumericalType, StrColumn};
 use tantivy::index::SegmentId;
 use tantivy::{Searcher, SegmentReader, i64_to_u64};
 
@@ -56,11 +56,24 @@ impl PartColumns {
         }
         let columns = part.fast_fields();
         let values = match slot.kind {
-            SlotKind::Long => columns.column_opt(&slot.column)?.map_or(Values::None, Values::Long),
-            SlotKind::Double => columns.column_opt(&slot.column)?.map_or(Values::None, Values::Double),
             SlotKind::Word => columns.str(&slot.column)?.map_or(Values::None, Values::Word),
-            SlotKind::Text => Values::None,
+            SlotKind::Text if !slot.is_shared() => Values::None,
+            // The numbers of a JSON field have whatever type fits them.
+            kind => {
+                let wanted = if kind == SlotKind::Double { NumericalType::F64 } else { NumericalType::I64 };
+                let found = columns.dynamic_column_handles(&slot.column)?.pop().map(|handle| handle.open());
+                match found.transpose()?.and_then(|column| column.coerce_numerical(wanted)) {
+                    Some(DynamicColumn::I64(column)) => Values::Long(column),
+                    Some(DynamicColumn::F64(column)) => Values::Double(column),
+                    _ => Values::None,
+                }
+            }
         };
+
+        // Searches can name any number of fields that no document has.
+        if slot.is_shared() && matches!(values, Values::None) {
+            return Ok(values);
+        }
         let mut all = self.of_slots.write().unwrap_or_else(PoisonError::into_inner);
         all.insert(slot.column.clone(), values.clone());
         Ok(values)

@@ -7,7 +7,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use tantivy::query::{EmptyQuery, EmptyScorer, EnableScoring, Explanation, Query, Scorer, Weight};
-use tantivy::{DocId, DocSet, Score, SegmentReader, TERMINATED, Term};
+use tantivy::{DocId, DocSet, Score, SegmentReader, TERMINATED};
 
 /// How many documents or values are passed between two looks at the clock.
 pub(crate) const LOOK_EVERY: u64 = 1024;
@@ -67,10 +67,6 @@ impl Query for Timed {
         // Preparing a fuzzy word builds an automaton, which takes time, too.
         let weight = if self.1.is_over() { EmptyQuery.weight(scoring) } else { self.0.weight(scoring) };
         Ok(Box::new(TimedWeight(weight?, self.1.clone())))
-    }
-
-    fn query_terms<'a>(&'a self, visitor: &mut dyn FnMut(&'a Term, bool)) {
-        self.0.query_terms(visitor);
     }
 }
 

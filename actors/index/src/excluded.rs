@@ -1,5 +1,5 @@
 //! A query whose documents are excluded from what another one finds. Tantivy asks such a query for documents that it
-//! has passed already, and phrases answer that wrongly. This one looks where it is before it goes on.
+//! has passed already, and some answer that wrongly. This one looks where it is before it goes on.
 
 use tantivy::query::{EnableScoring, Explanation, Query, Scorer, Weight};
 use tantivy::{DocId, DocSet, Score, SegmentReader};
@@ -13,7 +13,6 @@ impl Clone for Excluded {
     }
 }
 
-// Its words are not visited: nobody wants to have them marked.
 impl Query for Excluded {
     fn weight(&self, scoring: EnableScoring<'_>) -> tantivy::Result<Box<dyn Weight>> {
         Ok(Box::new(ExcludedWeight(self.0.weight(scoring)?)))

@@ -1,95 +1,169 @@
 //! Marks the words of a document that a query has found, and cuts out the parts around them.
 
-use crate::analysis::analyzer;
-use crate::node_index::NodeIndex;
-use crate::slots::Slots;
-use ringwork_search::document::Fields;
-use ringwork_search::request::Highlight;
-use ringwork_search::schema::{Analysis, Kind};
+use crate::analysis::{Word, words};
+use crate::deadline::Deadline;
+use crate::phrase::Places;
+use ringwork_search::document::{Fields, values_of};
+use ringwork_search::request::{Details, Highlight, SearchFailure, matches};
+use ringwork_search::schema::analyzer::{Analyzer, Tokenizer};
+use ringwork_search::schema::{Field, Kind, Schema};
 use ringwork_search::value::text_of;
-use std::collections::{BTreeMap, BTreeSet};
-use tantivy::query::Query;
+use std::collections::BTreeMap;
+
+/// The most marks in one value. Each adds the tags of the request to the answer.
+const MARKS_MAX: usize = 10_000;
+
+/// Words or a phrase that a query searches for.
+pub(crate) struct Mark {
+    pub(crate) field: String,
+    pub(crate) places: Places,
+    pub(crate) slop: u32,
+}
 
 /// Marks the words of one query.
 pub(crate) struct Marker<'a> {
-    highlight: &'a Highlight,
-    /// For each field how its text is split, and the words that were asked for.
-    fields: Vec<(&'a str, Analysis, BTreeSet<String>)>,
+    pub(crate) schema: &'a Schema,
+    pub(crate) marks: Vec<Mark>,
+    /// For each field the first one counts whose patterns match it.
+    pub(crate) highlights: Vec<&'a Highlight>,
+    pub(crate) details: &'a Details,
+    pub(crate) deadline: &'a Deadline,
 }
 
-impl<'a> Marker<'a> {
-    pub(crate) fn new(highlight: &'a Highlight, index: &NodeIndex, slots: &Slots, query: &dyn Query) -> Self {
-        let mut words: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
-        query.query_terms(&mut |term, _| {
-            if let Some(name) = slots.name_of(term.field()) {
-                let word = String::from_utf8_lossy(term.serialized_value_bytes()).into_owned();
-                words.entry(name.to_owned()).or_default().insert(word);
-            }
-        });
-        let everywhere: BTreeSet<String> = words.values().flatten().cloned().collect();
-        let field = |name: &'a String| {
-            let Kind::Text(analysis) = &index.schema.definition(name)?.kind else { return None };
-            // A field that is copied into the one that was searched has the same words.
-            let own = words.get(name).cloned().unwrap_or_else(|| everywhere.clone());
-            Some((name.as_str(), analysis.clone(), own))
-        };
-        Self { highlight, fields: highlight.fields.iter().filter_map(field).collect() }
-    }
+type Span = (usize, usize);
 
+impl Marker<'_> {
     /// The parts of each field that have words that were found.
-    pub(crate) fn mark(&self, document: &Fields) -> BTreeMap<String, Vec<String>> {
+    pub(crate) fn mark(&self, document: &Fields) -> Result<BTreeMap<String, Vec<String>>, SearchFailure> {
         let mut marked = BTreeMap::new();
-        for (name, analysis, words) in &self.fields {
-            let Some(value) = document.get(*name) else { continue };
-            let values = value.as_array().map_or(std::slice::from_ref(value), Vec::as_slice);
-            let mut parts: Vec<(usize, String)> = values
-                .iter()
-                .filter_map(text_of)
-                .flat_map(|text| self.parts(&text, analysis, words))
-                .collect();
-            parts.sort_by_key(|(found, _)| std::cmp::Reverse(*found));
-            parts.truncate(self.highlight.snippets_max.max(1));
+        for (name, value) in document {
+            let wanted =
+                self.highlights.iter().find(|of| of.fields.iter().any(|pattern| matches(pattern, name)));
+            let field = self.schema.field(name).filter(|field| field.definition.is_stored);
+            let Some((highlight, field)) = wanted.zip(field) else { continue };
+
+            let mut parts = Vec::new();
+            for text in values_of(value).iter().filter_map(text_of) {
+                let (words, found) = self.found(name, field, &text)?;
+                let each = cut(&text, &words, &found, highlight.characters).into_iter();
+                parts.extend(
+                    each.map(|(part, found)| (found.len(), self.marked(&text, part, found, highlight))),
+                );
+            }
+
+            let parts = self.best(parts, highlight.snippets_max.max(1));
             if !parts.is_empty() {
-                marked.insert((*name).to_owned(), parts.into_iter().map(|(_, part)| part).collect());
+                marked.insert(name.clone(), parts);
             }
         }
-        marked
+        Ok(marked)
     }
 
-    /// The parts of a text that have words that were found, each with their number.
-    fn parts(&self, text: &str, analysis: &Analysis, words: &BTreeSet<String>) -> Vec<(usize, String)> {
-        let mut analyzer = analyzer(analysis);
-        let mut stream = analyzer.token_stream(text);
-        let long = if self.highlight.characters == 0 { usize::MAX } else { self.highlight.characters };
-        let (mut parts, mut begins, mut ends, mut found) = (Vec::new(), 0, 0, Vec::new());
-        while stream.advance() {
-            let token = stream.token();
-            if token.offset_to.saturating_sub(begins) > long && ends > begins {
-                parts.push((begins, ends, std::mem::take(&mut found)));
-                begins = token.offset_from;
-            }
-            ends = token.offset_to;
-            if words.contains(&token.text) {
-                found.push((token.offset_from, token.offset_to));
+    /// The parts with the most marks, in the order of the text.
+    fn best(&self, parts: Vec<(usize, String)>, most: usize) -> Vec<String> {
+        let mut parts: Vec<_> = parts.into_iter().enumerate().collect();
+        if !self.details.keeps_values {
+            let has_marks = parts.iter().any(|(_, (marks, _))| *marks > 0);
+            parts.retain(|(_, (marks, _))| *marks > 0 || !has_marks && self.details.summarises);
+            parts.sort_by_key(|(_, (marks, _))| std::cmp::Reverse(*marks));
+            parts.truncate(most);
+            parts.sort_by_key(|(place, _)| *place);
+        }
+        parts.into_iter().map(|(_, (_, part))| part).collect()
+    }
+
+    /// The words of a text, and where it has what the query searches for.
+    fn found(&self, name: &str, field: &Field, text: &str) -> Result<(Vec<Word>, Vec<Span>), SearchFailure> {
+        let all = match (&field.analyzers, &field.definition.kind) {
+            (Some(analyzers), _) => words(&analyzers.index, text),
+            (None, Kind::Word) => words(&whole(), text),
+            _ => Vec::new(),
+        };
+        let mut by_text: BTreeMap<&str, Vec<&Word>> = BTreeMap::new();
+        all.iter().for_each(|word| by_text.entry(&word.text).or_default().push(word));
+
+        let mut found = Vec::new();
+        for mark in self.marks.iter().filter(|mark| !self.details.marks_own_field || mark.field == name) {
+            let Some(((first_offset, firsts), others)) = mark.places.split_first() else { continue };
+            for first in firsts.iter().filter_map(|text| by_text.get(text.as_str())).flatten() {
+                self.deadline.check()?;
+                let near = |(offset, texts): &(usize, Vec<String>)| {
+                    let place = first.place + offset - first_offset;
+                    let nearest = |same: &'_ Vec<&Word>| {
+                        let from = same.partition_point(|word| word.place + (mark.slop as usize) < place);
+                        let near =
+                            same[from..].iter().take_while(|word| word.place <= place + mark.slop as usize);
+                        near.filter(|word| word.place != first.place)
+                            .map(|word| (word.begins, word.ends))
+                            .next()
+                    };
+                    texts.iter().find_map(|text| nearest(by_text.get(text.as_str())?))
+                };
+                // A phrase is marked as a whole.
+                let spans = others.iter().map(near).collect::<Option<Vec<_>>>();
+                let around = |(begins, ends): Span, other: Span| (begins.min(other.0), ends.max(other.1));
+                found.extend(spans.map(|spans| spans.into_iter().fold((first.begins, first.ends), around)));
             }
         }
-        parts.push((begins, text.len(), found));
-        let with_words = parts.into_iter().filter(|(_, _, found)| !found.is_empty());
-        with_words
-            .map(|(begins, ends, found)| (found.len(), self.marked(text, begins, ends, &found)))
-            .collect()
+
+        found.sort_unstable();
+        found.dedup_by(|later, earlier| {
+            let overlaps = later.0 < earlier.1;
+            earlier.1 = if overlaps { earlier.1.max(later.1) } else { earlier.1 };
+            overlaps
+        });
+        found.truncate(MARKS_MAX);
+        Ok((all, found))
     }
 
-    fn marked(&self, text: &str, begins: usize, ends: usize, found: &[(usize, usize)]) -> String {
+    fn marked(&self, text: &str, (begins, ends): Span, found: &[Span], highlight: &Highlight) -> String {
         let (mut marked, mut at) = (String::new(), begins);
         for (from, to) in found {
-            marked.push_str(&text[at..*from]);
-            marked.push_str(&self.highlight.before);
-            marked.push_str(&text[*from..*to]);
-            marked.push_str(&self.highlight.after);
+            self.push(&mut marked, &text[at..*from]);
+            marked.push_str(&highlight.before);
+            self.push(&mut marked, &text[*from..*to]);
+            marked.push_str(&highlight.after);
             at = *to;
         }
-        marked.push_str(&text[at..ends]);
+        self.push(&mut marked, &text[at..ends]);
         marked
     }
+
+    fn push(&self, marked: &mut String, text: &str) {
+        for letter in text.chars() {
+            match letter {
+                _ if !self.details.escapes_html => marked.push(letter),
+                '&' => marked.push_str("&amp;"),
+                '<' => marked.push_str("&lt;"),
+                '>' => marked.push_str("&gt;"),
+                '"' => marked.push_str("&quot;"),
+                '\'' => marked.push_str("&#x27;"),
+                '/' => marked.push_str("&#x2F;"),
+                _ => marked.push(letter),
+            }
+        }
+    }
+}
+
+fn whole() -> Analyzer {
+    let mut analyzer = Analyzer::default();
+    analyzer.tokenizer = Tokenizer::Keyword;
+    analyzer
+}
+
+/// Cuts a text between words into parts of about this length, each with its marks. No mark is cut.
+fn cut<'a>(text: &str, words: &[Word], mut found: &'a [Span], characters: usize) -> Vec<(Span, &'a [Span])> {
+    let (mut parts, mut begins, mut ends) = (Vec::new(), 0, 0);
+    for word in words.iter().filter(|_| characters > 0) {
+        if word.ends.saturating_sub(begins) > characters && ends > begins && word.begins >= ends {
+            let (own, later) = found.split_at(found.partition_point(|(from, _)| *from < word.begins));
+            if own.last().is_none_or(|(_, to)| *to <= ends) {
+                parts.push(((begins, ends), own));
+                (begins, found) = (word.begins, later);
+            }
+        }
+        ends = ends.max(word.ends);
+    }
+    parts.push(((begins, text.len()), found));
+    parts
 }

@@ -2,10 +2,11 @@
 //! of anything: what is missing or damaged is built again. This crate decides how a document is laid out in the index,
 //! and how a query is answered from it. It does not know where documents come from, or what other nodes have.
 //!
-//! Read the modules in this order: [`node_index`] (one index: documents in, commits), `slots` (fields of documents as
-//! fields of tantivy), `analysis` (text as words), `compile` (a query as one of tantivy's), `excluded`, `columns`
-//! (values of fields), `collect` (the best results and counts), `search` (a whole search), `highlight`, `words` (the
-//! words of a field), `deadline` (the time limit), `writer_files` (how merges read).
+//! Read the modules in this order: [`node_index`] (one index: documents in, commits), `slots` and `layout` (fields of
+//! documents as fields of tantivy), `analysis` (text as words), `compile` (a query as one of tantivy's), `frequencies`
+//! (scores), `phrase`, `nested` and `excluded` (queries of our own), `columns` (values of fields), `collect` (the best
+//! results and counts), `search` (a whole search), `highlight`, `words` (the words of a field), `deadline` (the time
+//! limit), `writer_files` (how merges read).
 
 mod analysis;
 mod collect;
@@ -13,9 +14,13 @@ mod columns;
 mod compile;
 mod deadline;
 mod excluded;
+mod frequencies;
 mod highlight;
 mod known;
+mod layout;
+mod nested;
 pub mod node_index;
+mod phrase;
 mod search;
 mod slots;
 mod words;

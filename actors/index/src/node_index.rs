@@ -3,24 +3,23 @@
 
 use crate::columns::Columns;
 use crate::known::KnownIds;
+use crate::layout;
 use crate::search::Reading;
-use crate::slots::{Assigned, SlotKind, Slots};
+use crate::slots::{Assigned, Slots};
 use crate::writer_files::WriterFiles;
 use ringwork_core::ids::Partition;
-use ringwork_search::document::{Fields, searched};
+use ringwork_search::document::Fields;
 use ringwork_search::schema::Schema;
-use ringwork_search::value::Value;
 use serde::{Deserialize, Serialize};
 use smallvec::SmallVec;
 use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tantivy::directory::RamDirectory;
-use tantivy::indexer::IndexWriterOptions;
+use tantivy::indexer::{IndexWriterOptions, UserOperation};
 use tantivy::query::RangeQuery;
-use tantivy::schema::Field;
 use tantivy::{Index, IndexReader, IndexWriter, ReloadPolicy, TantivyDocument, TantivyError, Term};
 
 /// Memory for documents between two commits. When it is full, a part of the index is written.
@@ -56,10 +55,10 @@ pub struct NodeIndex {
     index: Index,
     pub(crate) reader: IndexReader,
     pub(crate) columns: Arc<Columns>,
-    slots: RwLock<Slots>,
+    slots: Mutex<Arc<Slots>>,
     writing: Mutex<Writing>,
-    /// There were fields for which it has no slot.
-    is_full: AtomicBool,
+    /// A search has failed, perhaps because a file is damaged.
+    pub(crate) is_suspect: AtomicBool,
 }
 
 struct Writing {
@@ -67,6 +66,12 @@ struct Writing {
     known: Option<KnownIds>,
     is_dirty: bool,
     notes: Notes,
+}
+
+/// Tantivy does not check what it reads, and may panic or give wrong results.
+fn check_files(index: &Index) -> Result<(), IndexError> {
+    let damaged = index.validate_checksum()?.into_iter().min();
+    damaged.map_or(Ok(()), |file| Err(IndexError(format!("{} is damaged", file.display()))))
 }
 
 impl NodeIndex {
@@ -82,7 +87,9 @@ impl NodeIndex {
             std::fs::create_dir_all(directory).map_err(|error| broken(&error))?;
             let files = WriterFiles::open(directory).map_err(|error| broken(&error))?;
             let index = Index::open_or_create(files, crate::slots::schema())?;
-            Self::over(index, &Index::open_in_dir(directory)?, schema_text)
+            let searched = Index::open_in_dir(directory)?;
+            check_files(&searched)?;
+            Self::over(index, &searched, schema_text)
         };
         match at() {
             Ok(opened) => Ok(opened),
@@ -106,7 +113,7 @@ impl NodeIndex {
             if payload.schema != schema_text {
                 return Err(IndexError("its schema has changed".to_owned()));
             }
-            slots.restore(payload.slots, |name| schema.definition(name));
+            slots.restore(payload.slots, &schema);
             notes = payload.notes;
         }
         let reader = searched.reader_builder().reload_policy(ReloadPolicy::Manual).try_into()?;
@@ -117,9 +124,9 @@ impl NodeIndex {
             index,
             reader,
             columns: Arc::default(),
-            slots: RwLock::new(slots),
+            slots: Mutex::new(Arc::new(slots)),
             writing: Mutex::new(writing),
-            is_full: AtomicBool::new(false),
+            is_suspect: AtomicBool::new(false),
         };
         Ok((opened, notes))
     }
@@ -134,12 +141,14 @@ impl NodeIndex {
         &self.schema_text
     }
 
-    pub(crate) fn slots(&self) -> RwLockReadGuard<'_, Slots> {
-        self.slots.read().unwrap_or_else(PoisonError::into_inner)
+    /// The slots as they are now. A search must take its searcher first, so that they have all of its fields.
+    pub(crate) fn slots(&self) -> Arc<Slots> {
+        self.slots.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    fn slots_mut(&self) -> RwLockWriteGuard<'_, Slots> {
-        self.slots.write().unwrap_or_else(PoisonError::into_inner)
+    /// Checks the files if a search has failed since the last call. A damaged index has to be built again.
+    pub fn check(&self) -> Result<(), IndexError> {
+        if self.is_suspect.swap(false, Ordering::Relaxed) { check_files(&self.index) } else { Ok(()) }
     }
 
     fn writing(&self) -> MutexGuard<'_, Writing> {
@@ -147,7 +156,7 @@ impl NodeIndex {
     }
 
     /// Adds documents, in place of those that had this id. Usually there is one; an object with several values has one
-    /// for each. `texts` are the documents as JSON.
+    /// for each, and nested documents come together. `texts` are the documents as JSON.
     pub fn put(&self, id: &str, partition: Partition, texts: &[&str]) -> Result<(), IndexError> {
         let mut documents: SmallVec<[TantivyDocument; 1]> = SmallVec::new();
         for (place, text) in texts.iter().enumerate() {
@@ -161,9 +170,8 @@ impl NodeIndex {
         if !is_new {
             writer.delete_term(term);
         }
-        for document in documents {
-            writer.add_document(document)?;
-        }
+        // Documents that are added at once stay neighbours, which nested ones rely on.
+        writer.run(documents.into_iter().map(UserOperation::Add))?;
         writing.is_dirty = true;
         Ok(())
     }
@@ -176,35 +184,12 @@ impl NodeIndex {
         text: &str,
     ) -> Result<TantivyDocument, IndexError> {
         let fields: Fields = serde_json::from_str(text).map_err(|error| IndexError(error.to_string()))?;
-        let mut slots = self.slots_mut();
-        let mut document = TantivyDocument::default();
+        let mut slots = self.slots.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut document = layout::document(&self.schema, &mut slots, &fields);
         document.add_text(slots.fixed.id, id);
         document.add_i64(slots.fixed.number, number);
         document.add_u64(slots.fixed.partition, u64::from(partition.0));
         document.add_text(slots.fixed.text, text);
-        let (mut seen, mut without_slot): (SmallVec<[Field; 16]>, bool) = Default::default();
-        searched(&self.schema, &fields, &mut |name, definition, value| {
-            let Some((kind, field)) = slots.assign(name, &definition.kind) else {
-                without_slot = true;
-                return;
-            };
-            match (kind, value) {
-                (SlotKind::Text | SlotKind::Word, Value::Text(text)) => document.add_text(field, text),
-                (SlotKind::Long, Value::Long(number)) => document.add_i64(field, number),
-                (SlotKind::Double, Value::Double(number)) => document.add_f64(field, number),
-                _ => {}
-            }
-            if !seen.contains(&field) {
-                seen.push(field);
-                document.add_text(slots.fixed.names, name);
-            }
-        });
-        drop(slots);
-        if without_slot && !self.is_full.swap(true, Ordering::Relaxed) {
-            tracing::warn!(
-                "documents have more different fields than a search index can have; some are not searched"
-            );
-        }
         Ok(document)
     }
 

@@ -1,15 +1,19 @@
 //! The fields of documents as fields of tantivy, whose schema is fixed while a field of ours can appear at any time. So
 //! the index has a number of prepared fields of each kind, its *slots*, and a field gets one with its first value.
+//! The fields that come when all slots are taken share three fields of tantivy. There, each of their words has a
+//! prefix, and their columns are paths of a JSON field. That takes more time and space, and gives the same results.
 
-use crate::analysis::analyzer;
-use ringwork_search::schema::{Definition, Kind};
+use crate::analysis::Tokens;
+use ringwork_search::schema::{Analyzers, Kind};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 use tantivy::schema::{
-    FAST, Field, IndexRecordOption, NumericOptions, Schema, SchemaBuilder, TextFieldIndexing, TextOptions,
+    FAST, Field, IndexRecordOption, JsonObjectOptions, NumericOptions, Schema, SchemaBuilder,
+    TextFieldIndexing, TextOptions,
 };
-use tantivy::tokenizer::{BoxTokenStream, TextAnalyzer, Tokenizer, TokenizerManager};
+use tantivy::tokenizer::{Token, Tokenizer, TokenizerManager};
+use tantivy::{Term, f64_to_u64, i64_to_u64};
 
 /// The kinds of slots.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
@@ -53,6 +57,49 @@ pub(crate) struct Slot {
     pub(crate) field: Field,
     /// Its name in tantivy, for columns.
     pub(crate) column: String,
+    /// What its words begin with; empty if it has a slot of its own.
+    pub(crate) prefix: String,
+}
+
+impl Slot {
+    pub(crate) fn is_shared(&self) -> bool {
+        !self.prefix.is_empty()
+    }
+
+    pub(crate) fn word(&self, word: &str) -> Term {
+        Term::from_field_text(self.field, &[&self.prefix, word].concat())
+    }
+
+    pub(crate) fn long(&self, number: i64) -> Term {
+        if self.is_shared() {
+            self.word(&digits(i64_to_u64(number)))
+        } else {
+            Term::from_field_i64(self.field, number)
+        }
+    }
+
+    pub(crate) fn double(&self, number: f64) -> Term {
+        if self.is_shared() {
+            self.word(&digits(f64_to_u64(number)))
+        } else {
+            Term::from_field_f64(self.field, number)
+        }
+    }
+
+    /// A text that comes after all words of a shared field.
+    pub(crate) fn end(&self) -> String {
+        self.prefix.replace(':', ";")
+    }
+}
+
+/// A number as a word with the same order.
+pub(crate) fn digits(number: u64) -> String {
+    format!("{number:016x}")
+}
+
+/// The name under which the whole text of a sortable text field is kept.
+pub(crate) fn whole(name: &str) -> String {
+    format!("{name}\0")
 }
 
 /// The fields that every document has.
@@ -68,9 +115,16 @@ pub(crate) struct Fixed {
     pub(crate) names: Field,
     /// The document itself.
     pub(crate) text: Field,
+    /// The words of the text fields without a slot.
+    more_texts: Field,
+    /// The values of the other fields without a slot.
+    more_words: Field,
+    /// Their columns. That of a text has its number of words.
+    pub(crate) more: Field,
 }
 
 const ID: &str = "id";
+const MORE: &str = "more";
 pub(crate) const NUMBER: &str = "number";
 pub(crate) const PARTITION: &str = "partition";
 
@@ -79,11 +133,14 @@ pub(crate) const PARTITION: &str = "partition";
 pub(crate) struct Assigned(BTreeMap<String, (SlotKind, usize)>);
 
 /// See the module's head.
+#[derive(Clone)]
 pub(crate) struct Slots {
     pub(crate) fixed: Fixed,
     assigned: Assigned,
     fields: BTreeMap<SlotKind, Vec<(Field, String)>>,
-    analyzers: Vec<Arc<OnceLock<TextAnalyzer>>>,
+    /// The number of assigned slots of each kind.
+    taken: BTreeMap<SlotKind, usize>,
+    analyzers: Vec<Arc<OnceLock<Arc<Analyzers>>>>,
 }
 
 /// The schema of a new index.
@@ -98,8 +155,13 @@ pub(crate) fn schema() -> Schema {
     builder.add_text_field(ID, only_indexed.clone());
     builder.add_i64_field(NUMBER, NumericOptions::default().set_fast());
     builder.add_u64_field(PARTITION, NumericOptions::default().set_fast());
-    builder.add_text_field("names", only_indexed);
+    builder.add_text_field("names", only_indexed.clone());
     builder.add_text_field("text", TextOptions::default().set_stored());
+    let with_places =
+        TextOptions::default().set_indexing_options(word(IndexRecordOption::WithFreqsAndPositions));
+    builder.add_text_field("more_texts", with_places);
+    builder.add_text_field("more_words", only_indexed);
+    builder.add_json_field(MORE, JsonObjectOptions::from(FAST));
     for (kind, letter, count) in SLOTS {
         for slot in 0..count {
             let name = format!("{letter}{slot}");
@@ -128,6 +190,9 @@ impl Slots {
             partition: schema.get_field(PARTITION).ok()?,
             names: schema.get_field("names").ok()?,
             text: schema.get_field("text").ok()?,
+            more_texts: schema.get_field("more_texts").ok()?,
+            more_words: schema.get_field("more_words").ok()?,
+            more: schema.get_field(MORE).ok()?,
         };
         let mut fields: BTreeMap<SlotKind, Vec<(Field, String)>> = BTreeMap::new();
         for (kind, letter, _) in SLOTS {
@@ -139,27 +204,20 @@ impl Slots {
             .iter()
             .map(|(_, name)| {
                 let analyzer = Arc::new(OnceLock::new());
-                tokenizers.register(name, SlotTokenizer { of_slot: analyzer.clone(), own: None });
+                tokenizers
+                    .register(name, SlotTokenizer { of_slot: analyzer.clone(), token: Token::default() });
                 analyzer
             })
             .collect();
-        Some(Self { fixed, assigned: Assigned::default(), fields, analyzers })
+        Some(Self { fixed, assigned: Assigned::default(), fields, taken: BTreeMap::new(), analyzers })
     }
 
-    /// Goes on with what an earlier run has assigned. `definition` is asked for the analysis of text fields.
-    pub(crate) fn restore<'a>(
-        &mut self,
-        assigned: Assigned,
-        definition: impl Fn(&str) -> Option<&'a Definition>,
-    ) {
-        for (name, (kind, slot)) in &assigned.0 {
-            if let (SlotKind::Text, Some(cell)) = (kind, self.analyzers.get(*slot))
-                && let Some(Kind::Text(analysis)) = definition(name).map(|definition| &definition.kind)
-            {
-                let _ = cell.set(analyzer(analysis));
-            }
+    /// Goes on with what an earlier run has assigned.
+    pub(crate) fn restore(&mut self, assigned: Assigned, schema: &ringwork_search::schema::Schema) {
+        for (name, (kind, slot)) in assigned.0 {
+            let analyzers = schema.field(&name).and_then(|field| field.analyzers.as_ref());
+            self.note(&name, (kind, slot), analyzers);
         }
-        self.assigned = assigned;
     }
 
     /// What is to be stored with a commit.
@@ -167,51 +225,53 @@ impl Slots {
         &self.assigned
     }
 
-    /// The slot of a field; `None` if no document has the field.
-    pub(crate) fn get(&self, name: &str) -> Option<Slot> {
-        let (kind, slot) = *self.assigned.0.get(name)?;
-        let (field, column) = self.fields.get(&kind)?.get(slot)?;
-        Some(Slot { kind, field: *field, column: column.clone() })
+    /// The field of tantivy that a field has for itself.
+    pub(crate) fn own(&self, name: &str) -> Option<&(Field, String)> {
+        let (kind, slot) = self.assigned.0.get(name)?;
+        self.fields.get(kind)?.get(*slot)
     }
 
-    /// The field of a slot.
-    pub(crate) fn name_of(&self, field: Field) -> Option<&str> {
-        let is_it = |(kind, slot): &(SlotKind, usize)| {
-            self.fields.get(kind).and_then(|all| all.get(*slot)).is_some_and(|(of, _)| *of == field)
-        };
-        self.assigned.0.iter().find(|(_, slot)| is_it(slot)).map(|(name, _)| name.as_str())
+    /// Where the values of a field are, if there are any.
+    pub(crate) fn get(&self, name: &str, kind: SlotKind) -> Slot {
+        if let Some((field, column)) = self.own(name) {
+            return Slot { kind, field: *field, column: column.clone(), prefix: String::new() };
+        }
+        let hash = siphasher::sip::SipHasher13::new().hash(name.as_bytes());
+        let field = if kind == SlotKind::Text { self.fixed.more_texts } else { self.fixed.more_words };
+        Slot { kind, field, column: format!("{MORE}.{hash:016x}"), prefix: format!("{hash:016x}:") }
     }
 
-    /// The slot for a value, and a new one for a new field; `None` if there is none left.
-    pub(crate) fn assign(&mut self, name: &str, kind: &Kind) -> Option<(SlotKind, Field)> {
-        let wanted = SlotKind::of(kind)?;
-        if let Some((kind, slot)) = self.assigned.0.get(name) {
-            return Some((*kind, self.fields.get(kind)?.get(*slot)?.0)).filter(|(kind, _)| *kind == wanted);
+    /// Whether a new field of this kind gets a slot.
+    pub(crate) fn has_room(&self, kind: SlotKind) -> bool {
+        self.taken.get(&kind).copied().unwrap_or_default() < self.fields.get(&kind).map_or(0, Vec::len)
+    }
+
+    /// Gives a new field the next slot.
+    pub(crate) fn assign(&mut self, name: &str, kind: SlotKind, analyzers: Option<&Arc<Analyzers>>) {
+        debug_assert!(self.has_room(kind) && self.own(name).is_none());
+        self.note(name, (kind, self.taken.get(&kind).copied().unwrap_or_default()), analyzers);
+    }
+
+    fn note(&mut self, name: &str, (kind, slot): (SlotKind, usize), analyzers: Option<&Arc<Analyzers>>) {
+        if let (SlotKind::Text, Some(cell), Some(analyzers)) = (kind, self.analyzers.get(slot), analyzers) {
+            let _ = cell.set(analyzers.clone());
         }
-        let slot = self.assigned.0.values().filter(|(kind, _)| *kind == wanted).count();
-        let (field, _) = self.fields.get(&wanted)?.get(slot)?;
-        if let Kind::Text(analysis) = kind {
-            let _ = self.analyzers.get(slot)?.set(analyzer(analysis));
-        }
-        self.assigned.0.insert(name.to_owned(), (wanted, slot));
-        Some((wanted, *field))
+        *self.taken.entry(kind).or_default() += 1;
+        self.assigned.0.insert(name.to_owned(), (kind, slot));
     }
 }
 
 /// The tokenizer of a text slot: that of the field that has the slot.
 #[derive(Clone)]
 struct SlotTokenizer {
-    of_slot: Arc<OnceLock<TextAnalyzer>>,
-    own: Option<TextAnalyzer>,
+    of_slot: Arc<OnceLock<Arc<Analyzers>>>,
+    token: Token,
 }
 
 impl Tokenizer for SlotTokenizer {
-    type TokenStream<'a> = BoxTokenStream<'a>;
+    type TokenStream<'a> = Tokens<'a>;
 
-    fn token_stream<'a>(&'a mut self, text: &'a str) -> BoxTokenStream<'a> {
-        if self.own.is_none() {
-            self.own = self.of_slot.get().cloned();
-        }
-        self.own.get_or_insert_default().token_stream(text)
+    fn token_stream<'a>(&'a mut self, text: &'a str) -> Tokens<'a> {
+        Tokens::of(self.of_slot.get().map(Arc::as_ref), text, &mut self.token)
     }
 }

@@ -1,6 +1,6 @@
 //! The words of a field: which there are in an index, and which a text has.
 
-use crate::analysis::analyzer;
+use crate::analysis;
 use crate::columns::Columns;
 use crate::compile::failed;
 use crate::deadline::Deadline;
@@ -20,43 +20,41 @@ pub fn words_of(schema: &Schema, field: &str, text: &str) -> DocumentWords {
         let new = || DocumentWord { written: written.to_owned(), count: 0 };
         words.entry((field.to_owned(), word)).or_insert_with(new).count += 1;
     };
-    match schema.definition(field).map(|definition| &definition.kind) {
-        Some(Kind::Text(analysis)) => {
-            let mut analyzer = analyzer(analysis);
-            let mut stream = analyzer.token_stream(text);
-            while stream.advance() {
-                let token = stream.token();
-                add(token.text.clone(), &text[token.offset_from..token.offset_to]);
-            }
+    match schema.field(field).map(|field| (&field.definition.kind, &field.analyzers)) {
+        Some((_, Some(analyzers))) => {
+            let all = analysis::words(&analyzers.index, text).into_iter();
+            all.for_each(|word| add(word.text, &text[word.begins..word.ends]));
         }
-        Some(Kind::Word) => add(text.to_owned(), text),
+        Some((Kind::Word, _)) => add(text.to_owned(), text),
         _ => {}
     }
     words
 }
 
-/// In how many documents of these partitions each word occurs; all documents without partitions.
+/// In how many documents of these partitions each word occurs; all documents without partitions. In each part of the
+/// index, a word is counted up to `count_max` times.
 pub(crate) fn count(
     searcher: &Searcher,
     columns: &Columns,
     slot: &Slot,
-    wanted: &Words,
+    (wanted, count_max): (&Words, u64),
     partitions: Option<&[bool]>,
     deadline: &Deadline,
 ) -> Result<BTreeMap<String, u64>, SearchFailure> {
     let most = if wanted.words_max == 0 { FACET_VALUES_MAX } else { wanted.words_max };
     let mut counts: BTreeMap<String, u64> = BTreeMap::new();
+    let prefix = format!("{}{}", slot.prefix, wanted.prefix);
     for part in searcher.segment_readers() {
         let of_part = columns.of(part).map_err(failed)?;
         let index = part.inverted_index(slot.field).map_err(failed)?;
-        let mut words = index.terms().range().ge(&wanted.prefix).into_stream().map_err(failed)?;
+        let mut words = index.terms().range().ge(&prefix).into_stream().map_err(failed)?;
         let mut found = 0;
-        while found < most && words.advance() && words.key().starts_with(wanted.prefix.as_bytes()) {
+        while found < most && words.advance() && words.key().starts_with(prefix.as_bytes()) {
             deadline.check()?;
             let mut documents =
                 index.read_postings_from_terminfo(words.value(), IndexRecordOption::Basic).map_err(failed)?;
             let mut count = 0;
-            while documents.doc() != TERMINATED {
+            while documents.doc() != TERMINATED && count < count_max {
                 let document = documents.doc();
                 let is_in =
                     |all: &[bool]| all.get(of_part.partitions.get_val(document) as usize) == Some(&true);
@@ -65,7 +63,9 @@ pub(crate) fn count(
                 documents.advance();
             }
             if count > 0 {
-                *counts.entry(String::from_utf8_lossy(words.key()).into_owned()).or_default() += count;
+                *counts
+                    .entry(String::from_utf8_lossy(&words.key()[slot.prefix.len()..]).into_owned())
+                    .or_default() += count;
                 found += 1;
             }
         }

@@ -18,7 +18,7 @@ pub use following::Following;
 pub use following_all::FollowingAll;
 pub use items::{At, CallError, Claimed};
 #[doc(hidden)]
-pub use ordering::are_writes_ordered;
+pub use ordering::{are_writes_ordered, is_supported};
 pub(crate) use replicas::{before_write, done, of_majority};
 
 use crate::context::awaited::LOOK_INTERVAL;

@@ -9,6 +9,8 @@ use std::collections::BTreeMap;
 
 const INDEXES: &str = "search-indexes";
 const SCHEMAS: &str = "search-schemas";
+/// The deleted indexes whose documents are still stored, by the prefix of their keys.
+const DELETED: &str = "search-deleted";
 
 /// An index.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -124,6 +126,22 @@ pub fn delete_index(metadata: &mut Metadata, name: &str) -> Result<Option<IndexE
     let before = index(metadata, name).ok();
     metadata.remove(&namespace(INDEXES)?, name);
     Ok(before)
+}
+
+/// Notes that the documents with this prefix belong to a deleted index.
+pub fn note_deleted(metadata: &mut Metadata, prefix: &str, at: At) -> Result<(), DirectoryError> {
+    Ok(metadata.put(&namespace(DELETED)?, prefix, b"{}".to_vec(), at)?)
+}
+
+/// The prefixes of the documents that remain to be deleted.
+pub fn deleted(metadata: &Metadata) -> Vec<String> {
+    let all = namespace(DELETED).ok().and_then(|name| metadata.namespace(&name));
+    all.into_iter().flat_map(|all| all.keys()).map(str::to_owned).collect()
+}
+
+/// Notes that no document with this prefix is left.
+pub fn forget_deleted(metadata: &mut Metadata, prefix: &str) -> Result<bool, DirectoryError> {
+    Ok(metadata.remove(&namespace(DELETED)?, prefix))
 }
 
 /// Stores a schema. Indexes that use it are built anew from their documents.

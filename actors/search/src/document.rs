@@ -1,9 +1,15 @@
 //! A document as clients send it: a JSON object whose values are texts, numbers, truth values, or lists of these. This
-//! module checks it against a schema, says which values each field gets, and applies partial updates.
+//! module checks it against a schema, and says which values each field gets. `edits` applies partial updates, and
+//! `block` stores nested documents.
 
-use crate::limits::{DOCUMENT_BYTES_MAX, ID_BYTES_MAX, VALUES_MAX};
-use crate::schema::{Definition, Kind, Schema};
-use crate::value::{self, Value, text_of};
+pub mod block;
+pub mod edits;
+
+use crate::limits::{
+    DOCUMENT_BYTES_MAX, FIELD_NAME_BYTES_MAX, GRAM_TEXT_BYTES_MAX, ID_BYTES_MAX, VALUES_MAX, WORD_BYTES_MAX,
+};
+use crate::schema::{Definition, Field, Kind, Schema};
+use crate::value::{self, Value, shown, text_of};
 use serde_json::{Map, Value as Json};
 use std::borrow::Cow;
 
@@ -17,15 +23,6 @@ pub struct DocumentError(pub String);
 
 fn wrong<T>(why: impl Into<String>) -> Result<T, DocumentError> {
     Err(DocumentError(why.into()))
-}
-
-/// A text as an error shows it.
-fn shown(text: &str) -> Cow<'_, str> {
-    const CHARACTERS: usize = 80;
-    match text.char_indices().nth(CHARACTERS) {
-        Some((end, _)) => format!("{}…", &text[..end]).into(),
-        None => text.into(),
-    }
 }
 
 /// The id of a document.
@@ -51,59 +48,159 @@ pub fn is_partial(fields: &Fields) -> bool {
     fields.values().any(Json::is_object)
 }
 
+/// The values of a field.
+pub fn values_of(json: &Json) -> &[Json] {
+    json.as_array().map_or(std::slice::from_ref(json), Vec::as_slice)
+}
+
+/// The field in which answers have the [version](version_of) of a document, and updates their condition.
+pub const VERSION: &str = "_version_";
+
+/// The version of a stored document, for `_version_`. It follows from the content, so all replicas agree on it.
+pub fn version_of(text: &str) -> i64 {
+    // JavaScript reads up to 53 bits exactly. Versions 0 and 1 have a meaning of their own.
+    (siphasher::sip::SipHasher13::new().hash(text.as_bytes()) >> 12 | 1 << 52).cast_signed()
+}
+
 /// Checks a whole document, and adds defaults. Returns its id and its text as it is stored.
 pub fn prepare(schema: &Schema, mut fields: Fields, now_ms: u64) -> Result<(String, String), DocumentError> {
-    fields.retain(|_, value| !value.is_null() && value.as_array().is_none_or(|values| !values.is_empty()));
-    let id = id_of(schema, &fields)?;
+    let id = complete(schema, &mut fields, now_ms)?;
+    let text = text_within_limits(&id, fields)?;
+    Ok((id, text))
+}
+
+/// Checks the values of a document, and adds defaults. Returns its id.
+fn complete(schema: &Schema, fields: &mut Fields, now_ms: u64) -> Result<String, DocumentError> {
+    drop_empty(fields);
+    let id = id_of(schema, fields)?;
     fields.insert(schema.unique_key.clone(), Json::String(id.clone()));
+
     for (name, definition) in schema.fields() {
         if let Some(default) = definition.default.as_ref().filter(|_| !fields.contains_key(name)) {
-            let default = if default == "NOW" {
-                value::date_text(i64::try_from(now_ms).unwrap_or_default())
-            } else {
-                default.clone()
-            };
-            fields.insert(name.to_owned(), Json::String(default));
+            fields.insert(name.to_owned(), Json::String(default.clone()));
         }
         if definition.is_required && !fields.contains_key(name) {
             return wrong(format!("document {:?} has no field {name:?}, which is required", shown(&id)));
         }
     }
-    let mut count = 0;
-    for (name, json) in &fields {
-        let of =
-            |why: String| DocumentError(format!("document {:?}, field {:?}: {why}", shown(&id), shown(name)));
-        let definition =
-            schema.definition(name).ok_or_else(|| of("the schema has no such field".to_owned()))?;
-        if let Kind::Unsupported(why) = &definition.kind {
-            return Err(of(why.clone()));
+    for (name, json) in fields.iter_mut() {
+        check_values(schema, name, json, now_ms).map_err(|why| of_field(&id, name, &why))?;
+    }
+    Ok(id)
+}
+
+fn drop_empty(fields: &mut Fields) {
+    fields.retain(|_, value| {
+        value.as_array_mut().into_iter().for_each(|values| values.retain(|value| !value.is_null()));
+        !value.is_null() && !values_of(value).is_empty()
+    });
+}
+
+fn of_field(id: &str, name: &str, why: &str) -> DocumentError {
+    DocumentError(format!("document {:?}, field {:?}: {why}", shown(id), shown(name)))
+}
+
+/// Checks the values of a field, also for the fields that get a copy. Dates that depend on the present time are
+/// replaced by their result.
+fn check_values(schema: &Schema, name: &str, json: &mut Json, now_ms: u64) -> Result<(), String> {
+    if !(1..=FIELD_NAME_BYTES_MAX).contains(&name.len()) {
+        return Err(format!("the name of a field has 1 to {FIELD_NAME_BYTES_MAX} bytes"));
+    }
+    let field = schema.field(name).ok_or("the schema has no such field")?;
+    let values = match json {
+        Json::Array(values) => values.as_mut_slice(),
+        one => std::slice::from_mut(one),
+    };
+    if values.len() > 1 && !field.definition.has_many {
+        return Err(format!("{} values, and the schema allows one", values.len()));
+    }
+
+    for json in values {
+        let text = text_of(json).ok_or("a value that is no text, number or truth value")?;
+        if field.definition.kind == Kind::Date && text.contains("NOW") {
+            *json = Json::String(value::date_text(value::date(&text, now_ms)?));
         }
-        let values = json.as_array().map_or(std::slice::from_ref(json), Vec::as_slice);
-        if values.len() > 1 && !definition.has_many {
-            return Err(of(format!("{} values, and the schema allows one", values.len())));
-        }
-        count += values.len();
-        for json in values {
-            let text =
-                text_of(json).ok_or_else(|| of("a value that is no text, number or truth value".into()))?;
-            typed(&definition.kind, text, now_ms).map_err(of)?;
+        let text = text_of(json).unwrap_or_default();
+        checked(field, Cow::Borrowed(&text))?;
+        for (to, text) in copies(schema, name, &text) {
+            let copied = schema.field(&to).map(|field| checked(field, text.into())).transpose();
+            copied.map_err(|why| format!("it is copied to {to}: {why}"))?;
         }
     }
+    Ok(())
+}
+
+/// The fields that get a copy of a value, each with the part that it gets.
+pub fn copies<'a>(
+    schema: &'a Schema,
+    name: &'a str,
+    text: &'a str,
+) -> impl Iterator<Item = (String, &'a str)> {
+    schema.copies_of(name).map(|(to, characters_max)| {
+        let end = characters_max.and_then(|max| text.char_indices().nth(max)).map(|(end, _)| end);
+        (to, &text[..end.unwrap_or(text.len())])
+    })
+}
+
+/// A document with the copies that the schema stores.
+pub fn with_copies(schema: &Schema, mut fields: Fields) -> Fields {
+    let is_kept =
+        |to: &str| schema.field(to).is_some_and(|to| to.definition.is_stored || to.is_shown_by_name);
+    let mut copied = Vec::new();
+    for (name, json) in fields.iter().filter(|(name, _)| schema.copies_of(name).any(|(to, _)| is_kept(&to))) {
+        for text in values_of(json).iter().filter_map(text_of) {
+            let kept = copies(schema, name, &text).filter(|(to, _)| is_kept(to));
+            copied.extend(kept.map(|(to, text)| (to, Json::from(text))));
+        }
+    }
+    copied.into_iter().for_each(|(to, value)| append(&mut fields, to, value));
+    fields
+}
+
+/// Adds a value to a field. A second value turns the field into a list.
+pub fn append(fields: &mut Fields, name: String, value: Json) {
+    match fields.get_mut(&name) {
+        None => _ = fields.insert(name, value),
+        Some(Json::Array(values)) => values.push(value),
+        Some(one) => *one = Json::Array(vec![one.take(), value]),
+    }
+}
+
+fn text_within_limits(id: &str, fields: Fields) -> Result<String, DocumentError> {
+    let count: usize = fields.values().map(|json| values_of(json).len()).sum();
     if count > VALUES_MAX {
         return wrong(format!(
             "document {:?} has {count} values, at most {VALUES_MAX} are allowed",
-            shown(&id)
+            shown(id)
         ));
     }
-    let text = Json::Object(fields).to_string();
-    if text.len() > DOCUMENT_BYTES_MAX {
-        let bytes = text.len();
-        return wrong(format!(
+    within_limit(id, Json::Object(fields).to_string())
+}
+
+fn within_limit(id: &str, text: String) -> Result<String, DocumentError> {
+    match text.len() {
+        0..=DOCUMENT_BYTES_MAX => Ok(text),
+        bytes => wrong(format!(
             "document {:?} has {bytes} bytes, at most {DOCUMENT_BYTES_MAX} are allowed",
-            shown(&id)
-        ));
+            shown(id)
+        )),
     }
-    Ok((id, text))
+}
+
+/// A value of a stored document; `None` for a type that cannot be searched.
+fn checked<'a>(field: &Field, text: Cow<'a, str>) -> Result<Option<Value<'a>>, String> {
+    let bytes_max = match (&field.definition.kind, &field.analyzers) {
+        (Kind::Unsupported(_), _) => return Ok(None),
+        _ if !field.definition.is_indexed => usize::MAX,
+        (Kind::Word, _) => WORD_BYTES_MAX,
+        (_, Some(analyzers)) if analyzers.index.makes_grams() => GRAM_TEXT_BYTES_MAX,
+        _ => usize::MAX,
+    };
+    if text.len() > bytes_max {
+        return Err(format!("a value of {} bytes, at most {bytes_max} are allowed for its type", text.len()));
+    }
+    // The date of a stored document does not depend on the present time.
+    typed(&field.definition.kind, text, 0).map(Some)
 }
 
 fn typed<'a>(kind: &Kind, text: Cow<'a, str>, now_ms: u64) -> Result<Value<'a>, String> {
@@ -124,98 +221,37 @@ pub fn searched(
     fields: &Fields,
     visit: &mut dyn FnMut(&str, &Definition, Value<'_>),
 ) -> usize {
+    searched_fields(schema, fields, &mut |name, field, value| visit(name, &field.definition, value))
+}
+
+/// As [`searched`], with all that the schema says about each field.
+pub fn searched_fields(
+    schema: &Schema,
+    fields: &Fields,
+    visit: &mut dyn FnMut(&str, &Field, Value<'_>),
+) -> usize {
     let mut left_out = 0;
+    let mut give = |name: &str, text: &str| match schema.field(name) {
+        Some(field) if !field.definition.is_indexed => {}
+        Some(field) => match checked(field, text.into()) {
+            Ok(value) => value.into_iter().for_each(|value| visit(name, field, value)),
+            Err(_) => left_out += 1,
+        },
+        None => left_out += 1,
+    };
+
     for (name, json) in fields {
-        for json in json.as_array().map_or(std::slice::from_ref(json), Vec::as_slice) {
-            let Some(text) = text_of(json) else { continue };
-            for (to, characters_max) in schema.copies_of(name) {
-                let end = characters_max.and_then(|max| text.char_indices().nth(max)).map(|(end, _)| end);
-                give(schema, &to, text[..end.unwrap_or(text.len())].into(), visit, &mut left_out);
-            }
-            give(schema, name, text, visit, &mut left_out);
+        for text in values_of(json).iter().filter_map(text_of) {
+            copies(schema, name, &text).for_each(|(to, text)| give(&to, text));
+            give(name, &text);
         }
     }
     left_out
 }
 
-fn give(
-    schema: &Schema,
-    name: &str,
-    text: Cow<'_, str>,
-    visit: &mut dyn FnMut(&str, &Definition, Value<'_>),
-    left_out: &mut usize,
-) {
-    match schema.definition(name) {
-        Some(definition) if !definition.is_indexed => {}
-        // The date of a stored document does not depend on the present time.
-        Some(definition) => match typed(&definition.kind, text, 0) {
-            Ok(value) => visit(name, definition, value),
-            Err(_) => *left_out += 1,
-        },
-        None => *left_out += 1,
-    }
-}
-
 /// Applies a partial update to a stored document.
 pub fn update(fields: &mut Fields, changes: &Fields) -> Result<(), DocumentError> {
-    for (name, change) in changes {
-        let Json::Object(change) = change else {
-            fields.insert(name.clone(), change.clone());
-            continue;
-        };
-        for (how, operand) in change {
-            let given = as_list(operand.clone());
-            match how.as_str() {
-                "set" if operand.is_null() => drop(fields.remove(name)),
-                "set" => drop(fields.insert(name.clone(), operand.clone())),
-                "add" | "add-distinct" => {
-                    let mut values = fields.remove(name).map(as_list).unwrap_or_default();
-                    for value in given {
-                        if how == "add" || !values.contains(&value) {
-                            values.push(value);
-                        }
-                    }
-                    fields.insert(name.clone(), Json::Array(values));
-                }
-                "remove" => {
-                    let mut values = fields.remove(name).map(as_list).unwrap_or_default();
-                    let gone: Vec<_> = given.iter().map(text_of).collect();
-                    values.retain(|value| !gone.contains(&text_of(value)));
-                    fields.insert(name.clone(), Json::Array(values));
-                }
-                "inc" => {
-                    let sum = sum(fields.get(name), operand).ok_or_else(|| {
-                        DocumentError(format!("field {:?}: \"inc\" adds to a number", shown(name)))
-                    })?;
-                    fields.insert(name.clone(), sum);
-                }
-                other => {
-                    return wrong(format!(
-                        "field {:?}: {:?} is not known; a partial update has set, add, add-distinct, remove or inc",
-                        shown(name),
-                        shown(other)
-                    ));
-                }
-            }
-        }
-    }
-    Ok(())
-}
-
-fn as_list(value: Json) -> Vec<Json> {
-    match value {
-        Json::Array(values) => values,
-        Json::Null => Vec::new(),
-        value => vec![value],
-    }
-}
-
-fn sum(before: Option<&Json>, operand: &Json) -> Option<Json> {
-    let (before, operand) = (before.map_or(Some("0".into()), text_of)?, text_of(operand)?);
-    match (value::long(&before), value::long(&operand)) {
-        (Ok(before), Ok(operand)) => Some(before.checked_add(operand)?.into()),
-        _ => Some((value::double(&before).ok()? + value::double(&operand).ok()?).into()),
-    }
+    edits::Edit::all_of(changes).into_iter().try_for_each(|edit| edit.apply(fields))
 }
 
 #[cfg(test)]

@@ -2,79 +2,173 @@
 //! fields follow those of outer ones after a dot, as in `author.name_s`; attributes of XML have an `@` before them.
 
 use crate::document::Fields;
-use crate::limits::VALUES_MAX;
+use crate::limits::{DOCUMENT_BYTES_MAX, FIELD_NAME_BYTES_MAX, VALUES_MAX};
 use roxmltree::{Document, Node, ParsingOptions};
+use serde::de::{DeserializeSeed, Deserializer, IgnoredAny, MapAccess, SeqAccess, Visitor};
 use serde_json::Value as Json;
 
 /// How deep values can be nested.
 const DEPTH_MAX: usize = 64;
 const NODES_MAX: u32 = 200_000;
+/// The size of all names and values that are taken from one value.
+const TAKEN_BYTES_MAX: usize = 2 * DOCUMENT_BYTES_MAX;
 
 /// The fields of a value. An error says why it has none.
 pub fn fields_of(content_type: &str, bytes: &[u8]) -> Result<Fields, String> {
+    extract(content_type, bytes).map(|(fields, _)| fields)
+}
+
+/// The same, and whether something is left out because it is beyond the limits of a document.
+pub fn extract(content_type: &str, bytes: &[u8]) -> Result<(Fields, bool), String> {
     let kind = content_type.split(';').next().unwrap_or_default().trim().to_ascii_lowercase();
+    let bytes = bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(bytes);
     let text = || std::str::from_utf8(bytes).map_err(|_| "it is not UTF-8".to_owned());
-    let mut fields = Fields::new();
+
+    let mut taken = Taken::default();
     if kind == "application/json" || kind.ends_with("+json") {
-        let value: Json =
-            serde_json::from_slice(bytes).map_err(|error| format!("it is not JSON: {error}"))?;
-        of_json(&mut fields, "", value, 0);
+        let mut reader = serde_json::Deserializer::from_slice(bytes);
+        let read = (&mut taken).deserialize(&mut reader).and_then(|()| reader.end());
+        read.map_err(|error| format!("it is not JSON: {error}"))?;
     } else if kind.ends_with("/xml") || kind.ends_with("+xml") {
         let options =
             ParsingOptions { allow_dtd: false, nodes_limit: NODES_MAX, ..ParsingOptions::default() };
         let document = Document::parse_with_options(text()?.trim_start(), options);
-        let document = document.map_err(|error| format!("it is not XML: {error}"))?;
-        of_xml(&mut fields, "", document.root_element(), 0);
+        taken.element(document.map_err(|error| format!("it is not XML: {error}"))?.root_element());
     } else if kind.starts_with("text/") {
-        add(&mut fields, "text", Json::String(text()?.to_owned()));
+        let text = text()?;
+        let start = &text[..text.floor_char_boundary(TAKEN_BYTES_MAX - "text".len())];
+        taken.add(start.len(), || start.into());
+        taken.is_cut |= start.len() < text.len();
     }
-    Ok(fields)
+    Ok((taken.fields, taken.is_cut))
 }
 
-fn add(fields: &mut Fields, name: &str, value: Json) {
-    let has_room = fields.len() < VALUES_MAX;
-    match fields.get_mut(name) {
-        Some(Json::Array(values)) if values.len() < VALUES_MAX => values.push(value),
-        Some(Json::Array(_)) => {}
-        Some(one) => *one = Json::Array(vec![one.take(), value]),
-        None if has_room => _ = fields.insert(name.to_owned(), value),
-        None => {}
-    }
+/// The fields so far, and the place in the value.
+#[derive(Default)]
+struct Taken {
+    fields: Fields,
+    name: String,
+    depth: usize,
+    values: usize,
+    bytes: usize,
+    is_cut: bool,
 }
 
-fn inner(outer: &str, name: &str) -> String {
-    if outer.is_empty() { name.to_owned() } else { format!("{outer}.{name}") }
-}
-
-fn of_json(fields: &mut Fields, name: &str, value: Json, depth: usize) {
-    match value {
-        _ if depth > DEPTH_MAX => {}
-        Json::Object(object) => {
-            object.into_iter().for_each(|(of, value)| of_json(fields, &inner(name, &of), value, depth + 1));
+impl Taken {
+    fn add(&mut self, value_bytes: usize, value: impl FnOnce() -> Json) {
+        // A value may have no name, such as a whole document that is a number.
+        let name = if self.name.is_empty() { "text" } else { &self.name };
+        let bytes = self.bytes + name.len() + value_bytes;
+        if self.values == VALUES_MAX || bytes > TAKEN_BYTES_MAX {
+            self.is_cut = true;
+            return;
         }
-        Json::Array(values) => values.into_iter().for_each(|value| of_json(fields, name, value, depth + 1)),
-        Json::Null => {}
-        // A value without a name, such as a whole document that is a number.
-        value => add(fields, if name.is_empty() { "text" } else { name }, value),
-    }
-}
 
-fn of_xml(fields: &mut Fields, outer: &str, node: Node<'_, '_>, depth: usize) {
-    if depth > DEPTH_MAX {
-        return;
+        (self.values, self.bytes) = (self.values + 1, bytes);
+        match self.fields.get_mut(name) {
+            Some(Json::Array(values)) => values.push(value()),
+            Some(one) => *one = Json::Array(vec![one.take(), value()]),
+            None => _ = self.fields.insert(name.to_owned(), value()),
+        }
     }
-    let name = inner(outer, node.tag_name().name());
-    for attribute in node.attributes() {
-        add(fields, &format!("{name}@{}", attribute.name()), Json::String(attribute.value().to_owned()));
+
+    /// Reads an inner value. `None` if it lies too deep, or its name is too long.
+    fn within<T>(&mut self, separator: char, name: &str, read: impl FnOnce(&mut Self) -> T) -> Option<T> {
+        let outer = self.name.len();
+        if self.depth == DEPTH_MAX || outer + 1 + name.len() > FIELD_NAME_BYTES_MAX {
+            self.is_cut = true;
+            return None;
+        }
+
+        self.name.extend((outer > 0 && !name.is_empty()).then_some(separator));
+        self.name.push_str(name);
+        self.depth += 1;
+        let read = read(self);
+        self.depth -= 1;
+        self.name.truncate(outer);
+        Some(read)
     }
-    for child in node.children() {
-        match child.text().map(str::trim) {
-            Some(text) if child.is_text() && !text.is_empty() => {
-                add(fields, &name, Json::String(text.to_owned()))
+
+    fn element(&mut self, node: Node<'_, '_>) {
+        self.within('.', node.tag_name().name(), |taken| {
+            for attribute in node.attributes() {
+                let value = attribute.value();
+                taken.within('@', attribute.name(), |taken| taken.add(value.len(), || value.into()));
             }
-            _ if child.is_element() => of_xml(fields, &name, child, depth + 1),
-            _ => {}
+            for child in node.children() {
+                match child.text().map(str::trim) {
+                    Some(text) if child.is_text() && !text.is_empty() => {
+                        taken.add(text.len(), || text.into())
+                    }
+                    _ if child.is_element() => taken.element(child),
+                    _ => {}
+                }
+            }
+        });
+    }
+
+    fn scalar<E>(&mut self, value: impl Into<Json>) -> Result<(), E> {
+        self.add(size_of::<u64>(), || value.into());
+        Ok(())
+    }
+}
+
+impl<'de> DeserializeSeed<'de> for &mut Taken {
+    type Value = ();
+
+    fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<(), D::Error> {
+        deserializer.deserialize_any(self)
+    }
+}
+
+impl<'de> Visitor<'de> for &mut Taken {
+    type Value = ();
+
+    fn expecting(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("JSON")
+    }
+
+    fn visit_unit<E>(self) -> Result<(), E> {
+        Ok(())
+    }
+
+    fn visit_bool<E>(self, value: bool) -> Result<(), E> {
+        self.scalar(value)
+    }
+
+    fn visit_i64<E>(self, value: i64) -> Result<(), E> {
+        self.scalar(value)
+    }
+
+    fn visit_u64<E>(self, value: u64) -> Result<(), E> {
+        self.scalar(value)
+    }
+
+    fn visit_f64<E>(self, value: f64) -> Result<(), E> {
+        self.scalar(value)
+    }
+
+    fn visit_str<E>(self, text: &str) -> Result<(), E> {
+        self.add(text.len(), || text.into());
+        Ok(())
+    }
+
+    fn visit_seq<A: SeqAccess<'de>>(self, mut values: A) -> Result<(), A::Error> {
+        let read = self.within('.', "", |taken| {
+            while values.next_element_seed(&mut *taken)?.is_some() {}
+            Ok(())
+        });
+        read.unwrap_or_else(|| IgnoredAny.visit_seq(values).map(drop))
+    }
+
+    fn visit_map<A: MapAccess<'de>>(self, mut fields: A) -> Result<(), A::Error> {
+        while let Some(name) = fields.next_key::<String>()? {
+            match self.within('.', &name, |taken| fields.next_value_seed(taken)) {
+                Some(read) => read?,
+                None => _ = fields.next_value::<IgnoredAny>()?,
+            }
         }
+        Ok(())
     }
 }
 
@@ -104,5 +198,13 @@ mod tests {
         );
         let deep = "[".repeat(100) + &"]".repeat(100);
         assert_eq!(extracted("application/json", &deep), json!({}));
+    }
+
+    #[test]
+    fn what_is_beyond_the_limits_is_reported() {
+        let is_cut = |value: Json| extract("application/json", value.to_string().as_bytes()).unwrap().1;
+        assert!(!is_cut(json!({ "a": vec![1; VALUES_MAX] })));
+        assert!(is_cut(json!({ "a": vec![1; VALUES_MAX + 1] })));
+        assert!(is_cut(json!({ "n".repeat(FIELD_NAME_BYTES_MAX): { "a": 1 } })));
     }
 }

@@ -1,7 +1,8 @@
 //! What is stored: documents, each as an item of the module `search`. A document is replaced as a whole; of two writes
 //! the later one counts.
 
-use crate::document::{self, DocumentError, Fields};
+use crate::document::edits::Edits;
+use crate::document::{self, DocumentError, Fields, block};
 use ringwork_core::prelude::{Command, Item, ItemModule, ItemsError, Latest, Runs, SavedItems};
 use serde::{Deserialize, Serialize};
 
@@ -21,7 +22,8 @@ pub struct Documents;
 impl ItemModule for Documents {
     const SERVICE: &'static str = "search";
     type Item = StoredDocument;
-    const COMMANDS: &'static [Runs<Self>] = &[Runs::command::<Put>(), Runs::command::<Update>()];
+    const COMMANDS: &'static [Runs<Self>] =
+        &[Runs::command::<Put>(), Runs::command::<Update>(), Runs::command::<Write>()];
 }
 
 /// The key of a document. `incarnation` tells apart indexes that had the same name one after the other.
@@ -107,6 +109,95 @@ impl Command<Documents> for Update {
     }
 }
 
+/// A write that depends on the stored document.
+#[derive(Serialize, Deserialize)]
+pub struct Write {
+    /// As Solr's `_version_`: below 0 the document must be new, with 1 it must exist, above 1 it must have this
+    /// version.
+    version: i64,
+    action: Action,
+}
+
+#[derive(Serialize, Deserialize)]
+enum Action {
+    Put(String),
+    /// [`Edits`] as JSON.
+    Edit(String),
+    Delete,
+    /// Deletes the nested document with this version.
+    DeleteNested(i64),
+}
+
+impl Write {
+    /// Stores a document.
+    pub fn put(text: String, version: i64) -> Self {
+        Self { version, action: Action::Put(text) }
+    }
+
+    /// Changes some fields.
+    pub fn edit(edits: &Edits, version: i64) -> Self {
+        // Texts and JSON values always have a JSON form.
+        Self { version, action: Action::Edit(serde_json::to_string(edits).unwrap_or_default()) }
+    }
+
+    /// Deletes a document with all that it contains.
+    pub fn delete(version: i64) -> Self {
+        Self { version, action: Action::Delete }
+    }
+
+    /// Deletes one document of a block, if it still has this text. Otherwise the outcome is `Exists`.
+    pub fn delete_nested(text: &str) -> Self {
+        Self { version: 0, action: Action::DeleteNested(document::version_of(text)) }
+    }
+}
+
+impl Command<Documents> for Write {
+    const NAME: &'static str = "write";
+    /// `Exists` if the version is another one.
+    type Reply = Outcome;
+
+    fn run(self, items: &mut SavedItems<Documents>) -> Result<Outcome, ItemsError> {
+        let before = items.get(())?.map(|stored| stored.text.value().clone());
+        let mut documents = before.as_deref().map(block::documents).unwrap_or_default();
+        let is_expected = match (self.version, documents.last()) {
+            (0, _) | (..0, None) | (1, Some(_)) => true,
+            (version, stored) => stored.is_some_and(|text| document::version_of(text) == version),
+        };
+        if !is_expected {
+            return Ok(Outcome::Exists);
+        }
+
+        match self.action {
+            Action::Put(text) => documents = vec![text],
+            Action::Delete => documents.clear(),
+            Action::DeleteNested(version) => {
+                match documents.iter().position(|text| document::version_of(text) == version) {
+                    Some(place) => drop(documents.remove(place)),
+                    None => return Ok(Outcome::Exists),
+                }
+            }
+            Action::Edit(edits) => {
+                let root = documents.pop_if(|text| !fields(text).contains_key(block::PARENT));
+                let edits =
+                    serde_json::from_str::<Edits>(&edits).map_err(|error| DocumentError(error.to_string()));
+                match edits.and_then(|edits| edits.apply(root.as_deref().map(fields).unwrap_or_default())) {
+                    Ok(text) => documents.push(text),
+                    Err(DocumentError(why)) => return Ok(Outcome::Wrong(why)),
+                }
+            }
+        }
+
+        let text = match documents.len() {
+            0 => return items.remove(()).map(|()| Outcome::Stored),
+            1 => documents.remove(0),
+            _ => block::joined(&documents),
+        };
+        let mut stored = items.load(())?;
+        items.set(&mut stored.text, text);
+        store(items, stored).map(|()| Outcome::Stored)
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -123,11 +214,25 @@ mod tests {
         );
         check_module::<Documents>(|draw| {
             let text = format!(r#"{{"id":"a/b","n_i":{}}}"#, draw.below(4));
-            match draw.below(3) {
+            match draw.below(5) {
+                3 => call::<Documents, _>(KEY, Write::put(text, draw.below(3) as i64 - 1)),
+                4 => call::<Documents, _>(KEY, Write::delete(1)),
                 0 => call::<Documents, _>(KEY, Update { changes: r#"{"n_i":{"set":7}}"#.to_owned() }),
                 only_new => call::<Documents, _>(KEY, Put { text, only_new: only_new == 1 }),
             }
         });
+    }
+
+    #[test]
+    fn a_write_needs_its_version() {
+        let (mut replica, text) = (harness::<Documents>(1), r#"{"n_i":1}"#);
+        let version = document::version_of(text);
+        let steps =
+            [(1, false), (version, false), (-1, true), (-1, false), (version + 1, false), (version, true)];
+        for (version, is_stored) in steps {
+            let outcome = run(&mut replica, KEY, Write::put(text.to_owned(), version));
+            assert_eq!(outcome == Outcome::Stored, is_stored, "{version}");
+        }
     }
 
     #[test]

@@ -14,9 +14,9 @@ pub const SCHEMA_BYTES_MAX: usize = 60 * 1024;
 pub const QUERY_BYTES_MAX: usize = 64 * 1024;
 /// Maximum number of clauses in a query.
 pub const CLAUSES_MAX: usize = 1024;
-/// A phrase with up to this many words is never refused for its cost.
+/// No longer used: a phrase of any length ends at the time limit of its search.
 pub const SHORT_PHRASE_WORDS_MAX: usize = 16;
-/// For longer phrases: the maximum of their words times the documents of a node that have the rarest of them.
+/// No longer used, as [`SHORT_PHRASE_WORDS_MAX`].
 pub const PHRASE_LOOKUPS_MAX: u64 = 10_000_000;
 /// How deep parentheses can be nested.
 pub const DEPTH_MAX: usize = 32;
@@ -28,3 +28,9 @@ pub const RESULTS_MAX: usize = 10_000;
 pub const ANSWER_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// Maximum number of different values that a facet can count.
 pub const FACET_VALUES_MAX: usize = 100_000;
+/// Maximum size of a value that is split into n-grams, each of which is a word of the index.
+pub const GRAM_TEXT_BYTES_MAX: usize = 64 * 1024;
+/// Maximum size of the name of a field.
+pub const FIELD_NAME_BYTES_MAX: usize = 1024;
+/// Maximum size of a value that is searched as a whole, as in Lucene.
+pub const WORD_BYTES_MAX: usize = 32_766;

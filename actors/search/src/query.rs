@@ -1,9 +1,14 @@
 //! The query language of Lucene and Solr, as a syntax tree. `parse` reads it. What a field's type makes of a term, the
 //! index decides.
 
+pub mod dismax;
+pub mod local;
 mod parse;
 
 pub use parse::{ParseError, parse};
+
+/// The field of a term whose text is a query with [local parameters](local).
+pub const NESTED: &str = "_query_";
 
 /// A query.
 #[derive(Clone, PartialEq, Debug)]

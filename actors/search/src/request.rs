@@ -105,6 +105,74 @@ impl Search {
     }
 }
 
+/// The name under which nodes ask each other for a [`Detailed`] search.
+pub const DETAILED_SERVICE: &str = "search-details";
+
+/// A search with what earlier releases cannot be asked. The answer is an [`Answer`].
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub struct Detailed {
+    search: Box<Search>,
+    /// [`Details`] as JSON, so that they can gain fields.
+    details: String,
+}
+
+impl Wire for Detailed {}
+
+impl Detailed {
+    /// Joins the two.
+    pub fn new(search: Box<Search>, details: &Details) -> Self {
+        // Texts and numbers always have a JSON form.
+        Self { search, details: serde_json::to_string(details).unwrap_or_default() }
+    }
+
+    /// `None` if the details cannot be read.
+    pub fn split(self) -> Option<(Box<Search>, Details)> {
+        Some((self.search, serde_json::from_str(&self.details).ok()?))
+    }
+}
+
+/// What a [`Search`] cannot say.
+#[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+#[non_exhaustive]
+pub struct Details {
+    /// The patterns of the fields that results need. A large document has only these.
+    pub fields: Option<Vec<String>>,
+    /// For each field of the facets: the prefix of its values, and how many of the first ones are wanted although no
+    /// result has them.
+    pub facet_values: Vec<(String, usize)>,
+    /// Which words to mark, in place of [`Search::highlight`].
+    pub highlights: Vec<Highlight>,
+    /// The query whose words are marked, if it is not that of the search.
+    pub marked_query: Option<String>,
+    /// Whether a word is marked only in the field in which it is searched.
+    pub marks_own_field: bool,
+    /// Whether marked text is escaped for HTML.
+    pub escapes_html: bool,
+    /// Whether a field without marks gives its beginning.
+    pub summarises: bool,
+    /// Whether all values of a field are returned, also those without marks.
+    pub keeps_values: bool,
+}
+
+/// Whether the name of a field matches a pattern with `*` and `?`.
+pub fn matches(pattern: &str, name: &str) -> bool {
+    let (pattern, name) = (pattern.as_bytes(), name.as_bytes());
+    // The places after the last `*`, from which to try again.
+    let (mut at, mut of_name, mut star) = (0, 0, None);
+    while of_name < name.len() {
+        match (pattern.get(at), star) {
+            (Some(b'*'), _) => (at, star) = (at + 1, Some((at + 1, of_name))),
+            (Some(next), _) if *next == b'?' || *next == name[of_name] => {
+                (at, of_name) = (at + 1, of_name + 1)
+            }
+            (_, Some((after, from))) => (at, of_name, star) = (after, from + 1, Some((after, from + 1))),
+            (_, None) => return false,
+        }
+    }
+    pattern[at..].iter().all(|rest| *rest == b'*')
+}
+
 /// What to count among all documents that match.
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
 pub struct Facets {
@@ -249,6 +317,15 @@ mod tests {
             query_counts: vec![2],
             unready: Vec::new(),
         }
+    }
+
+    #[test]
+    fn patterns_match_names() {
+        let matched = |pattern| ["a_s", "a_ss", "b"].map(|name| matches(pattern, name));
+        assert_eq!(
+            [matched("*"), matched("*_s"), matched("a*s?")],
+            [[true; 3], [true, false, false], [false, true, false]]
+        );
     }
 
     #[test]

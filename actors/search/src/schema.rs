@@ -1,9 +1,12 @@
 //! The fields of an index: their types, how text is split into words, and which fields are copied. A schema is written
 //! as Solr's `schema.xml`; `xml` reads it.
 
+pub mod analyzer;
 mod xml;
 
+use analyzer::Analyzer;
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 /// The schema of indexes that name none.
 pub const DEFAULT_NAME: &str = "_yz_default";
@@ -22,7 +25,7 @@ pub enum Splitter {
     Whole,
 }
 
-/// How text becomes the words that are searched. Queries are treated in the same way.
+/// A summary of how text becomes words. [`Field::analyzers`] has all of it.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
 pub struct Analysis {
     /// Where words begin and end.
@@ -77,6 +80,40 @@ pub struct Definition {
     pub default: Option<String>,
 }
 
+/// All that a schema says about a field.
+#[derive(Clone, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub struct Field {
+    /// What most callers need.
+    pub definition: Definition,
+    /// `Some` for text.
+    pub analyzers: Option<Arc<Analyzers>>,
+    /// Whether its numbers have 32 bits in answers.
+    pub is_narrow: bool,
+    /// Whether its text is also kept whole, to be sorted by and counted.
+    pub is_sortable_text: bool,
+    /// Whether scores take no account of the length of its text.
+    pub omits_norms: bool,
+    /// Whether answers have it only if they ask for it by name.
+    pub is_shown_by_name: bool,
+    /// Whether it only matches the pattern `*`.
+    pub is_catch_all: bool,
+}
+
+/// How the text of a field becomes words.
+#[derive(Clone, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub struct Analyzers {
+    /// In documents.
+    pub index: Analyzer,
+    /// In queries.
+    pub query: Analyzer,
+    /// The number of empty places between two values.
+    pub gap: usize,
+    /// Whether the parts of a word in a query must follow each other.
+    pub makes_phrases: bool,
+}
+
 /// A name, or one with a `*` at its beginning or end.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Pattern {
@@ -118,11 +155,14 @@ struct CopyOf {
 }
 
 /// A schema.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Schema {
-    fields: BTreeMap<String, Definition>,
+    name: String,
+    guesses_fields: bool,
+    notes: Vec<String>,
+    fields: BTreeMap<String, Field>,
     /// The longest pattern first: it counts if several match.
-    dynamic: Vec<(Pattern, Definition)>,
+    dynamic: Vec<(Pattern, Field)>,
     copies: Vec<CopyOf>,
     /// The field that identifies a document.
     pub unique_key: String,
@@ -145,15 +185,40 @@ impl Schema {
 
     /// What is said about a field; `None` if documents cannot have it.
     pub fn definition(&self, name: &str) -> Option<&Definition> {
+        self.field(name).map(|field| &field.definition)
+    }
+
+    /// The same with all details.
+    pub fn field(&self, name: &str) -> Option<&Field> {
         self.fields.get(name).or_else(|| {
             let mut matching = self.dynamic.iter().filter(|(pattern, _)| pattern.matched(name).is_some());
-            matching.next().map(|(_, definition)| definition)
+            matching.next().map(|(_, field)| field)
         })
+    }
+
+    /// Whether the schema names this field, and not only a pattern for it.
+    pub fn names(&self, name: &str) -> bool {
+        self.fields.contains_key(name)
+    }
+
+    /// Whether it is the default schema, or was made from it.
+    pub fn is_like_default(&self) -> bool {
+        self.name == "default" && self.field("*").is_some_and(|field| field.analyzers.is_some())
+    }
+
+    /// Whether the unknown fields of a document are added to the schema.
+    pub fn guesses_fields(&self) -> bool {
+        self.guesses_fields
+    }
+
+    /// What is not supported, or works in another way than in Solr.
+    pub fn notes(&self) -> &[String] {
+        &self.notes
     }
 
     /// The fields that are named in the schema.
     pub fn fields(&self) -> impl Iterator<Item = (&str, &Definition)> {
-        self.fields.iter().map(|(name, definition)| (name.as_str(), definition))
+        self.fields.iter().map(|(name, field)| (name.as_str(), &field.definition))
     }
 
     /// The fields that also get the values of `name`, and how many characters of each. Fields whose names begin with
@@ -193,16 +258,8 @@ impl Schema {
 
 /// The schema of indexes that name none.
 pub fn default_schema() -> Schema {
-    let empty = Schema {
-        fields: BTreeMap::new(),
-        dynamic: Vec::new(),
-        copies: Vec::new(),
-        unique_key: String::new(),
-        default_field: None,
-        needs_all: false,
-    };
     // A test reads it.
-    Schema::from_xml(DEFAULT_XML).unwrap_or(empty)
+    Schema::from_xml(DEFAULT_XML).unwrap_or_default()
 }
 
 #[cfg(test)]
@@ -275,13 +332,14 @@ mod tests {
         let schema = Schema::from_xml(
             r#"<schema><fieldType name="s" class="solr.StrField"/>
                <fieldType name="place" class="solr.LatLonType" subFieldSuffix="_c"/>
-               <fieldType name="parts" class="solr.TextField"><analyzer><tokenizer class="solr.NGramTokenizerFactory"/>
+               <fieldType name="parts" class="solr.TextField"><analyzer><tokenizer class="solr.ThaiTokenizerFactory"/>
                </analyzer></fieldType>
                <field name="id" type="s"/><dynamicField name="*_p" type="place"/><dynamicField name="*_n" type="parts"/>
                </schema>"#,
         )
         .unwrap();
         assert!(matches!(kind(&schema, "home_p"), Kind::Unsupported(why) if why.contains("LatLonType")));
-        assert!(matches!(kind(&schema, "a_n"), Kind::Unsupported(why) if why.contains("NGramTokenizer")));
+        assert!(matches!(kind(&schema, "a_n"), Kind::Unsupported(why) if why.contains("ThaiTokenizer")));
+        assert_eq!(schema.notes().len(), 2);
     }
 }

@@ -33,13 +33,13 @@ pub fn long(text: &str) -> Result<i64, String> {
     let text = text.trim();
     // Some clients write 3.0.
     let whole = text.strip_suffix(".0").unwrap_or(text);
-    whole.parse().map_err(|_| format!("{text:?} is not a whole number"))
+    whole.parse().map_err(|_| format!("{:?} is not a whole number", shown(text)))
 }
 
 /// A number.
 pub fn double(text: &str) -> Result<f64, String> {
     let number = text.trim().parse::<f64>().ok().filter(|number| number.is_finite());
-    number.ok_or_else(|| format!("{text:?} is not a number"))
+    number.ok_or_else(|| format!("{:?} is not a number", shown(text)))
 }
 
 /// A truth value, as 0 or 1.
@@ -47,15 +47,69 @@ pub fn boolean(text: &str) -> Result<i64, String> {
     match text.trim().to_ascii_lowercase().as_str() {
         "true" | "t" | "1" | "yes" | "on" => Ok(1),
         "false" | "f" | "0" | "no" | "off" => Ok(0),
-        _ => Err(format!("{text:?} is neither true nor false")),
+        _ => Err(format!("{:?} is neither true nor false", shown(text))),
     }
 }
 
 /// A date in milliseconds since 1970: `2026-12-31T23:59:59Z`, `2026-12-31`, or `NOW`, each with steps such as `+1DAY`,
 /// `-2MONTHS` or `/HOUR`, which rounds down.
 pub fn date(text: &str, now_ms: u64) -> Result<i64, String> {
+    date_in(text, now_ms, Zone::default())
+}
+
+/// A time zone. The default is UTC.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Zone {
+    rules: Option<&'static tz::TimeZoneRef<'static>>,
+    offset_seconds: i32,
+}
+
+impl Zone {
+    /// The zone with a name such as `Europe/Berlin` or `GMT+01:00`.
+    pub fn named(name: &str) -> Result<Self, String> {
+        let fixed = |offset: &str| {
+            let (hours, minutes) = offset.split_once(':').unwrap_or((offset, "0"));
+            let (hours, minutes) = (hours.parse::<i8>().ok()?, minutes.parse::<u8>().ok()?);
+            let seconds = i32::from(hours).abs() * 3600 + i32::from(minutes) * 60;
+            (seconds < 86_400).then_some(if offset.starts_with('-') { -seconds } else { seconds })
+        };
+        match (name.strip_prefix("GMT").and_then(fixed), tzdb_data::find_tz(name.as_bytes())) {
+            (Some(offset_seconds), _) => Ok(Self { rules: None, offset_seconds }),
+            (None, rules @ Some(_)) => Ok(Self { rules, offset_seconds: 0 }),
+            (None, None) => Err(format!("{:?} is no time zone, such as Europe/Berlin", shown(name))),
+        }
+    }
+
+    fn offset_at(self, at: OffsetDateTime) -> Duration {
+        let found = self.rules.and_then(|rules| rules.find_local_time_type(at.unix_timestamp()).ok());
+        Duration::seconds(found.map_or(self.offset_seconds, tz::LocalTimeType::ut_offset).into())
+    }
+
+    /// Calculates with the time that clocks in this zone show.
+    fn locally(
+        self,
+        at: OffsetDateTime,
+        step: impl FnOnce(OffsetDateTime) -> Option<OffsetDateTime>,
+    ) -> Option<OffsetDateTime> {
+        let offset = self.offset_at(at);
+        let local = step(at.checked_add(offset)?)?;
+        local.checked_sub(self.offset_at(local.checked_sub(offset)?))
+    }
+}
+
+/// A text as an error shows it.
+pub fn shown(text: &str) -> Cow<'_, str> {
+    const CHARACTERS: usize = 80;
+    match text.char_indices().nth(CHARACTERS) {
+        Some((end, _)) => format!("{}…", &text[..end]).into(),
+        None => text.into(),
+    }
+}
+
+/// As [`date`], with the days, months and years of a time zone.
+pub fn date_in(text: &str, now_ms: u64, zone: Zone) -> Result<i64, String> {
     let text = text.trim();
-    let wrong = || format!("{text:?} is not a date, such as 2026-12-31T23:59:59Z or NOW/DAY-7DAYS");
+    let wrong = || format!("{:?} is not a date, such as 2026-12-31T23:59:59Z or NOW/DAY-7DAYS", shown(text));
     let (start, steps) = match text.strip_prefix("NOW") {
         Some(steps) => (from_ms(i64::try_from(now_ms).unwrap_or(i64::MAX)), steps),
         None => {
@@ -74,10 +128,14 @@ pub fn date(text: &str, now_ms: u64) -> Result<i64, String> {
         let (unit, after) = after.split_at(letters);
         rest = after;
         let unit = Unit::named(unit).ok_or_else(wrong)?;
+        let add = |amount| match unit {
+            Unit::Year | Unit::Month | Unit::Day => zone.locally(at, |at| unit.add(at, amount)),
+            _ => unit.add(at, amount),
+        };
         at = match kind {
-            '/' if amount.is_empty() => unit.round_down(at),
-            '+' => unit.add(at, amount.parse().map_err(|_| wrong())?),
-            '-' => unit.add(at, -amount.parse::<i64>().map_err(|_| wrong())?),
+            '/' if amount.is_empty() => zone.locally(at, |at| unit.round_down(at)),
+            '+' => add(amount.parse().map_err(|_| wrong())?),
+            '-' => add(-amount.parse::<i64>().map_err(|_| wrong())?),
             _ => None,
         }
         .ok_or_else(wrong)?;
@@ -87,8 +145,11 @@ pub fn date(text: &str, now_ms: u64) -> Result<i64, String> {
 
 /// A date as Solr writes it.
 pub fn date_text(ms: i64) -> String {
-    let at = from_ms(ms).and_then(|at| at.format(&Rfc3339).ok());
-    at.unwrap_or_else(|| ms.to_string())
+    let fraction = ms.rem_euclid(1000);
+    match from_ms(ms.saturating_sub(fraction)).and_then(|at| at.format(&Rfc3339).ok()) {
+        Some(at) if fraction > 0 => format!("{}.{fraction:03}Z", at.trim_end_matches('Z')),
+        at => at.unwrap_or_else(|| ms.to_string()),
+    }
 }
 
 fn from_ms(ms: i64) -> Option<OffsetDateTime> {
@@ -156,7 +217,7 @@ impl Unit {
 
     fn round_down(self, at: OffsetDateTime) -> Option<OffsetDateTime> {
         let date = match self {
-            Self::Year => at.date().replace_month(Month::January).ok()?.replace_day(1).ok()?,
+            Self::Year => at.date().replace_ordinal(1).ok()?,
             Self::Month => at.date().replace_day(1).ok()?,
             _ => at.date(),
         };
@@ -213,6 +274,15 @@ mod tests {
         }
         assert!(date("NOW+99999999999999999999YEARS", NOW).is_err());
         assert!(date("NOW+9223372036854775807YEARS", NOW).is_err());
+    }
+
+    #[test]
+    fn days_begin_where_the_zone_says() {
+        let at = |text, zone| date_in(text, NOW, Zone::named(zone).unwrap()).map(date_text).unwrap();
+        assert_eq!(at("NOW/DAY", "Europe/Berlin"), "2026-12-31T23:00:00Z");
+        assert_eq!(at("NOW/DAY+6MONTHS", "Europe/Berlin"), "2027-06-30T22:00:00Z");
+        assert_eq!(at("NOW/DAY", "GMT-03:30"), "2026-12-31T03:30:00Z");
+        assert!(Zone::named("Mars/Olympus").is_err());
     }
 
     #[test]

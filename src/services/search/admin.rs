@@ -2,7 +2,9 @@
 //! progress (`/search/status`).
 
 use super::SearchNode;
+use super::schema_text::{UPLOAD_BYTES_MAX, compacted};
 use super::solr::directory_problem;
+use super::sources::MESSAGES_INDEX;
 use actix_web::web::Payload;
 use actix_web::{HttpRequest, HttpResponse, web};
 use input::Query;
@@ -15,8 +17,8 @@ use ringwork_node::percent;
 use ringwork_runtime::context::administration::AdministrationRefusal;
 use ringwork_runtime::context::metadata::{catch_up, change};
 use ringwork_search::directory::{self, DirectoryError, IndexEntry};
-use ringwork_search::limits::SCHEMA_BYTES_MAX;
-use ringwork_search::schema::DEFAULT_NAME;
+use ringwork_search::items::key;
+use ringwork_search::schema::{DEFAULT_NAME, Kind, Schema, SchemaError};
 use serde::Deserialize;
 use serde_json::{Value, json};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -80,7 +82,7 @@ async fn show(search: web::Data<SearchNode>, request: HttpRequest) -> HttpRespon
 }
 
 /// Applies `make` to the metadata and returns its result.
-async fn changed<T: Send + 'static>(
+pub(super) async fn changed<T: Send + 'static>(
     search: &SearchNode,
     make: impl FnOnce(&mut Metadata, At) -> Result<T, DirectoryError> + Send + 'static,
 ) -> Result<T, Problem> {
@@ -102,6 +104,24 @@ async fn changed<T: Send + 'static>(
     }
 }
 
+/// Refuses a schema with which the index of chat could not find or delete messages.
+pub(super) fn check_chat(metadata: &Metadata) -> Result<(), DirectoryError> {
+    let Ok(entry) = directory::index(metadata, MESSAGES_INDEX) else { return Ok(()) };
+    let schema = Schema::from_xml(&directory::schema_text(metadata, &entry.schema)?)?;
+    let is_usable = |name: &&str| {
+        schema
+            .definition(name)
+            .is_some_and(|field| field.is_indexed && !matches!(field.kind, Kind::Unsupported(_)))
+    };
+    match ["id", "user_s"].into_iter().find(|name| !is_usable(name)) {
+        Some(name) => {
+            Err(SchemaError(format!("the schema of the index {MESSAGES_INDEX} needs the field {name}"))
+                .into())
+        }
+        None => Ok(()),
+    }
+}
+
 async fn create(search: web::Data<SearchNode>, request: HttpRequest, payload: Payload) -> HttpResponse {
     let created = async {
         let name = name_of(&request)?;
@@ -113,7 +133,10 @@ async fn create(search: web::Data<SearchNode>, request: HttpRequest, payload: Pa
             return Err(Problem::bad_request("bad-index", why));
         }
         let (schema, of) = (schema.unwrap_or_else(|| DEFAULT_NAME.to_owned()), name.clone());
-        changed(&search, move |metadata, at| directory::create_index(metadata, &of, &schema, at)).await?;
+        changed(&search, move |metadata, at| {
+            directory::create_index(metadata, &of, &schema, at).and_then(|_| check_chat(metadata))
+        })
+        .await?;
         let within = Duration::from_millis(timeout.unwrap_or(READY_WITHIN_MS).min(READY_WITHIN_MS));
         Ok(search.cluster.wait_ready(&name, within).await)
     };
@@ -137,12 +160,11 @@ async fn delete(search: web::Data<SearchNode>, request: HttpRequest) -> HttpResp
             let why = format!("{buckets} has this index; set its search_index to _dont_index_ first");
             return Err(Problem::conflict("index-in-use", why));
         }
-        if let Some(entry) =
-            changed(&search, move |metadata, _| directory::delete_index(metadata, &of)).await?
-        {
-            search.delete_documents(&name, entry.incarnation);
-        }
-        Ok::<(), Problem>(())
+        changed(&search, move |metadata, at| match directory::delete_index(metadata, &of)? {
+            Some(entry) => directory::note_deleted(metadata, &key(&of, entry.incarnation, ""), at),
+            None => Ok(()),
+        })
+        .await
     };
     deleted.await.map_or_else(|problem| problem.response(), |()| HttpResponse::NoContent().finish())
 }
@@ -166,9 +188,11 @@ async fn put_schema(search: web::Data<SearchNode>, request: HttpRequest, payload
     let stored = async {
         input::same_origin(&request)?;
         let name = name_of(&request)?;
-        let body = input::body(&request, payload, SCHEMA_BYTES_MAX, search.app.request_timeout).await?;
+        let body = input::body(&request, payload, UPLOAD_BYTES_MAX, search.app.request_timeout).await?;
         let text = String::from_utf8(body.to_vec())
             .map_err(|_| Problem::bad_request("bad-index", "the schema is not UTF-8"))?;
+        let text = compacted(text);
+        let notes = Schema::from_xml(&text).map(|schema| schema.notes().to_vec()).unwrap_or_default();
 
         // Indexes can share a schema, and a grant on one of them must not change the others.
         catch_up(search.core()).await;
@@ -178,9 +202,21 @@ async fn put_schema(search: web::Data<SearchNode>, request: HttpRequest, payload
                 access::require(&search.app, &request, needed)?;
             }
         }
-        changed(&search, move |metadata, at| directory::put_schema(metadata, &name, &text, at)).await
+        changed(&search, move |metadata, at| {
+            directory::put_schema(metadata, &name, &text, at).and_then(|()| check_chat(metadata))
+        })
+        .await
+        .map(|()| notes)
     };
-    stored.await.map_or_else(|problem| problem.response(), |()| HttpResponse::NoContent().finish())
+
+    // Riak's clients expect no body.
+    match stored.await {
+        Ok(notes) if request.query_string() == "report=true" => {
+            HttpResponse::Ok().json(json!({ "notes": notes }))
+        }
+        Ok(_) => HttpResponse::NoContent().finish(),
+        Err(problem) => problem.response(),
+    }
 }
 
 async fn delete_schema(search: web::Data<SearchNode>, request: HttpRequest) -> HttpResponse {

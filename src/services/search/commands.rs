@@ -1,6 +1,10 @@
 //! `ringwork search`: finds documents, adds and deletes them, manages indexes and schemas. It speaks the routes that
 //! the clients of Solr and Riak speak.
 
+mod add;
+mod files;
+
+use super::schema_text::{UPLOAD_BYTES_MAX, with_files};
 use awc::http::Method;
 use ringwork_node::command::client::{
     Answer, CliError, NodeArguments, NodeClient, json_line, percent_encode, printable, query_string,
@@ -10,11 +14,9 @@ use ringwork_node::command::source;
 use ringwork_node::command::table::{Align, Table, bytes};
 use serde_json::{Value, json};
 use std::io::Write;
-use std::path::PathBuf;
+use std::path::{Component, Path, PathBuf};
 use std::time::Duration;
 
-/// Longest file with documents.
-const DOCUMENTS_BYTES_MAX: u64 = 32 * 1024 * 1024;
 /// How long creating an index can take, with some time for the answer.
 const CREATE_WITHIN: Duration = Duration::from_secs(50);
 
@@ -27,11 +29,12 @@ Examples:
   ringwork search query books '*:*' --sort 'price desc' --rows 3 --json | jq .docs";
 
 const ADD_HELP: &str = "\
-The file has a JSON object for each document, in a list or one a line, or is XML as Solr takes it. Each
-document has an id; one with the same id is replaced.
+The file has a JSON object for each document, in a list or one a line. Or it is CSV with the names of the
+fields in its first line, or XML as Solr takes it. It can have any size. Each document has an id; one with the
+same id is replaced.
 
 Examples:
-  ringwork search add books books.json
+  ringwork search add books books.csv
   echo '{\"id\": \"1\", \"title\": \"Actors in Rust\"}' | ringwork search add books -";
 
 /// Arguments of `ringwork search`.
@@ -161,7 +164,7 @@ pub enum SchemaCommand {
         #[command(flatten)]
         node: NodeArguments,
     },
-    /// Store a schema. Indexes that use it are built anew.
+    /// Store a schema, with the lists of words that lie beside it. Indexes that use it are built anew.
     #[command(after_help = "Example:\n  ringwork search schema put library library.xml")]
     Put {
         /// The schema.
@@ -197,7 +200,7 @@ fn checked(client: &NodeClient, answer: Answer) -> Result<Value, CliError> {
 pub async fn run(arguments: SearchArguments, output: &mut dyn Write) -> Result<(), CliError> {
     match arguments.command {
         SearchCommand::Query(arguments) => query(arguments, output).await,
-        SearchCommand::Add(arguments) => add(arguments, output).await,
+        SearchCommand::Add(arguments) => add::run(arguments, output).await,
         SearchCommand::Delete(DeleteArguments { index, ids, query, node }) => {
             let command = query
                 .map_or_else(|| json!({ "delete": ids }), |query| json!({ "delete": { "query": query } }));
@@ -222,7 +225,7 @@ async fn query(arguments: QueryArguments, output: &mut dyn Write) -> Result<(), 
         return write_line(output, &json_line(response));
     }
     for document in response["docs"].as_array().into_iter().flatten() {
-        write_line(output, &printable(&document.to_string()))?;
+        write_line(output, &json_line(document))?;
     }
     let shown = response["docs"].as_array().map_or(0, Vec::len);
     write_line(output, &format!("{shown} of {} documents", response["numFound"]))
@@ -246,25 +249,6 @@ async fn change(
         (None, true) => write_line(output, &json_line(&json!({ "done": true }))),
         (None, false) => Ok(()),
     }
-}
-
-async fn add(arguments: AddArguments, output: &mut dyn Write) -> Result<(), CliError> {
-    let text = source::read_text(&arguments.file, DOCUMENTS_BYTES_MAX)?;
-    let text = text.trim_start_matches('\u{feff}').trim();
-    let is_one_a_line = || {
-        text.lines()
-            .filter(|line| !line.trim().is_empty())
-            .all(|line| serde_json::from_str::<Value>(line).is_ok_and(|value| value.is_object()))
-    };
-    let (body, kind) = if text.starts_with('<') {
-        (text.to_owned(), "text/xml")
-    } else if text.starts_with('{') && is_one_a_line() {
-        let lines: Vec<&str> = text.lines().filter(|line| !line.trim().is_empty()).collect();
-        (format!("[{}]", lines.join(",")), "application/json")
-    } else {
-        (text.to_owned(), "application/json")
-    };
-    change(&arguments.node, &arguments.index, body, kind, output).await
 }
 
 async fn indexes(command: IndexCommand, output: &mut dyn Write) -> Result<(), CliError> {
@@ -315,11 +299,24 @@ async fn schemas(command: SchemaCommand, output: &mut dyn Write) -> Result<(), C
             output.write_all(&answer.body).map_err(CliError::writing)
         }
         SchemaCommand::Put { name, file, node } => {
-            let text = source::read_text(&file, DOCUMENTS_BYTES_MAX)?;
-            let client = node.client()?;
+            let read = |file: &Path| source::read_text(file, UPLOAD_BYTES_MAX as u64);
+            let beside = |name: &str| {
+                let is_within = Path::new(name).components().all(|part| matches!(part, Component::Normal(_)));
+                read(&file.parent().filter(|_| is_within && name != source::STANDARD_INPUT)?.join(name)).ok()
+            };
+            let text = with_files(&read(&file)?, beside);
+
+            let (client, path) = (node.client()?, path(&name) + "?report=true");
             let headers = [("content-type", "application/xml")];
-            let answer = client.request_with(Method::PUT, &path(&name), &headers, Some(text.into())).await?;
-            if answer.is_success() { Ok(()) } else { Err(client.refusal(&answer)) }
+            let report = checked(
+                &client,
+                client.request_with(Method::PUT, &path, &headers, Some(text.into())).await?,
+            )?;
+            if node.json {
+                return write_line(output, &json_line(&report));
+            }
+            let mut notes = report["notes"].as_array().into_iter().flatten().filter_map(Value::as_str);
+            notes.try_for_each(|note| write_line(output, &format!("note: {}", printable(note))))
         }
         SchemaCommand::Delete { name, node } => {
             node.client()?.ask(Method::DELETE, &path(&name), &[], None).await.map(drop)

@@ -5,8 +5,9 @@ use ringwork_core::cluster::metadata::Metadata;
 use ringwork_core::routing::quorum::QuorumDefaults;
 use ringwork_kv::directory::{bucket_props, search_indexes};
 use ringwork_search::directory::{self, DirectoryError, IndexEntry};
-use ringwork_search::schema::DEFAULT_NAME;
+use ringwork_search::schema::{DEFAULT_NAME, Schema, SchemaError};
 use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
 /// An index with its schema.
 #[derive(Clone, Debug)]
@@ -37,8 +38,43 @@ pub(super) fn indexes(metadata: &Metadata, n_val: usize) -> BTreeMap<String, Ind
     all
 }
 
-/// Looks up an index by name.
-pub(super) fn index(metadata: &Metadata, n_val: usize, name: &str) -> Result<Index, DirectoryError> {
-    let found = indexes(metadata, n_val).remove(name);
-    found.ok_or_else(|| DirectoryError::UnknownIndex(name.chars().take(128).collect()))
+/// An index with what searches need of it.
+pub(super) struct Listed {
+    pub(super) index: Arc<Index>,
+    schema: OnceLock<Result<Arc<Schema>, SchemaError>>,
+    /// The services that have items for it, each with the incarnation that a search must specify.
+    pub(super) sources: Vec<(&'static str, u64)>,
+}
+
+impl Listed {
+    pub(super) fn schema(&self) -> Result<Arc<Schema>, SchemaError> {
+        self.schema.get_or_init(|| Schema::from_xml(&self.index.schema_text).map(Arc::new)).clone()
+    }
+}
+
+/// All indexes, kept until the metadata changes: reading them takes longer than most searches.
+#[derive(Default)]
+pub(super) struct Catalog(Mutex<Option<(Arc<Metadata>, ByName)>>);
+
+type ByName = BTreeMap<String, Arc<Listed>>;
+
+impl Catalog {
+    pub(super) fn get(
+        &self,
+        metadata: Arc<Metadata>,
+        n_val: usize,
+        name: &str,
+    ) -> Result<Arc<Listed>, DirectoryError> {
+        let mut kept = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        kept.take_if(|(of, _)| !Arc::ptr_eq(of, &metadata));
+        let (_, all) = kept.get_or_insert_with(|| {
+            let mut sources = super::sources::by_index(&metadata, n_val);
+            let listed = |(name, index): (String, Index)| {
+                let sources = sources.remove(&name).unwrap_or_default();
+                (name, Arc::new(Listed { index: Arc::new(index), schema: OnceLock::new(), sources }))
+            };
+            (metadata.clone(), indexes(&metadata, n_val).into_iter().map(listed).collect())
+        });
+        all.get(name).cloned().ok_or_else(|| DirectoryError::UnknownIndex(name.chars().take(128).collect()))
+    }
 }

@@ -15,10 +15,11 @@ use ringwork_index::{NodeIndex, Reading, TimeIsOver};
 use ringwork_runtime::context::node_calls::Answer as NodeAnswer;
 use ringwork_runtime::node::Node;
 use ringwork_runtime::platform::telemetry::Counter;
-use ringwork_runtime::platform::time::Clock;
+use ringwork_runtime::platform::time::{Clock, Moment};
 use ringwork_runtime::platform::yielding::Yielding;
 use ringwork_search::request::{
-    Answer, Found, IndexStatus, Question, SERVICE, Search, SearchFailure, Statistics,
+    Answer, DETAILED_SERVICE, Detailed, Details, Found, IndexStatus, Question, SERVICE, Search,
+    SearchFailure, Statistics,
 };
 use siphasher::sip::SipHasher13;
 use std::collections::{BTreeMap, BTreeSet};
@@ -57,6 +58,8 @@ pub(super) struct OpenIndex {
     pub(super) partitions: BTreeSet<Partition>,
     /// The partitions whose documents are all in the index.
     pub(super) ready: BTreeSet<Partition>,
+    /// When it has last got a change.
+    pub(super) changed_at: Moment,
 }
 
 /// The commit note that distinguishes successive indexes with the same name.
@@ -81,7 +84,15 @@ impl OpenIndex {
         // The index may have documents of any partition, because this node may have held other partitions before.
         let partitions = size.partitions().collect();
         let (is_current, ready) = (true, BTreeSet::new());
-        Ok(Self { incarnation, is_current, index: Arc::new(index), read, partitions, ready })
+        Ok(Self {
+            incarnation,
+            is_current,
+            index: Arc::new(index),
+            read,
+            partitions,
+            ready,
+            changed_at: Moment::ZERO,
+        })
     }
 
     /// The state to store with a commit, for use after a restart.
@@ -135,14 +146,14 @@ impl Indexes {
         Some((Reading::of(&open.index), able, open.partitions.len()))
     }
 
-    fn find(&self, mut search: Search, clock: &Clock) -> Result<Found, SearchFailure> {
+    fn find(&self, mut search: Search, details: &Details, clock: &Clock) -> Result<Found, SearchFailure> {
         let asked = search.partitions.clone();
         let Some((index, able, all)) = self.of(&search).filter(|(_, able, _)| !able.is_empty()) else {
             return Ok(Found { unready: asked, ..Found::default() });
         };
         search.partitions = able;
         let is_over = time_limit(&search, clock);
-        let mut found = index.find(&search, search.partitions.len() < all, is_over)?;
+        let mut found = index.find_with(&search, details, search.partitions.len() < all, is_over)?;
         found.unready = asked.into_iter().filter(|of| !search.partitions.contains(of)).collect();
         Ok(found)
     }
@@ -201,10 +212,10 @@ impl Sources {
         self.indexes.get(search.source.as_str()).filter(|indexes| indexes.is_of(epoch)).ok_or_else(missing)
     }
 
-    fn answer(&self, question: Question, clock: &Clock, epoch: u64) -> Answer {
+    fn answer(&self, question: Question, details: &Details, clock: &Clock, epoch: u64) -> Answer {
         let answered = match question {
             Question::Find(search) => {
-                let found = self.of(&search, epoch).and_then(|indexes| indexes.find(*search, clock));
+                let found = self.of(&search, epoch).and_then(|indexes| indexes.find(*search, details, clock));
                 found.map(|found| Answer::Found(Box::new(found)))
             }
             Question::Count(search) => {
@@ -278,8 +289,7 @@ pub(super) fn start(node: &Node, directory: Option<&Path>) {
     core.spawner.on_own_thread(move || followers.into_iter().flatten().for_each(|start| start()));
     let (spawner, clock) = (core.spawner.clone(), core.clock.clone());
     let (sources, ring) = (Arc::new(sources), core.ring.clone());
-    core.calls.answer(SERVICE, move |question, answer| {
-        let Ok(question) = codec::decode::<Question>(&question) else { return };
+    let handle = Arc::new(move |question: Question, details: Details, answer: NodeAnswer| {
         let reply = |answer: NodeAnswer, answered: &Answer| {
             if let Ok(bytes) = codec::encode(answered) {
                 answer(bytes);
@@ -298,17 +308,29 @@ pub(super) fn start(node: &Node, directory: Option<&Path>) {
         let asked_at = clock.moment();
         let _ = spawner.on_pool(move || {
             let Some(first) = first_attempt(&question) else {
-                return reply(answer, &sources.answer(question, &clock, epoch));
+                return reply(answer, &sources.answer(question, &details, &clock, epoch));
             };
-            let answered = sources.answer(first, &clock, epoch);
+            let answered = sources.answer(first, &details, &clock, epoch);
             if !matches!(answered, Answer::Failed(SearchFailure::TooSlow)) {
                 return reply(answer, &answered);
             }
             SLOW.increment();
             let _ = background.on_background(move || {
                 let question = with_time_left(question, clock.moment().saturating_sub(asked_at));
-                reply(answer, &sources.answer(question, &clock, epoch));
+                reply(answer, &sources.answer(question, &details, &clock, epoch));
             });
         });
+    });
+
+    let plain = handle.clone();
+    core.calls.answer(SERVICE, move |question, answer| {
+        if let Ok(question) = codec::decode(&question) {
+            plain(question, Details::default(), answer);
+        }
+    });
+    core.calls.answer(DETAILED_SERVICE, move |question, answer| {
+        if let Some((search, details)) = codec::decode(&question).ok().and_then(Detailed::split) {
+            handle(Question::Find(search), details, answer);
+        }
     });
 }

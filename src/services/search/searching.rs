@@ -1,18 +1,21 @@
 //! Cluster-wide search. Queries the fewest nodes that together have all documents, and merges their results. If a node
 //! does not answer or is not ready, other nodes are queried for its partitions.
 
-use super::directory::{Index, index};
+use super::directory::{Catalog, Index, Listed};
 use super::frequencies::{KeptFrequencies, Query};
-use super::sources::of_index;
 use futures_util::future::join_all;
+use ringwork_core::cluster::metadata::features::SEARCH_DETAILS;
 use ringwork_core::ids::{NodeId, Partition};
+use ringwork_core::wire::Wire;
 use ringwork_runtime::node::NodeCore;
 use ringwork_runtime::platform::telemetry::Counter;
 use ringwork_runtime::platform::time::Moment;
+use ringwork_runtime::request::is_supported;
 use ringwork_search::directory::DirectoryError;
 use ringwork_search::placement::{Plan, plan};
 use ringwork_search::request::{
-    Answer, Found, IndexStatus, Question, SERVICE, Search, SearchFailure, Statistics,
+    Answer, DETAILED_SERVICE, Detailed, Details, Found, Highlight, IndexStatus, Question, SERVICE, Search,
+    SearchFailure, Statistics,
 };
 use ringwork_search::schema::Schema;
 use std::collections::BTreeSet;
@@ -42,12 +45,13 @@ struct NodeSearch {
 pub struct Searcher {
     core: Arc<NodeCore>,
     kept: Arc<KeptFrequencies>,
+    catalog: Arc<Catalog>,
 }
 
 impl Searcher {
     /// Creates a searcher that coordinates searches on this node.
     pub fn new(core: Arc<NodeCore>) -> Self {
-        Self { core, kept: Arc::default() }
+        Self { core, kept: Arc::default(), catalog: Arc::default() }
     }
 
     fn core(&self) -> &NodeCore {
@@ -55,14 +59,26 @@ impl Searcher {
     }
 
     /// An index with its schema.
-    pub(super) fn index(&self, name: &str) -> Result<(Index, Schema), DirectoryError> {
-        let found = index(&self.core().metadata.current(), self.core().quorum.n_val, name)?;
-        let schema = Schema::from_xml(&found.schema_text)?;
-        Ok((found, schema))
+    pub(super) fn index(&self, name: &str) -> Result<(Arc<Index>, Arc<Schema>), DirectoryError> {
+        let listed = self.listed(name)?;
+        Ok((listed.index.clone(), listed.schema()?))
+    }
+
+    fn listed(&self, name: &str) -> Result<Arc<Listed>, DirectoryError> {
+        self.catalog.get(self.core.metadata.current(), self.core.quorum.n_val, name)
     }
 
     /// Finds documents on all nodes. `source`, `incarnation` and `partitions` of the search are filled in.
     pub async fn find(&self, search: Search) -> Result<Found, SearchFailure> {
+        self.find_with(search, Details::default()).await
+    }
+
+    /// The same with details.
+    pub(super) async fn find_with(
+        &self,
+        mut search: Search,
+        mut details: Details,
+    ) -> Result<Found, SearchFailure> {
         SEARCHES.increment();
         let core = self.core();
         if !search.source.is_empty() && !self.is_run(&search.source) {
@@ -74,6 +90,10 @@ impl Searcher {
 
         let begun = core.clock.moment();
         let ends = begun + Duration::from_millis(search.within_ms);
+        if details != Details::default() && !is_supported(core, SEARCH_DETAILS, ends).await {
+            search.highlight = for_earlier_releases(std::mem::take(&mut details))?;
+        }
+
         let (mut each, mut wanted) = self.parts(&search);
         let (mut found, mut passed_over) = (Found::default(), BTreeSet::new());
         let sort = search.order();
@@ -94,7 +114,7 @@ impl Searcher {
             is_first = false;
             let left_ms = ends.saturating_sub(core.clock.moment()).as_millis() as u64;
             each.iter_mut().for_each(|search| search.within_ms = left_ms);
-            let answers = asked.iter().map(|part| self.ask(part.node, Question::Find(part.of(&each)), ends));
+            let answers = asked.iter().map(|part| self.ask_for(part.node, part.of(&each), &details, ends));
             wanted = uncovered;
             for (part, answer) in asked.iter().zip(join_all(answers).await) {
                 let left = match answer {
@@ -141,7 +161,7 @@ impl Searcher {
     /// The search for each source of its index, or for the one that it names, and all parts to search.
     fn parts(&self, search: &Search) -> (Vec<Search>, Vec<Part>) {
         let core = self.core();
-        let sources = of_index(&core.metadata.current(), core.quorum.n_val, &search.index);
+        let sources = self.listed(&search.index).map(|listed| listed.sources.clone()).unwrap_or_default();
         let each: Vec<Search> = sources
             .into_iter()
             .filter(|(source, _)| search.source.is_empty() || search.source == *source)
@@ -213,7 +233,20 @@ impl Searcher {
     }
 
     async fn ask(&self, node: NodeId, question: Question, ends: Moment) -> Result<Answer, String> {
-        ask(self.core(), node, &question, ends).await
+        ask(self.core(), node, (SERVICE, &question), ends).await
+    }
+
+    async fn ask_for(
+        &self,
+        node: NodeId,
+        search: Box<Search>,
+        details: &Details,
+        ends: Moment,
+    ) -> Result<Answer, String> {
+        if *details == Details::default() {
+            return self.ask(node, Question::Find(search), ends).await;
+        }
+        ask(self.core(), node, (DETAILED_SERVICE, &Detailed::new(search, details)), ends).await
     }
 
     /// Makes all data stored so far searchable on all nodes. Returns the number of nodes that did not confirm.
@@ -260,14 +293,32 @@ impl NodeSearch {
     }
 }
 
-async fn ask(core: &NodeCore, node: NodeId, question: &Question, ends: Moment) -> Result<Answer, String> {
+/// What nodes of earlier releases can do of the details: mark words in one way. They send all fields, and no unused
+/// values of facets.
+fn for_earlier_releases(mut details: Details) -> Result<Option<Highlight>, SearchFailure> {
+    let highlight = details.highlights.pop();
+    (details.fields, details.facet_values) = Default::default();
+    let why = "these options of highlighting need all nodes to be upgraded";
+    if details == Details::default() {
+        Ok(highlight)
+    } else {
+        Err(SearchFailure::Unavailable(why.to_owned()))
+    }
+}
+
+async fn ask(
+    core: &NodeCore,
+    node: NodeId,
+    (service, question): (&str, &impl Wire),
+    ends: Moment,
+) -> Result<Answer, String> {
     let left = ends.saturating_sub(core.clock.moment());
     let within = if node == core.id { left } else { left.min(ANSWER_WITHIN) };
-    core.ask_node(node, SERVICE, question, within).await.map_err(|error| error.to_string())
+    core.ask_node(node, service, question, within).await.map_err(|error| error.to_string())
 }
 
 /// The nodes that run the module and can be reached.
-fn nodes(core: &NodeCore) -> BTreeSet<NodeId> {
+pub(super) fn nodes(core: &NodeCore) -> BTreeSet<NodeId> {
     let view = core.ring.load();
     let holders = view.listing_holders(SERVICE);
     view.size().partitions().filter_map(|partition| holders.node(partition)).collect()
@@ -276,7 +327,7 @@ fn nodes(core: &NodeCore) -> BTreeSet<NodeId> {
 /// See [`Searcher::refresh`].
 pub(super) async fn refresh(core: &NodeCore, within: Duration) -> usize {
     let ends = core.clock.moment() + within;
-    let answers = nodes(core).into_iter().map(|node| ask(core, node, &Question::Refresh, ends));
+    let answers = nodes(core).into_iter().map(|node| ask(core, node, (SERVICE, &Question::Refresh), ends));
     let is_missing = |answer: &Result<Answer, String>| !matches!(answer, Ok(Answer::Refreshed));
     join_all(answers).await.iter().filter(|answer| is_missing(answer)).count()
 }

@@ -1,78 +1,51 @@
-//! Solr's HTTP interface: `/solr/INDEX/select`, `update` and `admin/ping`, and Riak's `/search/query/INDEX`. This
-//! module dispatches requests and formats errors. `select` handles searches, `similar` finds similar documents, `terms`
-//! counts words, `update` parses changes, and `render` writes responses.
+//! Solr's HTTP interface under `/solr/INDEX`, and Riak's `/search/query/INDEX`. This module dispatches requests and
+//! formats errors.
+//!
+//! Requests: `parameters`, `table` (which of them are supported), `asking` (what the searches of a request share).
+//! Routes: `select` with `facets` and `shown`, `get`, `similar`, `terms`, `update`, `schema`. Answers: `output`,
+//! `render`, `javabin`.
 
+mod asking;
 mod facets;
+mod get;
+mod javabin;
+mod output;
+mod parameters;
 mod render;
+mod schema;
 mod select;
+mod shown;
 mod similar;
+mod table;
 mod terms;
 mod update;
 
+pub(super) use update::csv::separator_of;
+pub(super) use update::xml::declared_encoding;
+
 use super::SearchNode;
-use actix_web::http::{Method, StatusCode};
+use actix_web::http::{Method, header};
 use actix_web::web::Payload;
 use actix_web::{HttpRequest, HttpResponse, web};
+use asking::Asking;
+use output::{Entries, Output, entries};
+use parameters::Parameters;
+use render::{Format, PairsAs};
 use ringwork_node::front::{Problem, input};
 use ringwork_search::directory::DirectoryError;
-use ringwork_search::request::{Hit, SearchFailure};
-use serde_json::{Map, Value, json};
-use std::time::Duration;
+use ringwork_search::request::SearchFailure;
+use ringwork_search::value::shown;
+use table::Routes;
 
-/// Maximum size of a search's form body.
+/// Maximum size of a search's body.
 const FORM_BYTES_MAX: usize = 1024 * 1024;
+/// An error may quote what the client has sent.
+const ERROR_BYTES_MAX: usize = 1000;
+const FORM: &str = "application/x-www-form-urlencoded";
 
 pub(super) fn routes(config: &mut web::ServiceConfig) {
     config.service(web::resource("/solr/{rest:.*}").default_service(web::to(answer)));
     config.service(web::resource("/search/query/{index}").default_service(web::to(answer)));
-}
-
-/// Parameters of a request, from its query and its form.
-pub(super) struct Parameters(pub(super) Vec<(String, String)>);
-
-impl Parameters {
-    /// The last value of a parameter.
-    fn get(&self, name: &str) -> Option<&str> {
-        self.0.iter().rev().find(|(known, _)| known == name).map(|(_, value)| value.as_str())
-    }
-
-    /// All values of a parameter.
-    fn all<'a>(&'a self, name: &'a str) -> impl Iterator<Item = &'a str> {
-        self.0.iter().filter(move |(known, _)| known == name).map(|(_, value)| value.as_str())
-    }
-
-    /// A copy in which `others` replace the parameters of the same names.
-    fn with(&self, others: &[(&str, String)]) -> Self {
-        let is_own = |(name, _): &&(String, String)| !others.iter().any(|(other, _)| other == name);
-        let own = self.0.iter().filter(is_own).cloned();
-        Self(own.chain(others.iter().map(|(name, value)| ((*name).to_owned(), value.clone()))).collect())
-    }
-
-    fn flag(&self, name: &str) -> bool {
-        self.get(name)
-            .is_some_and(|value| matches!(value.to_ascii_lowercase().as_str(), "true" | "on" | "yes" | "1"))
-    }
-
-    /// A number that is not negative.
-    fn count(&self, name: &str, otherwise: usize) -> Result<usize, Problem> {
-        let number = self.number(name, i64::try_from(otherwise).unwrap_or(i64::MAX))?;
-        usize::try_from(number).map_err(|_| bad(format!("{name}={number} is below 0")))
-    }
-
-    fn number(&self, name: &str, otherwise: i64) -> Result<i64, Problem> {
-        let Some(text) = self.get(name).filter(|text| !text.is_empty()) else { return Ok(otherwise) };
-        text.trim().parse().map_err(|_| bad(format!("{name}={text:?} is not a whole number")))
-    }
-
-    fn wants_xml(&self) -> bool {
-        self.get("wt").is_some_and(|format| format == "xml")
-    }
-
-    /// Splits all values of a parameter at commas and spaces.
-    fn names(&self, name: &str) -> Vec<String> {
-        let words = self.all(name).flat_map(|value| value.split([',', ' ']));
-        words.filter(|word| !word.is_empty()).map(str::to_owned).collect()
-    }
 }
 
 /// The error for an invalid request.
@@ -104,41 +77,51 @@ pub(super) fn directory_problem(error: &DirectoryError) -> Problem {
     }
 }
 
-/// An answer, before it is written as JSON or XML.
-#[derive(Default)]
-pub(super) struct Answered {
-    body: Map<String, Value>,
-    as_xml: bool,
-    /// The documents of a search.
-    hits: Vec<Hit>,
-}
+async fn answer(node: web::Data<SearchNode>, request: HttpRequest, payload: Payload) -> HttpResponse {
+    let (begun, mut parameters) = (node.core().clock.moment(), Parameters::default());
+    let answered = try_answer(&node, &request, payload, &mut parameters).await;
 
-async fn answer(search: web::Data<SearchNode>, request: HttpRequest, payload: Payload) -> HttpResponse {
-    let begun = search.core().clock.moment();
-    let wants_xml = input::pairs(request.query_string())
-        .is_ok_and(|pairs| pairs.iter().any(|(name, value)| name == "wt" && value == "xml"));
-    let answered = try_answer(&search, &request, payload).await;
-    let took_ms = search.core().clock.moment().saturating_sub(begun).as_millis() as u64;
-    let (status, answered) = match answered {
-        Ok(answered) => (StatusCode::OK, answered),
+    let (mut response, status, mut body) = match answered {
+        Ok(body) => (HttpResponse::Ok(), 0, body),
         Err(problem) => {
-            let code = problem.status();
-            let error = json!({ "msg": problem.detail(), "code": code.as_u16() });
-            let body = Map::from_iter([("error".to_owned(), error)]);
-            (code, Answered { body, as_xml: wants_xml, ..Answered::default() })
+            let (code, detail) = (problem.status(), problem.detail());
+            let text = Output::text(&detail[..detail.floor_char_boundary(ERROR_BYTES_MAX)]);
+            let error = Output::Map(entries([("msg", text), ("code", Output::Int(code.as_u16().into()))]));
+
+            let (mut response, usual) = (HttpResponse::build(code), problem.response());
+            for name in [header::ALLOW, header::RETRY_AFTER, header::WWW_AUTHENTICATE] {
+                usual.headers().get(&name).map(|value| response.insert_header((&name, value)));
+            }
+            (response, code.as_u16().into(), entries([("error", error)]))
         }
     };
-    let code = if status.is_success() { 0 } else { status.as_u16() };
-    let header = json!({ "status": code, "QTime": took_ms });
-    render::response(status, header, answered)
+
+    let took_ms = node.core().clock.moment().saturating_sub(begun).as_millis() as u64;
+    let mut head = entries([("status", Output::Int(status)), ("QTime", Output::count(took_ms))]);
+    if let Some((_, Output::Map(more))) = body.pop_if(|(name, _)| name == HEADER) {
+        head.extend(more);
+    }
+    if !parameters.flag("omitHeader") {
+        body.insert(0, (HEADER.to_owned(), Output::Map(head)));
+    }
+    match Format::of(&parameters).unwrap_or(Format::Json(PairsAs::Flat)).write(&body) {
+        Ok((kind, bytes)) => response.content_type(kind).body(bytes),
+        Err(error) => Problem::failed(error.to_string()).response(),
+    }
 }
 
+/// A route adds to the header by ending its answer with this entry.
+const HEADER: &str = "responseHeader";
+
+/// `parameters` gets what has been read of them, because they also say how to write an error.
 async fn try_answer(
-    search: &web::Data<SearchNode>,
+    node: &SearchNode,
     request: &HttpRequest,
     payload: Payload,
-) -> Result<Answered, Problem> {
-    if !search.app.is_ready() {
+    parameters: &mut Parameters,
+) -> Result<Entries, Problem> {
+    *parameters = Parameters::of(request.query_string())?;
+    if !node.app.is_ready() {
         return Err(Problem::starting());
     }
     let path = request.path().trim_end_matches('/');
@@ -146,75 +129,86 @@ async fn try_answer(
         Some(name) => (name, "select"),
         None => path.strip_prefix("/solr/").and_then(|rest| rest.split_once('/')).unwrap_or_default(),
     };
-    let method = request.method();
-    let only = |allowed: &[Method], said| {
-        if allowed.contains(method) { Ok(()) } else { Err(Problem::method(method.as_str(), said)) }
-    };
-    match action {
-        "select" | "query" => {
-            only(&[Method::GET, Method::HEAD, Method::POST], "GET, HEAD, POST")?;
-            let parameters = parameters(search, request, payload).await?;
-            let found = select::answer(search, name, &parameters).await?;
-            if parameters.flag("mlt") {
-                return similar::add(search, name, &parameters, found).await;
+
+    let is_read = ["select", "query", "get", "mlt", "terms", "admin/ping"].contains(&action);
+    let is_update = ["update", "update/json", "update/json/docs", "update/csv"].contains(&action);
+    if !is_read && !is_update && action.split('/').next() != Some("schema") {
+        let known = "select, get, mlt, terms, update, schema and admin/ping";
+        let why = format!("there is no {:?} of an index here; there are {known}", shown(action));
+        return Err(Problem::not_found("no-such-route", why));
+    }
+    if ![Method::GET, Method::HEAD, Method::POST].contains(request.method()) {
+        return Err(Problem::method(request.method().as_str(), "GET, HEAD, POST"));
+    }
+    if is_update {
+        return update::answer(node, (name, action), (request, payload), parameters).await;
+    }
+    if !is_read {
+        return schema::answer(&Asking::new(node, name, parameters)?, action, request, payload).await;
+    }
+
+    add_body(node, request, payload, parameters).await?;
+    let echoed =
+        (parameters.get("echoParams") != Some("none") && action != "get").then(|| echoed(parameters));
+    parameters.expand_json()?;
+    table::check(Routes::Reads, parameters)?;
+    Format::of(parameters)?;
+
+    let mut body = read(&Asking::new(node, name, parameters)?, action).await?;
+    body.extend(echoed.map(|all| (HEADER.to_owned(), Output::Map(entries([("params", all)])))));
+    Ok(body)
+}
+
+async fn read(asking: &Asking<'_>, action: &str) -> Result<Entries, Problem> {
+    let handler =
+        asking.parameters.get("qt").filter(|_| action == "select").map(|name| name.trim_start_matches('/'));
+    match handler.unwrap_or(action) {
+        "get" => get::answer(asking).await,
+        "mlt" => similar::answer(asking).await,
+        "terms" => terms::answer(asking).await,
+        "admin/ping" => Ok(entries([("status", Output::text("OK"))])),
+        "select" | "query" | "standard" | "" => {
+            let has_similar = asking.parameters.flag("mlt");
+            let mut found = select::answer(asking, has_similar).await?;
+            if has_similar {
+                similar::add(asking, &mut found).await?;
             }
-            Ok(found)
+            if asking.parameters.flag("terms") {
+                found.more.extend(terms::answer(asking).await?);
+            }
+            Ok(found.into_body())
         }
-        "mlt" => {
-            only(&[Method::GET, Method::HEAD, Method::POST], "GET, HEAD, POST")?;
-            similar::answer(search, name, &parameters(search, request, payload).await?).await
-        }
-        "terms" => {
-            only(&[Method::GET, Method::HEAD, Method::POST], "GET, HEAD, POST")?;
-            terms::answer(search, name, &parameters(search, request, payload).await?).await
-        }
-        "update" | "update/json" | "update/json/docs" => {
-            only(&[Method::POST], "POST")?;
-            input::same_origin(request)?;
-            let parameters = Parameters(input::pairs(request.query_string()).map_err(query_problem)?);
-            let within = timeout(search, &parameters)?;
-            update::answer(search, name, &parameters, request, payload, within).await
-        }
-        "admin/ping" => {
-            only(&[Method::GET, Method::HEAD, Method::POST], "GET, HEAD, POST")?;
-            search.cluster.index(name).map_err(|error| directory_problem(&error))?;
-            let body = Map::from_iter([("status".to_owned(), json!("OK"))]);
-            Ok(Answered { body, ..Answered::default() })
-        }
-        _ => {
-            let why = format!(
-                "there is no {action:?} of an index here; there are select, mlt, terms, update and admin/ping"
-            );
-            Err(Problem::not_found("no-such-route", why))
+        other => {
+            Err(bad(format!("qt={:?} is not supported; there are select, get, mlt and terms", shown(other))))
         }
     }
 }
 
-fn query_problem(why: String) -> Problem {
-    Problem::bad_request("bad-query", format!("a query parameter {why}"))
-}
-
-/// The parameters of a search, which can also come as a form.
-async fn parameters(
-    search: &SearchNode,
+/// The parameters of a search can also come as a form, or as JSON.
+async fn add_body(
+    node: &SearchNode,
     request: &HttpRequest,
     payload: Payload,
-) -> Result<Parameters, Problem> {
-    let mut all = input::pairs(request.query_string()).map_err(query_problem)?;
-    if request.method() == Method::POST {
-        let body = input::body(request, payload, FORM_BYTES_MAX, search.app.request_timeout).await?;
-        let announced = input::header(request, "content-type")?.unwrap_or_default();
-        if !body.is_empty() && !announced.starts_with("application/x-www-form-urlencoded") {
-            return Err(bad("send the parameters of a search in the URL, or as a form"));
+    parameters: &mut Parameters,
+) -> Result<(), Problem> {
+    let body = input::body(request, payload, FORM_BYTES_MAX, node.app.request_timeout).await?;
+    let text = std::str::from_utf8(input::without_mark(&body)).map_err(|_| bad("the body is not UTF-8"))?;
+    let announced = input::header(request, "content-type")?.unwrap_or_default().to_ascii_lowercase();
+    match text.trim() {
+        "" => Ok(()),
+        json if json.starts_with('{') || announced.contains("json") => {
+            parameters.0.push(("json".to_owned(), json.to_owned()));
+            Ok(())
         }
-        let form = std::str::from_utf8(&body).map_err(|_| bad("the form is not UTF-8"))?;
-        all.extend(input::pairs(form).map_err(query_problem)?);
+        _ if announced.starts_with(FORM) => parameters.add_form(text),
+        _ => Err(bad("send the parameters of a search in the URL, as a form, or as JSON")),
     }
-    Ok(Parameters(all))
 }
 
-fn timeout(search: &SearchNode, parameters: &Parameters) -> Result<Duration, Problem> {
-    let most = search.app.request_timeout;
-    let asked = parameters.number("timeAllowed", 0)?.max(parameters.number("timeout", 0)?);
-    Ok(u64::try_from(asked).ok().filter(|ms| *ms > 0).map_or(most, |ms| Duration::from_millis(ms).min(most)))
+fn echoed(parameters: &Parameters) -> Output {
+    let mut all = std::collections::BTreeMap::<&str, Vec<Output>>::new();
+    parameters.0.iter().for_each(|(name, value)| all.entry(name).or_default().push(Output::text(value)));
+    let one_or_all =
+        |mut values: Vec<Output>| if values.len() == 1 { values.remove(0) } else { Output::List(values) };
+    Output::Map(all.into_iter().map(|(name, values)| (name.to_owned(), one_or_all(values))).collect())
 }

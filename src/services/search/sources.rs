@@ -57,11 +57,18 @@ pub(super) trait Source: Send + 'static {
     ) -> Option<Entry>;
 }
 
-/// The services that have items for an index, each with the incarnation that a search must specify.
-pub(super) fn of_index(metadata: &Metadata, n_val: usize, name: &str) -> Vec<(&'static str, u64)> {
-    fn of<S: Source>(metadata: &Metadata, n_val: usize, name: &str) -> Option<(&'static str, u64)> {
-        Some((S::Vnode::SERVICE, S::indexes(metadata, n_val).get(name)?.incarnation))
+/// For each index the services that have items for it, each with the incarnation that a search must specify.
+pub(super) fn by_index(metadata: &Metadata, n_val: usize) -> BTreeMap<String, Vec<(&'static str, u64)>> {
+    fn of<S: Source>(metadata: &Metadata, n_val: usize) -> (&'static str, BTreeMap<String, Wanted>) {
+        (S::Vnode::SERVICE, S::indexes(metadata, n_val))
     }
-    let all = [of::<AddedDocuments>, of::<Objects>, of::<Messages>];
-    all.into_iter().filter_map(|of| of(metadata, n_val, name)).collect()
+    let mut all = BTreeMap::<String, Vec<_>>::new();
+    for (service, indexes) in
+        [of::<AddedDocuments>, of::<Objects>, of::<Messages>].map(|of| of(metadata, n_val))
+    {
+        indexes
+            .into_iter()
+            .for_each(|(name, wanted)| all.entry(name).or_default().push((service, wanted.incarnation)));
+    }
+    all
 }

@@ -104,7 +104,7 @@ pub(super) fn heads() -> Vec<Row> {
         ("garbage", b"\x00\x01\x02\xff\xfe garbage \x80".repeat(50)),
         ("garbage with lines", b"not http\r\n\r\n".into()),
         ("a greeting of TLS", b"\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03\x03".into()),
-        ("a greeting of HTTP/2", b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n".into()),
+        ("a late greeting of HTTP/2", b"\r\nPRI * HTTP/2.0\r\n\r\nSM\r\n\r\n".into()),
         ("HTTP/0.9", b"GET /ping\r\n".into()),
         ("HTTP/3.0", b"GET /ping HTTP/3.0\r\nHost: n\r\n\r\n".into()),
         ("HTTP/1.10", b"GET /ping HTTP/1.10\r\nHost: n\r\n\r\n".into()),

@@ -37,6 +37,7 @@ fn a_setting_is_changed_while_nodes_run_and_kept() {
                     "chat-digests",
                     "long-object-names",
                     "ordered-writes",
+                    "search-details",
                     "shared-settings"
                 ])
         })

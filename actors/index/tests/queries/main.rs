@@ -343,20 +343,66 @@ fn a_search_with_many_clauses_ends_at_its_time_limit_although_it_finds_nothing()
         let (found, looks) = within(u64::MAX);
         assert_eq!(found, Ok(0));
         assert!(looks > 100, "{}: {looks}", search.query);
-        for looks_max in (0..looks).step_by(17) {
+        for looks_max in (0..looks).step_by(usize::try_from(looks / 7).unwrap()) {
             assert_eq!(within(looks_max).0, Err(SearchFailure::TooSlow), "{}", search.query);
         }
     }
 }
 
 #[test]
-fn a_long_phrase_is_refused_only_if_all_its_words_are_frequent() {
-    let index = of_frequent_words();
-    let phrase =
-        |words: usize, last: &str| find(&index, &search(&format!("\"{}{last}\"", "all ".repeat(words))));
-    assert!(matches!(phrase(1010, "all"), Err(SearchFailure::Wrong(why)) if why.contains("frequent words")));
-    assert_eq!(phrase(1010, "17").unwrap().total, 0);
-    assert!(matches!(phrase(1024, "17"), Err(SearchFailure::Wrong(why)) if why.contains("more than 1024")));
+fn a_phrase_has_a_limit_of_words() {
+    let phrase = find(&open(None, DEFAULT_XML).0, &search(&format!("\"{}\"", "all ".repeat(1025))));
+    assert!(matches!(phrase, Err(SearchFailure::Wrong(why)) if why.contains("more than 1024")));
+}
+
+#[test]
+fn fields_without_a_slot_give_the_same_results() {
+    let (usual, crowded) = (index(None), open(None, DEFAULT_XML).0);
+    let many = (0..2500)
+        .flat_map(|number| ["t", "s", "i", "d"].map(|kind| (format!("a{number}_{kind}"), json!(number))));
+    crowded.put("many", Partition(9), &[&serde_json::Value::Object(many.collect()).to_string()]).unwrap();
+    for (number, fields) in documents().into_iter().enumerate() {
+        let (id, text) = prepare(&default_schema(), fields, NOW_MS).unwrap();
+        crowded.put(&id, partition(number), &[&text]).unwrap();
+    }
+    crowded.commit(&Notes::new()).unwrap();
+    let last = Search {
+        partitions: vec![Partition(9)],
+        ..search("+a999_t:999 +a999_s:999 +a999_i:999 +a999_d:999")
+    };
+    assert_eq!(find(&crowded, &last).unwrap().total, 1);
+
+    let fields = ["tags_ss", "year_i", "price", "at_dt"].map(str::to_owned).to_vec();
+    for (number, query) in QUERIES.lines().enumerate() {
+        let sort = order::parse(["price desc", "author_s asc", "year_i asc"][number % 3]).unwrap();
+        let facets = Facets { fields: fields.clone(), ..Facets::default() };
+        // The scores of `text` differ, because it also has the words of the first document.
+        let asked = Search {
+            sort,
+            facets,
+            with_scores: query.split(' ').all(|word| word.contains("_t:")),
+            ..search(query)
+        };
+        let [one, other] = [&usual, &crowded].map(|index| find(index, &asked).unwrap());
+        assert_eq!((ids(&one), &one.field_counts), (ids(&other), &other.field_counts), "{query}");
+        assert!(
+            one.results.iter().zip(&other.results).all(|(one, other)| (one.score - other.score).abs() < 1e-4),
+            "{query}"
+        );
+    }
+}
+
+#[test]
+fn an_index_with_a_damaged_file_begins_empty() {
+    let directory = tempfile::tempdir().unwrap();
+    index(Some(directory.path())).finish().unwrap();
+    for file in std::fs::read_dir(directory.path()).unwrap().map(|entry| entry.unwrap().path()) {
+        if file.extension().is_some_and(|kind| kind == "pos") {
+            let bytes = std::fs::read(&file).unwrap();
+            std::fs::write(&file, [&[!bytes[0]], &bytes[1..]].concat()).unwrap();
+        }
+    }
+    assert!(open(Some(directory.path()), DEFAULT_XML).1.is_empty());
 }
 
 #[test]

@@ -1,11 +1,11 @@
-//! The reference implementation against which the index is tested. It scans all documents and scores them with the
-//! textbook formula (Okapi BM25, k1 = 1.2, b = 0.75).
+//! The reference implementation against which the index is tested. It scans all documents and scores them with
+//! BM25 as Lucene does (k1 = 1.2, b = 0.75).
 
 use ringwork_search::document::{Fields, searched};
 use ringwork_search::query::{Clause, Edge, Occurs, Piece, Query, parse};
 use ringwork_search::schema::{Kind, default_schema};
 use ringwork_search::value::{self, Value};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 pub(crate) const CORPUS: &str = include_str!("corpus.json");
 /// One query a line.
@@ -76,6 +76,10 @@ impl Corpus {
                         content.words.extend(words.map(|(place, word)| (from + place, word)));
                     }
                     Value::Text(text) => content.words.push((from, text.into_owned())),
+                    Value::Long(truth) if definition.kind == Kind::Boolean => {
+                        content.words.push((from, truth.to_string()));
+                        content.numbers.push(truth as f64);
+                    }
                     Value::Long(number) => content.numbers.push(number as f64),
                     Value::Double(number) => content.numbers.push(number),
                 }
@@ -102,22 +106,20 @@ impl Corpus {
         (0..self.documents.len()).filter(|place| has(&self.content(*place, field))).count() as f64
     }
 
-    fn idf(&self, field: &str, word: &str) -> f64 {
-        let with = self.count(|content| content.words.iter().any(|(_, other)| other == word), field);
-        (1.0 + (self.documents.len() as f64 - with + 0.5) / (with + 0.5)).ln()
+    fn with_field(&self, field: &str) -> f64 {
+        self.count(|content| !content.words.is_empty(), field)
     }
 
-    fn bm25(&self, place: usize, field: &str, idf: f64, frequency: usize) -> f64 {
+    fn idf(&self, field: &str, word: &str) -> f64 {
+        let with = self.count(|content| content.words.iter().any(|(_, other)| other == word), field);
+        (1.0 + (self.with_field(field) - with + 0.5) / (with + 0.5)).ln()
+    }
+
+    fn bm25(&self, place: usize, field: &str, idf: f64, frequency: f64) -> f64 {
         let own = self.content(place, field);
-        let (length, average) = if own.is_text {
-            let all: usize =
-                (0..self.documents.len()).map(|place| self.content(place, field).words.len()).sum();
-            (own.words.len() as f64, all as f64 / self.documents.len() as f64)
-        } else {
-            (1.0, 1.0)
-        };
-        let frequency = frequency as f64;
-        idf * (K1 + 1.0) * frequency / (frequency + K1 * (1.0 - B + B * length / average))
+        let all: usize = (0..self.documents.len()).map(|place| self.content(place, field).words.len()).sum();
+        let length = if own.is_text { own.words.len() as f64 } else { 1.0 };
+        idf * frequency / (frequency + K1 * (1.0 - B + B * length / (all as f64 / self.with_field(field))))
     }
 
     /// `None`: there is nothing to search for. `Some(None)`: the document does not match.
@@ -153,6 +155,7 @@ impl Corpus {
                         (!words.is_empty()).then(|| (!scores.is_empty()).then(|| scores.iter().sum()))
                     }
                     Kind::Word => Some(self.word(place, &field, text)),
+                    Kind::Boolean => Some(self.word(place, &field, &number(text).to_string())),
                     _ => one(self.content(place, &field).numbers.contains(&number(text))),
                 }
             }
@@ -169,7 +172,7 @@ impl Corpus {
             }
             Query::Regex(field, expression) => any_word(field, &|word| expected_by_hand(expression, word)),
             Query::Fuzzy(field, text, edits) => {
-                any_word(field, &|word| distance(&lower(field, text), word) <= usize::from(*edits))
+                Some(self.fuzzy(place, &name(field), &lower(field, text), *edits))
             }
             Query::Range(field, from, to) => {
                 let field = name(field);
@@ -186,7 +189,8 @@ impl Corpus {
                         Edge::Excluded(edge) => above(edge).is_lt(),
                     }
                 };
-                let words = content.words.iter().any(|(_, word)| within(&|edge| word.as_str().cmp(edge)));
+                let words = content.numbers.is_empty()
+                    && content.words.iter().any(|(_, word)| within(&|edge| word.as_str().cmp(edge)));
                 let compare = |value: f64, edge: &str| value.total_cmp(&number(&kind(&field), edge));
                 one(words || content.numbers.iter().any(|value| within(&|edge| compare(*value, edge))))
             }
@@ -218,7 +222,24 @@ impl Corpus {
         let content = self.content(place, field);
         let frequency = content.words.iter().filter(|(_, other)| other == word).count();
         let frequency = if content.is_text { frequency } else { frequency.min(1) };
-        (frequency > 0).then(|| self.bm25(place, field, self.idf(field, word), frequency))
+        (frequency > 0).then(|| self.bm25(place, field, self.idf(field, word), frequency as f64))
+    }
+
+    /// All similar words count as frequent as the most frequent of them, and less for each edit.
+    fn fuzzy(&self, place: usize, field: &str, text: &str, edits: u8) -> Option<f64> {
+        let all = (0..self.documents.len())
+            .flat_map(|place| self.content(place, field).words)
+            .map(|(_, word)| word);
+        let similar: BTreeSet<String> =
+            all.filter(|word| distance(text, word) <= usize::from(edits)).collect();
+        let idf = similar.iter().map(|word| self.idf(field, word)).reduce(f64::min)?;
+
+        let score = |word: &String| {
+            let similarity =
+                1.0 - distance(text, word) as f64 / text.chars().count().min(word.chars().count()) as f64;
+            Some(self.word(place, field, word)? / self.idf(field, word) * idf * similarity.max(0.0))
+        };
+        similar.iter().filter_map(score).reduce(|one, other| one + other)
     }
 
     fn phrase(&self, place: usize, field: &str, words: &[String], others: usize) -> Option<Option<f64>> {
@@ -234,14 +255,21 @@ impl Corpus {
                 of.map(|(place, _)| *place as isize - number as isize).collect()
             })
             .collect();
-        // In an exact match all differences are 0. Each position that a word is off costs one.
-        let mut found = 0;
-        for first in places.first()? {
-            let near = |places: &Vec<isize>| places.iter().any(|place| place.abs_diff(*first) <= others);
-            found += usize::from(places.iter().all(near));
+        // In an exact match all differences are 0.
+        let is_exact = |first: &&isize| places.iter().all(|places| places.contains(first));
+        let mut found = places.first()?.iter().filter(is_exact).count() as f64;
+        if others > 0 {
+            // Two words match wherever one follows the other, and count less for each position that they are off.
+            assert_eq!(words.len(), 2);
+            let mut all: Vec<_> =
+                (0..2).flat_map(|word| places[word].iter().map(move |at| (*at, word))).collect();
+            all.sort_unstable();
+            let offs =
+                all.windows(2).filter(|two| two[0].1 != two[1].1).map(|two| two[0].0.abs_diff(two[1].0));
+            found = offs.filter(|off| *off <= others).map(|off| 1.0 / (1.0 + off as f64)).sum();
         }
         let idf: f64 = words.iter().map(|word| self.idf(field, word)).sum();
-        (!words.is_empty()).then(|| (found > 0).then(|| self.bm25(place, field, idf, found)))
+        (!words.is_empty()).then(|| (found > 0.0).then(|| self.bm25(place, field, idf, found)))
     }
 }
 

@@ -3,7 +3,7 @@
 //! memory.
 
 use super::AppState;
-use super::connection::{Exchange, OnlySize, cut_off_after, hold_until_written};
+use super::connection::{Exchange, OnlySize, cut_off_after, hold_until_written, http2_refused};
 use super::event_stream;
 use super::origins;
 use super::problem::{OUTCOME, Problem};
@@ -87,6 +87,12 @@ fn always_open(request: &HttpRequest) -> bool {
     access::is_public(request) || access::is_for_operators(request)
 }
 
+/// HTTP/2 is there for SolrJ. Other routes have streams that last, whose number only the connections bound.
+fn needs_http1(request: &HttpRequest) -> Option<Problem> {
+    let is_refused = request.version() == Version::HTTP_2 && !request.path().starts_with("/solr/");
+    is_refused.then(http2_refused)
+}
+
 /// Whether the connection uses a node certificate that has since been replaced. The client must then reconnect.
 fn shows_old_certificate(state: &AppState, exchange: &Exchange) -> bool {
     let client = exchange.client();
@@ -105,6 +111,7 @@ pub async fn admit(
     let open = always_open(request.request());
     let permit = state.door.enter();
     let unreadable = exchange.as_ref().and_then(|exchange| exchange.unreadable());
+    let unreadable = unreadable.or_else(|| needs_http1(request.request()));
     let login = match access::is_checked(&state) && unreadable.is_none() {
         true => Box::pin(access::check(&state, request.request(), exchange.as_deref())).await,
         false => Ok(()),

@@ -9,14 +9,17 @@
 
 mod client_stream;
 mod head;
+mod http2;
 mod requests;
 
 use super::admission::Sending;
 use super::problem::Problem;
+use actix_http::Protocol;
 use actix_web::body::{BodySize, BoxBody, MessageBody};
 use actix_web::web::Bytes;
 use bytes::BytesMut;
 pub(crate) use client_stream::{Client, ClientStream};
+pub(super) use head::http2_refused;
 use requests::Requests;
 use ringwork_runtime::net::certificates::Certificates;
 use std::cell::Cell;
@@ -42,12 +45,18 @@ pub(crate) struct Connection<Io> {
     /// The client has closed its side of the connection.
     ended: bool,
     exchange: Rc<Exchange>,
+    /// Set if the client speaks HTTP/2. Then all bytes are passed on as they come.
+    frames: Option<http2::Frames>,
+    /// With HTTP/2: whether the last poll has read something.
+    has_read: bool,
 }
 
 /// State shared between the connection and its current request.
 #[derive(Default)]
 pub(super) struct Exchange {
     answered: Cell<bool>,
+    /// The number of requests in flight.
+    open: Cell<usize>,
     /// The task to wake when the response is written.
     reader: Cell<Option<Waker>>,
     unreadable: Cell<Option<Problem>>,
@@ -69,6 +78,7 @@ impl Exchange {
 
     /// Marks a request as in flight until the returned guard is dropped.
     pub(super) fn begin(self: Rc<Self>, sending: Option<Sending>) -> Underway {
+        self.open.set(self.open.get() + 1);
         Underway { exchange: self, sending }
     }
 }
@@ -82,6 +92,7 @@ pub(super) struct Underway {
 impl Drop for Underway {
     fn drop(&mut self) {
         self.exchange.unflushed.set(self.sending.take());
+        self.exchange.open.set(self.exchange.open.get() - 1);
         self.exchange.answered.set(true);
         if let Some(reader) = self.exchange.reader.take() {
             reader.wake();
@@ -91,7 +102,7 @@ impl Drop for Underway {
 
 impl Connection<ClientStream> {
     /// Wraps an accepted socket. It is encrypted if the client starts TLS and the node has certificates.
-    pub(super) fn accepted(
+    pub(super) async fn accepted(
         stream: TcpStream,
         certificates: Option<Arc<Certificates>>,
         is_at_operators_address: bool,
@@ -104,9 +115,10 @@ impl Connection<ClientStream> {
             _ => false,
         };
         let client = Rc::new(Client { is_at_operators_address, is_local, ..Client::default() });
+        let frames = http2::is_spoken(&stream).await.then(http2::Frames::new);
         let stream = ClientStream::new(stream, certificates, client.clone());
         let exchange = Rc::new(Exchange { client, ..Exchange::default() });
-        Self { exchange, ..Self::new(stream) }
+        Self { exchange, frames, ..Self::new(stream) }
     }
 }
 
@@ -119,7 +131,13 @@ impl<Io> Connection<Io> {
             ready: BytesMut::new(),
             ended: false,
             exchange: Rc::default(),
+            frames: None,
+            has_read: false,
         }
+    }
+
+    pub(super) fn protocol(&self) -> Protocol {
+        if self.frames.is_some() { Protocol::Http2 } else { Protocol::Http1 }
     }
 
     /// The connection data that requests can access.
@@ -163,6 +181,22 @@ impl<Io: AsyncRead + Unpin> AsyncRead for Connection<Io> {
         into: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         let this = self.get_mut();
+        if let Some(frames) = &mut this.frames {
+            if this.exchange.open.get() > http2::REQUESTS_MAX {
+                return Poll::Ready(Err(io::Error::other("the connection has too many open requests")));
+            }
+            // Let the requests that were read begin, so that they are counted.
+            this.has_read = !this.has_read;
+            if !this.has_read {
+                context.waker().wake_by_ref();
+                return Poll::Pending;
+            }
+            let before = into.filled().len();
+            let read = Pin::new(&mut this.io).poll_read(context, into);
+            this.has_read = read.is_ready();
+            return read.map(|read| read.and_then(|()| frames.follow(&into.filled()[before..])));
+        }
+
         loop {
             if this.ready.is_empty() {
                 this.release();

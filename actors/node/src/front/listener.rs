@@ -2,7 +2,7 @@
 //! requests.
 
 use super::connection::{ClientStream, Connection};
-use actix_http::{HttpService, Protocol, Request, Response};
+use actix_http::{HttpService, Request, Response};
 use actix_server::Server;
 use actix_service::{IntoServiceFactory, Service, ServiceFactory, ServiceFactoryExt, fn_service, map_config};
 use actix_web::Error;
@@ -93,8 +93,9 @@ where
                 let certificates = certificates.clone();
                 async move {
                     let peer = stream.peer_addr().ok();
-                    let connection = Connection::accepted(stream, certificates, is_for_operators);
-                    Ok((connection, Protocol::Http1, peer))
+                    let connection = Connection::accepted(stream, certificates, is_for_operators).await;
+                    let protocol = connection.protocol();
+                    Ok((connection, protocol, peer))
                 }
             })
             .and_then(http)

@@ -13,11 +13,17 @@ const FEATURES_KNOWN_WITHIN: Duration = Duration::from_secs(2);
 /// others yet. Treating them as old would let a late write or removal replace a newer one.
 #[doc(hidden)]
 pub async fn are_writes_ordered(node: &NodeCore, deadline: Moment) -> bool {
+    is_supported(node, ORDERED_WRITES, deadline).await
+}
+
+/// Whether no member lacks a feature. Waits a moment for members that have not said so yet.
+#[doc(hidden)]
+pub async fn is_supported(node: &NodeCore, feature: &str, deadline: Moment) -> bool {
     let mut until = None;
-    while !node.metadata.is_active(ORDERED_WRITES) {
+    while !node.metadata.is_active(feature) {
         let (metadata, view) = (node.metadata.current(), node.ring.load_full());
         let members = view.state().members().filter(|(_, member)| member.status().is_waited_for());
-        let lacking = metadata.lacking(ORDERED_WRITES, &members.map(|(id, _)| id).collect::<Vec<_>>());
+        let lacking = metadata.lacking(feature, &members.map(|(id, _)| id).collect::<Vec<_>>());
 
         let now = node.clock.moment();
         let is_late = now >= *until.get_or_insert(deadline.min(now + FEATURES_KNOWN_WITHIN));

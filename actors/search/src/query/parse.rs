@@ -2,7 +2,7 @@
 //! of its neighbours necessary, and OR leaves them as they are. What this parser does not know is an error, never
 //! another query.
 
-use super::{Clause, Edge, Occurs, Piece, Query};
+use super::{Clause, Edge, NESTED, Occurs, Piece, Query, local};
 use crate::limits::{CLAUSES_MAX, DEPTH_MAX, QUERY_BYTES_MAX};
 
 /// Why a text is no query.
@@ -84,7 +84,7 @@ impl Parser {
 
     fn clauses(&mut self, field: Option<&str>) -> Parsed<Query> {
         self.depth += 1;
-        if self.depth > DEPTH_MAX {
+        if self.depth > DEPTH_MAX + 1 {
             return self.fail(format!("parentheses are nested deeper than {DEPTH_MAX} times"));
         }
         let mut clauses: Vec<Clause> = Vec::new();
@@ -97,8 +97,10 @@ impl Parser {
                 conjunction = Conjunction::Or;
             }
             self.skip_space();
-            let negated = self.eat_word("NOT") || self.eat("!") || self.eat("-");
-            let required = !negated && self.eat("+");
+            // A sign that stands alone is a word.
+            let is_sign = self.text.get(self.at + 1).is_none_or(|next| !next.is_whitespace());
+            let negated = self.eat_word("NOT") || is_sign && (self.eat("!") || self.eat("-"));
+            let required = !negated && is_sign && self.eat("+");
             self.skip_space();
             if self.peek().is_none_or(|next| next == ')') {
                 if conjunction != Conjunction::None || negated || required {
@@ -145,10 +147,25 @@ impl Parser {
     }
 
     fn clause(&mut self, field: Option<&str>) -> Parsed<Query> {
+        if self.starts("{!") {
+            let query = self.nested()?;
+            return self.boosted(query);
+        }
         let own = self.field()?;
         let field = own.as_deref().or(field);
         let query = self.primary(field)?;
         self.boosted(query)
+    }
+
+    /// Local parameters, and the word that follows them.
+    fn nested(&mut self) -> Parsed<Query> {
+        let rest: String = self.text[self.at..].iter().collect();
+        let after = local::Local::split(&rest).or_else(|why| self.fail(why))?.1;
+        let word =
+            after.find(|next: char| next.is_whitespace() || "){^".contains(next)).unwrap_or(after.len());
+        let text = &rest[..rest.len() - after.len() + word];
+        self.at += text.chars().count();
+        Ok(Query::Term(Some(NESTED.to_owned()), text.to_owned()))
     }
 
     /// The name before a colon, if there is one.
@@ -158,9 +175,6 @@ impl Parser {
             self.at += 2;
             return Ok(Some("*".to_owned()));
         }
-        if self.starts("{!") {
-            return self.fail("local parameters {!…} are not supported");
-        }
         if self.peek().is_some_and(|first| "/\"([{".contains(first)) {
             return Ok(None);
         }
@@ -169,7 +183,8 @@ impl Parser {
             && !name.is_empty()
             && !name.iter().any(|piece| !matches!(piece, Piece::Character(_)))
         {
-            if self.peek().is_none_or(char::is_whitespace) {
+            self.skip_space();
+            if self.peek().is_none() {
                 return self.fail("a value is missing after the colon; to search for a colon, write \\:");
             }
             return Ok(Some(text_of(&name)));
@@ -228,7 +243,7 @@ impl Parser {
             };
         }
         Ok(match field.as_deref() {
-            Some("*") if everything => Query::All,
+            Some("*") | None if everything => Query::All,
             Some("*") => return self.fail("only *:* searches all fields"),
             _ if everything => Query::Exists(field),
             _ if word.iter().all(|piece| matches!(piece, Piece::Character(_))) => {
@@ -447,6 +462,8 @@ mod tests {
             ("a\u{3000}b\nc", "(a b c)"),
             ("ORDER ANDROID NOTE", "(ORDER ANDROID NOTE)"),
             ("12\\:30", "12:30"),
+            ("a - b title: c", "(a - b title:c)"),
+            ("+{!term f='a}'}b c", "(+_query_:{!term f='a}'}b c)"),
         ] {
             assert_eq!(understood(text, false), expected, "{text}");
         }
@@ -471,7 +488,6 @@ mod tests {
             ("AND a", 5),
             ("OR", 3),
             ("a:", 3),
-            ("a: b", 3),
             ("[1 2]", 4),
             ("[1 TO 2", 8),
             ("[1 TO ]", 7),
@@ -480,7 +496,7 @@ mod tests {
             ("a\\", 3),
             ("ru*~", 5),
             ("*:a", 4),
-            ("{!term f=a}b", 1),
+            ("{!term f=a b", 1),
             ("a^1.2.3", 8),
             ("~1", 1),
         ] {

@@ -195,6 +195,9 @@
     <dynamicField name="*_tr" type="text_tr" multiValued="true"/>
     <!-- Where an object of kv is: its type, its bucket, its key. -->
     <dynamicField name="_yz_*" type="string"/>
+    <!-- Where a nested document is. -->
+    <field name="_root_" type="string" stored="false"/>
+    <dynamicField name="_nest_*" type="string" stored="false"/>
     <dynamicField name="*" type="text" multiValued="true"/>
   </fields>
   <copyField source="*" dest="text"/>

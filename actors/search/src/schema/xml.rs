@@ -1,39 +1,25 @@
 //! Reads Solr's `schema.xml`. Types, tokenizers and filters that are not supported here make only the fields that use
 //! them unusable, because published schemas define many more types than they use.
 
-use super::{Analysis, CopyOf, Definition, Kind, Pattern, Schema, SchemaError, Splitter};
+use super::analyzer::Reader;
+use super::{Analyzers, CopyOf, Definition, Field, Kind, Pattern, Schema, SchemaError};
 use crate::limits::SCHEMA_BYTES_MAX;
 use roxmltree::{Document, Node, ParsingOptions};
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 /// Far more than a schema of the allowed size can have.
 const NODES_MAX: u32 = 65_536;
 
-/// Languages of stemmers and stop words: the code, and the names in Solr's filters.
-const LANGUAGES: [(&str, &str); 18] = [
-    ("ar", "Arabic"),
-    ("da", "Danish"),
-    ("de", "German"),
-    ("el", "Greek"),
-    ("en", "English"),
-    ("es", "Spanish"),
-    ("fi", "Finnish"),
-    ("fr", "French"),
-    ("hu", "Hungarian"),
-    ("it", "Italian"),
-    ("nl", "Dutch"),
-    ("no", "Norwegian"),
-    ("pt", "Portuguese"),
-    ("ro", "Romanian"),
-    ("ru", "Russian"),
-    ("sv", "Swedish"),
-    ("ta", "Tamil"),
-    ("tr", "Turkish"),
-];
+/// The empty places between two values of a text field, unless its type names a number.
+const GAP_DEFAULT: usize = 100;
+const GAP_MAX: usize = 100_000;
 
 /// A type, with what its fields have unless they say otherwise.
-struct Type {
-    definition: Definition,
+struct Type<'a, 'input> {
+    node: Node<'a, 'input>,
+    kind: Kind,
+    analyzers: Option<Arc<Analyzers>>,
 }
 
 pub(super) fn read(text: &str) -> Result<Schema, SchemaError> {
@@ -52,28 +38,36 @@ pub(super) fn read(text: &str) -> Result<Schema, SchemaError> {
         return Err(SchemaError("a schema is an XML document with the element <schema>".to_owned()));
     }
     let named = |name: &'static str| root.descendants().filter(move |node| node.tag_name().name() == name);
-    let mut types = BTreeMap::new();
+    let version: f32 = root.attribute("version").and_then(|text| text.parse().ok()).unwrap_or(1.0);
+
+    let files =
+        named("file").filter_map(|node| Some((node.attribute("name")?, node.text().unwrap_or_default())));
+    let (mut reader, mut types) =
+        (Reader { files: files.collect(), notes: Default::default() }, BTreeMap::new());
     for node in named("fieldType").chain(named("fieldtype")) {
-        types.insert(needed(node, "name")?, type_of(node)?);
+        types.insert(needed(node, "name")?, type_of(node, &mut reader)?);
     }
+
+    let name = root.attribute("name").unwrap_or_default();
     let mut schema = Schema {
-        fields: BTreeMap::new(),
-        dynamic: Vec::new(),
-        copies: Vec::new(),
+        name: name.to_owned(),
+        // Solr guesses with the schema that it comes with.
+        guesses_fields: flag(&[root], "autoCreateFields", name == "default-config")?,
         unique_key: text_of(named("uniqueKey").next()).unwrap_or_else(|| "id".to_owned()),
         default_field: text_of(named("defaultSearchField").next()),
         needs_all: named("solrQueryParser")
             .next()
             .and_then(|node| node.attribute("defaultOperator"))
             .is_some_and(|operator| operator.eq_ignore_ascii_case("and")),
+        ..Schema::default()
     };
     for node in named("field") {
         let name = needed(node, "name")?;
-        schema.fields.insert(name.to_owned(), field_of(node, &types)?);
+        schema.fields.insert(name.to_owned(), field_of(node, &types, version)?);
     }
     for node in named("dynamicField") {
         let pattern = pattern_of(needed(node, "name")?)?;
-        schema.dynamic.push((pattern, field_of(node, &types)?));
+        schema.dynamic.push((pattern, field_of(node, &types, version)?));
     }
     schema.dynamic.sort_by_key(|(pattern, _)| std::cmp::Reverse(pattern.len()));
     for node in named("copyField") {
@@ -83,9 +77,25 @@ pub(super) fn read(text: &str) -> Result<Schema, SchemaError> {
         let (from, to) = (pattern_of(needed(node, "source")?)?, needed(node, "dest")?.to_owned());
         schema.copies.push(CopyOf { from, to, characters_max: characters_max.transpose()? });
     }
-    if schema.default_field.is_none() && schema.fields.contains_key("text") {
-        schema.default_field = Some("text".to_owned());
+
+    // Solr has the default field in another file. Its examples use these two.
+    let usual = ["text", "_text_"].into_iter().find(|name| schema.fields.contains_key(*name));
+    schema.default_field = schema.default_field.take().or(usual.map(str::to_owned));
+
+    for (name, of) in &types {
+        if let Kind::Unsupported(why) = &of.kind {
+            schema.notes.push(format!("fields of the type {name} are stored, but cannot be searched: {why}"));
+        }
     }
+    if named("similarity").next().is_some() {
+        schema.notes.push("<similarity> is not supported: scores are those of BM25".to_owned());
+    }
+    if root.descendants().any(|node| node.attribute("sortMissingFirst") == Some("true")) {
+        schema
+            .notes
+            .push("sortMissingFirst is not supported: documents without a value come last".to_owned());
+    }
+    schema.notes.extend(reader.notes);
     schema.check()
 }
 
@@ -103,41 +113,68 @@ fn needed<'a>(node: Node<'a, '_>, attribute: &str) -> Result<&'a str, SchemaErro
     value.ok_or_else(|| SchemaError(format!("a <{}> without a {attribute}", node.tag_name().name())))
 }
 
-fn flag(node: Node<'_, '_>, attribute: &str, otherwise: bool) -> Result<bool, SchemaError> {
-    match node.attribute(attribute) {
+/// The attribute of the first of these elements that has it.
+fn flag(nodes: &[Node<'_, '_>], attribute: &str, otherwise: bool) -> Result<bool, SchemaError> {
+    match nodes.iter().find_map(|node| node.attribute(attribute)) {
         None => Ok(otherwise),
-        Some("true") => Ok(true),
-        Some("false") => Ok(false),
+        Some(text) if text.eq_ignore_ascii_case("true") => Ok(true),
+        Some(text) if text.eq_ignore_ascii_case("false") => Ok(false),
         Some(other) => Err(SchemaError(format!("{attribute}={other:?} is neither true nor false"))),
     }
 }
 
-fn with_flags(node: Node<'_, '_>, base: Definition) -> Result<Definition, SchemaError> {
-    Ok(Definition {
-        is_indexed: flag(node, "indexed", base.is_indexed)?,
-        is_stored: flag(node, "stored", base.is_stored)?,
-        has_many: flag(node, "multiValued", base.has_many)?,
-        is_required: flag(node, "required", base.is_required)?,
-        default: node.attribute("default").map(str::to_owned).or(base.default),
-        kind: base.kind,
+fn field_of(
+    node: Node<'_, '_>,
+    types: &BTreeMap<&str, Type<'_, '_>>,
+    version: f32,
+) -> Result<Field, SchemaError> {
+    let (name, type_name) = (needed(node, "name")?, needed(node, "type")?);
+    let of = types.get(type_name).ok_or_else(|| {
+        SchemaError(format!("the field {name:?} has the type {type_name:?}, which is not defined"))
+    })?;
+    let (class, nodes) = (short(needed(of.node, "class")?), [node, of.node]);
+
+    // In Solr, the values of a column can be searched and shown, too.
+    let is_plain = !matches!(of.kind, Kind::Text(_) | Kind::Unsupported(_));
+    let has_column = is_plain && flag(&nodes, "docValues", version > 1.65)?;
+    let is_stored = flag(&nodes, "stored", true)?;
+    let shows_column = has_column && flag(&nodes, "useDocValuesAsStored", version > 1.55)?;
+    let definition = Definition {
+        kind: of.kind.clone(),
+        is_indexed: flag(&nodes, "indexed", true)? || has_column,
+        is_stored: is_stored || shows_column,
+        has_many: flag(&nodes, "multiValued", class == "DenseVectorField")?,
+        is_required: flag(&nodes, "required", false)?,
+        default: nodes.iter().find_map(|node| node.attribute("default")).map(str::to_owned),
+    };
+    Ok(Field {
+        analyzers: of.analyzers.clone(),
+        is_narrow: ["Int", "Short", "Byte", "Float"].into_iter().any(|narrow| class.contains(narrow)),
+        is_sortable_text: class == "SortableTextField",
+        omits_norms: flag(&nodes, "omitNorms", is_plain)?,
+        is_shown_by_name: has_column && !definition.is_stored,
+        is_catch_all: name == "*",
+        definition,
     })
 }
 
-fn field_of(node: Node<'_, '_>, types: &BTreeMap<&str, Type>) -> Result<Definition, SchemaError> {
-    let name = needed(node, "type")?;
-    let of = types.get(name).ok_or_else(|| {
-        let field = node.attribute("name").unwrap_or_default();
-        SchemaError(format!("the field {field:?} has the type {name:?}, which is not defined"))
-    })?;
-    with_flags(node, of.definition.clone())
-}
-
-fn type_of(node: Node<'_, '_>) -> Result<Type, SchemaError> {
-    let class = short(needed(node, "class")?);
+fn type_of<'a, 'input>(
+    node: Node<'a, 'input>,
+    reader: &mut Reader<'_>,
+) -> Result<Type<'a, 'input>, SchemaError> {
+    let (class, mut analyzers) = (short(needed(node, "class")?), None);
+    let earlier_notes = reader.notes.clone();
     let kind = match class {
-        "StrField" | "UUIDField" => Kind::Word,
-        "TextField" => analysis_of(node).map_or_else(Kind::Unsupported, Kind::Text),
+        "StrField" | "UUIDField" | "NestPathField" => Kind::Word,
         "BoolField" => Kind::Boolean,
+        "TextField" | "SortableTextField" => match analyzers_of(node, reader) {
+            Ok(read) => Kind::Text(analyzers.insert(Arc::new(read)).index.summary()),
+            Err(why) => {
+                // Its other filters do not matter then.
+                reader.notes = earlier_notes;
+                Kind::Unsupported(why)
+            }
+        },
         _ => {
             let number = class.trim_start_matches("Trie").trim_start_matches("Sortable");
             match number.trim_end_matches("Field").trim_end_matches("Point") {
@@ -148,15 +185,7 @@ fn type_of(node: Node<'_, '_>) -> Result<Type, SchemaError> {
             }
         }
     };
-    let base = Definition {
-        kind,
-        is_indexed: true,
-        is_stored: true,
-        has_many: false,
-        is_required: false,
-        default: None,
-    };
-    Ok(Type { definition: with_flags(node, base)? })
+    Ok(Type { node, kind, analyzers })
 }
 
 /// The last part of a class name: `solr.StrField` and `org.apache.solr.schema.StrField` are the same.
@@ -164,93 +193,20 @@ fn short(class: &str) -> &str {
     class.rsplit('.').next().unwrap_or(class)
 }
 
-/// How a text field splits its text. An error says which part is not supported.
-fn analysis_of(node: Node<'_, '_>) -> Result<Analysis, String> {
-    let analyzers: Vec<_> = node.children().filter(|child| child.has_tag_name("analyzer")).collect();
-    let of_kind = |kind: &str| {
-        let named = analyzers.iter().find(|analyzer| analyzer.attribute("type") == Some(kind));
-        named.or_else(|| analyzers.iter().find(|analyzer| analyzer.attribute("type").is_none()))
+/// An error says which part is not supported.
+fn analyzers_of(node: Node<'_, '_>, reader: &mut Reader<'_>) -> Result<Analyzers, String> {
+    let all: Vec<_> = node.children().filter(|child| child.has_tag_name("analyzer")).collect();
+    let mut read = |kind: &str| {
+        let of_kind = |kind| all.iter().find(|analyzer| analyzer.attribute("type") == kind);
+        let found = of_kind(Some(kind)).or(of_kind(None)).or(all.first());
+        found.map_or(Ok(Default::default()), |analyzer| reader.analyzer(*analyzer))
     };
-    let Some(index) = of_kind("index").or_else(|| of_kind("query")) else { return Ok(Analysis::default()) };
-    let analysis = analyzer(*index)?;
-    if let Some(query) = of_kind("query")
-        && analyzer(*query)? != analysis
-    {
-        return Err("text that is split differently in documents and in queries is not supported".to_owned());
-    }
-    Ok(analysis)
-}
 
-fn analyzer(node: Node<'_, '_>) -> Result<Analysis, String> {
-    let mut analysis = Analysis::default();
-    if let Some(class) = node.attribute("class") {
-        return match short(class) {
-            "WhitespaceAnalyzer" => Ok(Analysis { splitter: Splitter::WhiteSpace, ..analysis }),
-            "KeywordAnalyzer" => Ok(Analysis { splitter: Splitter::Whole, ..analysis }),
-            "StandardAnalyzer" | "SimpleAnalyzer" => Ok(Analysis { lower_case: true, ..analysis }),
-            other => Err(format!("the analyzer {other} is not supported")),
-        };
-    }
-    for part in node.children().filter(Node::is_element) {
-        let class = short(part.attribute("class").unwrap_or_default());
-        match part.tag_name().name() {
-            "tokenizer" => {
-                analysis.splitter = match class {
-                    "StandardTokenizerFactory"
-                    | "ClassicTokenizerFactory"
-                    | "UAX29URLEmailTokenizerFactory" => Splitter::Words,
-                    "WhitespaceTokenizerFactory" => Splitter::WhiteSpace,
-                    "KeywordTokenizerFactory" => Splitter::Whole,
-                    other => return Err(format!("the tokenizer {other} is not supported")),
-                }
-            }
-            "filter" => filter(part, class, &mut analysis)?,
-            other => return Err(format!("<{other}> of an analyzer is not supported")),
-        }
-    }
-    Ok(analysis)
-}
-
-fn filter(node: Node<'_, '_>, class: &str, analysis: &mut Analysis) -> Result<(), String> {
-    let number = |name: &str| node.attribute(name).and_then(|text| text.parse().ok()).unwrap_or_default();
-    let language = |name: &str| {
-        let found = LANGUAGES.iter().find(|(_, known)| name.starts_with(known));
-        found.map(|(code, _)| (*code).to_owned())
-    };
-    match class {
-        "LowerCaseFilterFactory" => analysis.lower_case = true,
-        "ASCIIFoldingFilterFactory" => analysis.fold = true,
-        "LengthFilterFactory" => {
-            (analysis.letters_min, analysis.letters_max) = (number("min"), number("max"));
-        }
-        "StopFilterFactory" => {
-            // A schema comes without its files. `stopwords.txt` is empty in Solr's own examples, and
-            // `lang/stopwords_de.txt` is a known list.
-            let file = node.attribute("words").unwrap_or_default();
-            let code = file.rsplit('_').next().and_then(|end| end.strip_suffix(".txt"));
-            analysis.stop_words = code
-                .filter(|code| LANGUAGES.iter().any(|(known, _)| known == code))
-                .map(str::to_owned)
-                .or(analysis.stop_words.take());
-        }
-        "PorterStemFilterFactory" | "KStemFilterFactory" => analysis.stems = Some("en".to_owned()),
-        "SnowballPorterFilterFactory" => {
-            let name = node.attribute("language").unwrap_or("English");
-            analysis.stems = Some(language(name).ok_or_else(|| format!("there is no stemmer for {name}"))?);
-        }
-        // They change nothing without their files, or nothing that a search would notice.
-        "SynonymFilterFactory"
-        | "SynonymGraphFilterFactory"
-        | "FlattenGraphFilterFactory"
-        | "KeywordMarkerFilterFactory"
-        | "StemmerOverrideFilterFactory"
-        | "RemoveDuplicatesTokenFilterFactory"
-        | "TrimFilterFactory" => {}
-        // `GermanLightStemFilterFactory`, `EnglishMinimalStemFilterFactory` and the like.
-        _ if class.ends_with("StemFilterFactory") && language(class).is_some() => {
-            analysis.stems = language(class);
-        }
-        other => return Err(format!("the filter {other} is not supported")),
-    }
-    Ok(())
+    let gap = node.attribute("positionIncrementGap").and_then(|text| text.parse().ok());
+    Ok(Analyzers {
+        index: read("index")?,
+        query: read("query")?,
+        gap: gap.unwrap_or(GAP_DEFAULT).min(GAP_MAX),
+        makes_phrases: node.attribute("autoGeneratePhraseQueries") == Some("true"),
+    })
 }

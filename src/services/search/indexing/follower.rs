@@ -7,6 +7,8 @@ use crate::services::search::sources::{Entry, Source, Wanted};
 use futures_util::future::join_all;
 use ringwork_core::handoff::dirty::Change;
 use ringwork_core::ids::Partition;
+use ringwork_core::module::keyspace::Snapshot;
+use ringwork_core::module::store::{Flow, KeyRange};
 use ringwork_core::module::vnode::{Item, Vnode};
 use ringwork_core::ring::{KeyHash, RingSize};
 use ringwork_index::NodeIndex;
@@ -14,11 +16,12 @@ use ringwork_index::node_index::{IndexError, Notes};
 use ringwork_runtime::context::node_core::NodeCore;
 use ringwork_runtime::platform::time::Moment;
 use ringwork_runtime::request::Service;
-use ringwork_runtime::request::feed::{FeedState, item_in, items_in};
+use ringwork_runtime::request::feed::{FeedState, item_in};
 use ringwork_search::placement::feeding;
 use siphasher::sip::SipHasher13;
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::Hasher;
+use std::ops::Bound;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -36,8 +39,12 @@ const LOOK_EVERY: Duration = Duration::from_secs(1);
 const CHANGES_MAX: usize = 1000;
 /// The time per round for reading missing documents, and likewise for applying changes.
 const READ_FOR: Duration = Duration::from_millis(400);
-/// An index releases its memory after this many rounds without changes.
-const IDLE_ROUNDS: u32 = 60;
+/// The size at which a page of documents ends.
+const PAGE_BYTES_MAX: usize = 4 * 1024 * 1024;
+/// An index releases its threads and its memory after this time without changes.
+const IDLE_AFTER: Duration = Duration::from_secs(60);
+/// The pause before an index that has failed is built again.
+const BROKEN_FOR: Duration = Duration::from_secs(10);
 
 /// The task that keeps the indexes of one source up to date.
 pub(super) struct Follower<S: Source> {
@@ -56,7 +63,8 @@ pub(super) struct Follower<S: Source> {
     reading: BTreeMap<Partition, Option<Vec<u8>>>,
     /// Vnodes whose changes have all been indexed at some point since they became complete.
     caught_up: BTreeSet<Partition>,
-    idle: u32,
+    /// The indexes that have failed, and when.
+    broken: BTreeMap<Version, Moment>,
     /// The start time of the last round.
     begun: Moment,
     /// Pending refresh requests.
@@ -72,7 +80,7 @@ impl<S: Source> Follower<S> {
     ) -> Self {
         let core = calls.core().node.clone();
         let (feeds, changed, taken, reading, caught_up) = Default::default();
-        let (idle, waiting) = Default::default();
+        let (broken, waiting) = Default::default();
         let begun = core.clock.moment();
         Self {
             source,
@@ -85,7 +93,7 @@ impl<S: Source> Follower<S> {
             taken,
             reading,
             caught_up,
-            idle,
+            broken,
             begun,
             waiting,
         }
@@ -144,6 +152,35 @@ impl<S: Source> Follower<S> {
         (self.feeds, self.taken, self.reading, self.caught_up) = Default::default();
     }
 
+    /// Handles the result of work on one index. If it has failed, the index is deleted, and built again later. Other
+    /// nodes answer for it meanwhile, and the other indexes go on. Only if it cannot be deleted does the error remain.
+    fn isolate(&mut self, version: &Version, result: Result<(), IndexError>) -> Result<(), IndexError> {
+        let Err(error) = result else { return Ok(()) };
+        tracing::warn!(%error, index = version.0, "an index has failed; it will be built again");
+        drop(self.indexes.change(|all| all.remove(version)));
+        self.broken.insert(version.clone(), self.core.clock.moment());
+
+        let place = self.indexes.directory.as_ref().map(|directory| directory.join(directory_name(version)));
+        place
+            .filter(|place| place.exists())
+            .map_or(Ok(()), |place| std::fs::remove_dir_all(place).map_err(|_| error))
+    }
+
+    /// Updates an item's documents in those of its indexes that are wanted.
+    fn take(
+        &mut self,
+        entry: &Entry,
+        partition: Partition,
+        is_wanted: impl Fn(&Version) -> bool,
+    ) -> Result<(), IndexError> {
+        let mut indexes = self.indexes_of(entry).into_iter().filter(|(version, _)| is_wanted(version));
+        indexes.try_for_each(|(version, index)| {
+            let taken = take(&index, entry, partition);
+            drop(index);
+            self.isolate(&version, taken)
+        })
+    }
+
     async fn round(&mut self) -> Result<(), IndexError> {
         self.begun = self.core.clock.moment();
         self.open_and_close()?;
@@ -195,17 +232,22 @@ impl<S: Source> Follower<S> {
             .map(|(name, wanted)| (version(&name, &wanted.schema), wanted))
             .collect();
         let mut is_changed = false;
+        self.broken.retain(|_, since| self.begun < *since + BROKEN_FOR);
         for (version, Wanted { schema, incarnation }) in &wanted {
-            if self.indexes.all().get(version).is_some_and(|open| open.incarnation == *incarnation) {
+            let is_open =
+                self.indexes.all().get(version).is_some_and(|open| open.incarnation == *incarnation);
+            if is_open || self.broken.contains_key(version) {
                 continue;
             }
             // Close an earlier index of this name first: it has other documents but uses the same files.
             self.indexes.change(|all| all.remove(version));
             let place =
                 self.indexes.directory.as_ref().map(|directory| directory.join(directory_name(version)));
-            let (index, notes) = NodeIndex::open(place.as_deref(), schema)?;
-            let open = OpenIndex::new(index, notes, *incarnation, self.core.ring.load().size())?;
-            self.indexes.change(|all| all.insert(version.clone(), open));
+            let size = self.core.ring.load().size();
+            let open = NodeIndex::open(place.as_deref(), schema)
+                .and_then(|(index, notes)| OpenIndex::new(index, notes, *incarnation, size));
+            let opened = open.map(|open| drop(self.indexes.change(|all| all.insert(version.clone(), open))));
+            self.isolate(version, opened)?;
             // The new index also lacks the keys that were already read for the others.
             self.reading.clear();
             is_changed = true;
@@ -305,7 +347,8 @@ impl<S: Source> Follower<S> {
             let asked = some
                 .iter()
                 .map(|(partition, _)| async move { calls.feed(*partition).changes(CHANGES_MAX).await });
-            for ((partition, state), changes) in some.iter().zip(join_all(asked).await) {
+            let answers = join_all(asked).await;
+            for ((partition, state), changes) in some.iter().zip(answers) {
                 let Some(changes) = changes.filter(|changes| changes.id == state.id) else {
                     // The vnode has stopped or its feed was replaced. The next round restarts the feed.
                     self.feeds.remove(partition);
@@ -319,9 +362,7 @@ impl<S: Source> Follower<S> {
                         None
                     });
                     let Some(entry) = self.entry(key, item) else { continue };
-                    for (_, index) in self.indexes_of(&entry) {
-                        take(&index, &entry, home::<S>(size, &entry.routing_key))?;
-                    }
+                    self.take(&entry, home::<S>(size, &entry.routing_key), |_| true)?;
                 }
                 if changes.waiting > 0 {
                     left.insert(*partition);
@@ -357,8 +398,11 @@ impl<S: Source> Follower<S> {
             };
             if after.is_none() {
                 // Documents from an earlier feed may be stale.
-                for index in lacking.values() {
-                    state.keys.of(size, partition).try_for_each(|of| index.remove_partition(of))?;
+                for (version, index) in &lacking {
+                    self.isolate(
+                        version,
+                        state.keys.of(size, partition).try_for_each(|of| index.remove_partition(of)),
+                    )?;
                 }
             }
             // Take a new snapshot per page. It includes all changes taken so far, and the feed reports later ones.
@@ -366,7 +410,7 @@ impl<S: Source> Follower<S> {
                 self.feeds.remove(&partition);
                 continue;
             };
-            let page = match items_in::<S::Vnode>(&changes.items, after.as_deref(), CHANGES_MAX) {
+            let page = match page_of::<S::Vnode>(&changes.items, after) {
                 Ok(page) => page,
                 Err(error) => {
                     tracing::warn!(%error, partition = partition.0, "cannot read a vnode for an index; retrying");
@@ -381,10 +425,7 @@ impl<S: Source> Follower<S> {
                 if !state.keys.contains(size, partition, of) {
                     continue;
                 }
-                let indexes = self.indexes_of(&entry).into_iter();
-                for (_, index) in indexes.filter(|(version, _)| lacking.contains_key(version)) {
-                    take(&index, &entry, of)?;
-                }
+                self.take(&entry, of, |version| lacking.contains_key(version))?;
             }
             match last {
                 Some(last) => _ = self.reading.insert(partition, Some(last)),
@@ -405,15 +446,21 @@ impl<S: Source> Follower<S> {
 
     /// Commits the indexes, which makes the applied changes searchable, and confirms the changes to the vnodes.
     fn commit(&mut self) -> Result<(), IndexError> {
-        self.idle = if self.taken.is_empty() && self.reading.is_empty() { self.idle + 1 } else { 0 };
-        let all: Vec<(Arc<NodeIndex>, Notes)> =
-            self.indexes.all().values().map(|open| (open.index.clone(), open.notes())).collect();
-        for (index, notes) in all {
-            index.commit(&notes)?;
-            if self.idle == IDLE_ROUNDS {
+        let now = self.core.clock.moment();
+        let state = |(version, open): (&Version, &mut OpenIndex)| {
+            open.changed_at = if open.index.is_dirty() { now } else { open.changed_at };
+            (version.clone(), open.index.clone(), open.notes(), now > open.changed_at + IDLE_AFTER)
+        };
+        let all: Vec<(_, _, Notes, _)> = self.indexes.change(|all| all.iter_mut().map(state).collect());
+        for (version, index, notes, is_idle) in all {
+            let committed = index.check().and_then(|()| index.commit(&notes));
+            if is_idle {
                 index.rest();
             }
+            drop(index);
+            self.isolate(&version, committed)?;
         }
+
         for (partition, keys) in std::mem::take(&mut self.taken) {
             self.calls.feed(partition).taken(keys);
         }
@@ -434,19 +481,21 @@ impl<S: Source> Follower<S> {
 
     /// Marks partitions that are about to be removed or read again as not ready, and removes those that no local vnode
     /// feeds. Returns the partitions whose documents an index can contain afterwards.
-    fn withdraw(&self, size: RingSize) -> Result<BTreeSet<Partition>, IndexError> {
+    fn withdraw(&mut self, size: RingSize) -> Result<BTreeSet<Partition>, IndexError> {
         let fed: BTreeSet<Partition> =
             self.feeds.iter().flat_map(|(partition, feed)| feed.keys.of(size, *partition)).collect();
-        self.indexes.change(|all| {
-            for open in all.values_mut() {
-                open.ready = self.ready(open, size);
-                open.partitions.difference(&fed).try_for_each(|lost| open.index.remove_partition(*lost))?;
-                open.partitions.extend(&fed);
-                // A vnode that is only unavailable returns with the same feed, and must then be read again.
-                open.read.retain(|partition, _| self.feeds.contains_key(partition));
-            }
-            Ok(fed)
-        })
+        let withdraw = |(version, open): (&Version, &mut OpenIndex)| {
+            open.ready = self.ready(open, size);
+            let removed =
+                open.partitions.difference(&fed).try_for_each(|lost| open.index.remove_partition(*lost));
+            open.partitions.extend(&fed);
+            // A vnode that is only unavailable returns with the same feed, and must then be read again.
+            open.read.retain(|partition, _| self.feeds.contains_key(partition));
+            Some((version.clone(), removed.err()?))
+        };
+        let failed: Vec<_> = self.indexes.change(|all| all.iter_mut().filter_map(withdraw).collect());
+        failed.into_iter().try_for_each(|(version, error)| self.isolate(&version, Err(error)))?;
+        Ok(fed)
     }
 
     /// Updates the ready partitions of the indexes after a commit. `fed` is the earlier result of [`Self::withdraw`],
@@ -471,6 +520,21 @@ fn directory_name((name, schema): &Version) -> String {
 /// Whether an index has read all documents of a feed.
 fn has_read(open: &OpenIndex, partition: Partition, feed: &FeedState) -> bool {
     open.read.get(&partition) == Some(&feed.id)
+}
+
+/// The next items of a vnode.
+fn page_of<V: Vnode>(items: &Snapshot, after: Option<Vec<u8>>) -> Result<Vec<V::Item>, V::Error> {
+    let (mut page, mut bytes) = (Vec::new(), 0);
+    let range = KeyRange {
+        start: after.map_or(Bound::Unbounded, |key| Bound::Excluded(key.into())),
+        end: Bound::Unbounded,
+    };
+    V::fold(items, &range, &mut |item: V::Item| {
+        bytes += item.bytes_about();
+        page.push(item);
+        if page.len() < CHANGES_MAX && bytes < PAGE_BYTES_MAX { Flow::Continue(()) } else { Flow::Break(()) }
+    })?;
+    Ok(page)
 }
 
 /// Updates an item's documents in an index.

@@ -1,150 +1,242 @@
-//! Facets: the number of matching documents per value or range. A range facet becomes one query per range.
+//! Facets and statistics: what is counted among all documents that match. Most of it is counted by the search itself.
+//! What leaves out filters needs a further search for each set of filters.
 
-use super::{Parameters, bad};
+mod ranges;
+mod stats;
+mod values;
+
+use super::asking::{Asking, Labelled};
+use super::output::{Entries, Output, entries};
+use super::{Parameters, bad, table};
+use ranges::Ranges;
 use ringwork_node::front::Problem;
-use ringwork_search::request::{Facets, Found};
-use ringwork_search::schema::{Kind, Schema};
-use ringwork_search::value::{date, date_text, double};
-use serde_json::{Map, Value, json};
+use ringwork_search::request::{Details, Found, Search};
+use ringwork_search::value::shown;
 use std::collections::BTreeMap;
+use values::Values;
 
-const VALUES_DEFAULT: i64 = 100;
-const RANGES_MAX: usize = 1000;
+/// The most fields and queries that one request counts.
+const COUNTED_MAX: usize = 4096;
+/// The most searches for the pivots of one request.
+const PIVOT_SEARCHES_MAX: usize = 2000;
 
-/// The facets that a request asks for.
-pub(super) struct FacetRequest {
-    pub(super) facets: Facets,
-    /// The number of plain queries; those of ranges follow.
-    queries: usize,
-    /// For each field the starts of its ranges.
-    ranges: Vec<(String, Vec<String>)>,
-    limit: usize,
-    offset: usize,
-    count_min: u64,
-    by_value: bool,
-    prefix: String,
+/// One search that counts.
+#[derive(Default)]
+struct Batch {
+    search: Search,
+    details: Details,
+    /// The most values that are needed of any of its fields.
+    values_max: usize,
+    found: Found,
 }
 
-impl FacetRequest {
-    pub(super) fn of(parameters: &Parameters, schema: &Schema, now_ms: u64) -> Result<Option<Self>, Problem> {
-        if !parameters.flag("facet") {
-            return Ok(None);
-        }
-        for name in ["facet.pivot", "facet.interval", "facet.heatmap"] {
-            if parameters.get(name).is_some() {
-                return Err(bad(format!(
-                    "{name} is not supported; there are facet.field, facet.query and facet.range"
-                )));
+impl Batch {
+    fn add_query(&mut self, query: String) -> usize {
+        self.search.facets.queries.push(query);
+        self.search.facets.queries.len() - 1
+    }
+
+    /// Counts the values of a field. `unused` of them are wanted even if no document has them.
+    fn add_field(&mut self, name: &str, prefix: &str, values_max: usize, unused: usize) -> usize {
+        self.values_max = self.values_max.max(values_max);
+        self.search.facets.values_max = if self.values_max == usize::MAX { 0 } else { self.values_max };
+        self.search.facets.fields.push(name.to_owned());
+        self.details.facet_values.push((prefix.to_owned(), unused));
+        self.search.facets.fields.len() - 1
+    }
+
+    fn query_count(&self, number: usize) -> u64 {
+        self.found.query_counts.get(number).copied().unwrap_or_default()
+    }
+
+    fn field_counts(&self, number: usize) -> impl Iterator<Item = (&String, &u64)> {
+        self.found.field_counts.get(number).into_iter().flatten()
+    }
+}
+
+/// What one parameter asks for, and where its batch has it.
+enum Counted {
+    Query(usize),
+    Values(Values),
+    Ranges(Ranges),
+    Pivot(Vec<String>),
+    Stats(stats::Stats),
+}
+
+/// All that a request counts.
+pub(super) struct Counting<'a> {
+    asking: &'a Asking<'a>,
+    /// By what is left out: 0 is the query, and the filters follow.
+    batches: BTreeMap<Vec<usize>, Batch>,
+    /// Each with its name in the answer, and its batch.
+    counted: Vec<(String, Vec<usize>, Counted)>,
+}
+
+/// The name of a field in a query.
+fn escaped(name: &str) -> String {
+    name.chars()
+        .flat_map(|letter| (!letter.is_alphanumeric()).then_some('\\').into_iter().chain([letter]))
+        .collect()
+}
+
+impl<'a> Counting<'a> {
+    /// `tags` has those of the query, and then of each filter.
+    pub(super) fn of(asking: &'a Asking<'a>, search: &Search, tags: &[Vec<String>]) -> Result<Self, Problem> {
+        let mut counting = Self { asking, batches: BTreeMap::new(), counted: Vec::new() };
+        for (name, text) in &asking.parameters.0 {
+            let switch = match name.as_str() {
+                "facet.query" | "facet.field" | "facet.range" | "facet.pivot" => "facet",
+                "stats.field" => "stats",
+                _ => continue,
+            };
+            if asking.parameters.flag(switch) && !text.is_empty() {
+                counting.add(name, text, search, tags)?;
             }
         }
-        let limit = parameters.number("facet.limit", VALUES_DEFAULT)?;
-        let mut queries: Vec<String> = parameters.all("facet.query").map(str::to_owned).collect();
-        let plain = queries.len();
-        let mut ranges = Vec::new();
-        for field in parameters.all("facet.range") {
-            let edges = edges(parameters, schema, field, now_ms)?;
-            let pairs = edges.windows(2).map(|pair| format!("{field}:[\"{}\" TO \"{}\"}}", pair[0], pair[1]));
-            queries.extend(pairs);
-            ranges.push((field.to_owned(), edges));
-        }
-        let limit = usize::try_from(limit).unwrap_or(usize::MAX);
-        let offset = usize::try_from(parameters.number("facet.offset", 0)?).unwrap_or_default();
-        let by_value = parameters.get("facet.sort").is_some_and(|sort| sort == "index");
-        let prefix = parameters.get("facet.prefix").unwrap_or_default().to_owned();
-        // Only the most frequent values are needed, unless sorting by value or filtering by prefix. 0 means all.
-        let shows_most_frequent = !by_value && prefix.is_empty();
-        let values_max = if shows_most_frequent { limit.saturating_add(offset) } else { 0 };
-        Ok(Some(Self {
-            facets: Facets {
-                fields: parameters.all("facet.field").map(str::to_owned).collect(),
-                values_max,
-                queries,
-            },
-            queries: plain,
-            ranges,
-            limit,
-            offset,
-            count_min: u64::try_from(parameters.number("facet.mincount", 0)?).unwrap_or_default(),
-            by_value,
-            prefix,
-        }))
+        Ok(counting)
     }
 
-    pub(super) fn answer(&self, found: &Found) -> Value {
-        let fields = self.facets.fields.iter().zip(&found.field_counts);
-        let fields: Map<String, Value> =
-            fields.map(|(name, counts)| (name.clone(), Value::Array(self.values(counts)))).collect();
-        let queries: Map<String, Value> = self.facets.queries[..self.queries]
-            .iter()
-            .zip(&found.query_counts)
-            .map(|(query, count)| (query.clone(), json!(count)))
-            .collect();
-        let mut counts = found.query_counts.iter().skip(self.queries);
-        let mut ranges = Map::new();
-        for (field, edges) in &self.ranges {
-            let of_field = edges.iter().take(edges.len().saturating_sub(1)).zip(counts.by_ref());
-            let pairs: Vec<Value> = of_field
-                .filter(|(_, count)| **count >= self.count_min)
-                .flat_map(|(edge, count)| [json!(edge), json!(count)])
-                .collect();
-            ranges.insert(
-                field.clone(),
-                json!({ "counts": pairs, "start": edges.first(), "end": edges.last() }),
-            );
+    fn add(&mut self, kind: &str, text: &str, search: &Search, tags: &[Vec<String>]) -> Result<(), Problem> {
+        let (asking, labelled) = (self.asking, self.asking.labelled(text)?);
+        let is_excluded = |at: &usize| tags[*at].iter().any(|tag| labelled.excluded.contains(tag));
+        let excluded: Vec<usize> = (0..tags.len()).filter(is_excluded).collect();
+        let batch = self.batches.entry(excluded.clone()).or_insert_with(|| {
+            let query = if excluded.contains(&0) { "*:*".to_owned() } else { search.query.clone() };
+            let filters = (1..).zip(&search.filters).filter(|(at, _)| !excluded.contains(at));
+            let filters = filters.map(|(_, filter)| filter.clone()).collect();
+            Batch { search: Search { filters, ..asking.search(query) }, ..Batch::default() }
+        });
+
+        let field = labelled.rest.as_str();
+        let counted = match kind {
+            "facet.query" => Counted::Query(batch.add_query(asking.query(&labelled.text(), None)?)),
+            "facet.field" => Counted::Values(Values::of(asking, field, &options(asking, &labelled)?, batch)?),
+            "facet.range" => Counted::Ranges(Ranges::of(asking, field, &options(asking, &labelled)?, batch)?),
+            "stats.field" => Counted::Stats(stats::Stats::of(asking, &labelled, batch)?),
+            _ if labelled.local.pairs().next().is_some() => {
+                return Err(bad("facet.pivot has only key and ex as local parameters"));
+            }
+            _ => Counted::Pivot(field.split(',').map(|name| name.trim().to_owned()).collect()),
+        };
+        let key = labelled
+            .key
+            .clone()
+            .unwrap_or_else(|| if kind == "facet.query" { text } else { field }.to_owned());
+        self.counted.push((key, excluded, counted));
+
+        let count = |batch: &Batch| batch.search.facets.fields.len() + batch.search.facets.queries.len();
+        match self.batches.values().map(count).sum() {
+            0..=COUNTED_MAX => Ok(()),
+            _ => Err(bad(format!("a request counts at most {COUNTED_MAX} fields, queries and ranges"))),
         }
-        json!({ "facet_queries": queries, "facet_fields": fields, "facet_ranges": ranges })
     }
 
-    fn values(&self, counts: &BTreeMap<String, u64>) -> Vec<Value> {
-        let wanted =
-            |(value, count): &(&String, &u64)| value.starts_with(&self.prefix) && **count >= self.count_min;
-        let mut all: Vec<(&String, &u64)> = counts.iter().filter(wanted).collect();
-        if !self.by_value {
-            all.sort_by(|one, other| other.1.cmp(one.1).then_with(|| one.0.cmp(other.0)));
+    /// Has the search of the request count what leaves out nothing.
+    pub(super) fn add_to(&mut self, search: &mut Search, details: &mut Details) {
+        if let Some(batch) = self.batches.get_mut(&Vec::new()) {
+            search.facets = std::mem::take(&mut batch.search.facets);
+            details.facet_values = std::mem::take(&mut batch.details.facet_values);
         }
-        let page = all.into_iter().skip(self.offset).take(self.limit);
-        page.flat_map(|(value, count)| [json!(value), json!(count)]).collect()
+    }
+
+    /// `found` is the result of that search.
+    pub(super) async fn answer(mut self, found: Found) -> Result<Entries, Problem> {
+        let (asking, mut found) = (self.asking, Some(found));
+        for (excluded, batch) in &mut self.batches {
+            batch.found = match found.take().filter(|_| excluded.is_empty()) {
+                Some(found) => found,
+                None => asking.find(batch.search.clone(), batch.details.clone()).await?,
+            };
+        }
+
+        let [mut queries, mut fields, mut ranges, mut pivots, mut stats] = Default::default();
+        let mut searches_left = PIVOT_SEARCHES_MAX;
+        for (key, excluded, counted) in self.counted {
+            let batch = &self.batches[&excluded];
+            let (list, output): (&mut Entries, _) = match counted {
+                Counted::Query(number) => (&mut queries, Output::count(batch.query_count(number))),
+                Counted::Values(values) => (&mut fields, values.answer(batch)),
+                Counted::Ranges(of_field) => (&mut ranges, of_field.answer(batch)),
+                Counted::Stats(of_field) => (&mut stats, of_field.answer(batch)),
+                Counted::Pivot(names) => {
+                    (&mut pivots, pivot(asking, batch.search.clone(), &names, &mut searches_left).await?)
+                }
+            };
+            list.retain(|(other, _)| *other != key);
+            list.push((key, output));
+        }
+
+        let mut answer = Entries::new();
+        if asking.parameters.flag("facet") {
+            let parts = [("facet_queries", queries), ("facet_fields", fields), ("facet_ranges", ranges)];
+            let parts =
+                parts.into_iter().chain(["facet_intervals", "facet_heatmaps"].map(|name| (name, Vec::new())));
+            let parts = parts.chain((!pivots.is_empty()).then_some(("facet_pivot", pivots)));
+            let parts = parts.map(|(name, part)| (name.to_owned(), Output::Map(part)));
+            answer.push(("facet_counts".to_owned(), Output::Map(parts.collect())));
+        }
+        if asking.parameters.flag("stats") {
+            answer.push(("stats".to_owned(), Output::Map(entries([("stats_fields", Output::Map(stats))]))));
+        }
+        Ok(answer)
     }
 }
 
-/// The edges of the ranges of a field.
-fn edges(parameters: &Parameters, schema: &Schema, field: &str, now_ms: u64) -> Result<Vec<String>, Problem> {
-    let given = |what: &str| {
-        let own = parameters.get(&format!("f.{field}.facet.range.{what}"));
-        let given = own.or_else(|| parameters.get(&format!("facet.range.{what}")));
-        given.ok_or_else(|| bad(format!("facet.range={field} needs facet.range.{what}, too")))
-    };
-    let (start, end, gap) = (given("start")?, given("end")?, given("gap")?);
-    let of = |why: String| bad(format!("facet.range={field}: {why}"));
-    let mut edges = Vec::new();
+/// The options of a facet: its local parameters, then those for its field, then those for all.
+fn options(asking: &Asking<'_>, labelled: &Labelled) -> Result<Parameters, Problem> {
+    if let Some((name, _)) = labelled.local.pairs().find(|(name, _)| !name.starts_with("facet.")) {
+        return Err(bad(format!("the local parameter {} of a facet is not supported", shown(name))));
+    }
+    let mut options =
+        Parameters(labelled.local.pairs().map(|(name, value)| (name.to_owned(), value.to_owned())).collect());
+    table::check(table::Routes::Reads, &options)?;
+    options.0.extend(asking.parameters.of_field(&labelled.rest, "facet.").0);
+    Ok(options)
+}
+
+/// Counts the values of the first field, and for each of them those of the next.
+async fn pivot(
+    asking: &Asking<'_>,
+    search: Search,
+    names: &[String],
+    searches_left: &mut usize,
+) -> Result<Output, Problem> {
+    const FIELDS_MAX: usize = 8;
     let too_many = || {
         bad(format!(
-            "facet.range={field} would have more than {RANGES_MAX} ranges, or its gap is not above 0"
+            "facet.pivot has at most {FIELDS_MAX} fields and {PIVOT_SEARCHES_MAX} branches; lower facet.limit"
         ))
     };
-    match schema.definition(field).map(|definition| &definition.kind) {
-        Some(Kind::Date) => {
-            let (mut at, end) = (date(start, now_ms).map_err(of)?, date(end, now_ms).map_err(of)?);
-            edges.push(date_text(at));
-            while at < end {
-                let next = date(&format!("{}{gap}", date_text(at)), now_ms).map_err(of)?;
-                if next <= at || edges.len() > RANGES_MAX {
-                    return Err(too_many());
-                }
-                at = next;
-                edges.push(date_text(at));
-            }
+    let (name, inner) = names.split_first().filter(|_| names.len() <= FIELDS_MAX).ok_or_else(too_many)?;
+    *searches_left = searches_left.checked_sub(1).ok_or_else(too_many)?;
+
+    let options = asking.parameters.of_field(name, "facet.");
+    let count_min = options.count("facet.pivot.mincount", 1)? as u64;
+    let options = options.with(&[("facet.mincount", count_min.to_string())]);
+    let mut batch =
+        Batch { search: Search { facets: Default::default(), ..search.clone() }, ..Batch::default() };
+    let values = Values::of(asking, name, &options, &mut batch)?;
+    batch.found = asking.find(batch.search.clone(), batch.details.clone()).await?;
+
+    let mut branches = Vec::new();
+    for (value, count) in values.counts(&batch).into_iter().filter(|(_, count)| *count >= count_min) {
+        let filter = match &value {
+            Output::Null => format!("-{}:*", escaped(name)),
+            value => format!(
+                "{}:\"{}\"",
+                escaped(name),
+                value.as_text().replace('\\', "\\\\").replace('"', "\\\"")
+            ),
+        };
+        let mut branch =
+            entries([("field", Output::text(name)), ("value", value), ("count", Output::count(count))]);
+        if !inner.is_empty() {
+            let mut narrower = search.clone();
+            narrower.filters.push(filter);
+            let below = Box::pin(pivot(asking, narrower, inner, searches_left)).await?;
+            branch.extend((below != Output::List(Vec::new())).then(|| ("pivot".to_owned(), below)));
         }
-        Some(Kind::Long | Kind::Double) => {
-            let (start, end, gap) =
-                (double(start).map_err(of)?, double(end).map_err(of)?, double(gap).map_err(of)?);
-            if gap <= 0.0 || (end - start) / gap > RANGES_MAX as f64 {
-                return Err(too_many());
-            }
-            let steps = ((end - start) / gap).ceil().max(0.0) as usize;
-            edges.extend((0..=steps).map(|step| (start + gap * step as f64).to_string()));
-        }
-        _ => return Err(bad(format!("facet.range={field}: this is no field with numbers or dates"))),
+        branches.push(Output::Map(branch));
     }
-    Ok(edges)
+    Ok(Output::List(branches))
 }

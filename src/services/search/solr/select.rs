@@ -1,208 +1,184 @@
 //! `select`: converts Solr's parameters to a search, and the results to Solr's response format.
 
-use super::{Answered, Parameters, bad, directory_problem, facets, problem, timeout};
-use crate::services::search::SearchNode;
+use super::asking::Asking;
+use super::bad;
+use super::facets::Counting;
+use super::output::{Entries, Output, Page, entries};
+use super::shown::{Shown, fields_of, id_of};
 use ringwork_node::front::Problem;
-use ringwork_search::document::Fields;
-use ringwork_search::limits::RESULTS_MAX;
+use ringwork_search::limits::{CLAUSES_MAX, RESULTS_MAX};
 use ringwork_search::order::{CURSOR_START, cursor, cursor_after, parse};
-use ringwork_search::request::{Facets, Highlight, Hit, Search};
-use ringwork_search::schema::{Kind, Schema};
-use ringwork_search::value::{self, text_of};
-use serde_json::{Map, Value, json};
+use ringwork_search::request::{Details, Highlight, Hit, Search};
+use ringwork_search::value::shown;
 
 const ROWS_DEFAULT: usize = 10;
-/// Unsupported parameters that would change the results.
-const UNSUPPORTED: [&str; 6] = ["group", "spellcheck", "stats", "json.facet", "collapse", "suggest"];
+/// The size of a tag around marked words.
+const TAG_BYTES_MAX: usize = 256;
 
-pub(super) async fn answer(
-    search: &SearchNode,
-    name: &str,
-    parameters: &Parameters,
-) -> Result<Answered, Problem> {
-    let (index, schema) = search.cluster.index(name).map_err(|error| directory_problem(&error))?;
-    let core = search.core();
-    let now_ms = core.clock.wall_ms();
-    if let Some(name) =
-        UNSUPPORTED.into_iter().find(|name| parameters.get(name).is_some_and(|v| v != "false"))
-    {
-        return Err(bad(format!("{name} is not supported")));
+/// The answer to a search.
+pub(super) struct Selected {
+    pub(super) page: Page,
+    /// The parts of the answer that follow the documents.
+    pub(super) more: Entries,
+    pub(super) hits: Vec<Hit>,
+}
+
+impl Selected {
+    pub(super) fn into_body(self) -> Entries {
+        entries([("response", Output::page(self.page))]).into_iter().chain(self.more).collect()
     }
-    if let Some(parser) = parameters.get("defType").filter(|parser| *parser != "lucene") {
-        return Err(bad(format!("defType={parser:?} is not supported: queries are those of Lucene")));
+}
+
+/// `needs_whole` keeps all fields in the hits, whatever `fl` says.
+pub(super) async fn answer(asking: &Asking<'_>, needs_whole: bool) -> Result<Selected, Problem> {
+    let (parameters, shown) = (asking.parameters, Shown::of(asking, true)?);
+    let (mut search, tags) = query_and_filters(asking)?;
+    let (start, mark) = (parameters.count("start", 0)?, parameters.get("cursorMark"));
+    let mut counting = Counting::of(asking, &search, &tags)?;
+    paged(asking, &mut search, start)?;
+    search.with_scores = shown.has_score();
+
+    let mut details = Details::default();
+    details.fields = shown.needed().filter(|_| !needs_whole);
+    counting.add_to(&mut search, &mut details);
+    if parameters.flag("hl") {
+        highlighted(asking, &mut details)?;
     }
-    let Some(query) = parameters.get("q") else {
-        return Err(bad("the parameter q is missing; q=*:* finds everything"));
-    };
-    let needs_all = match parameters.get("q.op").map(str::to_ascii_lowercase).as_deref() {
-        None => None,
-        Some("and") => Some(true),
-        Some("or") => Some(false),
-        Some(other) => return Err(bad(format!("q.op={other:?} is neither AND nor OR"))),
-    };
-    let (start, rows) = (parameters.count("start", 0)?, parameters.count("rows", ROWS_DEFAULT)?);
-    if start.saturating_add(rows) > RESULTS_MAX {
+    let order = search.order();
+    let mut found = asking.find(search, details).await?;
+
+    let hits = found.results.split_off(start.min(found.results.len()));
+    let best_score = shown.has_score().then(|| found.best_score.unwrap_or_default());
+    let mut page = Page { total: found.total, start, best_score, documents: Vec::new() };
+    for hit in &hits {
+        let document = shown.document(&hit.text, hit.score).await?;
+        let is_search_1 =
+            asking.index.is_immediate && parameters.get("wt").is_none_or(|format| format == "json");
+        page.documents.push(if is_search_1 { as_in_search_1(asking, document) } else { document });
+    }
+
+    let mut more = Entries::new();
+    if let Some(mark) = mark {
+        let next = hits.last().map_or_else(|| mark.to_owned(), |last| cursor_after(&order, &last.order));
+        more.push(("nextCursorMark".to_owned(), Output::Text(next)));
+    }
+    more.extend(counting.answer(found).await?);
+    if parameters.flag("hl") {
+        let parts = |(name, parts): (&String, &Vec<String>)| {
+            (name.clone(), Output::List(parts.iter().map(Output::text).collect()))
+        };
+        let of = |hit: &Hit| {
+            (
+                id_of(&fields_of(&hit.text), &asking.schema),
+                Output::Map(hit.highlights.iter().map(parts).collect()),
+            )
+        };
+        more.push(("highlighting".to_owned(), Output::Map(hits.iter().map(of).collect())));
+    }
+    Ok(Selected { page, more, hits })
+}
+
+/// Also returns the tags of the query, and then those of each filter.
+fn query_and_filters(asking: &Asking<'_>) -> Result<(Search, Vec<Vec<String>>), Problem> {
+    let (text, parser) = (asking.parameters.get("q").unwrap_or_default(), asking.parameters.get("defType"));
+    // What people type into a search box has no local parameters.
+    let labelled =
+        parser.is_none_or(|parser| parser == "lucene").then(|| asking.labelled(text)).transpose()?;
+    let mut search =
+        asking.search(asking.query(&labelled.as_ref().map_or(text.to_owned(), |of| of.text()), parser)?);
+    let mut tags = vec![labelled.map(|of| of.tags).unwrap_or_default()];
+
+    for filter in asking.parameters.all("fq").filter(|text| !text.trim().is_empty()) {
+        let filter = asking.labelled(filter)?;
+        if !filter.text().trim().is_empty() {
+            search.filters.push(asking.query(&filter.text(), None)?);
+            tags.push(filter.tags);
+        }
+    }
+    match search.filters.len() {
+        0..=CLAUSES_MAX => Ok((search, tags)),
+        _ => Err(bad(format!("more than {CLAUSES_MAX} filters"))),
+    }
+}
+
+fn paged(asking: &Asking<'_>, search: &mut Search, start: usize) -> Result<(), Problem> {
+    let parameters = asking.parameters;
+    (search.results_max, search.without_text) =
+        (start.saturating_add(parameters.count("rows", ROWS_DEFAULT)?), start);
+    if search.results_max > RESULTS_MAX {
         return Err(bad(format!(
             "start and rows together are at most {RESULTS_MAX}; to read on, send cursorMark=* and then each \
              nextCursorMark"
         )));
     }
-    let sort = parse(parameters.get("sort").unwrap_or_default()).map_err(bad)?;
-    let mark = parameters.get("cursorMark");
-    if mark.is_some() && start > 0 {
-        return Err(bad("with cursorMark, start must be 0"));
-    }
-    let mut asked = Search {
-        index: name.to_owned(),
-        query: query.to_owned(),
-        filters: parameters.all("fq").filter(|text| !text.is_empty()).map(str::to_owned).collect(),
-        default_field: parameters.get("df").filter(|name| !name.is_empty()).map(str::to_owned),
-        needs_all,
-        sort,
-        results_max: start + rows,
-        without_text: start,
-        now_ms,
-        within_ms: timeout(search, parameters)?.as_millis() as u64,
-        ..Search::default()
-    };
-    let order = asked.order();
-    asked.after = match mark {
+
+    search.sort = parse(parameters.get("sort").unwrap_or_default()).map_err(bad)?;
+    search.after = match parameters.get("cursorMark") {
+        Some(_) if start > 0 => return Err(bad("with cursorMark, start must be 0")),
         None | Some(CURSOR_START) => None,
-        Some(mark) => Some(cursor(mark, &order).map_err(bad)?),
+        Some(mark) => Some(cursor(mark, &search.order()).map_err(bad)?),
     };
-    let shown = Shown::of(parameters, &schema);
-    asked.with_scores = shown.score;
-    asked.highlight = highlight(parameters, &asked, &schema)?;
-    let facets = facets::FacetRequest::of(parameters, &schema, now_ms)?;
-    asked.facets = facets.as_ref().map_or_else(Facets::default, |asked| asked.facets.clone());
-    let highlights = asked.highlight.is_some();
-    let mut found = search.cluster.find(asked).await.map_err(|failure| problem(&failure))?;
-
-    let page = found.results.get(start..).unwrap_or_default();
-    let mut documents: Vec<Value> = page.iter().map(|hit| shown.document(hit)).collect();
-    if index.is_immediate && parameters.get("wt").is_none_or(|format| format == "json") {
-        documents = documents.into_iter().map(|document| as_in_search_1(name, &schema, document)).collect();
-    }
-    let mut response =
-        json!({ "numFound": found.total, "start": start, "numFoundExact": true, "docs": documents });
-    if shown.score {
-        response["maxScore"] = short(found.best_score.unwrap_or_default());
-    }
-    let mut body = Map::new();
-    let said: Map<String, Value> =
-        parameters.0.iter().map(|(name, value)| (name.clone(), json!(value))).collect();
-    body.insert("responseHeader".to_owned(), json!({ "params": said }));
-    body.insert("response".to_owned(), response);
-    if let Some(facets) = facets {
-        body.insert("facet_counts".to_owned(), facets.answer(&found));
-    }
-    if highlights {
-        let of = |hit: &Hit| (id_of(hit, &schema), json!(hit.highlights));
-        body.insert("highlighting".to_owned(), Value::Object(page.iter().map(of).collect()));
-    }
-    if let Some(mark) = mark {
-        let next = page.last().map_or_else(|| mark.to_owned(), |last| cursor_after(&order, &last.order));
-        body.insert("nextCursorMark".to_owned(), json!(next));
-    }
-    let hits = found.results.split_off(start.min(found.results.len()));
-    Ok(Answered { body, as_xml: parameters.wants_xml(), hits })
-}
-
-/// Converts a score to JSON without the extra digits that widening to `f64` would add.
-fn short(score: f32) -> Value {
-    json!(score.to_string().parse::<f64>().unwrap_or_default())
+    Ok(())
 }
 
 /// Wraps a document in the format that Riak Search 1 clients expect.
-fn as_in_search_1(index: &str, schema: &Schema, document: Value) -> Value {
-    let id = document.get("_yz_rk").or_else(|| document.get(&schema.unique_key)).cloned();
-    json!({ "id": id, "index": index, "fields": document, "props": {} })
+fn as_in_search_1(asking: &Asking<'_>, document: Entries) -> Entries {
+    let named =
+        |wanted: &str| document.iter().find(|(name, _)| name == wanted).map(|(_, value)| value.clone());
+    let id = named("_yz_rk").or_else(|| named(&asking.schema.unique_key)).unwrap_or(Output::Null);
+    let (index, props) = (Output::text(asking.name), Output::Map(Vec::new()));
+    entries([("id", id), ("index", index), ("fields", Output::Map(document)), ("props", props)])
 }
 
-pub(super) fn fields(hit: &Hit) -> Fields {
-    serde_json::from_str(&hit.text).unwrap_or_default()
-}
-
-pub(super) fn id_of(hit: &Hit, schema: &Schema) -> String {
-    fields(hit).get(&schema.unique_key).and_then(text_of).unwrap_or_default().into_owned()
-}
-
-fn highlight(parameters: &Parameters, asked: &Search, schema: &Schema) -> Result<Option<Highlight>, Problem> {
-    if !parameters.flag("hl") {
-        return Ok(None);
-    }
+fn highlighted(asking: &Asking<'_>, details: &mut Details) -> Result<(), Problem> {
+    let parameters = asking.parameters;
     let mut names = parameters.names("hl.fl");
+    if names.is_empty() && parameters.get("defType").is_some_and(|parser| parser.ends_with("dismax")) {
+        names.extend(
+            parameters.names("qf").iter().filter_map(|field| field.split('^').next()).map(str::to_owned),
+        );
+    }
     if names.is_empty() {
-        names.extend(asked.default_field.clone().or_else(|| schema.default_field.clone()));
+        names.extend(parameters.get("df").map(str::to_owned).or(asking.schema.default_field.clone()));
     }
-    let word = |short: &str, long: &str, otherwise: &str| {
-        parameters.get(short).or_else(|| parameters.get(long)).unwrap_or(otherwise).to_owned()
+
+    // A field with options of its own may also be among those of a pattern.
+    let is_listed =
+        |field: &&str| names.iter().any(|pattern| ringwork_search::request::matches(pattern, field));
+    let special =
+        parameters.0.iter().filter_map(|(name, _)| Some(name.strip_prefix("f.")?.rsplit_once(".hl.")?.0));
+    for field in special.filter(is_listed).collect::<std::collections::BTreeSet<_>>() {
+        details.highlights.push(highlight(&parameters.of_field(field, "hl."), vec![field.to_owned()])?);
+    }
+    details.highlights.push(highlight(parameters, names)?);
+
+    details.marked_query =
+        parameters.get("hl.q").map(|text| asking.query(text, parameters.get("defType"))).transpose()?;
+    details.marks_own_field = parameters.flag("hl.requireFieldMatch");
+    details.summarises = parameters.flag("hl.defaultSummary");
+    details.keeps_values = parameters.flag("hl.preserveMulti");
+    details.escapes_html = match parameters.get("hl.encoder").unwrap_or("simple") {
+        "html" => true,
+        "simple" | "" => false,
+        other => return Err(bad(format!("hl.encoder={:?} is neither html nor simple", shown(other)))),
     };
-    Ok(Some(Highlight {
-        fields: names,
-        snippets_max: usize::try_from(parameters.number("hl.snippets", 1)?).unwrap_or(1),
-        characters: usize::try_from(parameters.number("hl.fragsize", 100)?).unwrap_or(100),
-        before: word("hl.simple.pre", "hl.tag.pre", "<em>"),
-        after: word("hl.simple.post", "hl.tag.post", "</em>"),
-    }))
+    Ok(())
 }
 
-/// Which fields of a document a client wants to see.
-struct Shown<'a> {
-    schema: &'a Schema,
-    /// `None` for all.
-    names: Option<Vec<String>>,
-    score: bool,
-}
-
-impl<'a> Shown<'a> {
-    fn of(parameters: &Parameters, schema: &'a Schema) -> Self {
-        let mut names = parameters.names("fl");
-        // The score is included by default, because Riak's clients expect it.
-        let score = names.is_empty() || names.iter().any(|name| name == "score");
-        names.retain(|name| name != "score");
-        let all = names.is_empty() || names.iter().any(|name| name == "*");
-        Self { schema, names: (!all).then_some(names), score }
-    }
-
-    fn document(&self, hit: &Hit) -> Value {
-        let mut shown = Map::new();
-        for (name, json) in fields(hit) {
-            let Some(definition) = self.schema.definition(&name).filter(|definition| definition.is_stored)
-            else {
-                continue;
-            };
-            if self.names.as_ref().is_some_and(|names| !names.contains(&name)) {
-                continue;
-            }
-            let one = |json: &Value| typed(&definition.kind, json);
-            let value = match &json {
-                Value::Array(values) if definition.has_many => Value::Array(values.iter().map(one).collect()),
-                Value::Array(values) => values.first().map_or(Value::Null, one),
-                // A single value of a multi-valued field becomes an array, except text, which is returned as sent.
-                json if definition.has_many && !matches!(definition.kind, Kind::Text(_)) => {
-                    json!([one(json)])
-                }
-                json => one(json),
-            };
-            shown.insert(name, value);
-        }
-        if self.score {
-            shown.insert("score".to_owned(), short(hit.score));
-        }
-        Value::Object(shown)
-    }
-}
-
-/// Converts a value to the type of its field.
-fn typed(kind: &Kind, json: &Value) -> Value {
-    let Some(text) = text_of(json) else { return json.clone() };
-    let typed = match kind {
-        Kind::Long => value::long(&text).map(|number| json!(number)),
-        Kind::Double => value::double(&text).map(|number| json!(number)),
-        Kind::Boolean => value::boolean(&text).map(|truth| json!(truth != 0)),
-        Kind::Date => value::date(&text, 0).map(|ms| json!(value::date_text(ms))),
-        _ => Ok(Value::String(text.into_owned())),
+fn highlight(options: &super::Parameters, fields: Vec<String>) -> Result<Highlight, Problem> {
+    let tag = |end: &str, otherwise: &str| {
+        let tag = options
+            .get(&format!("hl.tag.{end}"))
+            .or(options.get(&format!("hl.simple.{end}")))
+            .unwrap_or(otherwise);
+        let too_long = || bad(format!("a tag around marked words has at most {TAG_BYTES_MAX} bytes"));
+        (tag.len() <= TAG_BYTES_MAX).then(|| tag.to_owned()).ok_or_else(too_long)
     };
-    typed.unwrap_or_else(|_| json.clone())
+    Ok(Highlight {
+        fields,
+        snippets_max: usize::try_from(options.number("hl.snippets", 1)?).unwrap_or(1),
+        characters: usize::try_from(options.number("hl.fragsize", 100)?).unwrap_or(0),
+        before: tag("pre", "<em>")?,
+        after: tag("post", "</em>")?,
+    })
 }

@@ -1,17 +1,16 @@
 //! `mlt` (more like this): finds documents similar to a given one. `ringwork-search` defines similarity.
 
-use super::select::{self, fields, id_of};
-use super::{Answered, Parameters, bad, directory_problem, timeout};
-use crate::services::search::SearchNode;
+use super::asking::Asking;
+use super::output::{Entries, Output, Page, entries};
+use super::select::{self, Selected};
+use super::shown::{fields_of, id_of};
+use super::{Parameters, bad};
 use ringwork_index::words_of;
 use ringwork_node::front::Problem;
-use ringwork_search::document::Fields;
+use ringwork_search::document::{Fields, copies, values_of};
 use ringwork_search::limits::CLAUSES_MAX;
-use ringwork_search::request::{Hit, Search};
-use ringwork_search::schema::Schema;
 use ringwork_search::similar::{DocumentWords, Rules, candidates, clause, query};
 use ringwork_search::value::text_of;
-use serde_json::{Map, Value, json};
 
 /// Maximum number of results with `mlt=true`. Each costs an additional search.
 const DOCUMENTS_MAX: usize = 100;
@@ -37,23 +36,25 @@ fn rules(parameters: &Parameters) -> Result<Rules, Problem> {
 
 /// The parameters and weighted words of a search for documents similar to this one. `None` if no word qualifies.
 async fn like(
-    search: &SearchNode,
-    name: &str,
-    schema: &Schema,
-    parameters: &Parameters,
+    asking: &Asking<'_>,
     document: &Fields,
 ) -> Result<Option<(Parameters, Vec<(String, f64)>)>, Problem> {
-    let names = parameters.names("mlt.fl");
+    let (parameters, schema) = (asking.parameters, &asking.schema);
+    let (names, rules) = (parameters.names("mlt.fl"), rules(parameters)?);
     if names.is_empty() {
         return Err(bad("the parameter mlt.fl names the fields whose words are compared"));
     }
-    let rules = rules(parameters)?;
+
     let mut words = DocumentWords::new();
-    for field in &names {
-        let value = document.get(field).unwrap_or(&Value::Null);
-        let values = value.as_array().map_or(std::slice::from_ref(value), Vec::as_slice);
-        for text in values.iter().filter_map(text_of) {
-            for (word, found) in words_of(schema, field, &text) {
+    for (name, text) in document
+        .iter()
+        .flat_map(|(name, json)| values_of(json).iter().filter_map(move |json| Some((name, text_of(json)?))))
+    {
+        let is_stored = |to: &String| schema.definition(to).is_some_and(|definition| definition.is_stored);
+        let copied = copies(schema, name, &text).filter(|(to, _)| is_stored(to));
+        for (field, text) in copied.chain([(name.clone(), &*text)]).filter(|(field, _)| names.contains(field))
+        {
+            for (word, found) in words_of(schema, &field, text) {
                 let count = found.count;
                 words.entry(word).and_modify(|word| word.count += count).or_insert(found);
             }
@@ -63,98 +64,75 @@ async fn like(
     if text.is_empty() {
         return Ok(None);
     }
-    let asked = Search {
-        index: name.to_owned(),
-        query: text,
-        now_ms: search.core().clock.wall_ms(),
-        within_ms: timeout(search, parameters)?.as_millis() as u64,
-        ..Search::default()
-    };
-    let statistics = search.cluster.frequencies(asked).await;
+
+    let statistics = asking.node.cluster.frequencies(asking.search(text)).await;
     let Some((text, best)) = query(&words, &statistics, &rules) else { return Ok(None) };
     let id = document.get(&schema.unique_key).and_then(text_of).unwrap_or_default();
-    let others = format!("-{}", clause(&schema.unique_key, &id));
-    let mut like = parameters.with(&[("q", text), ("q.op", "OR".to_owned()), ("facet", "false".to_owned())]);
-    like.0.push(("fq".to_owned(), others));
+    let mut like =
+        parameters.with(&[("q", text), ("q.op", "OR".to_owned()), ("defType", "lucene".to_owned())]);
+    like.0.push(("fq".to_owned(), format!("-{}", clause(&schema.unique_key, &id))));
     Ok(Some((like, best)))
 }
 
-fn nothing() -> Value {
-    json!({ "numFound": 0, "start": 0, "numFoundExact": true, "docs": [] })
+/// The parameters without those that belong to the other one of two searches.
+fn without(parameters: &Parameters, names: &[&str], rows: usize) -> Parameters {
+    let mut parameters = parameters.with(&[("rows", rows.to_string())]);
+    let is_dropped = |name: &str| {
+        names.contains(&name) || ["fq", "start", "cursorMark", "facet", "stats", "hl"].contains(&name)
+    };
+    parameters.0.retain(|(name, _)| !is_dropped(name));
+    parameters
 }
 
 /// `/solr/INDEX/mlt`: finds documents similar to the first result of a query.
-pub(super) async fn answer(
-    search: &SearchNode,
-    name: &str,
-    parameters: &Parameters,
-) -> Result<Answered, Problem> {
-    let (_, schema) = search.cluster.index(name).map_err(|error| directory_problem(&error))?;
-    let first = [("rows", "1".to_owned()), ("start", "0".to_owned()), ("facet", "false".to_owned())];
-    let mut first = parameters.with(&first);
-    // Filters apply to the similar documents, not to the reference document.
-    first.0.retain(|(name, _)| name != "fq");
-    let of = select::answer(search, name, &first).await?;
-    let mut body = Map::new();
-    body.insert("match".to_owned(), of.body.get("response").cloned().unwrap_or_else(nothing));
-    let mut words = Vec::new();
-    let mut response = nothing();
-    if let Some(document) = of.hits.first().map(fields)
-        && let Some((like, best)) = like(search, name, &schema, parameters, &document).await?
-    {
-        response = select::answer(search, name, &like).await?.body.remove("response").unwrap_or(response);
-        words = best;
+pub(super) async fn answer(asking: &Asking<'_>) -> Result<Entries, Problem> {
+    let first = select::answer(&asking.with(&without(asking.parameters, &[], 1))?, true).await?;
+    let like = match first.hits.first() {
+        Some(hit) => like(asking, &fields_of(&hit.text)).await?,
+        None => None,
+    };
+
+    let mut body = Entries::new();
+    if asking.parameters.flag_or("mlt.match.include", true) {
+        body.push(("match".to_owned(), Output::page(first.page)));
     }
-    body.insert("response".to_owned(), response);
-    match parameters.get("mlt.interestingTerms") {
-        None | Some("none") => {}
-        Some("list") => {
-            body.insert("interestingTerms".to_owned(), words.into_iter().map(|(word, _)| word).collect());
-        }
+    match &like {
+        Some((like, _)) => body.extend(select::answer(&asking.with(like)?, false).await?.into_body()),
+        None => body.extend(entries([("response", Output::page(Page::default()))])),
+    }
+
+    let words = like.into_iter().flat_map(|(_, words)| words);
+    let words = match asking.parameters.get("mlt.interestingTerms") {
+        None | Some("none") => return Ok(body),
+        Some("list") => Output::List(words.map(|(word, _)| Output::Text(word)).collect()),
         Some("details") => {
-            let weighted = words.into_iter().flat_map(|(word, weight)| [json!(word), json!(weight)]);
-            body.insert("interestingTerms".to_owned(), weighted.collect());
+            Output::Pairs(words.map(|(word, weight)| (Some(word), Output::Float(weight as f32))).collect())
         }
         Some(other) => {
             return Err(bad(format!("mlt.interestingTerms={other:?} is not list, details or none")));
         }
-    }
-    Ok(Answered { body, as_xml: parameters.wants_xml(), ..Answered::default() })
+    };
+    body.push(("interestingTerms".to_owned(), words));
+    Ok(body)
 }
 
 /// Handles `mlt=true` in a search: adds similar documents for each result.
-pub(super) async fn add(
-    search: &SearchNode,
-    name: &str,
-    parameters: &Parameters,
-    mut found: Answered,
-) -> Result<Answered, Problem> {
-    let (_, schema) = search.cluster.index(name).map_err(|error| directory_problem(&error))?;
+pub(super) async fn add(asking: &Asking<'_>, found: &mut Selected) -> Result<(), Problem> {
     if found.hits.len() > DOCUMENTS_MAX {
         return Err(bad(format!("with mlt=true, rows is at most {DOCUMENTS_MAX}")));
     }
-    let count = parameters.count("mlt.count", SIMILAR_DEFAULT)?.to_string();
-    let mut parameters = parameters.with(&[("rows", count), ("start", "0".to_owned())]);
-    parameters.0.retain(|(name, _)| !["fq", "sort", "cursorMark", "hl"].contains(&name.as_str()));
-    let mut all = Map::new();
-    for hit in &found.hits {
-        let alike = alike(search, name, &schema, &parameters, hit).await?;
-        all.insert(id_of(hit, &schema), alike);
-    }
-    found.body.insert("moreLikeThis".to_owned(), Value::Object(all));
-    Ok(found)
-}
+    let parameters =
+        without(asking.parameters, &["sort"], asking.parameters.count("mlt.count", SIMILAR_DEFAULT)?);
+    let asking = asking.with(&parameters)?;
 
-async fn alike(
-    search: &SearchNode,
-    name: &str,
-    schema: &Schema,
-    parameters: &Parameters,
-    hit: &Hit,
-) -> Result<Value, Problem> {
-    let Some((like, _)) = like(search, name, schema, parameters, &fields(hit)).await? else {
-        return Ok(nothing());
-    };
-    let mut found = select::answer(search, name, &like).await?;
-    Ok(found.body.remove("response").unwrap_or_else(nothing))
+    let mut all = Entries::new();
+    for fields in found.hits.iter().map(|hit| fields_of(&hit.text)) {
+        let page = match like(&asking, &fields).await? {
+            Some((like, _)) => select::answer(&asking.with(&like)?, false).await?.page,
+            None => Page::default(),
+        };
+        all.push((id_of(&fields, &asking.schema), Output::page(page)));
+    }
+    found.more.push(("moreLikeThis".to_owned(), Output::Map(all)));
+    Ok(())
 }

@@ -1,277 +1,327 @@
-//! Changes of documents, as JSON or XML: lists of documents, and the commands `add`, `delete`, `commit` and `optimize`.
+//! `update`: reads the commands of a body one after the other, and checks all of them before anything is written.
+//! `json`, `xml`, `csv` and [`javabin`] read the formats, and `tree` makes documents of what they have read.
 
-use super::{Answered, Parameters, bad, directory_problem};
+pub(super) mod csv;
+mod json;
+mod tree;
+pub(super) mod xml;
+
+pub(super) use json::commands_of;
+pub(super) use tree::{Budget, CHILDREN, Tree, add, deletes};
+
+use super::asking::Asking;
+use super::output::{Entries, Output, entries};
+use super::render::Format;
+use super::schema::Guesses;
+use super::table::{self, Routes};
+use super::{FORM, HEADER, Parameters, bad, javabin};
 use crate::services::search::SearchNode;
 use crate::services::search::writing::{Change, Target};
 use actix_web::HttpRequest;
+use actix_web::http::Method;
 use actix_web::web::Payload;
+use bytes::Bytes;
+use encoding_rs::{Encoding, UTF_8};
 use ringwork_node::front::{Problem, input};
-use ringwork_search::document::Fields;
-use ringwork_search::value::text_of;
-use roxmltree::{Document, Node, ParsingOptions};
-use serde::de::{Deserializer, MapAccess, Visitor};
-use serde_json::{Map, Value, json};
-use std::fmt;
-use std::time::Duration;
+use ringwork_search::document::VERSION;
+use ringwork_search::document::block::Nested;
+use ringwork_search::document::edits::{Edit, Edits};
+use ringwork_search::schema::Schema;
+use ringwork_search::value::{self, shown, text_of};
+use std::sync::Arc;
 
 /// Maximum body size of an update.
 const BODY_BYTES_MAX: usize = 32 * 1024 * 1024;
-/// Maximum number of nodes in an XML document, to limit memory use.
-const NODES_MAX: u32 = 2_000_000;
+/// A larger body is read on another thread, so that it does not delay other requests.
+const READ_HERE_BYTES_MAX: usize = 64 * 1024;
+/// Maximum size of the documents of an update. CSV and javabin have the names of fields only once.
+const DOCUMENTS_BYTES_MAX: usize = 8 * BODY_BYTES_MAX;
 
-/// A parsed update request.
-#[derive(Default)]
-struct Update {
-    changes: Vec<Change>,
-    /// Whether the response waits until the changes are searchable.
-    commits: bool,
+/// One part of an update.
+#[derive(Clone, PartialEq, Debug)]
+pub(super) enum Command {
+    /// With edits, the fields of the document replace those of the stored one.
+    Add {
+        document: Nested,
+        edits: Vec<Edit>,
+        overwrite: Option<bool>,
+    },
+    Delete {
+        id: String,
+        version: i64,
+        root: Option<String>,
+    },
+    DeleteQuery(String),
+    Commit,
+    /// In milliseconds; a negative number asks for none.
+    CommitWithin(i64),
+}
+
+/// When the changes of an update are to be found.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Commit {
+    Now,
+    WithinMs(u64),
+    NotAsked,
+}
+
+impl Commit {
+    fn within(ms: i64) -> Self {
+        u64::try_from(ms).map_or(Self::NotAsked, Self::WithinMs)
+    }
+}
+
+/// Takes the commands of an update.
+pub(super) type Sink<'a> = &'a mut dyn FnMut(Command) -> Result<(), String>;
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Syntax {
+    Json,
+    /// JSON that has only documents, whose inner objects become fields.
+    Documents,
+    Xml,
+    Csv,
+    Javabin,
+}
+
+/// The body of an update, in UTF-8 unless it is javabin.
+#[derive(Clone)]
+struct Body {
+    bytes: Bytes,
+    syntax: Syntax,
+    parameters: Parameters,
+    schema: Arc<Schema>,
 }
 
 pub(super) async fn answer(
-    search: &SearchNode,
-    name: &str,
-    parameters: &Parameters,
-    request: &HttpRequest,
-    payload: Payload,
-    within: Duration,
-) -> Result<Answered, Problem> {
-    let (index, schema) = search.cluster.index(name).map_err(|error| directory_problem(&error))?;
-    let room = search.app.answers.reserve(0).ok_or_else(Problem::starting)?;
-    let mut room = room;
-    let body =
+    node: &SearchNode,
+    (name, action): (&str, &str),
+    (request, payload): (&HttpRequest, Payload),
+    parameters: &mut Parameters,
+) -> Result<Entries, Problem> {
+    input::same_origin(request)?;
+    let (mut room, within) = (
+        node.app.answers.reserve(0).ok_or_else(Problem::starting)?,
+        Asking::new(node, name, parameters)?.within,
+    );
+    let bytes =
         input::body_with_room(request, payload, BODY_BYTES_MAX, within, |bytes| room.grow(bytes)).await?;
+    if request.method() != Method::POST && !bytes.is_empty() {
+        return Err(Problem::method(request.method().as_str(), "POST"));
+    }
+    let (bytes, syntax) = recognised(request, action, bytes, parameters)?;
+    table::check(Routes::Updates, parameters)?;
+    Format::of(parameters)?;
+
+    let mut asking = Asking::new(node, name, parameters)?;
+    let mut body = Body { bytes, syntax, parameters: parameters.clone(), schema: asking.schema.clone() };
+    if asking.schema.guesses_fields() && body.elsewhere(node, Body::guesses).await?.add_to(&asking).await? {
+        asking = Asking::new(node, name, parameters)?;
+        body.schema = asking.schema.clone();
+    }
+    let (now_ms, version) = (asking.now_ms, parameters.number(VERSION, 0)?);
+    let (mut changes, commit) = body.elsewhere(node, move |body| body.changes(now_ms, version)).await?;
+    let commit = commit.min(Commit::within(parameters.number("commitWithin", -1)?));
+    drop(body);
+
+    for change in &mut changes {
+        if let Change::DeleteQuery(search) = change {
+            **search = asking.search(asking.query(&search.query, parameters.get("defType"))?);
+        }
+    }
+    let skips_conflicts = !parameters.flag_or("failOnVersionConflicts", true);
+    let target = Target {
+        name,
+        incarnation: asking.index.entry.incarnation,
+        schema: &asking.schema,
+        within,
+        skips_conflicts,
+    };
+    node.change(&target, changes).await?;
+
+    // The changes are already stored. A node that does not answer makes them searchable later.
+    let commits = commit == Commit::Now
+        || asking.index.is_immediate
+        || ["commit", "softCommit", "optimize"].iter().any(|name| parameters.flag(name));
+    if let (Commit::WithinMs(ms), false) = (commit, commits) {
+        node.refresh_within(ms, within);
+    }
+    let missing = if commits { node.cluster.refresh(within).await } else { 0 };
+    let warning = format!("the changes are stored, but {missing} of the nodes cannot find all of them yet");
+    Ok(Vec::from_iter(
+        (missing > 0)
+            .then(|| (HEADER.to_owned(), Output::Map(entries([("warning", Output::Text(warning))])))),
+    ))
+}
+
+/// Finds the syntax of a body, and converts it to UTF-8. A form has only parameters.
+fn recognised(
+    request: &HttpRequest,
+    action: &str,
+    bytes: Bytes,
+    parameters: &mut Parameters,
+) -> Result<(Bytes, Syntax), Problem> {
     let announced = input::header(request, "content-type")?.unwrap_or_default().to_ascii_lowercase();
-    let text = std::str::from_utf8(input::without_mark(&body)).map_err(|_| {
-        let why =
-            input::foreign_encoding(request, &body).unwrap_or_else(|| "the body is not UTF-8".to_owned());
-        Problem::bad_request("bad-body", why)
-    })?;
-    let is_xml =
-        announced.contains("xml") || (!announced.contains("json") && text.trim_start().starts_with('<'));
-    let overwrite = parameters.get("overwrite").is_none_or(|value| value != "false");
-    let mut update = if text.trim().is_empty() {
-        Update::default()
-    } else if is_xml {
-        of_xml(text, overwrite)?
-    } else {
-        of_json(text, overwrite)?
+    if announced.contains("javabin") {
+        return Ok((bytes, Syntax::Javabin));
+    }
+    let bytes = in_utf8(bytes, &announced)?;
+
+    let syntax = match (action, bytes.trim_ascii_start().first()) {
+        _ if action == "update/csv" || announced.contains("csv") || announced.contains("tab-separated") => {
+            Syntax::Csv
+        }
+        (_, first) if announced.contains("xml") || first == Some(&b'<') && !announced.contains("json") => {
+            Syntax::Xml
+        }
+        // Curl calls every body a form.
+        (_, Some(first)) if announced.starts_with(FORM) && !b"[{".contains(first) => {
+            parameters.add_form(&String::from_utf8_lossy(&bytes))?;
+            if parameters.0.iter().any(|(name, _)| name.contains([',', ';', '\n'])) {
+                return Err(bad("the body is no form; for CSV, send it as text/csv"));
+            }
+            return Ok((Bytes::new(), Syntax::Json));
+        }
+        ("update/json/docs", _) => Syntax::Documents,
+        _ => Syntax::Json,
     };
-    update.commits |=
-        parameters.flag("commit") || parameters.flag("softCommit") || parameters.flag("optimize");
-    let (begun, mut body) = (search.core().clock.moment(), Map::new());
-    update.commits |= index.is_immediate;
-    let target = Target { name, entry: index.entry, schema };
-    search.change(&target, update.changes, within).await?;
-    if update.commits {
-        let left = within.saturating_sub(search.core().clock.moment().saturating_sub(begun));
-        // The changes are already stored. A node that does not answer makes them searchable later.
-        let missing = search.cluster.refresh(left).await;
-        if missing > 0 {
-            let warning =
-                format!("the changes are stored, but {missing} of the nodes cannot find all of them yet");
-            body.insert("responseHeader".to_owned(), json!({ "warning": warning }));
-        }
+    if syntax == Syntax::Xml && parameters.get("wt").is_none() {
+        parameters.0.push(("wt".to_owned(), "xml".to_owned()));
     }
-    Ok(Answered {
-        body,
-        as_xml: is_xml && parameters.get("wt").is_none_or(|format| format == "xml"),
-        hits: Vec::new(),
-    })
+    if syntax != Syntax::Csv {
+        // For JSON, this is the place of the documents. That they are at the top is all that is supported.
+        parameters.0.retain(|(name, value)| name != "split" || value != "/");
+    }
+    Ok((bytes, syntax))
 }
 
-fn of_json(text: &str, overwrite: bool) -> Result<Update, Problem> {
-    let wrong = |error: serde_json::Error| bad(format!("the body is not JSON: {error}"));
-    if text.trim_start().starts_with('[') {
-        let documents: Vec<Fields> = serde_json::from_str(text).map_err(wrong)?;
-        let changes =
-            documents.into_iter().map(|fields| added(fields, overwrite)).collect::<Result<_, _>>()?;
-        return Ok(Update { changes, commits: false });
+/// The encoding is that of the byte order mark, of the content type, or of the XML declaration.
+fn in_utf8(bytes: Bytes, announced: &str) -> Result<Bytes, Problem> {
+    let label = announced.split_once("charset=").and_then(|(_, rest)| rest.split(';').next());
+    let label = label.map(|label| label.trim_matches(['"', ' '])).or_else(|| xml::declared_encoding(&bytes));
+    let unknown =
+        |label| Problem::bad_request("bad-body", format!("the charset {:?} is not known", shown(label)));
+    let named = label
+        .map_or(Ok(UTF_8), |label| Encoding::for_label(label.as_bytes()).ok_or_else(|| unknown(label)))?;
+    let (encoding, mark) = Encoding::for_bom(&bytes).unwrap_or((named, 0));
+
+    match encoding.decode_without_bom_handling_and_without_replacement(&bytes[mark..]) {
+        Some(std::borrow::Cow::Borrowed(_)) => Ok(bytes.slice(mark..)),
+        Some(text) => Ok(text.into_owned().into()),
+        None => {
+            let why = format!(
+                "the body is not {}; name its encoding, as in text/csv; charset=windows-1252",
+                encoding.name()
+            );
+            Err(Problem::bad_request("bad-body", why))
+        }
     }
-    let Commands(commands) = serde_json::from_str(text).map_err(wrong)?;
-    // A single document without an enclosing command.
-    if !commands
-        .iter()
-        .any(|(name, _)| ["add", "delete", "commit", "optimize", "rollback"].contains(&name.as_str()))
-    {
-        let fields: Fields = commands.into_iter().collect();
-        return Ok(Update { changes: vec![added(fields, overwrite)?], commits: false });
+}
+
+impl Body {
+    fn read(&self, sink: Sink<'_>) -> Result<(), String> {
+        let (key, text) =
+            (self.schema.unique_key.as_str(), || std::str::from_utf8(&self.bytes).unwrap_or_default());
+        match self.syntax {
+            Syntax::Javabin => javabin::read(&self.bytes, key, sink),
+            _ if self.bytes.trim_ascii().is_empty() => Ok(()),
+            Syntax::Json | Syntax::Documents => {
+                json::read(text(), (key, self.syntax == Syntax::Documents), sink)
+            }
+            Syntax::Xml => xml::read(text(), key, sink),
+            Syntax::Csv => csv::read(text(), &self.parameters, sink),
+        }
     }
-    let mut update = Update::default();
-    for (name, value) in commands {
-        match name.as_str() {
-            "add" => {
-                let own = value.get("overwrite").and_then(Value::as_bool).unwrap_or(overwrite);
-                match value {
-                    Value::Object(mut command) => match command.remove("doc") {
-                        Some(Value::Object(fields)) => update.changes.push(added(fields, own)?),
-                        _ => return Err(bad("\"add\" needs a document: {\"add\": {\"doc\": {…}}}")),
-                    },
-                    Value::Array(documents) => {
-                        for document in documents {
-                            let Value::Object(fields) = document else {
-                                return Err(bad("a document is a JSON object"));
-                            };
-                            update.changes.push(added(fields, own)?);
-                        }
-                    }
-                    _ => return Err(bad("\"add\" needs a document: {\"add\": {\"doc\": {…}}}")),
+
+    /// Runs `work`, on another thread if the body is large.
+    async fn elsewhere<T: Send + 'static>(
+        &self,
+        node: &SearchNode,
+        work: impl FnOnce(&Self) -> Result<T, String> + Send + 'static,
+    ) -> Result<T, Problem> {
+        let wrong = |why| Problem::bad_request("bad-document", why);
+        if self.bytes.len() <= READ_HERE_BYTES_MAX {
+            return work(self).map_err(wrong);
+        }
+        let (body, (sender, receiver)) = (self.clone(), tokio::sync::oneshot::channel());
+        let _ = node.core().spawner.on_background(move || drop(sender.send(work(&body))));
+        let overloaded = |_| Problem::refused(&ringwork_core::routing::quorum::Refusal::Overloaded);
+        receiver.await.map_err(overloaded)?.map_err(wrong)
+    }
+
+    fn guesses(&self) -> Result<Guesses, String> {
+        let mut guesses = Guesses::default();
+        self.read(&mut |command| match command {
+            Command::Add { document, edits, .. } => guesses.note(&self.schema, &document, &edits),
+            _ => Ok(()),
+        })?;
+        Ok(guesses)
+    }
+
+    /// The checked changes, and whether the body asks for a commit.
+    fn changes(&self, now_ms: u64, usual_version: i64) -> Result<(Vec<Change>, Commit), String> {
+        let (mut changes, mut commit, mut bytes) = (Vec::new(), Commit::NotAsked, 0);
+        self.read(&mut |command| {
+            let change = match command {
+                Command::Commit => {
+                    commit = Commit::Now;
+                    return Ok(());
                 }
-            }
-            "delete" => update.changes.extend(deleted(value)?),
-            "commit" | "optimize" => update.commits = true,
-            other => {
-                return Err(bad(format!(
-                    "{other:?} is not supported; there are add, delete, commit and optimize"
-                )));
-            }
-        }
-    }
-    Ok(update)
-}
-
-fn added(fields: Fields, overwrite: bool) -> Result<Change, Problem> {
-    if ["_childDocuments_", "_doc_"].into_iter().any(|name| fields.contains_key(name)) {
-        return Err(bad("documents within documents are not supported"));
-    }
-    Ok(Change::Add { fields, overwrite })
-}
-
-fn deleted(value: Value) -> Result<Vec<Change>, Problem> {
-    let id = |value: &Value| {
-        text_of(value)
-            .map(|id| Change::Delete(id.into_owned()))
-            .ok_or_else(|| bad("an id to delete is no text"))
-    };
-    match value {
-        Value::Array(ids) => ids.iter().map(id).collect(),
-        Value::Object(command) => {
-            let mut changes = Vec::new();
-            for (name, value) in command {
-                match (name.as_str(), &value) {
-                    ("id", Value::Array(ids)) => {
-                        changes.extend(ids.iter().map(id).collect::<Result<Vec<_>, _>>()?)
-                    }
-                    ("id", one) => changes.push(id(one)?),
-                    ("query", Value::String(query)) => changes.push(Change::DeleteQuery(query.clone())),
-                    ("commitWithin", _) => {}
-                    (other, _) => {
-                        return Err(bad(format!("delete by {other:?}: name an \"id\" or a \"query\"")));
-                    }
+                Command::CommitWithin(ms) => {
+                    commit = commit.min(Commit::within(ms));
+                    return Ok(());
                 }
-            }
-            Ok(changes)
-        }
-        one => Ok(vec![id(&one)?]),
-    }
-}
-
-/// The commands of a JSON object, in order. The same command can occur several times.
-struct Commands(Vec<(String, Value)>);
-
-impl<'de> serde::Deserialize<'de> for Commands {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        struct Reads;
-
-        impl<'de> Visitor<'de> for Reads {
-            type Value = Commands;
-
-            fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                f.write_str("a document, a list of documents, or commands")
-            }
-
-            fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Commands, A::Error> {
-                let mut all = Vec::new();
-                while let Some(entry) = map.next_entry()? {
-                    all.push(entry);
+                Command::Add { document, edits, overwrite } => {
+                    self.added((document, edits), overwrite, usual_version, now_ms)?
                 }
-                Ok(Commands(all))
-            }
-        }
-
-        deserializer.deserialize_map(Reads)
-    }
-}
-
-fn of_xml(text: &str, overwrite: bool) -> Result<Update, Problem> {
-    let options = ParsingOptions { allow_dtd: false, nodes_limit: NODES_MAX, ..ParsingOptions::default() };
-    let document = Document::parse_with_options(text.trim_start(), options)
-        .map_err(|error| bad(format!("the body is not XML: {error}")))?;
-    let root = document.root_element();
-    let mut update = Update::default();
-    let commands: Vec<Node<'_, '_>> = if root.has_tag_name("update") {
-        root.children().filter(Node::is_element).collect()
-    } else {
-        vec![root]
-    };
-    for command in commands {
-        match command.tag_name().name() {
-            "add" => {
-                let own = command.attribute("overwrite").map_or(overwrite, |value| value != "false");
-                for document in command.children().filter(Node::is_element) {
-                    if !document.has_tag_name("doc") {
-                        return Err(bad(format!(
-                            "<{}> in <add>: documents are <doc>",
-                            document.tag_name().name()
-                        )));
-                    }
-                    update.changes.push(added(fields_of(document)?, own)?);
+                Command::Delete { id, version, root } => {
+                    let root =
+                        root.or(self.parameters.get("_route_").map(str::to_owned)).filter(|root| *root != id);
+                    Change::Delete { id, version: if version == 0 { usual_version } else { version }, root }
                 }
-            }
-            "delete" => {
-                for child in command.children().filter(Node::is_element) {
-                    let text = text_within(child);
-                    update.changes.push(match child.tag_name().name() {
-                        "id" => Change::Delete(text),
-                        "query" => Change::DeleteQuery(text),
-                        other => {
-                            return Err(bad(format!("<{other}> in <delete>: name an <id> or a <query>")));
-                        }
-                    });
+                Command::DeleteQuery(query) => {
+                    Change::DeleteQuery(Box::new(ringwork_search::request::Search {
+                        query,
+                        ..Default::default()
+                    }))
                 }
-            }
-            "commit" | "optimize" => update.commits = true,
-            other => {
-                return Err(bad(format!(
-                    "<{other}> is not supported; there are add, delete, commit and optimize"
-                )));
-            }
-        }
+            };
+
+            bytes += change.bytes_about();
+            changes.push(change);
+            (bytes <= DOCUMENTS_BYTES_MAX)
+                .then_some(())
+                .ok_or_else(|| "the update has too many changes; send them in parts".to_owned())
+        })?;
+        Ok((changes, commit))
     }
-    Ok(update)
-}
 
-fn text_within(node: Node<'_, '_>) -> String {
-    node.descendants().filter(Node::is_text).filter_map(|node| node.text()).collect()
-}
+    fn added(
+        &self,
+        (mut document, edits): (Nested, Vec<Edit>),
+        overwrite: Option<bool>,
+        version: i64,
+        now_ms: u64,
+    ) -> Result<Change, String> {
+        let own = document.fields.remove(VERSION).filter(|version| !version.is_null());
+        let own = own.map(|version| value::long(&text_of(&version).unwrap_or_default()));
+        let version = own.transpose().map_err(|why| format!("{VERSION}: {why}"))?.unwrap_or(version);
 
-fn fields_of(document: Node<'_, '_>) -> Result<Fields, Problem> {
-    let mut fields = Fields::new();
-    for field in document.children().filter(Node::is_element) {
-        let name = field.attribute("name").filter(|_| field.has_tag_name("field"));
-        let Some(name) = name else {
-            return Err(bad("a document has <field name=\"…\"> elements and nothing else"));
-        };
-        let text = Value::String(text_within(field));
-        // {"set": …} and the like are attributes in XML.
-        if let Some(how) = field.attribute("update") {
-            let changes = fields.entry(name).or_insert_with(|| Value::Object(Map::new()));
-            let value = if field.attribute("null") == Some("true") { Value::Null } else { text };
-            if let Some(changes) = changes.as_object_mut() {
-                append(changes, how, value);
-            }
-            continue;
+        if edits.is_empty() {
+            let (id, text) = document.prepare(&self.schema, now_ms).map_err(|error| error.0)?;
+            let only_new = !overwrite.unwrap_or(self.parameters.flag_or("overwrite", true));
+            return Ok(Change::Put { id, text, version, only_new });
         }
-        append(&mut fields, name, text);
-    }
-    Ok(fields)
-}
-
-/// Adds a value to a field. A second value turns the field into an array.
-fn append(to: &mut Fields, name: &str, value: Value) {
-    match to.get_mut(name) {
-        None => _ = to.insert(name.to_owned(), value),
-        Some(Value::Array(values)) => values.push(value),
-        Some(one) => *one = Value::Array(vec![one.take(), value]),
+        let root = document
+            .fields
+            .remove("_root_")
+            .filter(|root| Some(root) != document.fields.get(&self.schema.unique_key));
+        if root.is_some() || !document.children.is_empty() {
+            return Err("a partial update cannot change nested documents; send the outermost document again"
+                .to_owned());
+        }
+        let edits = Edits::checked(&self.schema, document.fields, edits, now_ms).map_err(|error| error.0)?;
+        Ok(Change::Edit(Box::new(edits), version))
     }
 }
 
@@ -279,38 +329,47 @@ fn append(to: &mut Fields, name: &str, value: Value) {
 mod tests {
     use super::*;
 
-    fn add(fields: Value) -> Change {
-        Change::Add { fields: fields.as_object().unwrap().clone(), overwrite: true }
+    fn commands(syntax: Syntax, text: &str) -> Result<Vec<Command>, String> {
+        let (schema, mut all) = (Arc::new(ringwork_search::schema::default_schema()), Vec::new());
+        let parameters = Parameters::of("f.t.split=true&f.t.separator=|").unwrap();
+        let bytes = in_utf8(text.to_owned().into(), "").unwrap();
+        Body { bytes, syntax, parameters, schema }.read(&mut |command| {
+            all.push(command);
+            Ok(())
+        })?;
+        Ok(all)
     }
 
     #[test]
-    fn json_and_xml_parse_to_the_same_changes() {
-        let delete = |id: &str| Change::Delete(id.to_owned());
-        let expected = [
-            add(json!({"id": "1", "t": ["a", "b"]})),
-            add(json!({"id": "2", "n": {"inc": "3"}})),
-            delete("7"),
-            Change::DeleteQuery("t:a".to_owned()),
-        ];
-        let xml = r#"<update><add><doc><field name="id">1</field><field name="t">a</field>
-            <field name="t">b</field></doc><doc><field name="id">2</field>
-            <field name="n" update="inc">3</field></doc></add>
+    fn all_formats_give_the_same_commands() {
+        let json = r#"{"add": {"doc": {"id": "1", "t": "a", "t": ["b"]}},
+            "add": [{"id": "2", "n": {"remove": "3", "add": "4"}}, {"id": "3", "_childDocuments_": [{"id": "4"}]}],
+            "delete": ["7"], "delete": {"query": "t:a"}, "commit": {}}"#;
+        let xml = r#"<update><add><doc><field name="id">1</field>
+            <field name="t">a</field><field name="t">b</field></doc>
+            <doc><field name="id">2</field>
+            <field name="n" update="remove">3</field><field name="n" update="add">4</field>
+            </doc><doc><field name="id">3</field><doc><field name="id">4</field></doc></doc></add>
             <delete><id>7</id><query>t:a</query></delete><commit/></update>"#;
-        let update = of_xml(xml, true).unwrap();
-        assert_eq!((update.changes.as_slice(), update.commits), (&expected[..], true));
-        let json = r#"{"add": {"doc": {"id": "1", "t": ["a", "b"]}}, "add": {"doc": {"id": "2", "n": {"inc": "3"}}},
-            "delete": {"id": "7"}, "delete": {"query": "t:a"}, "commit": {}}"#;
-        let update = of_json(json, true).unwrap();
-        assert_eq!((update.changes.as_slice(), update.commits), (&expected[..], true));
-        let one = of_json(r#"{"id": "1", "t": ["a", "b"]}"#, true).unwrap();
-        assert_eq!(one.changes, expected[..1]);
-        assert_eq!(of_json(r#"{"delete": ["7", 8]}"#, true).unwrap().changes, [delete("7"), delete("8")]);
+        let expected = commands(Syntax::Json, json).unwrap();
+        assert_eq!((expected.len(), &commands(Syntax::Xml, xml).unwrap()), (6, &expected));
+
+        for (syntax, text) in [
+            (Syntax::Json, "\u{feff}{\"id\": \"1\", \"t\": [\"a\", \"b\"]}\r\n"),
+            (Syntax::Csv, "id,t,empty\n1,a|b,\n"),
+            (Syntax::Csv, "\u{feff}sep=;\r\n id ;t\r\n\r\n1;\"a|b\"\r\n;\r\n"),
+        ] {
+            assert_eq!(commands(syntax, text).unwrap(), expected[..1], "{text}");
+        }
     }
 
     #[test]
     fn malformed_updates_are_refused() {
-        for text in ["", "{", "7", r#"{"add": 1}"#, r#"{"delete": {"x": 1}}"#, r#"[{"_doc_": []}]"#, "[[]]"] {
-            assert!(of_json(text, true).is_err(), "{text}");
+        let many = format!(r#"{{"id": "1", "t": [{}1]}}"#, "1,".repeat(100_000));
+        for text in
+            ["{", "7", r#"{"add": 1}"#, r#"{"delete": {"x": 1}}"#, "[[]]", r#"{"rollback": {}}"#, &many]
+        {
+            assert!(commands(Syntax::Json, text).is_err(), "{text}");
         }
         for text in [
             "<a",
@@ -319,7 +378,8 @@ mod tests {
             "<add><doc><field>x</field></doc></add>",
             "<delete><x/></delete>",
         ] {
-            assert!(of_xml(text, true).is_err(), "{text}");
+            assert!(commands(Syntax::Xml, text).is_err(), "{text}");
         }
+        assert!(commands(Syntax::Csv, "id,t\n1,a\n2,a,b\n").unwrap_err().starts_with("line 3"));
     }
 }

@@ -5,6 +5,7 @@ use crate::services::search::directory;
 use ringwork_core::cluster::metadata::Metadata;
 use ringwork_core::module::item::record::Record;
 use ringwork_core::module::item_module::OfItems;
+use ringwork_search::document::block;
 use ringwork_search::items::{Documents, StoredDocument, parts};
 use std::collections::BTreeMap;
 
@@ -35,7 +36,7 @@ impl Source for AddedDocuments {
             incarnation: Some(incarnation),
             id: id.to_owned(),
             routing_key: key.to_vec(),
-            texts: stored.into_iter().map(|document| document.text.value().clone()).collect(),
+            texts: stored.map(|document| block::documents(document.text.value())).unwrap_or_default(),
             deletes: None,
         })
     }

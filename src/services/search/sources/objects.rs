@@ -7,7 +7,7 @@ use ringwork_core::cluster::metadata::Metadata;
 use ringwork_core::routing::quorum::QuorumDefaults;
 use ringwork_kv::directory::{bucket_props, search_indexes};
 use ringwork_kv::{BucketProps, Kv, KvItem, ObjectName, vtag};
-use ringwork_search::extract::fields_of;
+use ringwork_search::extract::extract;
 use serde_json::{Map, Value};
 use siphasher::sip::SipHasher13;
 use std::collections::BTreeMap;
@@ -60,13 +60,12 @@ impl Source for Objects {
         let object = item.map(|item| item.object.shown(conflicts)).unwrap_or_default();
         let siblings: Vec<_> = object.siblings().filter(|sibling| !sibling.content.deleted).collect();
         let document = |sibling: &ringwork_kv::Sibling<'_>| {
+            let content = &sibling.content;
             let (mut fields, is_wrong) =
-                match fields_of(&sibling.content.content_type, &sibling.content.value) {
-                    Ok(fields) => (fields, false),
-                    Err(_) => (Map::new(), true),
-                };
+                extract(&content.content_type, &content.value).unwrap_or((Map::new(), true));
             let mut add =
                 |name: &str, value: String| _ = fields.insert(name.to_owned(), Value::String(value));
+            tags(&content.metadata).for_each(|(name, value)| add(name, value.clone()));
             let id = format!("1*{}", place.join("*"));
             for (name, value) in ["_yz_rt", "_yz_rb", "_yz_rk"].into_iter().zip(&place) {
                 add(name, value.clone());
@@ -83,6 +82,19 @@ impl Source for Objects {
         let texts = siblings.iter().map(document).collect();
         Some(Entry { index, id: text_id(key), routing_key: key.to_vec(), texts, ..Entry::default() })
     }
+}
+
+/// The metadata of an object that its entry `yz-tags` names as fields.
+fn tags(metadata: &BTreeMap<String, String>) -> impl Iterator<Item = (&str, &String)> {
+    const HEADER: &str = "x-riak-meta-";
+    let get = |name: &str| {
+        metadata.iter().find(|(other, _)| other.eq_ignore_ascii_case(name)).map(|(_, value)| value)
+    };
+    let tag = move |name: &'_ str| {
+        name.get(..HEADER.len()).filter(|start| start.eq_ignore_ascii_case(HEADER)).map_or(0, str::len)
+    };
+    let names = get("yz-tags").into_iter().flat_map(|names| names.split(',')).map(str::trim);
+    names.map(move |name| &name[tag(name)..]).filter_map(move |name| Some((name, get(name)?)))
 }
 
 /// A key as text.

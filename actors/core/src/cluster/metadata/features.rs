@@ -20,6 +20,9 @@ pub const LONG_OBJECT_NAMES: &str = "long-object-names";
 /// all.
 pub const ORDERED_WRITES: &str = "ordered-writes";
 
+/// Searches with details, conditional writes of documents, and nested documents.
+pub const SEARCH_DETAILS: &str = "search-details";
+
 /// The features of commit fb13881; [`own`] has all. A release must not remove one that a member may still rely on.
 pub const FEATURES: [&str; 3] = [SHARED_SETTINGS, CHAT_DIGESTS, LONG_OBJECT_NAMES];
 
@@ -27,14 +30,16 @@ pub const FEATURES: [&str; 3] = [SHARED_SETTINGS, CHAT_DIGESTS, LONG_OBJECT_NAME
 pub const FEATURES_BEFORE: [&str; 0] = [];
 
 const _: () = {
-    assert!(FEATURES.len() < FEATURES_MAX && ORDERED_WRITES.len() <= FEATURE_NAME_BYTES_MAX);
+    assert!(FEATURES.len() + 2 <= FEATURES_MAX && ORDERED_WRITES.len() <= FEATURE_NAME_BYTES_MAX);
     assert!(SHARED_SETTINGS.len() <= FEATURE_NAME_BYTES_MAX && CHAT_DIGESTS.len() <= FEATURE_NAME_BYTES_MAX);
-    assert!(LONG_OBJECT_NAMES.len() <= FEATURE_NAME_BYTES_MAX);
+    assert!(
+        LONG_OBJECT_NAMES.len() <= FEATURE_NAME_BYTES_MAX && SEARCH_DETAILS.len() <= FEATURE_NAME_BYTES_MAX
+    );
 };
 
 /// The features of this release in the form in which nodes publish them.
 pub fn own() -> BTreeSet<String> {
-    FEATURES.iter().chain(&[ORDERED_WRITES]).map(|name| (*name).to_owned()).collect()
+    FEATURES.iter().chain(&[ORDERED_WRITES, SEARCH_DETAILS]).map(|name| (*name).to_owned()).collect()
 }
 
 impl Metadata {

@@ -98,13 +98,18 @@ pub(super) fn read(bytes: &[u8]) -> Result<Reading, Problem> {
     Ok(Reading::Whole(Head { bytes: length, body, instead }))
 }
 
+/// The answer to HTTP/2 where it is not served.
+pub(crate) fn http2_refused() -> Problem {
+    wrong("HTTP/2 is only served below /solr/ and without TLS: use HTTP/1.1")
+}
+
 /// Translates a parser error into a message for the client.
 fn unparsed(bytes: &[u8], error: httparse::Error) -> Problem {
     if bytes.starts_with(b"\x16\x03") {
         return wrong("received a TLS handshake, but this port serves plain HTTP: use http://");
     }
     if bytes.starts_with(b"PRI * HTTP/2") {
-        return wrong("HTTP/2 is not supported: use HTTP/1.1");
+        return http2_refused();
     }
     let line = bytes.split(|byte| *byte == b'\r' || *byte == b'\n').find(|line| !line.is_empty());
     wrong(match error {

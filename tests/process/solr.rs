@@ -1,0 +1,179 @@
+//! Solr's interface on a real node. The expected values are those of Solr 9.10; `scripts/beside-solr.py` compares more.
+
+use crate::node::{RunningNode, wait_until};
+use serde_json::{Value, json};
+use std::io::{Read, Write};
+
+const SHOP: &str = r#"[
+    {"id": "1", "name_t": "red coat", "kind_s": "coat", "tags_ss": ["x", "y", "x"], "n_i": 2, "price": 10,
+     "at_dt": "2020-01-31T23:30:00Z"},
+    {"id": "2", "name_t": "blue <b> & hat", "kind_s": "hat", "n_i": 10, "price": 20},
+    {"id": "3", "name_t": "red hat", "kind_s": "hat", "price": 35, "parts": [{"id": "4", "part_s": "brim"}]}
+]"#;
+
+/// A node with the index `shop`.
+fn with_shop(test: impl FnOnce(&RunningNode)) {
+    let directory = tempfile::tempdir().unwrap();
+    let node = RunningNode::start(&directory.path().join("data"), &["cluster.ring_size=8"]);
+    assert!(node.run(&["search", "index", "create", "shop"]).status.success());
+    assert_eq!(update(&node, SHOP), 200);
+    test(&node);
+    node.stop();
+}
+
+fn update(node: &RunningNode, body: impl ToString) -> u16 {
+    node.ask("POST", "/solr/shop/update?commit=true", &body.to_string()).status
+}
+
+/// `form` needs no escapes. The parameter `pick` points into the answer; by default to the ids.
+fn select(node: &RunningNode, form: &str) -> Value {
+    let escaped =
+        |byte: u8| if b"=&".contains(&byte) { char::from(byte).to_string() } else { format!("%{byte:02x}") };
+    let query: String = form.bytes().map(escaped).collect();
+    let answer = node.ask("GET", &format!("/solr/shop/select?{query}"), "").json();
+    let Some((_, pointer)) = form.split_once("&pick=") else {
+        let documents = answer["response"]["docs"].as_array().unwrap_or_else(|| panic!("{form}: {answer}"));
+        return documents.iter().filter_map(|document| document["id"].as_str()).collect::<String>().into();
+    };
+    answer.pointer(pointer).cloned().unwrap_or(answer)
+}
+
+#[test]
+fn searches_are_answered_as_by_solr() {
+    let ids = [
+        ("q=red - hat&sort=id asc", "123"),
+        (r#"q=name_t:"hat red"~2"#, "3"),
+        (r#"q=name_t:"red red"~2"#, ""),
+        ("q=at_dt:[2020-02-01T12:00:00Z/DAY TO *]&TZ=Europe/Berlin", "1"),
+        (r#"json={"query": "*:*", "filter": ["kind_s:hat"], "sort": "id desc"}"#, "32"),
+        ("q=red hat (&defType=edismax&qf=name_t kind_s&sow=true&mm=2", "3"),
+        ("q=hat&defType=dismax&qf=name_t&bq=n_i:10", "23"),
+        ("q={!bool must=$a must_not=kind_s:coat}&a=name_t:red", "3"),
+        ("q={!parent which=kind_s:*}part_s:brim", "3"),
+        ("q={!child of=kind_s:*}name_t:red", "4"),
+    ];
+    let facet = "q=*:*&facet=true&fq={!tag=k}kind_s:coat&facet.field=";
+    let range = "q=*:*&facet=true&facet.range=n_i&facet.range.start=0&facet.range.end=9&facet.range.gap=5";
+    let parts = [
+        ("q=id:1&fl=*_s,cost:price&pick=/response/docs".into(), json!([{"kind_s": "coat", "cost": 10.0}])),
+        ("q=id:3&fl=id,[child]&pick=/response/docs".into(), json!([{"id": "3", "parts": [{"id": "4"}]}])),
+        (format!("{facet}kind_s&pick=/facet_counts/facet_fields/kind_s"), json!(["coat", 1, "hat", 0])),
+        (
+            format!("{facet}tags_ss&json.nl=map&pick=/facet_counts/facet_fields/tags_ss"),
+            json!({"x": 1, "y": 1}),
+        ),
+        (
+            format!(
+                "{facet}{{!ex=k key=all}}kind_s&f.kind_s.facet.missing=on&pick=/facet_counts/facet_fields/all"
+            ),
+            json!(["hat", 2, "coat", 1, null, 1]),
+        ),
+        (
+            format!("{range}&facet.range.other=after&pick=/facet_counts/facet_ranges/n_i"),
+            json!({"counts": ["0", 1, "5", 0], "gap": 5, "after": 1, "start": 0, "end": 10}),
+        ),
+        ("q=*:*&stats=true&stats.field=n_i&pick=/stats/stats_fields/n_i/mean".into(), json!(6.0)),
+        (
+            "q=blue&hl=on&hl.fl=*_t&hl.encoder=html&pick=/highlighting/2/name_t".into(),
+            json!(["<em>blue</em> &lt;b&gt; &amp; hat"]),
+        ),
+        ("q=*:*&facet.matches=a&pick=/error/msg".into(), json!("facet.matches is not supported")),
+    ];
+
+    with_shop(|node| {
+        let ids = ids.map(|(form, ids)| (form.to_owned(), json!(ids)));
+        ids.into_iter()
+            .chain(parts)
+            .for_each(|(form, expected)| assert_eq!(select(node, &form), expected, "{form}"));
+    });
+}
+
+#[test]
+fn updates_are_checked() {
+    with_shop(|node| {
+        let version =
+            node.ask("GET", "/solr/shop/get?id=1&fl=_version_", "").json()["doc"]["_version_"].clone();
+        let edit = json!([{"id": "1", "n_i": {"inc": 1}, "_version_": version}]);
+        assert_eq!([update(node, &edit), update(node, &edit)], [200, 409]);
+        for wrong in
+            [json!({"n_i": {"set": "old"}}), json!({"kind_s": {"add": "hat"}}), json!({"name_t": {"inc": 1}})]
+        {
+            let (name, change) = wrong.as_object().unwrap().iter().next().unwrap();
+            assert_eq!(update(node, json!([{"id": "1", name: change}])), 400, "{wrong}");
+        }
+
+        assert_eq!(
+            update(node, r#"{"id": "2", "at_dt": {"set": "NOW"}} {"delete": {"query": "part_s:brim"}}"#),
+            200
+        );
+        let found =
+            ["q=at_dt:[NOW-1DAY TO *]", "q=n_i:3", "q=*:*&sort=id asc"].map(|form| select(node, form));
+        assert_eq!(found, ["2", "1", "123"]);
+        assert_eq!(node.ask("POST", "/solr/shop/update?commitWithin=soon", "[]").status, 400);
+    });
+}
+
+#[test]
+fn a_file_and_a_new_field_are_added() {
+    with_shop(|node| {
+        let field = json!({"add-field": {"name": "weight", "type": "long"}});
+        assert_eq!(node.ask("POST", "/solr/shop/schema", &field.to_string()).status, 200);
+        assert_eq!(node.ask("GET", "/search/schema/_yz_default", "").body.matches("weight").count(), 0);
+
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let rows: String = (10..1210).map(|number| format!("{number};{number}\r\n")).collect();
+        std::fs::write(&file, format!("\u{feff}id;weight\r\n{rows}9;heavy\r\n")).unwrap();
+        let said =
+            String::from_utf8(node.run(&["search", "add", "shop", file.path().to_str().unwrap()]).stderr)
+                .unwrap();
+        assert!(said.contains("line 1202: ") && said.contains("first 1000 documents are stored"), "{said}");
+
+        assert_eq!(update(node, "[]"), 200);
+        wait_until("the index has the field", || {
+            select(node, "q=weight:[5 TO 100]&pick=/response/numFound") == 91
+        });
+    });
+}
+
+#[test]
+fn the_documents_of_a_deleted_index_go_also_after_a_crash() {
+    let directory = tempfile::tempdir().unwrap();
+    let start = || RunningNode::start(&directory.path().join("data"), &["cluster.ring_size=8"]);
+    let node = start();
+    assert!(node.run(&["search", "index", "create", "shop"]).status.success());
+    let documents: Value = (0..2000).map(|id| json!({"id": id})).collect();
+    assert_eq!(node.ask("POST", "/solr/shop/update", &documents.to_string()).status, 200);
+    assert_eq!(node.ask("DELETE", "/search/index/shop", "").status, 204);
+    node.kill();
+
+    let node = start();
+    wait_until("they are deleted", || node.log().contains("the documents of an index are deleted"));
+    node.stop();
+}
+
+#[test]
+fn solr_routes_speak_http2() {
+    with_shop(|node| {
+        let body = |path: &str| {
+            // GET and http from the static table, then the path as it is.
+            let head = [&[0x82, 0x86, 0x04, u8::try_from(path.len()).unwrap()], path.as_bytes()].concat();
+            let settings = [0, 0, 0, 4, 0, 0, 0, 0, 0];
+            let headers = [0, 0, u8::try_from(head.len()).unwrap(), 1, 5, 0, 0, 0, 1];
+            let mut stream = std::net::TcpStream::connect(node.address).unwrap();
+            stream
+                .write_all(&[&b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"[..], &settings, &headers, &head].concat())
+                .unwrap();
+            loop {
+                let mut header = [0; 9];
+                stream.read_exact(&mut header).unwrap();
+                let mut frame = vec![0; usize::from(u16::from_be_bytes([header[1], header[2]]))];
+                stream.read_exact(&mut frame).unwrap();
+                if header[3] == 0 {
+                    return String::from_utf8(frame).unwrap();
+                }
+            }
+        };
+        assert!(body("/solr/shop/select?q=id:1").contains("red coat"));
+        assert!(body("/chat/users").contains("use HTTP/1.1"));
+    });
+}
