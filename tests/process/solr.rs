@@ -47,6 +47,8 @@ fn searches_are_answered_as_by_solr() {
         ("q=at_dt:[2020-02-01T12:00:00Z/DAY TO *]&TZ=Europe/Berlin", "1"),
         (r#"json={"query": "*:*", "filter": ["kind_s:hat"], "sort": "id desc"}"#, "32"),
         ("q=red hat (&defType=edismax&qf=name_t kind_s&sow=true&mm=2", "3"),
+        ("q=nonsense 2&defType=edismax&qf=name_t n_i&q.op=AND", ""),
+        ("q=n_i:abc name_t:/[/ blue&defType=edismax&qf=name_t", "2"),
         ("q=hat&defType=dismax&qf=name_t&bq=n_i:10", "23"),
         ("q={!bool must=$a must_not=kind_s:coat}&a=name_t:red", "3"),
         ("q={!parent which=kind_s:*}part_s:brim", "3"),
@@ -71,6 +73,10 @@ fn searches_are_answered_as_by_solr() {
         (
             format!("{range}&facet.range.other=after&pick=/facet_counts/facet_ranges/n_i"),
             json!({"counts": ["0", 1, "5", 0], "gap": 5, "after": 1, "start": 0, "end": 10}),
+        ),
+        (
+            format!(r"{facet}kind_s&facet.excludeTerms=x\,coat,hat&pick=/facet_counts/facet_fields/kind_s"),
+            json!(["coat", 1]),
         ),
         ("q=*:*&stats=true&stats.field=n_i&pick=/stats/stats_fields/n_i/mean".into(), json!(6.0)),
         (
@@ -109,6 +115,17 @@ fn updates_are_checked() {
         let found =
             ["q=at_dt:[NOW-1DAY TO *]", "q=n_i:3", "q=*:*&sort=id asc"].map(|form| select(node, form));
         assert_eq!(found, ["2", "1", "123"]);
+
+        let float = r#"{"add-field-type": {"name": "narrow", "class": "solr.FloatPointField"},
+                        "add-field": {"name": "n_f", "type": "narrow"}}"#;
+        assert_eq!(node.ask("POST", "/solr/shop/schema", float).status, 200);
+        let day = |fraction| format!("2020-01-01T00:00:00{fraction}Z");
+        assert_eq!(update(node, json!([{"id": "5", "n_f": 0.1, "at_dts": [day("")]}])), 200);
+        assert_eq!(
+            update(node, json!([{"id": "5", "n_f": {"inc": 0.2}, "at_dts": {"remove": day(".000")}}])),
+            200
+        );
+        assert_eq!(select(node, "q=n_f:0.3 -at_dts:*"), "5");
         assert_eq!(node.ask("POST", "/solr/shop/update?commitWithin=soon", "[]").status, 400);
     });
 }
@@ -128,9 +145,12 @@ fn a_file_and_a_new_field_are_added() {
                 .unwrap();
         assert!(said.contains("line 1202: ") && said.contains("first 1000 documents are stored"), "{said}");
 
+        std::fs::write(&file, "id\tweight\n8\t8\n").unwrap();
+        assert!(node.run(&["search", "add", "shop", file.path().to_str().unwrap()]).status.success());
+
         assert_eq!(update(node, "[]"), 200);
         wait_until("the index has the field", || {
-            select(node, "q=weight:[5 TO 100]&pick=/response/numFound") == 91
+            select(node, "q=weight:[5 TO 100]&pick=/response/numFound") == 92
         });
     });
 }

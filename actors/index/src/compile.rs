@@ -177,6 +177,7 @@ impl<'a> Compiler<'a> {
 
         match (field, &scope.spread, &scope.default_field) {
             (None, Some(spread), _) => self.spread(query, spread, scope),
+            (Some(name), Some(_), _) => self.typed_in_field(query, &self.named(name)?, scope),
             (Some(name), ..) | (None, None, Some(name)) => self.in_field(query, &self.named(name)?, scope),
             (None, None, None) => {
                 wrong("the query names no field, and neither df nor the schema has a default one")

@@ -1,7 +1,7 @@
 //! Solr's parsers for search boxes. Each word is searched in several fields, and the best of them counts. Phrases and
 //! further queries only add to the score.
 
-use super::{Compiled, Compiler, Outcome, Scope, boosted, occur, wrong};
+use super::{Compiled, Compiler, Named, Outcome, Scope, boosted, occur, wrong};
 use crate::slots::SlotKind;
 use ringwork_search::query::dismax::{Typed, needed_clauses, plain_text, weighted_fields};
 use ringwork_search::query::{Clause, Query as Asked};
@@ -88,7 +88,11 @@ impl Compiler<'_> {
             let steps = match named.slot.kind {
                 SlotKind::Text => self.each_step(&named, text)?,
                 SlotKind::Word => vec![self.value(&named, text, scope)?],
-                _ => text.split(' ').filter_map(|word| self.value(&named, word, scope).ok()).collect(),
+                // A word that is no number still counts as needed.
+                _ => text
+                    .split(' ')
+                    .map(|word| self.value(&named, word, scope).unwrap_or_else(|_| Box::new(EmptyQuery)))
+                    .collect(),
             };
             fields.extend((!steps.is_empty()).then(|| (steps.into_iter(), *weight)));
         }
@@ -125,15 +129,22 @@ impl Compiler<'_> {
 
         let mut each = Vec::new();
         for (name, weight) in &spread.fields {
-            let named = self.named(name)?;
-            match self.in_field(query, &named, scope) {
-                // A word is no number.
-                Err(SearchFailure::Wrong(_))
-                    if matches!(named.slot.kind, SlotKind::Long | SlotKind::Double) => {}
-                found => each.extend(found?.map(|query| boosted(query, *weight))),
-            }
+            let found = self.typed_in_field(query, &self.named(name)?, scope)?;
+            each.extend(found.map(|query| boosted(query, *weight)));
         }
         Ok(self.best(each, spread.tie))
+    }
+
+    /// What was typed for one field. It is left out if the field cannot have it.
+    pub(super) fn typed_in_field(&self, query: &Asked, named: &Named<'_>, scope: &Scope) -> Outcome {
+        let is_number = matches!(named.slot.kind, SlotKind::Long | SlotKind::Double);
+        match (self.in_field(query, named, scope), query) {
+            (Err(SearchFailure::Wrong(_)), _) if is_number => Ok(None),
+            (Err(SearchFailure::Wrong(_)), Asked::Regex(_, text)) => {
+                self.in_field(&Asked::Term(None, text.clone()), named, scope)
+            }
+            (found, _) => found,
+        }
     }
 
     fn best(&self, mut each: Vec<Compiled>, tie: f32) -> Option<Compiled> {

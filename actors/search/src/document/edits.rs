@@ -16,14 +16,23 @@ pub struct Edit {
     field: String,
     how: String,
     operand: Json,
-    /// Whether `1` and `1.0` are the same value.
-    is_number: bool,
+    values_are: Values,
+}
+
+/// How the values of a field are compared and added: `1` and `1.0` are the same number.
+#[derive(Clone, Copy, PartialEq, Debug, Serialize, Deserialize)]
+enum Values {
+    Texts,
+    Numbers,
+    /// Of 32 bits.
+    Floats,
+    Dates,
 }
 
 impl Edit {
     /// `how` is `set`, `add`, `add-distinct`, `remove` or `inc`.
     pub fn new(field: String, how: String, operand: Json) -> Self {
-        Self { field, how, operand, is_number: false }
+        Self { field, how, operand, values_are: Values::Texts }
     }
 
     /// The field, and the values that the edit names.
@@ -46,9 +55,16 @@ impl Edit {
     pub(super) fn apply(self, fields: &mut Fields) -> Result<(), DocumentError> {
         let same = |value: &Json| {
             let text = text_of(value).unwrap_or_default();
-            let number = value::long(&text).map(|long| long.to_string());
-            let number = number.or_else(|_| value::double(&text).map(|double| double.to_string()));
-            number.ok().filter(|_| self.is_number).unwrap_or_else(|| text.into_owned())
+            let double = || value::double(&text);
+            let plain = match self.values_are {
+                Values::Texts => return text.into_owned(),
+                Values::Numbers => value::long(&text)
+                    .map(|long| long.to_string())
+                    .or_else(|_| double().map(|double| double.to_string())),
+                Values::Floats => double().map(|double| (double as f32).to_string()),
+                Values::Dates => value::date(&text, 0).map(|ms| ms.to_string()),
+            };
+            plain.unwrap_or_else(|_| text.into_owned())
         };
         let given = || values_of(&self.operand).iter().filter(|value| !value.is_null());
         let before = fields.remove(&self.field);
@@ -70,6 +86,11 @@ impl Edit {
                 let why =
                     || DocumentError(format!("field {:?}: \"inc\" adds to a number", shown(&self.field)));
                 let sum = sum(&values, values_of(&self.operand)).ok_or_else(why)?;
+                let sum = match sum.as_f64().filter(|_| self.values_are == Values::Floats) {
+                    // The shortest text of the float is what users search for.
+                    Some(sum) => value::double(&(sum as f32).to_string()).map_err(|_| why())?.into(),
+                    None => sum,
+                };
                 return Ok(_ = fields.insert(self.field, sum));
             }
             _ => return Err(self.unknown()),
@@ -132,10 +153,18 @@ impl Edits {
             let of = |why: &str| of_field(&all.id, &edit.field, why);
             let definition =
                 schema.definition(&edit.field).ok_or_else(|| of("the schema has no such field"))?;
-            edit.is_number = matches!(definition.kind, Kind::Long | Kind::Double);
+            edit.values_are = match definition.kind {
+                Kind::Double if schema.field(&edit.field).is_some_and(|field| field.is_narrow) => {
+                    Values::Floats
+                }
+                Kind::Long | Kind::Double => Values::Numbers,
+                Kind::Date => Values::Dates,
+                _ => Values::Texts,
+            };
+            let is_number = matches!(edit.values_are, Values::Numbers | Values::Floats);
             match edit.how.as_str() {
                 _ if edit.field == schema.unique_key => return Err(of("the id cannot be changed")),
-                "inc" if !edit.is_number => return Err(of("\"inc\" adds to a number")),
+                "inc" if !is_number => return Err(of("\"inc\" adds to a number")),
                 "set" | "add" | "add-distinct" | "remove" | "inc" => {}
                 _ => return Err(edit.unknown()),
             }

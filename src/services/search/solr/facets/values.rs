@@ -67,7 +67,7 @@ impl Values {
             }
         };
         let text = |name| options.get(name).unwrap_or_default().to_owned();
-        let left_out = options.get("facet.excludeTerms").into_iter().flat_map(|all| all.split(','));
+        let left_out = options.get("facet.excludeTerms").into_iter().flat_map(split_at_commas);
         let mut values = Self {
             field: asking.field(name)?.clone(),
             counts: 0,
@@ -78,7 +78,7 @@ impl Values {
             by_value,
             prefix: text("facet.prefix"),
             part: (text("facet.contains"), options.flag("facet.contains.ignoreCase")),
-            left_out: left_out.map(str::to_owned).collect(),
+            left_out: left_out.collect(),
         };
 
         // Where only the order decides, nodes need not send all values.
@@ -123,4 +123,18 @@ impl Values {
         };
         Output::Pairs(self.counts(batch).into_iter().map(pair).collect())
     }
+}
+
+/// A backslash makes the next character part of a value.
+fn split_at_commas(text: &str) -> Vec<String> {
+    let (mut values, mut value, mut letters) = (Vec::new(), String::new(), text.chars());
+    while let Some(letter) = letters.next() {
+        match letter {
+            '\\' => value.extend(letters.next()),
+            ',' => values.push(std::mem::take(&mut value)),
+            _ => value.push(letter),
+        }
+    }
+    values.push(value);
+    values
 }

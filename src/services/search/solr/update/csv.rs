@@ -20,7 +20,7 @@ struct Column {
 
 /// The separator that a spreadsheet has used, going by the first line. Also returns whether that line only names it.
 pub(in super::super::super) fn separator_of(line: &[u8]) -> (u8, bool) {
-    match line.trim_ascii_end() {
+    match line.strip_suffix(b"\r").unwrap_or(line) {
         [b's', b'e', b'p', b'=', separator] => (*separator, true),
         line => (
             *b",;\t"
