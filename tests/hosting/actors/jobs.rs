@@ -218,7 +218,9 @@ fn a_retry_by_hand_runs_each_effect_once() {
         })
         .await;
 
+        // One node gets to the order late, when attempts could be running already.
         cluster.journal.note("repaired slow", "");
+        cluster.nodes[0].core().spawner.on_handoff(|| std::thread::sleep(Duration::from_millis(500)));
         order(cluster.nodes[1].core(), Order::Retry(None)).await;
         until("nothing fails", async || failing().await.is_empty()).await;
         tokio::time::sleep(Duration::from_millis(PAST_STANDBY_MS)).await;
