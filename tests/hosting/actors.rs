@@ -43,6 +43,7 @@ impl<const BLOCKS: bool> Cluster<BLOCKS> {
             .service::<OfItems<jobs::Counters>>(())
             .effect(async move |webhook: Webhook, id| {
                 let (is_slow, result) = (webhook.0 == "slow", of_effect.run(webhook, id));
+                // It is still running when a second retry would arrive.
                 if is_slow && result.is_ok() {
                     tokio::time::sleep(Duration::from_secs(1)).await;
                 }
