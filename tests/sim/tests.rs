@@ -32,6 +32,7 @@ pub fn main() -> ExitCode {
     let mut trials = vec![
         Trial::test("one_seed_is_one_run_to_the_byte", one_seed_is_one_run_to_the_byte),
         Trial::test("what_was_found_once_stays_away", what_was_found_once_stays_away),
+        Trial::test("a_paused_replica_loses_no_change", a_paused_replica_loses_no_change),
     ];
     if is_full {
         trials.push(Trial::test(
@@ -63,6 +64,11 @@ fn later_writes_win(module: &str) -> Result<(), Failed> {
     // A seed of the metadata takes five times as long as others.
     let seeds = scaled(1, if module == "metadata" { 4 } else { 20 });
     let mut reports = (0..seeds).map(|seed| histories::run(module, seed, false));
+    reports.find(|report| !report.violations.is_empty()).map_or(Ok(()), |report| Err(summary(&report).into()))
+}
+
+fn a_paused_replica_loses_no_change() -> Result<(), Failed> {
+    let mut reports = (0..scaled(2, 10)).map(crate::overtaken::run);
     reports.find(|report| !report.violations.is_empty()).map_or(Ok(()), |report| Err(summary(&report).into()))
 }
 

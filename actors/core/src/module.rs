@@ -4,6 +4,7 @@
 pub mod call_id;
 pub mod entries;
 pub mod fingerprint;
+pub mod freshness;
 pub mod item;
 pub mod item_module;
 pub mod keyspace;

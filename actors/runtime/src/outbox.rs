@@ -11,10 +11,11 @@ use crate::context::node_core::NodeCore;
 use crate::partition::due_jobs::Duty;
 use crate::partition::service_core::ServiceCore;
 use crate::platform::post::Later;
-use crate::request::{Objections, Service, are_writes_ordered, done, of_majority};
+use crate::request::{Objections, Service, are_writes_ordered, done, freshness, of_majority};
 use bytes::Bytes;
 use futures_util::StreamExt;
 use ringwork_core::ids::Partition;
+use ringwork_core::module::freshness::READ_ROUNDS_MAX;
 use ringwork_core::module::keyspace::Snapshot;
 use ringwork_core::module::outbox::{self, ATTEMPT_WITHIN, Deliver, Delivery, Job, JobCommand, JobName};
 use ringwork_core::module::store::{Direction, Flow, KeyRange};
@@ -335,19 +336,26 @@ async fn run_command<V: Vnode>(
         ringwork_core::clock::hybrid::Stamp { time: stamp.time.max(earliest), ..stamp }
     };
 
-    for _ in 0..READS_MAX {
-        let read = request.read(delivering.read(stamp(delivering.earliest()))?).await;
-        let answered = read.map_err(|error| error.to_string())?.map_err(|failure| text(failure.into()))?;
-        if answered.degraded && is_timer {
-            return Err("too few replicas have all data now".to_owned());
+    for round in 0..READ_ROUNDS_MAX {
+        delivering.begin_reads(freshness(node, round));
+        for _ in 0..READS_MAX {
+            let read = request.read(delivering.read(stamp(delivering.earliest()))?).await;
+            let answered =
+                read.map_err(|error| error.to_string())?.map_err(|failure| text(failure.into()))?;
+            if answered.degraded && is_timer {
+                return Err("too few replicas have all data now".to_owned());
+            }
+            if !delivering.learn(answered.reply) {
+                break;
+            }
         }
-        if !delivering.learn(answered.reply) {
-            break;
+
+        let written = request.run(delivering.write(stamp(delivering.earliest()))?).await;
+        let written = written.map_err(|error| error.to_string())?;
+        done(written.verdict).map_err(text)?;
+        if delivering.result(written.reply.ok_or("the replica has not replied")?)? {
+            return Ok(());
         }
     }
-
-    let written = request.run(delivering.write(stamp(delivering.earliest()))?).await;
-    let written = written.map_err(|error| error.to_string())?;
-    done(written.verdict).map_err(text)?;
-    delivering.result(written.reply.ok_or("the replica has not replied")?)
+    Err("the replica is too slow".to_owned())
 }

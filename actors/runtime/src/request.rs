@@ -18,6 +18,7 @@ pub use following::Following;
 pub use following_all::FollowingAll;
 pub use items::{At, CallError, Claimed};
 #[doc(hidden)]
+pub(crate) use ordering::freshness;
 pub use ordering::{are_writes_ordered, is_supported};
 pub(crate) use replicas::{before_write, done, of_majority};
 

@@ -92,6 +92,38 @@ pub fn simulate_with<W: Workload>(
     });
 }
 
+/// Runs a script against three nodes that host `V`, and whatever `host` adds. The script causes all faults itself.
+pub fn run_script<V: Vnode<Config: Default>>(
+    seed: u64,
+    host: fn(NodeBuilder) -> NodeBuilder,
+    script: fn(Rc<World>) -> Later<()>,
+) -> Report {
+    let service = Simulated::<V> {
+        config: Default::default(),
+        keys: &[],
+        clients: Rc::new(Script(script)),
+        host: Box::new(host),
+        started: Box::new(|_| {}),
+    };
+    let plan = Plan::of(seed, |_| V::SERVICE);
+    let skews_ms = plan.skews_ms.iter().map(|skew_ms| skew_ms % (SKEW_MS_MAX / 2)).collect();
+    let (faults, faults_for) = (Vec::new(), Duration::from_secs(1));
+    let plan = Plan { founders: 3, spares: 0, ring_size: 15, keys: 0, faults, faults_for, skews_ms, ..plan };
+    run(plan, Rc::new(service), false)
+}
+
+struct Script(fn(Rc<World>) -> Later<()>);
+
+impl Clients for Script {
+    fn start(&self, _: &Rc<World>, _: &Rc<Cell<bool>>) -> Vec<JoinHandle<()>> {
+        Vec::new()
+    }
+
+    fn check(&self, world: &Rc<World>) -> Later<()> {
+        self.0(world.clone())
+    }
+}
+
 /// Calls `one` with each seed, and with whether a trace is wanted. See [`simulate`].
 pub(crate) fn run_seeds(seeds: impl IntoIterator<Item = u64>, one: &(dyn Fn(u64, bool) -> Report + Sync)) {
     quiet_planted_panics();

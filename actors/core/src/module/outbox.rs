@@ -401,6 +401,8 @@ impl Delivery {
 
 /// The requests that deliver a message to a module: reads of what it uses, then a write.
 pub trait Delivering<V: Vnode> {
+    /// Sets until when the reads that follow can be relied on.
+    fn begin_reads(&mut self, fresh: crate::module::freshness::Freshness);
     /// The earliest time that the next request may have.
     fn earliest(&self) -> HybridTime;
     /// The next read.
@@ -409,8 +411,8 @@ pub trait Delivering<V: Vnode> {
     fn learn(&mut self, reply: V::Reply) -> bool;
     /// The write.
     fn write(&self, stamp: Stamp) -> Result<V::Command, String>;
-    /// Whether the reply to the write says that the message was handled.
-    fn result(&self, reply: V::Reply) -> Result<(), String>;
+    /// Whether the reply to the write says that the message was handled. If not, the reads have to be repeated.
+    fn result(&self, reply: V::Reply) -> Result<bool, String>;
 }
 
 /// Begins a delivery at a time. The flag says whether all members read before they write.

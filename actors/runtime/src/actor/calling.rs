@@ -3,7 +3,7 @@
 
 use super::{ActorModule, Call, Hosted, OfActor, handles};
 use crate::platform::time::Moment;
-use crate::request::{CallError, Keyed, Service, done, of_majority};
+use crate::request::{CallError, Keyed, Service, done, freshness, of_majority};
 use actix::{Handler, Message};
 use futures_util::StreamExt;
 use ringwork_core::clock::hybrid::{HybridTime, Stamp};
@@ -12,6 +12,7 @@ use ringwork_core::module::call_id::CallId;
 use ringwork_core::module::entries::{
     self, Answer, CallHead, EntriesCommand, EntriesReply, Handled, Mode, Stored,
 };
+use ringwork_core::module::freshness::READ_ROUNDS_MAX;
 use ringwork_core::module::item::type_name;
 use ringwork_core::module::outbox::Delivery;
 use ringwork_core::routing::quorum::{QuorumOptions, Refusal};
@@ -22,7 +23,7 @@ use std::any::TypeId;
 use std::time::Duration;
 
 /// How often replicas are compared for one call.
-const COMPARISONS_MAX: usize = 3;
+const COMPARISONS_MAX: u32 = READ_ROUNDS_MAX - 1;
 
 /// The actors of one key.
 pub struct ActorAt<'a, A: ActorModule> {
@@ -180,7 +181,7 @@ impl<A: ActorModule> ActorAt<'_, A> {
                 self.compare(&mut head, deadline).await.map_err(nothing_done)?;
             }
             let reply = match head.mode {
-                Mode::First => self.at_first(head.clone(), deadline).await?,
+                Mode::First => self.at_first(head.clone(), comparisons, deadline).await?,
                 _ => reply_of(answer_of(self.request(deadline).read(command(head.clone())).await??.reply)?)?,
             };
             if let Some(reply) = reply {
@@ -211,7 +212,14 @@ impl<A: ActorModule> ActorAt<'_, A> {
     }
 
     /// `None` if the replicas have to be compared first.
-    async fn at_first(&self, mut head: CallHead, deadline: Moment) -> Result<Option<Blob>, CallError> {
+    async fn at_first(
+        &self,
+        mut head: CallHead,
+        round: u32,
+        deadline: Moment,
+    ) -> Result<Option<Blob>, CallError> {
+        head.fresh = freshness(&self.service.core().node, round);
+
         // The replica may lack an acknowledged write, and its clock may be behind that of the write.
         let mut digest = CallHead::new(&head.key, Default::default(), Mode::Digest, head.id, head.now_ms);
         (digest.needs, digest.compared) = (head.needs.clone(), std::mem::take(&mut head.compared));

@@ -183,10 +183,15 @@ impl<A: ActorModule> Beside<OfActor<A>> for Supervisor<A> {
         host: &KeyspaceHost,
     ) {
         let EntriesCommand::Call(head) = command else { return };
+        let without_actor = |handled| EntriesCommand::reply(Answer::new(self.place.partition, handled));
         if head.timer.as_ref().is_some_and(|timer| vnode.is_replaced(timer)) {
-            let answer = Answer::new(self.place.partition, Handled::Done(Default::default()));
-            return awaited.finish(EntriesCommand::reply(answer));
+            return awaited.finish(without_actor(Handled::Done(Default::default())));
         }
+        // Waiting for a slow actor does not count: no other replica takes the calls meanwhile.
+        if head.fresh.is_over(self.place.service.node.clock.wall_ms(), head.body.len()) {
+            return awaited.finish(without_actor(Handled::Differs));
+        }
+
         self.inbox(vnode, host).post(Work::Call(head, awaited));
     }
 

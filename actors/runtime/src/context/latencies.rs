@@ -45,9 +45,17 @@ impl PeerLatency {
         LatencyEstimate::from_bits(self.estimate.load(Ordering::Relaxed))
     }
 
-    fn patience(&self) -> Duration {
-        Duration::from_micros(self.estimate().micros()).clamp(PATIENCE_MIN, PATIENCE_MAX)
+    fn usual(&self) -> Duration {
+        Duration::from_micros(self.estimate().micros())
     }
+
+    fn patience(&self) -> Duration {
+        self.usual().clamp(PATIENCE_MIN, PATIENCE_MAX)
+    }
+}
+
+fn command_patience_after(usual: Option<Duration>) -> Duration {
+    (usual.unwrap_or(FIRST) * COMMAND_PATIENCE_FACTOR).clamp(COMMAND_PATIENCE_MIN, COMMAND_PATIENCE_MAX)
 }
 
 /// How much longer a command of this size may take: its bytes go to the replica, to its disk, and back with the changed
@@ -83,9 +91,13 @@ impl PeerLatencies {
     /// is added to that: see [`time_of_bytes`].
     pub(crate) fn command_patience(&self, node: NodeId) -> Duration {
         let all = self.0.read().unwrap_or_else(PoisonError::into_inner);
-        let usual = |latency: &Arc<PeerLatency>| Duration::from_micros(latency.estimate().micros());
-        let usual = all.get(&node).map_or(FIRST, usual);
-        (usual * COMMAND_PATIENCE_FACTOR).clamp(COMMAND_PATIENCE_MIN, COMMAND_PATIENCE_MAX)
+        command_patience_after(all.get(&node).map(|latency| latency.usual()))
+    }
+
+    /// The same for the slowest node.
+    pub(crate) fn longest_command_patience(&self) -> Duration {
+        let all = self.0.read().unwrap_or_else(PoisonError::into_inner);
+        command_patience_after(all.values().map(|latency| latency.usual()).max())
     }
 
     /// Records that an answer of this node is late.

@@ -1,9 +1,10 @@
-//! Decides whether a write may use the protocol that keeps writes in order.
+//! Decides whether a write may use the protocol that keeps writes in order, and how long it may rely on its read.
 
 use crate::context::node_core::NodeCore;
 use crate::platform::time::Moment;
 use ringwork_core::cluster::metadata::features::ORDERED_WRITES;
 use ringwork_core::gossip::detector::Availability;
+use ringwork_core::module::freshness::Freshness;
 use std::time::Duration;
 
 /// How long a write waits to learn the features of members that are up.
@@ -36,4 +37,10 @@ pub async fn is_supported(node: &NodeCore, feature: &str, deadline: Moment) -> b
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
     true
+}
+
+/// For the reads of a write that begin now. They and the write each get the time after which a replica counts as late.
+pub(crate) fn freshness(node: &NodeCore, round: u32) -> Freshness {
+    let usual_ms = 2 * node.peers.command_latencies.longest_command_patience().as_millis() as u64;
+    Freshness::new(node.clock.wall_ms() + node.clock_lag_ms(), usual_ms, round)
 }

@@ -9,6 +9,7 @@ use super::{EntryModule, OfEntries, Stored};
 use crate::clock::hybrid::HybridTime;
 use crate::ids::Partition;
 use crate::module::call_id::CallId;
+use crate::module::freshness::Freshness;
 use crate::module::outbox::{Job, JobCommand, JobName};
 use crate::module::vnode::Resolution;
 use crate::wire::Wire;
@@ -61,12 +62,14 @@ pub struct CallHead {
     pub needs: Vec<(Blob, CallId)>,
     /// The replicas whose entries were compared for this call.
     pub compared: Vec<Partition>,
+    /// Until when the first replica may handle it.
+    pub fresh: Freshness,
 }
 
 impl CallHead {
     /// A call that begins now.
     pub fn new(key: &[u8], (name, body): (String, Blob), mode: Mode, id: CallId, now_ms: u64) -> Self {
-        let (needs, compared) = Default::default();
+        let (needs, compared, fresh) = Default::default();
         Self {
             key: key.into(),
             name,
@@ -79,6 +82,7 @@ impl CallHead {
             timer: None,
             needs,
             compared,
+            fresh,
         }
     }
 
@@ -96,7 +100,7 @@ impl CallHead {
 pub enum Handled {
     /// The encoded reply of the actor; empty if it was not asked.
     Done(Blob),
-    /// The replicas have different entries. Nothing was changed.
+    /// The replicas have different entries, or may have by now. Nothing was changed.
     Differs,
     /// The call can never succeed, for this reason. Nothing was changed.
     Wrong(String),

@@ -3,6 +3,7 @@
 use super::prepared::{Applied, Knowledge, Prepared};
 use super::{ItemModule, ItemsCommand, ItemsReply, OfItems};
 use crate::clock::hybrid::{HybridTime, Stamp};
+use crate::module::freshness::Freshness;
 use crate::module::item::ItemFields;
 use crate::module::item::record::Record;
 use crate::module::keyspace::items::ItemsError;
@@ -76,6 +77,10 @@ fn deliver<M: ItemModule>(
 }
 
 impl<M: ItemModule> Delivering<OfItems<M>> for Delivered<M::Item> {
+    fn begin_reads(&mut self, fresh: Freshness) {
+        self.prepared.begin_reads(fresh);
+    }
+
     fn earliest(&self) -> HybridTime {
         self.prepared.earliest()
     }
@@ -92,12 +97,13 @@ impl<M: ItemModule> Delivering<OfItems<M>> for Delivered<M::Item> {
         self.prepared.write(&self.key, stamp, false).map_err(|error| error.to_string())
     }
 
-    fn result(&self, reply: ItemsReply<M::Item>) -> Result<(), String> {
+    fn result(&self, reply: ItemsReply<M::Item>) -> Result<bool, String> {
         let ItemsReply::Ran(applied) = reply else {
             return Err(format!("the replica runs a release of {} without this command", M::SERVICE));
         };
         match codec::decode(&applied).map_err(|error| error.to_string())? {
-            Applied::Done(_) => Ok(()),
+            Applied::Done(_) => Ok(true),
+            Applied::Stale => Ok(false),
             Applied::Wrong(why) => Err(why),
             Applied::Conflict | Applied::Outdated => Err(ItemsError::Conflict.to_string()),
         }

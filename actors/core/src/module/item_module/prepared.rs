@@ -5,12 +5,15 @@
 //! A write that two replicas may run depends on nothing but this message, so a late run changes nothing. If the first
 //! replica has newer records, it does not write, and the caller asks again for a single run.
 //!
+//! A write that was held up may have been overtaken at another replica. It is not run, and the caller reads again.
+//!
 //! The messages are commands with reserved names. Earlier releases answer that they do not know them.
 
 use super::saved::{Records, Stamps};
 use super::{Command, ItemModule, ItemsCommand, ItemsReply, OfItems, Runs, SavedItems};
 use crate::clock::hybrid::{HybridTime, Stamp};
 use crate::module::call_id::CallId;
+use crate::module::freshness::Freshness;
 use crate::module::item::record::Record;
 use crate::module::item::{ItemFields, value};
 use crate::module::keyspace::items::ItemsError;
@@ -52,6 +55,8 @@ pub struct Prepared<I: ItemFields> {
     action: Action<I>,
     known: Records<I>,
     now_ms: u64,
+    /// Until when `known` can be relied on.
+    fresh: Freshness,
     /// See [`SavedItems::are_writes_ordered`].
     are_writes_ordered: bool,
     id: CallId,
@@ -67,6 +72,8 @@ pub enum Applied {
     Done(Blob),
     /// The replica has newer records. Nothing was written.
     Outdated,
+    /// The write has come too long after its read. Nothing was written.
+    Stale,
     /// A field that is written only once has another value. Nothing was written.
     Conflict,
     /// The write can never succeed, for this reason. Nothing was written.
@@ -104,8 +111,13 @@ pub fn decode<T: DeserializeOwned>(reply: &[u8]) -> Result<T, WireError> {
 
 impl<I: ItemFields> Prepared<I> {
     fn new(action: Action<I>, now_ms: u64) -> Self {
-        let (known, id) = Default::default();
-        Self { action, known, now_ms, are_writes_ordered: false, id, timer: None }
+        let (known, fresh, id) = Default::default();
+        Self { action, known, now_ms, fresh, are_writes_ordered: false, id, timer: None }
+    }
+
+    /// Sets until when the reads that follow can be relied on.
+    pub fn begin_reads(&mut self, fresh: Freshness) {
+        self.fresh = fresh;
     }
 
     /// Prepares a command of the module `M`.
@@ -270,7 +282,7 @@ impl<M: ItemModule> OfItems<M> {
         if ![TRIAL, REPEATABLE, SINGLE].contains(&name) {
             return Ok(ItemsReply::NoSuchCommand);
         }
-        let Prepared::<M::Item> { action, known, now_ms, are_writes_ordered, id, timer } =
+        let Prepared::<M::Item> { action, known, now_ms, fresh, are_writes_ordered, id, timer } =
             codec::decode(body).map_err(ItemsError::Command)?;
         if let Some((timer, version)) = timer.filter(|_| name != TRIAL)
             && self.job(&timer)?.is_some_and(|job| job.version() > version)
@@ -278,6 +290,7 @@ impl<M: ItemModule> OfItems<M> {
             return reply(&Applied::Done(Blob::default()));
         }
 
+        let is_stale = !is_again && fresh.is_over(turn.now_ms(), body.len());
         let stamps = if name == SINGLE { Stamps::Above(asked_at.time) } else { Stamps::Repeated(asked_at) };
         let mut items = SavedItems::of(self, turn, key, stamps)?;
         (items.known, items.now_ms, items.is_trial) = (known, now_ms, name == TRIAL);
@@ -305,8 +318,8 @@ impl<M: ItemModule> OfItems<M> {
         let is_outdated =
             name == REPEATABLE && !items.news.borrow().is_empty() && !planted(Mutant::RestampLateRun);
         let result = result.and_then(|done| {
-            if is_outdated && items.has_written() {
-                return Ok(Applied::Outdated);
+            if (is_stale || is_outdated) && items.has_written() {
+                return Ok(if is_stale { Applied::Stale } else { Applied::Outdated });
             }
             items.check_conflicts().map(|()| Applied::Done(done.into()))
         });

@@ -4,9 +4,10 @@
 use super::{At, CallError, Id, done};
 use crate::platform::time::Moment;
 use crate::request::write::Declining;
-use crate::request::{Keyed, Objections, ReadFailure, Written, are_writes_ordered, before_write};
+use crate::request::{Keyed, Objections, ReadFailure, Written, are_writes_ordered, before_write, freshness};
 use ringwork_core::clock::hybrid::{HybridTime, Stamp};
 use ringwork_core::module::call_id::CallId;
+use ringwork_core::module::freshness::READ_ROUNDS_MAX;
 use ringwork_core::module::item::record::Record;
 use ringwork_core::module::item_module::prepared::{self, Applied, Knowledge, Prepared};
 use ringwork_core::module::item_module::{Command, ItemModule, ItemsCommand, ItemsReply, OfItems};
@@ -105,6 +106,8 @@ impl<'a, M: ItemModule> Writing<'a, M> {
         mut prepared: Prepared<M::Item>,
         is_repeatable: bool,
     ) -> Result<Option<Blob>, CallError> {
+        let (node, mut round) = (&self.at.service.core().node, 0);
+        prepared.begin_reads(freshness(node, round));
         let mut may_run_twice = self.prepare(&mut prepared).await? && is_repeatable;
 
         loop {
@@ -117,6 +120,11 @@ impl<'a, M: ItemModule> Writing<'a, M> {
                 Ok(Applied::Done(reply)) => return Ok(Some(reply)),
                 // No other replica can run the first attempt any more, or the request would have ended as unknown.
                 Ok(Applied::Outdated) if may_run_twice => may_run_twice = false,
+                Ok(Applied::Stale) if round + 1 < READ_ROUNDS_MAX => {
+                    round += 1;
+                    prepared.begin_reads(freshness(node, round));
+                    may_run_twice = self.prepare(&mut prepared).await? && is_repeatable;
+                }
                 Ok(Applied::Conflict) => return Err(CallError::Conflict),
                 Ok(Applied::Wrong(why)) => return Err(CallError::Wrong(why)),
                 _ => return Err(CallError::Unknown),
