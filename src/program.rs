@@ -40,6 +40,8 @@ fn built_in() -> Modules {
     services::all()
         .named_command("new", "Creates a project with a module of your own", create)
         .named_command("reference", "Prints a generated page of the manual", print_page)
+        .named_command("completions", "Prints the completions for a shell", print_completions)
+        .named_command("man", "Writes a man page for each command", write_man_pages)
         .named_command("bench", "Puts load on nodes and measures throughput, latency and CPU time", bench)
 }
 
@@ -56,6 +58,32 @@ async fn print_page(arguments: ReferenceArguments) -> Result<(), CliError> {
         Page::Commands => reference::commands(command_line()),
     };
     stdout().write_all(text.as_bytes()).map_err(CliError::writing)
+}
+
+#[derive(clap::Args)]
+#[command(after_help = "Example:\n  source <(ringwork completions bash)")]
+struct CompletionsArguments {
+    /// The shell.
+    shell: clap_complete::Shell,
+}
+
+async fn print_completions(arguments: CompletionsArguments) -> Result<(), CliError> {
+    let mut script = Vec::new();
+    clap_complete::generate(arguments.shell, &mut command_line(), "ringwork", &mut script);
+    stdout().write_all(&script).map_err(CliError::writing)
+}
+
+#[derive(clap::Args)]
+struct ManArguments {
+    /// The directory for the pages. It is created if it is missing.
+    #[arg(value_name = "DIR")]
+    directory: std::path::PathBuf,
+}
+
+async fn write_man_pages(ManArguments { directory }: ManArguments) -> Result<(), CliError> {
+    let written = std::fs::create_dir_all(&directory)
+        .and_then(|()| clap_mangen::generate_to(command_line(), &directory));
+    written.map_err(|error| CliError::Failed(format!("cannot write to {}: {error}", directory.display())))
 }
 
 fn monotonic() -> Monotonic {

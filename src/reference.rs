@@ -98,16 +98,11 @@ pub async fn metrics() -> Result<String, String> {
     let mut settings: Settings = Settings::load(&sources).map_err(|error| error.to_string())?.settings;
     settings.store.engine = Engine::Memory;
     let served = server::serve(&settings).await.map_err(|error| error.to_string())?;
-    let shown = served.metrics();
+    let described = served.described_metrics();
     served.stop().await.map_err(|error| error.to_string())?;
 
     let mut text = format!("# Metrics\n\n{GENERATED}{METRICS_HEAD}");
-    let mut lines = shown.lines().peekable();
-    while let Some(line) = lines.next() {
-        let Some((name, help)) = line.strip_prefix("# HELP ").and_then(|line| line.split_once(' ')) else {
-            continue;
-        };
-        let kind = lines.peek().and_then(|line| line.rsplit(' ').next()).unwrap_or_default();
+    for [name, kind, help] in described {
         let _ = writeln!(text, "| `{name}` | {kind} | {help} |");
     }
     Ok(text)

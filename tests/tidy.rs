@@ -244,6 +244,7 @@ const LAYERS: [(&str, &[&str]); 4] = [
             "partition",
             "cluster",
             "request",
+            "backup",
             "outbox",
             "actor",
             "repair",

@@ -214,6 +214,13 @@ fn cpu_time() -> Duration {
     Duration::from_nanos(threads.filter_map(of_thread).sum())
 }
 
+fn has_thread(name: &str) -> bool {
+    let mut threads = std::fs::read_dir("/proc/self/task").into_iter().flatten().flatten();
+    threads.any(|thread| {
+        std::fs::read_to_string(thread.path().join("comm")).is_ok_and(|found| found.trim() == name)
+    })
+}
+
 fn resident_mb() -> f64 {
     let pages =
         std::fs::read_to_string("/proc/self/statm").ok().and_then(|it| it.split(' ').nth(1)?.parse().ok());
@@ -344,7 +351,9 @@ pub fn alone((host, timers): (u8, u64)) -> Outcome {
             return stop([node]).await;
         }
 
+        // After a start, a thread compares all tables with their checksums once.
         sleep(Duration::from_secs(10)).await;
+        until("the tables are checked", async || !has_thread("ringwork-tables")).await?;
 
         let before = cpu_time();
         sleep(MEASURED).await;

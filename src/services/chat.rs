@@ -1,7 +1,9 @@
 //! The routes, commands and registration of chat. The data model is in the crate `ringwork-chat`.
 
 pub mod commands;
+mod described;
 mod messages;
+mod portable;
 pub(crate) mod settings;
 mod stream;
 mod users;
@@ -48,7 +50,7 @@ pub(crate) fn register() -> Modules {
             let chat: ChatSettings = settings.section();
             if chat.enabled { configured(&chat) } else { Module::without_vnodes() }.metric(unreadable)
         })
-        .named_command("chat", "Sends, reads and follows chat messages", run_command)
+        .named_command("chat", "Sends, reads and follows chat messages", commands::run_any)
 }
 
 pub(crate) async fn run_command(arguments: commands::ChatArguments) -> Result<(), CliError> {

@@ -4,6 +4,7 @@
 pub mod bucket_type_commands;
 mod bucket_types;
 pub mod commands;
+mod portable;
 pub mod riak;
 pub(crate) mod settings;
 pub mod store;
@@ -44,7 +45,7 @@ pub(crate) fn register() -> Modules {
             let kv: KvSettings = settings.section();
             if kv.enabled { configured(&kv) } else { Module::without_vnodes() }.metric(unreadable)
         })
-        .named_command("kv", "Gets, puts and deletes objects, and lists keys", run_command)
+        .named_command("kv", "Gets, puts and deletes objects, and lists keys", commands::run_any)
         .named_command(
             "bucket-type",
             "Creates, activates, changes and lists bucket types",

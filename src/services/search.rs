@@ -10,6 +10,7 @@ mod deleting;
 mod directory;
 mod frequencies;
 mod indexing;
+mod portable;
 mod schema_text;
 mod searching;
 pub(crate) mod settings;
@@ -76,7 +77,7 @@ impl SearchNode {
 /// Indexes the items of a node's vnodes until the node stops. Without a directory, the indexes are kept in memory. For
 /// programs that start a node themselves.
 pub fn follow(node: &Node, directory: Option<&Path>) {
-    indexing::start(node, directory);
+    drop(indexing::start(node, directory));
 }
 
 declare!(Permissions::of("search").read(&["query"]).write(&["update"]).administer(&["admin"]));
@@ -101,10 +102,24 @@ pub(crate) async fn run_command(arguments: commands::SearchArguments) -> Result<
 pub(crate) fn configured(settings: &Settings) -> Module {
     let on_disk = settings.store.engine != Engine::Memory;
     let directory = on_disk.then(|| settings.node.data_dir.join("search"));
+    let sizes = Arc::new(std::sync::OnceLock::<indexing::Sizes>::new());
+    let gauge = |name, help, of: fn(&ringwork_search::request::IndexStatus) -> u64| {
+        let sizes = sizes.clone();
+        Metric::gauge(name, help, move || sizes.get().map_or(0, |sizes| sizes().iter().map(of).sum()) as f64)
+    };
+
     Module::rare::<OfItems<Documents>>(())
+        .metric(gauge("ringwork_search_indexes", "Indexes on this node.", |_| 1))
+        .metric(gauge("ringwork_search_documents", "Documents in them.", |index| index.documents))
+        .metric(gauge("ringwork_search_index_bytes", "Their size on disk.", |index| index.bytes))
+        .metric(gauge(
+            "ringwork_search_partitions_indexing",
+            "Partitions that they cannot answer for yet.",
+            |index| index.partitions.saturating_sub(index.partitions_ready) as u64,
+        ))
         .routes_over(move |node, app| {
             let calls = node.service::<OfItems<Documents>>()?;
-            follow(node, directory.as_deref());
+            let _ = sizes.set(indexing::start(node, directory.as_deref()));
             let sweeper = calls.clone();
             node.core().spawner.on_control(move || drop(actix_rt::spawn(deleting::sweep(sweeper))));
             let cluster = Searcher::new(node.core().clone());

@@ -58,7 +58,8 @@ fn searches_are_answered_as_by_solr() {
     let range = "q=*:*&facet=true&facet.range=n_i&facet.range.start=0&facet.range.end=9&facet.range.gap=5";
     let parts = [
         ("q=id:1&fl=*_s,cost:price&pick=/response/docs".into(), json!([{"kind_s": "coat", "cost": 10.0}])),
-        ("q=id:3&fl=id,[child]&pick=/response/docs".into(), json!([{"id": "3", "parts": [{"id": "4"}]}])),
+        ("q=id:3&fl=id,parts,[child]&pick=/response/docs/0/parts".into(), json!([{"id": "4"}])),
+        ("q=id:3&fl=id,[child]&pick=/response/docs".into(), json!([{"id": "3"}])),
         (format!("{facet}kind_s&pick=/facet_counts/facet_fields/kind_s"), json!(["coat", 1, "hat", 0])),
         (
             format!("{facet}tags_ss&json.nl=map&pick=/facet_counts/facet_fields/tags_ss"),
@@ -107,6 +108,8 @@ fn updates_are_checked() {
             let (name, change) = wrong.as_object().unwrap().iter().next().unwrap();
             assert_eq!(update(node, json!([{"id": "1", name: change}])), 400, "{wrong}");
         }
+
+        assert_eq!(update(node, json!([{"id": "4", "part_s": {"set": "band"}}])), 400, "a nested document");
 
         assert_eq!(
             update(node, r#"{"id": "2", "at_dt": {"set": "NOW"}} {"delete": {"query": "part_s:brim"}}"#),

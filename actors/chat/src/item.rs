@@ -115,6 +115,10 @@ impl Item for ChatItem {
         }
     }
 
+    fn is_deletion(&self) -> bool {
+        self.content().is_none()
+    }
+
     /// For messages, the smaller content is kept. For marks, the larger one is kept. A keyed message keeps all ids that
     /// it has ever had. The largest of them becomes its id and decides the content. Contents are joined only if both
     /// states have that id. This is the lexicographic product of a chain and a lattice, and therefore a lattice.

@@ -113,7 +113,8 @@ pub(crate) fn user_prefix_of(user: &[u8]) -> Vec<u8> {
 }
 
 /// The prefix of all rows of a user.
-pub(crate) fn user_prefix(user: &str) -> Vec<u8> {
+#[doc(hidden)]
+pub fn user_prefix(user: &str) -> Vec<u8> {
     user_prefix_of(user.as_bytes())
 }
 

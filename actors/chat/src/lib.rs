@@ -34,6 +34,8 @@ pub use id::{IdError, MessageId};
 pub use item::{ChatItem, Content};
 pub use key::{IdempotencyKey, KeyError};
 pub use layout::unreadable_rows;
+#[doc(hidden)]
+pub use layout::user_prefix;
 pub use limits::{ChatInputError, validate_from, validate_text, validate_user};
 pub use page::{PageBounds, PageQuery, PageReply};
 pub use shared::SharedItem;

@@ -18,12 +18,15 @@ use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tantivy::directory::RamDirectory;
-use tantivy::indexer::{IndexWriterOptions, UserOperation};
+use tantivy::indexer::{IndexWriterOptions, LogMergePolicy, UserOperation};
 use tantivy::query::RangeQuery;
 use tantivy::{Index, IndexReader, IndexWriter, ReloadPolicy, TantivyDocument, TantivyError, Term};
 
 /// Memory for documents between two commits. When it is full, a part of the index is written.
 const WRITER_BYTES: usize = 32 * 1024 * 1024;
+
+/// A part of the index is rewritten when more than this share of its documents is deleted.
+const DELETED_SHARE_MAX: f32 = 0.2;
 
 /// What the caller stores with a commit.
 pub type Notes = BTreeMap<String, String>;
@@ -228,7 +231,7 @@ impl NodeIndex {
     pub fn commit(&self, notes: &Notes) -> Result<(), IndexError> {
         let mut writing = self.writing();
         if !writing.is_dirty && writing.notes == *notes {
-            return Ok(());
+            return if writing.writer.is_some() { self.follow_merges() } else { Ok(()) };
         }
         let payload = Payload {
             schema: self.schema_text.clone(),
@@ -249,6 +252,27 @@ impl NodeIndex {
         Ok(())
     }
 
+    /// Lets searches use the parts that merges have made. Until then the old ones keep their disk space and memory.
+    fn follow_merges(&self) -> Result<(), IndexError> {
+        let searcher = self.reader.searcher();
+        let (searched, stored) = (searcher.generation().segments(), self.index.searchable_segment_ids()?);
+        if stored.len() != searched.len() || !stored.iter().all(|segment| searched.contains_key(segment)) {
+            self.reader.reload()?;
+            self.columns.keep(&self.reader.searcher());
+        }
+        Ok(())
+    }
+
+    /// Begins to rewrite all parts that have deleted documents.
+    pub fn compact(&self) -> Result<(), IndexError> {
+        let (mut writing, parts) = (self.writing(), self.index.searchable_segment_metas()?);
+        for part in parts.iter().filter(|part| part.has_deletes()) {
+            // This fails only for a part that is being merged already.
+            drop(self.writer(&mut writing)?.merge(&[part.id()]));
+        }
+        Ok(())
+    }
+
     /// Whether there are changes since the last commit.
     pub fn is_dirty(&self) -> bool {
         self.writing().is_dirty
@@ -257,8 +281,10 @@ impl NodeIndex {
     /// Ends the threads and frees the memory that writing needs, until the next change.
     pub fn rest(&self) {
         let mut writing = self.writing();
-        if !writing.is_dirty {
+        if !writing.is_dirty && writing.writer.is_some() {
             (writing.writer, writing.known) = (None, None);
+            // If this fails, so does the next commit.
+            let _ = self.follow_merges();
         }
     }
 
@@ -285,7 +311,10 @@ impl NodeIndex {
                 .num_worker_threads(1)
                 .num_merge_threads(1)
                 .build();
-            writing.writer = Some(self.index.writer_with_options(options)?);
+            let (writer, mut policy) = (self.index.writer_with_options(options)?, LogMergePolicy::default());
+            policy.set_del_docs_ratio_before_merge(DELETED_SHARE_MAX);
+            writer.set_merge_policy(Box::new(policy));
+            writing.writer = Some(writer);
         }
         writing.writer.as_mut().ok_or_else(|| IndexError("it cannot be written".to_owned()))
     }

@@ -79,6 +79,13 @@ fn bucket_key(bucket_type: &str, bucket: &[u8]) -> Result<String, DirectoryError
     if key.len() > METADATA_KEY_BYTES_MAX { Err(DirectoryError::BucketName) } else { Ok(key) }
 }
 
+/// The namespace and key of each entry that has properties of a bucket.
+#[doc(hidden)]
+pub fn entries_of_bucket(bucket_type: &str, bucket: &[u8]) -> Vec<(&'static str, String)> {
+    let own = bucket_key(bucket_type, bucket).ok().map(|key| (BUCKETS, key));
+    [(TYPES, bucket_type.to_owned())].into_iter().chain(own).collect()
+}
+
 /// The type and the bucket of a key in the metadata.
 fn bucket_of(key: &str) -> Option<(String, Vec<u8>)> {
     let (bucket_type, bucket) = key.split_once('/')?;

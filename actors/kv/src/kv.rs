@@ -501,6 +501,14 @@ impl Vnode for Kv {
         }
     }
 
+    fn only_deletes(command: &KvCommand) -> bool {
+        match command {
+            KvCommand::Put(put) => put.content.deleted,
+            KvCommand::Write(write) => write.put.content.deleted,
+            _ => false,
+        }
+    }
+
     fn payload_bytes(command: &KvCommand) -> usize {
         let put = match command {
             KvCommand::Put(put) => put,

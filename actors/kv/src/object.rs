@@ -460,6 +460,10 @@ impl Item for KvItem {
         self.object.bytes()
     }
 
+    fn is_deletion(&self) -> bool {
+        self.object.is_dead()
+    }
+
     fn join(mut self, other: Self) -> Self {
         if planted(Mutant::LatestObjectWins) {
             return if self.object.latest() < other.object.latest() { other } else { self };

@@ -4,5 +4,6 @@
 pub mod access;
 pub mod client;
 pub mod lifeline;
+pub mod progress;
 pub mod source;
 pub mod table;

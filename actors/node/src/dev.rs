@@ -303,6 +303,7 @@ fn greet(nodes: &[DevNode], output: &mut dyn Write) -> Result<(), CliError> {
     for node in nodes {
         line(&format!("  {}  {}  (log: {})", node.name, node.url(), node.log.display()))?;
     }
+    line(&format!("dashboard: {}/admin/ui", first.url()))?;
     line("try in another terminal:")?;
     if let Some(access) = &first.access {
         line(&format!("  export RINGWORK_CERTIFICATES={}", access.display()))?;

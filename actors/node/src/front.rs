@@ -15,8 +15,10 @@ pub(crate) mod for_modules;
 pub mod input;
 pub(crate) mod listener;
 mod metric;
+pub mod openapi;
 mod origins;
 pub mod problem;
+pub(crate) mod traffic;
 mod unread;
 
 pub use admission::{Door, admit};
@@ -94,6 +96,9 @@ impl AppState {
 pub struct ModuleStates {
     states: BTreeMap<TypeId, Box<dyn Any + Send + Sync>>,
     pub(crate) metrics: Vec<Metric>,
+    pub(crate) traffic: traffic::Traffic,
+    /// The memory that the node may use, if it has a limit.
+    pub(crate) memory_bytes_max: Option<u64>,
 }
 
 impl ModuleStates {

@@ -53,18 +53,14 @@ fn count_repeated(is_repeated: bool) {
 }
 
 /// The logger's counters in Prometheus text format.
-pub(crate) fn prometheus() -> String {
+pub(crate) fn add_metrics(metrics: &mut ringwork_runtime::platform::metrics::Metrics) {
     let counters = [
         ("log_lines_dropped", "Log lines that could not be written, or not fast enough.", &DROPPED),
         ("log_lines_repeated", "Log lines that were only counted, because they repeated others.", &REPEATED),
     ];
-    let text = counters.map(|(name, help, counter)| {
-        let value = counter.load(Ordering::Relaxed);
-        format!(
-            "# HELP ringwork_{name}_total {help}\n# TYPE ringwork_{name}_total counter\nringwork_{name}_total {value}\n"
-        )
-    });
-    text.concat()
+    for (name, help, counter) in counters {
+        metrics.counter(name, help).set(counter.load(Ordering::Relaxed));
+    }
 }
 
 /// Why the logger could not start.

@@ -1,11 +1,14 @@
 //! The command line of a node program: the commands for operators, and those that its modules add.
 
-use crate::command::client::{CliError, conclude};
+use crate::command::client::{CliError, conclude, conclude_in_json};
 use crate::config::{self, ConfigCommand, ConfigCommandError};
 use crate::dev::{self, DevArguments};
 use crate::modules::{Modules, OwnCommand};
+use crate::operate::backup::{self, BackupArguments, ExportArguments, ImportArguments, RestoreArguments};
 use crate::operate::certificate::{self, CertificateArguments};
 use crate::operate::cluster::{self, ClusterArguments};
+use crate::operate::compact::{self, CompactArguments};
+use crate::operate::doctor::{self, DoctorArguments};
 use crate::operate::handoff::{self, HandoffArguments};
 use crate::operate::repair::{self, RepairArguments};
 use crate::operate::ring::{self, RingArguments};
@@ -14,9 +17,24 @@ use crate::operate::status::{self, StatusArguments, WaitArguments};
 use crate::operate::user::{self, UserArguments};
 use crate::settings::Settings;
 use crate::start::{self, Program, SettingsArguments, StartArguments};
-use clap::{FromArgMatches, Parser, Subcommand};
-use std::io::IsTerminal;
+use clap::{Arg, ArgAction, ArgMatches, FromArgMatches, Parser, Subcommand};
+use std::io::{IsTerminal, Write};
 use std::process::ExitCode;
+use std::time::Duration;
+
+/// The commands that only show something, and so can be repeated with `--watch`.
+const WATCHED: [&[&str]; 7] = [
+    &["status"],
+    &["doctor"],
+    &["cluster", "status"],
+    &["ring", "status"],
+    &["handoff", "status"],
+    &["repair", "status"],
+    &["outbox", "list"],
+];
+/// The id of that flag, for the commands that do not have their own.
+const WATCH: &str = "repeat";
+const WATCH_EVERY: Duration = Duration::from_secs(1);
 
 #[derive(Subcommand)]
 enum Command {
@@ -67,6 +85,18 @@ enum Command {
     Status(StatusArguments),
     /// Waits until a node is ready or the cluster is settled.
     Wait(WaitArguments),
+    /// Checks limits, clocks, disks, certificates and placement, and says what to do.
+    Doctor(DoctorArguments),
+    /// Copies all data of a running cluster into a directory, or verifies such a copy.
+    Backup(BackupArguments),
+    /// Merges a backup, or a part of it, into a cluster.
+    Restore(RestoreArguments),
+    /// Prints messages, objects and documents as JSON Lines.
+    Export(ExportArguments),
+    /// Writes the lines of an export.
+    Import(ImportArguments),
+    /// Frees the disk space of deleted data now.
+    Compact(CompactArguments),
 }
 
 /// The `main` of a program that is a node with `modules`. Without a command it starts, with the flags of
@@ -76,7 +106,7 @@ pub fn run(modules: Modules) -> ExitCode {
     let first =
         std::env::args_os().nth(1).map(|first| first.to_string_lossy().into_owned()).unwrap_or_default();
     if first.is_empty() || first.starts_with('-') && !["-h", "--help"].contains(&first.as_str()) {
-        return carry_out(Command::Start(Program::parse().start), modules);
+        return carry_out(Command::Start(Program::parse().start), modules, false);
     }
 
     let program = command_line(&modules)
@@ -89,32 +119,88 @@ pub fn run(modules: Modules) -> ExitCode {
 #[doc(hidden)]
 pub fn command_line(modules: &Modules) -> clap::Command {
     let program = Command::augment_subcommands(clap::Command::new("ringwork"));
+    let program = WATCHED.into_iter().fold(program, with_watch);
     program.subcommands(modules.commands()).subcommand_required(true).arg_required_else_help(true)
+}
+
+fn with_watch(command: clap::Command, path: &[&str]) -> clap::Command {
+    match path {
+        [name, rest @ ..] => {
+            // Changing a subcommand would move it to the end of the help.
+            command.mut_subcommands(
+                |inner| if inner.get_name() == *name { with_watch(inner, rest) } else { inner },
+            )
+        }
+        [] if command.get_arguments().any(|argument| argument.get_long() == Some("watch")) => command,
+        [] => {
+            let help = "Show it again every second, until Ctrl-C";
+            command.arg(Arg::new(WATCH).long("watch").action(ArgAction::SetTrue).help(help))
+        }
+    }
+}
+
+/// Whether the command or one of its subcommands was given a flag.
+fn has_flag(matches: &ArgMatches, id: &str) -> bool {
+    matches!(matches.try_get_one(id), Ok(Some(true)))
+        || matches.subcommand().is_some_and(|(_, inner)| has_flag(inner, id))
+}
+
+/// Prints the error, if there is one, and returns the exit code.
+fn report(outcome: Result<(), CliError>, in_json: bool) -> u8 {
+    if in_json {
+        conclude_in_json(outcome, &mut std::io::stderr())
+    } else {
+        conclude(outcome, &mut std::io::stderr())
+    }
+}
+
+/// Repeats a command, also while its node does not answer.
+async fn watch(matches: &ArgMatches, in_json: bool) -> Result<(), CliError> {
+    let mut out = std::io::stdout();
+    loop {
+        let between = match out.is_terminal() {
+            _ if in_json => "",
+            true => "\x1b[H\x1b[2J",
+            false => "\n",
+        };
+        write!(out, "{between}").and_then(|()| out.flush()).map_err(CliError::writing)?;
+
+        let command =
+            Command::from_arg_matches(matches).map_err(|error| CliError::Usage(error.to_string()))?;
+        match perform(command, Modules::default()).await {
+            ended @ Err(CliError::Usage(_) | CliError::OutputClosed) => return ended,
+            outcome => _ = report(outcome, in_json),
+        }
+        tokio::time::sleep(WATCH_EVERY).await;
+    }
 }
 
 /// Parses the arguments of this process, and runs the command that they name.
 #[doc(hidden)]
 pub fn run_command(program: clap::Command, modules: Modules) -> ExitCode {
     let mut matches = program.get_matches();
-    let (modules, own) = modules.take_commands();
+    let ((modules, own), in_json) = (modules.take_commands(), has_flag(&matches, "json"));
     if let Some(OwnCommand { run, .. }) =
         own.into_iter().find(|own| Some(own.command.get_name()) == matches.subcommand_name())
         && let Some((_, matches)) = matches.remove_subcommand()
     {
         let outcome = actix_rt::System::new().block_on(run(matches));
-        return ExitCode::from(conclude(outcome, &mut std::io::stderr()));
+        return ExitCode::from(report(outcome, in_json));
+    }
+    if has_flag(&matches, WATCH) {
+        return ExitCode::from(report(actix_rt::System::new().block_on(watch(&matches, in_json)), in_json));
     }
 
     match Command::from_arg_matches(&matches) {
-        Ok(command) => carry_out(command, modules),
+        Ok(command) => carry_out(command, modules, in_json),
         Err(error) => error.exit(),
     }
 }
 
-fn carry_out(command: Command, modules: Modules) -> ExitCode {
+fn carry_out(command: Command, modules: Modules, in_json: bool) -> ExitCode {
     let is_node = matches!(command, Command::Start(_));
     let outcome = actix_rt::System::new().block_on(perform(command, modules));
-    if is_node { start::end(outcome) } else { ExitCode::from(conclude(outcome, &mut std::io::stderr())) }
+    if is_node { start::end(outcome) } else { ExitCode::from(report(outcome, in_json)) }
 }
 
 async fn perform(command: Command, modules: Modules) -> Result<(), CliError> {
@@ -149,5 +235,11 @@ async fn perform(command: Command, modules: Modules) -> Result<(), CliError> {
         Command::Cert(arguments) => certificate::run(arguments, &mut out).await,
         Command::Status(arguments) => status::status(arguments, &mut out).await,
         Command::Wait(arguments) => status::wait(arguments, &mut out).await,
+        Command::Doctor(arguments) => doctor::run(arguments, &mut out).await,
+        Command::Backup(arguments) => backup::backup(arguments, &mut out).await,
+        Command::Restore(arguments) => backup::restore(arguments, &mut out).await,
+        Command::Export(arguments) => backup::export(arguments, &mut out).await,
+        Command::Import(arguments) => backup::import(arguments, &mut out).await,
+        Command::Compact(arguments) => compact::run(arguments, &mut out).await,
     }
 }

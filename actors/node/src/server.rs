@@ -4,11 +4,12 @@
 
 use crate::front::listener::{self, Bounds, Listeners};
 use crate::front::problem;
-use crate::front::{AppState, Door, ModuleStates, access, admit, nowhere};
+use crate::front::{AnswerBudget, AppState, Door, ModuleStates, access, admit, nowhere};
 use crate::modules::{Module, Modules, Stopping};
 use crate::operate;
 use crate::security::proxies::Proxies;
 use crate::security::{SECURITY_REQUIRED, Security, TRUSTED_PROXIES};
+use crate::settings::resources::{DiskSettings, MemoryShares};
 use crate::settings::{self, ClusterSettings, Engine, QuorumSetting, Settings};
 use actix_web::dev::ServerHandle;
 use actix_web::{App, web};
@@ -110,7 +111,7 @@ fn keep_of(settings: &Settings) -> Keep {
     match settings.store.engine {
         Engine::Disk => Keep::Directory {
             path: settings.node.data_dir.clone(),
-            cache_bytes: settings.store.cache_bytes.bytes(),
+            cache_bytes: MemoryShares::of(settings).cache_bytes,
         },
         Engine::Memory => Keep::Nowhere,
     }
@@ -180,11 +181,18 @@ async fn serve_over(
     let node = run_time.fold(builder, |builder, setting| builder.setting(setting)).start().await?;
 
     let (closing, closes) = watch::channel(false);
-    let states = hosted.states(&node);
+    let mut states = hosted.states(&node);
+    let memory = MemoryShares::of(settings);
+    states.memory_bytes_max = memory.total_bytes;
+    if let Some(space) = node.core().store.space() {
+        space.limit(settings.section::<DiskSettings>().free_bytes_min.bytes(), memory.unflushed_bytes);
+    }
+
     let state =
         AppState { modules: states, ..state_of(settings, &node, address, (closes.clone(), security)) };
     let state = web::Data::new(state);
     follow_accounts(&node, &state.security, closes);
+    operate::overview::answer_members(&state);
     let (all_routes, stopping) = hosted.routes(&node, &state);
     let (spawner, shared) = (node.core().spawner.clone(), state.clone());
 
@@ -281,7 +289,7 @@ fn state_of(
         modules: ModuleStates::default(),
         census: Box::new(node.census()),
         door: Door::new(settings.http.requests_in_flight_max),
-        answers: Arc::default(),
+        answers: Arc::new(AnswerBudget::at_most(MemoryShares::of(settings).answer_bytes)),
         ready: AtomicBool::new(false),
         closing: closes,
         address,
@@ -393,7 +401,14 @@ impl Served {
 
     /// Its metrics, as `GET /metrics` answers.
     pub fn metrics(&self) -> String {
-        operate::health::prometheus(&self.state)
+        operate::metrics::of(&self.state).text()
+    }
+
+    /// The name, type and description of each metric.
+    #[doc(hidden)]
+    pub fn described_metrics(&self) -> Vec<[String; 3]> {
+        let metrics = operate::metrics::of(&self.state);
+        metrics.described().map(|(name, kind, help)| [name.to_owned(), kind, help.to_owned()]).collect()
     }
 
     pub(crate) fn is_secured(&self) -> bool {
@@ -486,7 +501,7 @@ fn node_options(settings: &Settings, keep: Keep, placement: Placement) -> Result
         },
         queue: QueueLimits {
             writes_max: settings.store.queue_writes_max,
-            bytes_max: settings.store.queue_bytes_max.bytes_usize(),
+            bytes_max: MemoryShares::of(settings).queue_bytes as usize,
         },
         limits: NodeLimits {
             vnode_in_flight_max: settings.runtime.vnode_in_flight_max,

@@ -15,6 +15,8 @@ mod kind;
 mod layer;
 mod problem;
 mod reference;
+#[doc(hidden)]
+pub mod resources;
 mod schema;
 mod sources;
 mod table;

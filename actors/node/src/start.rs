@@ -212,14 +212,23 @@ async fn serve(
     }
 }
 
+fn dashboard_url(settings: &Settings, served: &Served) -> String {
+    let address = settings.http.operators_address.parse().unwrap_or(served.address());
+    format!("{}://{address}/admin/ui", if served.is_secured() { "https" } else { "http" })
+}
+
 /// Shows a new user what to try. Scripts may read all output of a configured node as its log, so they get nothing.
 fn print_examples(settings: &Settings, served: &Served) {
     let is_unconfigured = || Settings::load(&Sources::default()).is_ok_and(|new| new.settings == *settings);
     let mut output = std::io::stdout();
-    if served.is_secured() || !(output.is_terminal() || is_unconfigured()) {
+    if !(output.is_terminal() || is_unconfigured()) {
         return;
     }
 
+    let _ = writeln!(output, "dashboard: {}", dashboard_url(settings, served));
+    if served.is_secured() {
+        return;
+    }
     let url = format!("http://{}", served.address());
     for example in inventory::iter::<Examples>().filter_map(|examples| (examples.for_node)(settings, &url)) {
         let _ = writeln!(output, "try in another terminal:\n  {example}");

@@ -25,6 +25,8 @@
 //! [`platform::randomness`] are the only sources of time and random bytes.
 
 pub mod actor;
+#[doc(hidden)]
+pub mod backup;
 pub mod cluster;
 mod compat;
 pub mod context;

@@ -6,21 +6,23 @@
 
 pub mod failing;
 
-use crate::context::modules::Reachable;
+use crate::backup;
+use crate::context::modules::{Page, Reachable};
 use crate::context::node_core::NodeCore;
 use crate::partition::due_jobs::Duty;
+use crate::partition::items::{self, MergedItems, read_partition};
 use crate::partition::service_core::ServiceCore;
 use crate::platform::post::Later;
 use crate::request::{Objections, Service, are_writes_ordered, done, freshness, of_majority};
 use bytes::Bytes;
 use futures_util::StreamExt;
+use ringwork_core::cluster::membership::Ownership;
 use ringwork_core::ids::Partition;
 use ringwork_core::module::freshness::READ_ROUNDS_MAX;
-use ringwork_core::module::keyspace::Snapshot;
 use ringwork_core::module::outbox::{self, ATTEMPT_WITHIN, Deliver, Delivery, Job, JobCommand, JobName};
 use ringwork_core::module::store::{Direction, Flow, KeyRange};
 use ringwork_core::module::vnode::Vnode;
-use ringwork_core::ring::KeyHash;
+use ringwork_core::ring::{KeyHash, RingSize};
 use ringwork_core::routing::quorum::{QuorumOptions, Verdict};
 use std::ops::Bound;
 use std::sync::Arc;
@@ -91,6 +93,18 @@ impl<V: Vnode> Reachable for ServiceCore<V> {
             }
             false
         })
+    }
+
+    fn read_items(&self, partition: Partition, from: &[u8], bytes_max: usize) -> Result<Page, String> {
+        backup::read_here::<V>(&self.node, partition, from, bytes_max)
+    }
+
+    fn first_partitions(&self, items: &[Bytes], size: RingSize) -> Result<Vec<Partition>, String> {
+        backup::first_partitions::<V>(items, size)
+    }
+
+    fn merge_items(self: Arc<Self>, to: Partition, held: Ownership, items: Vec<Bytes>) -> Later<MergedItems> {
+        Box::pin(items::merge(self, to, held, items))
     }
 
     fn start_jobs(self: Arc<Self>) {
@@ -223,18 +237,6 @@ impl<V: Vnode> Look<V> {
             None => drop(request.read(outbox.command(JobCommand::Get(name))).await),
         }
     }
-}
-
-/// Reads the committed data of a partition, if it has any.
-fn read_partition(
-    node: &NodeCore,
-    service: &str,
-    partition: Partition,
-    read: impl FnOnce(&Snapshot) -> Result<(), String>,
-) -> Result<(), String> {
-    let _stays = node.generations.reading();
-    let opened = node.generations.open(service, partition, node.generation_of(partition));
-    opened.map_err(|error| error.to_string())?.map_or(Ok(()), |opened| read(&Snapshot::of(&opened.tree)))
 }
 
 /// A page of the index rows that are due, and the time of the row that follows.

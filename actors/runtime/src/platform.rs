@@ -3,11 +3,17 @@
 
 pub mod files;
 pub(crate) mod lasting;
+#[doc(hidden)]
+pub mod metrics;
 pub mod open_files;
 pub mod post;
+#[doc(hidden)]
+pub mod process;
 pub mod randomness;
 pub mod spawner;
 pub mod telemetry;
 pub(crate) mod ticker;
 pub mod time;
+#[doc(hidden)]
+pub mod trace;
 pub mod yielding;

@@ -17,8 +17,8 @@ pub use coverage::{Covering, Listing};
 pub use following::Following;
 pub use following_all::FollowingAll;
 pub use items::{At, CallError, Claimed};
-#[doc(hidden)]
 pub(crate) use ordering::freshness;
+#[doc(hidden)]
 pub use ordering::{are_writes_ordered, is_supported};
 pub(crate) use replicas::{before_write, done, of_majority};
 

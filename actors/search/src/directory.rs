@@ -121,6 +121,17 @@ pub fn create_index(
     Ok(before.is_none())
 }
 
+/// How the keys of an index's documents begin, and the namespace and key of its entries. `value` looks up an entry.
+#[doc(hidden)]
+pub fn parts_of_index<'a>(
+    name: &str,
+    value: &dyn Fn(&str, &str) -> Option<&'a [u8]>,
+) -> Option<(String, Vec<(&'static str, String)>)> {
+    let entry: IndexEntry = serde_json::from_slice(value(INDEXES, name)?).ok()?;
+    let prefix = crate::items::key(name, entry.incarnation, "");
+    Some((prefix, vec![(SCHEMAS, entry.schema), (INDEXES, name.to_owned())]))
+}
+
 /// Deletes an index. Returns it, if there was one.
 pub fn delete_index(metadata: &mut Metadata, name: &str) -> Result<Option<IndexEntry>, DirectoryError> {
     let before = index(metadata, name).ok();

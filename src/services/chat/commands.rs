@@ -12,6 +12,7 @@ use std::borrow::Cow;
 use std::io::Write;
 use std::time::Duration;
 
+mod delete;
 mod events;
 mod tail;
 #[cfg(test)]
@@ -238,6 +239,30 @@ pub async fn run(
         ChatCommand::Tail(arguments) => tail::run(arguments, output, errors).await,
         ChatCommand::Users(arguments) => users::run(arguments, output).await,
         ChatCommand::Search(arguments) => search(arguments, output).await,
+    }
+}
+
+/// All subcommands of `ringwork chat`. [`ChatCommand`] is released, so it cannot gain any.
+#[derive(clap::Args)]
+#[command(after_help = "Example:\n  ringwork chat send ann 'hello' --from bob && ringwork chat get ann")]
+pub(crate) struct AllArguments {
+    #[command(subcommand)]
+    command: AnyCommand,
+}
+
+#[derive(clap::Subcommand)]
+enum AnyCommand {
+    #[command(flatten)]
+    Released(ChatCommand),
+    /// Delete a user's messages, up to one of them or all.
+    Delete(delete::DeleteArguments),
+}
+
+pub(crate) async fn run_any(arguments: AllArguments) -> Result<(), CliError> {
+    let mut output = std::io::stdout();
+    match arguments.command {
+        AnyCommand::Released(command) => super::run_command(ChatArguments { command }).await,
+        AnyCommand::Delete(arguments) => delete::run(arguments, &mut output).await,
     }
 }
 

@@ -33,15 +33,16 @@ use written::{Calendar, WRITTEN_BYTES, push_message, push_text};
 const MINT_ATTEMPTS_MAX: usize = 4;
 const SEND_EXAMPLE: &str = r#"{"text": "hello", "from": "bob"}, where "from" may be left out"#;
 
-#[derive(Deserialize)]
+#[derive(Deserialize, schemars::JsonSchema)]
 #[serde(deny_unknown_fields)]
-struct SendBody {
+pub(super) struct SendBody {
+    #[schemars(length(min = 1))]
     text: String,
     from: Option<String>,
 }
 
-#[derive(Serialize)]
-struct Sent<'a> {
+#[derive(Serialize, schemars::JsonSchema)]
+pub(super) struct Sent<'a> {
     id: String,
     user: &'a str,
     acks: usize,

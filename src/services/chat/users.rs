@@ -32,8 +32,8 @@ const STALLED_AFTER: Duration = Duration::from_secs(60);
 /// The media type in `Accept` that selects a stream.
 const LINES: &str = "application/x-ndjson";
 
-#[derive(Serialize)]
-struct ShownUsers {
+#[derive(Serialize, schemars::JsonSchema)]
+pub(super) struct ShownUsers {
     users: Vec<String>,
     next: Option<String>,
 }

@@ -13,6 +13,7 @@ use std::io::Write;
 use std::path::PathBuf;
 use std::time::Duration;
 
+mod buckets;
 mod keys;
 #[cfg(test)]
 mod tests;
@@ -81,6 +82,33 @@ pub enum KvCommand {
     Delete(DeleteArguments),
     /// List the keys of a bucket.
     Keys(KeysArguments),
+}
+
+/// All subcommands of `ringwork kv`. [`KvCommand`] is released, so it cannot gain any.
+#[derive(clap::Args)]
+#[command(after_help = "Example:\n  ringwork kv put fruit apple red && ringwork kv get fruit apple")]
+pub(crate) struct AllArguments {
+    #[command(subcommand)]
+    command: AnyCommand,
+}
+
+#[derive(clap::Subcommand)]
+enum AnyCommand {
+    #[command(flatten)]
+    Released(KvCommand),
+    /// List the buckets that have objects.
+    Buckets(buckets::BucketsArguments),
+    /// Show, change or reset the properties of a bucket.
+    Props(buckets::PropsArguments),
+}
+
+pub(crate) async fn run_any(arguments: AllArguments) -> Result<(), CliError> {
+    let mut output = std::io::stdout();
+    match arguments.command {
+        AnyCommand::Released(command) => super::run_command(KvArguments { command }).await,
+        AnyCommand::Buckets(arguments) => buckets::list(arguments, &mut output).await,
+        AnyCommand::Props(arguments) => buckets::props(arguments, &mut output).await,
+    }
 }
 
 /// Arguments that identify an object.

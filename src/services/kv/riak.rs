@@ -237,10 +237,18 @@ pub fn routes(config: &mut web::ServiceConfig) {
         .configure(super::bucket_types::routes);
 }
 
+/// A browser runs a stored page as if it came from another site, so it cannot use the viewer's login here.
+fn sandboxed(mut response: HttpResponse) -> HttpResponse {
+    use actix_web::http::header::{CONTENT_SECURITY_POLICY, HeaderValue};
+    let policy = HeaderValue::from_static("sandbox allow-scripts allow-forms allow-popups allow-downloads");
+    response.headers_mut().insert(CONTENT_SECURITY_POLICY, policy);
+    response
+}
+
 async fn answer(riak: web::Data<Riak>, request: HttpRequest, payload: Payload) -> HttpResponse {
     let begun = riak.app.core.clock.moment();
     let failed = match try_answer(riak.clone(), &request, payload).await {
-        Ok(response) => return response,
+        Ok(response) => return if riak.app.security.is_required() { sandboxed(response) } else { response },
         Err(fault) => fault,
     };
     let within = Parameters::of(request.query_string())

@@ -8,14 +8,43 @@ use input::Query;
 use ringwork_chat::Chat;
 use ringwork_core::module::vnode::Vnode;
 use ringwork_node::front::changes::answer;
+use ringwork_node::front::openapi::{Described, number};
 use ringwork_node::front::{Problem, access, input, only_get};
 use ringwork_node::security::permission::{Needed, encode};
 use ringwork_search::order::{CURSOR_START, SortBy, cursor, cursor_after};
 use ringwork_search::request::{Hit, Search};
-use serde_json::{Value, json};
+use serde_json::Value;
 
 const LIMIT_DEFAULT: u64 = 50;
 const LIMIT_MAX: u64 = 1000;
+
+#[derive(serde::Serialize, schemars::JsonSchema)]
+struct FoundMessages {
+    /// The newest first.
+    messages: Vec<FoundMessage>,
+    total: u64,
+    /// Leads to the next page.
+    next: Option<String>,
+}
+
+#[derive(serde::Serialize, schemars::JsonSchema)]
+struct FoundMessage {
+    user: Option<String>,
+    id: Option<String>,
+    text: Option<String>,
+    from: Option<String>,
+    sent_at: Option<String>,
+}
+
+ringwork_node::declare!(Described(|api| {
+    let text = || serde_json::json!({ "type": "string" });
+    api.route("GET /chat/search", "Finds messages, once the index chat exists")
+        .needs("q", text(), "A query in Lucene's syntax")
+        .query("user", text(), "Only the messages of this user")
+        .query("limit", number(1, LIMIT_MAX), "The size of the page")
+        .query("after", text(), "next of the page before")
+        .answers::<FoundMessages>(200);
+}));
 
 pub(super) fn routes(config: &mut web::ServiceConfig) {
     config.service(only_get("/chat/search", web::get().to(find)));
@@ -25,7 +54,7 @@ async fn find(search: web::Data<SearchNode>, request: HttpRequest) -> HttpRespon
     answer(found(&search, &request).await)
 }
 
-async fn found(search: &SearchNode, request: &HttpRequest) -> Result<Value, Problem> {
+async fn found(search: &SearchNode, request: &HttpRequest) -> Result<FoundMessages, Problem> {
     let query = Query::parse_only(request, &["q", "user", "limit", "after"])?;
     let user = query.get("user");
     let on = user.map(|user| encode(user.as_bytes())).into_iter().collect();
@@ -65,15 +94,19 @@ async fn found(search: &SearchNode, request: &HttpRequest) -> Result<Value, Prob
         // Use the same time format as the other chat routes.
         let sent_at = fields["sent_at_dt"].as_str().and_then(|text| humantime::parse_rfc3339(text).ok());
         let sent_at = sent_at.map(|at| humantime::format_rfc3339_millis(at).to_string());
-        json!({
-            "user": fields["user_s"], "id": fields["id"], "text": fields["message"], "from": fields["from_s"],
-            "sent_at": sent_at,
-        })
+        let field = |name: &str| fields[name].as_str().map(str::to_owned);
+        FoundMessage {
+            user: field("user_s"),
+            id: field("id"),
+            text: field("message"),
+            from: field("from_s"),
+            sent_at,
+        }
     };
     let next = found.results.last().filter(|_| found.results.len() == limit);
     let next = next.map(|last| cursor_after(&sort, &last.order));
     // Under a schema that splits names into words, the filter also matches other users.
-    let is_of_user = |message: &Value| user.is_none_or(|user| message["user"] == user);
-    let messages: Vec<Value> = found.results.iter().map(message).filter(is_of_user).collect();
-    Ok(json!({ "messages": messages, "total": found.total, "next": next }))
+    let is_of_user = |message: &FoundMessage| user.is_none() || message.user.as_deref() == user;
+    let messages = found.results.iter().map(message).filter(is_of_user).collect();
+    Ok(FoundMessages { messages, total: found.total, next })
 }

@@ -278,7 +278,7 @@ fn with_time_left(question: Question, waited: Duration) -> Question {
 }
 
 /// Keeps the indexes of this node up to date until it stops, and answers questions about them.
-pub(super) fn start(node: &Node, directory: Option<&Path>) {
+pub(super) fn start(node: &Node, directory: Option<&Path>) -> Sizes {
     let core = node.core().clone();
     let mut sources = Sources::default();
     let followers = [
@@ -289,6 +289,13 @@ pub(super) fn start(node: &Node, directory: Option<&Path>) {
     core.spawner.on_own_thread(move || followers.into_iter().flatten().for_each(|start| start()));
     let (spawner, clock) = (core.spawner.clone(), core.clock.clone());
     let (sources, ring) = (Arc::new(sources), core.ring.clone());
+    let (weak, time) = (Arc::downgrade(&sources), clock.clone());
+    let sizes =
+        move || match weak.upgrade().map(|all| all.answer(Question::Status, &Details::default(), &time, 0)) {
+            Some(Answer::Status(indexes)) => indexes,
+            _ => Vec::new(),
+        };
+
     let handle = Arc::new(move |question: Question, details: Details, answer: NodeAnswer| {
         let reply = |answer: NodeAnswer, answered: &Answer| {
             if let Ok(bytes) = codec::encode(answered) {
@@ -333,4 +340,8 @@ pub(super) fn start(node: &Node, directory: Option<&Path>) {
             handle(Question::Find(search), details, answer);
         }
     });
+    Box::new(sizes)
 }
+
+/// Returns the state of this node's indexes.
+pub(super) type Sizes = Box<dyn Fn() -> Vec<IndexStatus> + Send + Sync>;

@@ -7,14 +7,15 @@ use ringwork_core::cluster::metadata::features::SEARCH_DETAILS;
 use ringwork_core::routing::quorum::Refusal;
 use ringwork_node::front::Problem;
 use ringwork_runtime::request::{CallError, is_supported};
-use ringwork_search::document::block::{documents, is_block};
-use ringwork_search::document::edits::Edits;
+use ringwork_search::document::block::{PARENT, documents, is_block};
+use ringwork_search::document::edits::{Edits, NOT_NESTED};
 use ringwork_search::document::{Fields, id_of};
 use ringwork_search::items::{Outcome, Put, Update, Write, key};
-use ringwork_search::request::Search;
+use ringwork_search::query::local::Local;
+use ringwork_search::request::{SERVICE, Search};
 use ringwork_search::schema::Schema;
 use ringwork_search::value::shown;
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -22,6 +23,10 @@ use std::time::Duration;
 const TOGETHER_MAX: usize = 32;
 /// The most writes of a group.
 const GROUP_MAX: usize = 8192;
+/// The most ids that one search looks for.
+const LOOKED_UP_TOGETHER: usize = 500;
+/// The version that every stored document has.
+const MUST_EXIST: i64 = 1;
 /// The pause before a write is sent again that a busy node has refused.
 const BUSY_PAUSE: Duration = Duration::from_millis(20);
 
@@ -114,26 +119,87 @@ impl SearchNode {
             let (group, later) = rest.split_at(distinct.count().max(1));
             match first {
                 Change::DeleteQuery(search) => self.delete_matching(to, search).await?,
-                _ => together(group, |change| self.one(to, change, is_upgraded)).await?,
+                _ => self.group(to, group, is_upgraded).await?,
             }
             rest = later;
         }
         Ok(())
     }
 
+    /// Applies changes of distinct ids. A partial update creates a missing document, unless a nested one has its id.
+    async fn group(&self, to: &Target<'_>, group: &[Change], is_upgraded: bool) -> Result<(), Problem> {
+        let missing = RefCell::new(Vec::new());
+        let if_stored = async |at: usize| match &group[at] {
+            Change::Edit(edits, 0) if is_upgraded => {
+                let edit = Change::Edit(edits.clone(), MUST_EXIST);
+                match self.patiently(to, &edit, is_upgraded).await? {
+                    Outcome::Exists => {
+                        missing.borrow_mut().push(&group[at]);
+                        Ok(())
+                    }
+                    outcome => Self::judge(to, &edit, outcome),
+                }
+            }
+            change => self.one(to, change, is_upgraded).await,
+        };
+        together(0..group.len(), &if_stored).await?;
+
+        for missing in missing.take().chunks(LOOKED_UP_TOGETHER) {
+            self.refuse_nested(to, missing).await?;
+            together(missing, |change| self.one(to, change, is_upgraded)).await?;
+        }
+        Ok(())
+    }
+
+    /// Only the index knows the ids of nested documents. If it cannot be searched now, the update goes on.
+    async fn refuse_nested(&self, to: &Target<'_>, changes: &[&Change]) -> Result<(), Problem> {
+        let mut terms = Local::default();
+        for (name, value) in [("type", "terms"), ("f", &to.schema.unique_key), ("separator", "\n")] {
+            terms.push(name, value);
+        }
+        let ids: Vec<&str> = changes.iter().filter_map(|change| change.id()).collect();
+        let search = Search {
+            source: SERVICE.to_owned(),
+            index: to.name.to_owned(),
+            incarnation: to.incarnation,
+            query: terms.before(&ids.join("\n")),
+            results_max: ids.len(),
+            within_ms: to.within.as_millis() as u64,
+            ..Search::default()
+        };
+
+        let found = self.cluster.find(search).await.map(|found| found.results).unwrap_or_default();
+        let mut documents = found.iter().filter_map(|hit| serde_json::from_str::<Fields>(&hit.text).ok());
+        let Some(child) = documents.find(|fields| fields.contains_key(PARENT)) else { return Ok(()) };
+        let id = id_of(to.schema, &child).unwrap_or_default();
+        Err(Problem::bad_request("bad-document", format!("document {:?}: {NOT_NESTED}", shown(&id))))
+    }
+
     async fn one(&self, to: &Target<'_>, change: &Change, is_upgraded: bool) -> Result<(), Problem> {
-        let (clock, id) = (&self.core().clock, change.id().unwrap_or_default());
+        Self::judge(to, change, self.patiently(to, change, is_upgraded).await?)
+    }
+
+    /// Repeats a write while the node is too busy for it.
+    async fn patiently(
+        &self,
+        to: &Target<'_>,
+        change: &Change,
+        is_upgraded: bool,
+    ) -> Result<Outcome, CallError> {
+        let clock = &self.core().clock;
         let ends = clock.moment() + to.within;
-        let outcome = loop {
+        loop {
             match self.write(to, change, is_upgraded).await {
                 Err(CallError::Refused(Refusal::Overloaded)) if clock.moment() < ends => {
                     tokio::time::sleep(BUSY_PAUSE).await
                 }
-                outcome => break outcome?,
+                outcome => return outcome,
             }
-        };
+        }
+    }
 
-        let id = shown(id);
+    fn judge(to: &Target<'_>, change: &Change, outcome: Outcome) -> Result<(), Problem> {
+        let id = shown(change.id().unwrap_or_default());
         match (outcome, change) {
             (Outcome::Stored, _) => Ok(()),
             (Outcome::Wrong(why), _) => {

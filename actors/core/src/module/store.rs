@@ -292,6 +292,44 @@ pub trait Store: Send + Sync + 'static {
         let _ = now_ms;
         Ok(())
     }
+
+    /// The space that the store uses, if it is on a disk.
+    #[doc(hidden)]
+    fn space(&self) -> Option<&dyn Space> {
+        None
+    }
+}
+
+/// The disk space and the memory of a store. No method waits for the disk.
+#[doc(hidden)]
+pub trait Space: Send + Sync {
+    /// The figures of a moment ago.
+    fn usage(&self) -> Usage;
+    /// Whether less space is free than [`Self::limit`] asks for.
+    fn is_full(&self) -> bool;
+    /// Sets how much of the disk has to stay free, and how much written data may stay in memory.
+    fn limit(&self, free_bytes_min: u64, unflushed_bytes_max: u64);
+    /// Begins to rewrite all files without their deleted data.
+    fn compact(&self);
+}
+
+/// See [`Space::usage`].
+#[doc(hidden)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+#[non_exhaustive]
+pub struct Usage {
+    /// The size of the store's tables and journals.
+    pub used_bytes: u64,
+    /// What is free on its disk.
+    pub free_bytes: u64,
+    /// The size of that disk.
+    pub disk_bytes: u64,
+    /// Writes are refused if less is free.
+    pub free_bytes_min: u64,
+    /// How often [`Space::compact`] was called, and how many of these calls have been carried out.
+    pub compactions: (u64, u64),
+    /// The keyspaces that the running compaction has yet to rewrite.
+    pub keyspaces_left: u64,
 }
 
 #[cfg(test)]

@@ -38,6 +38,11 @@ pub trait Item: Wire + Clone + PartialEq + Debug {
         0
     }
 
+    /// Whether the item only records a deletion. A replica takes such items even if its disk is nearly full.
+    fn is_deletion(&self) -> bool {
+        false
+    }
+
     /// The least state that contains both items. Must be commutative, associative and idempotent. Only called with an
     /// item that has the same key.
     fn join(self, other: Self) -> Self;
@@ -207,6 +212,12 @@ pub trait Vnode: Sized + Send + Unpin + 'static {
     /// and may run it much later. For commands whose runs cannot be recognised as the same by anything else that is
     /// stored.
     fn is_settled(command: &Self::Command) -> bool {
+        let _ = command;
+        false
+    }
+
+    /// Whether the command only deletes. See [`Item::is_deletion`].
+    fn only_deletes(command: &Self::Command) -> bool {
         let _ = command;
         false
     }

@@ -30,8 +30,11 @@ pub const FEATURE_ANY_RING_SIZE: u64 = 1 << 4;
 pub const FEATURE_RENEWAL: u64 = 1 << 5;
 /// A feature bit: the node passes on requests to other nodes.
 pub const FEATURE_RELAY: u64 = 1 << 6;
+/// Requests to vnodes can carry the id of the client's request, for the log.
+pub const FEATURE_REQUEST_IDS: u64 = 1 << 7;
 /// The features of this release, one bit each.
-pub const FEATURES: u64 = FEATURE_PARTS | FEATURE_REPEATED_COMMANDS | FEATURE_ANY_RING_SIZE | FEATURE_RELAY;
+pub const FEATURES: u64 =
+    FEATURE_PARTS | FEATURE_REPEATED_COMMANDS | FEATURE_ANY_RING_SIZE | FEATURE_RELAY | FEATURE_REQUEST_IDS;
 /// The format version of `Hello` and `Welcome`.
 const LAYOUT: u16 = 1;
 

@@ -2,6 +2,7 @@
 //! response into one line that says what to do next.
 
 use super::access::{self, CERTIFICATES_VARIABLE, LOGIN_VARIABLE};
+use super::progress::Progress;
 use awc::error::{ConnectError, PayloadError, SendRequestError};
 use awc::http::{Method, StatusCode, Uri};
 use bytes::{Bytes, BytesMut};
@@ -87,6 +88,20 @@ pub fn conclude(outcome: Result<(), CliError>, errors: &mut dyn io::Write) -> u8
         // If standard error is closed too, the exit code still reports the failure.
         let _ = writeln!(errors, "error: {error}");
     }
+    error.exit_code()
+}
+
+/// As [`conclude`], with the error as one line of JSON.
+pub(crate) fn conclude_in_json(outcome: Result<(), CliError>, errors: &mut dyn io::Write) -> u8 {
+    let Some(error) = outcome.err().filter(|error| error.exit_code() != 0) else { return 0 };
+    let (status, code) = match &error {
+        CliError::Refused { status, code, .. } => (Some(*status), code.as_deref().unwrap_or("refused")),
+        CliError::Usage(_) => (None, "usage"),
+        _ => (None, "failed"),
+    };
+    let line =
+        serde_json::json!({ "error": { "code": code, "status": status, "message": error.to_string() } });
+    let _ = writeln!(errors, "{}", json_line(&line));
     error.exit_code()
 }
 
@@ -242,6 +257,7 @@ pub struct NodeClient {
     /// Where to connect for HTTPS to an IPv6 address; see `access::expecting`.
     ipv6: Option<std::net::SocketAddr>,
     answer_timeout: Duration,
+    answer_bytes_max: usize,
 }
 
 impl NodeClient {
@@ -283,7 +299,13 @@ impl NodeClient {
         }
         let scheme = if is_https { "https" } else { "http" };
         let base = format!("{scheme}://{}", address.authority());
-        Ok(Self { base, http: http.finish(), ipv6, answer_timeout: ANSWER_TIMEOUT })
+        Ok(Self {
+            base,
+            http: http.finish(),
+            ipv6,
+            answer_timeout: ANSWER_TIMEOUT,
+            answer_bytes_max: ANSWER_BYTES_MAX,
+        })
     }
 
     /// Creates a client that authenticates with the certificates in `directory`.
@@ -298,6 +320,12 @@ impl NodeClient {
     pub fn with_answer_timeout(mut self, answer_timeout: Duration) -> Self {
         self.answer_timeout = answer_timeout;
         self
+    }
+
+    /// Allows responses with the largest items.
+    #[must_use]
+    pub fn for_large_items(self) -> Self {
+        Self { answer_bytes_max: ringwork_core::limits::MESSAGE_BYTES_MAX, ..self }
     }
 
     /// The node's URL, without a slash at the end.
@@ -366,6 +394,7 @@ impl NodeClient {
             let mut response = self.send(method, path, headers, body).await?;
             self.read_answer(&mut response, reading).await
         };
+        let exchange = Progress::during(|| format!("waiting for {}", self.base), exchange);
         tokio::time::timeout(self.answer_timeout, exchange).await.unwrap_or_else(|_| {
             let seconds = self.answer_timeout.as_secs_f32();
             let what = if reading { "is the node overloaded?" } else { "the request may still take effect" };
@@ -438,8 +467,8 @@ impl NodeClient {
         let mut body = BytesMut::new();
         while let Some(chunk) = response.next().await {
             let chunk = chunk.map_err(|error| self.lost(&error.to_string(), reading))?;
-            if body.len() + chunk.len() > ANSWER_BYTES_MAX {
-                let mib = ANSWER_BYTES_MAX >> 20;
+            if body.len() + chunk.len() > self.answer_bytes_max {
+                let mib = self.answer_bytes_max >> 20;
                 return Err(CliError::Failed(format!(
                     "{} answered with more than {mib} MiB; ask for less",
                     self.base

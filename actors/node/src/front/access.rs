@@ -15,7 +15,16 @@ use std::time::Duration;
 
 /// The routes that need no login, for health checks and load balancers. They have no parameters, and come before those
 /// of modules, so a path that equals one of them is served by it.
-const PUBLIC_ROUTES: [&str; 3] = ["/ping", "/health/live", "/health/ready"];
+/// The files of the dashboard have no data, and show the form for the login.
+const PUBLIC_ROUTES: [&str; 7] = [
+    "/ping",
+    "/health/live",
+    "/health/ready",
+    "/admin/ui",
+    "/admin/ui/",
+    "/admin/ui/dashboard.js",
+    "/admin/ui/dashboard.css",
+];
 /// How often the certificate of an open stream is checked.
 const CERTIFICATE_CHECKED_EVERY: Duration = Duration::from_secs(1);
 /// How long a change waits for a member to confirm this node's metadata.

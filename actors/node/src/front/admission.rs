@@ -18,6 +18,7 @@ use actix_web::{Error, HttpMessage, HttpRequest, HttpResponse, web};
 use futures_util::StreamExt;
 use ringwork_core::ids::RequestId;
 use ringwork_core::routing::quorum::Refusal;
+use ringwork_runtime::platform::trace;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -106,7 +107,7 @@ pub async fn admit(
     mut request: ServiceRequest,
     next: Next<impl MessageBody + 'static>,
 ) -> Result<ServiceResponse<BoxBody>, Error> {
-    let id = state.core.next_request();
+    let (id, begun) = (state.core.next_request(), state.core.clock.moment());
     let exchange = request.conn_data::<Rc<Exchange>>().cloned();
     let open = always_open(request.request());
     let permit = state.door.enter();
@@ -150,6 +151,12 @@ pub async fn admit(
         }
         Some(refusal) if method.is_safe() => refused(&state, request, refusal.of_a_read()),
         Some(refusal) => refused(&state, request, refusal),
+        None if trace::is_on() => {
+            let path = request.path().to_owned();
+            Box::pin(trace::follow(id, method.as_str(), &path, next.call(request)))
+                .await?
+                .map_into_boxed_body()
+        }
         None => next.call(request).await?.map_into_boxed_body(),
     };
     let is_streamed = response.response().body().size() == BodySize::Stream;
@@ -179,6 +186,12 @@ pub async fn admit(
         response.headers_mut().insert(REQUEST_ID, value);
     }
     origins::open_answer(&state, &mut response);
+    state.modules.traffic.note(
+        &state.security,
+        &method,
+        &response,
+        state.core.clock.moment().saturating_sub(begun),
+    );
     let (status, head) = (response.status(), response.request());
     let needed = || state.security.needed(&method, head.uri().path());
     if !method.is_safe() && status.is_success() && needed().is_administrative() {

@@ -19,7 +19,7 @@ pub fn note_body(request: &HttpRequest, body: &Bytes) {
 }
 
 /// Writes the line.
-pub(super) fn log(state: &AppState, request: &HttpRequest, status: StatusCode) {
+pub(crate) fn log(state: &AppState, request: &HttpRequest, status: StatusCode) {
     let extensions = request.extensions();
     let by = extensions.get().map_or("-", |Login(name)| name);
     let from = state.security.client_address(request).map(|from| from.to_string()).unwrap_or_default();

@@ -15,10 +15,23 @@ const COUNTED_BYTES_MIN: usize = 16 * 1024;
 const ANSWER_BYTES_MAX: usize = 256 * 1024 * 1024;
 
 /// Counts and limits the bytes of large responses in flight.
-#[derive(Default)]
-pub struct AnswerBudget(AtomicUsize);
+pub struct AnswerBudget {
+    held: AtomicUsize,
+    bytes_max: usize,
+}
+
+impl Default for AnswerBudget {
+    fn default() -> Self {
+        Self::at_most(u64::MAX)
+    }
+}
 
 impl AnswerBudget {
+    /// For a node with little memory.
+    pub(crate) fn at_most(bytes: u64) -> Self {
+        Self { held: AtomicUsize::new(0), bytes_max: bytes.min(ANSWER_BYTES_MAX as u64) as usize }
+    }
+
     /// Reserves memory for a response until it is sent or dropped. Returns `None` if the budget is exhausted.
     pub fn hold(self: &Arc<Self>, bytes: impl Into<Bytes>) -> Option<HeldAnswer> {
         let bytes = bytes.into();
@@ -30,13 +43,13 @@ impl AnswerBudget {
     pub fn reserve(self: &Arc<Self>, bytes: usize) -> Option<Reserved> {
         let counted = if bytes < COUNTED_BYTES_MIN { 0 } else { bytes };
         let room = Reserved { counted, budget: self.clone() };
-        let before = self.0.fetch_add(counted, Ordering::Relaxed);
-        (counted == 0 || before + counted <= ANSWER_BYTES_MAX).then_some(room)
+        let before = self.held.fetch_add(counted, Ordering::Relaxed);
+        (counted == 0 || before + counted <= self.bytes_max).then_some(room)
     }
 
     /// The number of reserved bytes.
     pub fn held(&self) -> usize {
-        self.0.load(Ordering::Relaxed)
+        self.held.load(Ordering::Relaxed)
     }
 }
 
@@ -45,9 +58,9 @@ impl Reserved {
     pub fn grow(&mut self, bytes: usize) -> bool {
         let wanted = if bytes < COUNTED_BYTES_MIN { 0 } else { bytes };
         let more = wanted.saturating_sub(self.counted);
-        let before = self.budget.0.fetch_add(more, Ordering::Relaxed);
+        let before = self.budget.held.fetch_add(more, Ordering::Relaxed);
         self.counted += more;
-        more == 0 || before + more <= ANSWER_BYTES_MAX
+        more == 0 || before + more <= self.budget.bytes_max
     }
 }
 
@@ -65,7 +78,7 @@ pub struct Reserved {
 
 impl Drop for Reserved {
     fn drop(&mut self) {
-        self.budget.0.fetch_sub(self.counted, Ordering::Relaxed);
+        self.budget.held.fetch_sub(self.counted, Ordering::Relaxed);
     }
 }
 

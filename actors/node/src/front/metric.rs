@@ -1,12 +1,13 @@
 //! A value that a module adds to `GET /metrics`.
 
-use std::fmt::Write;
+use prometheus::proto::MetricType;
+use ringwork_runtime::platform::metrics::Metrics;
 
 /// A value that is sampled on each request for metrics.
 pub struct Metric {
     name: String,
     help: String,
-    kind: &'static str,
+    kind: MetricType,
     read: Box<dyn Fn() -> f64 + Send + Sync>,
 }
 
@@ -17,7 +18,7 @@ impl Metric {
         help: impl Into<String>,
         read: impl Fn() -> f64 + Send + Sync + 'static,
     ) -> Self {
-        Self { name: name.into(), help: help.into(), kind: "gauge", read: Box::new(read) }
+        Self { name: name.into(), help: help.into(), kind: MetricType::GAUGE, read: Box::new(read) }
     }
 
     /// A value that only rises. Its name ends with `_total`.
@@ -26,7 +27,7 @@ impl Metric {
         help: impl Into<String>,
         read: impl Fn() -> f64 + Send + Sync + 'static,
     ) -> Self {
-        Self { kind: "counter", ..Self::gauge(name, help, read) }
+        Self { kind: MetricType::COUNTER, ..Self::gauge(name, help, read) }
     }
 
     pub(crate) fn name(&self) -> &str {
@@ -39,10 +40,7 @@ impl Metric {
             && self.name.bytes().all(|letter| letter.is_ascii_alphanumeric() || letter == b'_')
     }
 
-    /// Adds it in the text format of Prometheus.
-    pub(crate) fn write(&self, text: &mut String) {
-        let Self { name, help, kind, read } = self;
-        let help = help.replace('\\', "\\\\").replace('\n', "\\n");
-        let _ = write!(text, "# HELP {name} {help}\n# TYPE {name} {kind}\n{name} {}\n", read());
+    pub(crate) fn add_to(&self, metrics: &mut Metrics) {
+        metrics.add(self.name.clone(), &self.help, self.kind).set((self.read)());
     }
 }

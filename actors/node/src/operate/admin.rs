@@ -10,16 +10,15 @@ use actix_web::web::Payload;
 use actix_web::{HttpRequest, HttpResponse, web};
 use ringwork_core::limits::{N_VAL_MAX, ROUTING_KEY_BYTES_MAX, SERVICE_NAME_BYTES_MAX};
 use ringwork_runtime::context::administration::{
-    Administration, AdministrationRefusal, Change, PreflistStatus,
+    Administration, AdministrationRefusal, Change, PartitionStatus, PreflistStatus, StagedChange,
 };
-use serde::Deserialize;
 use serde::de::Deserializer;
-use serde_json::{Value, json};
+use serde::{Deserialize, Serialize};
 
-mod handoff;
-mod revocation;
-mod setting;
-mod user;
+pub(super) mod handoff;
+pub(super) mod revocation;
+pub(super) mod setting;
+pub(super) mod user;
 
 /// Maximum size of a name, id or `host:port` from a client. A host name has at most 253 bytes.
 const NAME_BYTES_MAX: usize = 320;
@@ -32,44 +31,71 @@ const REPLACE_EXAMPLE: &str = r#"{"old": "n1", "new": "n4"}, the member to repla
 const FORCE_REMOVE_EXAMPLE: &str = r#"{"node": "n3"}"#;
 const DOWN_EXAMPLE: &str = r#"{"node": "n3"}"#;
 
-#[derive(Deserialize)]
+#[derive(Deserialize, schemars::JsonSchema)]
 #[serde(deny_unknown_fields)]
-struct JoinBody {
+pub(super) struct JoinBody {
     seed: String,
 }
 
-#[derive(Deserialize, Default)]
+#[derive(Deserialize, Default, schemars::JsonSchema)]
 #[serde(deny_unknown_fields)]
-struct LeaveBody {
+pub(super) struct LeaveBody {
     node: Option<String>,
 }
 
-#[derive(Deserialize)]
+#[derive(Deserialize, schemars::JsonSchema)]
 #[serde(deny_unknown_fields)]
-struct LocationBody {
+pub(super) struct LocationBody {
     // Required: clearing a location takes an explicit null.
     #[serde(deserialize_with = "present")]
+    #[schemars(with = "Nullable")]
     location: Option<String>,
     node: Option<String>,
 }
 
-#[derive(Deserialize)]
+#[derive(Deserialize, schemars::JsonSchema)]
 #[serde(deny_unknown_fields)]
-struct ReplaceBody {
+pub(super) struct ReplaceBody {
     old: String,
     new: String,
 }
 
-#[derive(Deserialize)]
+#[derive(Deserialize, schemars::JsonSchema)]
 #[serde(deny_unknown_fields)]
-struct ForceRemoveBody {
+pub(super) struct ForceRemoveBody {
     node: String,
 }
 
-#[derive(Deserialize)]
+#[derive(Deserialize, schemars::JsonSchema)]
 #[serde(deny_unknown_fields)]
-struct DownBody {
+pub(super) struct DownBody {
     node: String,
+}
+
+/// A text or null that has to be there. For an `Option`, the schema would say that it may be left out.
+#[derive(schemars::JsonSchema)]
+#[serde(untagged)]
+#[allow(dead_code)] // only its schema is used
+enum Nullable {
+    Text(String),
+    Null,
+}
+
+#[derive(Serialize, schemars::JsonSchema)]
+pub(super) struct Partitions {
+    partitions: Vec<PartitionStatus>,
+}
+
+/// All changes that are staged now.
+#[derive(Serialize, schemars::JsonSchema)]
+pub(super) struct Staged {
+    staged: Vec<StagedChange>,
+}
+
+#[derive(Serialize, schemars::JsonSchema)]
+pub(super) struct MarkedDown {
+    node: String,
+    status: &'static str,
 }
 
 fn present<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<String>, D::Error> {
@@ -125,13 +151,13 @@ async fn partitions(state: web::Data<AppState>, request: HttpRequest) -> HttpRes
     answer(try_partitions(&*state.administration, &request))
 }
 
-fn try_partitions(administration: &dyn Administration, request: &HttpRequest) -> Result<Value, Problem> {
+fn try_partitions(administration: &dyn Administration, request: &HttpRequest) -> Result<Partitions, Problem> {
     let query = Query::parse_only(request, &["of"])?;
     let of = query.get("of");
     if let Some(of) = of {
         must_be_short("the query parameter of", of, NAME_BYTES_MAX, "bad-parameter")?;
     }
-    Ok(json!({ "partitions": administration.partitions(of).map_err(refused)? }))
+    Ok(Partitions { partitions: administration.partitions(of).map_err(refused)? })
 }
 
 async fn preflist(state: web::Data<AppState>, request: HttpRequest) -> HttpResponse {
@@ -241,7 +267,7 @@ async fn down(state: web::Data<AppState>, request: HttpRequest, payload: Payload
         let DownBody { node } = needed(&state, &request, payload, DOWN_EXAMPLE).await?;
         must_be_short("node", &node, NAME_BYTES_MAX, "bad-body")?;
         state.administration.mark_down(&node).await.map_err(refused)?;
-        Ok(json!({ "node": node, "status": "down" }))
+        Ok(MarkedDown { node, status: "down" })
     };
     answer(marking.await)
 }
@@ -265,7 +291,7 @@ async fn clear(state: web::Data<AppState>, request: HttpRequest, payload: Payloa
         return problem.response();
     }
     let cleared = state.administration.clear().await.map_err(refused);
-    answer(cleared.map(|()| json!({ "staged": [] })))
+    answer(cleared.map(|()| Staged { staged: Vec::new() }))
 }
 
 async fn staged(state: &AppState, change: Result<Change, Problem>) -> HttpResponse {
@@ -274,7 +300,7 @@ async fn staged(state: &AppState, change: Result<Change, Problem>) -> HttpRespon
         Err(problem) => return problem.response(),
     };
     let staged = state.administration.stage(change).await.map_err(refused);
-    answer(staged.map(|staged| json!({ "staged": staged })))
+    answer(staged.map(|staged| Staged { staged }))
 }
 
 fn named(node: Option<String>) -> Result<Option<String>, Problem> {

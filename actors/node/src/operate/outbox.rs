@@ -58,15 +58,17 @@ enum OutboxCommand {
     },
 }
 
-#[derive(Deserialize, Default)]
+#[derive(Deserialize, Default, schemars::JsonSchema)]
 #[serde(deny_unknown_fields)]
-struct RetryBody {
+pub(super) struct RetryBody {
+    #[schemars(with = "Option<String>")]
     id: Option<CallId>,
 }
 
-#[derive(Deserialize)]
+#[derive(Deserialize, schemars::JsonSchema)]
 #[serde(deny_unknown_fields)]
-struct DropBody {
+pub(super) struct DropBody {
+    #[schemars(with = "String")]
     id: CallId,
 }
 

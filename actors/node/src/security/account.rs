@@ -42,7 +42,7 @@ static BUILT_IN_ROLES: LazyLock<[(&str, Vec<String>); 4]> = LazyLock::new(|| {
 });
 
 /// Permissions on one resource.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, schemars::JsonSchema)]
 pub struct Grant {
     /// Such as `kv.get`.
     pub permissions: BTreeSet<String>,

@@ -10,7 +10,8 @@ use std::borrow::Cow;
 use std::fmt;
 
 /// The permissions of operators' routes.
-const OF_OPERATORS: Permissions = Permissions::of("admin").others(&["read"]).administer(&["change", "users"]);
+const OF_OPERATORS: Permissions =
+    Permissions::of("admin").others(&["read", "backup", "restore"]).administer(&["change", "users"]);
 /// What every user has. No permission of a service can have this name.
 pub(super) const LOGIN: &str = "login";
 /// The permissions of a service that declares none.
@@ -185,6 +186,11 @@ pub(super) fn of(classify: &[Classify], method: &Method, path: &str) -> Needed {
     let reads = method == Method::GET;
     match parts.as_slice() {
         ["admin", "users" | "revocations", ..] => Needed::new("admin.users", &[]),
+        ["admin", "backup", ..] => Needed::new("admin.backup", &[]),
+        ["admin", "restore", "items"] => Needed::new("admin.restore", &[]),
+        // The metadata has the users.
+        ["admin", "restore", ..] => Needed::new("admin.users", &[]),
+        ["openapi.json"] if reads => Needed::login(),
         // Turning security off gives everybody all rights.
         ["admin", "settings", SECURITY_REQUIRED | TRUSTED_PROXIES, ..] if !reads => {
             Needed::new("admin.users", &[])

@@ -4,6 +4,7 @@
 
 use crate::context::repair_monitor::RepairLine;
 use ringwork_core::cluster::metadata::EntryRefusal;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
@@ -43,7 +44,7 @@ impl AdministrationRefusal {
 }
 
 /// Whether a member can be reached, as seen by the node that was asked.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum Availability {
     /// It answers.
@@ -55,7 +56,7 @@ pub enum Availability {
 }
 
 /// One member of the cluster.
-#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct MemberStatus {
     /// Its name.
     pub name: String,
@@ -88,7 +89,7 @@ pub struct MemberStatus {
 }
 
 /// A staged change: it waits for a plan and a commit.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct StagedChange {
     /// `join`, `leave`, `location`, `rebalance`, `replace`, `force-replace` or `force-remove`.
     pub kind: String,
@@ -101,7 +102,7 @@ pub struct StagedChange {
 }
 
 /// The cluster, as one node sees it.
-#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct ClusterStatus {
     /// The cluster's id.
     pub cluster: String,
@@ -130,7 +131,7 @@ pub struct ClusterStatus {
 }
 
 /// One partition.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct PartitionStatus {
     /// Its number.
     pub partition: u16,
@@ -147,7 +148,7 @@ pub struct PartitionStatus {
 }
 
 /// A hinted partition: data that a node has without holding the partition.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct HintedStatus {
     /// The node that has the data.
     pub node: String,
@@ -158,7 +159,7 @@ pub struct HintedStatus {
 }
 
 /// A summary of the ring.
-#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct RingStatus {
     /// Number of partitions.
     pub ring_size: usize,
@@ -186,7 +187,7 @@ pub struct RingStatus {
 }
 
 /// One entry of a preference list.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct PreflistPlace {
     /// The partition.
     pub partition: u16,
@@ -203,7 +204,7 @@ pub struct PreflistPlace {
 }
 
 /// The preference list of a key.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct PreflistStatus {
     /// The service.
     pub service: String,
@@ -214,7 +215,7 @@ pub struct PreflistStatus {
 }
 
 /// Partitions of one member before and after a plan.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct PlannedShare {
     /// Its name.
     pub node: String,
@@ -227,7 +228,7 @@ pub struct PlannedShare {
 }
 
 /// Partitions that move from one node to another.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct PlannedMove {
     /// The node that has them now.
     pub from: String,
@@ -238,7 +239,7 @@ pub struct PlannedMove {
 }
 
 /// The effect of a commit.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct PlanStatus {
     /// Digest of the content. A commit carries out exactly this plan or refuses.
     pub digest: String,
@@ -274,7 +275,7 @@ impl PlanStatus {
 }
 
 /// A running transfer into or out of the node that was asked.
-#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct TransferStatus {
     /// `in` or `out`.
     pub direction: String,
@@ -313,7 +314,7 @@ pub struct TransferStatus {
 }
 
 /// A transfer out of the node that was asked that is due but does not run.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct WaitingTransfer {
     /// As in [`TransferStatus::kind`].
     pub kind: String,
@@ -326,7 +327,7 @@ pub struct WaitingTransfer {
 }
 
 /// A transfer that has ended.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct EndedTransfer {
     /// `in` or `out`.
     pub direction: String,
@@ -351,7 +352,7 @@ pub struct EndedTransfer {
 }
 
 /// A source of data for a repair.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct RepairSource {
     /// The neighbouring partition.
     pub partition: u16,
@@ -360,7 +361,7 @@ pub struct RepairSource {
 }
 
 /// A partition of the node that was asked that is being repaired.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct RepairStatus {
     /// The partition.
     pub partition: u16,
@@ -371,7 +372,7 @@ pub struct RepairStatus {
 }
 
 /// Totals of transfers since the start of the node that was asked, including running ones.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct TransferTotals {
     /// `in` or `out`.
     pub direction: String,
@@ -395,7 +396,7 @@ pub struct TransferTotals {
 }
 
 /// Status of anti-entropy on one node.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct AntiEntropyStatus {
     /// The node's name.
     pub node: String,
@@ -408,7 +409,7 @@ pub struct AntiEntropyStatus {
 }
 
 /// Transfers of one node, and their settings.
-#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct HandoffStatus {
     /// The node that was asked.
     pub node: String,
@@ -431,7 +432,7 @@ pub struct HandoffStatus {
 }
 
 /// A setting that can be changed while nodes run.
-#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize, JsonSchema)]
 pub struct ClusterSetting {
     /// Its name.
     pub key: String,
@@ -450,7 +451,7 @@ pub struct ClusterSetting {
 }
 
 /// A change of the cluster that an operator asks for.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
 pub enum Change {
     /// The node that was asked joins the cluster of a seed (host:port of its cluster port).
     Join {

@@ -2,7 +2,13 @@
 //! do not.
 
 use crate::platform::post::Later;
+use bytes::Bytes;
+use ringwork_core::cluster::membership::Ownership;
+use ringwork_core::ids::Partition;
 use ringwork_core::module::outbox::{Delivery, Job};
+use ringwork_core::ring::RingSize;
+use ringwork_core::wire::blob::Blob;
+use serde::{Deserialize, Serialize};
 use std::any::Any;
 use std::collections::BTreeMap;
 use std::sync::atomic::AtomicU64;
@@ -10,6 +16,16 @@ use std::sync::{Arc, OnceLock, Weak};
 
 /// Carries out an effect. The error says why it has failed.
 pub(crate) type RunEffect = Box<dyn Fn(Delivery) -> Later<Result<(), String>> + Send + Sync>;
+
+/// Items of one replica, in the order of their keys.
+#[derive(Default, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Page {
+    /// See [`crate::backup::rows`].
+    pub rows: Blob,
+    /// The key with which the next page begins; `None` at the end.
+    pub next: Option<Blob>,
+}
 
 /// A service without its type parameter. Services without an outbox refuse or ignore all of this.
 pub(crate) trait Reachable: Any + Send + Sync {
@@ -19,6 +35,17 @@ pub(crate) trait Reachable: Any + Send + Sync {
     fn failing(&self, wanted: &dyn Fn(&Job) -> bool, most: usize) -> Result<Vec<Job>, String>;
     /// Writes a job to its replicas. Returns whether a quorum has confirmed it.
     fn write(self: Arc<Self>, job: Job) -> Later<bool>;
+    /// See [`crate::backup::read`]. It reads from the disk.
+    fn read_items(&self, partition: Partition, from: &[u8], bytes_max: usize) -> Result<Page, String>;
+    /// The partition in which the preference list of each encoded item begins.
+    fn first_partitions(&self, items: &[Bytes], size: RingSize) -> Result<Vec<Partition>, String>;
+    /// Merges encoded items into a replica on this node. Returns how many could not be read.
+    fn merge_items(
+        self: Arc<Self>,
+        to: Partition,
+        held: Ownership,
+        items: Vec<Bytes>,
+    ) -> Later<Result<u64, String>>;
     /// Begins to carry out jobs, on the calling thread.
     fn start_jobs(self: Arc<Self>);
 }

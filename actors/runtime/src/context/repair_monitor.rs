@@ -1,11 +1,12 @@
 //! Settings and status of anti-entropy: what is compared, the age of the oldest comparison, what was repaired, and the
 //! last problem. This module decides the names in metrics and in the admin API; only operators read them.
 
+use crate::platform::metrics::Metrics;
+use prometheus::proto::MetricType::{COUNTER, GAUGE};
 use ringwork_core::ids::Partition;
 use ringwork_core::repair::exchange::{Ending, NotNow};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
-use std::fmt::Write as _;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -45,7 +46,7 @@ impl Default for RepairSettings {
 }
 
 /// Anti-entropy of one service on one node.
-#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize, schemars::JsonSchema)]
 pub struct RepairLine {
     /// Pairs of replicas that this node compares. Other nodes compare the other pairs of its replicas.
     pub pairs: usize,
@@ -187,44 +188,45 @@ impl RepairMonitor {
 
     /// The numbers as Prometheus text.
     pub fn prometheus(&self) -> String {
+        Metrics::text_of(|metrics| self.add_metrics(metrics))
+    }
+
+    /// Adds the metrics of anti-entropy.
+    #[doc(hidden)]
+    pub fn add_metrics(&self, metrics: &mut Metrics) {
         let lines = self.snapshot();
-        let mut text = String::new();
-        let mut write = |name: &str, kind: &str, help: &str, of: &dyn Fn(&RepairLine) -> u64| {
-            let _ = writeln!(text, "# HELP ringwork_repair_{name} {help}");
-            let _ = writeln!(text, "# TYPE ringwork_repair_{name} {kind}");
-            for (service, line) in &lines {
-                let _ = writeln!(text, "ringwork_repair_{name}{{service=\"{service}\"}} {}", of(line));
-            }
+        let mut write = |name: &str, kind, help: &str, of: &dyn Fn(&RepairLine) -> u64| {
+            let mut series = metrics.add(format!("ringwork_repair_{name}"), help, kind);
+            lines.iter().for_each(|(service, line)| series.with(&[("service", service)], of(line)));
         };
-        write("pairs", "gauge", "Pairs of replicas that this node compares.", &|line| line.pairs as u64);
-        write("pairs_never_equal", "gauge", "Pairs not found equal since the start.", &|line| {
+        write("pairs", GAUGE, "Pairs of replicas that this node compares.", &|line| line.pairs as u64);
+        write("pairs_never_equal", GAUGE, "Pairs not found equal since the start.", &|line| {
             line.never_equal as u64
         });
-        write("running", "gauge", "Comparisons of replicas under way.", &|line| line.running as u64);
+        write("running", GAUGE, "Comparisons of replicas under way.", &|line| line.running as u64);
         write(
             "oldest_milliseconds",
-            "gauge",
+            GAUGE,
             "Age of the oldest comparison that found a pair equal.",
             &|line| line.oldest_ms.unwrap_or(0),
         );
-        write("trees_ready", "gauge", "Partitions whose trees are up to date.", &|line| {
+        write("trees_ready", GAUGE, "Partitions whose trees are up to date.", &|line| {
             line.trees_ready as u64
         });
-        write("trees_in_doubt", "gauge", "Partitions whose trees are to be built.", &|line| {
+        write("trees_in_doubt", GAUGE, "Partitions whose trees are to be built.", &|line| {
             (line.trees_in_doubt + line.trees_building) as u64
         });
-        write("builds_total", "counter", "Times that trees were built from items.", &|line| line.builds);
-        write("corrected_total", "counter", "Builds that found the trees there were wrong.", &|line| {
+        write("builds_total", COUNTER, "Times that trees were built from items.", &|line| line.builds);
+        write("corrected_total", COUNTER, "Builds that found the trees there were wrong.", &|line| {
             line.corrected
         });
-        write("equal_total", "counter", "Comparisons that found both sides equal.", &|line| line.equal);
-        write("differed_total", "counter", "Comparisons that found differences.", &|line| line.differed);
-        write("failed_total", "counter", "Comparisons that did not come to their end.", &|line| line.failed);
-        write("items_sent_total", "counter", "Items that other replicas took in.", &|line| line.items_sent);
-        write("items_fetched_total", "counter", "Items taken in from other replicas.", &|line| {
+        write("equal_total", COUNTER, "Comparisons that found both sides equal.", &|line| line.equal);
+        write("differed_total", COUNTER, "Comparisons that found differences.", &|line| line.differed);
+        write("failed_total", COUNTER, "Comparisons that did not come to their end.", &|line| line.failed);
+        write("items_sent_total", COUNTER, "Items that other replicas took in.", &|line| line.items_sent);
+        write("items_fetched_total", COUNTER, "Items taken in from other replicas.", &|line| {
             line.items_fetched
         });
-        text
     }
 }
 

@@ -56,6 +56,9 @@ pub const RELAY: u16 = 19;
 /// way. Releases that do not know it drop it.
 pub(crate) const PROGRESS: u16 = 20;
 
+/// As [`VNODE`], after the id of a request that is traced. Only sent to nodes that have announced support for it.
+pub(crate) const TRACED_VNODE: u16 = 21;
+
 /// The version of all message bodies.
 pub const VERSION: u16 = 1;
 

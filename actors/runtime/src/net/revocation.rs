@@ -49,7 +49,7 @@ impl Shown {
 }
 
 /// One entry.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, schemars::JsonSchema)]
 pub struct Revocation {
     /// Such as `node n2`.
     holder: String,
@@ -84,7 +84,7 @@ impl Revocation {
 }
 
 /// All entries.
-#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize)]
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, schemars::JsonSchema)]
 pub struct Revocations(Vec<Revocation>);
 
 impl Revocations {

@@ -697,6 +697,7 @@ fn look_for_cluster(
 /// Phase 12: timers, messages and effects. They run on a shard, like the requests of clients.
 fn start_jobs(core: &Arc<NodeCore>) {
     crate::outbox::failing::answer(core);
+    crate::backup::answer(core);
 
     let node = core.clone();
     let start = async move {

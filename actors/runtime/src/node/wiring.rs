@@ -118,8 +118,14 @@ impl Wiring {
         Channel::ALL.into_iter().any(stands)
     }
 
-    fn vnode_request(&self, incoming: &Incoming, respond: Responder) {
-        let (head, payload) = match decode_head(&incoming.body) {
+    fn traced_vnode_request(&self, incoming: &Incoming, respond: Responder) {
+        let Some((id, body)) = incoming.body.split_first_chunk() else { return };
+        let id = ringwork_core::ids::RequestId(u64::from_be_bytes(*id));
+        crate::platform::trace::within(Some(id), || self.vnode_request(incoming, body, respond));
+    }
+
+    fn vnode_request(&self, incoming: &Incoming, body: &[u8], respond: Responder) {
+        let (head, payload) = match decode_head(body) {
             Ok(head) => head,
             Err(error) => {
                 self.node.telemetry.requests_unreadable.increment();
@@ -274,7 +280,12 @@ impl NetworkHandler for Wiring {
             return self.refuse_version(from, &incoming, respond);
         }
         match (incoming.family, respond) {
-            (families::VNODE, Some(respond)) if !from.guest => self.vnode_request(&incoming, respond),
+            (families::VNODE, Some(respond)) if !from.guest => {
+                self.vnode_request(&incoming, &incoming.body, respond)
+            }
+            (families::TRACED_VNODE, Some(respond)) if !from.guest => {
+                self.traced_vnode_request(&incoming, respond)
+            }
             (families::RELAY, Some(respond)) if !from.guest => {
                 let remaining = incoming.remaining.unwrap_or(WITHIN_UNLESS_SAID);
                 relay::serve(&self.node, &incoming.body, remaining, respond);

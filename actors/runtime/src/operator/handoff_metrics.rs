@@ -2,66 +2,52 @@
 //! All combinations of labels are exported from the start, so that rates can be computed from the first transfer on.
 
 use crate::context::handoff_monitor::{Direction, HandoffSnapshot, KIND_WORDS, kind_word};
-use std::fmt::Write as _;
-
-fn head(text: &mut String, name: &str, kind: &str, help: &str) {
-    let _ = writeln!(text, "# HELP ringwork_handoff_{name} {help}");
-    let _ = writeln!(text, "# TYPE ringwork_handoff_{name} {kind}");
-}
+use crate::platform::metrics::Metrics;
 
 /// All metrics of transfers.
 pub fn prometheus(progress: &HandoffSnapshot) -> String {
-    let mut text = String::new();
-    head(&mut text, "running", "gauge", "Transfers that run.");
+    Metrics::text_of(|metrics| add_metrics(progress, metrics))
+}
+
+/// Adds all metrics of transfers.
+#[doc(hidden)]
+pub fn add_metrics(progress: &HandoffSnapshot, metrics: &mut Metrics) {
+    let mut running = metrics.gauge("handoff_running", "Transfers that run.");
     for direction in Direction::ALL {
         for kind in KIND_WORDS {
-            let runs = |line: &&crate::context::handoff_monitor::TransferLine| {
-                line.direction == direction && kind_word(line.kind) == kind
-            };
-            let count = progress.running.iter().filter(runs).count();
-            let way = direction.word();
-            let _ = writeln!(text, "ringwork_handoff_running{{direction=\"{way}\",kind=\"{kind}\"}} {count}");
+            let lines = progress.running.iter();
+            let count =
+                lines.filter(|line| line.direction == direction && kind_word(line.kind) == kind).count();
+            running.with(&[("direction", direction.word()), ("kind", kind)], count);
         }
     }
-    head(&mut text, "waiting", "gauge", "Transfers out of this node that are due and do not run.");
+
+    let mut waiting =
+        metrics.gauge("handoff_waiting", "Transfers out of this node that are due and do not run.");
     for kind in KIND_WORDS {
         let count = progress.waiting.iter().filter(|line| kind_word(line.kind) == kind).count();
-        let _ = writeln!(text, "ringwork_handoff_waiting{{kind=\"{kind}\"}} {count}");
+        waiting.with(&[("kind", kind)], count);
     }
-    head(
-        &mut text,
-        "transfers_total",
-        "counter",
-        "Transfers that have ended, by whether everything arrived.",
-    );
-    for ((direction, kind), totals) in &progress.totals {
-        let way = direction.word();
-        for (outcome, count) in [("completed", totals.completed), ("ended", totals.ended)] {
-            let labels = format!("direction=\"{way}\",kind=\"{kind}\",outcome=\"{outcome}\"");
-            let _ = writeln!(text, "ringwork_handoff_transfers_total{{{labels}}} {count}");
-        }
+
+    let totals = || {
+        let all = progress.totals.iter();
+        all.map(|((direction, kind), totals)| ([("direction", direction.word()), ("kind", *kind)], totals))
+    };
+    let mut ended =
+        metrics.counter("handoff_transfers", "Transfers that have ended, by whether everything arrived.");
+    for ([direction, kind], totals) in totals() {
+        ended.with(&[direction, kind, ("outcome", "completed")], totals.completed);
+        ended.with(&[direction, kind, ("outcome", "ended")], totals.ended);
     }
-    head(&mut text, "items_total", "counter", "Items that were acknowledged in transfers.");
-    for ((direction, kind), totals) in &progress.totals {
-        let (way, count) = (direction.word(), totals.amount.items);
-        let _ = writeln!(text, "ringwork_handoff_items_total{{direction=\"{way}\",kind=\"{kind}\"}} {count}");
-    }
-    head(&mut text, "bytes_total", "counter", "Bytes of items that were acknowledged in transfers.");
-    for ((direction, kind), totals) in &progress.totals {
-        let (way, count) = (direction.word(), totals.amount.bytes);
-        let _ = writeln!(text, "ringwork_handoff_bytes_total{{direction=\"{way}\",kind=\"{kind}\"}} {count}");
-    }
-    let unreadable: u64 = progress.totals.values().map(|totals| totals.unreadable).sum();
-    head(
-        &mut text,
-        "unreadable_total",
-        "counter",
-        "Items skipped in transfers because they could not be read.",
-    );
-    let _ = writeln!(text, "ringwork_handoff_unreadable_total {unreadable}");
-    head(&mut text, "paused", "gauge", "Whether an operator has paused transfers.");
-    let _ = writeln!(text, "ringwork_handoff_paused {}", u8::from(progress.paused));
-    text
+    let mut items = metrics.counter("handoff_items", "Items that were acknowledged in transfers.");
+    totals().for_each(|(labels, totals)| items.with(&labels, totals.amount.items));
+    let mut bytes = metrics.counter("handoff_bytes", "Bytes of items that were acknowledged in transfers.");
+    totals().for_each(|(labels, totals)| bytes.with(&labels, totals.amount.bytes));
+
+    let unreadable: u64 = totals().map(|(_, totals)| totals.unreadable).sum();
+    let help = "Items skipped in transfers because they could not be read.";
+    metrics.counter("handoff_unreadable", help).set(unreadable);
+    metrics.gauge("handoff_paused", "Whether an operator has paused transfers.").set(progress.paused);
 }
 
 #[cfg(test)]

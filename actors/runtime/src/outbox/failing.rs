@@ -32,10 +32,11 @@ pub enum Order {
 }
 
 /// A job whose last attempt has failed.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize, schemars::JsonSchema)]
 #[non_exhaustive]
 pub struct FailingJob {
     /// The id that its receiver sees.
+    #[schemars(with = "String")]
     pub id: CallId,
     /// The module that has started it.
     pub service: String,
@@ -52,7 +53,7 @@ pub struct FailingJob {
 }
 
 /// The jobs to which an order has applied.
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize, schemars::JsonSchema)]
 #[non_exhaustive]
 pub struct FailingJobs {
     /// The oldest one first.
@@ -172,7 +173,7 @@ pub async fn order(node: &NodeCore, order: Order) -> FailingJobs {
 }
 
 /// The counters of the outbox, in the text format of Prometheus.
-pub fn prometheus(node: &NodeCore) -> String {
+pub fn add_metrics(node: &NodeCore, metrics: &mut crate::platform::metrics::Metrics) {
     let counters = [
         (
             "attempts",
@@ -186,9 +187,7 @@ pub fn prometheus(node: &NodeCore) -> String {
             &node.modules.given_up,
         ),
     ];
-    let lines = counters.map(|(name, help, value)| {
-        let (name, value) = (format!("ringwork_outbox_{name}_total"), value.load(Ordering::Relaxed));
-        format!("# HELP {name} {help}\n# TYPE {name} counter\n{name} {value}\n")
-    });
-    lines.concat()
+    for (name, help, value) in counters {
+        metrics.counter(&format!("outbox_{name}"), help).set(value.load(Ordering::Relaxed));
+    }
 }

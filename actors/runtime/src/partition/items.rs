@@ -138,6 +138,18 @@ pub(crate) async fn scan<V: Vnode>(
     scanned.map_err(|_| "the worker pool is full".to_owned())?
 }
 
+/// Reads the committed data of a partition, if it has any.
+pub(crate) fn read_partition(
+    node: &crate::context::node_core::NodeCore,
+    service: &str,
+    partition: Partition,
+    read: impl FnOnce(&Snapshot) -> Result<(), String>,
+) -> Result<(), String> {
+    let _stays = node.generations.reading();
+    let opened = node.generations.open(service, partition, node.generation_of(partition));
+    opened.map_err(|error| error.to_string())?.map_or(Ok(()), |opened| read(&Snapshot::of(&opened.tree)))
+}
+
 /// Receives one reply of a vnode.
 struct Answer<V: Vnode>(Mutex<Option<oneshot::Sender<VnodeAnswer<V>>>>);
 
@@ -157,7 +169,7 @@ impl<V: Vnode> Sink<V> for Answer<V> {
 }
 
 /// Decodes items. Also returns how many could not be read.
-fn decode_items<V: Vnode>(items: Vec<Bytes>) -> Result<(Vec<V::Item>, u64), String> {
+pub(crate) fn decode_items<V: Vnode>(items: Vec<Bytes>) -> Result<(Vec<V::Item>, u64), String> {
     let (mut read, mut unreadable) = (Vec::with_capacity(items.len()), 0);
     for bytes in items {
         let version = bytes.first_chunk::<2>().map(|version| u16::from_be_bytes(*version));

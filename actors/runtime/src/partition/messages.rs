@@ -61,6 +61,17 @@ impl<V: Vnode> Task<V> {
     pub(crate) fn only_reads(&self) -> bool {
         matches!(self, Self::Read(_) | Self::Page(_))
     }
+
+    /// Whether it does more than read or delete.
+    pub(crate) fn needs_space(&self) -> bool {
+        use ringwork_core::module::vnode::Item as _;
+        match self {
+            Self::Read(_) | Self::Page(_) => false,
+            Self::Run(command) => !V::only_deletes(command),
+            Self::Merge(item) => !item.is_deletion(),
+            Self::MergeMany(items) => !items.iter().all(V::Item::is_deletion),
+        }
+    }
 }
 
 /// A request for a page of a listing.
@@ -142,12 +153,19 @@ pub struct ReplyTo<V: Vnode> {
     begun: bool,
     /// The refusal that is sent if this is dropped before the turn. `None` stands for "the vnode ended".
     if_dropped: Option<Refusal>,
+    /// The client's request, if it is traced.
+    request: Option<ringwork_core::ids::RequestId>,
 }
 
 impl<V: Vnode> ReplyTo<V> {
     /// A handle that replies to `sink` for the replica at this position.
     pub fn new(sink: Arc<dyn Sink<V>>, replica: usize) -> Self {
-        Self { to: Some((sink, replica)), begun: false, if_dropped: None }
+        Self {
+            to: Some((sink, replica)),
+            begun: false,
+            if_dropped: None,
+            request: crate::platform::trace::current(),
+        }
     }
 
     /// A handle whose reply can be awaited.
@@ -158,7 +176,11 @@ impl<V: Vnode> ReplyTo<V> {
 
     /// A handle for a request whose reply is not needed.
     pub fn nobody() -> Self {
-        Self { to: None, begun: false, if_dropped: None }
+        Self { to: None, begun: false, if_dropped: None, request: None }
+    }
+
+    pub(crate) fn request(&self) -> Option<ringwork_core::ids::RequestId> {
+        self.request
     }
 
     /// Sends the reply.

@@ -27,6 +27,7 @@ use ringwork_core::ring::KeyHash;
 use ringwork_core::routing::preflist::{Judgement, PreflistEntry};
 use ringwork_core::routing::quorum::{Count, QuorumDefaults, Refusal};
 use ringwork_core::wire::WireError;
+use ringwork_core::wire::handshake::FEATURE_REQUEST_IDS;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -284,13 +285,19 @@ impl<V: Vnode> ServiceCore<V> {
         let clock = self.node.clock.clone();
         // If the request cannot be sent, it is dropped with its reply handle, which then gives this reason.
         let reply = reply.or_if_dropped(Refusal::Overloaded);
+        let traced = reply
+            .request()
+            .filter(|_| network.has_feature(entry.node, Channel::Request, FEATURE_REQUEST_IDS));
         let _ = network.request(
             entry.node,
             Channel::Request,
-            families::VNODE,
+            if traced.is_some() { families::TRACED_VNODE } else { families::VNODE },
             families::VERSION,
             deadline.saturating_sub(now),
-            |out| encode_request::<V>(entry.partition, asked, ask, sync, out),
+            |out| {
+                traced.iter().for_each(|id| out.extend(id.0.to_be_bytes()));
+                encode_request::<V>(entry.partition, asked, ask, sync, out)
+            },
             move |answer| match answer {
                 Ok(incoming) => {
                     latency.observe(clock.moment().saturating_sub(now));

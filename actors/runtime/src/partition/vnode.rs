@@ -17,6 +17,7 @@ use crate::partition::service_core::ServiceCore;
 use crate::partition::vnode_master::{MasterMessage, VnodeMaster};
 use crate::platform::post::{Postbox, Posted};
 use crate::platform::telemetry::Telemetry;
+use crate::platform::trace;
 use crate::storage::Committed;
 use actix::{Actor, ActorContext, AsyncContext, Context, Handler};
 use ringwork_core::clock::hybrid::{HybridTime, Stamp};
@@ -24,6 +25,7 @@ use ringwork_core::ids::{Dot, Partition};
 use ringwork_core::limits::LATER_COMMANDS_MAX;
 use ringwork_core::module::keyspace::{KeyspaceHost, Sealed, Sequence};
 use ringwork_core::module::outbox;
+use ringwork_core::module::store::Space;
 use ringwork_core::module::store::StoreError;
 use ringwork_core::module::vnode::{
     After, Host, Item, Merged, Outcome, Turn, TurnEffects, TurnPlace, Vnode, Work,
@@ -292,6 +294,7 @@ impl<V: Vnode> VnodeActor<V> {
     fn handle_request(&mut self, request: Request<V>, ctx: &mut Context<Self>) {
         let Request { asked, task, mut reply, deadline, sync } = request;
         reply.begin();
+        let _span = reply.request().map(|id| trace::at_vnode(id, V::SERVICE, self.partition));
         let node = &self.service.node;
         if node.clock.moment() > deadline {
             node.telemetry.requests_expired.increment();
@@ -303,6 +306,11 @@ impl<V: Vnode> VnodeActor<V> {
             node.telemetry.requests_overloaded.increment();
             let refusal = if node.is_stopping() { Refusal::Stopping } else { Refusal::Overloaded };
             return reply.answer(VnodeAnswer::Refused(refusal));
+        }
+        if !V::IN_MEMORY && node.store.space().is_some_and(Space::is_full) && task.needs_space() {
+            let why =
+                format!("the disk of node {} is nearly full; it takes only reads and deletes", node.name);
+            return reply.answer(VnodeAnswer::Refused(Refusal::Unavailable(why)));
         }
         let complete = match self.judge(asked, task.only_reads()) {
             Ok(complete) => complete,

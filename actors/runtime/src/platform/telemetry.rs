@@ -1,7 +1,7 @@
 //! Counters of a node: plain atomics with one relaxed addition each. This module only decides the names and
 //! descriptions under which they are exported. It does not know who reads them.
 
-use std::fmt::Write as _;
+use super::metrics::Metrics;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 /// A number that only increases.
@@ -135,13 +135,12 @@ counters! {
 impl Telemetry {
     /// All counters in the Prometheus text format.
     pub fn prometheus(&self) -> String {
-        let mut text = String::new();
-        for (name, help, value) in self.read() {
-            let help = help.trim();
-            let _ =
-                write!(text, "# HELP ringwork_{name}_total {help}\n# TYPE ringwork_{name}_total counter\n");
-            let _ = writeln!(text, "ringwork_{name}_total {value}");
-        }
-        text
+        Metrics::text_of(|metrics| self.add_metrics(metrics))
+    }
+
+    /// Adds all counters.
+    #[doc(hidden)]
+    pub fn add_metrics(&self, metrics: &mut Metrics) {
+        self.read().into_iter().for_each(|(name, help, value)| metrics.counter(name, help).set(value));
     }
 }

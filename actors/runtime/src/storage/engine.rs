@@ -6,6 +6,7 @@ pub mod engine_log;
 mod journal;
 mod pace;
 pub mod rescue;
+mod upkeep;
 mod verify;
 
 #[cfg(test)]

@@ -156,6 +156,10 @@ impl Store for WithMemory {
         self.disk.simulated_delay()
     }
 
+    fn space(&self) -> Option<&dyn ringwork_core::module::store::Space> {
+        self.disk.space()
+    }
+
     fn check_progress(&self, now_ms: u64) -> Result<(), StoreError> {
         self.disk.check_progress(now_ms)
     }

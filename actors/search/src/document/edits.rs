@@ -10,6 +10,10 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value as Json;
 use std::collections::BTreeSet;
 
+/// Why an update of nested documents is refused.
+pub const NOT_NESTED: &str =
+    "a partial update cannot change nested documents; send the outermost document again";
+
 /// One change of a field, such as `"tags": {"add": ["a", "b"]}`.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub struct Edit {
@@ -151,6 +155,10 @@ impl Edits {
 
         for edit in &mut all.edits {
             let of = |why: &str| of_field(&all.id, &edit.field, why);
+            if values_of(&edit.operand).iter().any(Json::is_object) {
+                return Err(of(NOT_NESTED));
+            }
+
             let definition =
                 schema.definition(&edit.field).ok_or_else(|| of("the schema has no such field"))?;
             edit.values_are = match definition.kind {

@@ -14,13 +14,26 @@ const OBJECT_BYTES_MAX: usize = 16 * 1024 * 1024;
 
 pub(super) async fn run(arguments: KeysArguments, output: &mut dyn Write) -> Result<(), CliError> {
     let KeysArguments { bucket, bucket_type, timeout, node } = arguments;
+    let path = format!("{}/keys", bucket_path(bucket_type.as_deref(), &bucket)?);
+    print_list(&node, (&path, "keys", "key"), timeout, output).await
+}
+
+/// Prints a list of names as it arrives. `many` names the list in the route, and `one` an entry in a line of JSON.
+pub(super) async fn print_list(
+    node: &super::NodeArguments,
+    (path, many, one): (&str, &'static str, &str),
+    timeout: Option<Duration>,
+    output: &mut dyn Write,
+) -> Result<(), CliError> {
     let client = node.client()?;
-    let mut parameters = vec![("keys", "stream".to_owned())];
+    let mut parameters = vec![(many, "stream".to_owned())];
     parameters.extend(timeout.map(|timeout| ("timeout", timeout.as_millis().to_string())));
-    let bucket = bucket_path(bucket_type.as_deref(), &bucket)?;
-    let path = format!("{bucket}/keys{}", query_string(&parameters));
+    let path = format!("{path}{}", query_string(&parameters));
     let no_list = || {
-        CliError::Failed(format!("{} did not return a list of keys; is this a ringwork node?", client.url()))
+        CliError::Failed(format!(
+            "{} did not return a list of {many}; is this a ringwork node?",
+            client.url()
+        ))
     };
     let mut stream = client.open_stream(&path, &[]).await?.ok_or_else(no_list)?;
     let mut rest = BytesMut::new();
@@ -31,10 +44,10 @@ pub(super) async fn run(arguments: KeysArguments, output: &mut dyn Write) -> Res
             if let Some(why) = object.get("error").and_then(Value::as_str) {
                 return Err(CliError::Failed(format!("the list is incomplete: {}", explanation(why))));
             }
-            let keys = object.get("keys").and_then(Value::as_array).ok_or_else(no_list)?;
+            let keys = object.get(many).and_then(Value::as_array).ok_or_else(no_list)?;
             for key in keys.iter().filter_map(Value::as_str) {
                 let line =
-                    if node.json { json_line(&json!({ "key": key })) } else { printable(key).into_owned() };
+                    if node.json { json_line(&json!({ one: key })) } else { printable(key).into_owned() };
                 write_line(output, &line)?;
             }
         }

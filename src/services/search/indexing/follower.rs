@@ -67,6 +67,8 @@ pub(super) struct Follower<S: Source> {
     broken: BTreeMap<Version, Moment>,
     /// The start time of the last round.
     begun: Moment,
+    /// How often an operator had asked for a compaction at the last commit.
+    compactions: u64,
     /// Pending refresh requests.
     waiting: Vec<oneshot::Sender<()>>,
 }
@@ -95,6 +97,7 @@ impl<S: Source> Follower<S> {
             caught_up,
             broken,
             begun,
+            compactions: 0,
             waiting,
         }
     }
@@ -447,13 +450,16 @@ impl<S: Source> Follower<S> {
     /// Commits the indexes, which makes the applied changes searchable, and confirms the changes to the vnodes.
     fn commit(&mut self) -> Result<(), IndexError> {
         let now = self.core.clock.moment();
+        let compactions = self.core.store.space().map_or(0, |space| space.usage().compactions.0);
+        let compacts = std::mem::replace(&mut self.compactions, compactions) < compactions;
         let state = |(version, open): (&Version, &mut OpenIndex)| {
-            open.changed_at = if open.index.is_dirty() { now } else { open.changed_at };
+            open.changed_at = if compacts || open.index.is_dirty() { now } else { open.changed_at };
             (version.clone(), open.index.clone(), open.notes(), now > open.changed_at + IDLE_AFTER)
         };
         let all: Vec<(_, _, Notes, _)> = self.indexes.change(|all| all.iter_mut().map(state).collect());
         for (version, index, notes, is_idle) in all {
             let committed = index.check().and_then(|()| index.commit(&notes));
+            let committed = committed.and_then(|()| if compacts { index.compact() } else { Ok(()) });
             if is_idle {
                 index.rest();
             }

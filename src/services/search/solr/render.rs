@@ -216,7 +216,9 @@ fn csv(
         let cell = |column: &&str| match fields.iter().find(|(name, _)| name == column) {
             Some((_, Output::List(values))) => {
                 let escaped = |value: &Output| {
-                    value.as_text().replace('\\', "\\\\").replace(between, &format!("\\{between}"))
+                    let text =
+                        value.as_text().replace('\\', "\\\\").replace('\n', "\\n").replace('\r', "\\r");
+                    text.replace(between, &format!("\\{between}"))
                 };
                 values.iter().map(escaped).collect::<Vec<_>>().join(between.encode_utf8(&mut [0; 4]))
             }

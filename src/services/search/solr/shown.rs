@@ -52,7 +52,8 @@ impl<'a> Shown<'a> {
                 "[child]" => shown_here.has_children = true,
                 _ if field.contains(['(', '[', '\'', '"', '{']) => {
                     let why = "is not supported: fl has names, patterns, aliases, score and [child] without options";
-                    return Err(bad(format!("fl={} {why}", shown(field))));
+                    let whole = if field == "[child" { "[child …]" } else { field };
+                    return Err(bad(format!("fl={} {why}", shown(whole))));
                 }
                 _ if field.contains(['*', '?']) => shown_here.patterns.push(name),
                 _ => shown_here.names.push((alias.to_owned(), field.to_owned())),
@@ -74,6 +75,10 @@ impl<'a> Shown<'a> {
 
     fn matches(&self, name: &str) -> bool {
         self.patterns.iter().any(|pattern| matches(pattern, name))
+    }
+
+    fn is_asked_for(&self, name: &str) -> bool {
+        self.matches(name) || self.names.iter().any(|(_, other)| other == name)
     }
 
     /// The patterns of the fields that are needed; `None` for all.
@@ -103,6 +108,10 @@ impl<'a> Shown<'a> {
             block.iter().enumerate().filter(|(_, (_, child))| child.get(PARENT) == Some(&id))
         {
             let label = child.get(LABEL).and_then(Json::as_str).unwrap_or("_childDocuments_#");
+            if child.contains_key(LABEL) && !self.is_asked_for(label.trim_end_matches('#')) {
+                continue;
+            }
+
             let document = Output::Document(self.with_children((text, child.clone()), 0.0, &block[..at]));
             let Some(label) = label.strip_suffix('#') else {
                 entries.push((label.to_owned(), document));

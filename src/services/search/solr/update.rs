@@ -25,7 +25,7 @@ use encoding_rs::{Encoding, UTF_8};
 use ringwork_node::front::{Problem, input};
 use ringwork_search::document::VERSION;
 use ringwork_search::document::block::Nested;
-use ringwork_search::document::edits::{Edit, Edits};
+use ringwork_search::document::edits::{Edit, Edits, NOT_NESTED};
 use ringwork_search::schema::Schema;
 use ringwork_search::value::{self, shown, text_of};
 use std::sync::Arc;
@@ -317,8 +317,7 @@ impl Body {
             .remove("_root_")
             .filter(|root| Some(root) != document.fields.get(&self.schema.unique_key));
         if root.is_some() || !document.children.is_empty() {
-            return Err("a partial update cannot change nested documents; send the outermost document again"
-                .to_owned());
+            return Err(NOT_NESTED.to_owned());
         }
         let edits = Edits::checked(&self.schema, document.fields, edits, now_ms).map_err(|error| error.0)?;
         Ok(Change::Edit(Box::new(edits), version))

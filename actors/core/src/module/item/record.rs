@@ -184,6 +184,10 @@ impl<I: ItemFields> Item for Record<I> {
         self.bytes
     }
 
+    fn is_deletion(&self) -> bool {
+        self.is_removed
+    }
+
     /// The later removal counts, and what was written after it.
     fn join(self, other: Self) -> Self {
         let rank = |record: &Self| (record.removed_at, !record.is_removed);

@@ -17,27 +17,29 @@ const LIMIT_EXAMPLE: &str =
     r#"{"limit": 8, "bytes_per_second": 50000000}, where one may be left out and null means no rate limit"#;
 const REPAIR_EXAMPLE: &str = r#"{"partitions": [3, 4]} or {"all": true}"#;
 
-#[derive(Deserialize)]
+#[derive(Deserialize, schemars::JsonSchema)]
 #[serde(deny_unknown_fields)]
-struct LimitBody {
+pub(in crate::operate) struct LimitBody {
     #[serde(default, deserialize_with = "given")]
+    #[schemars(with = "u32", skip_serializing_if = "Option::is_none")]
     limit: Option<u32>,
     // An explicit null removes the rate limit. An absent field leaves it unchanged.
     #[serde(default, deserialize_with = "given")]
     bytes_per_second: Option<Option<u64>>,
 }
 
-#[derive(Deserialize)]
+#[derive(Deserialize, schemars::JsonSchema)]
 #[serde(deny_unknown_fields)]
-struct RepairBody {
+pub(in crate::operate) struct RepairBody {
     #[serde(default, deserialize_with = "given")]
+    #[schemars(with = "Vec<u16>", skip_serializing_if = "Option::is_none")]
     partitions: Option<Vec<u16>>,
     #[serde(default)]
     all: bool,
 }
 
-#[derive(Serialize)]
-struct Repaired {
+#[derive(Serialize, schemars::JsonSchema)]
+pub(in crate::operate) struct Repaired {
     partitions: Vec<u16>,
 }
 

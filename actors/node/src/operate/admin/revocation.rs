@@ -15,13 +15,18 @@ use serde_json::{Value, json};
 
 const EXAMPLE: &str = r#"{"certificate": "-----BEGIN CERTIFICATE-----…", "older": false}"#;
 
-#[derive(Deserialize)]
+#[derive(Deserialize, schemars::JsonSchema)]
 #[serde(deny_unknown_fields)]
-struct RevocationBody {
+pub(in crate::operate) struct RevocationBody {
     certificate: String,
     /// Revoke the earlier certificates of its holder instead.
     #[serde(default)]
     older: bool,
+}
+
+#[derive(serde::Serialize, schemars::JsonSchema)]
+pub(in crate::operate) struct AllRevocations {
+    revocations: Revocations,
 }
 
 pub(super) fn routes(config: &mut web::ServiceConfig) {
@@ -37,7 +42,7 @@ pub(super) fn routes(config: &mut web::ServiceConfig) {
 }
 
 fn all(state: &AppState) -> Value {
-    json!({ "revocations": Revocations::of(&state.core.metadata.current()) })
+    json!(AllRevocations { revocations: Revocations::of(&state.core.metadata.current()) })
 }
 
 async fn list(state: web::Data<AppState>, request: HttpRequest) -> HttpResponse {

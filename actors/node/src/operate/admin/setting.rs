@@ -12,17 +12,21 @@ use actix_web::{HttpRequest, HttpResponse, web};
 use ringwork_core::limits::SETTING_VALUE_BYTES_MAX;
 use ringwork_runtime::context::administration::ClusterSetting;
 use serde::Deserialize;
-use serde_json::json;
 
 const EXAMPLE: &str = r#"{"value": "8", "of": "n3"}, where the optional "of" limits the setting to one node"#;
 /// The index of the path segment with the setting's name.
 const KEY_SEGMENT: usize = 2;
 
-#[derive(Deserialize)]
+#[derive(Deserialize, schemars::JsonSchema)]
 #[serde(deny_unknown_fields)]
-struct ValueBody {
+pub(in crate::operate) struct ValueBody {
     value: String,
     of: Option<String>,
+}
+
+#[derive(serde::Serialize, schemars::JsonSchema)]
+pub(in crate::operate) struct AllSettings {
+    settings: Vec<ringwork_runtime::context::administration::ClusterSetting>,
 }
 
 pub(super) fn routes(config: &mut web::ServiceConfig) {
@@ -45,7 +49,7 @@ fn key(request: &HttpRequest) -> Result<String, Problem> {
 
 async fn all(state: web::Data<AppState>, request: HttpRequest) -> HttpResponse {
     let query = Query::parse_only(&request, &[]);
-    answer(query.map(|_| json!({ "settings": state.administration.settings() })))
+    answer(query.map(|_| AllSettings { settings: state.administration.settings() }))
 }
 
 async fn one(state: web::Data<AppState>, request: HttpRequest) -> HttpResponse {

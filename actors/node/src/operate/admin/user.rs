@@ -7,15 +7,14 @@ use crate::front::input::{self, Query};
 use crate::front::problem::Problem;
 use crate::front::{AppState, only_get, only_post};
 use crate::security::account::{
-    ANY, Account, Accounts, ROLE_PREFIX, check_name, parse_thing, read_token, stored_token,
+    ANY, Account, Accounts, Grant, ROLE_PREFIX, check_name, parse_thing, read_token, stored_token,
 };
 use crate::security::{password, permission};
 use actix_web::web::Payload;
 use actix_web::{HttpRequest, HttpResponse, web};
 use ringwork_runtime::context::administration::AdministrationRefusal;
 use ringwork_runtime::context::metadata;
-use serde::Deserialize;
-use serde_json::{Value, json};
+use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -30,31 +29,31 @@ const ITEMS_MAX: usize = 100;
 const NAME_SEGMENT: usize = 2;
 const TOKEN_SEGMENT: usize = 4;
 
-#[derive(Deserialize)]
+#[derive(Deserialize, schemars::JsonSchema)]
 #[serde(deny_unknown_fields)]
-struct AccountBody {
+pub(in crate::operate) struct AccountBody {
     #[serde(default)]
     roles: BTreeSet<String>,
     /// `true`: fail if the account exists. `false`: fail if it does not.
     create: Option<bool>,
 }
 
-#[derive(Deserialize, Default)]
+#[derive(Deserialize, Default, schemars::JsonSchema)]
 #[serde(deny_unknown_fields)]
-struct PasswordBody {
+pub(in crate::operate) struct PasswordBody {
     password: Option<String>,
 }
 
-#[derive(Deserialize)]
+#[derive(Deserialize, schemars::JsonSchema)]
 #[serde(deny_unknown_fields)]
-struct TokenBody {
+pub(in crate::operate) struct TokenBody {
     name: String,
     expires_in: Option<String>,
 }
 
-#[derive(Deserialize)]
+#[derive(Deserialize, schemars::JsonSchema)]
 #[serde(deny_unknown_fields)]
-struct GrantBody {
+pub(in crate::operate) struct GrantBody {
     permissions: Vec<String>,
     on: Option<String>,
 }
@@ -93,20 +92,56 @@ fn name(request: &HttpRequest) -> Result<String, Problem> {
     Ok(name)
 }
 
-/// An account as JSON, without its secrets.
-fn shown(name: &str, account: &Account) -> Value {
+/// An account without its secrets.
+#[derive(Serialize, schemars::JsonSchema)]
+pub(in crate::operate) struct ShownAccount {
+    name: String,
+    roles: BTreeSet<String>,
+    grants: Vec<Grant>,
+    /// The names of its tokens.
+    tokens: Vec<String>,
+    /// When some of them expire, by their names.
+    tokens_expire: std::collections::BTreeMap<String, String>,
+    has_password: bool,
+    /// Only in the answer to the request that has made the secret.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    password: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    token: Option<String>,
+    /// After a revocation: the permissions that the account still has in another way.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    warnings: Option<Vec<String>>,
+}
+
+/// An account after a change.
+#[derive(Serialize, schemars::JsonSchema)]
+#[serde(untagged)]
+pub(in crate::operate) enum Changed {
+    Account(Box<ShownAccount>),
+    Removed { name: String, removed: bool },
+}
+
+#[derive(Serialize, schemars::JsonSchema)]
+pub(in crate::operate) struct AllAccounts {
+    accounts: Vec<ShownAccount>,
+}
+
+fn shown(name: &str, account: &Account) -> ShownAccount {
     let expiry = |(token, stored): (&String, &String)| {
         let at = UNIX_EPOCH + Duration::from_millis(read_token(stored).1?);
-        Some((token.clone(), json!(humantime::format_rfc3339_seconds(at).to_string())))
+        Some((token.clone(), humantime::format_rfc3339_seconds(at).to_string()))
     };
-    json!({
-        "name": name,
-        "tokens_expire": account.tokens.iter().filter_map(expiry).collect::<serde_json::Map<_, _>>(),
-        "roles": account.roles,
-        "grants": account.grants,
-        "tokens": account.tokens.keys().collect::<Vec<_>>(),
-        "has_password": account.password.is_some(),
-    })
+    ShownAccount {
+        name: name.to_owned(),
+        roles: account.roles.clone(),
+        grants: account.grants.clone(),
+        tokens: account.tokens.keys().cloned().collect(),
+        tokens_expire: account.tokens.iter().filter_map(expiry).collect(),
+        has_password: account.password.is_some(),
+        password: None,
+        token: None,
+        warnings: None,
+    }
 }
 
 /// Changes an account in the metadata and returns it as JSON. If `change` returns `None`, the account is removed.
@@ -114,7 +149,7 @@ async fn changed(
     state: &AppState,
     name: &str,
     change: impl FnOnce(Option<Account>) -> Result<Option<Account>, Problem> + Send + 'static,
-) -> Result<Value, Problem> {
+) -> Result<Changed, Problem> {
     if state.core.is_outside() {
         return Err(Problem::starting());
     }
@@ -137,7 +172,8 @@ async fn changed(
     }
     let accounts = Accounts::of(&*stored.map_err(refused)?);
     let account = accounts.all().find(|(known, _)| *known == name).map(|(_, account)| shown(name, account));
-    Ok(account.unwrap_or_else(|| json!({ "name": name, "removed": true })))
+    let removed = || Changed::Removed { name: name.to_owned(), removed: true };
+    Ok(account.map_or_else(removed, |account| Changed::Account(Box::new(account))))
 }
 
 fn existing(known: Option<Account>) -> Result<Account, Problem> {
@@ -152,9 +188,8 @@ fn existing(known: Option<Account>) -> Result<Account, Problem> {
 async fn list(state: web::Data<AppState>, request: HttpRequest) -> HttpResponse {
     let query = Query::parse_only(&request, &[]);
     let accounts = Accounts::of(&state.core.metadata.current());
-    answer(query.map(|_| {
-        let all: Vec<_> = accounts.all().map(|(name, account)| shown(name, account)).collect();
-        json!({ "accounts": all })
+    answer(query.map(|_| AllAccounts {
+        accounts: accounts.all().map(|(name, account)| shown(name, account)).collect(),
     }))
 }
 
@@ -162,7 +197,7 @@ async fn put(state: web::Data<AppState>, request: HttpRequest, payload: Payload)
     answer(try_put(&state, &request, payload).await)
 }
 
-async fn try_put(state: &AppState, request: &HttpRequest, payload: Payload) -> Result<Value, Problem> {
+async fn try_put(state: &AppState, request: &HttpRequest, payload: Payload) -> Result<Changed, Problem> {
     let name = name(request)?;
     let AccountBody { roles, create } = needed(state, request, payload, ACCOUNT_EXAMPLE).await?;
     metadata::catch_up(&state.core).await;
@@ -215,7 +250,7 @@ async fn try_set_password(
     state: &AppState,
     request: &HttpRequest,
     payload: Payload,
-) -> Result<Value, Problem> {
+) -> Result<Changed, Problem> {
     let name = name(request)?;
     if name.starts_with(ROLE_PREFIX) {
         return Err(bad("a role has no password; give the role to a user"));
@@ -236,8 +271,8 @@ async fn try_set_password(
 
     let mut account =
         changed(state, &name, |known| Ok(Some(Account { password: Some(hash), ..existing(known)? }))).await?;
-    if is_random {
-        account["password"] = json!(password);
+    if let (true, Changed::Account(account)) = (is_random, &mut account) {
+        account.password = Some(password);
     }
     Ok(account)
 }
@@ -246,7 +281,11 @@ async fn add_token(state: web::Data<AppState>, request: HttpRequest, payload: Pa
     answer(try_add_token(&state, &request, payload).await)
 }
 
-async fn try_add_token(state: &AppState, request: &HttpRequest, payload: Payload) -> Result<Value, Problem> {
+async fn try_add_token(
+    state: &AppState,
+    request: &HttpRequest,
+    payload: Payload,
+) -> Result<Changed, Problem> {
     let name = name(request)?;
     if name.starts_with(ROLE_PREFIX) {
         return Err(bad("a role has no tokens; give the role to a user"));
@@ -271,7 +310,9 @@ async fn try_add_token(state: &AppState, request: &HttpRequest, payload: Payload
         Ok(Some(account))
     })
     .await?;
-    account["token"] = json!(token);
+    if let Changed::Account(account) = &mut account {
+        account.token = Some(token);
+    }
     Ok(account)
 }
 
@@ -353,7 +394,9 @@ async fn revoke(state: web::Data<AppState>, request: HttpRequest, payload: Paylo
             (!sources.is_empty())
                 .then(|| format!("{name} still has {permission} through {}", sources.join(" and ")))
         };
-        account["warnings"] = permissions.iter().filter_map(warning).collect();
+        if let Changed::Account(account) = &mut account {
+            account.warnings = Some(permissions.iter().filter_map(warning).collect());
+        }
         Ok(account)
     };
     answer(revoked.await)

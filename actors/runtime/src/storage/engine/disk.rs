@@ -6,6 +6,7 @@
 use super::engine_log;
 use super::pace::{Flushes, Pacer, row_bytes};
 use super::rescue::journals;
+use super::upkeep::Upkeep;
 use super::verify::{self, Comparison};
 use crate::platform::open_files;
 use bytes::Bytes;
@@ -14,10 +15,11 @@ use fjall::{AbstractTree, Database, KeyspaceCreateOptions, PersistMode, Readable
 use ringwork_core::module::store::{
     Direction, Flow, KeyRange, KeyspaceId, OpenTree, Store, StoreError, Tree, TreeSlot,
 };
-use ringwork_core::module::store::{HeldBack, Visit, Write};
+use ringwork_core::module::store::{HeldBack, Space, Visit, Write};
 use std::fs::{self, File};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
 
 /// Number of threads for flushes and compactions. With one thread, version 3.1.13 was seen to deadlock on its own flush
@@ -41,7 +43,7 @@ const MEMTABLE_BYTES_MAX: u64 = 7 * 1024 * 1024;
 /// data of the vnode, up to 256 MiB, so writes became more expensive as the data grew: 2.0 bytes were written for each
 /// byte of data after 2 million rows, and 13 after 20 million. With this size these figures are 2.0 and 4.7. Smaller
 /// tables did not reduce them, and larger ones mean fewer files.
-const TABLE_BYTES: u64 = 2 * 1024 * 1024;
+pub(super) const TABLE_BYTES: u64 = 2 * 1024 * 1024;
 /// Flushed tables of a keyspace are merged when there are this many. The number differs between keyspaces, within these
 /// limits: all vnodes get similar writes, and with equal numbers all would merge at the same time. The upper limit is
 /// low because a read looks into each of these tables. The engine slows writes down at twenty.
@@ -61,8 +63,9 @@ pub struct DiskOptions {
 
 /// See the module's head.
 pub struct DiskStore {
-    /// Must be the first field, so that it is dropped first: its thread uses the database.
-    pacer: Pacer,
+    /// These two must be the first fields, so that they are dropped first: their threads use the database.
+    upkeep: Upkeep,
+    pacer: Arc<Pacer>,
     directory: PathBuf,
     database: Database,
     slots: Slots,
@@ -77,6 +80,7 @@ struct Slot {
     id: KeyspaceId,
     keyspace: fjall::Keyspace,
     memtable_bytes_max: u64,
+    removals: Arc<AtomicU64>,
 }
 
 /// The engine as seen by the pacer.
@@ -170,12 +174,12 @@ impl DiskStore {
         };
         let comparison = checked.start()?;
         let slots = Slots::default();
-        let pacer =
-            Pacer::start(Engine { database: database.clone(), slots: slots.clone() }).map_err(|e| {
-                StoreError::Broken(format!("the thread that has memtables flushed cannot start: {e}"))
-            })?;
-        let store =
-            Self { pacer, directory, database, slots, progress: Mutex::default(), comparison, missing };
+        let no_thread = |error| StoreError::Broken(format!("a thread of the store cannot start: {error}"));
+        let engine = Engine { database: database.clone(), slots: slots.clone() };
+        let pacer = Arc::new(Pacer::start(engine).map_err(no_thread)?);
+        let upkeep = Upkeep::start(database.clone(), pacer.clone(), &directory).map_err(no_thread)?;
+        let progress = Mutex::default();
+        let store = Self { upkeep, pacer, directory, database, slots, progress, comparison, missing };
         store.count_beyond(latest_of_names)?;
         Ok(store)
     }
@@ -318,7 +322,8 @@ impl Store for DiskStore {
         let mut slots = self.slots.write().unwrap_or_else(PoisonError::into_inner);
         let found = slots.iter().position(|slot| slot.as_ref().is_some_and(|slot| slot.id == *keyspace));
         let position = found.unwrap_or_else(|| {
-            slots.push(Some(Slot { id: keyspace.clone(), keyspace: handle.clone(), memtable_bytes_max }));
+            let (id, removals) = (keyspace.clone(), self.upkeep.removals_in(&name));
+            slots.push(Some(Slot { id, keyspace: handle.clone(), memtable_bytes_max, removals }));
             slots.len() - 1
         });
         let tree = DiskTree {
@@ -349,14 +354,18 @@ impl Store for DiskStore {
             let slots = self.slots.read().unwrap_or_else(PoisonError::into_inner);
             for write in writes.drain(..) {
                 let number = write.tree.0 as usize;
-                let Some(Some(Slot { keyspace, memtable_bytes_max, .. })) = slots.get(number) else {
+                let Some(Some(Slot { keyspace, memtable_bytes_max, removals, .. })) = slots.get(number)
+                else {
                     continue;
                 };
                 let bytes = row_bytes(write.key.len(), write.value.as_ref().map_or(0, Bytes::len));
                 written.push((number, bytes, *memtable_bytes_max));
                 match write.value {
                     Some(value) => batch.insert(keyspace, write.key.as_ref(), value.as_ref()),
-                    None => batch.remove(keyspace, write.key.as_ref()),
+                    None => {
+                        removals.fetch_add(1, Ordering::Relaxed);
+                        batch.remove(keyspace, write.key.as_ref());
+                    }
                 }
             }
         }
@@ -383,6 +392,7 @@ impl Store for DiskStore {
         }
         drop(slots);
         let name = keyspace.to_string();
+        self.upkeep.forget(&name);
         if !self.database.keyspace_exists(&name) {
             return Ok(());
         }
@@ -391,7 +401,16 @@ impl Store for DiskStore {
         self.database.delete_keyspace(handle).map_err(|e| self.error(&format!("dropping {name}"), &e))
     }
 
+    fn prepare_to_close(&self) {
+        self.upkeep.flush_before_closing();
+    }
+
+    fn space(&self) -> Option<&dyn Space> {
+        Some(&self.upkeep)
+    }
+
     fn check_progress(&self, now_ms: u64) -> Result<(), StoreError> {
+        self.upkeep.measure_disk();
         if let Some(fault) = self.comparison.fault() {
             return Err(fault);
         }

@@ -139,6 +139,14 @@ struct State {
     /// The thread waits for further writes.
     sleeps: bool,
     ends: bool,
+    /// Set if the node has little memory.
+    bytes_max: Option<u64>,
+}
+
+impl State {
+    fn has_too_much(&self) -> bool {
+        self.unflushed.total_bytes > self.bytes_max.unwrap_or(UNFLUSHED_BYTES_MAX)
+    }
 }
 
 impl Shared {
@@ -148,8 +156,7 @@ impl Shared {
 
     /// Waits until a memtable has to be flushed; `None` when the thread has to end.
     fn next(&self) -> Option<(usize, u64)> {
-        let has_nothing =
-            |state: &mut State| !state.ends && state.unflushed.total_bytes <= UNFLUSHED_BYTES_MAX;
+        let has_nothing = |state: &mut State| !state.ends && !state.has_too_much();
         let mut state = self.state();
         state.sleeps = true;
         let woken = self.wake.wait_timeout_while(state, MERGING_MAX, has_nothing);
@@ -165,7 +172,8 @@ impl Shared {
     /// Waits for the pause, and until the engine has completed the flush. Returns false when the thread has to end.
     fn wait_while_busy(&self, engine: &impl Flushes, slot: usize, flushed_bytes: u64) -> bool {
         let mut state = self.state();
-        let mut rest = pause(flushed_bytes, state.unflushed.total_bytes);
+        let scale = state.bytes_max.map_or(1.0, |bytes_max| UNFLUSHED_BYTES_MAX as f64 / bytes_max as f64);
+        let mut rest = pause(flushed_bytes, (state.unflushed.total_bytes as f64 * scale) as u64);
         loop {
             let waited = self.wake.wait_timeout_while(state, PAUSE_MIN, |state| !state.ends);
             state = waited.unwrap_or_else(PoisonError::into_inner).0;
@@ -215,7 +223,7 @@ impl Pacer {
         for (slot, bytes, flushed_at) in slots {
             state.unflushed.add(slot, bytes, flushed_at);
         }
-        let wakes = state.sleeps && state.unflushed.total_bytes > UNFLUSHED_BYTES_MAX;
+        let wakes = state.sleeps && state.has_too_much();
         drop(state);
         if wakes {
             self.shared.wake.notify_one();
@@ -233,6 +241,16 @@ impl Pacer {
             NONE => HeldBack::Nothing,
             slot => HeldBack::Keyspace(TreeSlot(slot as u32)),
         }
+    }
+
+    /// Lowers the size of all memtables above which they are flushed.
+    pub(super) fn limit(&self, bytes_max: u64) {
+        self.shared.state().bytes_max = Some(bytes_max.clamp(1, UNFLUSHED_BYTES_MAX));
+    }
+
+    /// Called when all memtables have been flushed for another reason.
+    pub(super) fn forget_all(&self) {
+        self.shared.state().unflushed = Unflushed::default();
     }
 
     /// Called when a keyspace is dropped, because it has nothing to flush any more.

@@ -28,7 +28,7 @@ const CHECKED_AT_START_BYTES_MAX: u64 = 256 * 1024 * 1024;
 const COMPARE_PAUSE: Duration = Duration::from_millis(100);
 /// How often the layout of a keyspace is read again if it has changed meanwhile.
 const LAYOUT_ATTEMPTS: usize = 5;
-const CHUNK_BYTES: usize = 1024 * 1024;
+const CHUNK_BYTES: usize = 64 * 1024;
 /// Number of attempts to get the lock. A database that was just closed may still be locked for a moment.
 const LOCK_ATTEMPTS: usize = 3;
 const LOCK_PAUSE: Duration = Duration::from_millis(100);

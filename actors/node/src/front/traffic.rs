@@ -1,0 +1,155 @@
+//! Counts and times the requests of clients by module, method and outcome. A request belongs to the module whose
+//! permission its route needs, so the labels never come from what a client has sent.
+
+use super::problem::OUTCOME;
+use crate::security::Security;
+use actix_web::HttpRequest;
+use actix_web::dev::ServiceResponse;
+use actix_web::http::{Method, StatusCode};
+use arc_swap::ArcSwap;
+use prometheus::core::Collector;
+use prometheus::proto::{MetricFamily, MetricType};
+use prometheus::{Histogram, HistogramOpts, HistogramVec};
+use ringwork_runtime::platform::metrics::Metrics;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+const NAME: &str = "ringwork_request_duration_seconds";
+const HELP: &str = "Time until the head of the answer, by `module`, `verb` and `outcome`: `done`, `invalid` (4xx), \
+    `refused`, `unknown` or `failed`. Its `_count` is the number of requests.";
+/// The upper ends of the buckets.
+pub(crate) const BOUNDS_SECONDS: [f64; 15] =
+    [0.00025, 0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0];
+const VERBS: [&str; 7] = ["GET", "POST", "PUT", "DELETE", "HEAD", "PATCH", "other"];
+const OUTCOMES: [&str; 5] = ["done", "invalid", "refused", "unknown", "failed"];
+/// The module of paths without a route, or whose route begins with a parameter.
+const OTHER: &str = "other";
+/// The first segments of the routes of operators.
+const OF_OPERATORS: [&str; 6] = ["", "admin", "health", "metrics", "openapi.json", "ping"];
+
+/// The requests of one node.
+pub(crate) struct Traffic {
+    seconds: HistogramVec,
+    /// Found when they are first asked for. There are no more than routes.
+    segments: ArcSwap<Vec<Arc<Segment>>>,
+    other: Segment,
+}
+
+/// The routes with the same first segment of the path.
+#[derive(Default)]
+struct Segment {
+    name: String,
+    module: String,
+    /// Saves looking up the labels for each request.
+    series: [[OnceLock<Histogram>; OUTCOMES.len()]; VERBS.len()],
+}
+
+/// The requests for one module since the node has started.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
+pub(crate) struct ModuleTraffic {
+    /// All requests.
+    pub(crate) requests: u64,
+    /// Those that were refused, have failed, or whose outcome is unknown.
+    pub(crate) errors: u64,
+    /// How many took at most each of `latency_bounds_seconds`.
+    pub(crate) within: Vec<u64>,
+}
+
+impl Default for Traffic {
+    fn default() -> Self {
+        let options = HistogramOpts::new(NAME, HELP).buckets(BOUNDS_SECONDS.to_vec());
+        #[allow(clippy::expect_used)] // the names are constants
+        let seconds = HistogramVec::new(options, &["module", "verb", "outcome"]).expect("valid names");
+        let other = Segment { module: OTHER.to_owned(), ..Segment::default() };
+        Self { seconds, segments: ArcSwap::default(), other }
+    }
+}
+
+fn first_segment(path: &str) -> &str {
+    let rest = path.strip_prefix('/').unwrap_or(path);
+    rest.bytes().position(|byte| byte == b'/').map_or(rest, |end| &rest[..end])
+}
+
+/// The module of a request whose route begins with this segment.
+fn module_of(security: &Security, request: &HttpRequest, segment: &str) -> Option<String> {
+    if OF_OPERATORS.contains(&segment) {
+        return Some("admin".to_owned());
+    }
+    let route = request.resource_map().match_pattern(request.match_info().as_str())?;
+    let needed = security.needed(request.method(), request.path());
+    let module = needed.permission.split_once('.').filter(|_| first_segment(&route) == segment);
+    module.map(|(module, _)| module.to_owned())
+}
+
+fn outcome_of<B>(response: &ServiceResponse<B>) -> usize {
+    // Riak's routes answer 503 for both, and say which it is in a header.
+    let is_unknown = || response.headers().get(OUTCOME).is_some_and(|outcome| outcome == "unknown");
+    match response.status() {
+        status if status.is_client_error() => 1,
+        status if !status.is_server_error() => 0,
+        StatusCode::SERVICE_UNAVAILABLE if !is_unknown() => 2,
+        StatusCode::SERVICE_UNAVAILABLE | StatusCode::GATEWAY_TIMEOUT => 3,
+        _ => 4,
+    }
+}
+
+impl Traffic {
+    pub(super) fn note<B>(
+        &self,
+        security: &Security,
+        method: &Method,
+        response: &ServiceResponse<B>,
+        took: Duration,
+    ) {
+        let verb = VERBS.iter().position(|verb| method.as_str() == *verb).unwrap_or(VERBS.len() - 1);
+        let (outcome, request) = (outcome_of(response), response.request());
+        let observe = |segment: &Segment| {
+            let series =
+                || self.seconds.with_label_values(&[&segment.module, VERBS[verb], OUTCOMES[outcome]]);
+            segment.series[verb][outcome].get_or_init(series).observe(took.as_secs_f64());
+        };
+
+        let name = first_segment(request.match_info().as_str());
+        if let Some(known) = self.segments.load().iter().find(|known| known.name == name) {
+            return observe(known);
+        }
+        let Some(module) = module_of(security, request, name) else { return observe(&self.other) };
+        let segment = Arc::new(Segment { name: name.to_owned(), module, ..Segment::default() });
+        self.segments.rcu(|known| known.iter().chain([&segment]).cloned().collect::<Vec<_>>());
+        observe(&segment);
+    }
+
+    pub(crate) fn add_metrics(&self, metrics: &mut Metrics) {
+        let mut families = self.seconds.collect();
+        let labels = |metric: &prometheus::proto::Metric| -> Vec<String> {
+            metric.get_label().iter().map(|label| label.value().to_owned()).collect()
+        };
+        families.iter_mut().for_each(|family| family.mut_metric().sort_by_cached_key(labels));
+        debug_assert!(families.iter().all(|family| family.get_field_type() == MetricType::HISTOGRAM));
+        metrics.extend(families);
+    }
+
+    /// The sums for each module.
+    pub(crate) fn by_module(&self) -> BTreeMap<String, ModuleTraffic> {
+        let mut all: BTreeMap<String, ModuleTraffic> = BTreeMap::new();
+        for metric in self.seconds.collect().iter().flat_map(MetricFamily::get_metric) {
+            let label = |name| {
+                metric.get_label().iter().find(|label| label.name() == name).map_or("", |of| of.value())
+            };
+            let (sums, histogram) =
+                (all.entry(label("module").to_owned()).or_default(), metric.get_histogram());
+
+            sums.requests += histogram.get_sample_count();
+            sums.errors +=
+                if OUTCOMES[2..].contains(&label("outcome")) { histogram.get_sample_count() } else { 0 };
+            sums.within.resize(BOUNDS_SECONDS.len(), 0);
+            for (sum, bucket) in sums.within.iter_mut().zip(histogram.get_bucket()) {
+                *sum += bucket.cumulative_count();
+            }
+        }
+        all
+    }
+}

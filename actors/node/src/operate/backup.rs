@@ -1,0 +1,230 @@
+//! `ringwork backup` and `ringwork restore`.
+//!
+//! A backup reads all replicas of each module side by side in the order of their keys (`replicas`), and writes each
+//! distinct copy of an item once (`files`). Items are joined when they are restored, so the command needs to know no
+//! module. Because everything is sorted, a backup can continue after its last key, and an incremental one is the
+//! difference between two streams (`taking`). `restoring` sends the items back, and `routes` is the node's side.
+//!
+//! `export` and `import` have the same data as JSON Lines, for the modules that declare how ([`Portable`]).
+
+mod export;
+mod files;
+mod import;
+mod replicas;
+mod restoring;
+pub(super) mod routes;
+mod taking;
+
+pub(crate) use export::{ExportArguments, export};
+pub use export::{Exporter, Portable, joined};
+pub use import::ImportRequest;
+pub(crate) use import::{ImportArguments, import};
+
+use crate::command::client::{CliError, NodeArguments, json_line, write_line};
+use crate::command::progress::Progress;
+use crate::command::table::{bytes, counted};
+use files::Directory;
+use ringwork_runtime::platform::time::{Clock, Moment};
+use serde_json::json;
+use std::io::Write;
+use std::path::PathBuf;
+use std::time::Duration;
+
+const BACKUP_HELP: &str = "\
+A backup has every write that was acknowledged before it began, of all modules, and the users, bucket
+types, schemas and shared settings. Each run adds a numbered directory. The first one is full; the
+following ones have only what has changed.
+
+Examples:
+  ringwork backup /srv/backups/ringwork
+  ringwork backup /srv/backups/ringwork --verify";
+
+const RESTORE_HELP: &str = "\
+The cluster may have other nodes and another number of partitions. All its nodes have to be up. Items
+are merged with those that it has, as between replicas: later writes and deletions stay. So a restore
+that was interrupted can simply be run again.
+
+Examples:
+  ringwork restore /srv/backups/ringwork
+  ringwork restore /srv/backups/ringwork --number 3 --only bucket:photos --only user:ann";
+
+/// How long a command keeps trying while the cluster does not answer.
+const RETRIED_FOR: Duration = Duration::from_secs(60);
+const RETRY_PAUSE: Duration = Duration::from_millis(250);
+/// Longer than a node waits for another one.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(50);
+
+/// Arguments of `ringwork backup`.
+#[derive(clap::Args)]
+#[command(after_help = BACKUP_HELP)]
+pub(crate) struct BackupArguments {
+    /// The directory of the backups. It is created if it is missing.
+    #[arg(value_name = "DIR")]
+    directory: PathBuf,
+    /// Copy everything, so that earlier backups are no longer needed.
+    #[arg(long)]
+    full: bool,
+    /// Continue the backup that was interrupted, instead of beginning again.
+    #[arg(long, conflicts_with = "full")]
+    resume: bool,
+    /// Only check all files against their checksums. No node is asked.
+    #[arg(long, conflicts_with_all = ["full", "resume"])]
+    verify: bool,
+    #[command(flatten)]
+    node: NodeArguments,
+}
+
+/// Arguments of `ringwork restore`.
+#[derive(clap::Args)]
+#[command(after_help = RESTORE_HELP)]
+pub(crate) struct RestoreArguments {
+    /// The directory of the backups.
+    #[arg(value_name = "DIR")]
+    directory: PathBuf,
+    /// The backup to restore; by default the last one that is finished.
+    #[arg(long)]
+    number: Option<u32>,
+    /// Restore only module:NAME, user:NAME of chat, bucket:NAME, bucket:TYPE/NAME or index:NAME. May be repeated.
+    #[arg(long, value_name = "KIND:NAME")]
+    only: Vec<String>,
+    /// Go on if a bucket type, index or schema exists and differs, and keep the one that exists.
+    #[arg(long)]
+    keep_existing: bool,
+    #[command(flatten)]
+    node: NodeArguments,
+}
+
+/// Finds the value of an entry of a backup's metadata by its namespace and key.
+pub type Lookup<'a> = &'a dyn Fn(&str, &str) -> Option<&'a [u8]>;
+
+/// A kind of `restore --only`, for [`declare!`](crate::declare).
+pub struct Restorable {
+    kind: &'static str,
+    service: &'static str,
+    select: fn(&str, Lookup<'_>) -> Result<Selection, String>,
+}
+
+/// How the keys of the selected items begin, and the namespace and key of each entry of the metadata that they need.
+pub type Selection = (Vec<u8>, Vec<(&'static str, String)>);
+
+inventory::collect!(Restorable);
+
+impl Restorable {
+    /// `select` gets the name that follows `kind:`.
+    pub const fn new(
+        kind: &'static str,
+        service: &'static str,
+        select: fn(&str, Lookup<'_>) -> Result<Selection, String>,
+    ) -> Self {
+        Self { kind, service, select }
+    }
+}
+
+/// Decides how long requests are repeated.
+struct Patience {
+    clock: Clock,
+    failing_since: Option<Moment>,
+}
+
+impl Patience {
+    fn new() -> Self {
+        Self { clock: Clock::system(), failing_since: None }
+    }
+
+    /// Notes a failure. Returns how long requests have been failing.
+    fn failed(&mut self) -> Duration {
+        let now = self.clock.moment();
+        now.saturating_sub(*self.failing_since.get_or_insert(now))
+    }
+
+    /// Waits before the next attempt, unless it is of no use.
+    async fn wait(&mut self, error: CliError, progress: &mut Progress) -> Result<(), CliError> {
+        let may_pass =
+            matches!(error, CliError::Failed(_) | CliError::Refused { status: 408 | 503 | 504, .. });
+        if !may_pass || self.failed() > RETRIED_FOR {
+            return Err(error);
+        }
+        progress.show(|| format!("trying again: {error}"));
+        tokio::time::sleep(RETRY_PAUSE).await;
+        Ok(())
+    }
+}
+
+fn warn(text: &str) {
+    let _ = writeln!(std::io::stderr(), "warning: {text}");
+}
+
+fn warn_of_missing(reasons: &std::collections::BTreeSet<String>) {
+    if !reasons.is_empty() {
+        warn(&format!(
+            "some replicas were not read ({}). The others have every write that a majority has confirmed; writes with \
+             w=1, and buckets with a smaller n_val, may be missing",
+            Vec::from_iter(reasons.iter().map(String::as_str).take(3)).join("; ")
+        ));
+    }
+}
+
+/// Runs `ringwork backup`.
+pub(crate) async fn backup(arguments: BackupArguments, output: &mut dyn Write) -> Result<(), CliError> {
+    if arguments.verify {
+        return verify(&Directory::open(&arguments.directory)?, arguments.node.json, output);
+    }
+
+    let client = arguments.node.client()?.for_large_items().with_answer_timeout(ANSWER_TIMEOUT);
+    let manifest = taking::take(&client, &arguments).await?;
+    warn_of_missing(&manifest.missing);
+    write_line(
+        output,
+        &if arguments.node.json { json_line(&summary(&manifest)) } else { describe(&manifest) },
+    )
+}
+
+fn summary(manifest: &files::Manifest) -> serde_json::Value {
+    let (items, size_bytes) = manifest.totals();
+    json!({
+        "number": manifest.number, "base": manifest.base, "begun": manifest.begun, "finished": manifest.is_finished,
+        "items": items, "bytes": size_bytes, "missing_replicas": manifest.missing,
+    })
+}
+
+fn describe(manifest: &files::Manifest) -> String {
+    let (items, size_bytes) = manifest.totals();
+    let what = match manifest.base {
+        _ if !manifest.is_finished => "not finished".to_owned(),
+        Some(base) => format!("{} since backup {base}", counted(items as usize, "change", "changes")),
+        None => format!("full, {}", counted(items as usize, "item", "items")),
+    };
+    format!("backup {} of {}: {what}, {}", manifest.number, manifest.begun, bytes(size_bytes))
+}
+
+fn verify(directory: &Directory, in_json: bool, output: &mut dyn Write) -> Result<(), CliError> {
+    directory.finished(None)?;
+
+    let mut summaries = Vec::new();
+    for number in directory.numbers()? {
+        let Some(manifest) = directory.manifest_if_begun(number)? else { continue };
+        directory.chain(number)?;
+        directory.verify(&manifest, |_| true, &mut Progress::new())?;
+        if !in_json {
+            write_line(output, &format!("{}; all files are intact", describe(&manifest)))?;
+        }
+        summaries.push(summary(&manifest));
+    }
+    if in_json { write_line(output, &json_line(&json!({ "backups": summaries }))) } else { Ok(()) }
+}
+
+/// Runs `ringwork restore`.
+pub(crate) async fn restore(arguments: RestoreArguments, output: &mut dyn Write) -> Result<(), CliError> {
+    let client = arguments.node.client()?.with_answer_timeout(ANSWER_TIMEOUT);
+    let restored = restoring::restore(&client, &arguments).await?;
+    if arguments.node.json {
+        return write_line(output, &json_line(&json!(restored)));
+    }
+
+    let items = counted(restored.items as usize, "item", "items");
+    let entries = counted(restored.metadata_entries, "entry", "entries");
+    write_line(
+        output,
+        &format!("restored {items} and {entries} of the metadata from backup {}", restored.number),
+    )
+}

@@ -1,0 +1,163 @@
+//! Reads all replicas of a module side by side, in the order of their keys. A page is asked for when its first key is
+//! next, so the memory does not depend on the amount of data. This module decides when a replica is left out.
+
+use super::Patience;
+use super::files::Copies;
+use super::routes::{BINARY, Contents, READ};
+use crate::command::client::{CliError, NodeClient, percent_encode};
+use crate::command::progress::Progress;
+use awc::http::Method;
+use bytes::Bytes;
+use ringwork_runtime::backup::rows;
+use std::cmp::Reverse;
+use std::collections::{BTreeSet, BinaryHeap};
+use std::time::Duration;
+
+/// The size of one page of all replicas together, and the limits for one page.
+const PAGES_BYTES: usize = 16 * 1024 * 1024;
+const PAGE_BYTES: (usize, usize) = (8 * 1024, 256 * 1024);
+/// How long a replica is waited for if the others are enough.
+const LEFT_OUT_AFTER: Duration = Duration::from_secs(10);
+
+#[derive(Clone, Default)]
+struct Replica {
+    /// The item whose key is in the queue; `None` if that is the first key of the next page.
+    item: Option<Bytes>,
+    rows: Bytes,
+    next_page: Option<Bytes>,
+    is_left_out: bool,
+}
+
+/// See the module's head.
+pub(super) struct Replicas<'a> {
+    client: &'a NodeClient,
+    service: &'a str,
+    copies: usize,
+    replicas: Vec<Replica>,
+    /// The next key of each replica, with its partition.
+    queue: BinaryHeap<Reverse<(Bytes, usize)>>,
+    /// Why replicas were left out.
+    pub(super) missing: BTreeSet<String>,
+}
+
+/// Whether each key still has a majority of its copies without the replica of this partition.
+fn can_be_left_out(is_left_out: &[bool], copies: usize, partition: usize) -> bool {
+    let count = is_left_out.len();
+    let missing_from =
+        |first: usize| (first..first + copies).filter(|at| is_left_out[at % count]).count() + 1;
+    (0..copies).all(|back| missing_from(partition + count * copies - back) < copies.div_ceil(2))
+}
+
+impl<'a> Replicas<'a> {
+    pub(super) async fn open(
+        client: &'a NodeClient,
+        (cluster, service): (&Contents, &'a str),
+        (from, missing): (Bytes, BTreeSet<String>),
+        progress: &mut Progress,
+    ) -> Result<Self, CliError> {
+        let (replicas, queue) = (vec![Replica::default(); cluster.partitions], BinaryHeap::new());
+        let mut all = Self { client, service, copies: cluster.replicas, replicas, queue, missing };
+        for partition in 0..cluster.partitions {
+            all.fetch(partition, from.clone(), 0, progress).await?;
+        }
+        Ok(all)
+    }
+
+    pub(super) async fn next(&mut self, progress: &mut Progress) -> Result<Option<Copies>, CliError> {
+        let mut found: Option<Copies> = None;
+        while let Some(Reverse((key, partition))) = self.queue.pop() {
+            if found.as_ref().is_some_and(|(first, _)| *first != key) {
+                self.queue.push(Reverse((key, partition)));
+                break;
+            }
+            let Some(item) = self.replicas[partition].item.take() else {
+                let bytes_max = (PAGES_BYTES / self.replicas.len()).clamp(PAGE_BYTES.0, PAGE_BYTES.1);
+                self.fetch(partition, key, bytes_max, progress).await?;
+                continue;
+            };
+
+            let copies = &mut found.get_or_insert((key, Vec::new())).1;
+            if let Err(at) = copies.binary_search(&item) {
+                copies.insert(at, item);
+            }
+            self.queue_next(partition)?;
+        }
+        Ok(found)
+    }
+
+    fn garbled(&self) -> CliError {
+        CliError::Failed(format!("{} sent a page that cannot be read", self.client.url()))
+    }
+
+    fn queue_next(&mut self, partition: usize) -> Result<(), CliError> {
+        let replica = &mut self.replicas[partition];
+        let key = if replica.rows.is_empty() {
+            replica.next_page.take()
+        } else {
+            let Some((key, item)) = rows::take(&mut replica.rows) else { return Err(self.garbled()) };
+            replica.item = Some(item);
+            Some(key)
+        };
+        self.queue.extend(key.map(|key| Reverse((key, partition))));
+        Ok(())
+    }
+
+    async fn fetch(
+        &mut self,
+        partition: usize,
+        from: Bytes,
+        bytes: usize,
+        progress: &mut Progress,
+    ) -> Result<(), CliError> {
+        let path =
+            format!("{READ}?service={}&partition={partition}&bytes={bytes}", percent_encode(self.service));
+        let mut patience = Patience::new();
+        let mut page = loop {
+            let asked = self.client.request_with(
+                Method::POST,
+                &path,
+                &[("content-type", BINARY)],
+                Some(from.clone()),
+            );
+            let error = match asked.await {
+                Ok(answer) if answer.is_success() => break answer.body,
+                Ok(answer) => self.client.refusal(&answer),
+                Err(error) => error,
+            };
+
+            let is_of_replica =
+                matches!(&error, CliError::Refused { code: Some(code), .. } if code == "uncovered");
+            let is_left_out: Vec<bool> = self.replicas.iter().map(|replica| replica.is_left_out).collect();
+            // The other replicas of a node that is down fail for the same reason, and are not waited for again.
+            let is_lasting = patience.failed() > LEFT_OUT_AFTER || self.missing.contains(&error.to_string());
+            if is_of_replica && is_lasting && can_be_left_out(&is_left_out, self.copies, partition) {
+                self.replicas[partition] = Replica { is_left_out: true, ..Replica::default() };
+                self.missing.insert(error.to_string());
+                return Ok(());
+            }
+            patience.wait(error, progress).await?;
+        };
+
+        let (next, more) = rows::take(&mut page).ok_or_else(|| self.garbled())?;
+        // A copy, so that the page is freed with its last row.
+        let next_page = (!more.is_empty()).then(|| Bytes::copy_from_slice(&next));
+        self.replicas[partition] = Replica { rows: page, next_page, ..Replica::default() };
+        self.queue_next(partition)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_key_keeps_a_majority() {
+        let mut is_left_out = [false; 8];
+        assert!(can_be_left_out(&is_left_out, 3, 0));
+        assert!(!can_be_left_out(&is_left_out, 1, 0) && !can_be_left_out(&is_left_out, 2, 0));
+
+        is_left_out[0] = true;
+        let allowed = (1..8).filter(|partition| can_be_left_out(&is_left_out, 3, *partition));
+        assert_eq!(Vec::from_iter(allowed), [3, 4, 5]);
+    }
+}

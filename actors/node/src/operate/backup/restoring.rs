@@ -1,0 +1,248 @@
+//! Restores a backup: checks all that it needs before anything is written, then sends the metadata, then the items.
+//! This module decides which entries of the metadata belong to the old nodes, and stay behind.
+
+use super::files::{Directory, Layers, Manifest};
+use super::routes::{BINARY, Contents, ENTRIES_MAX, Entry, RESTORE_ITEMS, RESTORE_METADATA};
+use super::taking::contents;
+use super::{Patience, Restorable, RestoreArguments, warn};
+use crate::command::client::{CliError, NodeClient, percent_encode, printable};
+use crate::command::progress::Progress;
+use crate::security::SECURITY_REQUIRED;
+use awc::http::Method;
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use bytes::Bytes;
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
+use ringwork_runtime::backup::rows;
+use serde::Serialize;
+use serde_json::json;
+use std::collections::{BTreeMap, BTreeSet};
+
+const BATCH_BYTES: usize = 1024 * 1024;
+const BATCHES_IN_FLIGHT_MAX: usize = 4;
+/// The namespaces that belong to the cluster, not to a module. A new cluster often has entries of its own there.
+const OF_THE_CLUSTER: [&str; 4] = ["accounts", "revocations", "services", "settings"];
+
+/// What a restore has done.
+#[derive(Serialize)]
+pub(super) struct Restored {
+    pub(super) number: u32,
+    pub(super) items: u64,
+    pub(super) metadata_entries: usize,
+}
+
+/// What is to be restored: the entries, and for modules the prefixes of their keys.
+#[derive(Default)]
+pub(super) struct Wanted<'a> {
+    entries: Vec<&'a Entry>,
+    pub(super) prefixes: BTreeSet<(&'a str, Vec<u8>)>,
+}
+
+/// Whether an entry means the same in a cluster of other nodes. Requiring logins would lock out nodes that have no
+/// certificates.
+fn is_portable(entry: &Entry) -> bool {
+    match entry.namespace.as_str() {
+        "settings" => !entry.key.contains('@') && entry.key != SECURITY_REQUIRED,
+        "revocations" => !entry.key.starts_with("node "),
+        _ => true,
+    }
+}
+
+pub(super) fn wanted<'a>(
+    only: &[String],
+    modules: &'a [String],
+    metadata: &'a [Entry],
+) -> Result<Wanted<'a>, CliError> {
+    if only.is_empty() {
+        let prefixes = modules.iter().map(|module| (module.as_str(), Vec::new())).collect();
+        return Ok(Wanted {
+            entries: metadata.iter().filter(|entry| is_portable(entry)).collect(),
+            prefixes,
+        });
+    }
+
+    let decoded =
+        |entry: &'a Entry| Some(((&*entry.namespace, &*entry.key), STANDARD.decode(&entry.value).ok()?));
+    let values: BTreeMap<_, _> = metadata.iter().filter_map(decoded).collect();
+    let lookup = |namespace: &str, key: &str| {
+        values.iter().find(|(name, _)| **name == (namespace, key)).map(|(_, value)| value.as_slice())
+    };
+
+    let (mut wanted, mut entries) = (Wanted::default(), BTreeSet::new());
+    for text in only {
+        let wrong = |why: String| CliError::Usage(format!("--only {}: {why}", printable(text)));
+        let (kind, name) = text.split_once(':').unwrap_or_default();
+        let (module, prefix) = match inventory::iter::<Restorable>().find(|known| known.kind == kind) {
+            Some(known) => {
+                let (prefix, needed) = (known.select)(name, &lookup).map_err(wrong)?;
+                entries.extend(needed.into_iter().map(|(namespace, key)| (namespace.to_owned(), key)));
+                (known.service, prefix)
+            }
+            None if kind == "module" => {
+                let own = metadata.iter().filter(|entry| entry.namespace.split('-').next() == Some(name));
+                let own = own.filter(|entry| !OF_THE_CLUSTER.contains(&&*entry.namespace));
+                entries.extend(own.map(|entry| (entry.namespace.clone(), entry.key.clone())));
+                (name, Vec::new())
+            }
+            None => {
+                let kinds: BTreeSet<_> =
+                    inventory::iter::<Restorable>().map(|known| known.kind).chain(["module"]).collect();
+                return Err(wrong(format!(
+                    "write KIND:NAME, where KIND is {}",
+                    Vec::from_iter(kinds).join(", ")
+                )));
+            }
+        };
+        let module = modules
+            .iter()
+            .find(|known| *known == module)
+            .ok_or_else(|| wrong("there is no such module".into()))?;
+        wanted.prefixes.insert((module, prefix));
+    }
+
+    // One prefix can include another one.
+    let all = wanted.prefixes.clone();
+    wanted.prefixes.retain(|one| {
+        !all.iter().any(|other| other != one && other.0 == one.0 && one.1.starts_with(&other.1))
+    });
+    wanted.entries.extend(
+        metadata.iter().filter(|entry| entries.contains(&(entry.namespace.clone(), entry.key.clone()))),
+    );
+    Ok(wanted)
+}
+
+/// Refuses to mix a backup's items with an index or a bucket type that means something else here.
+fn check_entries(entries: &[&Entry], cluster: &Contents, keeps_existing: bool) -> Result<(), CliError> {
+    let here: BTreeMap<_, _> =
+        cluster.metadata.iter().map(|entry| ((&entry.namespace, &entry.key), entry)).collect();
+    let differs = |entry: &&&Entry| {
+        here.get(&(&entry.namespace, &entry.key)).is_some_and(|here| here.value != entry.value)
+    };
+    for entry in entries.iter().filter(differs) {
+        let found =
+            format!("{} has {:?} already, and it differs from the backup's", entry.namespace, entry.key);
+        if !keeps_existing && !OF_THE_CLUSTER.contains(&&*entry.namespace) {
+            return Err(CliError::Failed(format!(
+                "{found}. Nothing was restored. Delete it, or use --keep-existing; an index that was created anew does \
+                 not get the documents of the old one"
+            )));
+        }
+        warn(&format!("{found}; it stays"));
+    }
+    Ok(())
+}
+
+pub(super) async fn restore(client: &NodeClient, arguments: &RestoreArguments) -> Result<Restored, CliError> {
+    let directory = Directory::open(&arguments.directory)?;
+    let manifest = directory.finished(arguments.number)?;
+    let (chain, metadata) = (directory.chain(manifest.number)?, directory.metadata(&manifest)?);
+    let modules = Vec::from_iter(manifest.modules.keys().cloned());
+    let mut wanted = wanted(&arguments.only, &modules, &metadata)?;
+
+    let mut progress = Progress::new();
+    let is_needed = |module: &str| wanted.prefixes.iter().any(|(needed, _)| *needed == module);
+    chain.iter().try_for_each(|one| directory.verify(one, is_needed, &mut progress))?;
+
+    let cluster = contents(client).await?;
+    for (module, prefix) in std::mem::take(&mut wanted.prefixes) {
+        let first = directory.items(&chain, module, &prefix)?.next()?;
+        if first.is_some_and(|(key, _)| key.starts_with(&prefix)) {
+            wanted.prefixes.insert((module, prefix));
+        }
+    }
+    if let Some((module, _)) =
+        wanted.prefixes.iter().find(|(module, _)| !cluster.services.iter().any(|has| has == module))
+    {
+        return Err(CliError::Failed(format!(
+            "the cluster has no module {module}; switch it on, or use --only"
+        )));
+    }
+    if !arguments.only.is_empty() && wanted.prefixes.is_empty() {
+        return Err(CliError::Failed(format!(
+            "backup {} has no items of {}",
+            manifest.number,
+            arguments.only.join(", ")
+        )));
+    }
+    check_entries(&wanted.entries, &cluster, arguments.keep_existing)?;
+    warn_of_limits(&manifest, &metadata, &cluster, arguments.only.is_empty());
+
+    for entries in wanted.entries.chunks(ENTRIES_MAX) {
+        let body = json!({ "metadata": entries }).to_string().into();
+        send(client, RESTORE_METADATA, "application/json", body).await?;
+    }
+    let mut restored = Restored { number: manifest.number, items: 0, metadata_entries: wanted.entries.len() };
+    for (module, prefix) in &wanted.prefixes {
+        let items = (directory.items(&chain, module, prefix)?, &prefix[..]);
+        send_items(client, module, items, &mut restored.items, &mut progress).await.map_err(|error| {
+            CliError::Failed(format!(
+                "{error}. The restore is not finished; run it again when all nodes are up"
+            ))
+        })?;
+    }
+    Ok(restored)
+}
+
+fn warn_of_limits(manifest: &Manifest, metadata: &[Entry], cluster: &Contents, is_whole: bool) {
+    if manifest.cluster == cluster.cluster {
+        warn(
+            "the backup is of this cluster. What was changed or deleted here since then stays as it is; to get deleted \
+             data back, see 'ringwork export --help'",
+        );
+    }
+    let is_secured = |entries: &[Entry]| {
+        entries.iter().any(|entry| entry.key == SECURITY_REQUIRED && entry.value == STANDARD.encode("true"))
+    };
+    if is_whole && is_secured(metadata) && !is_secured(&cluster.metadata) {
+        warn(
+            "the backup is of a secured cluster. Its users are restored, but security.required is not set here",
+        );
+    }
+}
+
+async fn send(client: &NodeClient, path: &str, content_type: &str, body: Bytes) -> Result<(), CliError> {
+    let (mut patience, mut progress) = (Patience::new(), Progress::new());
+    loop {
+        match client
+            .request_with(Method::POST, path, &[("content-type", content_type)], Some(body.clone()))
+            .await
+        {
+            Ok(answer) if answer.is_success() => return Ok(()),
+            Ok(answer) => patience.wait(client.refusal(&answer), &mut progress).await?,
+            Err(error) => patience.wait(error, &mut progress).await?,
+        }
+    }
+}
+
+async fn send_items(
+    client: &NodeClient,
+    module: &str,
+    (mut items, prefix): (Layers, &[u8]),
+    count: &mut u64,
+    progress: &mut Progress,
+) -> Result<(), CliError> {
+    let path = format!("{RESTORE_ITEMS}?service={}", percent_encode(module));
+    let (mut batch, mut sent) = (Vec::new(), FuturesUnordered::new());
+    while let Some((_, copies)) = items.next()?.filter(|(key, _)| key.starts_with(prefix)) {
+        *count += 1;
+        for copy in copies {
+            rows::put(&mut batch, &[], &copy);
+            if batch.len() < BATCH_BYTES {
+                continue;
+            }
+
+            // A large item is sent alone, because the node has all that it gets in memory.
+            let in_flight_max = if batch.len() > 2 * BATCH_BYTES { 1 } else { BATCHES_IN_FLIGHT_MAX };
+            sent.push(send(client, &path, BINARY, std::mem::take(&mut batch).into()));
+            while sent.len() >= in_flight_max {
+                sent.next().await.transpose()?;
+            }
+            progress.show(|| format!("restoring {module}: {count} items so far"));
+        }
+    }
+
+    sent.push(send(client, &path, BINARY, batch.into()));
+    while sent.next().await.transpose()?.is_some() {}
+    Ok(())
+}

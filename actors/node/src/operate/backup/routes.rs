@@ -1,0 +1,231 @@
+//! The routes that `ringwork backup` and `ringwork restore` use. Items travel as [`rows`].
+
+use crate::front::changes::answer;
+use crate::front::input::{self, Query};
+use crate::front::{AppState, Problem, audit, only_get, only_post};
+use actix_web::http::StatusCode;
+use actix_web::web::Payload;
+use actix_web::{HttpRequest, HttpResponse, web};
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use ringwork_core::cluster::metadata::{EntryRefusal, NamespaceName, Stage};
+use ringwork_core::ids::Partition;
+use ringwork_core::limits::{MESSAGE_BYTES_MAX, METADATA_JOINED_BYTES_MAX, STORE_KEY_BYTES_MAX};
+use ringwork_core::routing::quorum::Refusal;
+use ringwork_runtime::backup::{self, BackupError, PAGE_BYTES_MAX, rows};
+use ringwork_runtime::context::administration::AdministrationRefusal;
+use ringwork_runtime::context::metadata;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use std::time::Duration;
+
+pub(super) const CONTENTS: &str = "/admin/backup";
+pub(super) const READ: &str = "/admin/backup/items";
+pub(super) const RESTORE_ITEMS: &str = "/admin/restore/items";
+pub(super) const RESTORE_METADATA: &str = "/admin/restore/metadata";
+pub(super) const BINARY: &str = "application/octet-stream";
+/// The most entries of the metadata in one request. Each copies its namespace.
+pub(super) const ENTRIES_MAX: usize = 100;
+const BODY_WITHIN: Duration = Duration::from_secs(40);
+const ENTRIES_EXAMPLE: &str =
+    r#"{"metadata": [{"namespace": "n", "key": "k", "value": "BASE64", "active": true}]}"#;
+
+/// What a backup needs to know of a cluster.
+#[derive(Serialize, Deserialize, JsonSchema)]
+pub(crate) struct Contents {
+    pub(super) cluster: String,
+    pub(super) partitions: usize,
+    pub(super) replicas: usize,
+    /// The modules of the asked node.
+    pub(super) services: Vec<String>,
+    pub(super) metadata: Vec<Entry>,
+}
+
+/// An entry of the metadata, such as a user or a bucket type.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Entry {
+    pub(super) namespace: String,
+    pub(super) key: String,
+    /// In base64.
+    pub(super) value: String,
+    /// False for a bucket type that was created and not activated.
+    pub(super) active: bool,
+}
+
+/// Entries of the metadata. Those that exist already stay as they are.
+#[derive(Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Entries {
+    #[schemars(length(max = 100))]
+    pub(super) metadata: Vec<Entry>,
+}
+
+/// How many items or entries a request had.
+#[derive(Serialize, JsonSchema)]
+pub(crate) struct Merged {
+    merged: usize,
+}
+
+pub(crate) fn routes(config: &mut web::ServiceConfig) {
+    let read =
+        async |state, request, payload| read(state, request, payload).await.unwrap_or_else(Problem::response);
+    config
+        .service(only_get(
+            CONTENTS,
+            web::get().to(async |state, request| answer(contents(state, request).await)),
+        ))
+        .service(only_post(READ, web::post().to(read)))
+        .service(only_post(
+            RESTORE_ITEMS,
+            web::post().to(async |a, b, c| answer(restore_items(a, b, c).await)),
+        ))
+        .service(only_post(
+            RESTORE_METADATA,
+            web::post().to(async |a, b, c| answer(restore_metadata(a, b, c).await)),
+        ));
+}
+
+/// Routes of operators are open while a node starts, but then it does not know its cluster.
+fn must_serve(state: &AppState) -> Result<(), Problem> {
+    if state.is_ready() { Ok(()) } else { Err(Problem::starting()) }
+}
+
+fn missing(name: &str) -> Problem {
+    Problem::bad_request("missing-parameter", format!("the query parameter {name} is missing"))
+}
+
+async fn contents(state: web::Data<AppState>, request: HttpRequest) -> Result<Contents, Problem> {
+    Query::parse_only(&request, &[])?;
+    must_serve(&state)?;
+    let core = &state.core;
+    metadata::catch_up(core).await;
+    audit::log(&state, &request, StatusCode::OK);
+
+    let (current, mut metadata) = (core.metadata.current(), Vec::new());
+    for (name, namespace) in current.namespaces() {
+        for key in namespace.keys() {
+            let active = namespace.value(key);
+            let value = active.or_else(|| Some(&namespace.latest(key)?.1.value)).unwrap_or_default();
+            let active = active.is_some() || namespace.stage(key) == Some(Stage::Active);
+            metadata.push(Entry {
+                namespace: name.to_string(),
+                key: key.into(),
+                value: STANDARD.encode(value),
+                active,
+            });
+        }
+    }
+
+    let view = core.ring.load();
+    Ok(Contents {
+        cluster: view.state().cluster().to_string(),
+        partitions: view.size().count(),
+        replicas: core.quorum.n_val,
+        services: backup::services(core).into_iter().map(str::to_owned).collect(),
+        metadata,
+    })
+}
+
+/// The body is the first key. The first row of the answer has the first key of the next page, and a value unless there
+/// is none.
+async fn read(
+    state: web::Data<AppState>,
+    request: HttpRequest,
+    payload: Payload,
+) -> Result<HttpResponse, Problem> {
+    input::same_origin(&request)?;
+    let query = Query::parse_only(&request, &["service", "partition", "bytes"])?;
+    let service = query.get("service").ok_or_else(|| missing("service"))?;
+    let partition = query.number("partition", 0, u16::MAX.into())?.ok_or_else(|| missing("partition"))?;
+    let bytes_max = query.number("bytes", 0, PAGE_BYTES_MAX as u64)?.ok_or_else(|| missing("bytes"))?;
+    let from = input::body(&request, payload, STORE_KEY_BYTES_MAX, state.request_timeout).await?;
+    must_serve(&state)?;
+
+    let page =
+        backup::read(&state.core, service, Partition(partition as u16), (&from, bytes_max as usize)).await;
+    let page = page.map_err(|error| match error {
+        BackupError::Wrong(why) => Problem::bad_request("bad-parameter", why),
+        other => Problem::uncovered(other.to_string()),
+    })?;
+
+    let mut body = Vec::with_capacity(page.rows.len() + 256);
+    rows::put(
+        &mut body,
+        page.next.as_deref().unwrap_or_default(),
+        if page.next.is_some() { b"more" } else { b"" },
+    );
+    body.extend_from_slice(&page.rows);
+    let body = state.answers.hold(body).ok_or_else(|| Problem::refused(&Refusal::Overloaded))?;
+    Ok(HttpResponse::Ok().content_type(BINARY).body(body))
+}
+
+async fn restore_items(
+    state: web::Data<AppState>,
+    request: HttpRequest,
+    payload: Payload,
+) -> Result<Merged, Problem> {
+    input::same_origin(&request)?;
+    let query = Query::parse_only(&request, &["service"])?;
+    let service = query.get("service").ok_or_else(|| missing("service"))?;
+    let mut room = state.answers.reserve(0).ok_or_else(Problem::starting)?;
+    let body =
+        input::body_with_room(&request, payload, MESSAGE_BYTES_MAX, BODY_WITHIN, |bytes| room.grow(bytes))
+            .await?;
+    must_serve(&state)?;
+
+    let wrong = |why: String| Problem::bad_request("bad-body", why);
+    let items =
+        rows::values(body).ok_or_else(|| wrong("the body does not have rows of a backup".to_owned()))?;
+    let merged = items.len();
+    backup::restore(&state.core, service, items).await.map(|()| Merged { merged }).map_err(
+        |error| match error {
+            BackupError::Wrong(why) => wrong(why),
+            other => Problem::unknown(other.to_string()),
+        },
+    )
+}
+
+async fn restore_metadata(
+    state: web::Data<AppState>,
+    request: HttpRequest,
+    payload: Payload,
+) -> Result<Merged, Problem> {
+    input::same_origin(&request)?;
+    Query::parse_only(&request, &[])?;
+    let body = input::body(&request, payload, METADATA_JOINED_BYTES_MAX, BODY_WITHIN).await?;
+    let Entries { metadata: entries } = input::json(&request, &body, ENTRIES_EXAMPLE)?;
+    must_serve(&state)?;
+
+    let (wrong, merged) = (|why: String| Problem::bad_request("bad-body", why), entries.len());
+    if merged > ENTRIES_MAX {
+        return Err(wrong(format!("{merged} entries; at most {ENTRIES_MAX} are allowed in one request")));
+    }
+    let parsed = |entry: Entry| {
+        let name = NamespaceName::try_from(entry.namespace).map_err(|error| wrong(error.to_string()))?;
+        let value =
+            STANDARD.decode(entry.value).map_err(|error| wrong(format!("a value is not base64: {error}")))?;
+        Ok((name, entry.key, value, entry.active))
+    };
+    let entries = entries.into_iter().map(parsed).collect::<Result<Vec<_>, Problem>>()?;
+
+    let change = metadata::change(&state.core, move |metadata, at| {
+        let mut changed = metadata.clone();
+        for (name, key, value, is_active) in entries {
+            match changed.namespace(&name).and_then(|namespace| namespace.latest(&key)) {
+                Some(_) => Ok(()),
+                None if is_active => changed.put(&name, &key, value, at),
+                None => changed.create(&name, &key, value, at),
+            }
+            .map_err(refusal)?;
+        }
+        *metadata = changed;
+        Ok(())
+    });
+    change.await.map(|_| Merged { merged }).map_err(Problem::administration)
+}
+
+fn refusal(refusal: EntryRefusal) -> AdministrationRefusal {
+    let code = if refusal.is_passing() { "overloaded" } else { "bad-request" };
+    AdministrationRefusal::new(code, refusal.to_string())
+}

@@ -1,0 +1,199 @@
+// Requests, and the making of elements. Texts become text nodes, so nothing that users have stored runs as HTML.
+"use strict";
+
+/** @typedef {Node | string} Content */
+
+const REQUEST_WITHIN_MS = 30_000;
+
+/**
+ * The Authorization header. It is kept nowhere else, so no other page can use it.
+ * @type {string | null}
+ */
+let authorization = null;
+
+/** An answer with an error status. */
+class Refusal extends Error {
+  /** @param {number} status @param {string} detail */
+  constructor(status, detail) {
+    super(detail);
+    this.status = status;
+  }
+}
+
+/**
+ * Sends a request to this node. A status of 400 or more is thrown.
+ * @param {string} path
+ * @param {{method?: string, body?: unknown, accept?: string, signal?: AbortSignal}} options
+ * @returns {Promise<Response>}
+ */
+async function request(path, { method = "GET", body, accept = "application/json", signal } = {}) {
+  const headers = new Headers({ accept });
+  if (authorization) headers.set("authorization", authorization);
+  if (body !== undefined) headers.set("content-type", "application/json");
+
+  // Without `omit`, the browser would ask for the password itself, and then send it for every page of this node.
+  const response = await fetch(path, {
+    method, headers, body: JSON.stringify(body), credentials: "omit", cache: "no-store",
+    signal: signal ?? AbortSignal.timeout(REQUEST_WITHIN_MS),
+  });
+  if (response.status < 400) return response;
+
+  if (response.status === 401) askForLogin();
+  const text = await response.text();
+  throw new Refusal(response.status, explanation(text) || `The node answered with status ${response.status}.`);
+}
+
+/**
+ * The reason in an error of ours, of Solr's routes or of Riak's.
+ * @param {string} text
+ * @returns {string}
+ */
+function explanation(text) {
+  try {
+    const problem = JSON.parse(text);
+    return String(problem.detail ?? problem.error?.msg ?? text);
+  } catch {
+    return text.trim();
+  }
+}
+
+/** @param {string} path @param {AbortSignal} [signal] @returns {Promise<any>} */
+async function get(path, signal) {
+  return (await request(path, { signal })).json();
+}
+
+/** @param {string} path @param {unknown} body @returns {Promise<any>} */
+async function post(path, body = {}) {
+  return (await request(path, { method: "POST", body })).json();
+}
+
+/**
+ * The body of an answer, in pieces of text. Leaving the loop closes the connection.
+ * @param {Response} response
+ * @returns {AsyncGenerator<string>}
+ */
+async function* pieces(response) {
+  const reader = response.body?.pipeThrough(new TextDecoderStream()).getReader();
+  try {
+    for (let next = await reader?.read(); next && !next.done; next = await reader?.read()) yield next.value;
+  } finally {
+    reader?.cancel().catch(() => {});
+  }
+}
+
+/** @param {number} ms @returns {Promise<void>} */
+function pause(ms) {
+  return new Promise((done) => setTimeout(done, ms));
+}
+
+/** @param {string} selector @returns {HTMLElement} */
+function find(selector) {
+  return /** @type {HTMLElement} */ (document.querySelector(selector));
+}
+
+/** @param {string} form @param {string} name @returns {HTMLInputElement} */
+function field(form, name) {
+  return /** @type {HTMLInputElement} */ (find(`#${form} [name=${name}]`));
+}
+
+/** @param {string} tag @param {string} className @param {Content[]} children @returns {HTMLElement} */
+function make(tag, className, ...children) {
+  const element = document.createElement(tag);
+  element.className = className;
+  element.append(...children);
+  return element;
+}
+
+/** @param {string} tag @param {Record<string, string | number>} attributes @param {Content[]} children @returns {Element} */
+function draw(tag, attributes, ...children) {
+  const element = document.createElementNS("http://www.w3.org/2000/svg", tag);
+  for (const [name, value] of Object.entries(attributes)) element.setAttribute(name, String(value));
+  element.append(...children);
+  return element;
+}
+
+/** @param {string} label @param {string} className @param {() => unknown} action @returns {HTMLElement} */
+function button(label, className, action) {
+  const element = make("button", className, label);
+  element.addEventListener("click", action);
+  return element;
+}
+
+/**
+ * A heading that begins with # is that of numbers.
+ * @param {string[]} headings @param {Content[][]} rows @returns {HTMLElement}
+ */
+function table(headings, rows) {
+  /** @type {(tag: string, cells: Content[]) => HTMLElement} */
+  const row = (tag, cells) => make("tr", "", ...cells.map((cell, at) => make(tag, headings[at][0] === "#" ? "number" : "", cell)));
+  const head = row("th", headings.map((heading) => heading.replace("#", "")));
+  return make("table", "", make("thead", "", head), make("tbody", "", ...rows.map((cells) => row("td", cells))));
+}
+
+/** @param {[string, string][]} pairs @returns {HTMLElement} */
+function definitions(pairs) {
+  return make("dl", "", ...pairs.flatMap(([name, value]) => [make("dt", "", name), make("dd", "", value)]));
+}
+
+/**
+ * Replaces the content unless it is the same, so that a selection of text stays.
+ * @param {string} selector @param {Content[]} children
+ */
+function show(selector, ...children) {
+  const place = find(selector);
+  const next = place.cloneNode(false);
+  /** @type {Element} */ (next).append(...children);
+  if (!place.isEqualNode(next)) place.replaceChildren(...next.childNodes);
+}
+
+/** @param {string} form @param {string} name @param {string[]} choices */
+function offer(form, name, choices) {
+  const select = field(form, name);
+  const chosen = select.value;
+  show(`#${form} [name=${name}]`, ...choices.map((choice) => new Option(choice)));
+  if (choices.includes(chosen)) select.value = chosen;
+}
+
+/** @param {unknown} error @returns {string} */
+function describe(error) {
+  return error instanceof Refusal ? error.message : "This node does not answer.";
+}
+
+/**
+ * Runs an action, and shows its error in an element.
+ * @param {string} selector @param {() => Promise<unknown>} action
+ */
+async function attempt(selector, action) {
+  show(selector);
+  try {
+    await action();
+  } catch (error) {
+    if (!(error instanceof DOMException && error.name === "AbortError")) show(selector, describe(error));
+  }
+}
+
+/** @param {string} form @param {string} errors @param {() => Promise<unknown>} action */
+function onSubmit(form, errors, action) {
+  find(`#${form}`).addEventListener("submit", (event) => {
+    event.preventDefault();
+    attempt(errors, action);
+  });
+}
+
+/** @param {number | null | undefined} count @returns {string} */
+function bytes(count) {
+  if (count == null) return "–";
+  const power = Math.min(4, Math.floor(Math.log2(Math.max(count, 1)) / 10));
+  const value = count / 1024 ** power;
+  return `${value.toFixed(power > 0 && value < 10 ? 1 : 0)} ${["B", "KiB", "MiB", "GiB", "TiB"][power]}`;
+}
+
+/** @param {number} value @returns {string} */
+function amount(value) {
+  return value.toLocaleString("en", { maximumFractionDigits: value < 10 ? 1 : 0 });
+}
+
+/** @param {number} count @param {string} noun @returns {string} */
+function counted(count, noun) {
+  return `${count.toLocaleString("en")} ${noun}${count === 1 ? "" : "s"}`;
+}

@@ -1,0 +1,175 @@
+// The tables of members, requests and transfers. Rates are the differences between the reports of each node.
+
+/**
+ * @typedef {{name: string, address: string, status: string, available: string, partitions: number,
+ *   pending_partitions: number, location: string | null, services: string[]}} Member
+ * @typedef {{kind: string, node: string, location: string | null, with: string | null}} Change
+ * @typedef {{requests: number, errors: number, within: number[]}} Traffic
+ * @typedef {{kind: string, partition: number, peer: string, share: number, items_done: number,
+ *   bytes_per_second: number, eta_s: number | null}} Transfer
+ * @typedef {{version: string, uptime_ms: number, cpu_seconds: number, memory_bytes: number | null,
+ *   disk: {store_bytes: number, free_bytes: number, full: boolean} | null, modules: Record<string, Traffic>,
+ *   transfers: Transfer[], transfers_waiting: number, transfers_paused: boolean}} NodeReport
+ * @typedef {{cluster: {node: string, settled: boolean, epoch: number, members: Member[], staged: Change[]},
+ *   latency_bounds_seconds: number[], reports: Record<string, NodeReport>}} Overview
+ */
+
+const OVERVIEWS_KEPT = 61;
+const RATE_OVER = 10;
+
+/**
+ * One for each of the last seconds, the newest last.
+ * @type {Overview[]}
+ */
+const overviews = [];
+
+/**
+ * Members keep their colours while the page is open.
+ * @type {string[]}
+ */
+const coloured = [];
+
+/** @param {string} name @returns {string} */
+function colourOf(name) {
+  if (!coloured.includes(name)) coloured.push(name);
+  const at = coloured.indexOf(name);
+  return `oklch(${[0.62, 0.76, 0.68][at % 3]} 0.14 ${(255 + at * 137.5) % 360})`;
+}
+
+/** @param {string} name @returns {HTMLElement} */
+function named(name) {
+  const swatch = make("span", "swatch");
+  swatch.style.background = colourOf(name);
+  return make("span", "", swatch, name);
+}
+
+/**
+ * The first and the last report of a node's present run in some overviews, and the seconds between them.
+ * @param {Overview[]} span @param {string} name @returns {[NodeReport, NodeReport, number] | null}
+ */
+function between(span, name) {
+  const reports = span.map((overview) => overview.reports[name]).filter((report) => report?.uptime_ms);
+  const restart = reports.findLastIndex((report, at) => at > 0 && report.uptime_ms < reports[at - 1].uptime_ms);
+  const [first, last] = [reports[Math.max(restart, 0)], reports.at(-1)];
+  return last && last.uptime_ms > first.uptime_ms ? [first, last, (last.uptime_ms - first.uptime_ms) / 1000] : null;
+}
+
+/**
+ * Requests a second, summed over some nodes.
+ * @param {Overview[]} span @param {string[]} names @param {string} module @returns {Traffic}
+ */
+function rates(span, names, module) {
+  /** @type {Traffic} */
+  const sum = { requests: 0, errors: 0, within: [] };
+  for (const [first, last, seconds] of names.map((name) => between(span, name)).filter((pair) => pair !== null)) {
+    const [before, now] = [first, last].map((report) => report.modules[module] ?? { requests: 0, errors: 0, within: [] });
+    sum.requests += (now.requests - before.requests) / seconds;
+    sum.errors += (now.errors - before.errors) / seconds;
+    now.within.forEach((count, at) => (sum.within[at] = (sum.within[at] ?? 0) + (count - (before.within[at] ?? 0)) / seconds));
+  }
+  return sum;
+}
+
+/**
+ * Interpolates within a bucket, as Prometheus does.
+ * @param {Traffic} traffic @param {number[]} bounds @param {number} share @returns {string}
+ */
+function quantile({ requests, within }, bounds, share) {
+  if (requests === 0) return "–";
+  const at = within.findIndex((count) => count >= share * requests);
+  if (at < 0) return `over ${bounds.at(-1)} s`;
+
+  const [low, below] = [bounds[at - 1] ?? 0, within[at - 1] ?? 0];
+  const ms = 1000 * (low + ((bounds[at] - low) * (share * requests - below)) / (within[at] - below));
+  return `${ms < 1 ? ms.toFixed(2) : amount(ms)} ms`;
+}
+
+/** @param {Member} member @param {NodeReport | undefined} report @returns {HTMLElement} */
+function stateOf(member, report) {
+  const status = member.status === "valid" ? "" : `, ${member.status}`;
+  if (member.available !== "up") return make("b", member.available === "down" ? "bad" : "warn", member.available + status);
+  if (report?.disk?.full) return make("b", "bad", `disk full${status}`);
+  return make("span", status ? "warn" : "good", `up${status}`);
+}
+
+/** @param {Overview} overview */
+function showMembers({ cluster, reports }) {
+  const row = (/** @type {Member} */ member) => {
+    const report = reports[member.name];
+    const span = report ? overviews.slice(-RATE_OVER - 1) : [];
+    const pair = between(span, member.name);
+    const modules = Object.keys(report?.modules ?? {}).filter((module) => module !== "admin");
+    const requests = modules.reduce((sum, module) => sum + rates(span, [member.name], module).requests, 0);
+    const target = member.pending_partitions === member.partitions ? "" : ` → ${member.pending_partitions}`;
+
+    return [
+      make("span", "", named(member.name), make("span", "faint", member.location ? ` ${member.location}` : "")),
+      stateOf(member, report),
+      `${member.partitions}${target}`,
+      pair ? amount(requests) : "–",
+      pair ? `${amount((100 * (pair[1].cpu_seconds - pair[0].cpu_seconds)) / pair[2])} %` : "–",
+      bytes(report?.memory_bytes),
+      bytes(report?.disk?.store_bytes),
+      bytes(report?.disk?.free_bytes),
+      report?.version ?? "–",
+    ];
+  };
+  const headings = ["Node", "State", "#Partitions", "#Requests/s", "#CPU", "#Memory", "#Store", "#Disk free", "Version"];
+  show("#members", table(headings, cluster.members.map(row)));
+}
+
+/** @param {string[]} names @param {string} module @returns {Element} */
+function sparkline(names, module) {
+  const values = overviews.slice(1).map((_, at) => rates(overviews.slice(at, at + 2), names, module).requests);
+  const highest = Math.max(1, ...values);
+  const points = values.map((value, at) => `${120 - 2 * (values.length - 1 - at)},${21 - (20 * value) / highest}`);
+  const label = `at most ${amount(highest)} requests a second`;
+  return draw("svg", { class: "spark", viewBox: "0 0 120 22", role: "img", "aria-label": label }, draw("polyline", { points: points.join(" ") }));
+}
+
+/** @param {Overview} overview */
+function showModules({ reports, latency_bounds_seconds: bounds }) {
+  const names = Object.keys(reports);
+  const modules = new Set(Object.values(reports).flatMap((report) => Object.keys(report.modules)));
+  modules.delete("admin");
+
+  const row = (/** @type {string} */ module) => {
+    const traffic = rates(overviews.slice(-RATE_OVER - 1), names, module);
+    const errors = make("span", traffic.errors > 0 ? "bad" : "", amount(traffic.errors));
+    const latencies = [0.5, 0.99].map((share) => quantile(traffic, bounds, share));
+    return [module, amount(traffic.requests), errors, ...latencies, sparkline(names, module)];
+  };
+  const headings = ["Module", "#Requests/s", "#Errors/s", "#Median", "#p99", "Last minute"];
+  show("#modules", modules.size ? table(headings, [...modules].sort().map(row)) : make("p", "faint", "No module has had a request yet."));
+}
+
+/** @param {Overview} overview */
+function showTransfers({ reports }) {
+  const rows = Object.entries(reports).flatMap(([name, report]) =>
+    report.transfers.map((transfer) => {
+      const done = /** @type {HTMLProgressElement} */ (make("progress", ""));
+      done.value = transfer.share;
+      return [
+        named(name), named(transfer.peer), transfer.kind, String(transfer.partition),
+        make("span", "", done, ` ${Math.floor(100 * transfer.share)} %`),
+        `${bytes(transfer.bytes_per_second)}/s`, transfer.eta_s === null ? "–" : `${transfer.eta_s} s`,
+      ];
+    }),
+  );
+  const waiting = Object.values(reports).reduce((sum, report) => sum + report.transfers_waiting, 0);
+  const paused = Object.keys(reports).filter((name) => reports[name].transfers_paused);
+
+  const summary = `${rows.length || "None"} running, ${waiting || "none"} waiting.${paused.length ? ` Paused on ${paused.join(", ")}.` : ""}`;
+  const running = rows.length ? [table(["From", "To", "Kind", "#Partition", "Progress", "#Rate", "#Left"], rows)] : [];
+  show("#transfers", ...running, make("p", "faint", summary));
+}
+
+/** @param {Overview} overview @returns {[string, string]} The class of the badge, and its text. */
+function healthOf({ cluster, reports }) {
+  const down = cluster.members.filter((member) => member.available === "down").length;
+  const full = Object.values(reports).filter((report) => report.disk?.full).length;
+  if (down) return ["bad", `${counted(down, "node")} down`];
+  if (full) return ["bad", `${counted(full, "disk")} full`];
+  if (cluster.staged.length) return ["warn", "changes staged"];
+  return cluster.settled ? ["good", "settled"] : ["warn", "settling"];
+}

@@ -1,0 +1,146 @@
+//! `GET /admin/overview`: the members, each with its own report of load, disk, memory and transfers. The dashboard and
+//! `ringwork doctor` ask one node, and that asks the others.
+
+use super::metrics::certificate_expires_s;
+use crate::front::AppState;
+use crate::front::changes;
+use crate::front::input::Query;
+use crate::front::traffic::{BOUNDS_SECONDS, ModuleTraffic};
+use actix_web::{HttpRequest, HttpResponse, web};
+use futures_util::future::join_all;
+use ringwork_core::gossip::detector::Availability;
+use ringwork_core::wire::codec;
+use ringwork_runtime::context::administration::{ClusterStatus, TransferStatus};
+use ringwork_runtime::platform::{open_files, process};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// The name under which nodes ask each other. No service can have it.
+const NAME: &str = "\0report";
+/// Short, because the dashboard asks every second.
+const REPORT_WITHIN: Duration = Duration::from_millis(800);
+
+/// The cluster at a glance.
+#[derive(Serialize, Deserialize, JsonSchema)]
+pub(crate) struct Overview {
+    /// The cluster, as the asked node sees it.
+    pub(crate) cluster: ClusterStatus,
+    /// The number of copies of each key.
+    pub(crate) replicas: usize,
+    /// The time at the asked node, in milliseconds since 1970.
+    pub(crate) now_ms: u64,
+    /// The upper ends of the buckets in `modules`.
+    pub(crate) latency_bounds_seconds: Vec<f64>,
+    /// The reports by the names of the members. Members that are down, slow or of an earlier release have none.
+    pub(crate) reports: BTreeMap<String, Report>,
+}
+
+/// What a node says about itself. Nodes send it as JSON, so that it can gain fields.
+#[derive(Clone, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub(crate) struct Report {
+    pub(crate) version: String,
+    pub(crate) http_address: String,
+    pub(crate) uptime_ms: u64,
+    pub(crate) ready: bool,
+    /// Whether requests need a login.
+    pub(crate) secured: bool,
+    /// In seconds since 1970.
+    pub(crate) certificate_expires_s: Option<u64>,
+    pub(crate) clock_offset_ms: Option<i64>,
+    pub(crate) cpu_seconds: f64,
+    pub(crate) memory_bytes: Option<u64>,
+    pub(crate) memory_bytes_max: Option<u64>,
+    pub(crate) open_files: Option<u64>,
+    pub(crate) open_files_max: u64,
+    /// Null if the node keeps its data in memory.
+    pub(crate) disk: Option<Disk>,
+    /// Vnodes that wait to be restarted after a failure.
+    pub(crate) vnodes_resting: usize,
+    /// The requests that this node has received, by module.
+    pub(crate) modules: BTreeMap<String, ModuleTraffic>,
+    /// The transfers out of this node that run, and the number of those that wait.
+    pub(crate) transfers: Vec<TransferStatus>,
+    pub(crate) transfers_waiting: usize,
+    pub(crate) transfers_paused: bool,
+}
+
+/// The store of a node, and its disk.
+#[derive(Clone, Copy, Default, Serialize, Deserialize, JsonSchema)]
+pub(crate) struct Disk {
+    pub(crate) store_bytes: u64,
+    pub(crate) free_bytes: u64,
+    pub(crate) size_bytes: u64,
+    /// Whether the node refuses writes for lack of space.
+    pub(crate) full: bool,
+}
+
+fn report(state: &AppState) -> Report {
+    let (core, mut handoff) = (&state.core, state.administration.handoff_status());
+    handoff.running.retain(|transfer| transfer.direction == "out");
+    let disk = core.store.space().map(|space| {
+        let (usage, full) = (space.usage(), space.is_full());
+        Disk {
+            store_bytes: usage.used_bytes,
+            free_bytes: usage.free_bytes,
+            size_bytes: usage.disk_bytes,
+            full,
+        }
+    });
+
+    Report {
+        version: env!("CARGO_PKG_VERSION").to_owned(),
+        http_address: state.address.to_string(),
+        uptime_ms: core.clock.moment().as_millis() as u64,
+        ready: state.is_ready(),
+        secured: state.security.is_required(),
+        certificate_expires_s: certificate_expires_s(state),
+        clock_offset_ms: core.clock_offset_ms(),
+        cpu_seconds: process::cpu_seconds(),
+        memory_bytes: process::resident_bytes(),
+        memory_bytes_max: state.modules.memory_bytes_max,
+        open_files: process::open_files(),
+        open_files_max: open_files::allowed() as u64,
+        disk,
+        vnodes_resting: core.resting.all().len(),
+        modules: state.modules.traffic.by_module(),
+        transfers: handoff.running,
+        transfers_waiting: handoff.waiting.len(),
+        transfers_paused: handoff.paused,
+    }
+}
+
+/// Gives the other members this node's report from now on.
+pub(crate) fn answer_members(state: &web::Data<AppState>) {
+    let weak = std::sync::Arc::downgrade(&state.clone().into_inner());
+    state.core.calls.answer(NAME, move |_, answer| {
+        let json = weak.upgrade().and_then(|state| serde_json::to_string(&report(&state)).ok());
+        json.and_then(|json| codec::encode(&json).ok()).map(answer);
+    });
+}
+
+pub(super) async fn answer(state: web::Data<AppState>, request: HttpRequest) -> HttpResponse {
+    if let Err(problem) = Query::parse_only(&request, &[]) {
+        return problem.response();
+    }
+
+    let (core, view) = (&state.core, state.core.ring.load_full());
+    let others = view.state().members().map(|(node, _)| node);
+    let others = others.filter(|node| *node != core.id && view.availability(*node) != Availability::Down);
+    let ask = async |node| {
+        let json: String = core.ask_node(node, NAME, &(), REPORT_WITHIN).await.ok()?;
+        Some((view.name(node).to_string(), serde_json::from_str(&json).ok()?))
+    };
+    let mut reports: BTreeMap<_, _> = join_all(others.map(&ask)).await.into_iter().flatten().collect();
+    reports.insert(core.name.clone(), report(&state));
+
+    changes::answer(Ok(Overview {
+        cluster: state.administration.cluster_status(),
+        replicas: core.quorum.n_val,
+        now_ms: core.clock.wall_ms(),
+        latency_bounds_seconds: BOUNDS_SECONDS.to_vec(),
+        reports,
+    }))
+}

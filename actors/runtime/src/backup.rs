@@ -1,0 +1,236 @@
+//! The nodes' part of a backup and of a restore, for any module. A backup reads the items of each replica in pages,
+//! from the node that holds it. A restore merges items into all their replicas. The commands decide what is read when,
+//! and keep the files.
+
+pub mod rows;
+
+pub use crate::context::modules::Page;
+
+use crate::context::modules::Reachable;
+use crate::context::node_core::NodeCore;
+use crate::partition::items::{decode_items, read_partition};
+use crate::partition::vnode::encode_item;
+use bytes::Bytes;
+use futures_util::{StreamExt, TryStreamExt, stream};
+use ringwork_core::cluster::membership::Ownership;
+use ringwork_core::ids::{Generation, Partition};
+use ringwork_core::module::keyspace::Snapshot;
+use ringwork_core::module::store::{Flow, KeyRange};
+use ringwork_core::module::vnode::{Item, Vnode};
+use ringwork_core::ring::{KeyHash, RingSize};
+use ringwork_core::routing::preflist::{Judgement, Role};
+use ringwork_core::wire::blob::Blob;
+use ringwork_core::wire::{Wire, codec};
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::ops::Bound;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+/// The name under which nodes ask each other. No service can have it.
+const NAME: &str = "\0backup";
+/// The largest page that can be asked for. A single item may be larger.
+pub const PAGE_BYTES_MAX: usize = 4 * 1024 * 1024;
+const READ_WITHIN: Duration = Duration::from_secs(10);
+const MERGE_WITHIN: Duration = Duration::from_secs(40);
+/// The replicas that one restore writes to at a time.
+const MERGES_IN_FLIGHT_MAX: usize = 16;
+
+#[derive(Serialize, Deserialize)]
+struct Question {
+    service: String,
+    partition: Partition,
+    task: Task,
+}
+
+#[derive(Serialize, Deserialize)]
+enum Task {
+    Read {
+        from: Blob,
+        bytes_max: usize,
+    },
+    /// Rows without keys.
+    Merge(Blob),
+}
+
+#[derive(Serialize, Deserialize)]
+struct Reply(Result<Page, String>);
+
+impl Wire for Question {}
+impl Wire for Reply {}
+
+/// Why a page was not read, or items were not restored.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum BackupError {
+    /// The request can never succeed.
+    #[error("{0}")]
+    Wrong(String),
+    /// A replica cannot be used now. A part of the items may have been restored.
+    #[error("{0}")]
+    Unavailable(String),
+}
+
+/// The services of a node.
+pub fn services(node: &NodeCore) -> Vec<&'static str> {
+    node.modules.all().into_iter().map(|(name, _)| name).collect()
+}
+
+fn service(node: &NodeCore, name: &str) -> Result<Arc<dyn Reachable>, String> {
+    node.modules.named(name).ok_or_else(|| format!("node {} has no module {name:?}", node.name))
+}
+
+/// Reads the items of a replica from the key `from` on. The page has the first one unless `bytes_max` is 0, and those
+/// that fit after it. It has every write that this replica, or a fallback for it, had acknowledged before.
+pub async fn read(
+    node: &NodeCore,
+    service_name: &str,
+    partition: Partition,
+    (from, bytes_max): (&[u8], usize),
+) -> Result<Page, BackupError> {
+    service(node, service_name).map_err(BackupError::Wrong)?;
+    if !node.ring.load().size().contains(partition) {
+        return Err(BackupError::Wrong(format!("the ring has no partition {}", partition.0)));
+    }
+    ask(node, service_name, partition, Task::Read { from: from.into(), bytes_max }, READ_WITHIN).await
+}
+
+/// Merges encoded items into all their replicas. Doing that twice does no harm.
+pub async fn restore(node: &NodeCore, service_name: &str, items: Vec<Bytes>) -> Result<(), BackupError> {
+    let (service, size) = (service(node, service_name).map_err(BackupError::Wrong)?, node.ring.load().size());
+    let replicas = node.quorum.n_val;
+    let sorted = node.spawner.on_pool_in_turn(move || {
+        let mut by_replica: BTreeMap<Partition, Vec<u8>> = BTreeMap::new();
+        for (first, item) in service.first_partitions(&items, size)?.into_iter().zip(&items) {
+            for step in 0..replicas {
+                rows::put(by_replica.entry(size.clockwise(first, step)).or_default(), &[], item);
+            }
+        }
+        Ok(by_replica)
+    });
+    let sorted = sorted.await.map_err(|full| BackupError::Unavailable(full.to_string()))?;
+
+    let merge = |(partition, rows): (Partition, Vec<u8>)| {
+        ask(node, service_name, partition, Task::Merge(rows.into()), MERGE_WITHIN)
+    };
+    let merges = stream::iter(sorted.map_err(BackupError::Wrong)?).map(merge);
+    merges.buffer_unordered(MERGES_IN_FLIGHT_MAX).try_for_each(async |_| Ok(())).await
+}
+
+async fn ask(
+    node: &NodeCore,
+    service: &str,
+    partition: Partition,
+    task: Task,
+    within: Duration,
+) -> Result<Page, BackupError> {
+    let holder = {
+        let view = node.ring.load();
+        let holder = view.state().holder(partition).unwrap_or(node.id);
+        if !view.can_be_asked(service, holder) {
+            return Err(BackupError::Unavailable(format!("node {} is down", view.name(holder))));
+        }
+        holder
+    };
+    let question = Question { service: service.to_owned(), partition, task };
+    let reply = node.ask_node(holder, NAME, &question, within).await.map_err(|error| error.to_string());
+    reply.and_then(|Reply(page)| page).map_err(BackupError::Unavailable)
+}
+
+/// Answers the questions of other nodes from now on.
+pub(crate) fn answer(node: &Arc<NodeCore>) {
+    let weak = Arc::downgrade(node);
+    node.calls.answer(NAME, move |question, answer| {
+        let Some(node) = weak.upgrade() else { return };
+        node.spawner.clone().on_handoff(move || {
+            actix_rt::spawn(async move {
+                let question = codec::decode(&question)?;
+                codec::encode(&Reply(carry_out(node, question).await)).map(answer)
+            });
+        });
+    });
+}
+
+async fn carry_out(node: Arc<NodeCore>, question: Question) -> Result<Page, String> {
+    let (service, partition) = (service(&node, &question.service)?, question.partition);
+    match question.task {
+        Task::Read { from, bytes_max } => {
+            let read = move || service.read_items(partition, &from, bytes_max.min(PAGE_BYTES_MAX));
+            node.spawner.on_pool_in_turn(read).await.map_err(|full| full.to_string())?
+        }
+        Task::Merge(items) => {
+            let ownership = node.ring.load().ownership(partition).ok_or("the ring has no such partition")?;
+            let items = rows::values(Bytes::copy_from_slice(&items)).ok_or("the items cannot be read")?;
+            service.merge_items(partition, ownership, items).await.map(|_| Page::default())
+        }
+    }
+}
+
+/// What has to be the same before and after a page is read. An error unless this node has all data of the replica.
+fn standing<V: Vnode>(node: &NodeCore, partition: Partition) -> Result<(Ownership, Generation), String> {
+    let view = node.ring.load();
+    let is_complete = |ownership: &Ownership| {
+        view.judge(V::SERVICE, partition, Role::Primary, *ownership) == Judgement::Serve { complete: true }
+            && view.completeness_epoch() == node.completeness.epoch.load(Ordering::SeqCst)
+            && !node.completeness.leaving.load(Ordering::SeqCst)
+            && (!V::IN_MEMORY || node.refills.is_done(V::SERVICE, view.state(), partition))
+            && node.generations.sealed(partition).is_empty()
+    };
+    let ownership = view.ownership(partition).filter(is_complete);
+    let lacking = || format!("node {} does not have all data of partition {} now", node.name, partition.0);
+    Ok((ownership.ok_or_else(lacking)?, node.generation_of(partition)))
+}
+
+/// See [`read`]. It reads from the disk.
+pub(crate) fn read_here<V: Vnode>(
+    node: &NodeCore,
+    partition: Partition,
+    from: &[u8],
+    bytes_max: usize,
+) -> Result<Page, String> {
+    let (before, mut page) = (standing::<V>(node, partition)?, Page::default());
+    read_partition(node, V::SERVICE, partition, |snapshot| {
+        let read = catch_unwind(AssertUnwindSafe(|| fold::<V>(snapshot, from, bytes_max)));
+        page = read.unwrap_or_else(|_| Err("the module has panicked".to_owned())).map_err(|why| {
+            format!("node {} cannot read partition {} of {}: {why}", node.name, partition.0, V::SERVICE)
+        })?;
+        Ok(())
+    })?;
+
+    let has_stayed = standing::<V>(node, partition)? == before;
+    has_stayed.then_some(page).ok_or_else(|| format!("partition {} has moved", partition.0))
+}
+
+fn fold<V: Vnode>(snapshot: &Snapshot, from: &[u8], bytes_max: usize) -> Result<Page, String> {
+    let start =
+        if from.is_empty() { Bound::Unbounded } else { Bound::Included(Bytes::copy_from_slice(from)) };
+    let (mut rows, mut next, mut is_whole) = (Vec::new(), None, true);
+    let mut add = |item: V::Item| {
+        let (key, is_forced) = (item.key(), rows.is_empty() && bytes_max > 0);
+        if !is_forced && rows.len() + item.bytes_about() >= bytes_max {
+            next = Some(key.into());
+            return Flow::Break(());
+        }
+        match encode_item(&item) {
+            Some(encoded) => rows::put(&mut rows, &key, &encoded),
+            None => is_whole = false,
+        }
+        Flow::Continue(())
+    };
+    V::fold(snapshot, &KeyRange { start, end: Bound::Unbounded }, &mut add)
+        .map_err(|error| error.to_string())?;
+
+    let is_whole = is_whole && snapshot.unreadable() == 0;
+    is_whole.then(|| Page { rows: rows.into(), next }).ok_or_else(|| "an item is unreadable".to_owned())
+}
+
+/// The partition in which the preference list of each item begins.
+pub(crate) fn first_partitions<V: Vnode>(items: &[Bytes], size: RingSize) -> Result<Vec<Partition>, String> {
+    let (items, unreadable) = decode_items::<V>(items.to_vec())?;
+    if unreadable > 0 {
+        return Err(format!("{unreadable} items cannot be read as items of {}", V::SERVICE));
+    }
+    Ok(items.iter().map(|item| size.partition_of(&KeyHash::of(V::SERVICE, item.routing_key()))).collect())
+}

@@ -1,0 +1,60 @@
+//! Chat in backups and exports: the items of one user, and a message as a line of JSON.
+
+use awc::http::Method;
+use ringwork_chat::{ChatItem, IdempotencyKey, MessageId, user_prefix, validate_user};
+use ringwork_core::cluster::metadata::Metadata;
+use ringwork_node::command::client::percent_encode;
+use ringwork_node::declare;
+use ringwork_node::operate::backup::{Exporter, ImportRequest, Portable, Restorable, joined};
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+declare!(Restorable::new("user", "chat", |user, _| {
+    validate_user(user).map_err(|error| error.to_string())?;
+    Ok((user_prefix(user), Vec::new()))
+}));
+declare!(Portable::new("chat", exporter, request));
+
+#[derive(Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Line {
+    user: String,
+    id: Option<String>,
+    text: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    from: Option<String>,
+}
+
+fn exporter(_: Metadata) -> Exporter {
+    // A user's delete mark comes first. A replica that has missed it still has the messages.
+    let mut mark: Option<(String, MessageId)> = None;
+    Box::new(move |copies| {
+        let item: ChatItem = joined(copies)?;
+        if let ChatItem::Mark { user, through } = item {
+            mark = Some((user, through));
+            return Ok(Vec::new());
+        }
+
+        let is_deleted =
+            mark.as_ref().is_some_and(|(user, through)| user == item.user() && item.id() <= *through);
+        let line = item.content().filter(|_| !is_deleted).map(|content| Line {
+            user: item.user().to_owned(),
+            id: Some(item.id().to_string()),
+            text: content.text.clone(),
+            from: content.from.clone(),
+        });
+        Ok(line.iter().map(|line| json!(line)).collect())
+    })
+}
+
+fn request(line: Value) -> Result<ImportRequest, String> {
+    let Line { user, id, text, from } = serde_json::from_value(line).map_err(|error| error.to_string())?;
+    let id = id.map(|id| id.parse::<MessageId>()).transpose().map_err(|error| format!("id: {error}"))?;
+
+    let key = id.map(IdempotencyKey::text_for);
+    let route = (Method::POST, format!("/chat/users/{}/messages", percent_encode(&user)));
+    let body = json!({ "text": text, "from": from }).to_string().into();
+    let mut request = ImportRequest::new(route, key.clone().unwrap_or_default(), "application/json", body);
+    key.into_iter().for_each(|key| request.add_header("idempotency-key", key));
+    Ok(request)
+}

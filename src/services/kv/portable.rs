@@ -1,0 +1,141 @@
+//! kv in backups and exports: the items of one bucket, and a value as a line of JSON.
+
+use awc::http::Method;
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use ringwork_core::cluster::metadata::Metadata;
+use ringwork_core::routing::quorum::{Count, QuorumDefaults};
+use ringwork_kv::content::IndexTerm;
+use ringwork_kv::{Content, KvItem, ObjectName, directory};
+use ringwork_node::declare;
+use ringwork_node::operate::backup::{Exporter, ImportRequest, Portable, Restorable, joined};
+use ringwork_node::percent::encode;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+use std::collections::BTreeMap;
+
+const DEFAULT_TYPE: &str = "default";
+
+declare!(Restorable::new("bucket", "kv", |name, _| {
+    let (bucket_type, bucket) = name.split_once('/').unwrap_or((DEFAULT_TYPE, name));
+    let some_object =
+        ObjectName::new(bucket_type, bucket.as_bytes(), b"k").map_err(|error| error.to_string())?;
+    let prefix = some_object.bytes().strip_suffix(b"k").unwrap_or_default().to_vec();
+    Ok((prefix, directory::entries_of_bucket(bucket_type, bucket.as_bytes())))
+}));
+declare!(Portable::new("kv", exporter, request));
+
+/// Bytes, as a text where they are one.
+#[derive(Serialize, Deserialize)]
+#[serde(untagged, deny_unknown_fields, expecting = "expected a text, or {\"base64\": TEXT}")]
+enum Data {
+    Text(String),
+    Binary { base64: String },
+}
+
+impl Data {
+    fn of(bytes: &[u8]) -> Self {
+        std::str::from_utf8(bytes)
+            .map_or_else(|_| Self::Binary { base64: STANDARD.encode(bytes) }, |text| Self::Text(text.into()))
+    }
+
+    fn bytes(self) -> Result<Vec<u8>, String> {
+        match self {
+            Self::Text(text) => Ok(text.into()),
+            Self::Binary { base64 } => STANDARD.decode(base64).map_err(|error| format!("base64: {error}")),
+        }
+    }
+
+    fn in_path(self) -> Result<String, String> {
+        self.bytes().map(|bytes| encode(&bytes))
+    }
+}
+
+/// One value. An object with siblings has a line for each.
+#[derive(Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Line {
+    #[serde(rename = "type", skip_serializing_if = "Option::is_none")]
+    bucket_type: Option<String>,
+    bucket: Data,
+    key: Data,
+    value: Data,
+    content_type: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    content_encoding: Option<String>,
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    metadata: BTreeMap<String, String>,
+    /// Each with its name and its term.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    indexes: Vec<(String, String)>,
+    /// Each with its bucket, key and tag.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    links: Vec<(Data, Data, String)>,
+}
+
+fn line_of(name: &ObjectName, content: &Content) -> Line {
+    let charset = content.charset.as_ref().map(|charset| format!("; charset={charset}")).unwrap_or_default();
+    let term = |term: &IndexTerm| match term {
+        IndexTerm::Binary(bytes) => String::from_utf8_lossy(bytes).into_owned(),
+        IndexTerm::Integer(number) => number.to_string(),
+    };
+    Line {
+        bucket_type: Some(name.bucket_type().to_owned()).filter(|named| named != DEFAULT_TYPE),
+        bucket: Data::of(&name.bucket()),
+        key: Data::of(name.key()),
+        value: Data::of(&content.value),
+        content_type: Some(format!("{}{charset}", content.content_type)),
+        content_encoding: content.content_encoding.clone(),
+        metadata: content.metadata.clone(),
+        indexes: content.indexes.iter().map(|entry| (entry.field.clone(), term(&entry.term))).collect(),
+        links: content
+            .links
+            .iter()
+            .map(|link| (Data::of(&link.bucket), Data::of(&link.key), link.tag.clone()))
+            .collect(),
+    }
+}
+
+fn exporter(metadata: Metadata) -> Exporter {
+    // Only the rule for conflicts is read from the properties.
+    let quorum = QuorumDefaults { n_val: 3, r: Count::Quorum, w: Count::Quorum };
+    Box::new(move |copies| {
+        let KvItem { name, object } = joined(copies)?;
+        let props = directory::bucket_props(&metadata, name.bucket_type(), &name.bucket(), quorum);
+        let shown = object.shown(props.map_err(|error| error.to_string())?.conflicts());
+        let values = shown.siblings().filter(|sibling| !sibling.content.deleted);
+        Ok(values.map(|sibling| json!(line_of(&name, sibling.content))).collect())
+    })
+}
+
+fn request(line: Value) -> Result<ImportRequest, String> {
+    let line: Line = serde_json::from_value(line).map_err(|error| error.to_string())?;
+    let typed =
+        line.bucket_type.map(|named| format!("/types/{}", encode(named.as_bytes()))).unwrap_or_default();
+    let route =
+        (Method::PUT, format!("{typed}/buckets/{}/keys/{}", line.bucket.in_path()?, line.key.in_path()?));
+    let content_type = line.content_type.as_deref().unwrap_or("application/octet-stream");
+    let mut request = ImportRequest::new(route, String::new(), content_type, line.value.bytes()?.into());
+
+    line.content_encoding.into_iter().for_each(|encoding| request.add_header("content-encoding", encoding));
+    line.metadata
+        .into_iter()
+        .for_each(|(name, value)| request.add_header(format!("x-riak-meta-{name}"), value));
+
+    // A header is sent once, with all its values.
+    let mut lists: BTreeMap<String, Vec<String>> = BTreeMap::new();
+    for (name, term) in line.indexes {
+        lists.entry(format!("x-riak-index-{name}")).or_default().push(term);
+    }
+    for (bucket, key, tag) in line.links {
+        let link = format!(
+            "</buckets/{}/keys/{}>; riaktag=\"{}\"",
+            bucket.in_path()?,
+            key.in_path()?,
+            encode(tag.as_bytes())
+        );
+        lists.entry("link".to_owned()).or_default().push(link);
+    }
+    lists.into_iter().for_each(|(name, values)| request.add_header(name, values.join(", ")));
+    Ok(request)
+}

@@ -1,0 +1,85 @@
+//! search in backups and exports: the items of one index, and a document as a line of JSON.
+
+use awc::http::Method;
+use ringwork_core::cluster::metadata::Metadata;
+use ringwork_core::module::item::record::Record;
+use ringwork_node::command::client::percent_encode;
+use ringwork_node::declare;
+use ringwork_node::operate::backup::{Exporter, ImportRequest, Portable, Restorable, joined};
+use ringwork_search::directory;
+use ringwork_search::document::block::{self, LABEL, PARENT, ROOT};
+use ringwork_search::document::{Fields, VERSION, id_of};
+use ringwork_search::items::{StoredDocument, parts};
+use ringwork_search::schema::Schema;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+use std::collections::BTreeMap;
+
+declare!(Restorable::new("index", "search", |name, lookup| {
+    let (prefix, entries) = directory::parts_of_index(name, lookup).ok_or("there is no such index")?;
+    Ok((prefix.into(), entries))
+}));
+declare!(Portable::new("search", exporter, request));
+
+#[derive(Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Line {
+    index: String,
+    document: Fields,
+}
+
+/// A stored document with its children within it, as it was sent.
+fn nested(schema: &Schema, text: &str) -> Result<Fields, String> {
+    let mut waiting: BTreeMap<String, Vec<(String, Fields)>> = BTreeMap::new();
+    // A child comes before its parent, and the outermost document last.
+    let mut last = Fields::new();
+    for text in block::documents(text) {
+        let mut fields: Fields = serde_json::from_str(&text).map_err(|error| error.to_string())?;
+        let mut take = |name| fields.remove(name).and_then(|value| value.as_str().map(str::to_owned));
+        let [parent, label, ..] = [PARENT, LABEL, ROOT, VERSION].map(&mut take);
+
+        for (label, child) in waiting.remove(&id_of(schema, &fields).unwrap_or_default()).unwrap_or_default()
+        {
+            match label.strip_suffix('#') {
+                Some(list) => {
+                    let siblings = fields.entry(list).or_insert_with(|| json!([])).as_array_mut();
+                    siblings.ok_or("a field has values and nested documents")?.push(child.into());
+                }
+                None => drop(fields.insert(label, child.into())),
+            }
+        }
+        match parent {
+            Some(parent) => {
+                waiting.entry(parent).or_default().push((label.unwrap_or("_childDocuments_#".into()), fields))
+            }
+            None => last = fields,
+        }
+    }
+    Ok(last)
+}
+
+fn exporter(metadata: Metadata) -> Exporter {
+    let schema_of = |name: &str| Schema::from_xml(&directory::schema_text(&metadata, name).ok()?).ok();
+    let indexes = directory::indexes(&metadata).into_iter();
+    let indexes: BTreeMap<_, _> =
+        indexes.map(|(name, entry)| ((name, entry.incarnation), schema_of(&entry.schema))).collect();
+
+    Box::new(move |copies| {
+        // Documents do not expire, so the time does not matter.
+        let Some(stored) = joined::<Record<StoredDocument>>(copies)?.at(0) else { return Ok(Vec::new()) };
+        let (index, incarnation, _) = parts(&stored.key).unwrap_or_default();
+        let Some(schema) = indexes.get(&(index.to_owned(), incarnation)) else { return Ok(Vec::new()) };
+
+        let schema = schema.as_ref().ok_or_else(|| format!("the index {index} has no valid schema"))?;
+        let document = Some(nested(schema, stored.text.value())?).filter(|document| !document.is_empty());
+        Ok(document.map(|document| json!(Line { index: index.to_owned(), document })).into_iter().collect())
+    })
+}
+
+fn request(line: Value) -> Result<ImportRequest, String> {
+    let Line { index, document } = serde_json::from_value(line).map_err(|error| error.to_string())?;
+    let route = (Method::POST, format!("/solr/{}/update", percent_encode(&index)));
+    // If the unique key has another name, all documents are sent in order.
+    let id = document.get("id").map(Value::to_string).unwrap_or_default();
+    Ok(ImportRequest::new(route, id, "application/json", json!([document]).to_string().into()))
+}
