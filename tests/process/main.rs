@@ -6,6 +6,7 @@
 #![allow(clippy::print_stdout, clippy::print_stderr)] // tests print measurements and skip notices
 
 mod actors;
+mod alerts;
 mod cluster;
 mod commands;
 mod damage;
@@ -16,5 +17,6 @@ mod logs;
 mod modules;
 #[allow(dead_code)] // shared with tests/long
 mod node;
+mod operating;
 mod security;
 mod solr;

@@ -9,7 +9,7 @@ use crate::modules::{Module, Modules, Stopping};
 use crate::operate;
 use crate::security::proxies::Proxies;
 use crate::security::{SECURITY_REQUIRED, Security, TRUSTED_PROXIES};
-use crate::settings::resources::{DiskSettings, MemoryShares};
+use crate::settings::resources::{MemoryShares, free_bytes_min};
 use crate::settings::{self, ClusterSettings, Engine, QuorumSetting, Settings};
 use actix_web::dev::ServerHandle;
 use actix_web::{App, web};
@@ -185,7 +185,7 @@ async fn serve_over(
     let memory = MemoryShares::of(settings);
     states.memory_bytes_max = memory.total_bytes;
     if let Some(space) = node.core().store.space() {
-        space.limit(settings.section::<DiskSettings>().free_bytes_min.bytes(), memory.unflushed_bytes);
+        space.limit(free_bytes_min(settings, space.usage().disk_bytes), memory.unflushed_bytes);
     }
 
     let state =

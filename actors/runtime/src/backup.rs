@@ -49,10 +49,20 @@ struct Question {
 enum Task {
     Read {
         from: Blob,
-        bytes_max: usize,
+        size: PageSize,
     },
     /// Rows without keys.
     Merge(Blob),
+}
+
+/// How much a page has.
+#[derive(Clone, Copy, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum PageSize {
+    /// The items that fit into so many bytes; perhaps none.
+    AtMost(usize),
+    /// The same, and the first item in any case.
+    About(usize),
 }
 
 #[derive(Serialize, Deserialize)]
@@ -82,19 +92,19 @@ fn service(node: &NodeCore, name: &str) -> Result<Arc<dyn Reachable>, String> {
     node.modules.named(name).ok_or_else(|| format!("node {} has no module {name:?}", node.name))
 }
 
-/// Reads the items of a replica from the key `from` on. The page has the first one unless `bytes_max` is 0, and those
-/// that fit after it. It has every write that this replica, or a fallback for it, had acknowledged before.
+/// Reads the items of a replica from the key `from` on. The page has every write that this replica, or a fallback for
+/// it, had acknowledged before.
 pub async fn read(
     node: &NodeCore,
     service_name: &str,
     partition: Partition,
-    (from, bytes_max): (&[u8], usize),
+    (from, size): (&[u8], PageSize),
 ) -> Result<Page, BackupError> {
     service(node, service_name).map_err(BackupError::Wrong)?;
     if !node.ring.load().size().contains(partition) {
         return Err(BackupError::Wrong(format!("the ring has no partition {}", partition.0)));
     }
-    ask(node, service_name, partition, Task::Read { from: from.into(), bytes_max }, READ_WITHIN).await
+    ask(node, service_name, partition, Task::Read { from: from.into(), size }, READ_WITHIN).await
 }
 
 /// Merges encoded items into all their replicas. Doing that twice does no harm.
@@ -156,8 +166,10 @@ pub(crate) fn answer(node: &Arc<NodeCore>) {
 async fn carry_out(node: Arc<NodeCore>, question: Question) -> Result<Page, String> {
     let (service, partition) = (service(&node, &question.service)?, question.partition);
     match question.task {
-        Task::Read { from, bytes_max } => {
-            let read = move || service.read_items(partition, &from, bytes_max.min(PAGE_BYTES_MAX));
+        Task::Read { from, size } => {
+            let (PageSize::AtMost(bytes) | PageSize::About(bytes)) = size;
+            let size = (bytes.min(PAGE_BYTES_MAX), matches!(size, PageSize::About(_)));
+            let read = move || service.read_items(partition, &from, size);
             node.spawner.on_pool_in_turn(read).await.map_err(|full| full.to_string())?
         }
         Task::Merge(items) => {
@@ -188,11 +200,11 @@ pub(crate) fn read_here<V: Vnode>(
     node: &NodeCore,
     partition: Partition,
     from: &[u8],
-    bytes_max: usize,
+    size: (usize, bool),
 ) -> Result<Page, String> {
     let (before, mut page) = (standing::<V>(node, partition)?, Page::default());
     read_partition(node, V::SERVICE, partition, |snapshot| {
-        let read = catch_unwind(AssertUnwindSafe(|| fold::<V>(snapshot, from, bytes_max)));
+        let read = catch_unwind(AssertUnwindSafe(|| fold::<V>(snapshot, from, size)));
         page = read.unwrap_or_else(|_| Err("the module has panicked".to_owned())).map_err(|why| {
             format!("node {} cannot read partition {} of {}: {why}", node.name, partition.0, V::SERVICE)
         })?;
@@ -203,12 +215,16 @@ pub(crate) fn read_here<V: Vnode>(
     has_stayed.then_some(page).ok_or_else(|| format!("partition {} has moved", partition.0))
 }
 
-fn fold<V: Vnode>(snapshot: &Snapshot, from: &[u8], bytes_max: usize) -> Result<Page, String> {
+fn fold<V: Vnode>(
+    snapshot: &Snapshot,
+    from: &[u8],
+    (bytes_max, needs_first): (usize, bool),
+) -> Result<Page, String> {
     let start =
         if from.is_empty() { Bound::Unbounded } else { Bound::Included(Bytes::copy_from_slice(from)) };
     let (mut rows, mut next, mut is_whole) = (Vec::new(), None, true);
     let mut add = |item: V::Item| {
-        let (key, is_forced) = (item.key(), rows.is_empty() && bytes_max > 0);
+        let (key, is_forced) = (item.key(), rows.is_empty() && needs_first);
         if !is_forced && rows.len() + item.bytes_about() >= bytes_max {
             next = Some(key.into());
             return Flow::Break(());

@@ -95,8 +95,8 @@ impl<V: Vnode> Reachable for ServiceCore<V> {
         })
     }
 
-    fn read_items(&self, partition: Partition, from: &[u8], bytes_max: usize) -> Result<Page, String> {
-        backup::read_here::<V>(&self.node, partition, from, bytes_max)
+    fn read_items(&self, partition: Partition, from: &[u8], size: (usize, bool)) -> Result<Page, String> {
+        backup::read_here::<V>(&self.node, partition, from, size)
     }
 
     fn first_partitions(&self, items: &[Bytes], size: RingSize) -> Result<Vec<Partition>, String> {

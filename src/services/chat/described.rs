@@ -73,7 +73,7 @@ ringwork_node::declare!(Described(|api| {
         .answers_with(200, Some("text/event-stream"));
     api.route("GET /chat/users", "Lists the users that have messages")
         .query("prefix", text(0, USER_BYTES_MAX), "Only names that begin with it")
-        .query("after", text(1, USER_BYTES_MAX), "A user, or next of an earlier page")
+        .query("after", text(0, USER_BYTES_MAX), "A user, or next of an earlier page")
         .query("limit", number(1, 1000), "By default 100")
         .query("timeout", number(1, 3_600_000), "In milliseconds")
         .answers::<ShownUsers>(200)

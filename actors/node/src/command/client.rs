@@ -251,6 +251,7 @@ fn is_not_tls(error: &io::Error) -> bool {
 }
 
 /// An HTTP client for one node. Like `awc`, it requires an actix runtime.
+#[derive(Clone)]
 pub struct NodeClient {
     base: String,
     http: awc::Client,

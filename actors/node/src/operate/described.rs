@@ -115,6 +115,7 @@ fn data(api: &mut Api) {
         .needs("service", service(), "The module")
         .needs("partition", number(0, u16::MAX.into()), "The replica")
         .needs("bytes", number(0, PAGE_BYTES_MAX as u64), "The size of the page")
+        .query("items_min", number(0, 1), "With 1, the first item may be larger")
         .takes_bytes()
         .answers_with(200, Some("application/octet-stream"));
     api.route("POST /admin/restore/items", "Merges items of a backup")
@@ -129,7 +130,7 @@ fn security(api: &mut Api) {
     use user::Changed;
     api.route("GET /admin/users", "The users and roles").answers::<user::AllAccounts>(200);
     api.route("PUT /admin/users/{name}", "Creates or changes one")
-        .may_take::<user::AccountBody>()
+        .takes::<user::AccountBody>()
         .answers::<Changed>(200);
     api.route("DELETE /admin/users/{name}", "Removes one").answers::<Changed>(200);
     let password = api.route("POST /admin/users/{name}/password", "Sets a password, by default a random one");

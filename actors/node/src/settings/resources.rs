@@ -34,9 +34,19 @@ section! {
 section! {
     /// Disk space.
     DiskSettings at "store" {
-        /// With less free space on its disk, the node takes only reads and deletes. An eighth of the disk is
-        /// enough if that is less. 0 lets the disk fill up, which stops the node.
+        /// With less free space on its disk, the node takes only reads and deletes. On a small disk, the default
+        /// is an eighth of it. 0 lets the disk fill up, which stops the node.
         free_bytes_min: Size = Size::from_bytes(512 * MIB), Kind::Size { min: Size::from_bytes(0), max: BYTES_MAX };
+    }
+}
+
+/// How much has to stay free on a disk of this size.
+pub(crate) fn free_bytes_min(settings: &Settings, disk_bytes: u64) -> u64 {
+    let given = settings.section::<DiskSettings>().free_bytes_min;
+    if given == DiskSettings::default().free_bytes_min {
+        given.bytes().min(disk_bytes / 8)
+    } else {
+        given.bytes()
     }
 }
 

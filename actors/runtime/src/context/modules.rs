@@ -35,8 +35,9 @@ pub(crate) trait Reachable: Any + Send + Sync {
     fn failing(&self, wanted: &dyn Fn(&Job) -> bool, most: usize) -> Result<Vec<Job>, String>;
     /// Writes a job to its replicas. Returns whether a quorum has confirmed it.
     fn write(self: Arc<Self>, job: Job) -> Later<bool>;
-    /// See [`crate::backup::read`]. It reads from the disk.
-    fn read_items(&self, partition: Partition, from: &[u8], bytes_max: usize) -> Result<Page, String>;
+    /// See [`crate::backup::read`]. `size` has the bytes, and whether a first item may exceed them. It reads from the
+    /// disk.
+    fn read_items(&self, partition: Partition, from: &[u8], size: (usize, bool)) -> Result<Page, String>;
     /// The partition in which the preference list of each encoded item begins.
     fn first_partitions(&self, items: &[Bytes], size: RingSize) -> Result<Vec<Partition>, String>;
     /// Merges encoded items into a replica on this node. Returns how many could not be read.

@@ -5,6 +5,7 @@ use super::fake_cluster::FakeCluster;
 use super::*;
 use crate::command::client::NodeClient;
 use awc::http::Method;
+use serde_json::{Value, json};
 
 struct Harness {
     cluster: Arc<FakeCluster>,

@@ -1,5 +1,6 @@
-//! Reads all replicas of a module side by side, in the order of their keys. A page is asked for when its first key is
-//! next, so the memory does not depend on the amount of data. This module decides when a replica is left out.
+//! Reads all replicas of a module side by side, in the order of their keys. Each replica has one page here and
+//! one on its way. A larger item is asked for only when its key is next, so the memory does not depend on the data.
+//! This module decides when a replica is left out.
 
 use super::Patience;
 use super::files::Copies;
@@ -12,19 +13,22 @@ use ringwork_runtime::backup::rows;
 use std::cmp::Reverse;
 use std::collections::{BTreeSet, BinaryHeap};
 use std::time::Duration;
+use tokio::task::JoinHandle;
 
 /// The size of one page of all replicas together, and the limits for one page.
-const PAGES_BYTES: usize = 16 * 1024 * 1024;
+const PAGES_BYTES: usize = 8 * 1024 * 1024;
 const PAGE_BYTES: (usize, usize) = (8 * 1024, 256 * 1024);
 /// How long a replica is waited for if the others are enough.
 const LEFT_OUT_AFTER: Duration = Duration::from_secs(10);
 
-#[derive(Clone, Default)]
+#[derive(Default)]
 struct Replica {
     /// The item whose key is in the queue; `None` if that is the first key of the next page.
     item: Option<Bytes>,
     rows: Bytes,
     next_page: Option<Bytes>,
+    /// The request for that page.
+    coming: Option<JoinHandle<Result<Bytes, CliError>>>,
     is_left_out: bool,
 }
 
@@ -55,7 +59,8 @@ impl<'a> Replicas<'a> {
         (from, missing): (Bytes, BTreeSet<String>),
         progress: &mut Progress,
     ) -> Result<Self, CliError> {
-        let (replicas, queue) = (vec![Replica::default(); cluster.partitions], BinaryHeap::new());
+        let (replicas, queue) =
+            (Vec::from_iter((0..cluster.partitions).map(|_| Replica::default())), BinaryHeap::new());
         let mut all = Self { client, service, copies: cluster.replicas, replicas, queue, missing };
         for partition in 0..cluster.partitions {
             all.fetch(partition, from.clone(), 0, progress).await?;
@@ -71,8 +76,7 @@ impl<'a> Replicas<'a> {
                 break;
             }
             let Some(item) = self.replicas[partition].item.take() else {
-                let bytes_max = (PAGES_BYTES / self.replicas.len()).clamp(PAGE_BYTES.0, PAGE_BYTES.1);
-                self.fetch(partition, key, bytes_max, progress).await?;
+                self.fetch(partition, key, 1, progress).await?;
                 continue;
             };
 
@@ -102,26 +106,41 @@ impl<'a> Replicas<'a> {
         Ok(())
     }
 
+    fn page(
+        &self,
+        partition: usize,
+        from: Bytes,
+        items_min: u8,
+    ) -> impl Future<Output = Result<Bytes, CliError>> + use<> {
+        let (client, service) = (self.client.clone(), percent_encode(self.service));
+        let bytes = (PAGES_BYTES / self.replicas.len()).clamp(PAGE_BYTES.0, PAGE_BYTES.1);
+        let path =
+            format!("{READ}?service={service}&partition={partition}&bytes={bytes}&items_min={items_min}");
+        async move {
+            let answer =
+                client.request_with(Method::POST, &path, &[("content-type", BINARY)], Some(from)).await?;
+            if answer.is_success() { Ok(answer.body) } else { Err(client.refusal(&answer)) }
+        }
+    }
+
     async fn fetch(
         &mut self,
         partition: usize,
         from: Bytes,
-        bytes: usize,
+        items_min: u8,
         progress: &mut Progress,
     ) -> Result<(), CliError> {
-        let path =
-            format!("{READ}?service={}&partition={partition}&bytes={bytes}", percent_encode(self.service));
+        // The requests for other replicas only go on while this task waits.
+        tokio::task::yield_now().await;
+
         let mut patience = Patience::new();
         let mut page = loop {
-            let asked = self.client.request_with(
-                Method::POST,
-                &path,
-                &[("content-type", BINARY)],
-                Some(from.clone()),
-            );
-            let error = match asked.await {
-                Ok(answer) if answer.is_success() => break answer.body,
-                Ok(answer) => self.client.refusal(&answer),
+            let page = match self.replicas[partition].coming.take() {
+                Some(coming) => coming.await.unwrap_or_else(|error| Err(CliError::Failed(error.to_string()))),
+                None => self.page(partition, from.clone(), items_min).await,
+            };
+            let error = match page {
+                Ok(page) => break page,
                 Err(error) => error,
             };
 
@@ -141,7 +160,9 @@ impl<'a> Replicas<'a> {
         let (next, more) = rows::take(&mut page).ok_or_else(|| self.garbled())?;
         // A copy, so that the page is freed with its last row.
         let next_page = (!more.is_empty()).then(|| Bytes::copy_from_slice(&next));
-        self.replicas[partition] = Replica { rows: page, next_page, ..Replica::default() };
+        let ahead = next_page.clone().filter(|_| !page.is_empty());
+        let coming = ahead.map(|from| actix_rt::spawn(self.page(partition, from, 0)));
+        self.replicas[partition] = Replica { rows: page, next_page, coming, ..Replica::default() };
         self.queue_next(partition)
     }
 }

@@ -12,7 +12,7 @@ use ringwork_core::cluster::metadata::{EntryRefusal, NamespaceName, Stage};
 use ringwork_core::ids::Partition;
 use ringwork_core::limits::{MESSAGE_BYTES_MAX, METADATA_JOINED_BYTES_MAX, STORE_KEY_BYTES_MAX};
 use ringwork_core::routing::quorum::Refusal;
-use ringwork_runtime::backup::{self, BackupError, PAGE_BYTES_MAX, rows};
+use ringwork_runtime::backup::{self, BackupError, PAGE_BYTES_MAX, PageSize, rows};
 use ringwork_runtime::context::administration::AdministrationRefusal;
 use ringwork_runtime::context::metadata;
 use schemars::JsonSchema;
@@ -135,15 +135,18 @@ async fn read(
     payload: Payload,
 ) -> Result<HttpResponse, Problem> {
     input::same_origin(&request)?;
-    let query = Query::parse_only(&request, &["service", "partition", "bytes"])?;
+    let query = Query::parse_only(&request, &["service", "partition", "bytes", "items_min"])?;
     let service = query.get("service").ok_or_else(|| missing("service"))?;
     let partition = query.number("partition", 0, u16::MAX.into())?.ok_or_else(|| missing("partition"))?;
     let bytes_max = query.number("bytes", 0, PAGE_BYTES_MAX as u64)?.ok_or_else(|| missing("bytes"))?;
+    let size = match query.number("items_min", 0, 1)? {
+        Some(1) => PageSize::About(bytes_max as usize),
+        _ => PageSize::AtMost(bytes_max as usize),
+    };
     let from = input::body(&request, payload, STORE_KEY_BYTES_MAX, state.request_timeout).await?;
     must_serve(&state)?;
 
-    let page =
-        backup::read(&state.core, service, Partition(partition as u16), (&from, bytes_max as usize)).await;
+    let page = backup::read(&state.core, service, Partition(partition as u16), (&from, size)).await;
     let page = page.map_err(|error| match error {
         BackupError::Wrong(why) => Problem::bad_request("bad-parameter", why),
         other => Problem::uncovered(other.to_string()),

@@ -151,7 +151,8 @@ function offer(form, name, choices) {
   const select = field(form, name);
   const chosen = select.value;
   show(`#${form} [name=${name}]`, ...choices.map((choice) => new Option(choice)));
-  if (choices.includes(chosen)) select.value = chosen;
+  const wanted = choices.includes(chosen) ? chosen : choices[0];
+  if (select.value !== wanted) select.value = wanted;
 }
 
 /** @param {unknown} error @returns {string} */
@@ -187,6 +188,9 @@ function bytes(count) {
   const value = count / 1024 ** power;
   return `${value.toFixed(power > 0 && value < 10 ? 1 : 0)} ${["B", "KiB", "MiB", "GiB", "TiB"][power]}`;
 }
+
+/** Puts n2 before n10. */
+const byName = new Intl.Collator("en", { numeric: true }).compare;
 
 /** @param {number} value @returns {string} */
 function amount(value) {

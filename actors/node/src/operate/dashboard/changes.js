@@ -49,6 +49,7 @@ async function makePlan() {
   allowCommit(null);
   /** @type {Plan} */
   const plan = await post("/admin/cluster/plan");
+  plan.shares.sort((one, other) => byName(one.node, other.node));
   const shares = plan.shares.map(({ node, status, before, after }) => [named(node), status, String(before), String(after)]);
   const moves = plan.moves.map(({ from, to, partitions }) => [named(from), named(to), String(partitions.length)]);
 

@@ -99,7 +99,7 @@ async function firstNames(path, kind, signal) {
 }
 
 /** @param {Response} response @returns {Promise<Content[]>} */
-async function valueOf(response) {
+async function contentOf(response) {
   let text = "";
   for await (const piece of pieces(response)) if ((text += piece).length > VALUE_CHARACTERS_MAX) break;
 
@@ -114,11 +114,11 @@ async function showObject(path, key, signal) {
   show("#object");
   const options = { accept: "text/plain, */*;q=0.5", signal };
   const response = await request(path, options);
-  if (response.status !== 300) return show("#object", make("h2", "", key), ...(await valueOf(response)));
+  if (response.status !== 300) return show("#object", make("h2", "", key), ...(await contentOf(response)));
 
   const tags = (await response.text()).split(/\s+/).filter(Boolean).slice(1);
   const sibling = (/** @type {string} */ tag) =>
-    request(`${path}?vtag=${encodeURIComponent(tag)}`, options).then(valueOf, (error) => [make("p", "faint", describe(error))]);
+    request(`${path}?vtag=${encodeURIComponent(tag)}`, options).then(contentOf, (error) => [make("p", "faint", describe(error))]);
   const values = await Promise.all(tags.slice(0, SIBLINGS_MAX).map(sibling));
   show("#object", make("h2", "", `${key} `, make("small", "", counted(tags.length, "sibling"))), ...values.flat());
 }

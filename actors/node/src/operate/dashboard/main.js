@@ -54,7 +54,7 @@ function showHealth(className, text) {
 async function showCluster(overview) {
   const { cluster } = overview;
   const before = overviews.at(-1)?.cluster;
-  cluster.members.sort((one, other) => one.name.localeCompare(other.name, "en", { numeric: true }));
+  cluster.members.sort((one, other) => byName(one.name, other.name));
   if (!partitions.length || !cluster.settled || !before?.settled || before.epoch !== cluster.epoch) {
     partitions = (await get("/admin/ring/partitions", AbortSignal.timeout(REFRESH_WITHIN_MS))).partitions;
   }

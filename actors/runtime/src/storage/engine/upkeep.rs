@@ -8,6 +8,7 @@ use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, bounded};
 use fjall::{AbstractTree, Database, Keyspace};
 use ringwork_core::module::store::{KeyspaceId, Space, Usage};
 use std::collections::BTreeMap;
+use std::os::unix::fs::MetadataExt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -27,13 +28,13 @@ const REWRITTEN_BYTES_MIN: u64 = 256 * 1024;
 const ROWS_FOR_A_REMOVAL: u64 = 10;
 /// A few removals can hide much data, so once a day any number is enough.
 const ROUNDS_IN_A_DAY: u64 = 24 * 3600 / ROUND_EVERY.as_secs();
+/// The rounds until a keyspace is rewritten again, and until all are flushed again. A long scan can keep removals and
+/// journals alive, and trying again at once would change nothing.
+const ROUNDS_AFTER_REWRITE: u64 = 12;
+const ROUNDS_AFTER_FLUSH: u64 = 4;
 /// How often, and how many times, the end of a flush is looked for.
 const FLUSH_POLL: Duration = Duration::from_millis(5);
 const FLUSH_POLLS_MAX: u32 = 2000;
-/// At most this part of a small disk is kept free.
-const DISK_PARTS: u64 = 8;
-/// Large enough to get pages of its own from the allocator.
-const PROBE_BYTES: usize = 1024 * 1024;
 
 /// The thread, and what it shares with the store. The thread ends when this is dropped.
 pub(super) struct Upkeep {
@@ -73,7 +74,9 @@ impl Upkeep {
         shared.measure_disk();
 
         let (wake, woken) = bounded(1);
-        let rounds = Rounds { shared: shared.clone(), woken, seqno: 0, removals: BTreeMap::new(), number: 0 };
+        let (seqno, removals, number, rewritten_in, flushes_from) = Default::default();
+        let rounds =
+            Rounds { shared: shared.clone(), woken, seqno, removals, number, rewritten_in, flushes_from };
         let thread = std::thread::Builder::new().name("ringwork-upkeep".to_owned()).spawn(|| rounds.run())?;
         Ok(Self { shared, wake: Some(wake), thread: Some(thread) })
     }
@@ -144,7 +147,11 @@ impl Shared {
     }
 
     fn measure_store(&self) {
-        let used_bytes = self.database.disk_space().unwrap_or_default();
+        // A journal is created with its full length, and takes only the blocks that are written.
+        let journals =
+            super::rescue::journals(&self.directory).into_iter().filter_map(|path| path.metadata().ok());
+        let tables: u64 = self.keyspaces().iter().map(Keyspace::disk_space).sum();
+        let used_bytes = tables + journals.map(|file| file.blocks() * 512).sum::<u64>();
         locked(&self.usage).used_bytes = used_bytes;
     }
 
@@ -152,7 +159,6 @@ impl Shared {
         let Ok(disk) = rustix::fs::statvfs(&self.directory) else { return };
         let (free_bytes, disk_bytes) = (disk.f_bavail * disk.f_frsize, disk.f_blocks * disk.f_frsize);
         let free_bytes_min = self.free_bytes_min.load(Ordering::Relaxed);
-        let free_bytes_min = free_bytes_min.min(disk_bytes / DISK_PARTS);
         let mut usage = locked(&self.usage);
         (usage.free_bytes, usage.disk_bytes, usage.free_bytes_min) = (free_bytes, disk_bytes, free_bytes_min);
 
@@ -190,6 +196,10 @@ struct Rounds {
     seqno: u64,
     removals: BTreeMap<String, u64>,
     number: u64,
+    /// The round in which each keyspace was last rewritten, if that was a short time ago.
+    rewritten_in: BTreeMap<String, u64>,
+    /// The first round that may flush all keyspaces.
+    flushes_from: u64,
 }
 
 impl Rounds {
@@ -201,9 +211,6 @@ impl Rounds {
                 Ok(Err(error)) => tracing::warn!(?error, "cannot free the space of deleted data"),
                 Err(_) => tracing::error!("the engine panicked while freeing the space of deleted data"),
             }
-
-            // The allocator returns freed memory to the system only when it frees further pages.
-            drop(std::hint::black_box(Vec::<u8>::with_capacity(PROBE_BYTES)));
         }
     }
 
@@ -223,12 +230,14 @@ impl Rounds {
             if self.is_closing() {
                 return Ok(());
             }
+            self.rewritten_in.insert(keyspace.name().to_string(), self.number);
             self.rewrite(keyspace)?;
         }
 
         let holds_much =
             || database.journal_count() > 1 || self.shared.unflushed_bytes() >= FLUSHED_BYTES_MIN;
-        if is_quiet && holds_much() {
+        if is_quiet && self.number >= self.flushes_from && holds_much() {
+            self.flushes_from = self.number + ROUNDS_AFTER_FLUSH;
             let all = self.shared.keyspaces();
             for keyspace in all.iter().take_while(|_| !self.is_closing()) {
                 self.flush(keyspace)?;
@@ -251,7 +260,10 @@ impl Rounds {
         drop(counted);
         let before = std::mem::replace(&mut self.removals, now);
 
+        self.rewritten_in.retain(|_, round| self.number < *round + ROUNDS_AFTER_REWRITE);
+
         let mut all = self.shared.keyspaces();
+        all.retain(|keyspace| !self.rewritten_in.contains_key::<str>(keyspace.name()));
         all.retain(|keyspace| {
             let (name, tree): (&str, _) = (keyspace.name(), &keyspace.tree);
             let counted = self.removals.get(name);

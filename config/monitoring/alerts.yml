@@ -1,0 +1,97 @@
+# Alert rules for Prometheus. They assume one job for each cluster. tests/process/alerts.rs causes each trouble.
+groups:
+  - name: ringwork
+    rules:
+      - alert: RingworkMemberDown
+        expr: max by (job) (ringwork_members{state="down"}) > 0
+        for: 2m
+        labels:
+          severity: critical
+        annotations:
+          summary: "A member of the cluster is down."
+          description: "Start it, or replace it. See docs/failures.md."
+      - alert: RingworkNotReady
+        expr: ringwork_ready == 0
+        for: 5m
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $labels.instance }} does not serve requests."
+          description: "Its /health/ready has the reason."
+      - alert: RingworkNotSettled
+        expr: min by (job) (ringwork_settled) == 0
+        for: 6h
+        labels:
+          severity: warning
+        annotations:
+          summary: "Partitions have been moving for six hours."
+          description: "'ringwork handoff status' shows what they wait for."
+      - alert: RingworkRequestsFail
+        expr: >-
+          sum by (job, module) (rate(ringwork_request_duration_seconds_count{module!="admin", outcome=~"refused|unknown|failed"}[5m]))
+          / sum by (job, module) (rate(ringwork_request_duration_seconds_count[5m])) > 0.01
+        for: 5m
+        labels:
+          severity: critical
+        annotations:
+          summary: "More than 1 % of the requests to {{ $labels.module }} are not served."
+          description: "Run 'ringwork doctor'."
+      - alert: RingworkRequestsSlow
+        expr: >-
+          histogram_quantile(0.99,
+          sum by (job, module, le) (rate(ringwork_request_duration_seconds_bucket{module!="admin"}[5m]))) > 1
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: "One request in a hundred to {{ $labels.module }} takes more than a second."
+          description: "Look for a node with a slow disk, or without idle CPU."
+      - alert: RingworkDiskFull
+        expr: ringwork_disk_full == 1
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $labels.instance }} refuses writes, because its disk is nearly full."
+          description: "Enlarge the disk, or delete data and run 'ringwork compact'."
+      - alert: RingworkDiskFillsUp
+        expr: >-
+          ringwork_disk_free_bytes / ringwork_disk_size_bytes < 0.4
+          and predict_linear(ringwork_disk_free_bytes[6h], 86400) < 0
+        for: 30m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The disk of {{ $labels.instance }} will be full within a day."
+          description: "Enlarge the disk, or join more nodes."
+      - alert: RingworkMemoryHigh
+        expr: ringwork_memory_resident_bytes / ringwork_memory_limit_bytes > 0.9
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} uses more than 90 % of its memory."
+          description: "Give it more memory, or join more nodes."
+      - alert: RingworkOpenFilesHigh
+        expr: ringwork_open_files / ringwork_open_files_limit > 0.9
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} has nearly as many files open as it may."
+          description: "Raise its limit of open files, and restart it."
+      - alert: RingworkCertificateExpires
+        expr: ringwork_certificate_expires_timestamp_seconds - time() < 30 * 86400
+        for: 1h
+        labels:
+          severity: warning
+        annotations:
+          summary: "A certificate of {{ $labels.instance }} expires within 30 days."
+          description: "Renew it. See docs/security.md."
+      - alert: RingworkLoginsFail
+        expr: rate(ringwork_logins_failed_total[10m]) > 1
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} refuses more than one login a second."
+          description: "A client has an old password, or somebody is guessing."

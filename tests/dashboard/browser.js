@@ -1,0 +1,156 @@
+// Uses the dashboard in a browser, against real nodes.
+
+import assert from "node:assert/strict";
+import { execFileSync, spawn } from "node:child_process";
+import { once } from "node:events";
+import { mkdtempSync, rmSync } from "node:fs";
+import { createServer } from "node:net";
+import { tmpdir } from "node:os";
+import { after, test } from "node:test";
+import { chromium } from "playwright-core";
+
+const HOSTILE = '<img src=x onerror="window.ran=1"><script>window.ran=1</script>';
+const program = process.env.RINGWORK;
+const directory = mkdtempSync(`${tmpdir()}/ringwork-dashboard-`);
+const processes = [];
+const browser = await chromium.launch({ executablePath: execFileSync("sh", ["-c", "command -v chromium"]).toString().trim() });
+
+after(async () => {
+  await browser.close();
+  await Promise.all(processes.map((node) => node.kill("SIGKILL") && once(node, "exit")));
+  rmSync(directory, { recursive: true });
+});
+
+async function freeAddress() {
+  const server = createServer().listen(0, "127.0.0.1");
+  await once(server, "listening");
+  const { port } = server.address();
+  await once(server.close(), "close");
+  return `127.0.0.1:${port}`;
+}
+
+async function start(name, ...more) {
+  const [http, cluster] = [await freeAddress(), await freeAddress()];
+  const flags = ["--name", name, "--data-dir", `${directory}/${name}`, "--http", http, "--cluster", cluster];
+  const child = spawn(program, ["start", ...flags, "--set", "cluster.ring_size=12", ...more], { stdio: "ignore" });
+  processes.push(child);
+
+  const url = `http://${http}`;
+  const run = (...words) => execFileSync(program, [...words, "--node", url], { input: "a long password\n" }).toString();
+  run("wait", "ready", "--timeout", "60s");
+  return { child, url, cluster, run };
+}
+
+/** A page that fails the test if it has an error, or asks another host. */
+async function open(node, context) {
+  const page = await (await browser.newContext()).newPage();
+  const troubles = [];
+  page.setDefaultTimeout(60_000);
+  page.on("pageerror", (error) => troubles.push(error));
+  page.on("request", (request) => request.url().startsWith(node.url) || troubles.push(request.url()));
+  context.after(async () => {
+    await page.context().close();
+    assert.deepEqual(troubles, []);
+  });
+  await page.goto(`${node.url}/admin/ui`);
+  return page;
+}
+
+const view = (page, name) => page.getByRole("link", { name, exact: true }).click();
+const member = (page, name) => page.locator("#members tr", { hasText: name });
+
+test("a cluster is used, grown and watched", async (context) => {
+  const first = await start("n1");
+  const page = await open(first, context);
+
+  // By keyboard, and from another client.
+  await view(page, "Chat");
+  await page.getByText("live", { exact: true }).waitFor();
+  await page.getByLabel("Message", { exact: true }).fill(HOSTILE);
+  await page.keyboard.press("Enter");
+  await page.getByRole("log").getByText(HOSTILE).waitFor();
+  first.run("chat", "send", "ann", "from afar");
+  await page.getByRole("log").getByText("from afar").waitFor();
+
+  first.run("kv", "put", "<b>", "a}b", HOSTILE, "--content-type", "text/html");
+  await view(page, "Objects");
+  await page.getByRole("button", { name: "<b>" }).click();
+  await page.getByRole("button", { name: "a}b" }).click();
+  await page.locator("#object").getByText(HOSTILE).waitFor();
+
+  first.run("search", "index", "create", "books");
+  const body = JSON.stringify([{ id: "1", title_t: HOSTILE }]);
+  await fetch(`${first.url}/solr/books/update?commit=true`, { method: "POST", body, headers: { "content-type": "application/json" } });
+  await view(page, "Search");
+  await page.locator("#results").getByText(HOSTILE).waitFor();
+  assert.equal(await page.evaluate(() => window.ran), undefined);
+
+  const [, third] = [await start("n2", "--join", first.cluster), await start("n3", "--join", first.cluster)];
+  first.run("handoff", "pause");
+  await view(page, "Cluster");
+  await page.getByText("2 changes staged").waitFor();
+  await view(page, "Review");
+  assert(await page.getByRole("button", { name: "Commit" }).isDisabled());
+  await page.getByRole("button", { name: "Plan" }).click();
+  await page.getByText("8 partitions will move").waitFor();
+  await page.getByRole("button", { name: "Commit" }).click();
+
+  await page.locator("#ring").getByText("moving").waitFor();
+  first.run("handoff", "resume");
+  await page.locator("#health").getByText("settled").waitFor();
+  await page.locator("#ring").getByText("on 3 nodes").waitFor();
+  await page.locator("#modules").getByText("chat").waitFor();
+  await page.getByLabel("Where is the key?").fill("ann");
+  await page.locator("#replicas li", { hasText: "n3" }).waitFor();
+
+  // The time is printed, not checked: the machine may be busy.
+  const killed = performance.now();
+  third.child.kill("SIGKILL");
+  await member(page, "n3").getByText("down").waitFor();
+  context.diagnostic(`a killed node was shown as down after ${Math.round(performance.now() - killed)} ms`);
+  await page.locator("#replicas").getByText("fallback for n3").waitFor();
+
+  await page.setViewportSize({ width: 360, height: 700 });
+  for (const name of ["Changes", "Chat", "Objects", "Search", "Cluster"]) {
+    await view(page, name);
+    assert.equal(await page.evaluate(() => document.documentElement.scrollWidth), 360, name);
+  }
+});
+
+test("logins and roles apply", async (context) => {
+  execFileSync(program, ["cert", "create", "secured=127.0.0.1"], { cwd: directory });
+  const node = await start("secured", "--set", `security.certificates=${directory}/certificates/secured`);
+  const script = `fetch("/admin/members").then((answer) => answer.status, () => "blocked").then((it) => document.title = it)`;
+  node.run("kv", "put", "pages", "evil", `<script>${script}</script>`, "--content-type", "text/html");
+  for (const role of ["admin", "reader"]) node.run("user", "add", `the-${role}`, "--role", role, "--password-stdin");
+  node.run("set", "security.required", "true");
+
+  const page = await open(node, context);
+  const logIn = async (user, password) => {
+    await page.getByLabel("User", { exact: true }).fill(user);
+    await page.getByLabel("Password").fill(password);
+    await page.keyboard.press("Enter");
+  };
+  await logIn("the-reader", "a wrong password");
+  await page.getByText("is wrong").waitFor();
+  await logIn("the-reader", "a long password");
+  await view(page, "Chat");
+  await page.getByLabel("Message", { exact: true }).fill("hello");
+  await page.keyboard.press("Enter");
+  await page.locator("#chat-error").getByText("chat.send").waitFor();
+
+  await page.getByRole("button", { name: "Log out" }).click();
+  await logIn("the-admin", "a long password");
+  await view(page, "Cluster");
+  await member(page, "secured").getByText("up").waitFor();
+
+  // The browser has not learnt the login.
+  const other = await page.context().newPage();
+  assert.equal((await page.context().request.get(`${node.url}/admin/members`)).status(), 401);
+
+  // A stored page cannot use it even where the browser sends it.
+  await other.setExtraHTTPHeaders({ authorization: `Basic ${btoa("the-admin:a long password")}` });
+  await other.goto(`${node.url}/buckets/pages/keys/evil`);
+  await other.waitForFunction(() => document.title);
+  assert.equal(await other.title(), "blocked");
+});

@@ -1,0 +1,162 @@
+//! Backup, restore, export and import, between clusters of different sizes.
+
+use super::harness::Cluster;
+use super::load::{Load, check_all_there};
+use crate::node::{RunningNode, program, wait_until};
+use serde_json::{Value, json};
+use std::fs;
+use std::path::Path;
+use std::process::Stdio;
+use std::time::Duration;
+
+const BOOKS: &str = r#"[{"id": "1", "name_s": "red", "parts": [{"id": "2", "part_s": "lid"}]}, {"id": "3"}]"#;
+
+fn run(node: &RunningNode, words: &[&str]) -> String {
+    let output = node.run(words);
+    assert!(output.status.success(), "{words:?}: {}", String::from_utf8_lossy(&output.stderr));
+    String::from_utf8(output.stdout).unwrap()
+}
+
+fn refusal(node: &RunningNode, words: &[&str]) -> String {
+    let output = node.run(words);
+    assert_eq!(output.status.code(), Some(1), "{words:?}");
+    String::from_utf8(output.stderr).unwrap()
+}
+
+fn fill(node: &RunningNode) {
+    for command in [
+        "bucket-type create carts --activate",
+        "search index create books",
+        "user add ann --role writer",
+        "kv put b ann milk --type carts",
+        "kv put b ann eggs --type carts",
+        "kv put fruit apple red",
+        "kv put fruit pear green",
+        "kv put fruits plum blue",
+        "chat send bob hello",
+        "chat send bobby hello --key once",
+    ] {
+        run(node, &Vec::from_iter(command.split(' ')));
+    }
+    assert_eq!(node.ask("POST", "/solr/books/update", BOOKS).status, 200);
+}
+
+fn delete_some(node: &RunningNode) {
+    run(node, &["kv", "delete", "fruit", "pear"]);
+    run(node, &["chat", "delete", "bob", "--all"]);
+    assert_eq!(node.ask("POST", "/solr/books/update", r#"{"delete": "3"}"#).status, 200);
+}
+
+fn single(directory: &Path, name: &str) -> RunningNode {
+    RunningNode::start(&directory.join(name), &["cluster.ring_size=9"])
+}
+
+#[test]
+fn a_backup_under_load_is_restored_into_another_ring() {
+    let directory = tempfile::tempdir().unwrap();
+    let backups = directory.path().join("backups");
+    let (mut cluster, backups) = (Cluster::start(3, &["cluster.ring_size=12"]), backups.to_str().unwrap());
+    fill(cluster.node(0));
+    run(cluster.node(1), &["backup", backups]);
+    delete_some(cluster.node(2));
+
+    let mut acknowledged = Vec::new();
+    Load::run(&[cluster.address(0), cluster.address(1)], "load", |load| {
+        load.go_on_for(Duration::from_secs(2));
+        cluster.kill(2);
+        acknowledged = load.acknowledged();
+
+        // The backup waits for the dead node, and is killed meanwhile.
+        let words = ["backup", backups, "--node", &cluster.node(0).url()];
+        let mut killed = program().args(words).stderr(Stdio::null()).spawn().unwrap();
+        wait_until("the backup has begun", || Path::new(backups).join("backup-2/manifest.json").exists());
+        killed.kill().unwrap();
+        killed.wait().unwrap();
+    });
+    assert!(refusal(cluster.node(0), &["restore", backups, "--number", "2"]).contains("not finished"));
+    let resumed: Value =
+        serde_json::from_str(&run(cluster.node(1), &["backup", backups, "--resume", "--json"])).unwrap();
+    assert_eq!((&resumed["number"], &resumed["base"]), (&json!(2), &json!(1)));
+    assert!(resumed["missing_replicas"][0].is_string(), "{resumed}");
+
+    let other = Cluster::start(2, &["cluster.ring_size=9"]);
+    let node = other.node(1);
+    run(other.node(0), &["restore", backups]);
+    check_all_there(&[node.address], &acknowledged);
+    assert_eq!(run(node, &["export"]), run(cluster.node(0), &["export"]));
+
+    let status = |path| node.ask("GET", path, "").status;
+    let paths = ["/types/carts/buckets/b/keys/ann", "/buckets/fruit/keys/apple", "/buckets/fruit/keys/pear"];
+    assert_eq!(paths.map(status), [300, 200, 404]);
+    assert!(node.log_of("bob").is_empty() && run(node, &["user", "list"]).contains("ann"));
+    let found = || node.ask("GET", "/solr/books/select?q=*:*", "").json()["response"]["numFound"].clone();
+    wait_until("the documents are indexed", || found() == 2);
+
+    // The deletions came along, so an older backup does not undo them.
+    run(node, &["restore", backups, "--number", "1"]);
+    assert!(status(paths[2]) == 404 && node.log_of("bob").is_empty());
+}
+
+#[test]
+fn parts_are_restored_and_damage_is_named() {
+    let directory = tempfile::tempdir().unwrap();
+    let (source, backups) = (single(directory.path(), "source"), directory.path().join("backups"));
+    let (part, backups) = (backups.join("backup-1/kv-000001.lz4"), backups.to_str().unwrap());
+    fill(&source);
+    run(&source, &["backup", backups]);
+    assert!(run(&source, &["backup", backups]).contains("0 changes since backup 1"));
+
+    let (target, intact) = (single(directory.path(), "target"), fs::read(&part).unwrap());
+    let mut damaged = intact.clone();
+    damaged[intact.len() / 2] ^= 1;
+    fs::write(&part, damaged).unwrap();
+    for words in [&["restore", backups][..], &["backup", backups, "--verify"], &["export", "--from", backups]]
+    {
+        assert!(refusal(&target, words).contains("backup-1/kv-000001.lz4 is damaged"), "{words:?}");
+    }
+    assert_eq!(run(&target, &["export"]), "", "nothing was written");
+    fs::write(&part, intact).unwrap();
+
+    run(
+        &target,
+        &["restore", backups, "--only", "bucket:fruit", "--only", "user:bob", "--only", "index:books"],
+    );
+    let exported = run(&target, &["export"]);
+    let lines = exported.lines().map(|line| serde_json::from_str::<Value>(line).unwrap());
+    let names = lines
+        .map(|line| ["user", "key", "index"].map(|name| line[name].as_str().unwrap_or_default()).concat());
+    assert_eq!(Vec::from_iter(names), ["bob", "apple", "pear", "books", "books"]);
+
+    let other = single(directory.path(), "other");
+    run(&other, &["search", "index", "create", "books"]);
+    assert!(refusal(&other, &["restore", backups]).contains("\"books\" already"));
+}
+
+#[test]
+fn an_export_is_imported() {
+    let directory = tempfile::tempdir().unwrap();
+    let (source, target) = (single(directory.path(), "source"), single(directory.path(), "target"));
+    fill(&source);
+    delete_some(&source);
+    let odd = json!({
+        "module": "kv", "bucket": "a/b c", "key": {"base64": "/wA="}, "value": {"base64": "/g=="},
+        "content_type": "text/x; charset=latin1", "metadata": {"by": "ann"}, "links": [["b", "k 1", "next"]],
+        "indexes": [["age_int", "-5"], ["age_int", "7"], ["name_bin", "a,b"]],
+    });
+    let file = directory.path().join("lines.jsonl");
+    let import = ["import", file.to_str().unwrap()];
+    fs::write(&file, format!("\u{feff}{odd}\r\n\r\n")).unwrap();
+    run(&source, &import);
+
+    let exported = run(&source, &["export"]);
+    assert!(exported.contains(&odd.to_string()) && !exported.contains("pear"), "{exported}");
+    fs::write(&file, &exported).unwrap();
+    run(&target, &["bucket-type", "create", "carts", "--activate"]);
+    assert!(refusal(&target, &import).contains("line 7: "), "the index is missing");
+
+    run(&target, &["search", "index", "create", "books"]);
+    run(&target, &import);
+    let distinct = |text: &str| text.lines().map(str::to_owned).collect::<std::collections::BTreeSet<_>>();
+    assert_eq!(distinct(&run(&target, &["export"])), distinct(&exported));
+    assert_eq!(target.log_of("bobby"), source.log_of("bobby"));
+}
