@@ -46,7 +46,7 @@ pub struct Settings {
     /// The section `log`.
     pub log: LogSettings,
     /// The sections `module.NAME`: settings of modules that a program adds, by their names. Settings
-    /// that have no field above are here, too, under their full keys.
+    /// that have no field above are here, too, under their full keys, unless they have their default value.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub module: BTreeMap<String, serde_json::Value>,
 }
@@ -98,7 +98,8 @@ impl Settings {
             module,
         };
 
-        declared.retain(|key, _| settings.value(key).is_none());
+        // Default values stay out, so that settings without any source equal `Settings::default()`.
+        declared.retain(|key, value| settings.value(key).as_ref() != Some(value));
         settings.module.extend(declared);
         Ok(Loaded { settings, origins })
     }
@@ -107,7 +108,8 @@ impl Settings {
     pub fn value(&self, key: &str) -> Option<serde_json::Value> {
         let tree = serde_json::to_value(self).ok()?;
         let field = key.split('.').try_fold(&tree, |table, part| table.get(part));
-        field.or_else(|| self.module.get(key).filter(|_| key.contains('.'))).cloned()
+        let given = field.or_else(|| self.module.get(key).filter(|_| key.contains('.'))).cloned();
+        given.or_else(|| keys().find(|known| known.name == key).map(|known| (known.default)()))
     }
 }
 

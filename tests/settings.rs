@@ -74,6 +74,11 @@ fn the_table_of_keys_and_the_settings_agree_on_names_and_defaults() {
     let mut of_settings = BTreeMap::new();
     leaves("", &serde_json::to_value(Settings::default()).unwrap(), &mut of_settings);
     let of_table: BTreeMap<_, _> = keys().map(|key| (key.name.to_owned(), (key.default)())).collect();
+
+    // These are younger than the released struct, and so have no field.
+    for key in ["node.memory_bytes_max", "store.free_bytes_min"] {
+        assert!(of_settings.insert(key.to_owned(), Settings::default().value(key).unwrap()).is_none());
+    }
     assert_eq!(of_settings, of_table);
     assert_eq!(keys().count(), of_table.len(), "a key stands in the table twice");
     assert_eq!(Settings::load(&Sources::default()).unwrap().settings, Settings::default());
@@ -408,7 +413,9 @@ fn ends(kind: Kind) -> (Vec<String>, Vec<String>) {
         ),
         Kind::Size { min, max } => (
             vec![min.to_string(), max.to_string()],
-            [min.bytes() - 1, max.bytes() + 1].map(|n| Size::from_bytes(n).to_string()).to_vec(),
+            (min.bytes().checked_sub(1).into_iter().chain([max.bytes() + 1]))
+                .map(|n| Size::from_bytes(n).to_string())
+                .collect(),
         ),
         Kind::Rate { min, max } => (
             vec!["none".to_owned(), min.to_string(), max.to_string()],

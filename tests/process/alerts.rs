@@ -117,6 +117,46 @@ fn a_full_disk_takes_reads_and_deletes() {
 }
 
 #[test]
+fn a_full_node_does_not_hide_writes() {
+    const COUNT: usize = 40;
+    // With four nodes, no key has two replicas on one of them.
+    let mut cluster = Cluster::start(4, &["cluster.ring_size=8"]);
+    assert!(cluster.node(0).run(&["search", "index", "create", "books"]).status.success());
+    let restart = |cluster: &mut Cluster, launch| {
+        cluster.stop(2);
+        cluster.launches[2] = launch;
+        cluster.start_again(2);
+        cluster.wait_whole();
+        wait_until("it is complete", || {
+            cluster.ask(2, "GET", "/admin/ring", "").json()["incomplete"] == serde_json::json!([])
+        });
+    };
+    let with_room = cluster.launches[2].clone();
+    restart(&mut cluster, with_room.clone().set(&["store.free_bytes_min=16TiB"]));
+
+    for number in 0..COUNT {
+        assert_eq!(cluster.ask(0, "PUT", &format!("/buckets/b/keys/{number}"), "1").status, 204);
+        let document = format!(r#"[{{"id": "{number}"}}]"#);
+        assert_eq!(cluster.ask(0, "POST", "/solr/books/update?commit=true", &document).status, 200);
+    }
+    let has_all = |cluster: &Cluster, node| {
+        let keys = cluster.ask(node, "GET", "/buckets/b/keys?keys=true", "");
+        let found = cluster.ask(node, "GET", "/solr/books/select?q=*:*", "");
+        (keys.status, found.status) == (200, 200)
+            && keys.json()["keys"].as_array().map(Vec::len) == Some(COUNT)
+            && found.json()["response"]["numFound"] == COUNT
+    };
+    wait_until("the full node finds all", || has_all(&cluster, 2));
+    assert!((0..12).all(|turn| has_all(&cluster, turn % 4)));
+
+    // With room, its replicas become complete again.
+    restart(&mut cluster, with_room);
+    cluster.stop(0);
+    cluster.stop(1);
+    wait_until("it finds all with one other node", || has_all(&cluster, 2));
+}
+
+#[test]
 fn troubles_of_security() {
     let directory = tempfile::tempdir().unwrap();
     let mut create = program();

@@ -150,6 +150,7 @@ impl<V: Vnode> AntiEntropy<V> {
             if node.repair.settings().compares() {
                 self.build_next(&held, ctx);
             }
+            self.schedule.compare_anew(&node.unverified.take_missed(V::SERVICE));
             self.begin_due(&held, ctx);
             self.verify(&held);
             self.note_refilled(view.state());
@@ -206,7 +207,7 @@ impl<V: Vnode> AntiEntropy<V> {
         }
     }
 
-    /// Records which partitions have been compared with all other replicas since the machine went down.
+    /// Records which unverified partitions have been compared with all other replicas.
     fn verify(&self, held: &BTreeSet<Partition>) {
         let node = &self.service.node;
         let mut open = node.unverified.of(V::SERVICE);

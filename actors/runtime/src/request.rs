@@ -238,6 +238,13 @@ impl<V: Vnode> Keyed<'_, V> {
         self
     }
 
+    /// Refuses a write before any replica sees it if the disk of this node is nearly full. A replica that refuses a
+    /// write counts as incomplete. So if all nodes were full, refused writes would leave no replica to list or search.
+    fn without_space(&self, items: &[V::Item], command: Option<&V::Command>) -> Option<Refusal> {
+        let only_deletes = || items.iter().all(V::Item::is_deletion) && command.is_none_or(V::only_deletes);
+        self.service.0.node.without_space(|| !V::IN_MEMORY && !only_deletes())
+    }
+
     /// A direct write: sends an item that needs no decision by a replica to all n replicas at once.
     pub async fn merge(&self, item: V::Item) -> Result<Written<V::Reply>, ImpossibleQuorum> {
         let (rules, deadline) = self.begin()?;
@@ -246,6 +253,9 @@ impl<V: Vnode> Keyed<'_, V> {
             let why =
                 "the item has another routing key than the request; take the request's key from the item";
             return Ok(Written::refused(Refusal::Unavailable(why.to_owned())));
+        }
+        if let Some(refusal) = self.without_space(std::slice::from_ref(&item), None) {
+            return Ok(Written::refused(refusal));
         }
         let preflist = self.preflist(&rules);
         let quorum = match self.write_quorum(rules, &preflist) {

@@ -100,6 +100,8 @@ struct PairState {
     compared_ms: Option<u64>,
     /// The replicas were compared completely, and missing items were sent.
     was_compared: bool,
+    /// A replica has missed a write since the running comparison began.
+    is_outdated: bool,
     /// When the last comparison ended; `None` before the first.
     ended_ms: Option<u64>,
     /// The pause after it.
@@ -337,8 +339,9 @@ impl Schedule {
     pub fn ended(&mut self, now_ms: u64, pair: Pair, ending: &Ending) -> Consequence {
         let Some(state) = self.states.get_mut(&pair) else { return Consequence::Nothing };
         (state.running, state.in_root_comparison) = (false, false);
-        state.was_compared |=
-            matches!(ending, Ending::Equal | Ending::Repaired { more: false, .. } | Ending::TreesDiffer);
+        let is_outdated = std::mem::take(&mut state.is_outdated);
+        state.was_compared |= !is_outdated
+            && matches!(ending, Ending::Equal | Ending::Repaired { more: false, .. } | Ending::TreesDiffer);
         state.next = match ending {
             Ending::Unsettled(_) | Ending::GaveUp { .. } => Next::Exchange,
             _ => Next::RootComparison,
@@ -382,7 +385,20 @@ impl Schedule {
             }
         };
         state.ended_ms = Some(now_ms);
+        if is_outdated {
+            state.rest = Rest::Of(PAUSE_MS);
+        }
         consequence
+    }
+
+    /// Discards the results of comparisons of partitions that have missed a write, including those that still run.
+    pub fn compare_anew(&mut self, partitions: &BTreeSet<Partition>) {
+        for (_, state) in self.states.iter_mut().filter(|(pair, _)| partitions.contains(&pair.mine)) {
+            state.is_outdated = !state.is_at_rest();
+            if std::mem::take(&mut state.was_compared) {
+                state.rest = Rest::Of(PAUSE_MS);
+            }
+        }
     }
 
     /// Whether a partition that was unverified has been compared with all other replicas since.

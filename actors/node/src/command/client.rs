@@ -538,10 +538,12 @@ impl NodeClient {
         };
         let text = |name: &str| problem.get(name).and_then(Value::as_str).filter(|text| !text.is_empty());
         let code = text("code").map(explanation);
+        let is_text =
+            answer.is_of_kind("text/plain") || status == 400 && answer.is_of_kind("application/json");
         let said = match text("detail").or_else(|| text("title")) {
             Some(said) => explanation(said),
             // On Riak's routes the reason is the body.
-            None if answer.is_of_kind("text/plain") && !answer.body.trim_ascii().is_empty() => {
+            None if is_text && !answer.body.trim_ascii().is_empty() => {
                 explanation(String::from_utf8_lossy(answer.body.trim_ascii()).as_ref())
             }
             None => {

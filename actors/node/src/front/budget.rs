@@ -44,7 +44,8 @@ impl AnswerBudget {
         let counted = if bytes < COUNTED_BYTES_MIN { 0 } else { bytes };
         let room = Reserved { counted, budget: self.clone() };
         let before = self.held.fetch_add(counted, Ordering::Relaxed);
-        (counted == 0 || before + counted <= self.bytes_max).then_some(room)
+        // One that is larger than the whole budget passes alone. Otherwise no retry would ever help it.
+        (counted == 0 || before == 0 || before + counted <= self.bytes_max).then_some(room)
     }
 
     /// The number of reserved bytes.
@@ -59,8 +60,9 @@ impl Reserved {
         let wanted = if bytes < COUNTED_BYTES_MIN { 0 } else { bytes };
         let more = wanted.saturating_sub(self.counted);
         let before = self.budget.held.fetch_add(more, Ordering::Relaxed);
+        let is_alone = before == self.counted;
         self.counted += more;
-        more == 0 || before + more <= self.budget.bytes_max
+        more == 0 || is_alone || before + more <= self.budget.bytes_max
     }
 }
 
@@ -118,6 +120,13 @@ mod tests {
         drop(held);
         assert_eq!(budget.held(), 0);
         assert!(budget.hold(large()).is_some());
+    }
+
+    #[test]
+    fn one_that_exceeds_the_budget_passes_alone() {
+        let budget = Arc::new(AnswerBudget::at_most(COUNTED_BYTES_MIN as u64));
+        let mut room = budget.reserve(2 * COUNTED_BYTES_MIN).unwrap();
+        assert!(room.grow(3 * COUNTED_BYTES_MIN) && budget.reserve(COUNTED_BYTES_MIN).is_none());
     }
 
     #[test]

@@ -61,7 +61,9 @@ pub fn number(least: u64, most: u64) -> Value {
 
 impl Operation<'_> {
     fn parameter(self, place: &str, name: &str, (schema, is_required): (Value, bool), about: &str) -> Self {
-        let parameter = json!({ "name": name, "in": place, "required": is_required, "description": about, "schema": schema });
+        let parameter = json!({
+            "name": name, "in": place, "required": is_required, "description": about, "schema": schema,
+        });
         self.operation["parameters"].as_array_mut().into_iter().for_each(|all| all.push(parameter.clone()));
         self
     }

@@ -200,15 +200,28 @@ fn describe(manifest: &files::Manifest) -> String {
 fn verify(directory: &Directory, in_json: bool, output: &mut dyn Write) -> Result<(), CliError> {
     directory.finished(None)?;
 
-    let mut summaries = Vec::new();
-    for number in directory.numbers()? {
-        let Some(manifest) = directory.manifest_if_begun(number)? else { continue };
+    let check = |number| {
+        let Some(manifest) = directory.manifest_if_begun(number)? else { return Ok(None) };
         directory.chain(number)?;
         directory.verify(&manifest, |_| true, &mut Progress::new())?;
-        if !in_json {
-            write_line(output, &format!("{}; all files are intact", describe(&manifest)))?;
+        Ok::<_, CliError>(Some(manifest))
+    };
+
+    // A later full backup may be intact although an earlier one is not.
+    let (mut summaries, mut damage) = (Vec::new(), Vec::new());
+    for number in directory.numbers()? {
+        match check(number) {
+            Ok(Some(manifest)) if in_json => summaries.push(summary(&manifest)),
+            Ok(Some(manifest)) => {
+                write_line(output, &format!("{}; its files are intact", describe(&manifest)))?
+            }
+            Ok(None) => {}
+            Err(error) => damage.push(error.to_string()),
         }
-        summaries.push(summary(&manifest));
+    }
+    if !damage.is_empty() {
+        damage.dedup();
+        return Err(CliError::Failed(damage.join("\n")));
     }
     if in_json { write_line(output, &json_line(&json!({ "backups": summaries }))) } else { Ok(()) }
 }
@@ -225,6 +238,9 @@ pub(crate) async fn restore(arguments: RestoreArguments, output: &mut dyn Write)
     let entries = counted(restored.metadata_entries, "entry", "entries");
     write_line(
         output,
-        &format!("restored {items} and {entries} of the metadata from backup {}", restored.number),
+        &format!(
+            "merged {items} and {entries} of the metadata from backup {}; later changes and deletions here stay",
+            restored.number
+        ),
     )
 }

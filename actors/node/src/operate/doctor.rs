@@ -18,7 +18,8 @@ asks the others.";
 const CHECKS: [&str; 7] = ["members", "placement", "limits", "clocks", "disks", "certificates", "security"];
 /// With fewer open files a node takes few connections.
 const OPEN_FILES_MIN: u64 = 8192;
-/// Beyond the first offset, writes through two nodes can seem out of order. Beyond the second, a node corrects its time.
+/// Beyond the first offset, writes through two nodes can seem out of order. Beyond the second, a node corrects its
+/// time.
 const CLOCK_OFFSETS_MS: [u64; 2] = [200, 1000];
 /// The days before a certificate expires that give a warning, and a problem.
 const EXPIRY_DAYS: [u64; 2] = [30, 7];

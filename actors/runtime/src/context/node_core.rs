@@ -29,9 +29,9 @@ use arc_swap::{ArcSwap, ArcSwapOption};
 use ringwork_core::clock::hybrid::{HybridTime, Stamp};
 use ringwork_core::cluster::membership::Ownership;
 use ringwork_core::ids::{Boot, Generation, NodeId, Partition, RequestId};
-use ringwork_core::module::store::Store;
+use ringwork_core::module::store::{Space, Store};
 use ringwork_core::routing::preflist::RingView;
-use ringwork_core::routing::quorum::QuorumDefaults;
+use ringwork_core::routing::quorum::{QuorumDefaults, Refusal};
 use std::any::Any;
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -301,15 +301,44 @@ impl NodeCore {
     pub(crate) fn note_verified(&self) {
         if self.unverified.partitions().is_empty() {
             tracing::info!(
-                "all partitions have been compared with the other replicas since the machine went down"
+                "all partitions that may have missed writes have been compared with the other replicas"
             );
             match Unverified::end(&*self.store) {
                 Ok(end) => self.storage.submit(vec![end], false, |_| {}),
                 // The next start then compares them once more.
                 Err(error) => tracing::warn!(%error, "cannot record that all partitions were compared"),
             }
+            // Another thread may have stored the mark just before it was removed.
+            if !self.unverified.partitions().is_empty() {
+                self.store_unverified();
+            }
         }
         self.note_complete();
+    }
+
+    /// Records that a replica has refused a write that the other replicas may have taken.
+    pub(crate) fn note_missed(&self, service: &'static str, partition: Partition) {
+        if self.ring.load().state().was_ever_shared() && self.unverified.missed(service, partition) {
+            self.store_unverified();
+            self.note_complete();
+        }
+    }
+
+    fn store_unverified(&self) {
+        match Unverified::mark(&*self.store) {
+            Ok(mark) => self.storage.submit(vec![mark], false, |_| {}),
+            Err(error) => tracing::warn!(%error, "cannot record that a partition has missed a write"),
+        }
+    }
+
+    /// The refusal of a write that needs space, if the disk is nearly full.
+    pub(crate) fn without_space(&self, needs_space: impl FnOnce() -> bool) -> Option<Refusal> {
+        (self.store.space().is_some_and(Space::is_full) && needs_space()).then(|| {
+            let name = &self.name;
+            Refusal::Unavailable(format!(
+                "the disk of node {name} is nearly full; it takes only reads and deletes"
+            ))
+        })
     }
 
     /// Has the ring manager find out again which replicas are complete.

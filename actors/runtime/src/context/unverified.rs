@@ -1,6 +1,7 @@
-//! Partitions that may lack acknowledged writes because the machine went down before these were on disk. Their "not
-//! found" does not count until every service has compared them with all other replicas. This module decides when that
-//! is the case, and remembers it over restarts; [`crate::repair`] does the comparing.
+//! Partitions that may lack acknowledged writes: the machine went down before these were on disk, or the node refused
+//! them because its disk was nearly full. Their "not found" does not count until they have been compared with all other
+//! replicas. This module decides when that is the case, and remembers it over restarts; [`crate::repair`] does the
+//! comparing.
 
 use arc_swap::ArcSwap;
 use bytes::Bytes;
@@ -17,9 +18,19 @@ const VERSION: u8 = 1;
 #[derive(Default)]
 pub(crate) struct Unverified {
     /// For each unverified partition, the services that have not compared it yet.
-    open: Mutex<BTreeMap<Partition, BTreeSet<&'static str>>>,
+    open: Mutex<Open>,
     /// The partitions in `open`.
     partitions: ArcSwap<BTreeSet<Partition>>,
+}
+
+type Open = BTreeMap<Partition, BTreeMap<&'static str, Comparisons>>;
+
+/// Whether the comparisons that a service has made so far count for a partition.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Comparisons {
+    Count,
+    /// The partition has missed a write since.
+    Outdated,
 }
 
 impl Unverified {
@@ -36,15 +47,16 @@ impl Unverified {
             return Ok(Self::default());
         }
         if !is_marked {
-            store.commit(&mut vec![Write {
-                tree: own.slot,
-                key: Bytes::from_static(KEY),
-                value: Some(Bytes::from_static(&[VERSION])),
-            }])?;
+            store.commit(&mut vec![Self::mark(store)?])?;
             store.sync()?;
         }
-        let open = held.iter().map(|partition| (*partition, BTreeSet::new())).collect();
+        let open = held.iter().map(|partition| (*partition, BTreeMap::new())).collect();
         Ok(Self { open: Mutex::new(open), partitions: ArcSwap::from_pointee(held) })
+    }
+
+    /// The write that makes the next start treat all partitions as unverified.
+    pub(crate) fn mark(store: &dyn Store) -> Result<Write, StoreError> {
+        Ok(Write { value: Some(Bytes::from_static(&[VERSION])), ..Self::end(store)? })
     }
 
     /// The write that removes the mark. To be committed once no partition is unverified.
@@ -53,7 +65,7 @@ impl Unverified {
         Ok(Write { tree, key: Bytes::from_static(KEY), value: None })
     }
 
-    fn open(&self) -> std::sync::MutexGuard<'_, BTreeMap<Partition, BTreeSet<&'static str>>> {
+    fn open(&self) -> std::sync::MutexGuard<'_, Open> {
         self.open.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -61,8 +73,32 @@ impl Unverified {
     /// compare.
     pub(crate) fn expect(&self, service: &'static str) {
         self.open().values_mut().for_each(|services| {
-            services.insert(service);
+            services.insert(service, Comparisons::Count);
         });
+    }
+
+    /// Records that a replica of a service has missed a write. Returns whether the partition was verified until now.
+    pub(crate) fn missed(&self, service: &'static str, partition: Partition) -> bool {
+        let mut open = self.open();
+        let was_verified = !open.contains_key(&partition);
+        open.entry(partition).or_default().insert(service, Comparisons::Outdated);
+
+        if was_verified {
+            self.partitions.store(Arc::new(open.keys().copied().collect()));
+        }
+        was_verified
+    }
+
+    /// The partitions that have missed a write of this service since the last call. The caller must compare them anew.
+    pub(crate) fn take_missed(&self, service: &str) -> BTreeSet<Partition> {
+        let mut missed = BTreeSet::new();
+        for (partition, services) in self.open().iter_mut() {
+            if let Some(comparisons @ Comparisons::Outdated) = services.get_mut(service) {
+                *comparisons = Comparisons::Count;
+                missed.insert(*partition);
+            }
+        }
+        missed
     }
 
     /// The unverified partitions, for all services together.
@@ -77,7 +113,7 @@ impl Unverified {
         }
         let open = self.open();
         open.iter()
-            .filter(|(_, services)| services.contains(service))
+            .filter(|(_, services)| services.contains_key(service))
             .map(|(partition, _)| *partition)
             .collect()
     }
@@ -88,7 +124,7 @@ impl Unverified {
         let mut open = self.open();
         let before = open.len();
         open.retain(|partition, services| {
-            if partitions.contains(partition) {
+            if partitions.contains(partition) && services.get(service) == Some(&Comparisons::Count) {
                 services.remove(service);
             }
             !services.is_empty()
@@ -123,5 +159,16 @@ mod tests {
         assert!(unverified.compared("kv", &held) && unverified.partitions().is_empty());
         store.commit(&mut vec![Unverified::end(&store).unwrap()]).unwrap();
         assert!(Unverified::begin(&store, false, held).unwrap().partitions().is_empty());
+    }
+
+    #[test]
+    fn a_missed_write_needs_a_later_comparison() {
+        let (unverified, one) = (Unverified::default(), BTreeSet::from([Partition(1)]));
+        assert!(unverified.missed("kv", Partition(1)) && !unverified.missed("kv", Partition(1)));
+        assert!(!unverified.compared("kv", &one));
+
+        assert!(unverified.take_missed("chat").is_empty());
+        assert_eq!(unverified.take_missed("kv"), one);
+        assert!(unverified.compared("kv", &one));
     }
 }

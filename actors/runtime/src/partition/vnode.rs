@@ -25,7 +25,6 @@ use ringwork_core::ids::{Dot, Partition};
 use ringwork_core::limits::LATER_COMMANDS_MAX;
 use ringwork_core::module::keyspace::{KeyspaceHost, Sealed, Sequence};
 use ringwork_core::module::outbox;
-use ringwork_core::module::store::Space;
 use ringwork_core::module::store::StoreError;
 use ringwork_core::module::vnode::{
     After, Host, Item, Merged, Outcome, Turn, TurnEffects, TurnPlace, Vnode, Work,
@@ -307,10 +306,9 @@ impl<V: Vnode> VnodeActor<V> {
             let refusal = if node.is_stopping() { Refusal::Stopping } else { Refusal::Overloaded };
             return reply.answer(VnodeAnswer::Refused(refusal));
         }
-        if !V::IN_MEMORY && node.store.space().is_some_and(Space::is_full) && task.needs_space() {
-            let why =
-                format!("the disk of node {} is nearly full; it takes only reads and deletes", node.name);
-            return reply.answer(VnodeAnswer::Refused(Refusal::Unavailable(why)));
+        if let Some(refusal) = node.without_space(|| !V::IN_MEMORY && task.needs_space()) {
+            node.note_missed(V::SERVICE, self.partition);
+            return reply.answer(VnodeAnswer::Refused(refusal));
         }
         let complete = match self.judge(asked, task.only_reads()) {
             Ok(complete) => complete,

@@ -104,6 +104,9 @@ impl<V: Vnode> Keyed<'_, V> {
         command: Option<V::Command>,
     ) -> Result<Arc<WriteGather<V>>, CallError> {
         let (rules, deadline) = self.begin()?;
+        if let Some(refusal) = self.without_space(&items, command.as_ref()) {
+            return Err(CallError::Refused(refusal));
+        }
         let preflist = self.preflist(&rules);
         let quorum = self.write_quorum(rules, &preflist).map_err(CallError::Refused)?;
 

@@ -125,6 +125,9 @@ impl<V: Vnode> Keyed<'_, V> {
         objections: &mut Objections<V::Reply>,
     ) -> Result<Written<V::Reply>, ImpossibleQuorum> {
         let (rules, deadline) = self.begin()?;
+        if let Some(refusal) = self.without_space(&[], Some(&command)) {
+            return Ok(Written::refused(refusal));
+        }
         let mut preflist = self.preflist(&rules);
         let mut quorum = match self.write_quorum(rules, &preflist) {
             Ok(quorum) => quorum,

@@ -442,6 +442,22 @@ fn an_unverified_partition_starts_comparisons_with_all_replicas() {
         schedule.ended(1, *pair, &ending);
     }
     assert!(schedule.is_verified(size, 3, mine));
+
+    // A comparison counts only if it began after the last missed write.
+    let mut missed = schedule.clone();
+    missed.compare_anew(&unverified);
+    for (now_ms, misses_a_write) in [(100_000, true), (200_000, false)] {
+        assert!(!missed.is_verified(size, 3, mine));
+        let begun = starts(&mut missed, now_ms, &around(&unverified));
+        if misses_a_write {
+            missed.compare_anew(&unverified);
+        }
+        for start in begun {
+            missed.ended(now_ms, start.pair, &Ending::Equal);
+        }
+    }
+    assert!(missed.is_verified(size, 3, mine));
+
     starts(&mut schedule, 2, &around(&NONE));
     assert!(!schedule.is_verified(size, 3, mine), "the pairs that others begin are forgotten");
 }

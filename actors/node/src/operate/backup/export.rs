@@ -179,5 +179,8 @@ pub(crate) async fn export(arguments: ExportArguments, output: &mut dyn Write) -
             warn_of_missing(&missing);
         }
     }
+    if lines.count == 0 && !arguments.only.is_empty() {
+        super::warn("--only matches nothing");
+    }
     lines.output.flush().map_err(CliError::writing)
 }

@@ -17,8 +17,9 @@ use std::path::{Path, PathBuf};
 
 const HELP: &str = "\
 Reads lines as 'ringwork export' prints them. Bucket types and indexes have to exist. It stops at the
-first line that is refused, and names it. A chat message keeps its id, so it is stored once, and
-stays deleted if it was; a line without an id is a new message.
+first line that is refused, and names it; some lines after that one may have been imported. A chat
+message keeps its id, so it is stored once, and stays deleted if it was; a line without an id is a
+new message.
 
 Example:
   ringwork import photos.jsonl";

@@ -124,8 +124,8 @@ fn check_entries(entries: &[&Entry], cluster: &Contents, keeps_existing: bool) -
             format!("{} has {:?} already, and it differs from the backup's", entry.namespace, entry.key);
         if !keeps_existing && !OF_THE_CLUSTER.contains(&&*entry.namespace) {
             return Err(CliError::Failed(format!(
-                "{found}. Nothing was restored. Delete it, or use --keep-existing; an index that was created anew does \
-                 not get the documents of the old one"
+                "{found}. Nothing was restored. Use --keep-existing to keep it. An index that was deleted or created \
+                 anew gets its old documents only by 'ringwork export --from DIR | ringwork import -'"
             )));
         }
         warn(&format!("{found}; it stays"));
