@@ -115,6 +115,8 @@ fn parts_are_restored_and_damage_is_named() {
         assert!(refusal(&target, words).contains("backup-1/kv-000001.lz4 is damaged"), "{words:?}");
     }
     assert_eq!(run(&target, &["export"]), "", "nothing was written");
+    let verified = refusal(&target, &["backup", backups, "--verify"]);
+    assert!(verified.contains("backup 2 cannot be restored without backup 1"), "{verified}");
     fs::write(&part, intact).unwrap();
 
     run(

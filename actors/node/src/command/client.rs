@@ -206,7 +206,8 @@ pub struct Answer {
     /// The body, at most 64 MiB.
     pub body: Bytes,
     headers: awc::http::header::HeaderMap,
-    reading: bool,
+    /// The request changes nothing, which decides the advice after a refusal.
+    pub(crate) reading: bool,
 }
 
 impl Answer {

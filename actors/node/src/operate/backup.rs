@@ -200,11 +200,18 @@ fn describe(manifest: &files::Manifest) -> String {
 fn verify(directory: &Directory, in_json: bool, output: &mut dyn Write) -> Result<(), CliError> {
     directory.finished(None)?;
 
-    let check = |number| {
+    let mut usable = std::collections::BTreeSet::new();
+    let mut check = |number| {
         let Some(manifest) = directory.manifest_if_begun(number)? else { return Ok(None) };
         directory.chain(number)?;
         directory.verify(&manifest, |_| true, &mut Progress::new())?;
-        Ok::<_, CliError>(Some(manifest))
+        if let Some(base) = manifest.base.filter(|base| !usable.contains(base)) {
+            return Err(CliError::Failed(format!(
+                "backup {number} cannot be restored without backup {base}"
+            )));
+        }
+        usable.insert(number);
+        Ok(Some(manifest))
     };
 
     // A later full backup may be intact although an earlier one is not.
@@ -213,7 +220,7 @@ fn verify(directory: &Directory, in_json: bool, output: &mut dyn Write) -> Resul
         match check(number) {
             Ok(Some(manifest)) if in_json => summaries.push(summary(&manifest)),
             Ok(Some(manifest)) => {
-                write_line(output, &format!("{}; its files are intact", describe(&manifest)))?
+                write_line(output, &format!("{}; all files are intact", describe(&manifest)))?
             }
             Ok(None) => {}
             Err(error) => damage.push(error.to_string()),

@@ -117,8 +117,10 @@ impl<'a> Replicas<'a> {
         let path =
             format!("{READ}?service={service}&partition={partition}&bytes={bytes}&items_min={items_min}");
         async move {
-            let answer =
+            let mut answer =
                 client.request_with(Method::POST, &path, &[("content-type", BINARY)], Some(from)).await?;
+            // It is a POST only because the first key does not fit into a URL.
+            answer.reading = true;
             if answer.is_success() { Ok(answer.body) } else { Err(client.refusal(&answer)) }
         }
     }
