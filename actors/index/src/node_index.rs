@@ -56,6 +56,8 @@ pub struct NodeIndex {
     pub(crate) schema: Schema,
     schema_text: String,
     index: Index,
+    /// `None` for an index in memory.
+    files: Option<WriterFiles>,
     pub(crate) reader: IndexReader,
     pub(crate) columns: Arc<Columns>,
     slots: Mutex<Arc<Slots>>,
@@ -77,6 +79,12 @@ fn check_files(index: &Index) -> Result<(), IndexError> {
     damaged.map_or(Ok(()), |file| Err(IndexError(format!("{} is damaged", file.display()))))
 }
 
+impl Drop for NodeIndex {
+    fn drop(&mut self) {
+        self.files.iter().for_each(WriterFiles::close);
+    }
+}
+
 impl NodeIndex {
     /// Opens the index in a directory, or in memory. One that is damaged, or was made for another schema, is replaced
     /// by an empty one. Returns it with the notes of its last commit.
@@ -84,15 +92,15 @@ impl NodeIndex {
         let broken = |error: &dyn std::fmt::Display| IndexError(error.to_string());
         let Some(directory) = directory else {
             let index = Index::open_or_create(RamDirectory::create(), crate::slots::schema())?;
-            return Self::over(index.clone(), &index, schema_text);
+            return Self::over(index.clone(), None, &index, schema_text);
         };
         let at = || -> Result<(Self, Notes), IndexError> {
             std::fs::create_dir_all(directory).map_err(|error| broken(&error))?;
             let files = WriterFiles::open(directory).map_err(|error| broken(&error))?;
-            let index = Index::open_or_create(files, crate::slots::schema())?;
+            let index = Index::open_or_create(files.clone(), crate::slots::schema())?;
             let searched = Index::open_in_dir(directory)?;
             check_files(&searched)?;
-            Self::over(index, &searched, schema_text)
+            Self::over(index, Some(files), &searched, schema_text)
         };
         match at() {
             Ok(opened) => Ok(opened),
@@ -105,7 +113,12 @@ impl NodeIndex {
     }
 
     /// `searched` is the same index as searches read it.
-    fn over(index: Index, searched: &Index, schema_text: &str) -> Result<(Self, Notes), IndexError> {
+    fn over(
+        index: Index,
+        files: Option<WriterFiles>,
+        searched: &Index,
+        schema_text: &str,
+    ) -> Result<(Self, Notes), IndexError> {
         let schema = Schema::from_xml(schema_text).map_err(|error| IndexError(error.0))?;
         let mut slots = Slots::of(&index.schema(), index.tokenizers())
             .ok_or_else(|| IndexError("another layout".to_owned()))?;
@@ -125,6 +138,7 @@ impl NodeIndex {
             schema,
             schema_text: schema_text.to_owned(),
             index,
+            files,
             reader,
             columns: Arc::default(),
             slots: Mutex::new(Arc::new(slots)),
@@ -334,5 +348,24 @@ impl NodeIndex {
             writing.known = Some(known);
         }
         writing.known.as_mut().ok_or_else(|| IndexError("it cannot be read".to_owned()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use ringwork_search::schema::DEFAULT_XML;
+    use tantivy::Directory;
+
+    #[test]
+    fn a_merge_cannot_write_after_the_index_is_dropped() {
+        let directory = tempfile::tempdir().unwrap();
+        let (index, _) = NodeIndex::open(Some(directory.path()), DEFAULT_XML).unwrap();
+        let of_merge = index.index.directory().clone();
+        drop(index);
+
+        assert!(of_merge.open_write(Path::new("late.idx")).is_err());
+        assert!(of_merge.atomic_write(Path::new("meta.json"), b"{}").is_err());
+        assert!(!directory.path().join("late.idx").exists());
     }
 }

@@ -1,11 +1,14 @@
 //! The files of an index as its writer reads them. A merge reads its parts from beginning to end, and pages of a mapped
 //! file stay resident until it is unmapped. So these files are mapped anew every now and then, and a merge needs little
 //! memory however large its parts are. Searches have mappings of their own, which last.
+//!
+//! Tantivy lets a merge run on after its writer is dropped. So the files can be closed: the merge then fails, and does
+//! not write into a directory that is being deleted or belongs to a new index.
 
 use std::io;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard};
 use tantivy::directory::error::{DeleteError, LockError, OpenDirectoryError, OpenReadError, OpenWriteError};
 use tantivy::directory::{
     DirectoryLock, FileHandle, Lock, MmapDirectory, OwnedBytes, WatchCallback, WatchHandle, WritePtr,
@@ -20,11 +23,24 @@ const MAPPING_READ_BYTES_MAX: usize = 256 * 1024;
 pub(crate) struct WriterFiles {
     directory: PathBuf,
     files: MmapDirectory,
+    is_open: Arc<RwLock<bool>>,
 }
 
 impl WriterFiles {
     pub(crate) fn open(directory: &Path) -> Result<Self, OpenDirectoryError> {
-        Ok(Self { directory: directory.to_owned(), files: MmapDirectory::open(directory)? })
+        let is_open = Arc::new(RwLock::new(true));
+        Ok(Self { directory: directory.to_owned(), files: MmapDirectory::open(directory)?, is_open })
+    }
+
+    /// When this returns, no clone creates or deletes a file any more.
+    pub(crate) fn close(&self) {
+        *self.is_open.write().unwrap_or_else(PoisonError::into_inner) = false;
+    }
+
+    /// Keeps the files open for one change of the directory.
+    fn changing(&self) -> io::Result<RwLockReadGuard<'_, bool>> {
+        let is_open = self.is_open.read().unwrap_or_else(PoisonError::into_inner);
+        if *is_open { Ok(is_open) } else { Err(io::Error::other("the index is closed")) }
     }
 }
 
@@ -40,6 +56,8 @@ impl Directory for WriterFiles {
     }
 
     fn delete(&self, path: &Path) -> Result<(), DeleteError> {
+        let failed = |error| DeleteError::IoError { io_error: Arc::new(error), filepath: path.to_owned() };
+        let _open = self.changing().map_err(failed)?;
         self.files.delete(path)
     }
 
@@ -48,6 +66,7 @@ impl Directory for WriterFiles {
     }
 
     fn open_write(&self, path: &Path) -> Result<WritePtr, OpenWriteError> {
+        let _open = self.changing().map_err(|error| OpenWriteError::wrap_io_error(error, path.to_owned()))?;
         self.files.open_write(path)
     }
 
@@ -56,6 +75,7 @@ impl Directory for WriterFiles {
     }
 
     fn atomic_write(&self, path: &Path, data: &[u8]) -> io::Result<()> {
+        let _open = self.changing()?;
         self.files.atomic_write(path, data)
     }
 
@@ -64,6 +84,7 @@ impl Directory for WriterFiles {
     }
 
     fn acquire_lock(&self, lock: &Lock) -> Result<DirectoryLock, LockError> {
+        let _open = self.changing().map_err(LockError::wrap_io_error)?;
         self.files.acquire_lock(lock)
     }
 
