@@ -12,7 +12,8 @@ use ringwork::core::wire::frame::{FrameDecoder, FrameKind, HEADER_BYTES};
 use ringwork::core::wire::handshake::{Hello, Refused, Welcome, greeting};
 use ringwork::core::wire::parts::PartedIn;
 use ringwork::fuzzing;
-use ringwork::kv::ObjectName;
+use ringwork::kv::datatype::{Change, Update};
+use ringwork::kv::{Datatype, ObjectName};
 use ringwork::runtime::net::certificates::{Details, Holder};
 use ringwork::search::query::parse;
 use ringwork::search::schema::Schema;
@@ -25,8 +26,9 @@ pub(crate) type Target = fn(&[u8]);
 
 /// All targets.
 #[allow(dead_code)] // each program of the fuzzer uses one of them
-pub(crate) const ALL: [(&str, Target); 4] = [
+pub(crate) const ALL: [(&str, Target); 5] = [
     ("node_messages", node_messages),
+    ("protobuf", protobuf),
     ("requests", requests),
     ("searches", searches),
     ("settings", settings),
@@ -142,5 +144,17 @@ pub(crate) fn settings(data: &[u8]) {
             }
         }
         Err(error) => assert!(error.to_string().len() < 100_000),
+    }
+}
+
+/// What clients of Riak's protocol buffers send: a code and a message. Also updates of data types in JSON.
+pub(crate) fn protobuf(data: &[u8]) {
+    let Some((code, message)) = data.split_first() else { return };
+    fuzzing::read_protobuf(*code, message);
+
+    let Ok(json) = serde_json::from_slice::<serde_json::Value>(message) else { return };
+    for datatype in Datatype::ALL {
+        let _ =
+            Update::from_json(datatype, json.clone()).map(|(update, _)| Change::new(datatype, &update, 14));
     }
 }

@@ -1,6 +1,6 @@
 //! Parsers of this crate that are not public, for the targets in `fuzz/`. Nothing else uses them.
 
-use crate::services::kv::riak;
+use crate::services::kv::{protobuf, riak};
 use ringwork_node::front::read_requests_in_pieces;
 use ringwork_node::security;
 
@@ -17,4 +17,9 @@ pub fn read_path(path: &str) {
 /// Reads the header `Authorization`.
 pub fn read_login(header: &[u8]) {
     security::read_login_only(header);
+}
+
+/// Reads a request of Riak's protocol buffers.
+pub fn read_protobuf(code: u8, message: &[u8]) {
+    protobuf::read_request(code, message);
 }

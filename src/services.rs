@@ -29,7 +29,11 @@ fn switched_off(settings: &Settings) -> Module {
             &["/search", "/solr", "/chat/search"],
         ),
         ("chat", settings.section::<chat::settings::ChatSettings>().enabled, &["/chat"]),
-        ("kv", settings.section::<kv::settings::KvSettings>().enabled, &["/buckets", "/types", "/riak"]),
+        (
+            "kv",
+            settings.section::<kv::settings::KvSettings>().enabled,
+            &["/buckets", "/types", "/riak", "/mapred"],
+        ),
     ];
     let off = modules.into_iter().filter(|(_, is_enabled, _)| !is_enabled);
     let off: SwitchedOff =

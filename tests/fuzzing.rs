@@ -11,7 +11,11 @@ use rand::{RngExt, SeedableRng};
 const INPUTS: u64 = 20_000;
 
 /// The seed inputs.
-const SAMPLES: [&[u8]; 12] = [
+const SAMPLES: [&[u8]; 16] = [
+    b"\x0b\x0a\x01b\x12\x01k\x22\x11\x0a\x01v\x52\x0a\x0a\x05n_int\x12\x015\x32\x00",
+    b"\x52\x0a\x01b\x2a\x0f\x1a\x0d\x12\x0b\x0a\x05\x0a\x01m\x10\x05\x32\x02\x0a\x00",
+    b"\x19\x0a\x01b\x12\x05t_bin\x18\x01\x2a\x01a\x32\x01z\x6a\x03^a+",
+    br#"R{"update":{"m_map":{"update":{"n_counter":1,"s_set":{"add_all":["a"]}}}},"remove":"f_flag"}"#,
     b"\x00\x91RWNET\r\n\x00\x00\x00\x20\x01\x00\x01\x00\x01",
     b"\x00GET /a HTTP/1.1\r\nhost: n\r\ncontent-length: 3\r\n\r\nabcGET / HTTP/1.1\r\n\r\n",
     b"\x08POST /a HTTP/1.1\r\nhost: n\r\ntransfer-encoding: chunked\r\n\r\n3;x\r\nabc\r\n0\r\n\r\n",

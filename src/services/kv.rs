@@ -1,39 +1,35 @@
-//! The object store of a node: its Rust API ([`store`]), Riak's HTTP interface ([`riak`]), its commands and its
-//! registration. The crate `ringwork-kv` defines the data model.
+//! The object store of a node: its Rust API ([`store`]), what clients get of it (`service`) over HTTP
+//! ([`riak`]) and over protocol buffers (`protobuf`), its commands and its registration.
+//! The crate `ringwork-kv` defines the data model.
 
 pub mod bucket_type_commands;
 mod bucket_types;
 pub mod commands;
+mod permissions;
 mod portable;
+pub(crate) mod protobuf;
 pub mod riak;
+mod service;
 pub(crate) mod settings;
 pub mod store;
 
 pub use crate::compat::modules::kv as module;
 
+use crate::services::search::SearchNode;
 use actix_web::web;
 use riak::Riak;
 use ringwork_core::module::vnode::Vnode;
 use ringwork_node::command::client::CliError;
 use ringwork_node::declare;
-use ringwork_node::modules::{Buckets, Metric, Module, Modules, Permissions, Problem};
-use settings::KvSettings;
+use ringwork_node::front::AppState;
+use ringwork_node::modules::{Buckets, DevPort, Metric, Module, Modules, Port, Problem};
+use ringwork_runtime::node::Node;
+use settings::{KvSettings, ProtobufSettings};
 use std::io::{IsTerminal, stderr, stdout};
 use std::sync::Arc;
 use store::{DEFAULT_TYPE, DeleteMode, Kv, KvConfig, KvStore, ObjectName};
 
-declare!(
-    Permissions::of("kv")
-        .aliases(&["riak_kv", "riak_core"])
-        .read(&["get", "list_keys", "list_buckets", "get_bucket", "get_bucket_type", "get_preflist"])
-        .write(&["put", "delete"])
-        .administer(&["set_bucket", "set_bucket_type"])
-        .implied(&[("kv.get", "kv.get_preflist")])
-        .resource_parts_max(
-            2,
-            "kv has bucket types and buckets, as in default/fruit; write / in a name as %2F"
-        )
-);
+declare!(DevPort { setting: "kv.pb_address", name: "Riak's protocol buffers", offset: 7 });
 
 /// The module, if the settings enable it, and its commands.
 pub(crate) fn register() -> Modules {
@@ -43,9 +39,14 @@ pub(crate) fn register() -> Modules {
     Modules::default()
         .built_in(|settings| {
             let kv: KvSettings = settings.section();
-            if kv.enabled { configured(&kv) } else { Module::without_vnodes() }.metric(unreadable)
+            if kv.enabled {
+                with_port(&kv, ProtobufSettings::port(settings))
+            } else {
+                Module::without_vnodes()
+            }
+            .metric(unreadable)
         })
-        .named_command("kv", "Gets, puts and deletes objects, and lists keys", commands::run_any)
+        .named_command("kv", "Reads, writes, lists and queries objects and data types", commands::run_any)
         .named_command(
             "bucket-type",
             "Creates, activates, changes and lists bucket types",
@@ -64,6 +65,10 @@ pub(crate) async fn run_bucket_type_command(
 }
 
 pub(crate) fn configured(kv: &KvSettings) -> Module {
+    with_port(kv, None)
+}
+
+fn with_port(kv: &KvSettings, port: Option<Port>) -> Module {
     let config = KvConfig {
         object_bytes_max: kv.object_bytes_max.bytes_usize(),
         siblings_warn: kv.siblings_warn,
@@ -77,10 +82,21 @@ pub(crate) fn configured(kv: &KvSettings) -> Module {
         sweep_interval: kv.sweep_interval.duration(),
     };
     let (bytes_max, bytes_warn) = (kv.object_bytes_max.bytes_usize(), kv.object_bytes_warn.bytes_usize());
-    Module::new::<Kv>(config)
+    let service = move |node: &Node, app: &web::Data<AppState>| {
+        let mut riak =
+            Riak::new(app.clone(), KvStore::new(node.service::<Kv>()?), bytes_max).warn_from(bytes_warn);
+        riak.search = SearchNode::new(node, app).map(Arc::new);
+        Some(web::Data::new(riak))
+    };
+
+    let listen = |module: Module, port| {
+        module.listens(port, move |node, app| service(node, app).map(protobuf::server))
+    };
+    port.into_iter()
+        .fold(Module::new::<Kv>(config), listen)
         .routes_over(move |node, app| {
-            let store = KvStore::new(node.service::<Kv>()?);
-            let riak = web::Data::new(Riak::new(app.clone(), store, bytes_max).warn_from(bytes_warn));
+            let riak = service(node, app)?;
+            riak.store.answer_batches();
             Some(Arc::new(move |config: &mut web::ServiceConfig| {
                 config.app_data(riak.clone());
                 let riak = riak.clone();

@@ -19,6 +19,7 @@ mod sources;
 mod writing;
 
 pub use searching::Searcher;
+pub(crate) use solr::flat::FlatPage;
 
 pub use crate::compat::modules::search as module;
 
@@ -43,8 +44,8 @@ use std::time::Duration;
 /// The handle for calls to the module's vnodes.
 type Calls = Service<OfItems<Documents>>;
 
-/// State shared by the handlers of this module.
-struct SearchNode {
+/// State shared by the handlers of this module. kv uses it for Riak's other ways to search.
+pub(crate) struct SearchNode {
     app: web::Data<AppState>,
     calls: Calls,
     cluster: Searcher,
@@ -56,6 +57,12 @@ struct SearchNode {
 const REFRESH_DELAY_MS_MAX: u64 = 5000;
 
 impl SearchNode {
+    /// `None` if the node does not run search.
+    pub(crate) fn new(node: &Node, app: &web::Data<AppState>) -> Option<Self> {
+        let (calls, cluster) = (node.service::<OfItems<Documents>>()?, Searcher::new(node.core().clone()));
+        Some(Self { app: app.clone(), calls, cluster, refresh_at_ms: AtomicU64::new(0) })
+    }
+
     fn core(&self) -> &Arc<NodeCore> {
         &self.app.core
     }
@@ -118,17 +125,10 @@ pub(crate) fn configured(settings: &Settings) -> Module {
             |index| index.partitions.saturating_sub(index.partitions_ready) as u64,
         ))
         .routes_over(move |node, app| {
-            let calls = node.service::<OfItems<Documents>>()?;
+            let search = web::Data::new(SearchNode::new(node, app)?);
             let _ = sizes.set(indexing::start(node, directory.as_deref()));
-            let sweeper = calls.clone();
+            let sweeper = search.calls.clone();
             node.core().spawner.on_control(move || drop(actix_rt::spawn(deleting::sweep(sweeper))));
-            let cluster = Searcher::new(node.core().clone());
-            let search = web::Data::new(SearchNode {
-                app: app.clone(),
-                calls,
-                cluster,
-                refresh_at_ms: AtomicU64::new(0),
-            });
             Some(Arc::new(move |config: &mut web::ServiceConfig| {
                 config.app_data(search.clone());
                 admin::routes(config);

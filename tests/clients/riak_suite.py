@@ -15,15 +15,16 @@ from older_python import put_back_what_python_lost
 
 put_back_what_python_lost()
 SWITCHES = ("RUN_KV", "RUN_RESOLVE", "RUN_CLIENT", "RUN_BTYPES", "RUN_MAPREDUCE", "RUN_YZ", "RUN_SEARCH")
+SWITCHES += ("RUN_INDEXES", "RUN_DATATYPES")
 os.environ.update({switch: "1" for switch in SWITCHES})
 
 from riak.tests import test_btypes, test_client, test_comparison, test_kv, test_mapreduce  # noqa: E402
-from riak.tests import test_search, test_yokozuna  # noqa: E402
+from riak.tests import test_2i, test_datatypes, test_search, test_yokozuna  # noqa: E402
+
+IS_PB = os.environ["RIAK_TEST_PROTOCOL"] == "pbc"
 
 # The suite prepares the bucket of the older search only if the newer one is not tested.
 test_search.RUN_YZ = 0
-# Only its tests of links are run, and they need no bucket type for MapReduce.
-test_mapreduce.setUpModule = test_mapreduce.tearDownModule = lambda: None
 
 SIBLINGS = ("test_siblings", "test_resolution", "test_resolution_default", "test_tombstone_siblings")
 EXTRA = ("test_preflist", "test_stream_keys_timeout")
@@ -41,7 +42,7 @@ def all_of(*cases, leave_out=()):
     return found
 
 
-# Each group with how many of its tests a real Riak 3.2.3 passes over HTTP; a skipped test is none that passed. Of `client`
+# Each group with how many of its tests a real Riak 3.2.3 passes; a skipped test is none that passed. Of `client`
 # one is skipped, because the client itself does not pass it anywhere; of `kvextra` one asks for names of nodes.
 GROUPS = {
     "kv": (
@@ -50,7 +51,7 @@ GROUPS = {
             test_kv.KVFileTests,
             leave_out=SIBLINGS + EXTRA + ("test_set_bucket_properties",),
         ),
-        30,
+        31 if IS_PB else 30,
     ),
     "siblings": (lambda: named(test_kv.BasicKVTests, SIBLINGS), 4),
     "props": (
@@ -64,6 +65,13 @@ GROUPS = {
     "links": (
         lambda: named(test_mapreduce.LinkTests, ["test_store_and_get_links", "test_set_links"]),
         2,
+    ),
+    "2i": (lambda: all_of(test_2i.TwoITests), 15),
+    "datatypes": (lambda: all_of(test_datatypes.DatatypeIntegrationTests), 16),
+    "hll": (lambda: all_of(test_datatypes.HllDatatypeIntegrationTests), 5),
+    "mr_erlang": (
+        lambda: all_of(test_mapreduce.ErlangMapReduceTests) + named(test_mapreduce.LinkTests, ["test_link_walking"]),
+        6,
     ),
     # Riak 3 has no search: all tests of the client have to pass.
     "yz": (lambda: all_of(test_yokozuna.YZSearchTests), 11),

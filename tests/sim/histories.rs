@@ -1,5 +1,7 @@
 //! The history check for chat, kv, search, a module of items with every type of field, and the metadata.
 
+mod of_kv;
+
 use crate::services::chat::ChatService;
 use futures_util::FutureExt;
 use futures_util::future::{Shared, join};
@@ -26,13 +28,15 @@ use std::rc::Rc;
 use std::time::Duration;
 
 /// The modules that the check runs for.
-pub const MODULES: [&str; 5] = ["chat", "kv", "search", "items", "metadata"];
+pub const MODULES: [&str; 7] = ["chat", "kv", "datatypes", "indexes", "search", "items", "metadata"];
 
 /// Runs one seed for one of [`MODULES`].
 pub fn run(module: &str, seed: u64, readable: bool) -> Report {
     match module {
         "chat" => order::run(seed, Messages::default(), readable),
         "kv" => order::run(seed, Objects, readable),
+        "datatypes" => order::run(seed, of_kv::Datatypes, readable),
+        "indexes" => order::run(seed, of_kv::Indexed, readable),
         "search" => order::run(seed, Books::default(), readable),
         "metadata" => order::run(seed, Entries::default(), readable),
         _ => order::run(seed, EveryField, readable),
@@ -219,6 +223,7 @@ struct Sample {
     smallest: Min<u64>,
     first: Once<u64>,
     all: BTreeSet<u64>,
+    newest: AddWinsSet<u64>,
     by_name: BTreeMap<String, Latest<u64>>,
     edits: Counter,
     lease: Lease,
@@ -255,6 +260,9 @@ impl<const COUNTS: bool> Command<EveryField> for Write<COUNTS> {
         }
         if COUNTS {
             sample.edits.add(items.actor(), 1);
+            let older: Vec<u64> = sample.newest.iter().copied().collect();
+            older.iter().for_each(|number| _ = sample.newest.remove(number));
+            sample.newest.insert(self.0, items.dot());
         }
         items.save(sample).map(drop)
     }
@@ -305,7 +313,9 @@ impl Operations for EveryField {
             .first(sample.smallest.0)
             .first(written(sample.first.0))
             .all(sample.all);
-        Some(if counts(key) { observed.count(sample.edits.total()) } else { observed })
+        // A removed number that came back would be the smallest.
+        let newest = sample.newest.iter().next().copied();
+        Some(if counts(key) { observed.count(sample.edits.total()).last(newest) } else { observed })
     }
 }
 

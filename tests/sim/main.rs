@@ -7,7 +7,7 @@
 //! $ scripts/sim.sh --seed 17           # one seed, and what happened in it
 //! $ scripts/sim.sh --seeds 300         # that many, from 0 on, on all processors
 //! $ scripts/sim.sh --seeds 300 --from 5000
-//! $ scripts/sim.sh --seeds 300 --history kv   # the history check: chat, kv, search, items
+//! $ scripts/sim.sh --seeds 300 --history kv   # the history check: see histories.rs
 //! ```
 //!
 //! The simulator is the crate `ringwork-sim`. This test adds our services (`services`, one file each), the choice of

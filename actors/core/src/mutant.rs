@@ -97,6 +97,14 @@ pub enum Mutant {
     LoseClaimedJob,
     /// A new actor does not get the entries that were handed off to its vnode.
     SkipHandoffData,
+    /// A join of two sets or maps keeps what one of them has removed.
+    KeepRemovedMembers,
+    /// An update of a set or map for which a second replica was asked is done by both.
+    UpdateTwice,
+    /// The index entries of a value stay when it is replaced or deleted.
+    KeepIndexEntries,
+    /// Objects that come from other replicas get no index entries.
+    SkipMergedEntries,
 }
 
 impl Mutant {
@@ -110,6 +118,10 @@ impl Mutant {
         (Self::IgnoreAbsence, "kv"),
         (Self::ChangeStaleMetadata, "metadata"),
         (Self::RemoveNewerVersion, "search"),
+        (Self::KeepRemovedMembers, "datatypes"),
+        (Self::UpdateTwice, "datatypes"),
+        (Self::KeepIndexEntries, "indexes"),
+        (Self::SkipMergedEntries, "indexes"),
     ];
 
     /// All other faults.

@@ -5,7 +5,7 @@ pub use crate::clock::hybrid::HybridTime;
 pub use crate::ids::Partition;
 pub use crate::module::call_id::CallId;
 pub use crate::module::item::ItemFields;
-pub use crate::module::item::field::{Counter, Field, Latest, Lease, Max, Min, Once};
+pub use crate::module::item::field::{AddWinsMap, AddWinsSet, Counter, Field, Latest, Lease, Max, Min, Once};
 pub use crate::module::item_module::{Command, ItemModule, LiveItems, OfItems, Ranking, Runs, SavedItems};
 pub use crate::module::keyspace::items::{Items, ItemsError};
 pub use crate::module::keyspace::{Keyspace, Read, Snapshot};

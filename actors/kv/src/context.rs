@@ -42,13 +42,18 @@ fn checksum(name: &ObjectName, body: &[u8]) -> [u8; CHECKSUM_BYTES] {
 
 /// Encodes the context for the client, who sends it back with the next write of this object.
 pub fn to_text(context: &CausalContext, name: &ObjectName) -> String {
+    to_base64(&to_bytes(context, name))
+}
+
+/// The same without base 64, for protocol buffers.
+pub fn to_bytes(context: &CausalContext, name: &ObjectName) -> Vec<u8> {
     let mut bytes = vec![LAYOUT];
     for Dot { actor, counter } in context.dots() {
         bytes.extend(actor.0.to_be_bytes());
         write_number(counter, &mut bytes);
     }
     bytes.extend(checksum(name, &bytes));
-    to_base64(&bytes)
+    bytes
 }
 
 /// Decodes a context. The checksum detects mistakes, but not contexts that were invented on purpose.
@@ -56,7 +61,14 @@ pub fn from_text(text: &str, name: &ObjectName) -> Result<CausalContext, Context
     if text.len() > CONTEXT_TEXT_BYTES_MAX {
         return Err(ContextError::TooLong(text.len()));
     }
-    let bytes = from_base64(text.trim()).ok_or(ContextError::Base64)?;
+    from_bytes(&from_base64(text.trim()).ok_or(ContextError::Base64)?, name)
+}
+
+/// The same without base 64.
+pub fn from_bytes(bytes: &[u8], name: &ObjectName) -> Result<CausalContext, ContextError> {
+    if bytes.len() > CONTEXT_TEXT_BYTES_MAX {
+        return Err(ContextError::TooLong(bytes.len()));
+    }
     let (body, given) = bytes.split_last_chunk::<CHECKSUM_BYTES>().ok_or(ContextError::Layout)?;
     let Some((&LAYOUT, mut rest)) = body.split_first() else { return Err(ContextError::Layout) };
     if checksum(name, body) != *given {

@@ -92,7 +92,7 @@ impl Counter {
         });
     }
 
-    fn read(content: &Content) -> Option<Self> {
+    pub(crate) fn read(content: &Content) -> Option<Self> {
         if content.content_type != COUNTER_CONTENT_TYPE {
             return None;
         }

@@ -123,6 +123,22 @@ pub fn search_indexes(metadata: &Metadata, quorum: QuorumDefaults) -> BTreeMap<S
     indexes
 }
 
+/// The search indexes that objects with a data type belong to.
+pub fn indexes_of_datatypes(metadata: &Metadata, quorum: QuorumDefaults) -> Vec<String> {
+    let of_types =
+        types(metadata).into_iter().filter_map(|(name, _)| type_props(metadata, &name, quorum).ok());
+    let buckets = NamespaceName::try_from(BUCKETS).ok().and_then(|name| metadata.namespace(&name));
+    let of_buckets = buckets.into_iter().flat_map(|all| all.keys()).filter_map(|key| {
+        let (bucket_type, bucket) = bucket_of(key)?;
+        bucket_props(metadata, &bucket_type, &bucket, quorum).ok()
+    });
+    of_types
+        .chain(of_buckets)
+        .filter(|props| props.datatype.is_some())
+        .filter_map(|props| props.search_index)
+        .collect()
+}
+
 fn given(metadata: &Metadata, of: &str, key: &str) -> Option<Overrides> {
     let name = NamespaceName::try_from(of).ok()?;
     metadata.namespace(&name)?.value(key).map(Overrides::from_bytes)

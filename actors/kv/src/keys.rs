@@ -9,6 +9,7 @@
 //! are many, it continues after the bucket's last name ([`crate::name::last_of_bucket`]).
 
 use crate::Blob;
+use crate::index::IndexQuery;
 use crate::kv::{Kv, KvError};
 use crate::name::{ObjectName, names_of_bucket, names_of_type};
 use crate::rows::{self, Standing};
@@ -24,7 +25,7 @@ use std::ops::Bound;
 /// The lists that a vnode can return.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum KvList {
-    /// The keys of a bucket, without dead objects.
+    /// The keys of a bucket, without dead objects. Also carries an [`IndexQuery`].
     Keys {
         /// The bucket type.
         bucket_type: String,
@@ -72,6 +73,10 @@ impl Question<Kv> for KvList {
         after: Option<&[u8]>,
         visit: &mut dyn FnMut(Seen<'_, KvRow>) -> Flow,
     ) -> Result<(), KvError> {
+        if let Some(query) = IndexQuery::in_list(self) {
+            return query?.cover(snapshot, after, visit);
+        }
+
         // In a list of keys, the common prefix of the bucket's names is removed.
         let (mut range, shown_from) = match self {
             Self::Keys { bucket_type, bucket } => {

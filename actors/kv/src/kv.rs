@@ -5,9 +5,12 @@
 use crate::command::{Add, KvCommand, KvReply, Put, PutRefusal, PutReply, Stored, Write};
 use crate::content::Content;
 use crate::counter::{CountRefusal, Counter};
+use crate::datatype::{self, Change};
+use crate::index::entries;
 use crate::keys::KvList;
 use crate::limits::{
-    BURIALS_WAITING_MAX, OBJECT_BYTES_DEFAULT, OBJECT_BYTES_MAX, SIBLINGS_MAX_DEFAULT, SIBLINGS_WARN_DEFAULT,
+    BURIALS_WAITING_MAX, INDEXED_BYTES_MAX, OBJECT_BYTES_DEFAULT, OBJECT_BYTES_MAX, SIBLINGS_MAX_DEFAULT,
+    SIBLINGS_WARN_DEFAULT,
 };
 use crate::name::ObjectName;
 use crate::object::{Conflicts, KvItem, Object, Outline};
@@ -83,6 +86,17 @@ pub enum KvError {
     /// The vnode's next dot is already in the object's history, and a new actor id did not help. Nothing was changed.
     #[error("this vnode cannot name a new write of object {0:?}")]
     NoNewDot(ObjectName),
+    /// A query or an update from another node cannot be read. Nothing was changed.
+    #[error("a query or an update cannot be read: {0}")]
+    Unreadable(String),
+    /// The vnode has objects of an earlier release whose index entries it has not written yet.
+    #[error("the secondary indexes are still being built after an upgrade; try again later")]
+    IndexesUnbuilt,
+    /// A query would have to return an entry that is too long for the index.
+    #[error(
+        "object {0:?} has a matching index entry that is too long: term and key may have {INDEXED_BYTES_MAX} bytes"
+    )]
+    EntryTooLong(ObjectName),
 }
 
 /// The objects of one partition on one node.
@@ -91,6 +105,8 @@ pub struct Kv {
     pub(crate) config: KvConfig,
     /// Tombstones that this vnode has written and must remove later.
     pub(crate) burials: Burials,
+    /// Whether the keyspace has had no object yet.
+    is_new: bool,
 }
 
 impl Kv {
@@ -190,6 +206,9 @@ impl Kv {
         if let Some(operation) = operation.filter(|_| rules.conflicts == Conflicts::Siblings) {
             content.set_own_write(&operation);
         }
+        if deletes {
+            datatype::note_deletion(&mut content, &object, &seen);
+        }
         let dot = turn.dot_unseen_by(&object.context());
         if !object.put(content, &seen, dot, rules.conflicts) {
             return Err(KvError::NoNewDot(name));
@@ -287,7 +306,7 @@ impl Kv {
         let _ = object.put(content, &seen, dot, Conflicts::Siblings);
     }
 
-    fn store(
+    pub(crate) fn store(
         &mut self,
         before: Option<KvItem>,
         after: KvItem,
@@ -295,7 +314,7 @@ impl Kv {
         turn: &mut Turn<'_, Self>,
     ) -> Result<PutReply, KvError> {
         if before.as_ref() != Some(&after) {
-            rows::keep(&self.store, before.as_ref(), Some(&after))?;
+            self.keep(before.as_ref(), &after)?;
         }
         self.note_tombstone(&after, turn);
         let siblings = after.object.len();
@@ -304,6 +323,15 @@ impl Kv {
         let _ = turn.replicate(after);
         let many_siblings = siblings > self.config.siblings_warn;
         Ok(PutReply::Stored(Stored { object, siblings, many_siblings, existed }))
+    }
+
+    fn keep(&mut self, before: Option<&KvItem>, after: &KvItem) -> Result<(), KvError> {
+        rows::keep(&self.store, before, Some(after))?;
+        // If this turn fails, the next sweep finds the mark missing.
+        if std::mem::take(&mut self.is_new) {
+            entries::mark_built(&self.store);
+        }
+        Ok(())
     }
 
     fn note_tombstone(&mut self, item: &KvItem, turn: &mut Turn<'_, Self>) {
@@ -395,7 +423,8 @@ impl Vnode for Kv {
     type Error = KvError;
 
     fn init(_: Partition, config: &KvConfig, store: Keyspace) -> Result<Self, KvError> {
-        Ok(Self { store, config: config.clone(), burials: Burials::default() })
+        let is_new = !rows::has_objects(&store)?;
+        Ok(Self { store, config: config.clone(), burials: Burials::default(), is_new })
     }
 
     fn handle_command(
@@ -413,7 +442,11 @@ impl Vnode for Kv {
             KvCommand::Write(write) => {
                 let Write { put, operation } = *write;
                 operation.check_age(turn.now_ms(), put.content.value.len())?;
-                Ok(Outcome::Reply(KvReply::Put(self.put(put, Some(operation), turn)?)))
+                let reply = match Change::in_content(&put.content) {
+                    Some(change) => self.update(put, &change?, operation, turn),
+                    None => self.put(put, Some(operation), turn),
+                };
+                Ok(Outcome::Reply(KvReply::Put(reply?)))
             }
             KvCommand::Count(name, amount) => {
                 Ok(Outcome::Reply(KvReply::Put(self.count(name, amount, None, turn)?)))
@@ -430,7 +463,13 @@ impl Vnode for Kv {
                 Ok(Outcome::Nothing)
             }
             KvCommand::Bury => self.bury_due(turn).map(|()| Outcome::Nothing),
-            KvCommand::Reap => self.reap(turn).map(|()| Outcome::Nothing),
+            KvCommand::Reap => {
+                if entries::build_some(&self.store)? {
+                    turn.later(entries::BUILD_PAUSE, KvCommand::Reap);
+                    return Ok(Outcome::Nothing);
+                }
+                self.reap(turn).map(|()| Outcome::Nothing)
+            }
         }
     }
 
@@ -468,12 +507,7 @@ impl Vnode for Kv {
     }
 
     fn is_empty(&self) -> Result<bool, KvError> {
-        let mut empty = true;
-        self.store.scan(&rows::names_within(&KeyRange::all()), Direction::Ascending, &mut |_, _| {
-            empty = false;
-            Flow::Break(())
-        })?;
-        Ok(empty)
+        Ok(!rows::has_objects(&self.store)?)
     }
 
     fn delete(&mut self) -> Result<(), KvError> {
@@ -484,12 +518,15 @@ impl Vnode for Kv {
         })?;
         self.store.changed_within(&KeyRange::all());
         keys.into_iter().for_each(|key| self.store.remove(key));
-        self.burials = Burials::default();
+        (self.burials, self.is_new) = (Burials::default(), true);
         Ok(())
     }
 
     fn started(&mut self, turn: &mut Turn<'_, Self>) -> Result<(), KvError> {
         turn.later(self.config.sweep_interval, KvCommand::Sweep);
+        if !entries::are_built(&self.store)? {
+            turn.later(Duration::ZERO, KvCommand::Reap);
+        }
         Ok(())
     }
 
@@ -536,7 +573,9 @@ impl Vnode for Kv {
 
     fn for_first_release(command: &KvCommand) -> Option<KvCommand> {
         match command {
-            KvCommand::Write(write) => Some(KvCommand::Put(Box::new(write.put.clone()))),
+            KvCommand::Write(write) if Change::in_content(&write.put.content).is_none() => {
+                Some(KvCommand::Put(Box::new(write.put.clone())))
+            }
             KvCommand::Add(add) => Some(KvCommand::Count(add.name.clone(), add.amount)),
             _ => None,
         }
@@ -591,7 +630,10 @@ impl Kv {
             return Ok(Merged::Unchanged);
         }
         if !self.is_forgotten(&after.object)? {
-            rows::keep(&self.store, before.as_ref(), Some(&after))?;
+            self.keep(before.as_ref(), &after)?;
+            if planted(Mutant::SkipMergedEntries) {
+                entries::keep(&self.store, Some(&after), None);
+            }
         } else if before.is_some() {
             rows::keep(&self.store, before.as_ref(), None)?;
         } else {

@@ -7,7 +7,8 @@
 //! (values with their history, and the item that is replicated), [`context`] (the history as clients see it),
 //! [`operation`] (recognises repeated writes), [`condition`] (conditional requests), [`props`] (bucket properties) and
 //! [`directory`] (where they are stored), [`command`] and [`kv`] (the vnode), with `rows` (the format on disk) and
-//! `reap` (deleted objects), [`keys`] (listings), [`request`] (the quorums of a request).
+//! `reap` (deleted objects), [`keys`] (listings), [`request`] (the quorums of a request), [`index`]
+//! (secondary indexes), [`datatype`] (sets, maps and the like), [`mapreduce`] (jobs and their functions).
 
 pub mod blob {
     //! Bytes from clients.
@@ -18,10 +19,13 @@ pub mod condition;
 pub mod content;
 pub mod context;
 pub mod counter;
+pub mod datatype;
 pub mod directory;
+pub mod index;
 pub mod keys;
 pub mod kv;
 pub mod limits;
+pub mod mapreduce;
 pub mod name;
 pub mod object;
 pub mod operation;

@@ -37,6 +37,16 @@ pub const CONTEXT_TEXT_BYTES_MAX: usize = 16 * 1024;
 pub const TAGS_MAX: usize = 100;
 /// Length of an entity tag.
 pub const TAG_BYTES_MAX: usize = 128;
+/// Length of an index term and its key together, if queries are to find them. NUL bytes in the term count twice.
+pub const INDEXED_BYTES_MAX: usize = 4080;
+/// Length of a regular expression, and of a term in a query.
+pub const QUERY_TEXT_BYTES_MAX: usize = 8 * 1024;
+/// Members and fields that one update of a data type changes.
+pub const UPDATE_STEPS_MAX: usize = 100_000;
+/// Size of these, each with the names of the maps around it.
+pub const UPDATE_BYTES_MAX: usize = 8 * 1024 * 1024;
+/// How many maps can be around a field.
+pub const MAP_DEPTH_MAX: usize = 32;
 /// Tombstones in the queue for removal. Those beyond this number are found by a sweep.
 pub(crate) const BURIALS_WAITING_MAX: usize = 10_000;
 /// Objects whose tombstones are removed, or that are forgotten, in one turn. This is well below the number of items
@@ -120,6 +130,36 @@ pub enum KvInputError {
     /// There are too many entity tags, or one of them is too long.
     #[error("at most {TAGS_MAX} entity tags of at most {TAG_BYTES_MAX} bytes are allowed in a condition")]
     Tags,
+    /// A query of an index is invalid.
+    #[error("Invalid query: {0}")]
+    Query(String),
+    /// An update does not fit the data type, or is too large.
+    #[error("{0}")]
+    Update(String),
+    /// A MapReduce job is invalid.
+    #[error("{0}")]
+    Job(String),
+}
+
+/// The beginning of a text from a client, for an error message.
+pub(crate) fn quoted(text: impl AsRef<[u8]>) -> String {
+    let text = text.as_ref();
+    format!("{:?}", String::from_utf8_lossy(text.get(..64).unwrap_or(text)))
+}
+
+/// Compiles a client's regular expression. Matching takes linear time.
+pub(crate) fn pattern(text: &str) -> Result<regex::bytes::Regex, String> {
+    if text.len() > QUERY_TEXT_BYTES_MAX {
+        return Err(format!("a regular expression has at most {QUERY_TEXT_BYTES_MAX} bytes"));
+    }
+
+    // As in Riak, it matches bytes.
+    let built = regex::bytes::RegexBuilder::new(text).unicode(false).size_limit(1024 * 1024).build();
+    built.map_err(|error| {
+        let why = error.to_string();
+        let why = why.lines().last().unwrap_or_default().trim_start_matches("error: ");
+        format!("the regular expression {} cannot be used: {why}", quoted(text))
+    })
 }
 
 fn has_control(text: &str) -> bool {

@@ -23,7 +23,7 @@ const ESCAPED: u8 = 0xff;
 pub struct ObjectName(Blob);
 
 /// The common prefix of the names in a bucket.
-fn bucket_prefix(bucket_type: &str, bucket: &[u8]) -> Vec<u8> {
+pub(crate) fn bucket_prefix(bucket_type: &str, bucket: &[u8]) -> Vec<u8> {
     encode(bucket_type, bucket, &[])
 }
 

@@ -203,6 +203,11 @@ impl Object {
         uses.reduce(|one, other| if one == KeyUse::New { other } else { one }).unwrap_or(KeyUse::New)
     }
 
+    /// Whether a write with this client's key was done, as far as that is remembered.
+    pub fn has_key(&self, key: OperationKey) -> bool {
+        self.use_of(key, &Content::tombstone()) != KeyUse::New
+    }
+
     /// Whether the object was deleted with this client's key, as far as that is remembered.
     pub fn has_deleted(&self, key: OperationKey) -> bool {
         self.use_of(key, &Content::tombstone()) == KeyUse::Same
@@ -223,6 +228,14 @@ impl Object {
         self
     }
 
+    /// Whether [`Self::shown`] has the value with this dot, or another value of the same write.
+    pub(crate) fn shows(&self, dot: Dot, conflicts: Conflicts) -> bool {
+        let mut values = self.values.clone();
+        drop_replaced(&mut values);
+        keep_that_counts(&mut values, conflicts);
+        !was_deleted_last(&values, self.latest, conflicts) && values.dotted().any(|(shown, _)| shown == dot)
+    }
+
     /// Removes the tombstones of a dead object. The history is kept, so deleted values stay deleted. Returns whether
     /// anything was removed. A tombstone is kept if it remembers a write that several vnodes were asked to do. One of
     /// them may not know of the delete, and bring the value back.
@@ -238,7 +251,9 @@ impl Object {
     pub(crate) fn is_buried(&self) -> bool {
         let mut writes =
             self.values.values().flat_map(|content| content.remembered().chain(content.own_write()));
-        self.is_empty() || self.is_dead() && writes.any(|write| write.is_repeated())
+        // The tombstone of a set or map says which members it has removed.
+        let has_removals = || self.values.values().any(|content| !content.value.is_empty());
+        self.is_empty() || self.is_dead() && (has_removals() || writes.any(|write| write.is_repeated()))
     }
 
     /// The history, with the properties of the values but without the values.

@@ -146,6 +146,11 @@ impl Remembered {
         Self { name: key.0, sum: KEPT }
     }
 
+    /// The name of the request, or the client's key.
+    pub(crate) fn name(&self) -> u64 {
+        self.name
+    }
+
     /// Whether it is forgotten after a while.
     pub(crate) fn fades(&self) -> bool {
         self.sum & 1 == 0

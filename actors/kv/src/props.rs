@@ -32,7 +32,7 @@ pub enum SyncOnWrite {
 }
 
 /// The data type of the objects of a bucket type, if they are not plain values.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Datatype {
     /// A counter.
     Counter,

@@ -7,6 +7,7 @@
 //! | NUL `t`, time, name | empty: the object is dead and has tombstones; the time is that of its latest write |
 //! | NUL `g`, time, name | empty: the object is buried |
 //! | NUL `h` | the horizon: dead objects up to this millisecond have been forgotten |
+//! | NUL `i`, NUL `l`, NUL `x` | secondary indexes: see [`crate::index`] |
 //!
 //! Numbers have eight bytes, highest first. No name begins with a NUL.
 //!
@@ -173,6 +174,16 @@ pub(crate) fn names_within(range: &KeyRange) -> KeyRange {
     range
 }
 
+/// Whether there is a row of an object.
+pub(crate) fn has_objects(read: &dyn Read) -> Result<bool, StoreError> {
+    let mut has_one = false;
+    read.scan(&names_within(&KeyRange::all()), Direction::Ascending, &mut |_, _| {
+        has_one = true;
+        Flow::Break(())
+    })?;
+    Ok(has_one)
+}
+
 fn index_key(prefix: [u8; 2], latest: HybridTime, name: &ObjectName) -> Vec<u8> {
     [prefix.as_slice(), &latest.0.to_be_bytes(), name.bytes()].concat()
 }
@@ -193,6 +204,8 @@ pub(crate) fn keep(
     after: Option<&KvItem>,
 ) -> Result<(), RowError> {
     let row = after.map(write).transpose()?;
+    crate::index::entries::keep(keyspace, before, after);
+
     let (was_dead, is_dead) = (before.and_then(dead_key), after.and_then(dead_key));
     if was_dead != is_dead {
         was_dead.into_iter().for_each(|key| keyspace.remove(key));

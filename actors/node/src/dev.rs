@@ -4,6 +4,7 @@
 
 use crate::command::client::{CliError, NodeClient, write_line};
 use crate::command::table::{counted, in_words};
+use crate::modules::DevPort;
 use crate::operate::certificate::{NodeHosts, Store};
 use std::io::Write;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
@@ -68,6 +69,8 @@ struct DevNode {
     name: String,
     http: SocketAddr,
     cluster: SocketAddr,
+    /// The addresses for the protocols of modules.
+    ports: Vec<(&'static DevPort, SocketAddr)>,
     directory: PathBuf,
     log: PathBuf,
     /// Whether the node has never been started, and so belongs to no cluster.
@@ -97,7 +100,11 @@ fn layout(arguments: &DevArguments, is_closed: bool) -> Vec<DevNode> {
         let http = arguments.base_port + PORT_STEP * number;
         let directory = arguments.data_dir.join(&name);
         let local = |port| SocketAddr::from((Ipv4Addr::LOCALHOST, port));
+        // A node also starts without such a port, if another program has it.
+        let ports = inventory::iter::<DevPort>.into_iter();
+        let ports = ports.filter_map(|port| Some((port, local(http.checked_add(port.offset)?))));
         DevNode {
+            ports: ports.filter(|(_, address)| std::net::TcpListener::bind(address).is_ok()).collect(),
             http: local(http),
             cluster: local(http + 1),
             is_new: !directory.join("identity").exists(),
@@ -302,6 +309,11 @@ fn greet(nodes: &[DevNode], output: &mut dyn Write) -> Result<(), CliError> {
     line(&format!("{} {serve}:", in_words(nodes.len())))?;
     for node in nodes {
         line(&format!("  {}  {}  (log: {})", node.name, node.url(), node.log.display()))?;
+    }
+    for port in inventory::iter::<DevPort> {
+        let given = nodes.iter().flat_map(|node| &node.ports).filter(|(of, _)| of.setting == port.setting);
+        let addresses: Vec<String> = given.map(|(_, address)| address.to_string()).collect();
+        line(&format!("{}: {}", port.name, addresses.join(" ")))?;
     }
     line(&format!("dashboard: {}/admin/ui", first.url()))?;
     line("try in another terminal:")?;

@@ -3,6 +3,7 @@
 //!
 //! Reading order: `listener` and `connection` (transport), `input` (parsing), `problem` (error responses), `admission`
 //! (admission control), `access` (logins), `audit` and `unread` (unread request bodies).
+//! `session` has the same for a module's own protocol.
 
 pub mod access;
 mod admission;
@@ -18,6 +19,7 @@ mod metric;
 pub mod openapi;
 mod origins;
 pub mod problem;
+pub mod session;
 pub(crate) mod traffic;
 mod unread;
 

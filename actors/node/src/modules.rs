@@ -2,7 +2,8 @@
 //! Built-in and custom modules use the same interface.
 
 use crate::command::client::CliError;
-use crate::front::ModuleStates;
+use crate::front::session::Serve;
+use crate::front::{ModuleStates, listener};
 use crate::security::permission::Classify;
 use crate::settings::Settings;
 use actix_web::web;
@@ -15,6 +16,7 @@ use ringwork_runtime::actor::{ActorModule, OfActor, VnodeHandle};
 use ringwork_runtime::node::{Node, NodeBuilder};
 use serde::de::DeserializeOwned;
 use std::any::Any;
+use std::net::{SocketAddr, TcpListener};
 use std::pin::Pin;
 use std::sync::Arc;
 
@@ -37,6 +39,7 @@ pub type Routes = Arc<dyn Fn(&mut web::ServiceConfig) + Send + Sync>;
 type Host = Box<dyn FnOnce(NodeBuilder) -> NodeBuilder>;
 type MakeState = Box<dyn FnOnce(&Node, &mut ModuleStates)>;
 type MakeRoutes = Box<dyn FnOnce(&Node, &web::Data<AppState>) -> Option<Routes>>;
+type MakeServe = Box<dyn FnOnce(&Node, &web::Data<AppState>) -> Option<Serve>>;
 type Started = Box<dyn FnOnce(&Node)>;
 type Later<T> = Pin<Box<dyn Future<Output = T>>>;
 /// A hook that runs before the node stops.
@@ -62,6 +65,29 @@ pub struct Examples {
 
 inventory::collect!(Examples);
 
+/// An address at which a module speaks a protocol of its own.
+#[doc(hidden)]
+pub struct Port {
+    /// The setting that has the address.
+    pub setting: &'static str,
+    pub address: SocketAddr,
+    /// Whether the node also starts if the address is taken.
+    pub is_optional: bool,
+}
+
+/// Gives each node of `dev` a port for a module's protocol, for [`declare!`](crate::declare).
+#[doc(hidden)]
+#[derive(PartialEq, Eq, Debug)]
+pub struct DevPort {
+    pub setting: &'static str,
+    /// The name of the protocol.
+    pub name: &'static str,
+    /// The distance from the node's HTTP port, 2 to 9.
+    pub offset: u16,
+}
+
+inventory::collect!(DevPort);
+
 /// The registration of one module.
 pub struct Module {
     host: Host,
@@ -77,6 +103,7 @@ struct Rest {
     stopping: Vec<Stopping>,
     metrics: Vec<Metric>,
     permissions: Vec<Classify>,
+    ports: Vec<(Port, MakeServe)>,
 }
 
 impl Module {
@@ -142,6 +169,17 @@ impl Module {
         make: impl FnOnce(&Node, &web::Data<AppState>) -> Option<Routes> + 'static,
     ) -> Self {
         self.rest.routes.push(Box::new(make));
+        self
+    }
+
+    /// Accepts connections at another address. They are served on the threads of the HTTP server.
+    #[doc(hidden)]
+    pub fn listens(
+        mut self,
+        port: Port,
+        make: impl FnOnce(&Node, &web::Data<AppState>) -> Option<Serve> + 'static,
+    ) -> Self {
+        self.rest.ports.push((port, Box::new(make)));
         self
     }
 
@@ -360,6 +398,23 @@ impl Hosted {
     /// The modules' functions that map requests to permissions.
     pub(crate) fn permissions(&self) -> Vec<Classify> {
         self.0.iter().flat_map(|module| module.permissions.iter().copied()).collect()
+    }
+
+    /// Binds the modules' addresses. The error names the setting.
+    pub(crate) fn listen(&mut self) -> Result<Vec<(TcpListener, MakeServe)>, String> {
+        let mut bound = Vec::new();
+        for (Port { setting, address, is_optional }, make) in
+            self.0.iter_mut().flat_map(|of| of.ports.drain(..))
+        {
+            let why =
+                |error| format!("cannot listen on {address}: {error}. Choose another address with {setting}");
+            match listener::listen(address).map_err(why) {
+                Ok(listener) => bound.push((listener, make)),
+                Err(why) if is_optional => tracing::warn!(target: "ringwork::server", "{why}"),
+                Err(why) => return Err(why),
+            }
+        }
+        Ok(bound)
     }
 
     /// Builds the modules' handler state from the started node.

@@ -172,8 +172,9 @@ async fn serve_over(
         .join(modules)
         .host(builder, settings)
         .map_err(ServeError::Module)?;
+    let ports = hosted.listen().map_err(ServeError::Module)?;
 
-    let security = Security::new(Some(certificates.clone()), hosted.permissions(), Clock::system());
+    let security = Security::new(Some(certificates), hosted.permissions(), Clock::system());
     security.require(settings.security.required);
     let security = Arc::new(security);
     let run_time =
@@ -204,8 +205,10 @@ async fn serve_over(
         head_timeout: settings.http.head_timeout.duration(),
         keep_alive: settings.http.keep_alive.duration(),
     };
-    let listeners = Listeners { clients: listener, operators: for_operators };
-    let server = listener::serve(listeners, Some(certificates), &bounds, move || {
+    let of_modules = ports.into_iter().filter_map(|(listener, make)| Some((listener, make(&node, &state)?)));
+    let listeners =
+        Listeners { clients: listener, operators: for_operators, of_modules: of_modules.collect() };
+    let server = listener::serve(listeners, &state, &bounds, move || {
         // This closure runs once per address on each thread, but the node must adopt a thread only once.
         if !ADOPTED.replace(true) {
             spawner.adopt_current_thread();

@@ -7,6 +7,7 @@ use actix_web::web::Payload;
 use actix_web::{HttpRequest, HttpResponse, web};
 use input::Query;
 use ringwork_core::cluster::metadata::lifecycle::ActivationRefusal;
+use ringwork_node::front::access::Caller;
 use ringwork_node::front::changes::{answer, needed, nothing};
 use ringwork_node::front::{AppState, Problem, input, only_get, only_post};
 use ringwork_runtime::context::administration::AdministrationRefusal;
@@ -106,7 +107,7 @@ async fn create(
     let created = async {
         let name = name_of(&request)?;
         let PropsBody { props } = needed(&state, &request, payload, EXAMPLE).await?;
-        riak.check_index_access(&request, &name, None, &props)?;
+        riak.check_index_access(&Caller::of(&riak.app, &request), &name, None, &props)?;
         riak.store().create_type(&name, props).await.map_err(refused)?;
         found(&riak, &name)
     };
@@ -122,7 +123,7 @@ async fn update(
     let updated = async {
         let name = name_of(&request)?;
         let PropsBody { props } = needed(&state, &request, payload, EXAMPLE).await?;
-        riak.check_index_access(&request, &name, None, &props)?;
+        riak.check_index_access(&Caller::of(&riak.app, &request), &name, None, &props)?;
         riak.store().update_type(&name, props).await.map_err(|failure| match failure {
             ChangeFailure::Directory(DirectoryError::UnknownType(_)) if found(&riak, &name).is_ok() => {
                 let why =

@@ -1,5 +1,6 @@
-//! `ringwork kv`: gets, puts and deletes objects, and lists keys. It uses the same routes as Riak's clients and formats
-//! the responses. Storage and sibling handling are up to the node.
+//! `ringwork kv`: gets, puts and deletes objects; its other subcommands are in the files below. It uses the same
+//! routes as Riak's clients and formats the responses.
+//! Storage and sibling handling are up to the node.
 
 use awc::http::Method;
 use bytes::Bytes;
@@ -9,12 +10,15 @@ use ringwork_node::command::client::{
 };
 use ringwork_node::command::source::{self, STANDARD_INPUT};
 use serde_json::{Value, json};
+use std::collections::BTreeMap;
 use std::io::Write;
 use std::path::PathBuf;
 use std::time::Duration;
 
 mod buckets;
+mod datatypes;
 mod keys;
+mod queries;
 #[cfg(test)]
 mod tests;
 
@@ -92,22 +96,61 @@ pub(crate) struct AllArguments {
     command: AnyCommand,
 }
 
+/// [`PutArguments`] is released, too.
+#[derive(clap::Args)]
+#[command(after_help = PUT_HELP)]
+struct IndexedPut {
+    #[command(flatten)]
+    put: PutArguments,
+    /// An entry of a secondary index, as in age_int=42 or city_bin=Oslo; may be repeated.
+    #[arg(long = "index", value_name = "NAME=TERM")]
+    entries: Vec<String>,
+}
+
 #[derive(clap::Subcommand)]
 enum AnyCommand {
-    #[command(flatten)]
-    Released(KvCommand),
+    /// Read an object.
+    Get(GetArguments),
+    /// Write an object.
+    Put(IndexedPut),
+    /// Delete an object.
+    Delete(DeleteArguments),
+    /// List the keys of a bucket.
+    Keys(KeysArguments),
     /// List the buckets that have objects.
     Buckets(buckets::BucketsArguments),
     /// Show, change or reset the properties of a bucket.
     Props(buckets::PropsArguments),
+    /// Find keys by a secondary index.
+    Query(queries::QueryArguments),
+    /// Read a counter, set, map or HyperLogLog.
+    Fetch(datatypes::FetchArguments),
+    /// Change a counter, set, map or HyperLogLog.
+    Update(datatypes::UpdateArguments),
+    /// Run a MapReduce job.
+    Mapreduce(queries::JobArguments),
+    /// Show the figures of Riak's /stats.
+    Stats(queries::StatsArguments),
 }
 
 pub(crate) async fn run_any(arguments: AllArguments) -> Result<(), CliError> {
     let mut output = std::io::stdout();
     match arguments.command {
-        AnyCommand::Released(command) => super::run_command(KvArguments { command }).await,
+        AnyCommand::Get(arguments) => {
+            super::run_command(KvArguments { command: KvCommand::Get(arguments) }).await
+        }
+        AnyCommand::Put(arguments) => {
+            put(arguments.put, &arguments.entries, &mut output, &mut std::io::stderr()).await
+        }
+        AnyCommand::Delete(arguments) => delete(arguments, &mut output).await,
+        AnyCommand::Keys(arguments) => keys::run(arguments, &mut output).await,
         AnyCommand::Buckets(arguments) => buckets::list(arguments, &mut output).await,
         AnyCommand::Props(arguments) => buckets::props(arguments, &mut output).await,
+        AnyCommand::Query(arguments) => queries::query(arguments, &mut output).await,
+        AnyCommand::Fetch(arguments) => datatypes::fetch(arguments, &mut output).await,
+        AnyCommand::Update(arguments) => datatypes::update(arguments, &mut output).await,
+        AnyCommand::Mapreduce(arguments) => queries::job(arguments, &mut output).await,
+        AnyCommand::Stats(arguments) => queries::stats(arguments, &mut output).await,
     }
 }
 
@@ -217,6 +260,10 @@ fn bucket_path(bucket_type: Option<&str>, bucket: &str) -> Result<String, CliErr
 
 impl ObjectArguments {
     fn path(&self, own: &[(&'static str, &Option<String>)]) -> Result<String, CliError> {
+        self.path_below("keys", own)
+    }
+
+    fn path_below(&self, route: &str, own: &[(&'static str, &Option<String>)]) -> Result<String, CliError> {
         if self.key.is_empty() {
             return Err(CliError::Usage("the key is empty".to_owned()));
         }
@@ -225,7 +272,7 @@ impl ObjectArguments {
         let given: Vec<(&str, String)> =
             all.filter_map(|(name, value)| Some((name, value.clone()?))).collect();
         let bucket = bucket_path(self.bucket_type.as_deref(), &self.bucket)?;
-        Ok(format!("{bucket}/keys/{}{}", percent_encode(&self.key), query_string(&given)))
+        Ok(format!("{bucket}/{route}/{}{}", percent_encode(&self.key), query_string(&given)))
     }
 
     /// A client whose timeout is longer than the node's deadline.
@@ -252,7 +299,7 @@ pub async fn run(
 ) -> Result<(), CliError> {
     match arguments.command {
         KvCommand::Get(arguments) => get(arguments, terminal, output, errors).await,
-        KvCommand::Put(arguments) => put(arguments, output, errors).await,
+        KvCommand::Put(arguments) => put(arguments, &[], output, errors).await,
         KvCommand::Delete(arguments) => delete(arguments, output).await,
         KvCommand::Keys(arguments) => keys::run(arguments, output).await,
     }
@@ -355,6 +402,7 @@ fn sibling(answer: &Answer) -> Value {
 
 async fn put(
     arguments: PutArguments,
+    entries: &[String],
     output: &mut dyn Write,
     errors: &mut dyn Write,
 ) -> Result<(), CliError> {
@@ -370,6 +418,8 @@ async fn put(
     if let Some(context) = &context {
         headers.push((CONTEXT, header("--context", context)?));
     }
+    let indexes = index_headers(entries)?;
+    headers.extend(indexes.iter().map(|(name, terms)| (name.as_str(), terms.as_str())));
     let path = object.path(&[("w", &w), ("pw", &pw)])?;
     let client = object.client()?;
     let answer = client.request_with(Method::PUT, &path, &headers, Some(value)).await?;
@@ -385,6 +435,26 @@ async fn put(
     }
     let alone = answer.header(ALONE).is_some();
     done("stored", &object, alone, output)
+}
+
+/// The headers for the entries of `--index`.
+fn index_headers(entries: &[String]) -> Result<BTreeMap<String, String>, CliError> {
+    let mut headers = BTreeMap::<String, String>::new();
+    for entry in entries {
+        let is_name =
+            |name: &str| name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"_-.".contains(&byte));
+        let is_term = |term: &str| !term.is_empty() && term.trim() == term && !term.contains(", ");
+        let parts = entry.split_once('=').filter(|_| !entry.contains(char::is_control));
+        let Some((name, term)) = parts.filter(|(name, term)| is_name(name) && is_term(term)) else {
+            let why = "--index takes NAME=TERM; the term has no space at its ends, and none after a comma";
+            return Err(CliError::Usage(why.to_owned()));
+        };
+
+        let terms = headers.entry(format!("x-riak-index-{}", name.to_lowercase())).or_default();
+        terms.push_str(if terms.is_empty() { "" } else { ", " });
+        terms.push_str(term);
+    }
+    Ok(headers)
 }
 
 /// Prints a line that confirms a write. `alone` means that several copies were requested, but all are on one node.

@@ -6,7 +6,7 @@ use base64::engine::general_purpose::STANDARD;
 use ringwork_core::cluster::metadata::Metadata;
 use ringwork_core::routing::quorum::{Count, QuorumDefaults};
 use ringwork_kv::content::IndexTerm;
-use ringwork_kv::{Content, KvItem, ObjectName, directory};
+use ringwork_kv::{Content, KvItem, ObjectName, OperationKey, datatype, directory};
 use ringwork_node::declare;
 use ringwork_node::operate::backup::{Exporter, ImportRequest, Portable, Restorable, joined};
 use ringwork_node::percent::encode;
@@ -15,6 +15,7 @@ use serde_json::{Value, json};
 use std::collections::BTreeMap;
 
 const DEFAULT_TYPE: &str = "default";
+const MEMBERS_PER_LINE: usize = 10_000;
 
 declare!(Restorable::new("bucket", "kv", |name, _| {
     let (bucket_type, bucket) = name.split_once('/').unwrap_or((DEFAULT_TYPE, name));
@@ -73,6 +74,47 @@ struct Line {
     links: Vec<(Data, Data, String)>,
 }
 
+/// A set or a map. Its state is valid only in its own object, so the line has the update that creates its value.
+#[derive(Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct UpdateLine {
+    #[serde(rename = "type")]
+    bucket_type: String,
+    bucket: Data,
+    key: Data,
+    update: Value,
+}
+
+/// The lines of a set or map: one, or several for a set that is too large for one update.
+fn update_lines(name: &ObjectName, value: datatype::Value) -> Result<Vec<Value>, String> {
+    let line = |part: datatype::Value| {
+        let update = part.to_update_json();
+        let update =
+            update.ok_or_else(|| format!("{name:?} has bytes that are not UTF-8; use a backup for it"))?;
+        let (bucket, key) = (Data::of(&name.bucket()), Data::of(name.key()));
+        Ok(json!(UpdateLine { bucket_type: name.bucket_type().to_owned(), bucket, key, update }))
+    };
+    match value {
+        datatype::Value::Set(members) if !members.is_empty() => {
+            members.chunks(MEMBERS_PER_LINE).map(|some| line(datatype::Value::Set(some.to_vec()))).collect()
+        }
+        other => line(other).map(|line| vec![line]),
+    }
+}
+
+fn update_request(line: Value) -> Result<ImportRequest, String> {
+    let line: UpdateLine = serde_json::from_value(line).map_err(|error| error.to_string())?;
+    let (of, body) = (encode(line.bucket_type.as_bytes()), line.update.to_string());
+    let path = format!("/types/{of}/buckets/{}/datatypes/{}", line.bucket.in_path()?, line.key.in_path()?);
+
+    // A second import must not add to the counters of a map again.
+    let once = format!("import-{:x}", OperationKey::of(&body).bits());
+    let mut request =
+        ImportRequest::new((Method::POST, path), String::new(), "application/json", body.into());
+    request.add_header("idempotency-key", once);
+    Ok(request)
+}
+
 fn line_of(name: &ObjectName, content: &Content) -> Line {
     let charset = content.charset.as_ref().map(|charset| format!("; charset={charset}")).unwrap_or_default();
     let term = |term: &IndexTerm| match term {
@@ -102,13 +144,24 @@ fn exporter(metadata: Metadata) -> Exporter {
     Box::new(move |copies| {
         let KvItem { name, object } = joined(copies)?;
         let props = directory::bucket_props(&metadata, name.bucket_type(), &name.bucket(), quorum);
-        let shown = object.shown(props.map_err(|error| error.to_string())?.conflicts());
+        let props = props.map_err(|error| error.to_string())?;
+        if let Some(Ok(Some(value))) =
+            props.datatype.filter(|of| of.has_entries()).map(|of| of.value_of(&object))
+        {
+            return update_lines(&name, value);
+        }
+
+        let shown = object.shown(props.conflicts());
         let values = shown.siblings().filter(|sibling| !sibling.content.deleted);
         Ok(values.map(|sibling| json!(line_of(&name, sibling.content))).collect())
     })
 }
 
 fn request(line: Value) -> Result<ImportRequest, String> {
+    if line.get("update").is_some() {
+        return update_request(line);
+    }
+
     let line: Line = serde_json::from_value(line).map_err(|error| error.to_string())?;
     let typed =
         line.bucket_type.map(|named| format!("/types/{}", encode(named.as_bytes()))).unwrap_or_default();
@@ -125,6 +178,11 @@ fn request(line: Value) -> Result<ImportRequest, String> {
     // A header is sent once, with all its values.
     let mut lists: BTreeMap<String, Vec<String>> = BTreeMap::new();
     for (name, term) in line.indexes {
+        if term.is_empty() || term.trim() != term || term.contains(", ") {
+            return Err(format!(
+                "a header cannot carry the term {term:?} of the index {name}; restore a backup"
+            ));
+        }
         lists.entry(format!("x-riak-index-{name}")).or_default().push(term);
     }
     for (bucket, key, tag) in line.links {

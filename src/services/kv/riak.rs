@@ -1,107 +1,57 @@
-//! Riak's HTTP interface: `/types/…`, `/buckets/…`, `/riak/…`, `/stats` and `/`. This file dispatches on path and
-//! method. The store ([`crate::services::kv::store`]) carries out the operations.
+//! Riak's HTTP interface: `/types/…`, `/buckets/…`, `/riak/…`, `/mapred`, `/stats` and `/`. This file dispatches on
+//! path and method.
+//! The store ([`crate::services::kv::store`]) carries out the operations.
 //!
-//! Reading order: `path` (routing); `query`, `value`, `link`, `accept` (request parsing); `render`, `fault`
-//! (responses); then `object`, `walk`, `counter`, `bucket`, `list`, `about` (handlers).
+//! Reading order: `path` (routing); `query`, `value`, `link`, `accept` (request parsing); `render`, `fault`,
+//! `stream` (responses); then `object`, `walk`, `counter`, `datatype`, `bucket`, `list`, `index`, `job`, `about`.
 
 mod about;
 mod accept;
 mod bucket;
 mod counter;
+mod datatype;
 mod fault;
+mod index;
+mod job;
 mod link;
 mod list;
 mod object;
 mod path;
 mod query;
 mod render;
+mod stream;
 mod value;
 mod walk;
 
-use crate::services::kv::store::AskedProps;
-use crate::services::kv::store::{KvStore, WITHIN_DEFAULT};
+pub use super::service::Riak;
+
+use super::permissions::Action;
+use super::service::TIMEOUT_MAX;
+use super::store::WITHIN_DEFAULT;
 use actix_web::http::Method;
 use actix_web::web::{Bytes, Payload};
 use actix_web::{HttpRequest, HttpResponse, web};
 use fault::Fault;
 use path::{Bucket, Target};
 use query::Parameters;
-use ringwork_core::cluster::metadata::features::LONG_OBJECT_NAMES;
 use ringwork_core::routing::quorum::Refusal;
 use ringwork_kv::ObjectName;
-use ringwork_kv::limits::{NAME_BYTES_FIRST_RELEASE, OBJECT_BYTES_WARN_DEFAULT};
-use ringwork_node::front::AppState;
 use ringwork_node::front::input;
-use ringwork_node::front::{Problem, access};
 use ringwork_node::modules::{Needed, Route};
-use ringwork_node::security::permission::encode;
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Duration;
 
-/// Maximum timeout of a request.
-const TIMEOUT_MAX: Duration = Duration::from_secs(600);
 /// Maximum body size on routes that take no object.
 const DOCUMENT_BYTES_MAX: usize = 64 * 1024;
 
 /// The size of one read from a connection, or slightly more.
 const READ_BYTES: usize = 128 * 1024;
 
-/// State shared by the handlers of these routes.
-pub struct Riak {
-    app: web::Data<AppState>,
-    store: KvStore,
-    object_bytes_max: usize,
-    object_bytes_warn: usize,
-    counts: Counts,
-}
-
-/// Request counts since the node started, for `/stats`.
-#[derive(Default)]
-struct Counts {
-    gets: AtomicU64,
-    puts: AtomicU64,
-    deletes: AtomicU64,
-    gets_with_siblings: AtomicU64,
-    /// Puts that left more siblings than `kv.siblings_warn`.
-    puts_with_many_siblings: AtomicU64,
-    lists: AtomicU64,
-}
-
-fn count(counter: &AtomicU64) {
-    counter.fetch_add(1, Ordering::Relaxed);
+impl Bucket {
+    fn object(&self, key: &[u8]) -> Result<ObjectName, Fault> {
+        Ok(ObjectName::new(&self.bucket_type, &self.name, key)?)
+    }
 }
 
 impl Riak {
-    /// Creates the state for a node that hosts the store. `object_bytes_max` limits request bodies that carry an
-    /// object.
-    pub fn new(app: web::Data<AppState>, store: KvStore, object_bytes_max: usize) -> Self {
-        let object_bytes_warn = OBJECT_BYTES_WARN_DEFAULT;
-        Self { app, store, object_bytes_max, object_bytes_warn, counts: Counts::default() }
-    }
-
-    /// Sets the object size above which a write logs a warning.
-    pub fn warn_from(self, object_bytes_warn: usize) -> Self {
-        Self { object_bytes_warn, ..self }
-    }
-
-    /// The object store.
-    pub fn store(&self) -> &KvStore {
-        &self.store
-    }
-
-    /// Builds an object's name, and rejects it if some member could not read it.
-    fn name(&self, bucket: &Bucket, key: &[u8]) -> Result<ObjectName, Fault> {
-        let name = ObjectName::new(&bucket.bucket_type, &bucket.name, key)?;
-        let bytes = name.bytes().len();
-        if bytes > NAME_BYTES_FIRST_RELEASE && !self.app.core.metadata.is_active(LONG_OBJECT_NAMES) {
-            return Err(Fault::bad_request(format!(
-                "type, bucket and key have {bytes} bytes together: at most {NAME_BYTES_FIRST_RELEASE} are allowed \
-                 until every member of the cluster runs a release that reads longer names"
-            )));
-        }
-        Ok(name)
-    }
-
     fn now_ms(&self) -> u64 {
         self.app.core.clock.wall_ms()
     }
@@ -116,67 +66,29 @@ impl Riak {
         let announced = input::header(request, "content-length")?.and_then(|text| text.parse::<usize>().ok());
         // Without a Content-Length, the reservation grows as the body arrives.
         let at_once = announced.filter(|length| *length <= bytes_max).unwrap_or_default();
-        let mut room =
-            self.app.answers.reserve(at_once).ok_or_else(|| Fault::refused(&Refusal::Overloaded))?;
+        let mut room = self.reserve(at_once)?;
         let grow = |bytes| room.grow(bytes);
         let bytes =
             input::body_with_room(request, payload, bytes_max, self.app.request_timeout, grow).await?;
-        if bytes.len() > self.object_bytes_warn {
-            let path: String = request.path().chars().take(200).collect();
-            tracing::warn!(path, bytes = bytes.len(), "a large object is written; see kv.object_bytes_warn");
-        }
         // Copy small bodies, so that a stored value does not keep the connection's whole read buffer alive.
         let bytes = if bytes.len() < READ_BYTES { Bytes::copy_from_slice(&bytes) } else { bytes };
         Ok((bytes, room))
     }
 
-    async fn json(&self, request: &HttpRequest, payload: Payload) -> Result<Bytes, Fault> {
+    /// Reads a JSON body of at most `bytes_max`.
+    async fn json(&self, request: &HttpRequest, payload: Payload, bytes_max: usize) -> Result<Bytes, Fault> {
         let announced = input::header(request, "content-type")?.unwrap_or_default();
         let essence = announced.split(';').next().unwrap_or_default().trim();
         // A form on another site could send other content types without a preflight request.
         if !essence.eq_ignore_ascii_case("application/json") {
             return Err(Fault::media_type("application/json"));
         }
-        let body = self.body(request, payload, DOCUMENT_BYTES_MAX).await?.0;
+        let body = self.body(request, payload, bytes_max).await?.0;
+        if let Some(why) = input::foreign_encoding(request, &body) {
+            return Err(Fault::bad_request(why));
+        }
         ringwork_node::front::audit::note_body(request, &body);
         Ok(body.slice_ref(input::without_mark(&body)))
-    }
-
-    /// Properties that connect a bucket to an index let its objects into that index. So they need the permission to
-    /// write to it. Without `bucket` they are those of a type.
-    pub(super) fn check_index_access(
-        &self,
-        request: &HttpRequest,
-        bucket_type: &str,
-        bucket: Option<&[u8]>,
-        asked: &AskedProps,
-    ) -> Result<(), Problem> {
-        let before = bucket.map_or_else(
-            || self.store.type_props(bucket_type),
-            |bucket| self.store.bucket_props(bucket_type, bucket),
-        );
-        let (index_before, search_before) =
-            before.map_or((None, false), |before| (before.search_index, before.search));
-        let require = |index: Option<&[u8]>| {
-            let needed = |permission: &'static str| Needed {
-                permission: permission.into(),
-                on: index.map(encode).into_iter().collect(),
-            };
-            if access::allows(&self.app, request, &needed("search.admin")) {
-                return Ok(());
-            }
-            access::require(&self.app, request, needed("search.update"))
-        };
-
-        let named = asked.get("search_index").and_then(|index| index.as_str());
-        if let Some(index) =
-            named.filter(|index| !["_dont_index_", ""].contains(index) && named != index_before.as_deref())
-        {
-            require(Some(index.as_bytes()))?;
-        }
-        // With `search`, the index has the name of the bucket.
-        let searches = asked.get("search").is_some_and(|search| search != false && search != "false");
-        if searches && !search_before { require(bucket) } else { Ok(()) }
     }
 
     /// Charges a response body to the memory budget.
@@ -190,7 +102,7 @@ pub(crate) fn read_path(path: &str) {
     let _ = Target::of(path);
 }
 
-/// The permission that a request needs. The names are Riak's, except for the service prefix.
+/// The permission that a request needs.
 pub(super) fn permission(route: &Route) -> Option<Needed> {
     if let ["" | "stats"] = route.parts {
         return Some(Needed::login());
@@ -199,33 +111,38 @@ pub(super) fn permission(route: &Route) -> Option<Needed> {
     let (get, put) = (route.method == Method::GET, route.method == Method::PUT);
     // An invalid path gets an error response for every user.
     let target = Target::of(route.path).unwrap_or(Target::Nowhere);
-    let (permission, bucket) = match &target {
-        Target::Buckets(of) => return Some(Needed::new("kv.list_buckets", &[&encode(of.as_bytes())])),
+    let (action, bucket) = match &target {
+        Target::Buckets(of) => return Some(Action::ListBuckets.on_type(of)),
         Target::TypeProps(of) => {
-            let permission = if get { "kv.get_bucket_type" } else { "kv.set_bucket_type" };
-            return Some(Needed::new(permission, &[&encode(of.as_bytes())]));
+            return Some(if get { Action::GetType } else { Action::SetType }.on_type(of));
         }
-        Target::Walk(..) | Target::Missing(_) | Target::Nowhere => return Some(Needed::new("kv.get", &[])),
-        Target::Props(bucket) if get => ("kv.get_bucket", bucket),
-        Target::Props(bucket) => ("kv.set_bucket", bucket),
-        Target::OldBucket(bucket) if put => ("kv.set_bucket", bucket),
-        Target::OldBucket(bucket) | Target::Keys(bucket) if get => ("kv.list_keys", bucket),
-        Target::OldBucket(bucket) | Target::Keys(bucket) => ("kv.put", bucket),
-        Target::Preflist(bucket, _) => ("kv.get_preflist", bucket),
-        Target::Object(bucket, _) | Target::Counter(bucket, _) if get => ("kv.get", bucket),
-        Target::Object(bucket, _) if route.method == Method::DELETE => ("kv.delete", bucket),
-        Target::Object(bucket, _) | Target::Counter(bucket, _) => ("kv.put", bucket),
+        // The buckets are in the body, so the job checks the permissions.
+        Target::MapReduce => return Some(Needed::login()),
+        Target::Walk(..) | Target::Missing(_) | Target::Nowhere => return Some(Action::Get.on_any()),
+        Target::Props(bucket) if get => (Action::GetBucket, bucket),
+        Target::Props(bucket) => (Action::SetBucket, bucket),
+        Target::OldBucket(bucket) if put => (Action::SetBucket, bucket),
+        Target::OldBucket(bucket) | Target::Keys(bucket) if get => (Action::ListKeys, bucket),
+        Target::OldBucket(bucket) | Target::Keys(bucket) => (Action::Put, bucket),
+        Target::Preflist(bucket, _) => (Action::Preflist, bucket),
+        Target::Index(bucket, ..) => (Action::Index, bucket),
+        Target::Object(bucket, _) | Target::Counter(bucket, _) | Target::Datatype(bucket, _) if get => {
+            (Action::Get, bucket)
+        }
+        Target::Object(bucket, _) if route.method == Method::DELETE => (Action::Delete, bucket),
+        Target::Object(bucket, _) | Target::Counter(bucket, _) | Target::Datatype(bucket, _) => {
+            (Action::Put, bucket)
+        }
     };
-    Some(Needed::new(permission, &[&encode(bucket.bucket_type.as_bytes()), &encode(&bucket.name)]))
+    Some(action.on_bucket(&bucket.bucket_type, &bucket.name))
 }
 
 /// Adds Riak's routes. Handlers find [`Riak`] as `web::Data`.
 pub fn routes(config: &mut web::ServiceConfig) {
-    for path in ["/buckets", "/buckets/{rest:.*}", "/types/{rest:.*}", "/riak", "/riak/{rest:.*}"] {
+    for path in ["/buckets", "/buckets/{rest:.*}", "/types/{rest:.*}", "/riak", "/riak/{rest:.*}", "/mapred"]
+    {
         config.service(web::resource(path).default_service(web::to(answer)));
     }
-    let missing = || async { Fault::missing("MapReduce").response() };
-    config.service(web::resource("/mapred").default_service(web::to(missing)));
     // The search module serves these routes if it is enabled.
     for path in ["/search/{rest:.*}", "/solr/{rest:.*}"] {
         let off = || async { Fault::no_search().response() };
@@ -309,6 +226,17 @@ async fn try_answer(
         Target::Counter(..) => wrong_method("GET, HEAD, POST"),
         Target::Walk(bucket, key, steps) if get => walk::get(&riak, request, (&bucket, &key), &steps).await,
         Target::Walk(..) => wrong_method("GET, HEAD"),
+        Target::Index(bucket, index, terms) if get => {
+            index::query(&riak, request, &bucket, (&index, &terms)).await
+        }
+        Target::Index(..) => wrong_method("GET, HEAD"),
+        Target::Datatype(bucket, Some(key)) if get => datatype::get(&riak, request, &bucket, &key).await,
+        Target::Datatype(bucket, key) if post => {
+            Box::pin(datatype::update(&riak, request, payload, &bucket, key)).await
+        }
+        Target::Datatype(_, Some(_)) => wrong_method("GET, HEAD, POST"),
+        Target::MapReduce if post => Box::pin(job::run(&riak, request, payload)).await,
+        Target::Datatype(_, None) | Target::MapReduce => wrong_method("POST"),
         Target::Missing(what) => Err(Fault::missing(what)),
         Target::Nowhere => Err(Fault::nowhere(request.path())),
     }

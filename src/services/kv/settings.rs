@@ -1,8 +1,10 @@
 //! The settings of kv. The comments appear in `config/reference.toml`.
 
-use ringwork_node::settings::{Kind, Rule, SettingsOfModule, Size, Span};
+use ringwork_node::modules::Port;
+use ringwork_node::settings::{Kind, Rule, Settings, SettingsOfModule, Size, Span};
 use ringwork_node::{declare, section};
 use serde::{Deserialize, Serialize};
+use std::net::{Ipv4Addr, SocketAddr};
 
 const KIB: u64 = 1024;
 
@@ -15,6 +17,8 @@ declare!(SettingsOfModule::of::<KvSettings>().with_rule(Rule {
         kv.siblings_warn < kv.siblings_max
     },
 }));
+
+declare!(SettingsOfModule::of::<ProtobufSettings>());
 
 /// How long clients can see the tombstone of a deleted object.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -71,5 +75,28 @@ section! {
         /// How often each vnode looks for tombstones older than `kv.tombstone_keep`.
         sweep_interval: Span = Span::from_secs(60),
             Kind::Span { min: Span::from_secs(1), max: Span::from_secs(86_400) };
+    }
+}
+
+section! {
+    /// Riak's protocol buffers.
+    ProtobufSettings at "kv" {
+        /// Whether the node speaks Riak's protocol buffers.
+        pb_enabled: bool = true, Kind::Flag;
+        /// The address for Riak's protocol buffers, for this node alone. If it is empty, a node whose HTTP port is
+        /// 8098 takes 127.0.0.1:8087 if that is free, and other nodes do not listen.
+        pb_address: String = String::new(), Kind::OptionalAddress;
+    }
+}
+
+impl ProtobufSettings {
+    /// Where the node listens. The default must not take a port from another node on the same machine.
+    pub(super) fn port(settings: &Settings) -> Option<Port> {
+        let (own, setting) = (settings.section::<Self>(), "kv.pb_address");
+        let is_usual = settings.http.address.port() == Settings::default().http.address.port();
+        let usual =
+            Port { setting, address: SocketAddr::from((Ipv4Addr::LOCALHOST, 8087)), is_optional: true };
+        let given = own.pb_address.parse().ok().map(|address| Port { setting, address, is_optional: false });
+        given.or(is_usual.then_some(usual)).filter(|_| own.pb_enabled)
     }
 }

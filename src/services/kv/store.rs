@@ -1,6 +1,6 @@
 //! The Rust API of the object store: get, put, delete and listings. This file orders the steps of a request, such as
 //! reading replicas before a write, and interprets the outcome. The [module](ringwork_kv) defines objects, the effect
-//! of a write, and the quorums. The HTTP interface is built on top of this API.
+//! of a write, and the quorums. HTTP and protocol buffers are built on top of this API.
 //!
 //! ```
 //! use ringwork::kv::{BucketProps, Content, KvConfig, KvStore, Kv, ObjectName, PutRequest, Request};
@@ -25,18 +25,31 @@
 //! ```
 
 mod buckets;
+mod datatypes;
+mod indexes;
+mod jobs;
 mod lists;
+mod mapping;
+pub(super) mod statistics;
 
 pub use buckets::{AskedProps, ChangeFailure};
+pub use datatypes::{Fetched, UpdateRequest, Updated};
+pub use indexes::{Matches, Paging};
+pub use jobs::{JobFailure, RunningJob};
 pub use lists::{Buckets, BucketsFailure, Keys};
+
+pub(crate) use jobs::Asker;
 
 use ringwork_core::clock::dotted::CausalContext;
 use ringwork_core::clock::hybrid::HybridTime;
-use ringwork_core::ids::NodeId;
+use ringwork_core::cluster::metadata::features::{KV_INDEXES_AND_TYPES, LONG_OBJECT_NAMES};
+use ringwork_core::ids::{ActorId, Dot, NodeId};
 use ringwork_core::mutant::{Mutant, planted};
 use ringwork_core::routing::quorum::{ImpossibleQuorum, QuorumOptions, Refusal, Verdict};
 use ringwork_runtime::platform::time::Moment;
 use ringwork_runtime::request::{Answered, Objections, ReadFailure, Service, Written};
+use statistics::Statistics;
+use std::sync::Arc;
 use std::time::Duration;
 
 pub use ringwork_kv::*;
@@ -48,10 +61,14 @@ const LATE_AFTER: Duration = Duration::from_millis(250);
 /// The default timeout of a request, as in Riak.
 pub const WITHIN_DEFAULT: Duration = Duration::from_secs(60);
 
+/// How long a write waits until it can be searched, in a bucket of Riak Search 1.
+const SEARCHABLE_WITHIN: Duration = Duration::from_secs(10);
+
 /// A handle to the object store. Cheap to clone.
 #[derive(Clone)]
 pub struct KvStore {
     calls: Service<Kv>,
+    statistics: Arc<Statistics>,
 }
 
 /// The parameters common to all requests for one object.
@@ -166,6 +183,28 @@ pub enum KvFailure {
         /// The number of replicas that acknowledged.
         acks: usize,
     },
+    /// The bucket does not exist. Nothing was done.
+    #[error(transparent)]
+    Bucket(#[from] DirectoryError),
+    /// The name, of this many bytes, is too long for a member. Nothing was sent.
+    #[error(
+        "type, bucket and key have {0} bytes together: at most {max} are allowed until every member of the cluster \
+         runs a release that reads longer names",
+        max = limits::NAME_BYTES_FIRST_RELEASE
+    )]
+    LongName(usize),
+    /// The bucket keeps one value, so it would lose concurrent additions to a counter. Nothing was sent.
+    #[error("Counters require bucket property 'allow_mult=true'")]
+    NeedsSiblings,
+    /// The bucket has no data type. Nothing was sent.
+    #[error("Bucket does not have a valid datatype; create a bucket type with the property datatype")]
+    NoDatatype,
+    /// The object is not of its bucket's data type. Nothing was written.
+    #[error(transparent)]
+    OtherValue(#[from] datatype::OtherValue),
+    /// An update without a context removes this member or field, and it is not there. Nothing was written.
+    #[error("{{precondition,{{not_present,<<{0:?}>>}}}}")]
+    NotPresent(String),
 }
 
 impl From<ReadFailure> for KvFailure {
@@ -191,7 +230,7 @@ fn unexpected_reply() -> KvFailure {
 impl KvStore {
     /// Wraps the module's typed service handle.
     pub fn new(calls: Service<Kv>) -> Self {
-        Self { calls }
+        Self { statistics: Statistics::of(&calls.core().node), calls }
     }
 
     /// The typed service handle.
@@ -205,12 +244,61 @@ impl KvStore {
         directory::bucket_props(&node.metadata.current(), bucket_type, bucket, self.calls.quorum_defaults())
     }
 
+    pub(super) fn statistics(&self) -> &Statistics {
+        &self.statistics
+    }
+
+    /// A key for a new object. Retries with the same idempotency key get the same one.
+    pub fn new_key(&self, idempotency_key: Option<&str>) -> Vec<u8> {
+        let (first, second) = match idempotency_key {
+            Some(once) => (OperationKey::of(once).bits(), OperationKey::of(&format!("\0{once}")).bits()),
+            None => {
+                // The node issues each timestamp only once in a boot.
+                let stamp = self.calls.core().node.stamp_above(HybridTime::default());
+                (
+                    u64::from_be_bytes(stamp.node.tag()) ^ u64::from(stamp.boot.0).rotate_right(16),
+                    stamp.time.0,
+                )
+            }
+        };
+        vtag(Dot { actor: ActorId(first), counter: second }).into_bytes()
+    }
+
+    /// Refuses a name that some member could not read.
+    fn check_name(&self, name: &ObjectName) -> Result<(), KvFailure> {
+        let (bytes, metadata) = (name.bytes().len(), &self.calls.core().node.metadata);
+        let is_readable = bytes <= limits::NAME_BYTES_FIRST_RELEASE || metadata.is_active(LONG_OBJECT_NAMES);
+        if is_readable { Ok(()) } else { Err(KvFailure::LongName(bytes)) }
+    }
+
+    /// Refuses a query or an update that some member would misunderstand.
+    fn check_upgraded(&self) -> Result<(), KvFailure> {
+        if self.calls.core().node.metadata.is_active(KV_INDEXES_AND_TYPES) {
+            return Ok(());
+        }
+        let why =
+            "secondary indexes and data types can be used once every member runs a release that has them";
+        Err(KvFailure::Refused(Refusal::Unavailable(why.to_owned())))
+    }
+
+    /// In a bucket of Riak Search 1, clients expect to find a write as soon as it is acknowledged.
+    async fn wait_searchable(&self, props: &BucketProps, ends: Moment) {
+        if props.search {
+            let within = self.left(ends).min(SEARCHABLE_WITHIN);
+            Box::pin(crate::services::search::wait_searchable(&self.calls.core().node, within)).await;
+        }
+    }
+
+    fn now(&self) -> Moment {
+        self.calls.core().node.clock.moment()
+    }
+
     fn ends(&self, within: Duration) -> Moment {
-        self.calls.core().node.clock.moment() + within
+        self.now() + within
     }
 
     fn left(&self, ends: Moment) -> Duration {
-        ends.saturating_sub(self.calls.core().node.clock.moment())
+        ends.saturating_sub(self.now())
     }
 
     async fn read(
@@ -220,6 +308,7 @@ impl KvStore {
         options: QuorumOptions,
         ends: Moment,
     ) -> Result<Answered<KvReply>, KvFailure> {
+        self.check_name(name)?;
         let key = self.calls.key(name.bytes()).quorum(options).within(self.left(ends));
         Ok(key.read(command).await??)
     }
@@ -253,13 +342,26 @@ impl KvStore {
 
     /// Reads an object, with read repair of stale replicas.
     pub async fn get(&self, request: &Request<'_>) -> Result<Got, KvFailure> {
-        let ends = self.ends(request.within);
-        let (quorums, conflicts) = (request.quorums.read(request.props)?, request.props.conflicts());
-        let (mut object, mut degraded) = self.read_object(request.name, quorums.first, ends).await?;
-        if let Some(again) = quorums.before_not_found.filter(|_| object.is_dead_in(conflicts)) {
-            (object, degraded) = self.read_object(request.name, again, ends).await?;
+        let (object, degraded) = self.get_stored(request).await?;
+        Ok(Got { object: object.shown(request.props.conflicts()), degraded })
+    }
+
+    /// Reads an object as replicas have it, and says whether the read was degraded.
+    async fn get_stored(&self, request: &Request<'_>) -> Result<(Object, bool), KvFailure> {
+        let (begun, quorums) = (self.now(), request.quorums.read(request.props)?);
+        let (ends, conflicts) = (begun + request.within, request.props.conflicts());
+        let mut found = self.read_object(request.name, quorums.first, ends).await;
+        let is_missing = found.as_ref().is_ok_and(|(object, _)| object.is_dead_in(conflicts));
+        if let Some(again) = quorums.before_not_found.filter(|_| is_missing) {
+            found = self.read_object(request.name, again, ends).await;
         }
-        Ok(Got { object: object.shown(conflicts), degraded })
+
+        self.statistics.note_get(
+            (begun, self.now()),
+            found.as_ref().ok().map(|(object, _)| object),
+            conflicts,
+        );
+        found
     }
 
     /// Reads the metadata of an object's values, without the values.
@@ -312,11 +414,17 @@ impl KvStore {
         put: PutRequest,
         key: Option<OperationKey>,
     ) -> Result<PutDone, KvFailure> {
-        let ends = self.ends(request.within);
-        let options = request.quorums.write(request.props)?;
+        let (begun, options) = (self.now(), request.quorums.write(request.props)?);
         put.content.check()?;
         put.conditions.check()?;
-        self.write(request, put, key, options, ends).await
+
+        let done = self.write(request, put, key, options, begun + request.within).await;
+        self.statistics
+            .note_put((begun, self.now()), done.as_ref().is_ok_and(|done| done.stored.many_siblings));
+        if done.is_ok() {
+            self.wait_searchable(request.props, begun + request.within).await;
+        }
+        done
     }
 
     async fn write(
@@ -327,6 +435,7 @@ impl KvStore {
         options: QuorumOptions,
         ends: Moment,
     ) -> Result<PutDone, KvFailure> {
+        self.check_name(request.name)?;
         let node = self.calls.core().node.clone();
         let requested = node.clock.moment();
         let mut operation = Operation { key, ..Operation::of(node.stamp_above(HybridTime::default())) };
@@ -400,12 +509,19 @@ impl KvStore {
         amount: i64,
         key: Option<OperationKey>,
     ) -> Result<PutDone, KvFailure> {
-        let options = request.quorums.write(request.props)?;
+        if request.props.conflicts() != Conflicts::Siblings {
+            return Err(KvFailure::NeedsSiblings);
+        }
+        self.check_name(request.name)?;
+
+        let (begun, options) = (self.now(), request.quorums.write(request.props)?);
         let stamp = self.calls.core().node.stamp_above(HybridTime::default());
         let operation = Operation { key, ..Operation::of(stamp) };
         let add = KvCommand::Add(Box::new(Add { name: request.name.clone(), amount, operation }));
         let calls = self.calls.key(request.name.bytes()).quorum(options).within(request.within);
-        match outcome(calls.run(add).await?)? {
+        let written = calls.run(add).await?;
+        self.statistics.note_put((begun, self.now()), false);
+        match outcome(written)? {
             Outcome::Done(done) => Ok(done),
             Outcome::Overtaken(..) | Outcome::Behind => Err(unexpected_reply()),
         }
@@ -436,6 +552,7 @@ impl KvStore {
         key: Option<OperationKey>,
     ) -> Result<Deleted, KvFailure> {
         conditions.check()?;
+        self.statistics.deletes.add(self.now());
         let ends = self.ends(request.within);
         let (read, options) = request.quorums.delete(request.props)?;
         if let Some(key) = key
@@ -457,7 +574,9 @@ impl KvStore {
             covers.merge(&outline.context());
         }
         let put = PutRequest { seen: covers, conditions, ..PutRequest::of(Content::tombstone()) };
-        self.write(request, put, key, options, ends).await.map(|done| Deleted::Done { alone: done.alone })
+        let done = self.write(request, put, key, options, ends).await?;
+        self.wait_searchable(request.props, ends).await;
+        Ok(Deleted::Done { alone: done.alone })
     }
 }
 

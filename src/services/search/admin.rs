@@ -10,8 +10,9 @@ use actix_web::{HttpRequest, HttpResponse, web};
 use input::Query;
 use ringwork_core::cluster::metadata::{At, Metadata};
 use ringwork_kv::directory::search_indexes;
+use ringwork_node::front::access::Caller;
 use ringwork_node::front::changes::{answer, optional};
-use ringwork_node::front::{Problem, access, input, only_get};
+use ringwork_node::front::{Problem, input, only_get};
 use ringwork_node::modules::Needed;
 use ringwork_node::percent;
 use ringwork_runtime::context::administration::AdministrationRefusal;
@@ -122,23 +123,95 @@ pub(super) fn check_chat(metadata: &Metadata) -> Result<(), DirectoryError> {
     }
 }
 
-async fn create(search: web::Data<SearchNode>, request: HttpRequest, payload: Payload) -> HttpResponse {
-    let created = async {
-        let name = name_of(&request)?;
-        let IndexBody { schema, n_val, timeout } = optional(&search.app, &request, payload, EXAMPLE).await?;
-        let replicas = search.core().quorum.n_val;
+/// What these routes share with Riak's protocol buffers. The caller checks the permission on the name.
+impl SearchNode {
+    /// The indexes, or the one with this name, each with its schema.
+    pub(crate) fn indexes(&self, name: Option<&str>) -> Vec<(String, String)> {
+        let all = directory::indexes(&self.core().metadata.current()).into_iter();
+        all.filter(|(of, _)| name.is_none_or(|name| name == of))
+            .map(|(name, entry)| (name, entry.schema))
+            .collect()
+    }
+
+    /// Returns whether the index has become ready on all nodes in time.
+    pub(crate) async fn create_index(
+        &self,
+        name: &str,
+        schema: Option<String>,
+        n_val: Option<usize>,
+        timeout_ms: Option<u64>,
+    ) -> Result<bool, Problem> {
+        let replicas = self.core().quorum.n_val;
         if let Some(other) = n_val.filter(|n_val| *n_val != replicas) {
             let why =
                 format!("n_val={other}: documents of this cluster have {replicas} replicas; leave n_val out");
             return Err(Problem::bad_request("bad-index", why));
         }
-        let (schema, of) = (schema.unwrap_or_else(|| DEFAULT_NAME.to_owned()), name.clone());
-        changed(&search, move |metadata, at| {
+
+        let (schema, of) = (schema.unwrap_or_else(|| DEFAULT_NAME.to_owned()), name.to_owned());
+        changed(self, move |metadata, at| {
             directory::create_index(metadata, &of, &schema, at).and_then(|_| check_chat(metadata))
         })
         .await?;
-        let within = Duration::from_millis(timeout.unwrap_or(READY_WITHIN_MS).min(READY_WITHIN_MS));
-        Ok(search.cluster.wait_ready(&name, within).await)
+        let within = Duration::from_millis(timeout_ms.unwrap_or(READY_WITHIN_MS).min(READY_WITHIN_MS));
+        Ok(self.cluster.wait_ready(name, within).await)
+    }
+
+    pub(crate) async fn delete_index(&self, name: &str) -> Result<(), Problem> {
+        catch_up(self.core()).await;
+        let buckets = search_indexes(&self.core().metadata.current(), self.core().quorum);
+        if let Some(buckets) = buckets.get(name) {
+            let buckets = buckets.trim_end().replace('\n', ", ");
+            let why = format!("{buckets} has this index; set its search_index to _dont_index_ first");
+            return Err(Problem::conflict("index-in-use", why));
+        }
+
+        let of = name.to_owned();
+        changed(self, move |metadata, at| match directory::delete_index(metadata, &of)? {
+            Some(entry) => directory::note_deleted(metadata, &key(&of, entry.incarnation, ""), at),
+            None => Ok(()),
+        })
+        .await
+    }
+
+    pub(crate) fn schema_text(&self, name: &str) -> Result<String, Problem> {
+        directory::schema_text(&self.core().metadata.current(), name)
+            .map_err(|error| directory_problem(&error))
+    }
+
+    /// Returns notes on what the schema has that is not supported.
+    pub(crate) async fn put_schema(
+        &self,
+        caller: &Caller,
+        name: String,
+        xml: &[u8],
+    ) -> Result<Vec<String>, Problem> {
+        if xml.len() > UPLOAD_BYTES_MAX {
+            return Err(Problem::too_large(format!("a schema has at most {UPLOAD_BYTES_MAX} bytes")));
+        }
+        let text = String::from_utf8(xml.to_vec())
+            .map_err(|_| Problem::bad_request("bad-index", "the schema is not UTF-8"))?;
+        let text = compacted(text);
+        let notes = Schema::from_xml(&text).map(|schema| schema.notes().to_vec()).unwrap_or_default();
+
+        // Indexes can share a schema, and a grant on one of them must not change the others.
+        catch_up(self.core()).await;
+        for (index, _) in self.indexes(None).into_iter().filter(|(_, schema)| *schema == name) {
+            caller.require(|| Needed::new("search.admin", &[&percent::encode(index.as_bytes())]))?;
+        }
+        changed(self, move |metadata, at| {
+            directory::put_schema(metadata, &name, &text, at).and_then(|()| check_chat(metadata))
+        })
+        .await
+        .map(|()| notes)
+    }
+}
+
+async fn create(search: web::Data<SearchNode>, request: HttpRequest, payload: Payload) -> HttpResponse {
+    let created = async {
+        let name = name_of(&request)?;
+        let IndexBody { schema, n_val, timeout } = optional(&search.app, &request, payload, EXAMPLE).await?;
+        search.create_index(&name, schema, n_val, timeout).await
     };
     match created.await {
         Ok(true) => HttpResponse::NoContent().finish(),
@@ -151,20 +224,7 @@ async fn create(search: web::Data<SearchNode>, request: HttpRequest, payload: Pa
 async fn delete(search: web::Data<SearchNode>, request: HttpRequest) -> HttpResponse {
     let deleted = async {
         input::same_origin(&request)?;
-        let name = name_of(&request)?;
-        let (of, quorum) = (name.clone(), search.core().quorum);
-        catch_up(search.core()).await;
-        let buckets = search_indexes(&search.core().metadata.current(), quorum);
-        if let Some(buckets) = buckets.get(&name) {
-            let buckets = buckets.trim_end().replace('\n', ", ");
-            let why = format!("{buckets} has this index; set its search_index to _dont_index_ first");
-            return Err(Problem::conflict("index-in-use", why));
-        }
-        changed(&search, move |metadata, at| match directory::delete_index(metadata, &of)? {
-            Some(entry) => directory::note_deleted(metadata, &key(&of, entry.incarnation, ""), at),
-            None => Ok(()),
-        })
-        .await
+        search.delete_index(&name_of(&request)?).await
     };
     deleted.await.map_or_else(|problem| problem.response(), |()| HttpResponse::NoContent().finish())
 }
@@ -174,11 +234,7 @@ async fn list_schemas(search: web::Data<SearchNode>) -> HttpResponse {
 }
 
 async fn show_schema(search: web::Data<SearchNode>, request: HttpRequest) -> HttpResponse {
-    let text = name_of(&request).and_then(|name| {
-        let text = directory::schema_text(&search.core().metadata.current(), &name);
-        text.map_err(|error| directory_problem(&error))
-    });
-    match text {
+    match name_of(&request).and_then(|name| search.schema_text(&name)) {
         Ok(text) => HttpResponse::Ok().content_type("application/xml").body(text),
         Err(problem) => problem.response(),
     }
@@ -189,24 +245,7 @@ async fn put_schema(search: web::Data<SearchNode>, request: HttpRequest, payload
         input::same_origin(&request)?;
         let name = name_of(&request)?;
         let body = input::body(&request, payload, UPLOAD_BYTES_MAX, search.app.request_timeout).await?;
-        let text = String::from_utf8(body.to_vec())
-            .map_err(|_| Problem::bad_request("bad-index", "the schema is not UTF-8"))?;
-        let text = compacted(text);
-        let notes = Schema::from_xml(&text).map(|schema| schema.notes().to_vec()).unwrap_or_default();
-
-        // Indexes can share a schema, and a grant on one of them must not change the others.
-        catch_up(search.core()).await;
-        for (index, entry) in directory::indexes(&search.core().metadata.current()) {
-            if entry.schema == name {
-                let needed = Needed::new("search.admin", &[&percent::encode(index.as_bytes())]);
-                access::require(&search.app, &request, needed)?;
-            }
-        }
-        changed(&search, move |metadata, at| {
-            directory::put_schema(metadata, &name, &text, at).and_then(|()| check_chat(metadata))
-        })
-        .await
-        .map(|()| notes)
+        search.put_schema(&Caller::of(&search.app, &request), name, &body).await
     };
 
     // Riak's clients expect no body.

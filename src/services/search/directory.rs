@@ -3,11 +3,21 @@
 
 use ringwork_core::cluster::metadata::Metadata;
 use ringwork_core::routing::quorum::QuorumDefaults;
-use ringwork_kv::directory::{bucket_props, search_indexes};
+use ringwork_kv::directory::{bucket_props, indexes_of_datatypes, search_indexes};
 use ringwork_search::directory::{self, DirectoryError, IndexEntry};
-use ringwork_search::schema::{DEFAULT_NAME, Schema, SchemaError};
+use ringwork_search::schema::{DEFAULT_NAME, DEFAULT_XML, Schema, SchemaError};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+
+/// What the default schema gains in an index of kv's data types, as in Riak. Other indexes may have texts in fields with
+/// such names.
+const FIELDS_OF_DATATYPES: &str = r#"<field name="counter" type="long"/>
+    <field name="set" type="string" multiValued="true"/>
+    <dynamicField name="*_counter" type="long"/>
+    <dynamicField name="*_flag" type="boolean"/>
+    <dynamicField name="*_register" type="string"/>
+    <dynamicField name="*_set" type="string" multiValued="true"/>
+  </fields>"#;
 
 /// An index with its schema.
 #[derive(Clone, Debug)]
@@ -33,6 +43,12 @@ pub(super) fn indexes(metadata: &Metadata, n_val: usize) -> BTreeMap<String, Ind
             let entry = IndexEntry { schema: DEFAULT_NAME.to_owned(), incarnation: 0 };
             let schema_text = directory::schema_text(metadata, DEFAULT_NAME).unwrap_or_default();
             all.insert(name, Index { entry, schema_text, is_immediate: true });
+        }
+    }
+
+    for name in indexes_of_datatypes(metadata, QuorumDefaults::of(n_val)) {
+        if let Some(index) = all.get_mut(&name).filter(|index| index.schema_text == DEFAULT_XML) {
+            index.schema_text = DEFAULT_XML.replace("</fields>", FIELDS_OF_DATATYPES);
         }
     }
     all

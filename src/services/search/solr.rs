@@ -3,10 +3,11 @@
 //!
 //! Requests: `parameters`, `table` (which of them are supported), `asking` (what the searches of a request share).
 //! Routes: `select` with `facets` and `shown`, `get`, `similar`, `terms`, `update`, `schema`. Answers: `output`,
-//! `render`, `javabin`.
+//! `render`, `javabin`, `flat`.
 
 mod asking;
 mod facets;
+pub(super) mod flat;
 mod get;
 mod javabin;
 mod output;

@@ -79,6 +79,9 @@ impl Children {
                 "--set",
                 &format!("http.workers={}", workers(nodes.len())),
             ]);
+            for (port, address) in &node.ports {
+                command.args(["--set", &format!("{}={address}", port.setting)]);
+            }
             for setting in settings {
                 command.args(["--set", setting]);
             }

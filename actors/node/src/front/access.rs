@@ -4,13 +4,15 @@
 use super::connection::Exchange;
 use super::{AppState, Problem};
 use crate::security::permission::Needed;
-use crate::security::{AccessRequest, Decision, Denied, Login};
+use crate::security::{AccessRequest, Decision, Denied, Login, Security};
 use actix_web::http::header::AUTHORIZATION;
 use actix_web::{HttpMessage, HttpRequest, web};
 use ringwork_core::cluster::membership::Status;
 use ringwork_runtime::context::metadata::catch_up;
 use ringwork_runtime::net::certificates::Role;
 use ringwork_runtime::net::revocation::Shown;
+use std::net::IpAddr;
+use std::sync::Arc;
 use std::time::Duration;
 
 /// The routes that need no login, for health checks and load balancers. They have no parameters, and come before those
@@ -150,9 +152,20 @@ async fn wait_confirmed(state: &AppState) {
 
 /// Checks the certificate or login by what this node knows now.
 async fn log_in(state: &AppState, request: &HttpRequest, exchange: Option<&Exchange>) -> Result<(), Problem> {
-    let security = &state.security;
     let access = access_request(state, request, exchange);
-    match certificate(request, exchange) {
+    let login = authenticate(state, &access, certificate(request, exchange)).await?;
+    request.extensions_mut().insert(login);
+    Ok(())
+}
+
+/// The same for any protocol.
+pub(super) async fn authenticate(
+    state: &AppState,
+    access: &AccessRequest,
+    certificate: Option<&Shown>,
+) -> Result<Login, Problem> {
+    let security = &state.security;
+    match certificate {
         Some(shown) if is_withdrawn(state, shown) => {
             let _ = security.counted(Err(Denied::WrongLogin), access.from);
             return Err(Problem::certificate_withdrawn());
@@ -166,12 +179,46 @@ async fn log_in(state: &AppState, request: &HttpRequest, exchange: Option<&Excha
     if access.certificate.is_none() && security.may_lack_accounts() && has_others() {
         return Err(Problem::starting());
     }
-    let checked = match security.check(&access) {
+    let checked = match security.check(access) {
         Decision::Made(outcome) => outcome,
         Decision::Password(check) => security.finish(*check).await,
     };
-    request.extensions_mut().insert(checked.map_err(|denied| Problem::denied(&denied))?);
-    Ok(())
+    checked.map_err(|denied| Problem::denied(&denied))
+}
+
+/// Who has sent an admitted request, in any protocol.
+#[derive(Clone)]
+pub struct Caller {
+    pub(super) security: Arc<Security>,
+    /// `None` if the node requires no login.
+    pub(super) login: Option<Login>,
+    pub(super) from: Option<IpAddr>,
+}
+
+impl Caller {
+    /// The sender of an HTTP request.
+    pub fn of(state: &AppState, request: &HttpRequest) -> Self {
+        let (login, from) = (request.extensions().get().cloned(), state.security.client_address(request));
+        Self { security: state.security.clone(), login, from }
+    }
+
+    /// Whether the caller has a permission now.
+    pub fn allows(&self, needed: &Needed) -> bool {
+        self.login.as_ref().is_none_or(|login| self.security.allows(login, needed))
+    }
+
+    /// As [`Self::allows`], and counts and logs a refusal. `needed` is only called if a login is required.
+    pub fn require(&self, needed: impl FnOnce() -> Needed) -> Result<(), Problem> {
+        let Some(login) = &self.login else { return Ok(()) };
+        let needed = needed();
+        if self.security.allows(login, &needed) {
+            return Ok(());
+        }
+
+        let refused =
+            self.security.counted(Err(Denied::Forbidden { who: login.0.to_string(), needed }), self.from);
+        refused.map(drop).map_err(|denied| Problem::denied(&denied))
+    }
 }
 
 /// Whether an admitted request has a permission that depends on its query or body.
@@ -181,14 +228,7 @@ pub fn allows(state: &AppState, request: &HttpRequest, needed: &Needed) -> bool 
 
 /// As [`allows`], and refuses the request if it has not.
 pub fn require(state: &AppState, request: &HttpRequest, needed: Needed) -> Result<(), Problem> {
-    if allows(state, request, &needed) {
-        return Ok(());
-    }
-    let who = request.extensions().get().map(|Login(name)| name.to_string()).unwrap_or_default();
-    let refused = state
-        .security
-        .counted(Err(Denied::Forbidden { who, needed }), state.security.client_address(request));
-    refused.map(drop).map_err(|denied| Problem::denied(&denied))
+    Caller::of(state, request).require(|| needed)
 }
 
 /// Completes when an admitted request would be refused.

@@ -36,7 +36,7 @@ pub struct Door {
 }
 
 /// Counts one request as in flight until dropped.
-struct Permit(Arc<Door>);
+pub(super) struct Permit(Arc<Door>);
 
 impl Drop for Permit {
     fn drop(&mut self) {
@@ -48,7 +48,7 @@ impl Drop for Permit {
 pub(super) struct Sending(Arc<Door>);
 
 impl Sending {
-    fn of(door: &Arc<Door>) -> Self {
+    pub(super) fn of(door: &Arc<Door>) -> Self {
         door.sending.fetch_add(1, Ordering::Relaxed);
         Self(door.clone())
     }
@@ -66,7 +66,7 @@ impl Door {
         Arc::new(Self { inside: AtomicUsize::new(0), max, sending: AtomicUsize::new(0) })
     }
 
-    fn enter(self: &Arc<Self>) -> Option<Permit> {
+    pub(super) fn enter(self: &Arc<Self>) -> Option<Permit> {
         let more = |inside| (inside < self.max).then_some(inside + 1);
         self.inside.fetch_update(Ordering::Relaxed, Ordering::Relaxed, more).ok()?;
         Some(Permit(self.clone()))

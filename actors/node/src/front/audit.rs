@@ -1,6 +1,7 @@
 //! The audit log: one line for each request that has changed how the cluster is run.
 
 use super::AppState;
+use super::access::Caller;
 use super::input::without_mark;
 use crate::security::Login;
 use actix_web::http::StatusCode;
@@ -18,13 +19,14 @@ pub fn note_body(request: &HttpRequest, body: &Bytes) {
     request.extensions_mut().insert(Body(body.clone()));
 }
 
+/// Writes the line for a request in another protocol than HTTP, with the route that would do the same.
+pub fn log_as(caller: &Caller, method: &str, path: &str, change: &str) {
+    write(caller, (method, path), change, StatusCode::NO_CONTENT);
+}
+
 /// Writes the line.
 pub(crate) fn log(state: &AppState, request: &HttpRequest, status: StatusCode) {
     let extensions = request.extensions();
-    let by = extensions.get().map_or("-", |Login(name)| name);
-    let from = state.security.client_address(request).map(|from| from.to_string()).unwrap_or_default();
-    let path: String = request.path().chars().take(PATH_CHARACTERS_MAX).collect();
-
     let fields =
         extensions.get().and_then(|Body(body)| serde_json::from_slice::<Map<_, _>>(without_mark(body)).ok());
     let change = fields.map_or_else(
@@ -34,10 +36,17 @@ pub(crate) fn log(state: &AppState, request: &HttpRequest, status: StatusCode) {
             Value::Object(fields).to_string()
         },
     );
+    write(&Caller::of(state, request), (request.method().as_str(), request.path()), &change, status);
+}
+
+fn write(caller: &Caller, (method, path): (&str, &str), change: &str, status: StatusCode) {
+    let by = caller.login.as_ref().map_or("-", |Login(name)| name);
+    let from = caller.from.map(|from| from.to_string()).unwrap_or_default();
+    let path: String = path.chars().take(PATH_CHARACTERS_MAX).collect();
     let change: String = change.chars().take(CHANGE_CHARACTERS_MAX).collect();
 
     tracing::info!(
-        target: "ringwork::audit", by = %by, from, method = request.method().as_str(), path, change,
+        target: "ringwork::audit", by = %by, from, method, path, change,
         status = status.as_u16(), "administrative request"
     );
 }

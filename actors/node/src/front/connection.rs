@@ -107,14 +107,7 @@ impl Connection<ClientStream> {
         certificates: Option<Arc<Certificates>>,
         is_at_operators_address: bool,
     ) -> Self {
-        // Otherwise the second of two responses waits 40 ms for the client's delayed ACK of the first.
-        let _ = stream.set_nodelay(true);
-        // Traffic from one of the machine's own addresses does not cross the network.
-        let is_local = match (stream.peer_addr(), stream.local_addr()) {
-            (Ok(from), Ok(own)) => from.ip().to_canonical().is_loopback() || from.ip() == own.ip(),
-            _ => false,
-        };
-        let client = Rc::new(Client { is_at_operators_address, is_local, ..Client::default() });
+        let client = Client::of(&stream, is_at_operators_address);
         let frames = http2::is_spoken(&stream).await.then(http2::Frames::new);
         let stream = ClientStream::new(stream, certificates, client.clone());
         let exchange = Rc::new(Exchange { client, ..Exchange::default() });

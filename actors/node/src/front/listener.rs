@@ -1,18 +1,19 @@
 //! The listening sockets and the HTTP server. This module accepts connections; the given application handles their
 //! requests.
 
+use super::AppState;
 use super::connection::{ClientStream, Connection};
+use super::session::{Serve, Session};
 use actix_http::{HttpService, Request, Response};
 use actix_server::Server;
 use actix_service::{IntoServiceFactory, Service, ServiceFactory, ServiceFactoryExt, fn_service, map_config};
-use actix_web::Error;
 use actix_web::body::MessageBody;
 use actix_web::dev::AppConfig;
-use ringwork_runtime::net::certificates::Certificates;
+use actix_web::{Error, web};
+use futures_util::FutureExt;
 use std::fmt::Debug;
 use std::io;
 use std::net::{SocketAddr, TcpListener};
-use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::{TcpSocket, TcpStream};
 
@@ -50,12 +51,14 @@ pub(crate) struct Listeners {
     pub(crate) clients: TcpListener,
     /// For operators, where they have an address of their own.
     pub(crate) operators: Option<TcpListener>,
+    /// For the protocols of modules.
+    pub(crate) of_modules: Vec<(TcpListener, Serve)>,
 }
 
 /// Serves an application. Each worker thread builds one instance per address.
 pub(crate) fn serve<F, I, S, B>(
     listeners: Listeners,
-    certificates: Option<Arc<Certificates>>,
+    state: &web::Data<AppState>,
     bounds: &Bounds,
     application: F,
 ) -> io::Result<Server>
@@ -71,6 +74,7 @@ where
     B: MessageBody + 'static,
 {
     let Bounds { workers, connections_max, head_timeout, keep_alive } = *bounds;
+    let certificates = state.security.certificates().cloned();
     let connections = |address: SocketAddr, is_for_operators: bool| {
         let (application, certificates) = (application.clone(), certificates.clone());
         move || {
@@ -101,7 +105,7 @@ where
             .and_then(http)
         }
     };
-    let Listeners { clients, operators } = listeners;
+    let Listeners { clients, operators, of_modules } = listeners;
     let address = clients.local_addr()?;
     let mut server = Server::build()
         .workers(workers)
@@ -111,6 +115,13 @@ where
     if let Some(operators) = operators {
         let address = operators.local_addr()?;
         server = server.listen("operators", operators, connections(address, true))?;
+    }
+    for (listener, serve) in of_modules {
+        let state = state.clone();
+        server = server.listen("module", listener, move || {
+            let (state, serve) = (state.clone(), serve.clone());
+            fn_service(move |stream: TcpStream| serve(Session::new(state.clone(), stream)).map(Ok::<(), ()>))
+        })?;
     }
     Ok(server.run())
 }

@@ -24,11 +24,28 @@ const HELP: &str = "Time until the head of the answer, by `module`, `verb` and `
 pub(crate) const BOUNDS_SECONDS: [f64; 15] =
     [0.00025, 0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0];
 const VERBS: [&str; 7] = ["GET", "POST", "PUT", "DELETE", "HEAD", "PATCH", "other"];
+/// In the order of [`Outcome`].
 const OUTCOMES: [&str; 5] = ["done", "invalid", "refused", "unknown", "failed"];
 /// The module of paths without a route, or whose route begins with a parameter.
 const OTHER: &str = "other";
 /// The first segments of the routes of operators.
 const OF_OPERATORS: [&str; 6] = ["", "admin", "health", "metrics", "openapi.json", "ping"];
+
+/// How a request has ended.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub enum Outcome {
+    /// It was answered.
+    Done,
+    /// The client has made a mistake.
+    Invalid,
+    /// Nothing was done, and a retry may succeed.
+    Refused,
+    /// A write may have been done.
+    Unknown,
+    /// The node has failed.
+    Failed,
+}
 
 /// The requests of one node.
 pub(crate) struct Traffic {
@@ -84,15 +101,15 @@ fn module_of(security: &Security, request: &HttpRequest, segment: &str) -> Optio
     module.map(|(module, _)| module.to_owned())
 }
 
-fn outcome_of<B>(response: &ServiceResponse<B>) -> usize {
+fn outcome_of<B>(response: &ServiceResponse<B>) -> Outcome {
     // Riak's routes answer 503 for both, and say which it is in a header.
     let is_unknown = || response.headers().get(OUTCOME).is_some_and(|outcome| outcome == "unknown");
     match response.status() {
-        status if status.is_client_error() => 1,
-        status if !status.is_server_error() => 0,
-        StatusCode::SERVICE_UNAVAILABLE if !is_unknown() => 2,
-        StatusCode::SERVICE_UNAVAILABLE | StatusCode::GATEWAY_TIMEOUT => 3,
-        _ => 4,
+        status if status.is_client_error() => Outcome::Invalid,
+        status if !status.is_server_error() => Outcome::Done,
+        StatusCode::SERVICE_UNAVAILABLE if !is_unknown() => Outcome::Refused,
+        StatusCode::SERVICE_UNAVAILABLE | StatusCode::GATEWAY_TIMEOUT => Outcome::Unknown,
+        _ => Outcome::Failed,
     }
 }
 
@@ -105,21 +122,36 @@ impl Traffic {
         took: Duration,
     ) {
         let verb = VERBS.iter().position(|verb| method.as_str() == *verb).unwrap_or(VERBS.len() - 1);
-        let (outcome, request) = (outcome_of(response), response.request());
-        let observe = |segment: &Segment| {
-            let series =
-                || self.seconds.with_label_values(&[&segment.module, VERBS[verb], OUTCOMES[outcome]]);
-            segment.series[verb][outcome].get_or_init(series).observe(took.as_secs_f64());
-        };
+        let (outcome, request) = (outcome_of(response) as usize, response.request());
+        let observe = |segment: &Segment| self.observe(segment, (verb, outcome), took);
 
         let name = first_segment(request.match_info().as_str());
         if let Some(known) = self.segments.load().iter().find(|known| known.name == name) {
             return observe(known);
         }
         let Some(module) = module_of(security, request, name) else { return observe(&self.other) };
+        observe(&self.add_segment(name, module));
+    }
+
+    /// The same for a request in another protocol than HTTP.
+    pub(super) fn note_other(&self, module: &str, verb: &str, outcome: Outcome, took: Duration) {
+        let verb = VERBS.iter().position(|known| *known == verb).unwrap_or(VERBS.len() - 1);
+        match self.segments.load().iter().find(|known| known.module == module) {
+            Some(known) => self.observe(known, (verb, outcome as usize), took),
+            // No segment of a path has a slash.
+            None => self.observe(&self.add_segment("/", module.to_owned()), (verb, outcome as usize), took),
+        }
+    }
+
+    fn add_segment(&self, name: &str, module: String) -> Arc<Segment> {
         let segment = Arc::new(Segment { name: name.to_owned(), module, ..Segment::default() });
         self.segments.rcu(|known| known.iter().chain([&segment]).cloned().collect::<Vec<_>>());
-        observe(&segment);
+        segment
+    }
+
+    fn observe(&self, segment: &Segment, (verb, outcome): (usize, usize), took: Duration) {
+        let series = || self.seconds.with_label_values(&[&segment.module, VERBS[verb], OUTCOMES[outcome]]);
+        segment.series[verb][outcome].get_or_init(series).observe(took.as_secs_f64());
     }
 
     pub(crate) fn add_metrics(&self, metrics: &mut Metrics) {

@@ -5,23 +5,25 @@ use super::accept::Accept;
 use super::fault::Fault;
 use super::path::Bucket;
 use super::{Riak, json};
+use crate::services::kv::service::RIAK_VERSION;
 use actix_web::http::header::LINK;
 use actix_web::{HttpRequest, HttpResponse, web};
-use ringwork_core::routing::preflist::Role;
+use ringwork_core::gossip::detector::Availability;
 use ringwork_node::front::access;
 use ringwork_node::security::permission::Needed;
+use ringwork_runtime::platform::process;
 use serde_json::{Map, Value, json};
-use std::sync::atomic::Ordering;
 
-/// The Riak release whose interface is implemented.
-const RIAK_VERSION: &str = "3.2.3";
 /// Resources by the names that clients look for.
-const RESOURCES: [(&str, &str); 14] = [
+const RESOURCES: [(&str, &str); 17] = [
     ("riak_kv_wm_bucket_type", "/types"),
     ("riak_kv_wm_buckets", "/buckets"),
     ("riak_kv_wm_counter", "/buckets"),
+    ("riak_kv_wm_crdt", "/types"),
+    ("riak_kv_wm_index", "/buckets"),
     ("riak_kv_wm_keylist", "/buckets"),
     ("riak_kv_wm_linkwalker", "/buckets"),
+    ("riak_kv_wm_mapred", "/mapred"),
     ("riak_kv_wm_object", "/buckets"),
     ("riak_kv_wm_preflist", "/buckets"),
     ("riak_kv_wm_props", "/buckets"),
@@ -71,7 +73,7 @@ pub(super) async fn resources(riak: web::Data<Riak>, request: HttpRequest) -> Ht
 
 /// `/stats`. Users who may not see the status get only the versions, which clients need.
 pub(super) async fn stats(riak: web::Data<Riak>, request: HttpRequest) -> HttpResponse {
-    let (app, counts) = (&riak.app, &riak.counts);
+    let app = &riak.app;
     if !access::allows(app, &request, &Needed::new("admin.read", &[])) {
         return json(
             json!({ "riak_kv_version": RIAK_VERSION, "riak_core_version": RIAK_VERSION }).to_string(),
@@ -83,7 +85,13 @@ pub(super) async fn stats(riak: web::Data<Riak>, request: HttpRequest) -> HttpRe
     let (writes, bytes) = app.core.storage.waiting();
     let census = (app.census)();
     let vnodes = census.iter().find(|service| service.service == "kv").map_or(0, |kv| kv.vnodes_running);
-    let total = |counter: &std::sync::atomic::AtomicU64| counter.load(Ordering::Relaxed);
+    let view = app.core.ring.load();
+    let nodes = || view.state().members().map(|(node, _)| node);
+    let connected =
+        nodes().filter(|node| *node != app.core.id && view.availability(*node) != Availability::Down);
+    // Riak shows this as an Erlang term.
+    let shares =
+        nodes().map(|node| format!("{{'{}',{}}}", view.name(node), view.state().held_by(node).count()));
     let mut stats = json!({
         "nodename": app.core.name,
         "riak_kv_version": RIAK_VERSION,
@@ -94,17 +102,17 @@ pub(super) async fn stats(riak: web::Data<Riak>, request: HttpRequest) -> HttpRe
         "ring_members": members,
         "ring_ownership_partitions": app.core.ring.load().state().held_by(app.core.id).count(),
         "riak_kv_vnodes_running": vnodes,
-        "node_gets_total": total(&counts.gets),
-        "node_puts_total": total(&counts.puts),
-        "node_deletes_total": total(&counts.deletes),
-        "node_gets_siblings_total": total(&counts.gets_with_siblings),
-        "ringwork_puts_many_siblings_total": total(&counts.puts_with_many_siblings),
-        "list_create_total": total(&counts.lists),
+        "ring_creation_size": view.size().count(),
+        "ring_ownership": format!("[{}]", shares.collect::<Vec<_>>().join(",")),
+        "connected_nodes": connected.map(|node| view.name(node).to_string()).collect::<Vec<_>>(),
+        "read_repairs_total": app.core.telemetry.read_repairs.value(),
+        "memory_total": process::resident_bytes(),
         "storage_queue_writes": writes,
         "storage_queue_bytes": bytes,
         "http_requests_inside": app.door.inside(),
     });
     if let Some(stats) = stats.as_object_mut() {
+        stats.append(&mut riak.store.statistics().shown(app.core.clock.moment()));
         let counters = app.core.telemetry.read();
         stats.extend(counters.into_iter().map(|(name, _, value)| (format!("ringwork_{name}"), json!(value))));
     }
@@ -113,18 +121,9 @@ pub(super) async fn stats(riak: web::Data<Riak>, request: HttpRequest) -> HttpRe
 
 /// The preference list of an object. Partitions are identified by their number on the ring.
 pub(super) fn preflist(riak: &Riak, bucket: &Bucket, key: &[u8]) -> Result<HttpResponse, Fault> {
-    let name = riak.name(bucket, key)?;
+    let name = bucket.object(key)?;
     let props = riak.store.bucket_props(&bucket.bucket_type, &bucket.name)?;
-    let entries = riak.store.calls().preflist(name.bytes(), props.n_val);
-    let shown: Vec<Value> = entries
-        .iter()
-        .map(|entry| {
-            json!({
-                "partition": entry.partition.0,
-                "node": &*riak.app.core.name_of(entry.node),
-                "primary": entry.role == Role::Primary,
-            })
-        })
-        .collect();
+    let shown = |(partition, node, primary): (_, std::sync::Arc<str>, _)| json!({ "partition": partition, "node": *node, "primary": primary });
+    let shown: Vec<Value> = riak.preflist(&name, &props).into_iter().map(shown).collect();
     Ok(json(json!({ "preflist": shown }).to_string()))
 }

@@ -3,13 +3,13 @@
 use super::fault::Fault;
 use super::path::Bucket;
 use super::query::Parameters;
-use super::{Riak, json, list};
+use super::{DOCUMENT_BYTES_MAX, Riak, json, list};
 use crate::services::kv::store::AskedProps;
 use actix_web::web::Payload;
 use actix_web::{HttpRequest, HttpResponse};
 use ringwork_kv::DEFAULT_TYPE;
 use ringwork_kv::props::change::read_document;
-use ringwork_node::front::input;
+use ringwork_node::front::access::Caller;
 
 pub(super) fn props(riak: &Riak, bucket: &Bucket) -> Result<HttpResponse, Fault> {
     let props = riak.store.bucket_props(&bucket.bucket_type, &bucket.name)?;
@@ -17,10 +17,8 @@ pub(super) fn props(riak: &Riak, bucket: &Bucket) -> Result<HttpResponse, Fault>
 }
 
 async fn asked(riak: &Riak, request: &HttpRequest, payload: Payload) -> Result<AskedProps, Fault> {
-    let body = riak.json(request, payload).await?;
-    read_document(&body).map_err(|error| {
-        Fault::bad_request(input::foreign_encoding(request, &body).unwrap_or_else(|| error.to_string()))
-    })
+    let body = riak.json(request, payload, DOCUMENT_BYTES_MAX).await?;
+    read_document(&body).map_err(|error| Fault::bad_request(error.to_string()))
 }
 
 pub(super) async fn set_props(
@@ -30,7 +28,12 @@ pub(super) async fn set_props(
     bucket: &Bucket,
 ) -> Result<HttpResponse, Fault> {
     let asked = asked(riak, request, payload).await?;
-    riak.check_index_access(request, &bucket.bucket_type, Some(&bucket.name), &asked)?;
+    riak.check_index_access(
+        &Caller::of(&riak.app, request),
+        &bucket.bucket_type,
+        Some(&bucket.name),
+        &asked,
+    )?;
     riak.store.set_bucket_props(&bucket.bucket_type, &bucket.name, asked).await?;
     Ok(HttpResponse::NoContent().finish())
 }
@@ -54,7 +57,7 @@ pub(super) async fn set_type_props(
     bucket_type: &str,
 ) -> Result<HttpResponse, Fault> {
     let asked = asked(riak, request, payload).await?;
-    riak.check_index_access(request, bucket_type, None, &asked)?;
+    riak.check_index_access(&Caller::of(&riak.app, request), bucket_type, None, &asked)?;
     riak.store.update_type(bucket_type, asked).await?;
     Ok(HttpResponse::NoContent().finish())
 }

@@ -1,18 +1,17 @@
 //! Handlers that read and increment Riak 1.4 counters. [`ringwork_kv::counter`] implements the counters and ensures
 //! that concurrent increments are not lost.
 
+use super::Riak;
 use super::fault::Fault;
 use super::object::{ObjectRequest, client_key, marked, marked_alone};
 use super::path::Bucket;
-use super::{Riak, count};
 use actix_web::web::Payload;
 use actix_web::{HttpRequest, HttpResponse};
 use ringwork_kv::counter::CountRefusal;
-use ringwork_kv::{Conflicts, Counter, OperationKey};
+use ringwork_kv::{Counter, OperationKey};
 
 /// Maximum size of a body, which holds a number as text.
 const NUMBER_BYTES_MAX: usize = 64;
-const NEEDS_SIBLINGS: &str = "Counters require bucket property 'allow_mult=true'";
 
 fn text(number: i128) -> HttpResponse {
     HttpResponse::Ok().content_type("text/plain").body(number.to_string())
@@ -28,7 +27,6 @@ pub(super) async fn get(
     bucket: &Bucket,
     key: &[u8],
 ) -> Result<HttpResponse, Fault> {
-    count(&riak.counts.gets);
     let asked = ObjectRequest::of(riak, request, bucket, key)?;
     let got = riak.store().get(&asked.request()?).await.map_err(|failure| Fault::of(failure, asked.n()))?;
     let answer = match Counter::of(&got.object) {
@@ -46,12 +44,7 @@ pub(super) async fn add(
     bucket: &Bucket,
     key: &[u8],
 ) -> Result<HttpResponse, Fault> {
-    count(&riak.counts.puts);
     let asked = ObjectRequest::of(riak, request, bucket, key)?;
-    // Concurrent increments are siblings that are summed. A bucket that keeps only one value would lose the others.
-    if asked.props.conflicts() != Conflicts::Siblings {
-        return Err(Fault::conflict(NEEDS_SIBLINGS));
-    }
     let return_value = asked.parameters.is("returnvalue")?;
     let (body, _) = riak.body(request, payload, NUMBER_BYTES_MAX).await?;
     let amount: Option<i64> = std::str::from_utf8(&body).ok().and_then(|text| text.trim().parse().ok());

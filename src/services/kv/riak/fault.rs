@@ -4,7 +4,7 @@
 //! `x-ringwork-outcome` distinguishes them: `refused` (nothing was written) or `unknown` (the write may have been
 //! applied, or may be applied later).
 
-use crate::services::kv::store::{BucketsFailure, ChangeFailure, KvFailure};
+use crate::services::kv::store::{BucketsFailure, ChangeFailure, JobFailure, KvFailure};
 use actix_web::HttpResponse;
 use actix_web::http::StatusCode;
 use actix_web::http::header::{ALLOW, CONTENT_TYPE, RETRY_AFTER};
@@ -90,7 +90,7 @@ impl Fault {
     pub(super) fn missing(what: &str) -> Self {
         Self::new(
             StatusCode::NOT_IMPLEMENTED,
-            format!("ringwork has no {what} yet; docs/kv.md lists what is supported"),
+            format!("ringwork has no {what}; docs/kv.md lists what is supported"),
         )
     }
 
@@ -153,9 +153,11 @@ impl Fault {
                 awaited: true,
                 ..Self::unknown("too few replicas answered")
             },
-            failure @ KvFailure::Unknown { .. } => {
-                Self { awaited: true, ..Self::unknown(failure.to_string()) }
-            }
+            KvFailure::Unknown { .. } => Self { awaited: true, ..Self::unknown(failure.to_string()) },
+            KvFailure::Bucket(error) => error.into(),
+            KvFailure::LongName(_) | KvFailure::NoDatatype => Self::bad_request(failure.to_string()),
+            KvFailure::NeedsSiblings | KvFailure::OtherValue(_) => Self::conflict(failure.to_string()),
+            KvFailure::NotPresent(_) => Self::new(StatusCode::PRECONDITION_FAILED, failure.to_string()),
         }
     }
 
@@ -193,6 +195,26 @@ impl Fault {
             Outcome::Unknown => _ = response.insert_header((OUTCOME, "unknown")),
         }
         response.body(if self.json { self.text } else { self.text + "\n" })
+    }
+}
+
+/// For requests without quorums.
+impl From<KvFailure> for Fault {
+    fn from(failure: KvFailure) -> Self {
+        Self::of(failure, 0)
+    }
+}
+
+impl From<JobFailure> for Fault {
+    fn from(failure: JobFailure) -> Self {
+        match failure {
+            JobFailure::Start(failure) => failure.into(),
+            JobFailure::Wrong(why) => Self::bad_request(why),
+            JobFailure::Problem(problem) => Self::new(problem.status(), problem.detail()),
+            JobFailure::Incomplete(_) | JobFailure::Deadline => {
+                Self::new(StatusCode::SERVICE_UNAVAILABLE, failure.to_string())
+            }
+        }
     }
 }
 

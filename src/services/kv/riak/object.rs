@@ -6,15 +6,13 @@ use super::fault::Fault;
 use super::path::Bucket;
 use super::query::Parameters;
 use super::render::{Shown, View};
-use super::{Riak, TIMEOUT_MAX, count, value};
+use super::{Riak, TIMEOUT_MAX, value};
 use crate::services::kv::store::{Deleted, PutRequest, Request, WITHIN_DEFAULT};
 use actix_web::http::StatusCode;
 use actix_web::http::header::{HeaderName, HeaderValue, LOCATION, VARY};
 use actix_web::web::Payload;
 use actix_web::{HttpRequest, HttpResponse};
-use ringwork_core::clock::hybrid::HybridTime;
-use ringwork_core::ids::{ActorId, Dot};
-use ringwork_kv::{BucketProps, ObjectName, OperationKey, ReadJudgement, vtag};
+use ringwork_kv::{BucketProps, ObjectName, OperationKey, ReadJudgement};
 use ringwork_node::front::input;
 use std::str::FromStr;
 
@@ -34,12 +32,9 @@ pub(super) struct ObjectRequest {
 
 impl ObjectRequest {
     pub(super) fn of(riak: &Riak, request: &HttpRequest, bucket: &Bucket, key: &[u8]) -> Result<Self, Fault> {
-        let name = riak.name(bucket, key)?;
+        let name = bucket.object(key)?;
         let parameters = Parameters::of(request.query_string())?;
         let props = riak.store.bucket_props(&bucket.bucket_type, &bucket.name)?;
-        if props.datatype.is_some() {
-            return Err(Fault::missing("data types"));
-        }
         Ok(Self { name, props, parameters })
     }
 
@@ -51,13 +46,6 @@ impl ObjectRequest {
     pub(super) fn n(&self) -> usize {
         self.props.n_val
     }
-
-    /// In a Riak Search 1 bucket, waits until the write is searchable, so that clients can find it after the response.
-    async fn wait_searchable(&self, riak: &Riak) {
-        if self.props.search {
-            crate::services::search::wait_searchable(&riak.app.core, riak.app.request_timeout).await;
-        }
-    }
 }
 
 pub(super) async fn get(
@@ -66,13 +54,9 @@ pub(super) async fn get(
     bucket: &Bucket,
     key: &[u8],
 ) -> Result<HttpResponse, Fault> {
-    count(&riak.counts.gets);
     let asked = ObjectRequest::of(riak, request, bucket, key)?;
     let conditions = value::conditions(request.headers(), &asked.name, riak.now_ms())?;
     let got = riak.store.get(&asked.request()?).await.map_err(|failure| Fault::of(failure, asked.n()))?;
-    if got.object.len() > 1 {
-        count(&riak.counts.gets_with_siblings);
-    }
     let view = View { object: &got.object, name: &asked.name, bucket };
     let judged = if got.object.is_dead() { ReadJudgement::Show } else { conditions.judge_read(&got.object) };
     let shown = match judged {
@@ -108,10 +92,9 @@ pub(super) async fn put(
     bucket: &Bucket,
     key: Option<Vec<u8>>,
 ) -> Result<HttpResponse, Fault> {
-    count(&riak.counts.puts);
     let is_new = key.is_none();
     let once = client_key(request)?;
-    let key = key.unwrap_or_else(|| once.as_ref().map_or_else(|| new_key(riak), |once| derived_key(once)));
+    let key = key.unwrap_or_else(|| riak.store.new_key(once.as_deref()));
     let asked = ObjectRequest::of(riak, request, bucket, &key)?;
     let wanted = asked.request()?;
     let return_object = asked.parameters.is("returnbody")?;
@@ -119,6 +102,7 @@ pub(super) async fn put(
     let headers = request.headers();
     let (body, _room) = riak.body(request, payload, riak.object_bytes_max).await?;
     let content = value::content(headers, body)?;
+    riak.check_value(&asked.name, &asked.props, &content)?;
     if return_object && !accept.admits(&content.content_type) {
         return Err(Fault::not_acceptable(&content.content_type));
     }
@@ -129,11 +113,7 @@ pub(super) async fn put(
     let once = once.as_deref().map(OperationKey::of);
     let done =
         riak.store.put_with_key(&wanted, put, once).await.map_err(|failure| Fault::of(failure, asked.n()))?;
-    asked.wait_searchable(riak).await;
     let many = Some(done.stored.siblings).filter(|_| done.stored.many_siblings);
-    if many.is_some() {
-        count(&riak.counts.puts_with_many_siblings);
-    }
     let answer = |mut shown: Shown| {
         if let Some(siblings) = many {
             shown.headers.push((SIBLINGS.to_owned(), siblings.to_string()));
@@ -167,16 +147,12 @@ pub(super) async fn delete(
     bucket: &Bucket,
     key: &[u8],
 ) -> Result<HttpResponse, Fault> {
-    count(&riak.counts.deletes);
     let asked = ObjectRequest::of(riak, request, bucket, key)?;
     let seen = value::seen(request.headers(), &asked.name)?;
     let conditions = value::conditions(request.headers(), &asked.name, riak.now_ms())?;
     let once = client_key(request)?.as_deref().map(OperationKey::of);
     match riak.store.delete_with_key(&asked.request()?, seen, conditions, once).await {
-        Ok(Deleted::Done { alone }) => {
-            asked.wait_searchable(riak).await;
-            Ok(marked_alone(HttpResponse::NoContent().finish(), alone))
-        }
+        Ok(Deleted::Done { alone }) => Ok(marked_alone(HttpResponse::NoContent().finish(), alone)),
         Ok(Deleted::NotFound) => Err(Fault::not_found()),
         Err(failure) => Err(Fault::of(failure, asked.n())),
     }
@@ -185,19 +161,6 @@ pub(super) async fn delete(
 /// The client's idempotency key.
 pub(super) fn client_key(request: &HttpRequest) -> Result<Option<String>, Fault> {
     input::idempotency_key(request).map_err(|problem| Fault::bad_request(problem.detail()))
-}
-
-/// Derives a new object's key from an idempotency key, so that every retry uses the same one.
-fn derived_key(once: &str) -> Vec<u8> {
-    let (first, second) = (OperationKey::of(once), OperationKey::of(&format!("\0{once}")));
-    vtag(Dot { actor: ActorId(first.bits()), counter: second.bits() }).into_bytes()
-}
-
-/// Generates a unique key from the node id, the boot number and a timestamp that the node issues only once.
-fn new_key(riak: &Riak) -> Vec<u8> {
-    let stamp = riak.app.core.stamp_above(HybridTime::default());
-    let of_node = u64::from_be_bytes(stamp.node.tag()) ^ u64::from(stamp.boot.0).rotate_right(16);
-    vtag(Dot { actor: ActorId(of_node), counter: stamp.time.0 }).into_bytes()
 }
 
 fn send(riak: &Riak, shown: Shown) -> Result<HttpResponse, Fault> {

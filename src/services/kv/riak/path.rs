@@ -89,6 +89,12 @@ pub(super) enum Target {
     Counter(Bucket, Vec<u8>),
     /// A walk along the links of an object.
     Walk(Bucket, Vec<u8>, Vec<Step>),
+    /// A query of the index with this name, with one term or two.
+    Index(Bucket, String, Vec<Vec<u8>>),
+    /// An object with a data type, or a new one.
+    Datatype(Bucket, Option<Vec<u8>>),
+    /// MapReduce jobs.
+    MapReduce,
     /// A Riak feature that is not implemented yet.
     Missing(&'static str),
     /// An unknown path.
@@ -107,6 +113,7 @@ impl Target {
             ["buckets", bucket, rest @ ..] => {
                 Self::within(Scheme::Buckets, DEFAULT_TYPE.to_owned(), bucket, rest)
             }
+            ["mapred"] => Ok(Self::MapReduce),
             ["types", of, "props"] => Ok(Self::TypeProps(text(of)?)),
             ["types", of, "buckets"] => Ok(Self::Buckets(text(of)?)),
             ["types", of, "buckets", bucket, rest @ ..] => {
@@ -139,8 +146,13 @@ impl Target {
             ["keys", _, _, ..] if scheme == Scheme::Types => Self::Missing("link walking in bucket types"),
             ["keys", key, steps @ ..] => Self::walk(bucket, key, steps)?,
             ["counters", key] => Self::Counter(bucket, decode(key)?),
-            ["index", ..] => Self::Missing("secondary indexes"),
-            ["datatypes", ..] => Self::Missing("data types"),
+            ["index", index, terms @ ..] if terms.len() <= 2 => Self::Index(
+                bucket,
+                text(index)?,
+                terms.iter().map(|term| decode(term)).collect::<Result<_, _>>()?,
+            ),
+            ["datatypes"] => Self::Datatype(bucket, None),
+            ["datatypes", key] => Self::Datatype(bucket, Some(decode(key)?)),
             _ => Self::Nowhere,
         })
     }
@@ -171,7 +183,7 @@ impl Bucket {
 
 fn text(raw: &str) -> Result<String, Fault> {
     String::from_utf8(decode(raw)?)
-        .map_err(|_| Fault::bad_request("the bucket type in the path is not UTF-8"))
+        .map_err(|_| Fault::bad_request("the bucket type or index in the path is not UTF-8"))
 }
 
 /// Percent-decodes a path segment.
@@ -232,12 +244,12 @@ mod tests {
             ),
             ("/types/t/buckets/b/keys/k/_,_,_", Target::Missing("link walking in bucket types")),
             ("/buckets/b/counters/k", Target::Counter(plain(), key())),
-            ("/buckets/b/index/f_int/1", Target::Missing("secondary indexes")),
+            ("/buckets/b/index/f_int/1", Target::Index(plain(), "f_int".into(), vec![b"1".to_vec()])),
             ("/buckets/b", Target::Nowhere),
             ("/types/t/props", Target::TypeProps("t".into())),
             ("/types/t/buckets", Target::Buckets("t".into())),
             ("/types/t/buckets/b/keys/k", Target::Object(typed(), key())),
-            ("/types/t/buckets/b/datatypes/k", Target::Missing("data types")),
+            ("/types/t/buckets/b/datatypes/k", Target::Datatype(typed(), Some(key()))),
             ("/types/t", Target::Nowhere),
             ("/riak", Target::Buckets("default".into())),
             ("/riak/b", Target::OldBucket(old())),

@@ -42,7 +42,8 @@ impl Parameters {
         Ok(self.boolean(name)?.unwrap_or(false))
     }
 
-    fn boolean(&self, name: &'static str) -> Result<Option<bool>, Fault> {
+    /// A boolean parameter.
+    pub(super) fn boolean(&self, name: &'static str) -> Result<Option<bool>, Fault> {
         match self.get(name) {
             None | Some("default") => Ok(None),
             Some(text) if text.eq_ignore_ascii_case("true") || text == "1" => Ok(Some(true)),

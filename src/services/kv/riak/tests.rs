@@ -1,6 +1,7 @@
 //! Tests of Riak's routes over HTTP against a running node.
 
 mod degraded;
+mod queries;
 mod statuses;
 
 use crate::server::{Served, serve};
@@ -15,7 +16,7 @@ const ANYTHING: (&str, &str) = ("accept", "*/*");
 const PYTHON: (&str, &str) = ("accept", "multipart/mixed, application/json, */*;q=0.5");
 
 /// Settings for an in-memory node.
-fn settings() -> Settings {
+pub(crate) fn settings() -> Settings {
     let mut settings = Settings::default();
     settings.store.engine = Engine::Memory;
     settings.http.address.set_port(0);

@@ -5,11 +5,11 @@
 //! returned if KEEP is 1, or if it is the last step and KEEP is not 0. Missing objects are skipped. If an object has
 //! siblings, the links of all are followed, and each sibling is a part of the response.
 
+use super::Riak;
 use super::fault::Fault;
 use super::object::{ObjectRequest, marked};
 use super::path::{Bucket, Step};
 use super::render::{View, in_parts};
-use super::{Riak, count};
 use crate::services::kv::store::Request;
 use actix_web::{HttpRequest, HttpResponse};
 use futures_util::stream::{StreamExt, iter};
@@ -70,7 +70,6 @@ pub(super) async fn get(
     (bucket, key): (&Bucket, &[u8]),
     steps: &[Step],
 ) -> Result<HttpResponse, Fault> {
-    count(&riak.counts.gets);
     if steps.len() > STEPS_MAX {
         return Err(Fault::bad_request(format!("{} steps: at most {STEPS_MAX} are allowed", steps.len())));
     }
@@ -92,7 +91,7 @@ pub(super) async fn get(
         }
         let reads = links.into_iter().map(|(of, key)| async move {
             let bucket = Bucket { name: of, ..bucket.clone() };
-            let name = riak.name(&bucket, &key)?;
+            let name = bucket.object(&key)?;
             let props = riak.store.bucket_props(&bucket.bucket_type, &bucket.name)?;
             let within = ends.saturating_sub(riak.app.core.clock.moment());
             let got = riak.store.get(&Request { within, ..Request::new(&name, &props) }).await;

@@ -18,11 +18,16 @@ impl KvStore {
     /// Lists the keys of a bucket that have a readable value, in ascending order.
     pub fn keys(&self, bucket_type: &str, bucket: &[u8], within: Duration) -> Result<Keys, Refusal> {
         let question = KvList::Keys { bucket_type: bucket_type.to_owned(), bucket: bucket.into() };
-        let node = &self.calls.core().node;
-        let (metadata, n_val) = (node.metadata.current(), node.quorum.n_val);
-        let replicas = directory::least_n_val_of_bucket(&metadata, bucket_type, bucket, n_val);
+        let replicas = self.replicas_of(bucket_type, bucket);
+        self.statistics.lists.add(self.now());
         let listing = self.calls.coverage(question).replicas(replicas).within(within).list()?;
         Ok(Keys { listing, conflicts: self.conflicts(bucket_type, bucket) })
+    }
+
+    /// The number of replicas that every object of a bucket has.
+    pub(super) fn replicas_of(&self, bucket_type: &str, bucket: &[u8]) -> usize {
+        let node = &self.calls.core().node;
+        directory::least_n_val_of_bucket(&node.metadata.current(), bucket_type, bucket, node.quorum.n_val)
     }
 
     fn conflicts(&self, bucket_type: &str, bucket: &[u8]) -> Conflicts {
@@ -34,6 +39,7 @@ impl KvStore {
     pub fn buckets(&self, bucket_type: &str, within: Duration) -> Buckets {
         let node = &self.calls.core().node;
         let (metadata, n_val) = (node.metadata.current(), node.quorum.n_val);
+        self.statistics.lists.add(self.now());
         Buckets {
             replicas: directory::least_n_val_of_type(&metadata, bucket_type, n_val),
             store: self.clone(),

@@ -4,11 +4,12 @@
 use super::{Entry, Source, Wanted};
 use crate::services::search::directory;
 use ringwork_core::cluster::metadata::Metadata;
+use ringwork_core::ids::Dot;
 use ringwork_core::routing::quorum::QuorumDefaults;
 use ringwork_kv::directory::{bucket_props, search_indexes};
-use ringwork_kv::{BucketProps, Kv, KvItem, ObjectName, vtag};
+use ringwork_kv::{BucketProps, Content, Kv, KvItem, Object, ObjectName, datatype, vtag};
 use ringwork_search::extract::extract;
-use serde_json::{Map, Value};
+use serde_json::{Map, Value, json};
 use siphasher::sip::SipHasher13;
 use std::collections::BTreeMap;
 
@@ -54,13 +55,11 @@ impl Source for Objects {
     fn entry(&mut self, metadata: &Metadata, key: &[u8], item: Option<KvItem>, _: u64) -> Option<Entry> {
         let name = ObjectName::from_bytes(key)?;
         let props = self.props(metadata, &name)?;
-        let (index, conflicts) = (props.index_of(&name.bucket())?, props.conflicts());
+        let index = props.index_of(&name.bucket())?;
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
         let place = [name.bucket_type().to_owned(), text(&name.bucket()), text(name.key())];
-        let object = item.map(|item| item.object.shown(conflicts)).unwrap_or_default();
-        let siblings: Vec<_> = object.siblings().filter(|sibling| !sibling.content.deleted).collect();
-        let document = |sibling: &ringwork_kv::Sibling<'_>| {
-            let content = &sibling.content;
+        let contents = item.map(|item| contents(props, item.object)).unwrap_or_default();
+        let document = |(dot, content): &(Dot, Content)| {
             let (mut fields, is_wrong) =
                 extract(&content.content_type, &content.value).unwrap_or((Map::new(), true));
             let mut add =
@@ -70,8 +69,8 @@ impl Source for Objects {
             for (name, value) in ["_yz_rt", "_yz_rb", "_yz_rk"].into_iter().zip(&place) {
                 add(name, value.clone());
             }
-            if siblings.len() > 1 {
-                add("_yz_vtag", vtag(sibling.dot));
+            if contents.len() > 1 {
+                add("_yz_vtag", vtag(*dot));
             }
             if is_wrong {
                 add("_yz_err", "1".to_owned());
@@ -79,9 +78,31 @@ impl Source for Objects {
             add("_yz_id", id);
             Value::Object(fields).to_string()
         };
-        let texts = siblings.iter().map(document).collect();
+        let texts = contents.iter().map(document).collect();
         Some(Entry { index, id: text_id(key), routing_key: key.to_vec(), texts, ..Entry::default() })
     }
+}
+
+/// The values of an object that become documents. The siblings of a data type are one value, as JSON.
+fn contents(props: &BucketProps, object: Object) -> Vec<(Dot, Content)> {
+    let typed = props.datatype.and_then(|datatype| datatype.value_of(&object).ok().flatten());
+    let object = object.shown(props.conflicts());
+    let mut siblings = object.siblings().filter(|sibling| !sibling.content.deleted);
+    let Some(typed) = typed else {
+        return siblings.map(|sibling| (sibling.dot, sibling.content.clone())).collect();
+    };
+
+    let fields = match typed {
+        datatype::Value::Counter(_) => json!({ "counter": typed.to_json() }),
+        datatype::Value::Set(_) => json!({ "set": typed.to_json() }),
+        datatype::Value::Map(_) => typed.to_json(),
+        _ => json!({}),
+    };
+    let content = Content {
+        content_type: "application/json".to_owned(),
+        ..Content::of(fields.to_string().into_bytes())
+    };
+    siblings.next().map(|sibling| (sibling.dot, content)).into_iter().collect()
 }
 
 /// The metadata of an object that its entry `yz-tags` names as fields.

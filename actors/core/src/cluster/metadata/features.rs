@@ -23,6 +23,10 @@ pub const ORDERED_WRITES: &str = "ordered-writes";
 /// Searches with details, conditional writes of documents, and nested documents.
 pub const SEARCH_DETAILS: &str = "search-details";
 
+/// Queries of kv's secondary indexes, and updates of its data types. A node without this feature would answer a query
+/// with no keys, and store an update as a value.
+pub const KV_INDEXES_AND_TYPES: &str = "kv-indexes-and-types";
+
 /// The features of commit fb13881; [`own`] has all. A release must not remove one that a member may still rely on.
 pub const FEATURES: [&str; 3] = [SHARED_SETTINGS, CHAT_DIGESTS, LONG_OBJECT_NAMES];
 
@@ -30,7 +34,8 @@ pub const FEATURES: [&str; 3] = [SHARED_SETTINGS, CHAT_DIGESTS, LONG_OBJECT_NAME
 pub const FEATURES_BEFORE: [&str; 0] = [];
 
 const _: () = {
-    assert!(FEATURES.len() + 2 <= FEATURES_MAX && ORDERED_WRITES.len() <= FEATURE_NAME_BYTES_MAX);
+    assert!(KV_INDEXES_AND_TYPES.len() <= FEATURE_NAME_BYTES_MAX);
+    assert!(FEATURES.len() + 3 <= FEATURES_MAX && ORDERED_WRITES.len() <= FEATURE_NAME_BYTES_MAX);
     assert!(SHARED_SETTINGS.len() <= FEATURE_NAME_BYTES_MAX && CHAT_DIGESTS.len() <= FEATURE_NAME_BYTES_MAX);
     assert!(
         LONG_OBJECT_NAMES.len() <= FEATURE_NAME_BYTES_MAX && SEARCH_DETAILS.len() <= FEATURE_NAME_BYTES_MAX
@@ -39,7 +44,11 @@ const _: () = {
 
 /// The features of this release in the form in which nodes publish them.
 pub fn own() -> BTreeSet<String> {
-    FEATURES.iter().chain(&[ORDERED_WRITES, SEARCH_DETAILS]).map(|name| (*name).to_owned()).collect()
+    FEATURES
+        .iter()
+        .chain(&[ORDERED_WRITES, SEARCH_DETAILS, KV_INDEXES_AND_TYPES])
+        .map(|name| (*name).to_owned())
+        .collect()
 }
 
 impl Metadata {

@@ -2,8 +2,10 @@
 //! [`Once`], [`Counter`], and sets and maps of them. Every type has a [`Rule`] that does the same to encoded values, so
 //! that a program joins fields that it does not know as one that knows them.
 
+mod add_wins;
 mod extremes;
 
+pub use add_wins::{AddWinsMap, AddWinsSet};
 pub use extremes::{FromLeast, Least, Max, Min};
 
 use super::order::Ordered;
@@ -332,7 +334,7 @@ impl<K: Ordered + Ord + Clone + Debug + Send + Sync + 'static, F: Field> Field f
     }
 }
 
-/// What any replica has added. Nothing can be taken out; a `BTreeMap<K, Latest<bool>>` can say that it is gone.
+/// What any replica has added. Nothing can be taken out; see [`AddWinsSet`].
 impl<K: Ordered + Ord + Clone + Debug + Send + Sync + 'static> Field for BTreeSet<K> {
     const RULE: Rule = Rule::LARGEST.for_each();
 

@@ -157,7 +157,7 @@ impl Ordered for bool {
 }
 
 /// Bytes end with two zeros; a zero within them is followed by 255. So what is shorter sorts first.
-pub(crate) fn put_bytes(bytes: &[u8], out: &mut Vec<u8>) {
+pub fn put_bytes(bytes: &[u8], out: &mut Vec<u8>) {
     for byte in bytes {
         out.push(*byte);
         if *byte == 0 {

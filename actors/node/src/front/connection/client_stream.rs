@@ -33,6 +33,20 @@ pub(crate) struct Client {
     pub(crate) is_at_operators_address: bool,
 }
 
+impl Client {
+    /// The client of a socket that was just accepted.
+    pub(crate) fn of(stream: &TcpStream, is_at_operators_address: bool) -> Rc<Self> {
+        // Otherwise the second of two responses waits 40 ms for the client's delayed ACK of the first.
+        let _ = stream.set_nodelay(true);
+        // Traffic from one of the machine's own addresses does not cross the network.
+        let is_local = match (stream.peer_addr(), stream.local_addr()) {
+            (Ok(from), Ok(own)) => from.ip().to_canonical().is_loopback() || from.ip() == own.ip(),
+            _ => false,
+        };
+        Rc::new(Self { is_at_operators_address, is_local, ..Self::default() })
+    }
+}
+
 /// A socket that is either plain or encrypted, depending on the client's first byte.
 pub(crate) struct ClientStream {
     state: State,
@@ -52,7 +66,7 @@ enum State {
 
 impl ClientStream {
     /// Wraps an accepted socket.
-    pub(super) fn new(
+    pub(crate) fn new(
         stream: TcpStream,
         certificates: Option<Arc<Certificates>>,
         client: Rc<Client>,
@@ -60,6 +74,15 @@ impl ClientStream {
         let can_encrypt = certificates.as_ref().is_some_and(|certificates| certificates.current().is_some());
         let state = if can_encrypt { State::Detecting(stream) } else { State::Plain(stream) };
         Self { state, certificates, client }
+    }
+
+    /// Lets a plain connection be encrypted from its next byte on.
+    pub(crate) fn detect_again(&mut self, certificates: Arc<Certificates>) {
+        self.certificates = Some(certificates);
+        self.state = match std::mem::replace(&mut self.state, State::Failed) {
+            State::Plain(stream) => State::Detecting(stream),
+            other => other,
+        };
     }
 
     #[cfg(test)]

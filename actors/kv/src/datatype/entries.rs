@@ -1,0 +1,361 @@
+//! The state of a set or map: an observed-remove set without tombstones (ORSWOT) of entries. Each entry has a path (see
+//! `update`) and the dot of the write that added it. The state also has the context of all writes that it has seen. In
+//! a join, an entry that the other side has seen and lacks was removed there. Nested fields need no further rule.
+//!
+//! Two vnodes may do the same update, with different dots. So an entry also has the name of its request, and a state
+//! has seen the entry if its value remembers that name (see [`crate::operation`]).
+//!
+//! Each increment of a counter is an entry, so a removal covers exactly the increments that were observed. When their
+//! names are forgotten, the vnode that wrote them adds them up into one.
+//!
+//! The bytes must not change. They are the layout (1), the number of actors, each actor (8 bytes) with its counter, and
+//! the entries: path, number of the actor, counter, request (8 bytes), data. Other numbers have a variable length, and
+//! path and data follow their lengths.
+
+use super::Value;
+use super::update::{Addition, EntrySteps, Field, FieldType, MEMBER};
+use crate::context::{read_number, write_number};
+use crate::limits::MAP_DEPTH_MAX;
+use crate::object::Object;
+use crate::props::Datatype;
+use ringwork_core::clock::dotted::CausalContext;
+use ringwork_core::clock::hybrid::HybridTime;
+use ringwork_core::ids::{ActorId, Dot};
+use ringwork_core::module::item::order::Ordered;
+use ringwork_core::mutant::{Mutant, planted};
+use std::borrow::Cow;
+use std::collections::BTreeSet;
+
+const LAYOUT: u8 = 1;
+/// The request of an entry that is the sum of several increments.
+const SUMMED: u64 = 0;
+
+/// Sorts by path, then by dot.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
+struct Entry<'a> {
+    path: &'a [u8],
+    dot: Dot,
+    /// For a register, the time (8 bytes) and the value. For a counter, the number of increments (8 bytes) and their
+    /// sum (16 bytes).
+    data: Cow<'a, [u8]>,
+    write: u64,
+}
+
+/// The write that adds entries.
+#[derive(Clone, Copy)]
+pub(super) struct Writer {
+    pub(super) dot: Dot,
+    /// The name of the request, or the client's key.
+    pub(super) write: u64,
+    pub(super) at: HybridTime,
+}
+
+/// See the module's head.
+#[derive(Clone, PartialEq, Debug, Default)]
+pub(super) struct Entries<'a> {
+    entries: Vec<Entry<'a>>,
+    context: CausalContext,
+    /// The requests that it remembers, the newest last.
+    writes: Vec<u64>,
+}
+
+fn take_number(bytes: &mut &[u8]) -> Option<u64> {
+    let number;
+    (number, *bytes) = read_number(bytes)?;
+    Some(number)
+}
+
+fn take_fixed(bytes: &mut &[u8]) -> Option<u64> {
+    let number;
+    (number, *bytes) = bytes.split_first_chunk::<8>()?;
+    Some(u64::from_be_bytes(*number))
+}
+
+fn take_slice<'a>(bytes: &mut &'a [u8]) -> Option<&'a [u8]> {
+    let (length, slice);
+    length = usize::try_from(take_number(bytes)?).ok()?;
+    (slice, *bytes) = bytes.split_at_checked(length)?;
+    Some(slice)
+}
+
+fn put_slice(slice: &[u8], bytes: &mut Vec<u8>) {
+    write_number(slice.len() as u64, bytes);
+    bytes.extend_from_slice(slice);
+}
+
+impl Entry<'_> {
+    /// For a register, its time; for a counter, the number of increments.
+    fn number(&self) -> u64 {
+        take_fixed(&mut &*self.data).unwrap_or_default()
+    }
+
+    fn amount(&self) -> i128 {
+        self.data.last_chunk().map_or(0, |amount| i128::from_be_bytes(*amount))
+    }
+}
+
+fn counted(increments: u64, amount: i128) -> Cow<'static, [u8]> {
+    [&increments.to_be_bytes()[..], &amount.to_be_bytes()].concat().into()
+}
+
+/// Splits off the first entries, as long as `belongs` holds.
+fn take_while<'s, 'a>(entries: &mut &'s [Entry<'a>], belongs: impl Fn(&[u8]) -> bool) -> &'s [Entry<'a>] {
+    let (count, first);
+    count = entries.iter().take_while(|entry| belongs(entry.path)).count();
+    (first, *entries) = entries.split_at(count);
+    first
+}
+
+impl<'a> Entries<'a> {
+    /// Joins the siblings of an object; `None` if one of them is not of this data type.
+    pub(super) fn of(object: &'a Object, datatype: Datatype) -> Option<Self> {
+        let mut joined: Option<Self> = None;
+        for content in object.siblings().map(|sibling| sibling.content) {
+            let mut state = match content.content_type == datatype.content_type() {
+                true => Self::from_bytes(&content.value)?,
+                false if content.deleted => continue,
+                false => return None,
+            };
+            state.writes = content.remembered().map(|write| write.name()).collect();
+            joined = Some(match joined {
+                Some(joined) => joined.join(&state),
+                None => state,
+            });
+        }
+        Some(joined.unwrap_or_default())
+    }
+
+    fn from_bytes(bytes: &'a [u8]) -> Option<Self> {
+        let (&LAYOUT, mut rest) = bytes.split_first()? else { return None };
+        let mut actors = Vec::new();
+        for _ in 0..take_number(&mut rest)? {
+            actors.push(Dot { actor: ActorId(take_fixed(&mut rest)?), counter: take_number(&mut rest)? });
+        }
+
+        let mut entries: Vec<Entry<'_>> = Vec::new();
+        while !rest.is_empty() {
+            let path = take_slice(&mut rest)?;
+            let actor = actors.get(usize::try_from(take_number(&mut rest)?).ok()?)?.actor;
+            let (dot, write) = (Dot { actor, counter: take_number(&mut rest)? }, take_fixed(&mut rest)?);
+            entries.push(Entry { path, dot, write, data: take_slice(&mut rest)?.into() });
+        }
+        Some(Self { entries, context: actors.into_iter().collect(), writes: Vec::new() })
+    }
+
+    /// The bytes of these entries in a state that has seen `context`.
+    pub(super) fn to_bytes(&self, context: &CausalContext) -> Vec<u8> {
+        let mut context = context.clone();
+        context.merge(&self.context);
+        let actors: Vec<Dot> = context.dots().collect();
+
+        let entry_bytes = |entry: &Entry<'_>| entry.path.len() + entry.data.len() + 16;
+        let mut bytes = Vec::with_capacity(64 + self.entries.iter().map(entry_bytes).sum::<usize>());
+        bytes.push(LAYOUT);
+        write_number(actors.len() as u64, &mut bytes);
+        for dot in &actors {
+            bytes.extend(dot.actor.0.to_be_bytes());
+            write_number(dot.counter, &mut bytes);
+        }
+
+        for entry in &self.entries {
+            let actor = actors.iter().position(|known| known.actor == entry.dot.actor);
+            debug_assert!(actor.is_some(), "a state has seen its own entries");
+            put_slice(entry.path, &mut bytes);
+            write_number(actor.unwrap_or_default() as u64, &mut bytes);
+            write_number(entry.dot.counter, &mut bytes);
+            bytes.extend(entry.write.to_be_bytes());
+            put_slice(&entry.data, &mut bytes);
+        }
+        bytes
+    }
+
+    /// Whether this state has removed an entry that it lacks. `own` are its entries with the same path.
+    fn has_removed(&self, entry: &Entry<'_>, own: &[Entry<'_>]) -> bool {
+        let by_name = || {
+            let is_remembered = self.writes.contains(&entry.write) && !planted(Mutant::UpdateTwice);
+            is_remembered && own.iter().all(|own| own.write != entry.write)
+        };
+        !planted(Mutant::KeepRemovedMembers) && (self.context.contains(entry.dot) || by_name())
+    }
+
+    fn join(mut self, other: &Self) -> Self {
+        let mut entries = Vec::with_capacity(self.entries.len().max(other.entries.len()));
+        let (mut left, mut right) = (self.entries.as_slice(), other.entries.as_slice());
+        while let Some(path) = left.first().into_iter().chain(right.first()).map(|entry| entry.path).min() {
+            let (ours, theirs) =
+                (take_while(&mut left, |of| of == path), take_while(&mut right, |of| of == path));
+            let first = entries.len();
+            for entry in ours {
+                match theirs.iter().find(|same| same.dot == entry.dot) {
+                    // Of two forms of an increment, the one that has added up more is the later.
+                    Some(same) => entries.push(entry.max(same).clone()),
+                    None if other.has_removed(entry, theirs) => {}
+                    None => entries.push(entry.clone()),
+                }
+            }
+
+            let is_new = |entry: &&Entry<'_>| ours.iter().all(|same| same.dot != entry.dot);
+            entries
+                .extend(theirs.iter().filter(is_new).filter(|entry| !self.has_removed(entry, ours)).cloned());
+            entries[first..].sort();
+        }
+
+        self.context.merge(&other.context);
+        self.writes.extend(&other.writes);
+        Self { entries, ..self }
+    }
+
+    /// The state after an update by a client that has seen `seen`.
+    pub(super) fn after(mut self, steps: &'a EntrySteps, seen: &CausalContext, writer: Writer) -> Self {
+        self.remove(steps, seen);
+
+        let mut entries = Vec::with_capacity(self.entries.len() + steps.additions.len());
+        let mut rest = self.entries.as_slice();
+        for (path, addition) in &steps.additions {
+            let before;
+            (before, rest) = rest.split_at(rest.partition_point(|entry| entry.path < &**path));
+            entries.extend_from_slice(before);
+
+            let (mut kept, data) = self.replace(take_while(&mut rest, |of| of == &**path), addition, writer);
+            kept.push(Entry { path, dot: writer.dot, write: writer.write, data });
+            kept.sort();
+            entries.append(&mut kept);
+        }
+        entries.extend_from_slice(rest);
+        Self { entries, ..self }
+    }
+
+    fn remove(&mut self, steps: &EntrySteps, seen: &CausalContext) {
+        if steps.removals.is_empty() {
+            return;
+        }
+
+        // In this order each entry is visited once, however many removals cover it.
+        let mut removals: Vec<&[u8]> = steps.removals.iter().map(|path| &**path).collect();
+        removals.sort_unstable();
+        let (mut kept, mut rest) = (Vec::with_capacity(self.entries.len()), self.entries.as_slice());
+        for path in removals {
+            let before;
+            (before, rest) = rest.split_at(rest.partition_point(|entry| entry.path < path));
+            kept.extend_from_slice(before);
+
+            for same in
+                take_while(&mut rest, |of| of.starts_with(path)).chunk_by(|one, next| one.path == next.path)
+            {
+                let is_seen = |entry: &Entry<'_>| {
+                    let is_same = |other: &Entry<'_>| {
+                        other == entry || other.write == entry.write && entry.write != SUMMED
+                    };
+                    same.iter().any(|other| is_same(other) && seen.contains(other.dot))
+                };
+                kept.extend(same.iter().filter(|entry| !is_seen(entry)).cloned());
+            }
+        }
+        kept.extend_from_slice(rest);
+        self.entries = kept;
+    }
+
+    /// The entries of a path that stay beside a new one, and the data of that one.
+    fn replace(
+        &self,
+        old: &[Entry<'a>],
+        addition: &Addition,
+        writer: Writer,
+    ) -> (Vec<Entry<'a>>, Cow<'a, [u8]>) {
+        match addition {
+            Addition::Exists => {
+                // If another vnode has done this update long ago, the new entry will be dropped. So it must not
+                // replace a later update of the same member.
+                let age = |entry: &Entry<'a>| self.writes.iter().rposition(|write| *write == entry.write);
+                let newest = old.iter().filter(|entry| age(entry).is_some()).max_by_key(|entry| age(entry));
+                (newest.into_iter().cloned().collect(), Cow::Borrowed(&[]))
+            }
+            Addition::Assign(value) => {
+                let later = old.iter().filter(|entry| entry.number() >= writer.at.0);
+                (later.cloned().collect(), [&writer.at.0.to_be_bytes()[..], value].concat().into())
+            }
+            Addition::Increment(amount) => {
+                let is_settled = |entry: &Entry<'_>| {
+                    let is_single = || old.iter().filter(|other| other.write == entry.write).count() == 1;
+                    entry.dot.actor == writer.dot.actor
+                        && (entry.write == SUMMED || !self.writes.contains(&entry.write) && is_single())
+                };
+                let (settled, mut kept): (Vec<_>, Vec<_>) = old.iter().cloned().partition(is_settled);
+                kept.extend(settled.into_iter().reduce(|sum, next| {
+                    let data =
+                        counted(sum.number() + next.number(), sum.amount().saturating_add(next.amount()));
+                    Entry { write: SUMMED, data, ..next }
+                }));
+                (kept, counted(1, i128::from(*amount)))
+            }
+        }
+    }
+
+    /// The value of a set; `None` if these are not the entries of one.
+    pub(super) fn to_set(&self) -> Option<Value> {
+        value_of(FieldType::Set, &self.entries, (0, 0))
+    }
+
+    /// The same for a map.
+    pub(super) fn to_map(&self) -> Option<Value> {
+        value_of(FieldType::Map, &self.entries, (0, 0))
+    }
+}
+
+/// The value of a field. All its entries begin with its path, which has `bytes` bytes and `depth` names.
+fn value_of(kind: FieldType, mut entries: &[Entry<'_>], (bytes, depth): (usize, usize)) -> Option<Value> {
+    let own = take_while(&mut entries, |path| path.len() == bytes);
+    let (mut members, mut fields) = (Vec::new(), Vec::new());
+    while let Some(first) = entries.first() {
+        let mut rest = first.path.get(bytes..)?;
+        let name = Vec::<u8>::take(&mut rest)?;
+        let path = first.path.get(..first.path.len() - rest.len() + 1)?;
+        let inner = take_while(&mut entries, |of| of.starts_with(path));
+        match *rest.first()? {
+            MEMBER => members.push(name.into()),
+            number => {
+                let kind = FieldType::numbered(number.into()).filter(|_| depth < MAP_DEPTH_MAX)?;
+                fields.push((Field::new(name, kind), value_of(kind, inner, (path.len(), depth + 1))?));
+            }
+        }
+    }
+
+    Some(match kind {
+        FieldType::Set => Value::Set(members),
+        FieldType::Map => Value::Map(fields),
+        FieldType::Flag => Value::Flag(!members.is_empty()),
+        FieldType::Register => Value::Register(own.iter().map(|entry| &entry.data).max()?.get(8..)?.into()),
+        FieldType::Counter => {
+            let mut writes = BTreeSet::new();
+            let counts = |entry: &&Entry<'_>| {
+                entry.write == SUMMED || writes.insert(entry.write) || planted(Mutant::UpdateTwice)
+            };
+            Value::Counter(own.iter().filter(counts).map(Entry::amount).fold(0, i128::saturating_add))
+        }
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use proptest::prelude::*;
+
+    #[test]
+    fn the_bytes_do_not_change() {
+        let dot = Dot { actor: ActorId(7), counter: 300 };
+        let entry = Entry { path: b"a\0\0\0", dot, write: 9, data: Cow::Borrowed(&[]) };
+        let state =
+            Entries { entries: vec![entry], context: [dot].into_iter().collect(), writes: Vec::new() };
+        let bytes = b"\x01\x01\0\0\0\0\0\0\0\x07\xac\x02\x04a\0\0\0\0\xac\x02\0\0\0\0\0\0\0\x09\0";
+        assert_eq!(state.to_bytes(&CausalContext::new()), bytes);
+        assert_eq!(Entries::from_bytes(bytes), Some(state));
+    }
+
+    proptest! {
+        #[test]
+        fn any_bytes_are_a_state_or_none(bytes in prop::collection::vec(0..6u8, 0..60)) {
+            let bytes = [&[1, 1, 0, 0, 0, 0, 0, 0, 0, 0, 9], bytes.as_slice()].concat();
+            let _ = Entries::from_bytes(&bytes).map(|state| state.clone().join(&state).to_map());
+        }
+    }
+}

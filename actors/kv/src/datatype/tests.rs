@@ -1,0 +1,216 @@
+//! The laws of the data types: replicas that update, delete and exchange objects agree with a simple model, in which a
+//! removal covers the additions that its replica knows of.
+
+use super::*;
+use crate::command::{KvCommand, KvReply, Write};
+use crate::harness::{Harness, delete, put};
+use crate::kv::KvConfig;
+use proptest::prelude::*;
+use serde_json::{Value as Json, json};
+use std::collections::BTreeSet;
+
+struct Replicas {
+    datatype: Datatype,
+    vnodes: Vec<Harness>,
+    requests: u64,
+}
+
+impl Replicas {
+    fn new(datatype: Datatype) -> Self {
+        Self {
+            datatype,
+            vnodes: (1..=3).map(|number| Harness::with(KvConfig::default(), number)).collect(),
+            requests: 0,
+        }
+    }
+
+    /// A request by a client that has just read from replica `at`.
+    fn request(&mut self, at: usize, update: Json) -> Write {
+        let (update, _) = Update::from_json(self.datatype, update).unwrap();
+        let content = Change::new(self.datatype, &update, 14).unwrap().to_content().unwrap();
+        self.requests += 1;
+        let time = HybridTime(HybridTime::at_ms(self.vnodes[at].host.now_ms).0 + self.requests);
+        let operation = Operation { at: time, name: self.requests, again: false, key: None };
+        Write { put: Put { content, seen: self.vnodes[at].get("k").context(), ..put("k", "") }, operation }
+    }
+
+    fn run(&mut self, at: usize, write: &Write, again: bool) -> PutReply {
+        let write = Write { operation: Operation { again, ..write.operation }, ..write.clone() };
+        let KvReply::Put(reply) = self.vnodes[at].run(KvCommand::Write(Box::new(write))) else { panic!() };
+        reply
+    }
+
+    fn update(&mut self, at: usize, update: Json) {
+        let write = self.request(at, update);
+        assert!(matches!(self.run(at, &write, false), PutReply::Stored(_)));
+    }
+
+    fn send(&mut self, from: usize, to: usize) {
+        self.vnodes[from].fold().into_iter().for_each(|item| _ = self.vnodes[to].merge(item));
+    }
+
+    fn value(&mut self, at: usize) -> Json {
+        self.datatype.value_of(&self.vnodes[at].get("k")).unwrap().map_or(Json::Null, |value| value.to_json())
+    }
+}
+
+/// The additions and the removed additions that a replica knows of, each with its member or amount and its number.
+type Model = (BTreeSet<(u8, u64)>, BTreeSet<(u8, u64)>);
+
+/// Steps are: the replica, what it does, and a member.
+fn check_against_model(
+    datatype: Datatype,
+    steps: Vec<(usize, usize, u8)>,
+    (add, remove): (impl Fn(u8) -> Json, impl Fn(u8) -> (Json, bool)),
+    check: impl Fn(Json, Vec<u8>),
+) {
+    let (mut replicas, mut models) = (Replicas::new(datatype), vec![Model::default(); 3]);
+    for (number, (at, what, member)) in (0..).zip(steps) {
+        let (added, removed) = &mut models[at];
+        match what {
+            3..=5 => {
+                replicas.update(at, add(member));
+                added.insert((member, number));
+            }
+            6 => {
+                let (update, covers_all) = remove(member);
+                replicas.update(at, update);
+                removed.extend(added.iter().filter(|(of, _)| covers_all || *of == member));
+            }
+            7 => {
+                let seen = replicas.vnodes[at].get("k").context();
+                replicas.vnodes[at].stored(delete("k", seen));
+                replicas.vnodes[at].pass(10_000);
+                removed.extend(added.iter());
+            }
+            from => {
+                replicas.send(from, at);
+                let (added, removed) = models[from].clone();
+                models[at].0.extend(added);
+                models[at].1.extend(removed);
+            }
+        }
+        check(
+            replicas.value(at),
+            models[at].0.difference(&models[at].1).map(|(member, _)| *member).collect(),
+        );
+    }
+}
+
+fn same_members(found: &Json, mut expected: Vec<u8>) {
+    expected.dedup();
+    let expected: Vec<Json> = expected.iter().map(|member| json!(member.to_string())).collect();
+    assert_eq!(found.as_array().cloned().unwrap_or_default(), expected);
+}
+
+fn steps(kinds: usize) -> impl Strategy<Value = Vec<(usize, usize, u8)>> {
+    prop::collection::vec((0..3usize, 0..kinds, 1..4u8), 0..30)
+}
+
+fn nested(field: &str, update: Json) -> Json {
+    json!({ "update": { "outer_map": { "update": { field: update } } } })
+}
+
+proptest! {
+    #[test]
+    fn sets_are_lawful(steps in steps(8)) {
+        let add = |member: u8| json!({ "add": member.to_string() });
+        let remove = |member: u8| (json!({ "remove": member.to_string() }), false);
+        check_against_model(Datatype::Set, steps, (add, remove), |found, expected| same_members(&found, expected));
+    }
+
+    #[test]
+    fn grow_only_sets_and_estimates_are_lawful(steps in steps(6)) {
+        let updates = (|member: u8| json!({ "add": member.to_string() }), |_| (Json::Null, false));
+        let same = |found: Json, expected| same_members(&found, expected);
+        check_against_model(Datatype::GrowOnlySet, steps.clone(), updates, same);
+        check_against_model(Datatype::HyperLogLog, steps, updates, |found, expected| {
+            assert_eq!(found.as_u64().unwrap_or(0), BTreeSet::from_iter(expected).len() as u64);
+        });
+    }
+
+    #[test]
+    fn fields_of_maps_are_lawful(steps in steps(8)) {
+        let remove_map = |_| (json!({ "remove": "outer_map" }), true);
+        let add = |member: u8| nested("s_set", json!({ "add": member.to_string() }));
+        check_against_model(Datatype::Map, steps.clone(), (add, remove_map), |found, expected| {
+            same_members(&found["outer_map"]["s_set"], expected);
+        });
+        let add = |amount| nested("n_counter", json!(amount));
+        check_against_model(Datatype::Map, steps.clone(), (add, remove_map), |found, expected| {
+            let sum: u64 = expected.into_iter().map(u64::from).sum();
+            assert_eq!(found["outer_map"]["n_counter"].as_u64().unwrap_or(0), sum);
+        });
+        let updates = (|_| nested("f_flag", json!("enable")), |_| (nested("f_flag", json!("disable")), true));
+        check_against_model(Datatype::Map, steps, updates, |found, expected| {
+            assert_eq!(found["outer_map"]["f_flag"] == true, !expected.is_empty());
+        });
+    }
+}
+
+#[test]
+fn the_later_assignment_wins_in_any_order() {
+    let mut replicas = Replicas::new(Datatype::Map);
+    let [early, late] =
+        ["early", "late"].map(|text| replicas.request(0, json!({ "update": { "r_register": text } })));
+    replicas.run(0, &late, false);
+    replicas.run(0, &early, false);
+    replicas.run(1, &early, true);
+    replicas.send(0, 1);
+    assert_eq!([replicas.value(0), replicas.value(1)], [0, 1].map(|_| json!({ "r_register": "late" })));
+}
+
+#[test]
+fn an_update_at_two_replicas_counts_once_and_stays_removed() {
+    let update = json!({ "update": { "n_counter": 5, "s_set": { "add": "a" } } });
+    for is_removed in [false, true] {
+        let mut replicas = Replicas::new(Datatype::Map);
+        let write = replicas.request(0, update.clone());
+        replicas.run(1, &write, true);
+        if is_removed {
+            replicas.update(1, json!({ "remove": ["n_counter", "s_set"] }));
+        }
+
+        // The first replica does it late, and knows of nothing else.
+        replicas.run(0, &write, false);
+        replicas.send(0, 1);
+        let expected = if is_removed { json!({}) } else { json!({ "n_counter": 5, "s_set": ["a"] }) };
+        assert_eq!(replicas.value(1), expected);
+    }
+}
+
+#[test]
+fn repeated_updates_do_not_grow_the_state() {
+    let mut replicas = Replicas::new(Datatype::Map);
+    let mut size_after = |updates| {
+        (0..updates).for_each(|_| {
+            replicas.update(0, json!({ "update": { "n_counter": 1, "s_set": { "add": "a" } } }))
+        });
+        replicas.vnodes[0].get("k").bytes()
+    };
+    let (early, late) = (size_after(200), size_after(300));
+    assert_eq!(early, late);
+    assert_eq!(replicas.value(0)["n_counter"], 500);
+}
+
+#[test]
+fn wrong_updates_are_refused_with_the_reason() {
+    let deep = (0..40).fold(json!({}), |inner, _| json!({ "update": { "m_map": inner } }));
+    for (datatype, update, expected) in [
+        (Datatype::Counter, json!({ "add": "x" }), "Invalid operation on datatype 'counter'"),
+        (Datatype::Set, json!({ "add": 5 }), "add_all"),
+        (Datatype::GrowOnlySet, json!({ "remove": "x" }), "nothing can be removed from a gset"),
+        (Datatype::Map, json!({ "update": { "name": "x" } }), "must end in _counter"),
+        (Datatype::Map, deep, "nested 32 deep"),
+        (Datatype::Set, json!({ "add_all": vec!["x"; 100_001] }), "split it"),
+    ] {
+        let change =
+            Update::from_json(datatype, update).and_then(|(update, _)| Change::new(datatype, &update, 14));
+        assert!(change.as_ref().unwrap_err().to_string().contains(expected), "{change:?}");
+    }
+
+    let mut replicas = Replicas::new(Datatype::Set);
+    replicas.vnodes[0].stored(put("k", "plain"));
+    let write = replicas.request(0, json!({ "add": "a" }));
+    assert_eq!(replicas.run(0, &write, false), PutReply::Refused(PutRefusal::NoCounter));
+}

@@ -1,0 +1,298 @@
+//! Secondary indexes: a query, and the rows that one vnode returns for it. Each vnode indexes its own objects, in
+//! `entries`. The runtime merges the rows of all vnodes, as for any listing.
+//!
+//! A row is the term in an encoding that keeps its order, followed by the key. It does not depend on the vnode, so the
+//! last row of a page says where the next page begins, whichever nodes answer then.
+
+pub(crate) mod entries;
+
+use crate::Blob;
+use crate::content::IndexTerm;
+use crate::context::{from_base64, to_base64};
+use crate::keys::{KvList, KvRow};
+use crate::kv::KvError;
+use crate::limits::{self, ENTRY_NAME_BYTES_MAX, KvInputError, QUERY_TEXT_BYTES_MAX, quoted};
+use crate::name::{ObjectName, bucket_prefix};
+use crate::object::Conflicts;
+use crate::rows::{self, Standing};
+use bytes::Bytes;
+use regex::bytes::Regex;
+use ringwork_core::limits::{STORE_KEY_BYTES_MAX, VISITED_BYTES_MAX};
+use ringwork_core::module::item::order::{Ordered, put_bytes};
+use ringwork_core::module::keyspace::Snapshot;
+use ringwork_core::module::question::Seen;
+use ringwork_core::module::store::{Direction, Flow, KeyRange};
+use ringwork_core::wire::codec;
+use serde::{Deserialize, Serialize};
+use std::ops::Bound;
+
+/// The index whose terms are the keys.
+const KEY: &str = "$key";
+/// The index in which all objects of a bucket have the same term.
+const BUCKET: &str = "$bucket";
+/// [`KvList`] is released and cannot gain variants. So a query travels as the keys of a type that cannot exist.
+const QUERY_TYPE: &str = "\0index";
+/// The first byte of a continuation.
+const CONTINUATION_LAYOUT: u8 = 1;
+
+/// A query of one index of a bucket.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct IndexQuery {
+    bucket_type: String,
+    bucket: Blob,
+    index: String,
+    /// The first and the last term; `None` for all keys.
+    range: Option<(IndexTerm, IndexTerm)>,
+    pattern: Option<String>,
+    conflicts: Conflicts,
+}
+
+/// An entry that a query has found.
+#[derive(Clone, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub struct IndexMatch {
+    /// The term; for `$key` and `$bucket`, the key.
+    pub term: IndexTerm,
+    /// The key of the object.
+    pub key: Vec<u8>,
+}
+
+impl IndexTerm {
+    /// The term as clients write it.
+    pub fn text(&self) -> Vec<u8> {
+        match self {
+            Self::Integer(number) => number.to_string().into_bytes(),
+            Self::Binary(bytes) => bytes.to_vec(),
+        }
+    }
+
+    /// The encoding in rows. No encoding is the beginning of another.
+    fn sortable(&self) -> Vec<u8> {
+        let mut bytes = Vec::new();
+        match self {
+            Self::Integer(number) => bytes.extend((number.cast_unsigned() ^ 1 << 63).to_be_bytes()),
+            Self::Binary(term) => put_bytes(term, &mut bytes),
+        }
+        bytes
+    }
+}
+
+fn wrong(why: impl Into<String>) -> KvInputError {
+    KvInputError::Query(why.into())
+}
+
+/// Parses a term, with Riak's texts for errors.
+fn term_of(index: &str, text: &[u8]) -> Result<IndexTerm, KvInputError> {
+    if text.len() > QUERY_TEXT_BYTES_MAX {
+        return Err(wrong(format!("a term has at most {QUERY_TEXT_BYTES_MAX} bytes")));
+    }
+    if index == KEY || index.ends_with("_bin") {
+        return Ok(IndexTerm::Binary(text.into()));
+    }
+
+    let (name, number) =
+        (quoted(index), std::str::from_utf8(text).ok().and_then(|text| text.trim().parse().ok()));
+    match number {
+        _ if !index.ends_with("_int") => Err(wrong(format!(
+            "{{unknown_field_type,<<{name}>>}}; the name of an index ends in _bin or _int"
+        ))),
+        Some(number) => Ok(IndexTerm::Integer(number)),
+        None => Err(wrong(format!(
+            "{{field_parsing_failed,{{<<{name}>>,<<{}>>}}}}; the terms are whole numbers of 64 bits",
+            quoted(text)
+        ))),
+    }
+}
+
+impl IndexQuery {
+    /// The entries with this term, as a client writes it. For `$bucket` the term does not matter.
+    pub fn exact(bucket_type: &str, bucket: &[u8], index: &str, term: &[u8]) -> Result<Self, KvInputError> {
+        Self::range(bucket_type, bucket, index, term, term)
+    }
+
+    /// The entries from the term `first` to the term `last`, both included.
+    pub fn range(
+        bucket_type: &str,
+        bucket: &[u8],
+        index: &str,
+        first: &[u8],
+        last: &[u8],
+    ) -> Result<Self, KvInputError> {
+        ObjectName::new(bucket_type, bucket, b"k")?;
+        limits::check_text("the name of an index", index, ENTRY_NAME_BYTES_MAX)?;
+
+        let index = index.to_lowercase();
+        let range =
+            if index == BUCKET { None } else { Some((term_of(&index, first)?, term_of(&index, last)?)) };
+        let (bucket_type, bucket) = (bucket_type.to_owned(), bucket.into());
+        Ok(Self { bucket_type, bucket, index, range, pattern: None, conflicts: Conflicts::Siblings })
+    }
+
+    /// Only entries in whose term this regular expression finds a match.
+    pub fn matching(self, pattern: &str) -> Result<Self, KvInputError> {
+        if self.has_integers() {
+            return Err(wrong("Can not use term regular expressions on integer queries"));
+        }
+        limits::pattern(pattern).map_err(wrong)?;
+        Ok(Self { pattern: Some(pattern.to_owned()), ..self })
+    }
+
+    /// The bucket type and the bucket.
+    pub fn bucket(&self) -> (&str, &[u8]) {
+        (&self.bucket_type, &self.bucket)
+    }
+
+    fn has_integers(&self) -> bool {
+        self.index.ends_with("_int")
+    }
+
+    fn has_keys_as_terms(&self) -> bool {
+        [KEY, BUCKET].contains(&self.index.as_str())
+    }
+
+    /// The question for the vnodes, in a bucket with this handling of conflicts.
+    pub fn to_list(&self, conflicts: Conflicts) -> KvList {
+        // Texts and numbers of a limited size can always be encoded.
+        let query = codec::encode(&Self { conflicts, ..self.clone() }).unwrap_or_default();
+        KvList::Keys { bucket_type: QUERY_TYPE.to_owned(), bucket: query.into() }
+    }
+
+    pub(crate) fn in_list(list: &KvList) -> Option<Result<Self, KvError>> {
+        let KvList::Keys { bucket_type, bucket } = list else { return None };
+        let unreadable = |error: ringwork_core::wire::WireError| KvError::Unreadable(error.to_string());
+        (bucket_type == QUERY_TYPE).then(|| codec::decode(bucket).map_err(unreadable))
+    }
+
+    /// The entry in a row; `None` if it is no row of this query.
+    pub fn entry_of(&self, mut row: &[u8]) -> Option<IndexMatch> {
+        let term = if self.has_keys_as_terms() {
+            IndexTerm::Binary(row.into())
+        } else if self.has_integers() {
+            let number;
+            (number, row) = row.split_first_chunk::<8>()?;
+            IndexTerm::Integer((u64::from_be_bytes(*number) ^ 1 << 63).cast_signed())
+        } else {
+            IndexTerm::Binary(Vec::<u8>::take(&mut row)?.into())
+        };
+        Some(IndexMatch { term, key: row.to_vec() })
+    }
+
+    /// The text with which a client asks for the entries after this row.
+    pub fn continuation(&self, row: &[u8]) -> String {
+        // Not all clients encode a `+` or a `/` in a URL.
+        to_base64(&[&[CONTINUATION_LAYOUT], row, &self.checksum(row)].concat())
+            .replace('+', "-")
+            .replace('/', "_")
+    }
+
+    /// The row in a continuation.
+    pub fn row_after(&self, continuation: &str) -> Result<Vec<u8>, KvInputError> {
+        let text = Some(continuation.trim()).filter(|text| text.len() <= 2 * STORE_KEY_BYTES_MAX);
+        let bytes =
+            text.and_then(|text| from_base64(&text.replace('-', "+").replace('_', "/"))).unwrap_or_default();
+        match bytes.split_last_chunk::<4>() {
+            Some(([CONTINUATION_LAYOUT, row @ ..], sum))
+                if *sum == self.checksum(row) && row.len() <= STORE_KEY_BYTES_MAX =>
+            {
+                Ok(row.to_vec())
+            }
+            _ => Err(wrong("the continuation is not one of this index; hand back the text of the last page")),
+        }
+    }
+
+    fn checksum(&self, row: &[u8]) -> [u8; 4] {
+        crc32c::crc32c_append(crc32c::crc32c(self.index.as_bytes()), row).to_be_bytes()
+    }
+
+    /// The part of the keyspace after `prefix` that has the rows after `after`.
+    fn rows_within(&self, prefix: &[u8], after: Option<&[u8]>) -> KeyRange {
+        let (mut range, stored) =
+            (KeyRange::prefix(prefix), |row: &[u8]| Bytes::from([prefix, row].concat()));
+        match &self.range {
+            Some((first, last)) if self.has_keys_as_terms() => {
+                range.start = Bound::Included(stored(&first.text()));
+                range.end = Bound::Included(stored(&last.text()));
+            }
+            Some((first, last)) => {
+                range.start = Bound::Included(stored(&first.sortable()));
+                range.end = KeyRange::prefix(&stored(&last.sortable())).end;
+            }
+            None => {}
+        }
+
+        if let Some(after) = after.map(stored)
+            && matches!(&range.start, Bound::Included(start) if *start <= after)
+        {
+            range.start = Bound::Excluded(after);
+        }
+        range
+    }
+
+    /// See [`ringwork_core::module::question::Question::cover`].
+    pub(crate) fn cover(
+        &self,
+        snapshot: &Snapshot,
+        after: Option<&[u8]>,
+        visit: &mut dyn FnMut(Seen<'_, KvRow>) -> Flow,
+    ) -> Result<(), KvError> {
+        let pattern =
+            self.pattern.as_deref().map(limits::pattern).transpose().map_err(KvError::Unreadable)?;
+        let mut name = bucket_prefix(&self.bucket_type, &self.bucket);
+        let (bucket_bytes, has_keys_as_terms) = (name.len(), self.has_keys_as_terms());
+        let prefix = if has_keys_as_terms {
+            name.clone()
+        } else {
+            self.check_complete(snapshot, pattern.as_ref())?;
+            entries::prefix(&name, &self.index)
+        };
+
+        let mut visited_bytes = 0;
+        Ok(snapshot.scan(&self.rows_within(&prefix, after), Direction::Ascending, &mut |stored, value| {
+            let row = stored.get(prefix.len()..).unwrap_or_default();
+            let is_shown = if has_keys_as_terms {
+                rows::standing(value).is_some_and(|standing| standing.is_readable_in(self.conflicts))
+            } else {
+                entries::is_shown(value, self.conflicts)
+            };
+            let flow =
+                match self.entry_of(row).filter(|entry| is_shown && matches(pattern.as_ref(), &entry.term)) {
+                    Some(entry) => {
+                        name.truncate(bucket_bytes);
+                        name.extend(entry.key);
+                        visit(Seen::Row { routing_key: &name, row: KvRow(row.into(), Standing::Readable) })
+                    }
+                    None => visit(Seen::Nothing { key: row }),
+                };
+
+            visited_bytes += value.len();
+            if visited_bytes < VISITED_BYTES_MAX || flow.is_break() {
+                return flow;
+            }
+            visited_bytes = 0;
+            visit(Seen::Enough)
+        })?)
+    }
+
+    /// Fails if the rows of this vnode lack an entry that the query would return.
+    fn check_complete(&self, snapshot: &Snapshot, pattern: Option<&Regex>) -> Result<(), KvError> {
+        if !entries::are_built(snapshot)? {
+            return Err(KvError::IndexesUnbuilt);
+        }
+
+        let is_in_range =
+            |term: &IndexTerm| self.range.as_ref().is_none_or(|(low, high)| low <= term && term <= high);
+        let is_wanted = |term: &IndexTerm| is_in_range(term) && matches(pattern, term);
+        let long = entries::find_too_long(snapshot, self.bucket(), &self.index, self.conflicts, &is_wanted)?;
+        long.map_or(Ok(()), |name| Err(KvError::EntryTooLong(name)))
+    }
+}
+
+fn matches(pattern: Option<&Regex>, term: &IndexTerm) -> bool {
+    match (pattern, term) {
+        (Some(pattern), IndexTerm::Binary(term)) => pattern.is_match(term),
+        _ => true,
+    }
+}
+
+#[cfg(test)]
+mod tests;

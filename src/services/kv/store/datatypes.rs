@@ -1,0 +1,180 @@
+//! Reads and updates of data types. This file decides what an update has to read first. The
+//! [module](ringwork_kv::datatype) defines their values.
+
+use super::datatype::{Change, OtherValue, Update, Value};
+use super::{
+    Conditions, Datatype, KvCommand, KvFailure, KvStore, Object, Operation, OperationKey, Outcome, Put,
+    PutDone, PutRefusal, Request, Write, outcome, uncertain, unexpected_reply,
+};
+use ringwork_core::clock::dotted::CausalContext;
+use ringwork_core::clock::hybrid::HybridTime;
+use ringwork_core::routing::quorum::{Count, QuorumOptions};
+use ringwork_runtime::platform::time::Moment;
+
+/// The result of reading a data type.
+#[derive(Clone, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub struct Fetched {
+    /// The value; `None` if there is no object.
+    pub value: Option<Value>,
+    /// The context for an update that removes something.
+    pub context: CausalContext,
+    /// See [`super::Got::degraded`].
+    pub degraded: bool,
+}
+
+/// An update with its options.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct UpdateRequest {
+    /// The update.
+    pub update: Update,
+    /// The context of a read. Removals cover what that read has seen. Without it they cover what a read sees now, and
+    /// fail if that lacks something that they name.
+    pub seen: Option<CausalContext>,
+    /// Whether the result includes the value.
+    pub return_value: bool,
+    /// See [`KvStore::put_with_key`].
+    pub key: Option<OperationKey>,
+}
+
+impl UpdateRequest {
+    /// An update without options.
+    pub fn of(update: Update) -> Self {
+        Self { update, seen: None, return_value: false, key: None }
+    }
+}
+
+/// The result of an update.
+#[derive(Clone, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub struct Updated {
+    /// The value at the replica that has done the update, if requested.
+    pub fetched: Option<Fetched>,
+    /// See [`PutDone::alone`].
+    pub alone: bool,
+}
+
+fn fetched(datatype: Datatype, object: &Object, degraded: bool) -> Result<Fetched, KvFailure> {
+    Ok(Fetched { value: datatype.value_of(object)?, context: object.context(), degraded })
+}
+
+impl KvStore {
+    /// Reads an object of a bucket with a data type.
+    pub async fn fetch(&self, request: &Request<'_>) -> Result<Fetched, KvFailure> {
+        let datatype = request.props.datatype.ok_or(KvFailure::NoDatatype)?;
+        let (object, degraded) = self.get_stored(request).await?;
+        fetched(datatype, &object, degraded)
+    }
+
+    /// Updates an object of a bucket with a data type, or creates it. It is done once, even if two replicas are asked.
+    pub async fn update(&self, request: &Request<'_>, update: UpdateRequest) -> Result<Updated, KvFailure> {
+        let datatype = request.props.datatype.ok_or(KvFailure::NoDatatype)?;
+        let (begun, return_value) = (self.now(), update.return_value);
+        let done = match (datatype, &update.update) {
+            (Datatype::Counter, Update::Increment(amount)) => {
+                self.count_with_key(request, *amount, update.key).await
+            }
+            _ => {
+                let change = Change::new(datatype, &update.update, request.props.hll_precision)?;
+                let done = self.run_change(request, datatype, &change, update).await;
+                self.statistics.note_put((begun, self.now()), false);
+                done
+            }
+        };
+
+        let done = done.map_err(|failure| match failure {
+            KvFailure::Declined(PutRefusal::NoCounter) => OtherValue::of(datatype).into(),
+            other => other,
+        })?;
+        self.wait_searchable(request.props, begun + request.within).await;
+        let object = done.stored.object.filter(|_| return_value);
+        Ok(Updated {
+            fetched: object.and_then(|object| fetched(datatype, &object, false).ok()),
+            alone: done.alone,
+        })
+    }
+
+    async fn run_change(
+        &self,
+        request: &Request<'_>,
+        datatype: Datatype,
+        change: &Change,
+        UpdateRequest { update, seen, return_value, key }: UpdateRequest,
+    ) -> Result<PutDone, KvFailure> {
+        self.check_upgraded()?;
+        self.check_name(request.name)?;
+        let (name, ends) = (request.name, self.ends(request.within));
+        let (options, before) =
+            (request.quorums.write(request.props)?, request.quorums.read(request.props)?.first);
+
+        // The vnode may have missed the first attempt with this key.
+        let lacks_context = change.has_removals() && seen.is_none();
+        let read = match key {
+            _ if lacks_context => Some(self.read_for_certain(name, before, ends).await?),
+            Some(_) => self.read_object(name, before, ends).await.ok().map(|(object, _)| object),
+            None => None,
+        };
+        if let Some(read) =
+            read.as_ref().filter(|read| lacks_context && !key.is_some_and(|key| read.has_key(key)))
+            && let Some(missing) = update.missing_in(datatype.value_of(read)?.as_ref())
+        {
+            return Err(KvFailure::NotPresent(String::from_utf8_lossy(&missing).chars().take(200).collect()));
+        }
+
+        // An assignment must be later than those that were acknowledged before, whichever clock they came from.
+        let latest = match &read {
+            Some(read) => read.latest(),
+            None if change.has_assignments() => {
+                self.outline(name, before, ends).await.map(|found| found.outline.latest()).unwrap_or_default()
+            }
+            None => HybridTime::default(),
+        };
+        let stamp = self.calls.core().node.stamp_above(latest);
+        let operation = Operation { key, at: stamp.time.max(latest.successor()), ..Operation::of(stamp) };
+
+        let mut put = Put {
+            name: name.clone(),
+            content: change.to_content()?,
+            seen: seen.or_else(|| read.as_ref().map(Object::context)).unwrap_or_default(),
+            read,
+            conditions: Conditions::default(),
+            rules: request.props.put_rules(),
+            return_object: return_value,
+        };
+        let mut is_behind = put.read.as_ref().is_some_and(|read| !read.context().descends(&put.seen));
+        for _ in 0..2 {
+            if is_behind && change.has_removals() {
+                put.read = Some(self.read_observed(request, &put.seen, before, ends).await?);
+            }
+            let write = KvCommand::Write(Box::new(Write { put: put.clone(), operation }));
+            let calls = self.calls.key(name.bytes()).quorum(options).within(self.left(ends));
+            match outcome(calls.run(write).await?)? {
+                Outcome::Done(done) => return Ok(done),
+                Outcome::Behind => is_behind = true,
+                Outcome::Overtaken(..) => break,
+            }
+        }
+        Err(unexpected_reply())
+    }
+
+    /// Reads a state that includes what a client has seen. A removal could not cover the rest, so that would return.
+    async fn read_observed(
+        &self,
+        request: &Request<'_>,
+        seen: &CausalContext,
+        quorum: QuorumOptions,
+        ends: Moment,
+    ) -> Result<Object, KvFailure> {
+        let (object, _) = self.read_object(request.name, quorum, ends).await?;
+        if object.context().descends(seen) {
+            return Ok(object);
+        }
+
+        // What no replica has was forgotten or invented.
+        match self.read_object(request.name, QuorumOptions { r: Some(Count::All), ..quorum }, ends).await? {
+            (object, degraded) if !degraded || object.context().descends(seen) => Ok(object),
+            _ => Err(uncertain()),
+        }
+    }
+}

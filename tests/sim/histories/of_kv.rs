@@ -1,0 +1,157 @@
+//! The history check for kv's data types and secondary indexes.
+
+use super::{counts, ended_in_kv};
+use ringwork::kv::datatype::Update;
+use ringwork::kv::index::IndexQuery;
+use ringwork::kv::{
+    BucketProps, Content, Datatype, IndexEntry, IndexTerm, Kv, KvStore, ObjectName, OperationKey, Paging,
+    PutRequest, Request, UpdateRequest,
+};
+use ringwork_runtime::request::Service as Calls;
+use ringwork_sim::{Ended, Observed, Operations};
+use serde_json::{Value, json};
+use std::time::Duration;
+
+fn object(calls: Calls<Kv>, key: &str, datatype: Option<Datatype>) -> (KvStore, ObjectName, BucketProps) {
+    let store = KvStore::new(calls);
+    let props = BucketProps { datatype, ..store.bucket_props("default", b"b").unwrap() };
+    (store, ObjectName::new("default", b"b", key.as_bytes()).unwrap(), props)
+}
+
+/// Maps with a set, a counter, a flag and a nested register; also sets, grow-only sets and counters of their own.
+pub struct Datatypes;
+
+fn datatype_of(key: &str) -> Datatype {
+    match key.as_bytes().last() {
+        Some(b'0' | b'1') => Datatype::Set,
+        Some(b'2') => Datatype::Counter,
+        Some(b'3') => Datatype::GrowOnlySet,
+        _ => Datatype::Map,
+    }
+}
+
+fn update(datatype: Datatype, json: Value) -> UpdateRequest {
+    UpdateRequest::of(Update::from_json(datatype, json).unwrap().0)
+}
+
+impl Operations for Datatypes {
+    type Module = Kv;
+
+    async fn write(&self, calls: Calls<Kv>, key: &str, number: u64) -> Ended {
+        let (datatype, text) = (datatype_of(key), number.to_string());
+        let (store, name, props) = object(calls, key, Some(datatype));
+        let inner = json!({ "update": { "last_register": text } });
+        let fields =
+            json!({ "all_set": { "add": text }, "n_counter": 1, "used_flag": "enable", "inner_map": inner });
+        let mut update = match datatype {
+            Datatype::Counter => update(datatype, json!(1)),
+            Datatype::Map => update(datatype, json!({ "update": fields })),
+            _ => update(datatype, json!({ "add": text })),
+        };
+
+        // A client with a key repeats its request, whatever became of the first.
+        let request = Request::new(&name, &props);
+        update.key = number.is_multiple_of(4).then(|| OperationKey::of(&text));
+        let first = ended_in_kv(store.update(&request, update.clone()).await);
+        if update.key.is_none() {
+            return first;
+        }
+        match ended_in_kv(store.update(&request, update).await) {
+            second if first == Ended::Refused || second == Ended::Done => second,
+            _ => first,
+        }
+    }
+
+    async fn remove(&self, calls: Calls<Kv>, key: &str) -> Ended {
+        let (datatype, now_ms) = (datatype_of(key), calls.core().node.clock.wall_ms());
+        let (store, name, props) = object(calls, key, Some(datatype));
+        let request = Request::new(&name, &props);
+        // What is concurrent with the delete of a counter keeps its whole sum, as in Riak.
+        if datatype == Datatype::Counter {
+            return Ended::Refused;
+        }
+        if datatype == Datatype::GrowOnlySet || now_ms.is_multiple_of(4) {
+            return ended_in_kv(store.delete(&request, None, Default::default()).await);
+        }
+
+        let Some(fetched) = store.fetch(&request).await.ok().filter(|fetched| !fetched.degraded) else {
+            return Ended::Refused;
+        };
+        let names = match fetched.value.map(|value| value.to_json()) {
+            Some(Value::Object(fields)) => fields.keys().cloned().collect(),
+            members => members.unwrap_or(json!([])),
+        };
+        let mut update = update(datatype, json!({ "remove": names }));
+        update.seen = Some(fetched.context).filter(|_| now_ms % 4 > 1);
+        ended_in_kv(store.update(&request, update).await)
+    }
+
+    async fn read(&self, calls: Calls<Kv>, key: &str) -> Option<Observed> {
+        let datatype = datatype_of(key);
+        let (store, name, props) = object(calls, key, Some(datatype));
+        let value = store.fetch(&Request::new(&name, &props)).await.ok()?.value;
+        let value = value.map(|value| value.to_json()).unwrap_or_default();
+
+        let number = |text: &Value| text.as_str().map(|text| text.parse::<u64>().unwrap());
+        let members =
+            |set: &Value| set.as_array().into_iter().flatten().filter_map(number).collect::<Vec<_>>();
+        Some(match datatype {
+            Datatype::Counter => Observed::default().count(value.as_u64().unwrap_or(0)),
+            Datatype::Map => Observed::default()
+                .all(members(&value["all_set"]).into_iter().filter(|_| value["used_flag"] == true))
+                .count(value["n_counter"].as_u64().unwrap_or(0))
+                .last(number(&value["inner_map"]["last_register"])),
+            _ => Observed::default().all(members(&value)),
+        })
+    }
+}
+
+/// Objects with the number of their last write in an index. A read is a query of the whole bucket, page by page.
+pub struct Indexed;
+
+/// A query asks one replica of each object. That may get a write later than the two that have acknowledged it, but a
+/// replica that has missed a write must not answer.
+const LAG_MAX: Duration = Duration::from_secs(1);
+
+/// The terms of a key; `None` if the query says that it is incomplete.
+async fn terms_of(store: &KvStore, key: &str) -> Option<Vec<u64>> {
+    let (mut paging, mut all) = (Paging::default(), Vec::new());
+    paging.results_max = Some(if counts(key) { 7 } else { 1000 });
+    loop {
+        let query = IndexQuery::range("default", b"b", "number_int", b"0", b"1000000").unwrap();
+        let mut matches = store.query(query, &paging, Duration::from_secs(5)).ok()?;
+        while let Some(entries) = matches.next().await.ok()? {
+            all.extend(entries.into_iter().map(|entry| (entry.term, entry.key)));
+        }
+        paging.continuation = matches.continuation();
+        if paging.continuation.is_none() {
+            break;
+        }
+    }
+
+    assert!(all.is_sorted_by(|one, next| one < next), "pages repeat entries, or are out of order: {all:?}");
+    let number =
+        |term| if let IndexTerm::Integer(number) = term { number as u64 } else { panic!("{term:?}") };
+    Some(all.into_iter().filter(|(_, of)| of == key.as_bytes()).map(|(term, _)| number(term)).collect())
+}
+
+impl Operations for Indexed {
+    type Module = Kv;
+
+    async fn write(&self, calls: Calls<Kv>, key: &str, number: u64) -> Ended {
+        let ((store, name, props), mut content) = (object(calls, key, None), Content::of("v"));
+        content.indexes.insert(IndexEntry::parse("number_int", number.to_string().as_bytes()).unwrap());
+        ended_in_kv(store.put(&Request::new(&name, &props), PutRequest::of(content)).await)
+    }
+
+    async fn remove(&self, calls: Calls<Kv>, key: &str) -> Ended {
+        let (store, name, props) = object(calls, key, None);
+        ended_in_kv(store.delete(&Request::new(&name, &props), None, Default::default()).await)
+    }
+
+    async fn read(&self, calls: Calls<Kv>, key: &str) -> Option<Observed> {
+        tokio::time::sleep(LAG_MAX).await;
+        let terms = terms_of(&KvStore::new(calls), key).await?;
+        Some(Observed::default().last(terms.first().copied()).last(terms.last().copied()))
+    }
+}
