@@ -9,6 +9,7 @@
 mod actors;
 mod fill;
 mod items;
+mod kv;
 mod load;
 mod members;
 mod moves;
@@ -77,7 +78,7 @@ pub struct Suite {
 type Part = (&'static str, fn(&Suite, &mut Table) -> Outcome);
 
 /// The parts, in the order of the table.
-const PARTS: [Part; 13] = [
+const PARTS: [Part; 15] = [
     ("sends", requests::sends),
     ("three", requests::three_nodes),
     ("tail", requests::tail),
@@ -88,6 +89,8 @@ const PARTS: [Part; 13] = [
     ("items", items::items),
     ("actors", actors::actors),
     ("timers", actors::waiting_timers),
+    ("kv", kv::requests),
+    ("ranges", kv::ranges),
     ("search", search::search),
     ("security", security::security),
     ("rules", rules::rules),

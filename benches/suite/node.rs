@@ -29,6 +29,8 @@ const EVENTUALLY: Duration = Duration::from_secs(120);
 const NETWORK: [u8; 3] = [127, 0, 77];
 const HTTP_PORT: u16 = 8098;
 const CLUSTER_PORT: u16 = 8099;
+/// The port of Riak's protocol buffers.
+pub const PROTOBUF_PORT: u16 = CLUSTER_PORT + 7;
 const ECHO_HOST: u8 = 200;
 const FIRST_HOST: u8 = 1;
 
@@ -277,6 +279,7 @@ impl<'a> Cluster<'a> {
         command.args(["start", "--until-stdin-closes", "--name", &name, "--data-dir"]);
         command.arg(self.data_directory(number));
         command.args(["--http", &http.to_string(), "--cluster", &peers.to_string()]);
+        command.args(["--set", &format!("kv.pb_address={}", address(host, PROTOBUF_PORT))]);
         if number > 0 {
             command.args(["--join", &address(self.first_host, CLUSTER_PORT).to_string()]);
         }

@@ -12,10 +12,11 @@ COPY --from=build /source/target/release/ringwork /usr/local/bin/ringwork
 # Other containers need an address for this one: set RINGWORK__CLUSTER__ADDRESS and RINGWORK__CLUSTER__ADVERTISE, as
 # compose.yaml does. Until the cluster is secured, publish the port only to 127.0.0.1.
 ENV RINGWORK__NODE__DATA_DIR=/var/lib/ringwork/data \
-    RINGWORK__HTTP__ADDRESS=0.0.0.0:8098
+    RINGWORK__HTTP__ADDRESS=0.0.0.0:8098 \
+    RINGWORK__KV__PB_ADDRESS=0.0.0.0:8087
 USER 10001
 VOLUME /var/lib/ringwork
-EXPOSE 8098 8099
+EXPOSE 8087 8098 8099
 HEALTHCHECK --interval=10s --timeout=5s --start-period=60s CMD ["ringwork", "wait", "ready", "--timeout", "3s"]
 ENTRYPOINT ["ringwork"]
 CMD ["start"]

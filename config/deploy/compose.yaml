@@ -25,7 +25,7 @@ services:
       <<: *environment
       RINGWORK__NODE__NAME: n1
       RINGWORK__CLUSTER__ADVERTISE: n1:8099
-    ports: ["127.0.0.1:8098:8098"]
+    ports: ["127.0.0.1:8098:8098", "127.0.0.1:8087:8087"]
     volumes: ["n1:/var/lib/ringwork"]
   n2:
     <<: *node

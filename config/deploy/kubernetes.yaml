@@ -22,6 +22,7 @@ spec:
   selector: {app: ringwork}
   ports:
     - {name: http, port: 8098}
+    - {name: protobuf, port: 8087}
 ---
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
@@ -34,7 +35,7 @@ spec:
     - from: [{podSelector: {matchLabels: {app: ringwork}}}]
       ports: [{port: 8099}]
     - from: [{podSelector: {}}]
-      ports: [{port: 8098}]
+      ports: [{port: 8098}, {port: 8087}]
 ---
 apiVersion: policy/v1
 kind: PodDisruptionBudget
@@ -90,6 +91,7 @@ spec:
               value: ringwork-0.ringwork-nodes:8099,ringwork-1.ringwork-nodes:8099,ringwork-2.ringwork-nodes:8099
           ports:
             - {name: http, containerPort: 8098}
+            - {name: protobuf, containerPort: 8087}
             - {name: cluster, containerPort: 8099}
           startupProbe:
             httpGet: {path: /health/live, port: http}

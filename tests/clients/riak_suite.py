@@ -25,6 +25,8 @@ IS_PB = os.environ["RIAK_TEST_PROTOCOL"] == "pbc"
 
 # The suite prepares the bucket of the older search only if the newer one is not tested.
 test_search.RUN_YZ = 0
+# Only its tests of links and of Erlang functions are run, and they need no bucket type for MapReduce.
+test_mapreduce.setUpModule = test_mapreduce.tearDownModule = lambda: None
 
 SIBLINGS = ("test_siblings", "test_resolution", "test_resolution_default", "test_tombstone_siblings")
 EXTRA = ("test_preflist", "test_stream_keys_timeout")
@@ -44,6 +46,7 @@ def all_of(*cases, leave_out=()):
 
 # Each group with how many of its tests a real Riak 3.2.3 passes; a skipped test is none that passed. Of `client`
 # one is skipped, because the client itself does not pass it anywhere; of `kvextra` one asks for names of nodes.
+# The numbers include tests that check nothing: four of `btypes`, two of `2i`, one of `datatypes`.
 GROUPS = {
     "kv": (
         lambda: all_of(
@@ -66,7 +69,7 @@ GROUPS = {
         lambda: named(test_mapreduce.LinkTests, ["test_store_and_get_links", "test_set_links"]),
         2,
     ),
-    "2i": (lambda: all_of(test_2i.TwoITests), 15),
+    "2i": (lambda: all_of(test_2i.TwoITests), 17),
     "datatypes": (lambda: all_of(test_datatypes.DatatypeIntegrationTests), 16),
     "hll": (lambda: all_of(test_datatypes.HllDatatypeIntegrationTests), 5),
     "mr_erlang": (

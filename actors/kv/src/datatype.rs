@@ -81,6 +81,13 @@ impl Datatype {
         matches!(self, Self::Set | Self::GrowOnlySet | Self::Map)
     }
 
+    /// The data type of a value or tombstone of a set or map.
+    pub(crate) fn with_entries(content: &Content) -> Option<Self> {
+        Self::ALL
+            .into_iter()
+            .find(|datatype| datatype.has_entries() && content.content_type == datatype.content_type())
+    }
+
     /// Whether this is a state of the data type that is valid in any object.
     pub fn is_portable(self, content: &Content) -> bool {
         match self {
@@ -112,11 +119,7 @@ impl Datatype {
 /// Makes the tombstone of a set or map say what it has removed. If an update is concurrent with the delete, only its
 /// own additions stay.
 pub(crate) fn note_deletion(tombstone: &mut Content, object: &Object, seen: &CausalContext) {
-    let is_of_object = |datatype: &Datatype| {
-        datatype.has_entries()
-            && object.siblings().any(|sibling| sibling.content.content_type == datatype.content_type())
-    };
-    if let Some(datatype) = Datatype::ALL.into_iter().find(is_of_object) {
+    if let Some(datatype) = object.siblings().find_map(|sibling| Datatype::with_entries(sibling.content)) {
         tombstone.content_type = datatype.content_type().to_owned();
         tombstone.value = Entries::default().to_bytes(&seen.meet(&object.context())).into();
     }

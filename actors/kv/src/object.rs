@@ -14,6 +14,7 @@ use crate::counter::Counter;
 use crate::limits::KvInputError;
 use crate::name::ObjectName;
 use crate::operation::{KeyUse, Operation, OperationKey, REMEMBERED_ANYWAY, Remembered};
+use crate::props::Datatype;
 use ringwork_core::clock::dotted::{CausalContext, DottedSet};
 use ringwork_core::clock::hybrid::HybridTime;
 use ringwork_core::ids::Dot;
@@ -252,7 +253,7 @@ impl Object {
         let mut writes =
             self.values.values().flat_map(|content| content.remembered().chain(content.own_write()));
         // The tombstone of a set or map says which members it has removed.
-        let has_removals = || self.values.values().any(|content| !content.value.is_empty());
+        let has_removals = || self.values.values().any(|content| Datatype::with_entries(content).is_some());
         self.is_empty() || self.is_dead() && (has_removals() || writes.any(|write| write.is_repeated()))
     }
 

@@ -26,11 +26,13 @@ fn refusal(node: &RunningNode, words: &[&str]) -> String {
 fn fill(node: &RunningNode) {
     for command in [
         "bucket-type create carts --activate",
+        "bucket-type create maps datatype=map --activate",
+        r#"kv update b ann {"update":{"n_counter":2,"s_set":{"add_all":["a","b"]}}} --type maps"#,
         "search index create books",
         "user add ann --role writer",
         "kv put b ann milk --type carts",
         "kv put b ann eggs --type carts",
-        "kv put fruit apple red",
+        "kv put fruit apple red --index kind_bin=pome",
         "kv put fruit pear green",
         "kv put fruits plum blue",
         "chat send bob hello",
@@ -43,6 +45,7 @@ fn fill(node: &RunningNode) {
 
 fn delete_some(node: &RunningNode) {
     run(node, &["kv", "delete", "fruit", "pear"]);
+    run(node, &["kv", "update", "b", "ann", r#"{"update":{"s_set":{"remove":"a"}}}"#, "--type", "maps"]);
     run(node, &["chat", "delete", "bob", "--all"]);
     assert_eq!(node.ask("POST", "/solr/books/update", r#"{"delete": "3"}"#).status, 200);
 }
@@ -95,6 +98,11 @@ fn a_backup_under_load_is_restored_into_another_ring() {
     // The deletions came along, so an older backup does not undo them.
     run(node, &["restore", backups, "--number", "1"]);
     assert!(status(paths[2]) == 404 && node.log_of("bob").is_empty());
+    assert_eq!(
+        run(node, &["kv", "fetch", "b", "ann", "--type", "maps"]),
+        "{\"n_counter\":2,\"s_set\":[\"b\"]}\n"
+    );
+    assert_eq!(run(node, &["kv", "query", "fruit", "kind_bin", "pome"]), "apple\n");
 }
 
 #[test]
@@ -154,7 +162,8 @@ fn an_export_is_imported() {
     assert!(exported.contains(&odd.to_string()) && !exported.contains("pear"), "{exported}");
     fs::write(&file, &exported).unwrap();
     run(&target, &["bucket-type", "create", "carts", "--activate"]);
-    assert!(refusal(&target, &import).contains("line 7: "), "the index is missing");
+    run(&target, &["bucket-type", "create", "maps", "datatype=map", "--activate"]);
+    assert!(refusal(&target, &import).contains("line 8: "), "the index is missing");
 
     run(&target, &["search", "index", "create", "books"]);
     run(&target, &import);

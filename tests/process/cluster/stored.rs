@@ -101,6 +101,10 @@ fn missing(node: SocketAddr, list: &Value) -> Vec<String> {
             compare(&format!("{path}, {line}"), head.contains(&line).into(), &true.into());
         }
     }
+    for query in ["age_int/7", "name_bin/p/z"] {
+        let found = get(node, &format!("/buckets/fruit/index/{query}"));
+        compare(query, found.body.into(), &r#"{"keys":["described"]}"#.into());
+    }
     for (path, sum) in entries(list, "counters") {
         compare(path, get(node, path).body.into(), sum);
     }

@@ -133,6 +133,11 @@ fn objects_of_earlier_releases_are_indexed_in_the_background() {
 fn the_rows_do_not_change() {
     let mut vnode = Harness::new();
     vnode.stored(indexed("k", &[("n_int", b"-2"), ("t_bin", b"a\0")]));
-    let rows: Vec<String> = vnode.rows().iter().map(|row| row.escape_ascii().to_string()).collect();
-    assert_eq!(rows, ["ROWS"]);
+    let expected: [&[u8]; 4] = [
+        b"\0iq\xe3U_\x98\xe7\xf0\x8f\x87g\xe6\xb9a\0\xff\0\0k",
+        b"\0i\xccM\xa9*/\xe6O\xd5\xdb\xad\x9d?\x7f\xff\xff\xff\xff\xff\xff\xfek",
+        b"\0x",
+        b"default\0b\0\0k",
+    ];
+    assert_eq!(vnode.rows(), expected);
 }

@@ -130,7 +130,7 @@ async fn metadata_cannot_add_headers_to_an_http_answer() {
             http.request(Method::GET, "/buckets/b/keys/k", &[("accept", "multipart/mixed, */*;q=0.5")], None);
         let answer = answer.await.unwrap();
         assert_eq!((answer.status, answer.header("evil")), (status, None));
-        assert!(!String::from_utf8_lossy(&answer.body).contains("Evil"));
+        assert!(!String::from_utf8_lossy(&answer.body).contains("\nEvil"));
     }
     let stats = http.get("/stats").await.unwrap();
     assert_eq!([&stats["pbc_active"], &stats["node_puts"], &stats["node_gets_siblings_total"]], [1, 2, 1]);

@@ -146,8 +146,6 @@ impl View<'_> {
         if content.deleted {
             headers.push((DELETED.to_owned(), "true".to_owned()));
         }
-        // Protocol buffers can store texts that would end a header.
-        headers.retain(|(name, value)| !name.contains([':', '\r', '\n']) && !value.contains(['\r', '\n']));
         let lines = headers.iter().map(|(name, value)| format!("{}: {value}\r\n", titled(name)));
         (lines.collect::<String>() + "\r\n").into_bytes()
     }

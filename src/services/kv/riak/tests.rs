@@ -311,7 +311,7 @@ async fn clients_can_discover_resources_stats_and_preference_lists() {
         (&resources["riak_kv_wm_buckets"], &resources["riak_kv_wm_raw"]),
         (&json!("/buckets"), &json!("/riak"))
     );
-    assert_eq!(resources.get("riak_kv_wm_mapred"), None, "what is not there is not named");
+    assert_eq!(resources.get("yz_wm_extract"), None, "what is not there is not named");
     let page = ask(&client, Method::GET, "/", &[("accept", "text/html,*/*;q=0.8")], "").await;
     assert!(text(&page).starts_with("<!doctype html>"));
     get(&client, "/buckets/b/keys/k", &[]).await;
@@ -416,7 +416,7 @@ async fn unavailable_riak_features_return_501() {
     let served = serve(&settings).await.unwrap();
     let client = NodeClient::new(&format!("http://{}", served.address())).unwrap();
     for (path, said) in [
-        ("/mapred", "docs/kv.md"),
+        ("/types/t/buckets/b/keys/k/_,_,_", "docs/kv.md"),
         ("/search/query/i?q=a", "search.enabled is off"),
         ("/search/index/i", "search.enabled is off"),
         ("/solr/i/select?q=a", "search.enabled is off"),

@@ -115,8 +115,8 @@ async fn a_read_is_answered_as_riak_answers_it() {
             (GET, "/buckets/b/keys/none/_,_,_", &[], "", 404, "not found\n", &[]),
             (GET, "/buckets/b/keys/k/x", &[], "", 400, "not a link walk step", &[]),
             (GET, "/types/default/buckets/b/keys/k/_,_,_", &[], "", 501, "link walking", &[]),
-            (GET, "/buckets/b/index/a_int/1", &[], "", 501, "secondary indexes", &[]),
-            (GET, "/types/default/buckets/b/datatypes/k", &[], "", 501, "data types", &[]),
+            (GET, "/buckets/b/index/a_int/1", &[], "", 200, r#"{"keys":[]}"#, &[]),
+            (GET, "/types/default/buckets/b/datatypes/k", &[], "", 400, "valid datatype", &[]),
         ],
     )
     .await;
