@@ -1,6 +1,5 @@
-//! The object store of a node: its Rust API ([`store`]), what clients get of it (`service`) over HTTP
-//! ([`riak`]) and over protocol buffers (`protobuf`), its commands and its registration.
-//! The crate `ringwork-kv` defines the data model.
+//! The object store of a node: its Rust API ([`store`]), what clients get of it (`service`) over HTTP ([`riak`]) and
+//! over protocol buffers (`protobuf`), its commands and its registration. The crate `ringwork-kv` has the data model.
 
 pub mod bucket_type_commands;
 mod bucket_types;

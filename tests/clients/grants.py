@@ -83,6 +83,6 @@ for protocol in ("http", "pbc"):
     refusal(client.bucket("mine").get, "k")
 
 assert "STARTTLS" in refusal(connect("pbc", None).ping)
-assert "Authentication failed" in refusal(connect("pbc", "ann", "wrong").ping)
+assert "Could not authorize" in refusal(connect("pbc", "ann", "wrong").ping)
 assert connect("pbc", "ann").bucket("fruit").get("apple").data == {"colour": "red"}
 print("closed cluster: grants hold over both protocols")

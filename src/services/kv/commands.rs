@@ -1,6 +1,5 @@
 //! `ringwork kv`: gets, puts and deletes objects; its other subcommands are in the files below. It uses the same
-//! routes as Riak's clients and formats the responses.
-//! Storage and sibling handling are up to the node.
+//! routes as Riak's clients and formats the responses. Storage and sibling handling are up to the node.
 
 use awc::http::Method;
 use bytes::Bytes;

@@ -1,6 +1,5 @@
-//! Riak's HTTP interface: `/types/…`, `/buckets/…`, `/riak/…`, `/mapred`, `/stats` and `/`. This file dispatches on
-//! path and method.
-//! The store ([`crate::services::kv::store`]) carries out the operations.
+//! Riak's HTTP interface: `/types/…`, `/buckets/…`, `/riak/…`, `/mapred`, `/stats` and `/`. This file dispatches
+//! on path and method. The store ([`crate::services::kv::store`]) carries out the operations.
 //!
 //! Reading order: `path` (routing); `query`, `value`, `link`, `accept` (request parsing); `render`, `fault`,
 //! `stream` (responses); then `object`, `walk`, `counter`, `datatype`, `bucket`, `list`, `index`, `job`, `about`.
@@ -36,6 +35,7 @@ use path::{Bucket, Target};
 use query::Parameters;
 use ringwork_core::routing::quorum::Refusal;
 use ringwork_kv::ObjectName;
+use ringwork_node::front::budget::Reserved;
 use ringwork_node::front::input;
 use ringwork_node::modules::{Needed, Route};
 
@@ -62,7 +62,7 @@ impl Riak {
         request: &HttpRequest,
         payload: Payload,
         bytes_max: usize,
-    ) -> Result<(Bytes, ringwork_node::front::budget::Reserved), Fault> {
+    ) -> Result<(Bytes, Reserved), Fault> {
         let announced = input::header(request, "content-length")?.and_then(|text| text.parse::<usize>().ok());
         // Without a Content-Length, the reservation grows as the body arrives.
         let at_once = announced.filter(|length| *length <= bytes_max).unwrap_or_default();
@@ -75,20 +75,25 @@ impl Riak {
         Ok((bytes, room))
     }
 
-    /// Reads a JSON body of at most `bytes_max`.
-    async fn json(&self, request: &HttpRequest, payload: Payload, bytes_max: usize) -> Result<Bytes, Fault> {
+    /// The same for JSON.
+    async fn json(
+        &self,
+        request: &HttpRequest,
+        payload: Payload,
+        bytes_max: usize,
+    ) -> Result<(Bytes, Reserved), Fault> {
         let announced = input::header(request, "content-type")?.unwrap_or_default();
         let essence = announced.split(';').next().unwrap_or_default().trim();
         // A form on another site could send other content types without a preflight request.
         if !essence.eq_ignore_ascii_case("application/json") {
             return Err(Fault::media_type("application/json"));
         }
-        let body = self.body(request, payload, bytes_max).await?.0;
+        let (body, room) = self.body(request, payload, bytes_max).await?;
         if let Some(why) = input::foreign_encoding(request, &body) {
             return Err(Fault::bad_request(why));
         }
         ringwork_node::front::audit::note_body(request, &body);
-        Ok(body.slice_ref(input::without_mark(&body)))
+        Ok((body.slice_ref(input::without_mark(&body)), room))
     }
 
     /// Charges a response body to the memory budget.

@@ -9,8 +9,8 @@ use ringwork_search::schema::{DEFAULT_NAME, DEFAULT_XML, Schema, SchemaError};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
-/// What the default schema gains in an index of kv's data types, as in Riak. Other indexes may have texts in fields with
-/// such names.
+/// What the default schema gains in an index of kv's data types, as in Riak. Other indexes may have texts in fields
+/// with such names.
 const FIELDS_OF_DATATYPES: &str = r#"<field name="counter" type="long"/>
     <field name="set" type="string" multiValued="true"/>
     <dynamicField name="*_counter" type="long"/>

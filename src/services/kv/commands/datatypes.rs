@@ -12,7 +12,7 @@ Prints the value as JSON. With --json it also prints the context, for a later re
 Example:
   ringwork kv fetch carts ann --type sets";
 
-const UPDATE_HELP: &str = r#"A removal covers what the read of --context has seen. Without it, it covers what a read sees now.
+const UPDATE_HELP: &str = r#"A removal covers what the read of --context has seen, or else what a read sees now.
 
 Examples:
   ringwork kv update visits home 1 --type counters
@@ -35,7 +35,8 @@ pub(super) struct UpdateArguments {
     #[command(flatten)]
     object: ObjectArguments,
     /// The update as JSON; for a counter, the amount.
-    #[arg(allow_negative_numbers = true, required_unless_present_any = ["add", "remove"], conflicts_with_all = ["add", "remove"])]
+    #[arg(allow_negative_numbers = true)]
+    #[arg(required_unless_present_any = ["add", "remove"], conflicts_with_all = ["add", "remove"])]
     update: Option<String>,
     /// A member to add; may be repeated.
     #[arg(long, value_name = "MEMBER")]

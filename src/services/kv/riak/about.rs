@@ -123,7 +123,10 @@ pub(super) async fn stats(riak: web::Data<Riak>, request: HttpRequest) -> HttpRe
 pub(super) fn preflist(riak: &Riak, bucket: &Bucket, key: &[u8]) -> Result<HttpResponse, Fault> {
     let name = bucket.object(key)?;
     let props = riak.store.bucket_props(&bucket.bucket_type, &bucket.name)?;
-    let shown = |(partition, node, primary): (_, std::sync::Arc<str>, _)| json!({ "partition": partition, "node": *node, "primary": primary });
-    let shown: Vec<Value> = riak.preflist(&name, &props).into_iter().map(shown).collect();
+    let replicas = riak.preflist(&name, &props);
+    let shown: Vec<Value> = replicas
+        .iter()
+        .map(|(number, node, is)| json!({ "partition": number, "node": **node, "primary": is }))
+        .collect();
     Ok(json(json!({ "preflist": shown }).to_string()))
 }

@@ -17,7 +17,7 @@ pub(super) fn props(riak: &Riak, bucket: &Bucket) -> Result<HttpResponse, Fault>
 }
 
 async fn asked(riak: &Riak, request: &HttpRequest, payload: Payload) -> Result<AskedProps, Fault> {
-    let body = riak.json(request, payload, DOCUMENT_BYTES_MAX).await?;
+    let (body, _room) = riak.json(request, payload, DOCUMENT_BYTES_MAX).await?;
     read_document(&body).map_err(|error| Fault::bad_request(error.to_string()))
 }
 

@@ -59,7 +59,7 @@ pub(super) async fn update(
     let asked = ObjectRequest::of(riak, request, bucket, &key)?;
     let (datatype, _) = options(&asked)?;
 
-    let body = riak.json(request, payload, UPDATE_BYTES_MAX).await?;
+    let (body, _room) = riak.json(request, payload, UPDATE_BYTES_MAX).await?;
     let json = serde_json::from_slice(&body);
     let json = json.map_err(|error| Fault::bad_request(format!("the update is not JSON: {error}")))?;
     let (update, seen) = Update::from_json(datatype, json)?;

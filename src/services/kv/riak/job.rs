@@ -23,7 +23,7 @@ pub(super) async fn run(
     payload: Payload,
 ) -> Result<HttpResponse, Fault> {
     let is_streamed = Parameters::of(request.query_string())?.is("chunked")?;
-    let body = riak.json(request, payload, JOB_BYTES_MAX).await?;
+    let (body, _room) = riak.json(request, payload, JOB_BYTES_MAX).await?;
     let mut job = riak.run_job(Caller::of(&riak.app, request), &body)?;
     if is_streamed {
         return Ok(stream::start(riak, job));

@@ -222,7 +222,7 @@ impl RunningJob {
 
         if self.waiting_bytes > WAITING_BYTES_MAX {
             return Err(JobFailure::Wrong(format!(
-                "more than {WAITING_BYTES_MAX} bytes wait for phase {phase}; take fewer inputs, or return less from each"
+                "more than {WAITING_BYTES_MAX} bytes wait for phase {phase}; take fewer inputs, or return less"
             )));
         }
         let has_room = self.asker.as_mut().is_none_or(|asker| asker.room.grow(self.waiting_bytes));
@@ -376,6 +376,6 @@ fn objects_in(page: &FlatPage) -> Result<Vec<ObjectName>, JobFailure> {
         ObjectName::new(field("_yz_rt")?, field("_yz_rb")?.as_bytes(), field("_yz_rk")?.as_bytes()).ok()
     };
     let names: Option<Vec<_>> = page.documents.iter().map(name).collect();
-    let why = "the search has found a document that is no object of kv, or whose _yz_rt, _yz_rb or _yz_rk is not stored";
+    let why = "the search has found a document that is no object of kv, or whose _yz_* fields are not stored";
     names.ok_or_else(|| JobFailure::Wrong(why.to_owned()))
 }
