@@ -148,7 +148,9 @@ fn checksum(header: &[u8], body: &crc32fast::Hasher) -> u32 {
 /// Encodes a value for a store: one byte for the version, then the body. It has no checksum, because storage engines
 /// check their own blocks.
 pub fn stored<T: Wire>(value: &T) -> Result<Vec<u8>, WireError> {
-    let mut bytes = vec![T::VERSION as u8];
+    // Most values are small, and growing from one byte would copy them five times.
+    let mut bytes = Vec::with_capacity(128);
+    bytes.push(T::VERSION as u8);
     codec::encode_into(value, &mut bytes)?;
     Ok(bytes)
 }

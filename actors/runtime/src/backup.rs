@@ -174,7 +174,7 @@ async fn carry_out(node: Arc<NodeCore>, question: Question) -> Result<Page, Stri
         }
         Task::Merge(items) => {
             let ownership = node.ring.load().ownership(partition).ok_or("the ring has no such partition")?;
-            let items = rows::values(Bytes::copy_from_slice(&items)).ok_or("the items cannot be read")?;
+            let items = rows::values(items.0).ok_or("the items cannot be read")?;
             service.merge_items(partition, ownership, items).await.map(|_| Page::default())
         }
     }
@@ -244,7 +244,7 @@ fn fold<V: Vnode>(
 
 /// The partition in which the preference list of each item begins.
 pub(crate) fn first_partitions<V: Vnode>(items: &[Bytes], size: RingSize) -> Result<Vec<Partition>, String> {
-    let (items, unreadable) = decode_items::<V>(items.to_vec())?;
+    let (items, unreadable) = decode_items::<V>(items)?;
     if unreadable > 0 {
         return Err(format!("{unreadable} items cannot be read as items of {}", V::SERVICE));
     }

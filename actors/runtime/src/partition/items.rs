@@ -81,19 +81,20 @@ pub(crate) async fn merge<V: Vnode>(
     ownership: Ownership,
     items: Vec<Bytes>,
 ) -> MergedItems {
-    let (items, unreadable) = decode_items::<V>(items)?;
-    let deadline = service.node.clock.moment() + MERGE_WITHIN;
-    let mut items = items.into_iter().peekable();
-    while items.peek().is_some() {
-        let some: Vec<V::Item> = items.by_ref().take(MERGED_AT_A_TIME).collect();
+    let (deadline, mut unreadable) = (service.node.clock.moment() + MERGE_WITHIN, 0);
+    for encoded in items.chunks(MERGED_AT_A_TIME) {
         loop {
+            // A vnode rarely refuses them, so decoding them again then is cheaper than keeping a copy.
+            let (some, skipped) = decode_items::<V>(encoded)?;
             let asked = Asked { role: Role::Primary, possession: ownership, complete_only: false };
             let (sink, answer) = Answer::pair();
-            let reply = ReplyTo::new(sink, 0);
-            let task = Task::MergeMany(some.clone());
+            let (reply, task) = (ReplyTo::new(sink, 0), Task::MergeMany(some));
             service.post(partition, Request { asked, task, reply, deadline, sync: false });
             match answer.await {
-                Ok(VnodeAnswer::Merged { .. }) => break,
+                Ok(VnodeAnswer::Merged { .. }) => {
+                    unreadable += skipped;
+                    break;
+                }
                 Ok(VnodeAnswer::Refused(Refusal::Overloaded)) if service.node.clock.moment() < deadline => {
                     tokio::time::sleep(OVERLOADED_PAUSE).await;
                 }
@@ -169,7 +170,7 @@ impl<V: Vnode> Sink<V> for Answer<V> {
 }
 
 /// Decodes items. Also returns how many could not be read.
-pub(crate) fn decode_items<V: Vnode>(items: Vec<Bytes>) -> Result<(Vec<V::Item>, u64), String> {
+pub(crate) fn decode_items<V: Vnode>(items: &[Bytes]) -> Result<(Vec<V::Item>, u64), String> {
     let (mut read, mut unreadable) = (Vec::with_capacity(items.len()), 0);
     for bytes in items {
         let version = bytes.first_chunk::<2>().map(|version| u16::from_be_bytes(*version));
@@ -281,7 +282,7 @@ impl<V: Vnode> Collecting for Collected<V> {
         Box::pin(async move {
             let merged = spawner
                 .on_pool_in_turn(move || {
-                    let (items, unreadable) = decode_items::<V>(items)?;
+                    let (items, unreadable) = decode_items::<V>(&items)?;
                     let mut open = open.lock().unwrap_or_else(PoisonError::into_inner);
                     let committed = open.committed.load(std::sync::atomic::Ordering::Acquire);
                     open.host.committed(Sequence(committed));
