@@ -1,7 +1,7 @@
 //! Measures kv's secondary indexes, sets and protocol buffers. Each figure compares the CPU time of two kinds of
 //! requests, in alternating rounds.
 
-use crate::node::{Cluster, PROTOBUF_PORT, Process, ask, now};
+use crate::node::{Cluster, PROTOBUF_PORT, Process, ask};
 use crate::table::{Bar, Table, median};
 use crate::{Outcome, Suite};
 use serde_json::json;
@@ -133,8 +133,9 @@ impl<'a> Requests<'a> {
     }
 
     fn round(&self) -> Outcome<f64> {
-        let ends = now() + ROUND;
-        self.run(|_| now() < ends)
+        let clock = ringwork::runtime::platform::time::Clock::system();
+        let ends = clock.moment() + ROUND;
+        self.run(|_| clock.moment() < ends)
     }
 }
 

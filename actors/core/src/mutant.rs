@@ -105,6 +105,8 @@ pub enum Mutant {
     KeepIndexEntries,
     /// Objects that come from other replicas get no index entries.
     SkipMergedEntries,
+    /// A replica that lacks parts of a large set counts as having confirmed an addition.
+    IgnoreMissingParts,
 }
 
 impl Mutant {
@@ -120,6 +122,7 @@ impl Mutant {
         (Self::RemoveNewerVersion, "search"),
         (Self::KeepRemovedMembers, "datatypes"),
         (Self::UpdateTwice, "datatypes"),
+        (Self::IgnoreMissingParts, "datatypes"),
         (Self::KeepIndexEntries, "indexes"),
         (Self::SkipMergedEntries, "indexes"),
     ];

@@ -3,8 +3,10 @@
 //! joined, whatever their order in the object's history.
 //!
 //! The sums of a vnode are stored under the dot of its first addition. Only that vnode changes them, and only while it
-//! has the same actor id, so the larger of two states is the later one. If a counter is deleted and created again, it
-//! gets new entries that are not joined with the old ones.
+//! has the same actor id, so the larger of two states is the later one.
+//!
+//! A delete adds an *opposite* to each entry, with the sums exchanged, and leaves that state in its tombstone. So a
+//! replica that adds to the counter before it learns of the delete brings back only its own addition.
 //!
 //! If a second vnode is asked to do an addition because the first one is late, the addition gets an entry of its own,
 //! named after the request. If it turns out that the first vnode has counted it, too, and remembers that, this entry is
@@ -23,6 +25,8 @@ use std::collections::BTreeMap;
 /// The content type of counters, as in Riak.
 pub const COUNTER_CONTENT_TYPE: &str = "application/riak_counter";
 const LAYOUT: u8 = 1;
+/// The bit in the counter of a dot that marks the opposite of an entry.
+const OPPOSITE: u64 = 1 << 63;
 
 /// The state of a counter.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -38,21 +42,40 @@ pub enum CountRefusal {
 }
 
 impl Counter {
-    /// Joins the siblings of an object, without tombstones. Returns `None` if there are none, and an error if one of
-    /// them is not a counter.
+    /// Joins the siblings of an object. Returns `None` if it has no values, or if a delete has covered them all.
+    /// Returns an error if one of them is not a counter.
     pub fn of(object: &Object) -> Result<Option<Self>, CountRefusal> {
-        let mut joined: Option<Self> = None;
-        let mut counted: Vec<Dot> = Vec::new();
-        for sibling in object.siblings().filter(|sibling| !sibling.content.deleted) {
-            let counter = Self::read(sibling.content).ok_or(CountRefusal::NoCounter)?;
-            joined.get_or_insert_default().join(&counter);
-            let additions = sibling.content.remembered().filter(Remembered::fades);
-            counted.extend(additions.map(|addition| addition.entry()));
+        let joined = Self::joined(object.siblings().map(|sibling| sibling.content))?;
+        let is_deleted = joined.value() == 0
+            && object
+                .siblings()
+                .any(|of| of.content.deleted && of.content.content_type == COUNTER_CONTENT_TYPE);
+        Ok(Some(joined).filter(|_| !object.is_dead() && !is_deleted))
+    }
+
+    /// Joins values and the tombstones of counters.
+    pub(crate) fn joined<'a>(contents: impl Iterator<Item = &'a Content>) -> Result<Self, CountRefusal> {
+        let (mut joined, mut counted) = (Self::default(), Vec::new());
+        for content in contents {
+            match Self::read(content) {
+                Some(counter) => joined.join(&counter),
+                None if content.deleted => continue,
+                None => return Err(CountRefusal::NoCounter),
+            }
+            counted.extend(content.remembered().filter(Remembered::fades).map(|addition| addition.entry()));
         }
-        if let Some(joined) = &mut joined {
-            counted.into_iter().for_each(|entry| joined.cancel(entry));
-        }
+        counted.into_iter().for_each(|entry| joined.cancel(entry));
         Ok(joined)
+    }
+
+    /// The state after a delete. Its value is 0.
+    pub(crate) fn cleared(mut self) -> Self {
+        let entries = self.0.iter().filter(|(dot, _)| dot.counter & OPPOSITE == 0);
+        let opposites = entries.map(|(dot, (added, taken))| {
+            (Dot { actor: ActorId(!dot.actor.0), counter: dot.counter | OPPOSITE }, (*taken, *added))
+        });
+        self.join(&Self(opposites.collect()));
+        self
     }
 
     /// Whether the counter has this entry.
@@ -117,8 +140,12 @@ impl Counter {
         let own = self.0.keys().copied().rfind(|known| known.actor == dot.actor).unwrap_or(dot);
         let (added, taken) = self.0.get(&own).copied().unwrap_or_default();
         let (more, less) = if amount < 0 { (0, amount.unsigned_abs()) } else { (amount.unsigned_abs(), 0) };
-        let sum = added.checked_add(more).zip(taken.checked_add(less)).ok_or(CountRefusal::TooMuch)?;
-        self.0.insert(own, sum);
+        match added.checked_add(more).zip(taken.checked_add(less)) {
+            Some(sums) => self.0.insert(own, sums),
+            // A full counter can be used again after a delete.
+            None if self.value() == 0 && own != dot => self.0.insert(dot, (more, less)),
+            None => return Err(CountRefusal::TooMuch),
+        };
         Ok(())
     }
 

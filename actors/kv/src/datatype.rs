@@ -1,6 +1,7 @@
 //! Riak's data types: counters, sets, grow-only sets, maps and HyperLogLogs. A data type is an ordinary object whose
 //! value is its whole state. An update joins the siblings, changes the result and replaces them with it. A read joins
-//! them, too. So replication, repair and backup need not know about data types.
+//! them, too. So replication, repair and backup need not know about data types. A large set or map is kept in `parts`:
+//! an update that only adds members leaves the older parts alone, and any other update writes the whole state anew.
 //!
 //! Reading order: `update` (what clients ask for), `entries` (the state of sets and maps), `sketch` (that of a
 //! HyperLogLog), `json`. Counters are those of [`crate::counter`].
@@ -20,14 +21,21 @@ use crate::kv::{Kv, KvError};
 use crate::limits::OBJECT_BYTES_MAX;
 use crate::object::{Conflicts, KvItem, Object};
 use crate::operation::{Operation, OperationKey, Remembered};
+use crate::parts;
 use crate::props::Datatype;
 use entries::{Entries, Writer};
 use ringwork_core::clock::dotted::CausalContext;
-use ringwork_core::clock::hybrid::HybridTime;
 use ringwork_core::module::vnode::Turn;
 use ringwork_core::mutant::{Mutant, planted};
 use sketch::Sketch;
 use update::Steps;
+
+/// Entries become a part when they have this size. Each addition to a large set writes those that are in no part yet.
+const PART_BYTES_MIN: usize = 4096;
+/// The parts of a value are merged when there are this many. Each addition writes their ids.
+const PARTS_MAX: usize = 32;
+/// Writes can overtake each other. So those that follow a new part also send it, until they have added this much.
+const RESENT_UNTIL_BYTES: usize = 512;
 
 /// The value of a data type, or of a field of a map.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -103,30 +111,61 @@ impl Datatype {
             return Ok(None);
         }
         let value = match self {
-            Self::Counter => {
-                Counter::of(object).ok().flatten().map(|counter| Value::Counter(counter.value()))
-            }
+            Self::Counter => Counter::of(object).ok().map(|of| of.map(|sums| Value::Counter(sums.value()))),
             Self::HyperLogLog => {
-                Sketch::of(object).flatten().map(|sketch| Value::Estimate(sketch.estimate()))
+                Sketch::of(object).map(|of| of.map(|sketch| Value::Estimate(sketch.estimate())))
             }
-            Self::Set | Self::GrowOnlySet => Entries::of(object, self).and_then(|entries| entries.to_set()),
-            Self::Map => Entries::of(object, self).and_then(|entries| entries.to_map()),
+            Self::Set | Self::GrowOnlySet => Entries::of(object, self).and_then(|of| of.to_set()).map(Some),
+            Self::Map => Entries::of(object, self).and_then(|of| of.to_map()).map(Some),
         };
-        value.map(Some).ok_or(OtherValue(self))
+
+        // A late copy of an update that the delete has covered leaves an empty value beside the tombstone.
+        let is_left_over = |value: &Value| {
+            object.has_removals() && [Value::Set(Vec::new()), Value::Map(Vec::new())].contains(value)
+        };
+        Ok(value.ok_or(OtherValue(self))?.filter(|value| !is_left_over(value)))
     }
 }
 
-/// Makes the tombstone of a set or map say what it has removed. If an update is concurrent with the delete, only its
-/// own additions stay.
+/// The siblings of a counter or HyperLogLog as one value, if anything is left of them. The outer `None` means that the
+/// object is something else.
+pub fn joined_content(object: &Object) -> Option<Option<Content>> {
+    let counter = Counter::of(object).ok().map(|of| of.map(|counter| counter.to_content()));
+    let content_type = Datatype::HyperLogLog.content_type().to_owned();
+    counter.or_else(|| {
+        Some(Sketch::of(object)?.map(|sketch| Content { content_type, ..Content::of(sketch.to_bytes()) }))
+    })
+}
+
+/// Makes the tombstone of a set, map or counter say what it has removed. If a replica that has not seen the delete does
+/// an update, only that stays.
 pub(crate) fn note_deletion(tombstone: &mut Content, object: &Object, seen: &CausalContext) {
     if let Some(datatype) = object.siblings().find_map(|sibling| Datatype::with_entries(sibling.content)) {
         tombstone.content_type = datatype.content_type().to_owned();
         tombstone.value = Entries::default().to_bytes(&seen.meet(&object.context())).into();
+        return;
+    }
+
+    let covered = object.siblings().filter(|sibling| seen.contains(sibling.dot));
+    if let Ok(counter) = Counter::joined(covered.map(|sibling| sibling.content))
+        && counter != Counter::default()
+    {
+        let cleared = counter.cleared().to_content();
+        (tombstone.content_type, tombstone.value) = (cleared.content_type, cleared.value);
     }
 }
 
+/// The value that an update can add to without its parts: the only one, of a set or map that has some and has room.
+fn extensible<'a>(object: &'a Object, change: &Change, bytes_max: usize) -> Option<&'a Content> {
+    let only = object.siblings().next().filter(|_| object.len() == 1)?.content;
+    let has_room = only.parts_bytes() + only.value.len() + change.added_bytes()? <= bytes_max;
+    let has_parts = (1..PARTS_MAX).contains(&only.parts().count());
+    (has_room && has_parts && Datatype::with_entries(only) == Some(change.datatype)).then_some(only)
+}
+
 impl Kv {
-    /// Updates a set, a map or a HyperLogLog. The refusal for another kind of value is [`PutRefusal::NoCounter`].
+    /// Updates a set, a map or a HyperLogLog. The refusal for another kind of value is [`PutRefusal::NoCounter`]. With
+    /// [`Put::read`], the other replicas get the whole object.
     pub(crate) fn update(
         &mut self,
         put: Put,
@@ -135,55 +174,105 @@ impl Kv {
         turn: &mut Turn<'_, Self>,
     ) -> Result<PutReply, KvError> {
         let Put { name, seen, read, return_object, .. } = put;
-        let before = self.load(&name)?;
+        let mut before = self.load_abridged(&name)?;
+        let max = self.config.object_bytes_max.min(OBJECT_BYTES_MAX);
+        let extended = before.as_ref().filter(|_| read.is_none() && !operation.again);
+        let extended = extended.and_then(|item| extensible(&item.object, change, max)).cloned();
+        if extended.is_none() {
+            before = before.map(|item| parts::whole(&self.store, item)).transpose()?;
+        }
+
         let mut object = before.as_ref().map(|item| item.object.clone()).unwrap_or_default();
         read.iter().for_each(|read| object.join(read));
-        let (shows, mut context) =
-            ((Conflicts::Siblings, return_object, !object.is_dead()), object.context());
-
+        let (existed, context) = (!object.is_dead(), object.context());
         let write = operation.key.map_or(operation.name, OperationKey::bits);
-        let mut remembered = object.siblings().flat_map(|sibling| sibling.content.remembered());
-        let is_done = remembered.any(|done| done.name() == write) && !planted(Mutant::UpdateTwice);
-        drop(remembered);
-        if is_done {
+        let is_done =
+            object.siblings().flat_map(|of| of.content.remembered()).any(|done| done.name() == write);
+        if is_done && !planted(Mutant::UpdateTwice) {
             if operation.again {
                 object.keep_write(&operation);
             }
-            return self.store(before, KvItem { name, object }, shows, turn);
+            return self.store_update(before, KvItem { name, object }, (return_object, existed), turn);
         }
         if change.has_removals() && read.is_none() && !context.descends(&seen) {
             return Ok(PutReply::Behind);
         }
 
-        let dot = turn.dot_unseen_by(&context);
-        context.merge(&[dot].into_iter().collect());
-        let state = match &change.steps {
-            Steps::Hashes { precision, hashes } => {
-                Sketch::of(&object).map(|sketch| Sketch::with(sketch, *precision, hashes).to_bytes())
-            }
-            Steps::Entries(steps) => Entries::of(&object, change.datatype).map(|entries| {
-                entries.after(steps, &seen, Writer { dot, write, at: operation.at }).to_bytes(&context)
-            }),
+        let writer = Writer { dot: turn.dot_unseen_by(&context), write, at: operation.at };
+        let Some(mut content) = updated(&object, extended, change, &seen, writer) else {
+            return Ok(PutReply::Refused(PutRefusal::NoCounter));
         };
-        let Some(state) = state else { return Ok(PutReply::Refused(PutRefusal::NoCounter)) };
-
         // A set that joins have made too large can still shrink.
-        let (bytes, max) = (state.len(), self.config.object_bytes_max.min(OBJECT_BYTES_MAX));
+        let bytes = content.parts_bytes() + content.value.len();
         if bytes > max && bytes > object.bytes() {
             return Ok(PutReply::Refused(PutRefusal::TooLarge { bytes, siblings: 1, max }));
         }
 
-        let after = HybridTime(object.latest().0.saturating_add(1));
-        let modified = turn.stamp_above(object.latest()).time.max(after).max(operation.at);
-        let content_type = change.datatype.content_type().to_owned();
-        let mut content = Content { content_type, modified, ..Content::of(state) };
+        // The time of the request, so that a late copy of it is not taken for later than a delete.
+        content.modified = operation.at.max(object.latest().successor());
         let own = operation.key.map_or_else(|| Remembered::request(&operation), Remembered::counted);
-        content.remember(object.remembered(&context, modified).into_iter().chain([own]));
-        if !object.put(content, &context, dot, Conflicts::Siblings) {
+        content.remember(object.remembered(&context, content.modified).into_iter().chain([own]));
+        if !object.put(content, &context, writer.dot, Conflicts::Siblings) {
             return Err(KvError::NoNewDot(name));
         }
-        self.store(before, KvItem { name, object }, shows, turn)
+        self.store_update(before, KvItem { name, object }, (return_object, existed), turn)
     }
+
+    /// The object in the reply is whole, and not yet [`Object::shown`].
+    fn store_update(
+        &mut self,
+        before: Option<KvItem>,
+        mut after: KvItem,
+        (return_object, existed): (bool, bool),
+        turn: &mut Turn<'_, Self>,
+    ) -> Result<PutReply, KvError> {
+        // The first part has all that was there before, and is too large to be sent again.
+        let has_new_part =
+            |content: &Content| content.value.len() < RESENT_UNTIL_BYTES && content.parts().count() > 1;
+        if after.object.siblings().all(|sibling| has_new_part(sibling.content)) {
+            parts::read_newest(&self.store, &mut after, 1)?;
+        }
+        let object = return_object.then(|| parts::whole(&self.store, after.clone())).transpose()?;
+
+        let mut reply = self.store(before, after, (Conflicts::Siblings, false, existed), turn)?;
+        if let PutReply::Stored(stored) = &mut reply {
+            stored.object = object.map(|item| item.object);
+        }
+        Ok(reply)
+    }
+}
+
+/// The value after an update; `None` if the object has another kind of value. The parts of `extended` stay.
+fn updated(
+    object: &Object,
+    extended: Option<Content>,
+    change: &Change,
+    seen: &CausalContext,
+    writer: Writer,
+) -> Option<Content> {
+    let mut context = object.context();
+    context.merge(&[writer.dot].into_iter().collect());
+    let state = match (&change.steps, &extended) {
+        (Steps::Hashes { precision, hashes }, _) => {
+            Sketch::with(Sketch::of(object)?, *precision, hashes).after_deletes_of(object).to_bytes()
+        }
+        (Steps::Entries(steps), Some(content)) => {
+            Entries::outside_parts(content)?.after(steps, seen, writer).to_bytes(&context)
+        }
+        (Steps::Entries(steps), None) => Entries::of(object, change.datatype)?
+            .without_repeats()
+            .after(steps, seen, writer)
+            .to_bytes(&context),
+    };
+
+    let (content_type, links) =
+        (change.datatype.content_type().to_owned(), extended.unwrap_or_default().links);
+    let mut content = Content { content_type, links, ..Content::of(state) };
+    if change.datatype.has_entries() && content.value.len() >= PART_BYTES_MIN {
+        content.seal_part(writer.dot);
+        content.value = Entries::default().to_bytes(&context).into();
+    }
+    Some(content)
 }
 
 #[cfg(test)]

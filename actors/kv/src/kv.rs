@@ -15,6 +15,7 @@ use crate::limits::{
 use crate::name::ObjectName;
 use crate::object::{Conflicts, KvItem, Object, Outline};
 use crate::operation::{KeyUse, Operation, Remembered};
+use crate::parts;
 use crate::reap::Burials;
 use crate::rows::{self, RowError};
 use ringwork_core::clock::hybrid::HybridTime;
@@ -89,6 +90,9 @@ pub enum KvError {
     /// A query or an update from another node cannot be read. Nothing was changed.
     #[error("a query or an update cannot be read: {0}")]
     Unreadable(String),
+    /// The row of a part of a large value is missing. To repair it, start the node with an empty store.
+    #[error("a part of object {0:?} is missing in the store")]
+    MissingPart(ObjectName),
     /// The vnode has objects of an earlier release whose index entries it has not written yet.
     #[error("the secondary indexes are still being built after an upgrade; try again later")]
     IndexesUnbuilt,
@@ -110,15 +114,20 @@ pub struct Kv {
 }
 
 impl Kv {
-    pub(crate) fn load(&self, name: &ObjectName) -> Result<Option<KvItem>, KvError> {
+    fn load(&self, name: &ObjectName) -> Result<Option<KvItem>, KvError> {
+        self.load_abridged(name)?.map(|item| parts::whole(&self.store, item)).transpose()
+    }
+
+    /// Reads an object without the bytes of its [`parts`].
+    pub(crate) fn load_abridged(&self, name: &ObjectName) -> Result<Option<KvItem>, KvError> {
         let row = self.store.get(name.bytes())?;
         Ok(row.map(|row| rows::read_named(name, &row)).transpose()?)
     }
 
-    /// Like [`Self::load`], but returns `None` if the row cannot be read. For operations that may leave an object
-    /// unchanged.
+    /// Like [`Self::load_abridged`], but returns `None` if the row cannot be read. For operations that may leave an
+    /// object unchanged.
     pub(crate) fn load_if_readable(&self, name: &ObjectName) -> Result<Option<KvItem>, KvError> {
-        match self.load(name) {
+        match self.load_abridged(name) {
             Err(KvError::Row(_)) => Ok(None),
             loaded => loaded,
         }
@@ -130,7 +139,7 @@ impl Kv {
         operation: Option<Operation>,
         turn: &mut Turn<'_, Self>,
     ) -> Result<PutReply, KvError> {
-        let Put { name, mut content, seen, read, conditions, rules, return_object } = put;
+        let Put { name, mut content, mut seen, read, conditions, rules, return_object } = put;
         let before = self.load(&name)?;
         let mut object = before.as_ref().map(|item| item.object.clone()).unwrap_or_default();
         if let Some(read) = &read {
@@ -177,6 +186,11 @@ impl Kv {
                 (rules.conflicts, return_object, existed),
                 turn,
             );
+        }
+
+        // The tombstone of a data type stays for long, and would hide a value that is put back.
+        if object.is_dead() && object.has_removals() {
+            seen.merge(&object.context());
         }
 
         let deletes = content.deleted;
@@ -243,21 +257,19 @@ impl Kv {
         let existed = !object.is_dead();
         let after = HybridTime(object.latest().0.saturating_add(1));
         let modified = turn.stamp_above(object.latest()).time.max(after);
-        let counter = Counter::of(&object);
+        let counter = Counter::joined(object.siblings().map(|sibling| sibling.content));
         if let (Some(operation), Ok(counter)) = (&operation, &counter)
-            && has_counted(&object, counter.as_ref(), operation)
+            && has_counted(&object, counter, operation)
         {
-            if operation.again
-                && let Some(counter) = counter.clone().filter(|counter| !counter.has(operation.entry()))
-            {
-                self.settle_count(&mut object, counter, (amount, operation.entry()), modified, turn);
+            if operation.again && existed && !counter.has(operation.entry()) {
+                self.settle_count(&mut object, counter.clone(), (amount, operation.entry()), modified, turn);
             }
             let shows = (Conflicts::Siblings, true, existed);
             return self.store(before, KvItem { name, object }, shows, turn);
         }
         let dot = turn.dot_unseen_by(&object.context());
         let counted = counter.and_then(|counter| {
-            let mut counter = counter.unwrap_or_default();
+            let mut counter = if existed { counter } else { counter.cleared() };
             let mut remembered = object.remembered(&object.context(), modified);
             match &operation {
                 // Another vnode may have counted the addition already. It can then be found there by its name.
@@ -349,11 +361,10 @@ impl Kv {
 
 /// Whether a counter includes an addition already, according to the client's key or because another vnode was asked
 /// before.
-fn has_counted(object: &Object, counter: Option<&Counter>, operation: &Operation) -> bool {
+fn has_counted(object: &Object, counter: &Counter, operation: &Operation) -> bool {
     let written = Counter::default().to_content();
     let by_key = operation.key.is_some_and(|key| object.use_of(key, &written) != KeyUse::New);
-    let counted_elsewhere = counter.is_some_and(|counter| counter.has(operation.entry()));
-    by_key || counted_elsewhere || object.has_done(operation)
+    by_key || counter.has(operation.entry()) || object.has_done(operation)
 }
 
 /// Joins the full replies; `None` if there are none.
@@ -435,7 +446,7 @@ impl Vnode for Kv {
         match command {
             KvCommand::Get(name) => Ok(Outcome::Reply(KvReply::Object(self.load(&name)?))),
             KvCommand::Head(name) => {
-                let outline = self.load(&name)?.map(|item| item.object.outline());
+                let outline = self.load_abridged(&name)?.map(|item| item.object.outline());
                 Ok(Outcome::Reply(KvReply::Outline(outline)))
             }
             KvCommand::Put(put) => Ok(Outcome::Reply(KvReply::Put(self.put(*put, None, turn)?))),
@@ -474,18 +485,20 @@ impl Vnode for Kv {
     }
 
     fn merge(&mut self, item: KvItem) -> Result<Merged, KvError> {
-        self.join(self.load(&item.name)?, item)
+        Ok(self.join(self.load_abridged(&item.name)?, item)?.unwrap_or(Merged::Unchanged))
     }
 
-    /// Objects if this replica has a write that is at least as late, and that the item's writer has not seen.
+    /// Objects if this replica has a write that is at least as late, and that the item's writer has not seen. Also
+    /// objects, with no object, if it lacks [`parts`] of the item and so has stored nothing.
     fn merge_or_object(&mut self, item: KvItem) -> Result<(Merged, Option<KvReply>), KvError> {
-        let before = self.load(&item.name)?;
+        let before = self.load_abridged(&item.name)?;
         let hides = |stored: &&Object| {
             stored.latest() >= item.object.latest() && !item.object.context().descends(&stored.context())
         };
         let later = before.as_ref().map(|before| &before.object).filter(hides);
         let objection = later.map(|stored| KvReply::Outline(Some(stored.outline())));
-        Ok((self.join(before, item)?, objection))
+        let lacking = (Merged::Unchanged, Some(KvReply::Object(None)));
+        Ok(self.join(before, item)?.map_or(lacking, |merged| (merged, objection)))
     }
 
     fn forgets_deletions_after(config: &KvConfig) -> Option<Duration> {
@@ -496,14 +509,17 @@ impl Vnode for Kv {
         let mut failed = None;
         snapshot.scan(&rows::names_within(range), Direction::Ascending, &mut |key, row| match rows::read(
             key, row,
-        ) {
+        )
+        .map_err(KvError::from)
+        .and_then(|item| parts::whole(snapshot, item))
+        {
             Ok(item) => visit(item),
             Err(error) => {
                 failed = Some(error);
                 Flow::Break(())
             }
         })?;
-        Ok(failed.map_or(Ok(()), Err)?)
+        failed.map_or(Ok(()), Err)
     }
 
     fn is_empty(&self) -> Result<bool, KvError> {
@@ -621,13 +637,18 @@ impl Kv {
     /// A dead object that was forgotten here is not merged again; see `reap`. An unreadable row is not overwritten. It
     /// may contain dots of this vnode that the item lacks. The vnode's next dot would then imply that it has seen them,
     /// and their values would be deleted on other replicas.
-    fn join(&mut self, before: Option<KvItem>, item: KvItem) -> Result<Merged, KvError> {
+    ///
+    /// `before` is abridged. Returns `None` if parts are missing.
+    fn join(&mut self, before: Option<KvItem>, item: KvItem) -> Result<Option<Merged>, KvError> {
         let after = match before.clone() {
             Some(before) => before.join(item),
             None => item,
         };
-        if before.as_ref() == Some(&after) {
-            return Ok(Merged::Unchanged);
+        if before.as_ref() == Some(parts::abridged(&after).as_ref().unwrap_or(&after)) {
+            return Ok(Some(Merged::Unchanged));
+        }
+        if parts::are_missing(before.as_ref(), &after) {
+            return Ok(None);
         }
         if !self.is_forgotten(&after.object)? {
             self.keep(before.as_ref(), &after)?;
@@ -637,9 +658,9 @@ impl Kv {
         } else if before.is_some() {
             rows::keep(&self.store, before.as_ref(), None)?;
         } else {
-            return Ok(Merged::Absorbed);
+            return Ok(Some(Merged::Absorbed));
         }
-        Ok(Merged::Changed)
+        Ok(Some(Merged::Changed))
     }
 
     /// Whether an object is dead and older than the horizon of this vnode.

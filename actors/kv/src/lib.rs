@@ -29,6 +29,7 @@ pub mod mapreduce;
 pub mod name;
 pub mod object;
 pub mod operation;
+mod parts;
 pub mod props;
 mod reap;
 pub mod request;

@@ -139,7 +139,7 @@ impl Job {
         let within = job.get("timeout").filter(|timeout| !timeout.is_null()).map(|timeout| {
             let ms = timeout.as_u64().filter(|ms| *ms > 0);
             ms.map(Duration::from_millis)
-                .ok_or_else(|| wrong(r#""timeout" must be a number of milliseconds"#))
+                .ok_or_else(|| wrong(r#""timeout" must be a number of milliseconds, at least 1"#))
         });
         Ok(Self {
             inputs: Inputs::parse(inputs)?,

@@ -119,7 +119,10 @@ impl Object {
 
     /// Joins another replica's state of the same object.
     pub fn join(&mut self, other: &Self) {
-        self.values.sync_with(&other.values, Content::join_writes);
+        self.values.sync_with(&other.values, |own, other| {
+            own.join_writes(other);
+            own.join_parts(other);
+        });
         self.latest = self.latest.max(other.latest);
     }
 
@@ -190,6 +193,11 @@ impl Object {
         });
     }
 
+    /// Changes how the values are represented, not what they say.
+    pub(crate) fn change_values(&mut self, change: impl FnMut(&mut Content)) {
+        self.values.for_each(change);
+    }
+
     /// Whether this state includes the write, or has replaced its value.
     pub(crate) fn has_done(&self, operation: &Operation) -> bool {
         let name = Remembered::request(operation).entry();
@@ -226,6 +234,7 @@ impl Object {
             self.values.retain(|_, _| false);
         }
         self.values.for_each(Content::forget_writes);
+        self.values.for_each(Content::forget_parts);
         self
     }
 
@@ -252,9 +261,15 @@ impl Object {
     pub(crate) fn is_buried(&self) -> bool {
         let mut writes =
             self.values.values().flat_map(|content| content.remembered().chain(content.own_write()));
-        // The tombstone of a set or map says which members it has removed.
-        let has_removals = || self.values.values().any(|content| Datatype::with_entries(content).is_some());
-        self.is_empty() || self.is_dead() && (has_removals() || writes.any(|write| write.is_repeated()))
+        self.is_empty() || self.is_dead() && (self.has_removals() || writes.any(|write| write.is_repeated()))
+    }
+
+    /// Whether it has the tombstone of a set, map or counter, which says what was removed.
+    pub(crate) fn has_removals(&self) -> bool {
+        self.values.values().filter(|content| content.deleted).any(|tombstone| {
+            Datatype::with_entries(tombstone).is_some()
+                || tombstone.content_type == Datatype::Counter.content_type()
+        })
     }
 
     /// The history, with the properties of the values but without the values.
@@ -474,6 +489,10 @@ impl Item for KvItem {
 
     fn bytes_about(&self) -> usize {
         self.object.bytes()
+    }
+
+    fn abridged(&self) -> Option<Self> {
+        crate::parts::abridged(self)
     }
 
     fn is_deletion(&self) -> bool {

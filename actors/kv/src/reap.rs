@@ -30,6 +30,8 @@ const HORIZON_STEPS: u64 = 240;
 const OVERDUE: Duration = Duration::from_secs(60);
 /// If a tombstone is overdue by this time, the first partition does not have it. Any replica then buries the object.
 const LONG_OVERDUE: Duration = Duration::from_secs(600);
+/// If a scheduled burial is overdue by this time, its turn has failed.
+const LOST_AFTER_MS: u64 = 30_000;
 /// Index rows that a sweep reads in one turn.
 const LOOKS_PER_TURN_MAX: usize = 2000;
 /// The pause before the next turn of an unfinished sweep, so that requests are served in between.
@@ -44,8 +46,8 @@ fn ms(duration: Duration) -> u64 {
 #[derive(Default)]
 pub(crate) struct Burials {
     waiting: VecDeque<(u64, DeadName)>,
-    /// The due time of the last scheduled command. No second one is scheduled before that time, but a lost one is
-    /// replaced.
+    /// The due time of the last scheduled command. No second one is scheduled until it is overdue by
+    /// [`LOST_AFTER_MS`]: each one schedules its successor, so two would stay two.
     asked_for_ms: u64,
 }
 
@@ -70,7 +72,7 @@ impl Burials {
 
     fn ask(&mut self, now_ms: u64) -> Option<Duration> {
         let (due_ms, _) = self.waiting.front()?;
-        if self.asked_for_ms >= now_ms && self.asked_for_ms != 0 {
+        if self.asked_for_ms.saturating_add(LOST_AFTER_MS) >= now_ms && self.asked_for_ms != 0 {
             return None;
         }
         let wait_ms = due_ms.saturating_sub(now_ms).max(1);
@@ -205,5 +207,18 @@ impl Kv {
             rows::set_horizon(&self.store, through_ms);
         }
         Ok(more)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_late_burial_is_not_scheduled_twice() {
+        let (mut burials, name) = (Burials::default(), ObjectName::new("t", b"b", b"k").unwrap());
+        let mut add =
+            |now_ms| burials.add(name.clone(), HybridTime(1), now_ms, Duration::from_secs(3)).is_some();
+        assert_eq!([1_000, 2_000, 4_500, 40_000].map(&mut add), [true, false, false, true]);
     }
 }

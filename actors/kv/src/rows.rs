@@ -7,6 +7,7 @@
 //! | NUL `t`, time, name | empty: the object is dead and has tombstones; the time is that of its latest write |
 //! | NUL `g`, time, name | empty: the object is buried |
 //! | NUL `h` | the horizon: dead objects up to this millisecond have been forgotten |
+//! | NUL `p`, SHA-1 of a name, id | a part of a large value: see `parts` |
 //! | NUL `i`, NUL `l`, NUL `x` | secondary indexes: see [`crate::index`] |
 //!
 //! Numbers have eight bytes, highest first. No name begins with a NUL.
@@ -16,6 +17,7 @@
 
 use crate::name::ObjectName;
 use crate::object::{Conflicts, KvItem, Object};
+use crate::parts;
 use bytes::Bytes;
 use ringwork_core::clock::hybrid::HybridTime;
 use ringwork_core::limits::STORE_VALUE_BYTES_MAX;
@@ -203,7 +205,9 @@ pub(crate) fn keep(
     before: Option<&KvItem>,
     after: Option<&KvItem>,
 ) -> Result<(), RowError> {
-    let row = after.map(write).transpose()?;
+    let abridged = after.and_then(parts::abridged);
+    let row = abridged.as_ref().or(after).map(write).transpose()?;
+    parts::keep(keyspace, before, after);
     crate::index::entries::keep(keyspace, before, after);
 
     let (was_dead, is_dead) = (before.and_then(dead_key), after.and_then(dead_key));

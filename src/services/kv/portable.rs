@@ -5,8 +5,8 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use ringwork_core::cluster::metadata::Metadata;
 use ringwork_core::routing::quorum::{Count, QuorumDefaults};
-use ringwork_kv::content::IndexTerm;
-use ringwork_kv::{Content, KvItem, ObjectName, OperationKey, datatype, directory};
+use ringwork_kv::content::{IndexEntry, IndexTerm, Link};
+use ringwork_kv::{Conflicts, Content, KvItem, ObjectName, OperationKey, datatype, directory};
 use ringwork_node::declare;
 use ringwork_node::operate::backup::{Exporter, ImportRequest, Portable, Restorable, joined};
 use ringwork_node::percent::encode;
@@ -16,6 +16,11 @@ use std::collections::BTreeMap;
 
 const DEFAULT_TYPE: &str = "default";
 const MEMBERS_PER_LINE: usize = 10_000;
+
+/// The header with the length of a [`Description`] at the start of the body.
+pub(super) const DESCRIPTION_BYTES: &str = "x-ringwork-description-bytes";
+/// The header that says that the texts of an update are percent-encoded.
+pub(super) const PERCENT_ENCODED: &str = "x-ringwork-percent-encoded";
 
 declare!(Restorable::new("bucket", "kv", |name, _| {
     let (bucket_type, bucket) = name.split_once('/').unwrap_or((DEFAULT_TYPE, name));
@@ -68,7 +73,7 @@ struct Line {
     metadata: BTreeMap<String, String>,
     /// Each with its name and its term.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    indexes: Vec<(String, String)>,
+    indexes: Vec<(String, Data)>,
     /// Each with its bucket, key and tag.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     links: Vec<(Data, Data, String)>,
@@ -83,16 +88,44 @@ struct UpdateLine {
     bucket: Data,
     key: Data,
     update: Value,
+    /// Whether the texts in the update are percent-encoded, because some are not UTF-8.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    percent_encoded: bool,
+}
+
+/// The metadata, index entries and links of a line. Headers cannot carry all of them, so they precede the value.
+type Description = (BTreeMap<String, String>, Vec<(String, Data)>, Vec<(Data, Data, String)>);
+
+/// Adds a [`Description`] in JSON to a value.
+pub(super) fn describe(content: &mut Content, json: &[u8]) -> Result<(), String> {
+    let (metadata, indexes, links): Description =
+        serde_json::from_slice(json).map_err(|why| why.to_string())?;
+    content.metadata.extend(metadata);
+    for (name, term) in indexes {
+        content.indexes.insert(IndexEntry::parse(&name, &term.bytes()?).map_err(|why| why.to_string())?);
+    }
+    for (bucket, key, tag) in links {
+        content.links.push(Link { bucket: bucket.bytes()?.into(), key: key.bytes()?.into(), tag });
+    }
+    content.check().map_err(|why| why.to_string())
 }
 
 /// The lines of a set or map: one, or several for a set that is too large for one update.
 fn update_lines(name: &ObjectName, value: datatype::Value) -> Result<Vec<Value>, String> {
     let line = |part: datatype::Value| {
-        let update = part.to_update_json();
+        let plain = part.to_update_json(|bytes| String::from_utf8(bytes.to_vec()).ok());
+        let percent_encoded = plain.is_none();
+        let update = plain.or_else(|| part.to_update_json(|bytes| Some(encode(bytes))));
         let update =
-            update.ok_or_else(|| format!("{name:?} has bytes that are not UTF-8; use a backup for it"))?;
+            update.ok_or_else(|| format!("{name:?} has a counter beyond 64 bits; use a backup for it"))?;
         let (bucket, key) = (Data::of(&name.bucket()), Data::of(name.key()));
-        Ok(json!(UpdateLine { bucket_type: name.bucket_type().to_owned(), bucket, key, update }))
+        Ok(json!(UpdateLine {
+            bucket_type: name.bucket_type().to_owned(),
+            bucket,
+            key,
+            update,
+            percent_encoded
+        }))
     };
     match value {
         datatype::Value::Set(members) if !members.is_empty() => {
@@ -112,14 +145,17 @@ fn update_request(line: Value) -> Result<ImportRequest, String> {
     let mut request =
         ImportRequest::new((Method::POST, path), String::new(), "application/json", body.into());
     request.add_header("idempotency-key", once);
+    if line.percent_encoded {
+        request.add_header(PERCENT_ENCODED, "true");
+    }
     Ok(request)
 }
 
 fn line_of(name: &ObjectName, content: &Content) -> Line {
     let charset = content.charset.as_ref().map(|charset| format!("; charset={charset}")).unwrap_or_default();
     let term = |term: &IndexTerm| match term {
-        IndexTerm::Binary(bytes) => String::from_utf8_lossy(bytes).into_owned(),
-        IndexTerm::Integer(number) => number.to_string(),
+        IndexTerm::Binary(bytes) => Data::of(bytes),
+        IndexTerm::Integer(number) => Data::Text(number.to_string()),
     };
     Line {
         bucket_type: Some(name.bucket_type().to_owned()).filter(|named| named != DEFAULT_TYPE),
@@ -145,10 +181,14 @@ fn exporter(metadata: Metadata) -> Exporter {
         let KvItem { name, object } = joined(copies)?;
         let props = directory::bucket_props(&metadata, name.bucket_type(), &name.bucket(), quorum);
         let props = props.map_err(|error| error.to_string())?;
-        if let Some(Ok(Some(value))) =
-            props.datatype.filter(|of| of.has_entries()).map(|of| of.value_of(&object))
+        if let Some(Ok(value)) = props.datatype.filter(|of| of.has_entries()).map(|of| of.value_of(&object)) {
+            return value.map_or(Ok(Vec::new()), |value| update_lines(&name, value));
+        }
+        if object.len() > 1
+            && props.conflicts() == Conflicts::Siblings
+            && let Some(joined) = datatype::joined_content(&object)
         {
-            return update_lines(&name, value);
+            return Ok(joined.iter().map(|content| json!(line_of(&name, content))).collect());
         }
 
         let shown = object.shown(props.conflicts());
@@ -168,32 +208,13 @@ fn request(line: Value) -> Result<ImportRequest, String> {
     let route =
         (Method::PUT, format!("{typed}/buckets/{}/keys/{}", line.bucket.in_path()?, line.key.in_path()?));
     let content_type = line.content_type.as_deref().unwrap_or("application/octet-stream");
-    let mut request = ImportRequest::new(route, String::new(), content_type, line.value.bytes()?.into());
+    let description: Description = (line.metadata, line.indexes, line.links);
+    let mut body = serde_json::to_vec(&description).map_err(|error| error.to_string())?;
+    let description_bytes = body.len();
+    body.extend(line.value.bytes()?);
 
+    let mut request = ImportRequest::new(route, String::new(), content_type, body.into());
+    request.add_header(DESCRIPTION_BYTES, description_bytes.to_string());
     line.content_encoding.into_iter().for_each(|encoding| request.add_header("content-encoding", encoding));
-    line.metadata
-        .into_iter()
-        .for_each(|(name, value)| request.add_header(format!("x-riak-meta-{name}"), value));
-
-    // A header is sent once, with all its values.
-    let mut lists: BTreeMap<String, Vec<String>> = BTreeMap::new();
-    for (name, term) in line.indexes {
-        if term.is_empty() || term.trim() != term || term.contains(", ") {
-            return Err(format!(
-                "a header cannot carry the term {term:?} of the index {name}; restore a backup"
-            ));
-        }
-        lists.entry(format!("x-riak-index-{name}")).or_default().push(term);
-    }
-    for (bucket, key, tag) in line.links {
-        let link = format!(
-            "</buckets/{}/keys/{}>; riaktag=\"{}\"",
-            bucket.in_path()?,
-            key.in_path()?,
-            encode(tag.as_bytes())
-        );
-        lists.entry("link".to_owned()).or_default().push(link);
-    }
-    lists.into_iter().for_each(|(name, values)| request.add_header(name, values.join(", ")));
     Ok(request)
 }

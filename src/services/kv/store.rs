@@ -197,7 +197,7 @@ pub enum KvFailure {
     #[error("Counters require bucket property 'allow_mult=true'")]
     NeedsSiblings,
     /// The bucket has no data type. Nothing was sent.
-    #[error("Bucket does not have a valid datatype; create a bucket type with the property datatype")]
+    #[error("Bucket does not have a valid datatype; use a bucket type with the property datatype")]
     NoDatatype,
     /// The object is not of its bucket's data type. Nothing was written.
     #[error(transparent)]
@@ -511,6 +511,10 @@ impl KvStore {
     ) -> Result<PutDone, KvFailure> {
         if request.props.conflicts() != Conflicts::Siblings {
             return Err(KvFailure::NeedsSiblings);
+        }
+        if let Some(other) = request.props.datatype.filter(|datatype| *datatype != Datatype::Counter) {
+            let why = format!("the bucket has the data type {}, and takes no counters", other.word());
+            return Err(KvInputError::Update(why).into());
         }
         self.check_name(request.name)?;
 

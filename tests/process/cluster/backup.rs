@@ -151,19 +151,24 @@ fn an_export_is_imported() {
     let odd = json!({
         "module": "kv", "bucket": "a/b c", "key": {"base64": "/wA="}, "value": {"base64": "/g=="},
         "content_type": "text/x; charset=latin1", "metadata": {"by": "ann"}, "links": [["b", "k 1", "next"]],
-        "indexes": [["age_int", "-5"], ["age_int", "7"], ["name_bin", "a,b"]],
+        "indexes": [["age_int", "-5"], ["age_int", "7"], ["name_bin", "a, b"], ["raw_bin", {"base64": "/w=="}]],
+    });
+    let map = json!({
+        "module": "kv", "type": "maps", "bucket": "b", "key": "odd", "percent_encoded": true,
+        "update": {"update": {"%FF_set": {"add_all": ["%FE%25"]}, "n_counter": 1}},
     });
     let file = directory.path().join("lines.jsonl");
     let import = ["import", file.to_str().unwrap()];
-    fs::write(&file, format!("\u{feff}{odd}\r\n\r\n")).unwrap();
+    fs::write(&file, format!("\u{feff}{odd}\r\n\r\n{map}\n{map}")).unwrap();
     run(&source, &import);
 
     let exported = run(&source, &["export"]);
     assert!(exported.contains(&odd.to_string()) && !exported.contains("pear"), "{exported}");
+    assert!(exported.contains(&map.to_string()), "{exported}");
     fs::write(&file, &exported).unwrap();
     run(&target, &["bucket-type", "create", "carts", "--activate"]);
     run(&target, &["bucket-type", "create", "maps", "datatype=map", "--activate"]);
-    assert!(refusal(&target, &import).contains("line 8: "), "the index is missing");
+    assert!(refusal(&target, &import).contains("line 9: "), "the index is missing");
 
     run(&target, &["search", "index", "create", "books"]);
     run(&target, &import);

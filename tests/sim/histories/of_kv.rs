@@ -23,7 +23,7 @@ pub struct Datatypes;
 
 fn datatype_of(key: &str) -> Datatype {
     match key.as_bytes().last() {
-        Some(b'0' | b'1') => Datatype::Set,
+        Some(b'0' | b'1' | b'5') => Datatype::Set,
         Some(b'2') => Datatype::Counter,
         Some(b'3') => Datatype::GrowOnlySet,
         _ => Datatype::Map,
@@ -38,7 +38,9 @@ impl Operations for Datatypes {
     type Module = Kv;
 
     async fn write(&self, calls: Calls<Kv>, key: &str, number: u64) -> Ended {
-        let (datatype, text) = (datatype_of(key), number.to_string());
+        // Long members make sets that are kept in parts.
+        let padding = if key.ends_with(['0', '3', '4', '5']) { 2500 } else { 0 };
+        let (datatype, text) = (datatype_of(key), format!("{number:padding$}"));
         let (store, name, props) = object(calls, key, Some(datatype));
         let inner = json!({ "update": { "last_register": text } });
         let fields =
@@ -92,7 +94,7 @@ impl Operations for Datatypes {
         let value = store.fetch(&Request::new(&name, &props)).await.ok()?.value;
         let value = value.map(|value| value.to_json()).unwrap_or_default();
 
-        let number = |text: &Value| text.as_str().map(|text| text.parse::<u64>().unwrap());
+        let number = |text: &Value| text.as_str().map(|text| text.trim().parse::<u64>().unwrap());
         let members =
             |set: &Value| set.as_array().into_iter().flatten().filter_map(number).collect::<Vec<_>>();
         Some(match datatype {

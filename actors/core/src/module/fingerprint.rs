@@ -49,7 +49,7 @@ impl Fingerprints {
     /// only if the item cannot be encoded; such an item could not be sent either.
     pub fn of<I: Item>(&self, item: &I, scratch: &mut Vec<u8>) -> Result<Fingerprint, WireError> {
         scratch.clear();
-        let encoded = codec::encode_into(item, scratch);
+        let encoded = codec::encode_into(item.abridged().as_ref().unwrap_or(item), scratch);
         let print = Fingerprint(hash(self.items, scratch));
         if scratch.capacity() > FINGERPRINT_SCRATCH_BYTES_MAX {
             *scratch = Vec::new();

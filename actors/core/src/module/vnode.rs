@@ -43,6 +43,13 @@ pub trait Item: Wire + Clone + PartialEq + Debug {
         false
     }
 
+    /// A smaller item that differs whenever this one does, if there is one. Replicas compare its fingerprint, so that
+    /// a change to a large item can be reported without reading all of it.
+    #[doc(hidden)]
+    fn abridged(&self) -> Option<Self> {
+        None
+    }
+
     /// The least state that contains both items. Must be commutative, associative and idempotent. Only called with an
     /// item that has the same key.
     fn join(self, other: Self) -> Self;

@@ -10,10 +10,11 @@
 //!
 //! The bytes must not change. They are the layout (1), the number of actors, each actor (8 bytes) with its counter, and
 //! the entries: path, number of the actor, counter, request (8 bytes), data. Other numbers have a variable length, and
-//! path and data follow their lengths.
+//! path and data follow their lengths. The parts of a large value have the same layout, and only their entries count.
 
 use super::Value;
 use super::update::{Addition, EntrySteps, Field, FieldType, MEMBER};
+use crate::content::Content;
 use crate::context::{read_number, write_number};
 use crate::limits::MAP_DEPTH_MAX;
 use crate::object::Object;
@@ -112,17 +113,44 @@ impl<'a> Entries<'a> {
         let mut joined: Option<Self> = None;
         for content in object.siblings().map(|sibling| sibling.content) {
             let mut state = match content.content_type == datatype.content_type() {
-                true => Self::from_bytes(&content.value)?,
+                true => Self::outside_parts(content)?,
                 false if content.deleted => continue,
                 false => return None,
             };
-            state.writes = content.remembered().map(|write| write.name()).collect();
+            for part in content.parts() {
+                state.entries.append(&mut Self::from_bytes(part)?.entries);
+            }
+            state.entries.sort();
+
             joined = Some(match joined {
                 Some(joined) => joined.join(&state),
                 None => state,
             });
         }
         Some(joined.unwrap_or_default())
+    }
+
+    /// The state of a value without the entries in its parts.
+    pub(super) fn outside_parts(content: &'a Content) -> Option<Self> {
+        Some(Self {
+            writes: content.remembered().map(|write| write.name()).collect(),
+            ..Self::from_bytes(&content.value)?
+        })
+    }
+
+    /// An addition cannot replace the member's entries in older parts. This drops them, if the same vnode wrote them,
+    /// and the later request is too old to be done twice.
+    pub(super) fn without_repeats(mut self) -> Self {
+        self.entries.dedup_by(|later, earlier| {
+            let is_member = later.data.is_empty() && later.path == earlier.path;
+            let replaces =
+                is_member && later.dot.actor == earlier.dot.actor && !self.writes.contains(&later.write);
+            if replaces {
+                std::mem::swap(later, earlier);
+            }
+            replaces
+        });
+        self
     }
 
     fn from_bytes(bytes: &'a [u8]) -> Option<Self> {

@@ -59,6 +59,23 @@ impl Update {
         Ok((update, context))
     }
 
+    /// Replaces all names, members and assigned values with the result of `decode`.
+    pub fn decode(&mut self, decode: fn(&[u8]) -> Vec<u8>) {
+        let replace = |bytes: &mut Blob| *bytes = decode(bytes).into();
+        match self {
+            Self::Members { add, remove } => add.iter_mut().chain(remove).for_each(replace),
+            Self::Fields { update, remove } => {
+                remove.iter_mut().for_each(|field| replace(&mut field.name));
+                for (field, update) in update {
+                    replace(&mut field.name);
+                    update.decode(decode);
+                }
+            }
+            Self::Assign(value) => replace(value),
+            Self::Increment(_) | Self::Flag(_) => {}
+        }
+    }
+
     /// The update that creates an empty field.
     fn nothing(kind: FieldType) -> Self {
         match kind {
@@ -163,9 +180,8 @@ impl Value {
         }
     }
 
-    /// The update in JSON that creates this value; `None` if JSON cannot say it.
-    pub fn to_update_json(&self) -> Option<Json> {
-        let exact = |bytes: &[u8]| std::str::from_utf8(bytes).ok().map(str::to_owned);
+    /// The update in JSON that creates this value; `None` if JSON cannot say it. `exact` turns bytes into a text.
+    pub fn to_update_json(&self, exact: fn(&[u8]) -> Option<String>) -> Option<Json> {
         Some(match self {
             Self::Counter(sum) => json!(i64::try_from(*sum).ok()?),
             Self::Set(members) => {
@@ -173,7 +189,10 @@ impl Value {
             }
             Self::Map(fields) => {
                 let update = |(field, value): &(Field, Self)| {
-                    Some((format!("{}_{}", exact(&field.name)?, field.kind.word()), value.to_update_json()?))
+                    Some((
+                        format!("{}_{}", exact(&field.name)?, field.kind.word()),
+                        value.to_update_json(exact)?,
+                    ))
                 };
                 json!({ "update": fields.iter().map(update).collect::<Option<Map<_, _>>>()? })
             }

@@ -1,12 +1,15 @@
 //! The state of a HyperLogLog, and its estimate. The hash and the bytes are stored, so they must not change.
 //!
 //! The first bits of a member's hash select a register, which keeps the highest position of the first 1 in the other
-//! bits. The bytes are the layout, the precision, and all registers (layout 1), or number (2 bytes) and value of those
-//! that are not 0 (layout 2).
+//! bits. The bytes are the layout, the precision, the time of the last delete (8 bytes), and all registers (layout 1),
+//! or number (2 bytes) and value of those that are not 0 (layout 2).
+//!
+//! Members cannot be taken out of a sketch. So a delete covers all siblings whose last update is older than it.
 
 use crate::content::Content;
 use crate::object::Object;
 use crate::props::Datatype;
+use ringwork_core::clock::hybrid::HybridTime;
 use siphasher::sip::SipHasher13;
 use std::ops::RangeInclusive;
 
@@ -19,17 +22,25 @@ pub(super) fn hash(member: &[u8]) -> u64 {
     SipHasher13::new_with_keys(5, 0).hash(member)
 }
 
+/// The time of the latest tombstone, also if it is buried.
+fn last_delete(object: &Object) -> HybridTime {
+    let tombstones = object.siblings().filter(|sibling| sibling.content.deleted);
+    let last = tombstones.map(|sibling| sibling.content.modified).max();
+    if object.is_dead() { object.latest() } else { last.unwrap_or_default() }
+}
+
 /// See the module's head.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Sketch {
     precision: u8,
+    deleted: HybridTime,
     registers: Vec<u8>,
 }
 
 impl Sketch {
     fn new(precision: u8) -> Self {
         let precision = precision.clamp(*PRECISIONS.start(), *PRECISIONS.end());
-        Self { precision, registers: vec![0; 1 << precision] }
+        Self { precision, deleted: HybridTime::default(), registers: vec![0; 1 << precision] }
     }
 
     /// The highest value of a register.
@@ -37,14 +48,22 @@ impl Sketch {
         65 - self.precision
     }
 
-    /// Joins the siblings of an object, if it has any. The outer `None` means that one of them is something else.
+    /// Joins the siblings that no delete covers, if there are any. The outer `None` means that one is something else.
     pub(super) fn of(object: &Object) -> Option<Option<Self>> {
-        let mut contents =
-            object.siblings().map(|sibling| sibling.content).filter(|content| !content.deleted);
-        contents.try_fold(None, |joined: Option<Self>, content| {
-            let sketch = Self::of_content(content)?;
-            Some(joined.into_iter().chain([sketch]).reduce(Self::join))
-        })
+        let values = object.siblings().map(|sibling| sibling.content).filter(|content| !content.deleted);
+        let sketches = values.map(|content| Some((content.modified, Self::of_content(content)?)));
+        let sketches: Vec<_> = sketches.collect::<Option<_>>()?;
+
+        // An imported sketch may come from a cluster whose clocks are ahead.
+        let deletes = sketches.iter().filter(|(updated, of)| of.deleted < *updated).map(|(_, of)| of.deleted);
+        let deleted = deletes.fold(last_delete(object), Ord::max);
+        let later = sketches.into_iter().filter(|(updated, _)| *updated >= deleted);
+        Some(later.map(|(_, sketch)| Self { deleted, ..sketch }).reduce(Self::join))
+    }
+
+    /// Notes the deletes of the object whose values it replaces.
+    pub(super) fn after_deletes_of(self, object: &Object) -> Self {
+        Self { deleted: self.deleted.max(last_delete(object)), ..self }
     }
 
     pub(super) fn of_content(content: &Content) -> Option<Self> {
@@ -53,7 +72,8 @@ impl Sketch {
             return None;
         }
 
-        let mut sketch = Self::new(*precision);
+        let (deleted, rest) = rest.split_first_chunk()?;
+        let mut sketch = Self { deleted: HybridTime(u64::from_be_bytes(*deleted)), ..Self::new(*precision) };
         match (*layout, rest.as_chunks()) {
             (DENSE, _) if rest.len() == sketch.registers.len() => sketch.registers.copy_from_slice(rest),
             (SPARSE, (registers, [])) => {
@@ -68,11 +88,12 @@ impl Sketch {
 
     pub(super) fn to_bytes(&self) -> Vec<u8> {
         let used = || (0..=u16::MAX).zip(&self.registers).filter(|(_, rank)| **rank > 0);
+        let header = |layout| [layout, self.precision].into_iter().chain(self.deleted.0.to_be_bytes());
         if 3 * used().count() >= self.registers.len() {
-            return [&[DENSE, self.precision], self.registers.as_slice()].concat();
+            return header(DENSE).chain(self.registers.iter().copied()).collect();
         }
         let registers = used().flat_map(|(number, rank)| number.to_be_bytes().into_iter().chain([*rank]));
-        [SPARSE, self.precision].into_iter().chain(registers).collect()
+        header(SPARSE).chain(registers).collect()
     }
 
     /// `sketch` with more members, and with at most this precision.
@@ -92,6 +113,7 @@ impl Sketch {
     fn join(self, other: Self) -> Self {
         let (mut coarse, fine) =
             if self.precision <= other.precision { (self, other) } else { (other, self) };
+        coarse.deleted = coarse.deleted.max(fine.deleted);
         for (number, rank) in (0u64..).zip(&fine.registers).filter(|(_, rank)| **rank > 0) {
             // A hash that would have left this value in this register.
             let first_one =

@@ -6,6 +6,8 @@ use crate::command::{KvCommand, KvReply, Write};
 use crate::harness::{Harness, delete, put};
 use crate::kv::KvConfig;
 use proptest::prelude::*;
+use ringwork_core::clock::hybrid::HybridTime;
+use ringwork_core::module::vnode::Vnode;
 use serde_json::{Value as Json, json};
 use std::collections::BTreeSet;
 
@@ -47,6 +49,14 @@ impl Replicas {
 
     fn send(&mut self, from: usize, to: usize) {
         self.vnodes[from].fold().into_iter().for_each(|item| _ = self.vnodes[to].merge(item));
+    }
+
+    /// Passes on what the last write has sent. Returns false if the replica lacks parts for it.
+    fn replicate(&mut self, from: usize, to: usize) -> bool {
+        let item = self.vnodes[from].replicated.last().unwrap().clone();
+        let (_, objection) = self.vnodes[to].vnode.merge_or_object(item).unwrap();
+        self.vnodes[to].end_turn();
+        objection != Some(KvReply::Object(None))
     }
 
     fn value(&mut self, at: usize) -> Json {
@@ -97,9 +107,14 @@ fn check_against_model(
     }
 }
 
+/// Some members are long, so that sets get parts.
+fn text(member: u8) -> String {
+    member.to_string().repeat(if member > 1 { 2500 } else { 1 })
+}
+
 fn same_members(found: &Json, mut expected: Vec<u8>) {
     expected.dedup();
-    let expected: Vec<Json> = expected.iter().map(|member| json!(member.to_string())).collect();
+    let expected: Vec<Json> = expected.iter().map(|member| json!(text(*member))).collect();
     assert_eq!(found.as_array().cloned().unwrap_or_default(), expected);
 }
 
@@ -114,14 +129,14 @@ fn nested(field: &str, update: Json) -> Json {
 proptest! {
     #[test]
     fn sets_are_lawful(steps in steps(8)) {
-        let add = |member: u8| json!({ "add": member.to_string() });
-        let remove = |member: u8| (json!({ "remove": member.to_string() }), false);
+        let add = |member: u8| json!({ "add": text(member) });
+        let remove = |member: u8| (json!({ "remove": text(member) }), false);
         check_against_model(Datatype::Set, steps, (add, remove), |found, expected| same_members(&found, expected));
     }
 
     #[test]
     fn grow_only_sets_and_estimates_are_lawful(steps in steps(6)) {
-        let updates = (|member: u8| json!({ "add": member.to_string() }), |_| (Json::Null, false));
+        let updates = (|member: u8| json!({ "add": text(member) }), |_| (Json::Null, false));
         let same = |found: Json, expected| same_members(&found, expected);
         check_against_model(Datatype::GrowOnlySet, steps.clone(), updates, same);
         check_against_model(Datatype::HyperLogLog, steps, updates, |found, expected| {
@@ -132,7 +147,7 @@ proptest! {
     #[test]
     fn fields_of_maps_are_lawful(steps in steps(8)) {
         let remove_map = |_| (json!({ "remove": "outer_map" }), true);
-        let add = |member: u8| nested("s_set", json!({ "add": member.to_string() }));
+        let add = |member: u8| nested("s_set", json!({ "add": text(member) }));
         check_against_model(Datatype::Map, steps.clone(), (add, remove_map), |found, expected| {
             same_members(&found["outer_map"]["s_set"], expected);
         });
@@ -180,6 +195,61 @@ fn an_update_at_two_replicas_counts_once_and_stays_removed() {
 }
 
 #[test]
+fn a_late_copy_of_a_deleted_update_brings_nothing_back() {
+    let add = |member: &str| json!({ "add": member });
+    for (datatype, one) in [(Datatype::HyperLogLog, json!(1)), (Datatype::Set, json!(["c"]))] {
+        let mut replicas = Replicas::new(datatype);
+        replicas.update(0, add("a"));
+        replicas.send(0, 1);
+        let write = replicas.request(0, add("b"));
+        replicas.run(0, &write, true);
+        let seen = replicas.vnodes[0].get("k").context();
+        replicas.vnodes[0].stored(delete("k", seen));
+
+        replicas.vnodes[1].pass(500);
+        replicas.run(1, &write, false);
+        replicas.send(0, 2);
+        replicas.send(1, 2);
+        assert_eq!(replicas.value(2), Json::Null);
+
+        replicas.update(0, add("c"));
+        replicas.send(1, 0);
+        assert_eq!(replicas.value(0), one);
+    }
+}
+
+#[test]
+fn a_deleted_counter_keeps_only_what_came_later() {
+    let mut replicas = Replicas::new(Datatype::Counter);
+    let count = |replicas: &mut Replicas, at: usize, (amount, name), again| {
+        let at_ms = replicas.vnodes[at].host.now_ms;
+        let operation = Operation { at: HybridTime::at_ms(at_ms), name, again, key: None };
+        let add = crate::command::Add { name: put("k", "").name, amount, operation };
+        replicas.vnodes[at].run(KvCommand::Add(Box::new(add)));
+    };
+    count(&mut replicas, 0, (10, 101), false);
+    replicas.send(0, 1);
+    count(&mut replicas, 0, (5, 102), true);
+    let (before, seen) = (replicas.vnodes[0].get("k"), replicas.vnodes[0].get("k").context());
+    replicas.vnodes[0].stored(delete("k", seen));
+    replicas.vnodes[0].pass(10_000);
+    replicas.send(0, 2);
+
+    // A late copy of an addition that was deleted, then a new one at a replica that has missed the delete.
+    count(&mut replicas, 1, (5, 102), false);
+    replicas.send(1, 0);
+    assert_eq!(replicas.value(0), Json::Null);
+    count(&mut replicas, 1, (-3, 103), false);
+    count(&mut replicas, 0, (1, 104), false);
+    replicas.send(1, 0);
+    assert_eq!(replicas.value(0), json!(-2));
+
+    // An import brings it back.
+    replicas.vnodes[2].stored(Put { content: joined_content(&before).unwrap().unwrap(), ..put("k", "") });
+    assert_eq!(replicas.value(2), json!(15));
+}
+
+#[test]
 fn repeated_updates_do_not_grow_the_state() {
     let mut replicas = Replicas::new(Datatype::Map);
     let mut size_after = |updates| {
@@ -191,6 +261,40 @@ fn repeated_updates_do_not_grow_the_state() {
     let (early, late) = (size_after(200), size_after(300));
     assert_eq!(early, late);
     assert_eq!(replicas.value(0)["n_counter"], 500);
+}
+
+#[test]
+fn additions_to_a_large_set_send_little() {
+    let (mut replicas, members) =
+        (Replicas::new(Datatype::Set), |from, to| Vec::from_iter((from..to).map(|n: u32| n.to_string())));
+    replicas.update(0, json!({ "add_all": members(0, 20_000) }));
+    assert!(replicas.replicate(0, 1));
+
+    let mut sent_bytes = 0;
+    for some in members(19_000, 25_000).chunks(10) {
+        replicas.update(0, json!({ "add_all": some }));
+        sent_bytes += replicas.vnodes[0].replicated.last().unwrap().object.bytes();
+        assert!(replicas.replicate(0, 1));
+    }
+    assert!(sent_bytes / 600 < 8000, "{sent_bytes}");
+    assert_eq!(replicas.value(1).as_array().unwrap().len(), 25_000);
+    assert_eq!(replicas.vnodes[0].fold(), replicas.vnodes[1].fold());
+
+    // A replica without the parts stores nothing, until it gets the whole object.
+    let mut write = replicas.request(0, json!({ "add": "last" }));
+    replicas.run(0, &write, false);
+    assert!(!replicas.replicate(0, 2) && replicas.vnodes[2].rows().is_empty());
+    write.put.read = Some(Object::new());
+    replicas.run(0, &write, false);
+    assert!(replicas.replicate(0, 2));
+    assert_eq!(replicas.value(2).as_array().unwrap().len(), 25_001);
+
+    let seen = replicas.vnodes[2].get("k").context();
+    replicas.vnodes[2].stored(delete("k", seen));
+    assert!(
+        replicas.vnodes[2].rows().iter().all(|row| !row.starts_with(b"\0p")),
+        "the parts go with the set"
+    );
 }
 
 #[test]

@@ -207,6 +207,16 @@ impl Change {
         matches!(&self.steps, Steps::Entries(steps) if !steps.removals.is_empty())
     }
 
+    /// At most how much it adds to the state, if it only adds members.
+    pub(super) fn added_bytes(&self) -> Option<usize> {
+        const ENTRY_BYTES_MAX: usize = 64;
+        let Steps::Entries(EntrySteps { removals, additions }) = &self.steps else { return None };
+        let bytes = |(path, addition): (&Blob, _)| {
+            (addition == &Addition::Exists).then(|| path.len() + ENTRY_BYTES_MAX)
+        };
+        additions.iter().map(bytes).sum::<Option<usize>>().filter(|_| removals.is_empty())
+    }
+
     /// Whether it sets a register.
     pub fn has_assignments(&self) -> bool {
         let assigns = |addition| matches!(addition, &Addition::Assign(_));

@@ -12,9 +12,9 @@ Roles: admin may do everything, writer reads and writes data, reader reads it, m
 Create a role of your own with 'grant role:NAME …', then give it with 'add --role NAME'.
 
 Permissions: kv.get put delete list_keys list_buckets get_bucket set_bucket get_bucket_type set_bucket_type
-get_preflist; chat.read send delete; search.query update admin; admin.read change users backup restore;
-MODULE.read and write for modules of your own; kv.* for all of a service, * for everything. Riak's names
-are understood, too.
+get_preflist index mapreduce; chat.read send delete; search.query update admin; admin.read change users
+backup restore; MODULE.read and write for modules of your own; kv.* for all of a service, * for everything.
+Riak's names are understood, too.
 
 Examples:
   ringwork user add ann --role admin

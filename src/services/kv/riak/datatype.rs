@@ -2,8 +2,9 @@
 
 use super::fault::Fault;
 use super::object::{ObjectRequest, client_key, marked, marked_alone};
-use super::path::Bucket;
+use super::path::{Bucket, decode_leniently};
 use super::{Riak, stream};
+use crate::services::kv::portable::PERCENT_ENCODED;
 use crate::services::kv::store::{Fetched, KvFailure, UpdateRequest};
 use actix_web::http::StatusCode;
 use actix_web::http::header::{HeaderValue, LOCATION};
@@ -62,7 +63,10 @@ pub(super) async fn update(
     let (body, _room) = riak.json(request, payload, UPDATE_BYTES_MAX).await?;
     let json = serde_json::from_slice(&body);
     let json = json.map_err(|error| Fault::bad_request(format!("the update is not JSON: {error}")))?;
-    let (update, seen) = Update::from_json(datatype, json)?;
+    let (mut update, seen) = Update::from_json(datatype, json)?;
+    if request.headers().get(PERCENT_ENCODED).is_some_and(|is| is == "true") {
+        update.decode(|text| decode_leniently(&String::from_utf8_lossy(text)));
+    }
     let mut update = UpdateRequest::of(update);
     let seen = seen.map(|text| context::from_text(&text, &asked.name)).transpose();
     update.seen = seen.map_err(|wrong| Fault::bad_request(wrong.to_string()))?;

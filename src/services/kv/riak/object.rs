@@ -7,6 +7,7 @@ use super::path::Bucket;
 use super::query::Parameters;
 use super::render::{Shown, View};
 use super::{Riak, TIMEOUT_MAX, value};
+use crate::services::kv::portable;
 use crate::services::kv::store::{Deleted, PutRequest, Request, WITHIN_DEFAULT};
 use actix_web::http::StatusCode;
 use actix_web::http::header::{HeaderName, HeaderValue, LOCATION, VARY};
@@ -100,8 +101,13 @@ pub(super) async fn put(
     let return_object = asked.parameters.is("returnbody")?;
     let accept = Accept::of(request.headers());
     let headers = request.headers();
-    let (body, _room) = riak.body(request, payload, riak.object_bytes_max).await?;
-    let content = value::content(headers, body)?;
+    let described = value::description_bytes(headers)?;
+    let (mut body, _room) = riak.body(request, payload, riak.object_bytes_max + described).await?;
+    let description = body.split_to(described.min(body.len()));
+    let mut content = value::content(headers, body)?;
+    if described > 0 {
+        portable::describe(&mut content, &description).map_err(Fault::bad_request)?;
+    }
     riak.check_value(&asked.name, &asked.props, &content)?;
     if return_object && !accept.admits(&content.content_type) {
         return Err(Fault::not_acceptable(&content.content_type));

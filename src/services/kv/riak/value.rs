@@ -69,6 +69,16 @@ pub(super) fn content(headers: &HeaderMap, body: Bytes) -> Result<Content, Fault
     Ok(content)
 }
 
+/// The length of the JSON that an import puts before the value; 0 if there is none.
+pub(super) fn description_bytes(headers: &HeaderMap) -> Result<usize, Fault> {
+    // JSON can take six bytes for one.
+    let (name, max) =
+        (crate::services::kv::portable::DESCRIPTION_BYTES, 7 * ringwork_kv::limits::DESCRIPTION_BYTES_MAX);
+    let bytes =
+        optional(headers, name)?.map_or(Some(0), |text| text.parse().ok()).filter(|bytes| *bytes <= max);
+    bytes.ok_or_else(|| Fault::bad_request(format!("{name} must be a number up to {max}")))
+}
+
 /// Splits a header into index terms. As in Riak, the separator is a comma followed by white space, so a term may
 /// contain a comma.
 fn terms(text: &str) -> impl Iterator<Item = &str> {

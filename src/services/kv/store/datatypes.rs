@@ -3,13 +3,16 @@
 
 use super::datatype::{Change, OtherValue, Update, Value};
 use super::{
-    Conditions, Datatype, KvCommand, KvFailure, KvStore, Object, Operation, OperationKey, Outcome, Put,
-    PutDone, PutRefusal, Request, Write, outcome, uncertain, unexpected_reply,
+    Conditions, Datatype, KvCommand, KvFailure, KvReply, KvStore, Object, Operation, OperationKey, Outcome,
+    Put, PutDone, PutRefusal, Request, Write, outcome, uncertain,
 };
 use ringwork_core::clock::dotted::CausalContext;
 use ringwork_core::clock::hybrid::HybridTime;
+use ringwork_core::mutant::{Mutant, planted};
+use ringwork_core::routing::preflist::Role;
 use ringwork_core::routing::quorum::{Count, QuorumOptions};
 use ringwork_runtime::platform::time::Moment;
+use ringwork_runtime::request::Objections;
 
 /// The result of reading a data type.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -108,12 +111,13 @@ impl KvStore {
         let (options, before) =
             (request.quorums.write(request.props)?, request.quorums.read(request.props)?.first);
 
-        // The vnode may have missed the first attempt with this key.
+        // The vnode may have missed the first attempt with this key, or the delete of a HyperLogLog.
+        let reads_first = key.is_some() || datatype == Datatype::HyperLogLog;
         let lacks_context = change.has_removals() && seen.is_none();
-        let read = match key {
-            _ if lacks_context => Some(self.read_for_certain(name, before, ends).await?),
-            Some(_) => self.read_object(name, before, ends).await.ok().map(|(object, _)| object),
-            None => None,
+        let read = match (lacks_context, reads_first) {
+            (true, _) => Some(self.read_for_certain(name, before, ends).await?),
+            (_, true) => self.read_object(name, before, ends).await.ok().map(|(object, _)| object),
+            _ => None,
         };
         if let Some(read) =
             read.as_ref().filter(|read| lacks_context && !key.is_some_and(|key| read.has_key(key)))
@@ -142,20 +146,47 @@ impl KvStore {
             rules: request.props.put_rules(),
             return_object: return_value,
         };
-        let mut is_behind = put.read.as_ref().is_some_and(|read| !read.context().descends(&put.seen));
-        for _ in 0..2 {
-            if is_behind && change.has_removals() {
-                put.read = Some(self.read_observed(request, &put.seen, before, ends).await?);
-            }
-            let write = KvCommand::Write(Box::new(Write { put: put.clone(), operation }));
-            let calls = self.calls.key(name.bytes()).quorum(options).within(self.left(ends));
-            match outcome(calls.run(write).await?)? {
-                Outcome::Done(done) => return Ok(done),
-                Outcome::Behind => is_behind = true,
-                Outcome::Overtaken(..) => break,
-            }
+        if change.has_removals() && put.read.as_ref().is_some_and(|read| !read.context().descends(&put.seen))
+        {
+            put.read = Some(self.read_observed(request, &put.seen, before, ends).await?);
         }
-        Err(unexpected_reply())
+        // A fallback has none of the parts of a large set, so it needs the whole object.
+        let replicas = self.calls.preflist(name.bytes(), request.props.n_val);
+        if !change.has_removals() && replicas.iter().any(|entry| entry.role != Role::Primary) {
+            put.read.get_or_insert_default();
+        }
+        self.send_change(request, Write { put, operation }, (options, before), ends).await
+    }
+
+    /// Sends an update, and once more if a replica lacks something for it.
+    async fn send_change(
+        &self,
+        request: &Request<'_>,
+        mut write: Write,
+        (options, before): (QuorumOptions, QuorumOptions),
+        ends: Moment,
+    ) -> Result<PutDone, KvFailure> {
+        let mut may_be_stored = false;
+        loop {
+            let calls = self.calls.key(request.name.bytes()).quorum(options).within(self.left(ends));
+            let (mut objections, had_read) = (Objections::default(), write.put.read.is_some());
+            let written =
+                calls.run_checked(KvCommand::Write(Box::new(write.clone())), &mut objections).await?;
+            let lacks_parts =
+                objections.replies.contains(&KvReply::Object(None)) && !planted(Mutant::IgnoreMissingParts);
+
+            write.put.read = Some(match outcome(written) {
+                Ok(Outcome::Done(done)) if !lacks_parts => return Ok(done),
+                // A replica that has confirmed has stored nothing. With a read, the vnode sends it the whole object.
+                Ok(Outcome::Done(_)) if !had_read => Object::new(),
+                Ok(Outcome::Behind) if !had_read => {
+                    self.read_observed(request, &write.put.seen, before, ends).await?
+                }
+                Err(failure) if !may_be_stored => return Err(failure),
+                _ => return Err(KvFailure::Unknown { acks: 0 }),
+            });
+            may_be_stored = lacks_parts;
+        }
     }
 
     /// Reads a state that includes what a client has seen. A removal could not cover the rest, so that would return.

@@ -28,6 +28,9 @@ const READ_BYTES_MAX: usize = 4 * 1024 * 1024;
 /// The results of one batch.
 const RESULT_BYTES_MAX: usize = 64 * 1024 * 1024;
 const READS_AT_ONCE: usize = 4;
+/// For how long a failed read of an input is repeated, and after which pause.
+const READ_AGAIN_WITHIN: Duration = Duration::from_secs(15);
+const READ_AGAIN_AFTER: Duration = Duration::from_millis(100);
 /// The batches of other nodes that a node maps at a time.
 const BATCHES_MAX: u64 = 32;
 
@@ -218,13 +221,22 @@ impl KvStore {
         let wrong = |error: &dyn std::fmt::Display| MapFailure::Wrong(format!("{name:?}: {error}"));
         let props = self.bucket_props(name.bucket_type(), &name.bucket()).map_err(|error| wrong(&error))?;
         let unavailable = |why: String| MapFailure::Unavailable(format!("{name:?} cannot be read: {why}"));
-        let object = match self
-            .get_stored(&Request { within: self.left(ends), ..Request::new(&name, &props) })
-            .await
-        {
-            Ok((object, false)) => object,
-            Ok((_, true)) => return Err(unavailable("too few complete replicas are reachable".to_owned())),
-            Err(failure) => return Err(unavailable(failure.to_string())),
+
+        // While a node starts, joins or leaves, some reads are degraded for a moment. One of them must not end the job.
+        let retries_end = ends.min(self.ends(READ_AGAIN_WITHIN));
+        let object = loop {
+            let why = match self
+                .get_stored(&Request { within: self.left(ends), ..Request::new(&name, &props) })
+                .await
+            {
+                Ok((object, false)) => break object,
+                Ok((_, true)) => "too few complete replicas are reachable".to_owned(),
+                Err(failure) => failure.to_string(),
+            };
+            if self.left(retries_end) <= READ_AGAIN_AFTER {
+                return Err(unavailable(why));
+            }
+            tokio::time::sleep(READ_AGAIN_AFTER).await;
         };
 
         let typed = props.datatype.map(|datatype| datatype.value_of(&object)).transpose();
