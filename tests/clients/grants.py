@@ -7,10 +7,10 @@ from older_python import put_back_encryption, put_back_what_python_lost
 
 put_back_what_python_lost()
 
-import riak  # noqa: E402
-import riak.transports.http  # noqa: E402
-import riak.transports.tcp.connection  # noqa: E402
-from riak.security import SecurityCreds  # noqa: E402
+import riak
+import riak.transports.http
+import riak.transports.tcp.connection
+from riak.security import SecurityCreds
 
 put_back_encryption(riak.transports.http)
 put_back_encryption(riak.transports.tcp.connection)
