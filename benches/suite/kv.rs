@@ -210,11 +210,14 @@ fn sets(suite: &Suite, table: &mut Table, cluster: &Cluster<'_>) -> Outcome {
 
 /// Ranges of an index among few and many objects. Each size has a node of its own, with one copy of each object.
 pub fn ranges(suite: &Suite, table: &mut Table) -> Outcome {
+    let start = |host, objects: u64, cache: &str| {
+        let directory = suite.directory.path().join(format!("ranges-{objects}"));
+        let settings = ["quorum.n_val=1", "quorum.r=1", "quorum.w=1", &format!("store.cache_bytes={cache}")];
+        Cluster::alone_at(host, &suite.programs, &directory, &settings)
+    };
     let mut clusters = Vec::new();
     for (host, objects) in (1..).zip(OBJECTS) {
-        let directory = suite.directory.path().join(format!("ranges-{objects}"));
-        let settings = ["quorum.n_val=1", "quorum.r=1", "quorum.w=1"];
-        let cluster = Cluster::alone_at(host, &suite.programs, &directory, &settings)?;
+        let cluster = start(host, objects, "64MiB")?;
         Requests::new(&cluster, &|client, number| client.put("b", number, Some(number)))
             .run(|number| number < objects)?;
         clusters.push(cluster);
@@ -236,9 +239,13 @@ pub fn ranges(suite: &Suite, table: &mut Table) -> Outcome {
     let what = ("CPU of a range of 1000 entries among 1 000 000 objects, over 100 000", Bar::Most(1.3, 1.0));
     compare(suite, table, what, &of(&clusters[1], &many), &of(&clusters[0], &few))?;
 
-    for (cluster, objects) in clusters.into_iter().zip(OBJECTS) {
+    // A stream fills the block cache. With a small one, the growth is what the stream itself takes.
+    for ((cluster, objects), host) in clusters.into_iter().zip(OBJECTS).zip(1..) {
+        cluster.stop()?;
+        let cluster = start(host, objects, "8MiB")?;
+        Requests::new(&cluster, &few).run(|number| number < 100)?;
         let (grown_mb, bytes) = stream_all(cluster.node(0)?)?;
-        let what = format!("memory that a stream of {objects} index entries takes");
+        let what = format!("memory that a stream of {objects} index entries takes, with 8 MiB of cache");
         table.row(&what, Bar::Most(32.0, 8.0), grown_mb, "MB", format!("{} MB sent", bytes >> 20));
         cluster.stop()?;
     }

@@ -5,6 +5,7 @@
 //! |---|---|
 //! | NUL `i`, index, term, key | layout (1), and a bit for each handling of conflicts in which readers see the entry |
 //! | NUL `l`, index, key | the same for all entries of the object that are too long for a row |
+//! | NUL `w` | nothing: there are or were NUL `l` rows |
 //! | NUL `x` | 1 if all objects have their rows; else 0 and the last name that has them |
 //!
 //! The index is twelve bytes of a hash of type, bucket and name, so that the longest key still fits.
@@ -27,6 +28,8 @@ use std::time::Duration;
 
 const ENTRY: u8 = b'i';
 const TOO_LONG: u8 = b'l';
+/// This row says that there are or were entries that are too long. Looking it up is much cheaper than a scan for them.
+const HAD_TOO_LONG: &[u8] = b"\0w";
 const PROGRESS: &[u8] = b"\0x";
 const BUILT: &[u8] = &[1];
 const LAYOUT: u8 = 1;
@@ -96,6 +99,9 @@ pub(crate) fn keep(keyspace: &Keyspace, before: Option<&KvItem>, after: Option<&
     let mut old = rows_of(before);
     for (row, bits) in rows_of(after) {
         if old.remove(&row) != Some(bits) {
+            if row[1] == TOO_LONG {
+                keyspace.put(HAD_TOO_LONG, Vec::new());
+            }
             keyspace.put(row, vec![LAYOUT, bits]);
         }
     }
@@ -112,6 +118,10 @@ pub(super) fn find_too_long(
     conflicts: Conflicts,
     is_wanted: &dyn Fn(&IndexTerm) -> bool,
 ) -> Result<Option<ObjectName>, KvError> {
+    if snapshot.get(HAD_TOO_LONG)?.is_none() {
+        return Ok(None);
+    }
+
     let mut start = prefix(&bucket_prefix(bucket_type, bucket), index);
     start[1] = TOO_LONG;
     let find = |key: &[u8]| -> Result<Option<ObjectName>, KvError> {
