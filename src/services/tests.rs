@@ -86,6 +86,7 @@ fn permissions_resources_and_names_are_validated() {
     for (text, known) in [
         ("kv.get", "kv.get"),
         ("riak_kv.list_keys", "kv.list_keys"),
+        ("riak_kv.mapreduce", "kv.mapreduce"),
         ("riak_core.set_bucket", "kv.set_bucket"),
         ("search.query", "search.query"),
         ("chat.*", "chat.*"),
@@ -95,7 +96,7 @@ fn permissions_resources_and_names_are_validated() {
     ] {
         assert_eq!(permission::parse(text).as_deref(), Ok(known), "{text}");
     }
-    for text in ["", "kv", "kv.gett", "kv.", ".get", "KV.get", "notes.get", "riak_kv.mapreduce"] {
+    for text in ["", "kv", "kv.gett", "kv.", ".get", "KV.get", "notes.get", "riak_kv.map"] {
         assert!(permission::parse(text).is_err(), "{text}");
     }
     assert_eq!(parse_thing("fruit/red apples").as_deref(), Ok("fruit/red%20apples"));
