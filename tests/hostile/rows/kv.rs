@@ -70,8 +70,8 @@ pub(super) fn names() -> Vec<Row> {
         ),
         bare("GET", "/riak/b/k/%zz,_,_", escaped()),
         bare("POST", "/riak/b/k/_,_,_", Refused(405, "allowed: GET, HEAD")),
-        bare("GET", "/buckets/b/index/x", Refused(501, "secondary indexes")),
-        bare("POST", "/types/default/buckets/b/datatypes/k", Refused(501, "data types")),
+        bare("GET", "/buckets/b/index/x", Refused(400, "ends in _bin or _int")),
+        bare("POST", "/types/default/buckets/b/datatypes/k", Refused(400, "valid datatype")),
     ];
     for wrong in ["%", "%4", "%zz", "%%34", "a%", "%u0041"] {
         rows.push(put(wrong, &format!("/buckets/b/keys/{wrong}"), &[], escaped()));

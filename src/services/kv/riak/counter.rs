@@ -5,10 +5,11 @@ use super::Riak;
 use super::fault::Fault;
 use super::object::{ObjectRequest, client_key, marked, marked_alone};
 use super::path::Bucket;
+use crate::services::kv::store::KvFailure;
 use actix_web::web::Payload;
 use actix_web::{HttpRequest, HttpResponse};
 use ringwork_kv::counter::CountRefusal;
-use ringwork_kv::{Counter, OperationKey};
+use ringwork_kv::{Conflicts, Counter, OperationKey};
 
 /// Maximum size of a body, which holds a number as text.
 const NUMBER_BYTES_MAX: usize = 64;
@@ -45,6 +46,11 @@ pub(super) async fn add(
     key: &[u8],
 ) -> Result<HttpResponse, Fault> {
     let asked = ObjectRequest::of(riak, request, bucket, key)?;
+    // The store checks this too, but this answer comes before any about the body.
+    if asked.props.conflicts() != Conflicts::Siblings {
+        return Err(KvFailure::NeedsSiblings.into());
+    }
+
     let return_value = asked.parameters.is("returnvalue")?;
     let (body, _) = riak.body(request, payload, NUMBER_BYTES_MAX).await?;
     let amount: Option<i64> = std::str::from_utf8(&body).ok().and_then(|text| text.trim().parse().ok());
