@@ -489,7 +489,7 @@ impl Vnode for Kv {
     }
 
     /// Objects if this replica has a write that is at least as late, and that the item's writer has not seen. Also
-    /// objects, with no object, if it lacks [`parts`] of the item and so has stored nothing.
+    /// objects, with no object, if it lacks parts of the item and so has stored nothing.
     fn merge_or_object(&mut self, item: KvItem) -> Result<(Merged, Option<KvReply>), KvError> {
         let before = self.load_abridged(&item.name)?;
         let hides = |stored: &&Object| {

@@ -410,7 +410,8 @@ impl Hosted {
                 |error| format!("cannot listen on {address}: {error}. Choose another address with {setting}");
             match listener::listen(address).map_err(why) {
                 Ok(listener) => bound.push((listener, make)),
-                Err(why) if is_optional => tracing::warn!(target: "ringwork::server", "{why}"),
+                // That is normal with several nodes on one machine.
+                Err(why) if is_optional => tracing::info!(target: "ringwork::server", "{why}"),
                 Err(why) => return Err(why),
             }
         }
