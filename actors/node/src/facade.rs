@@ -9,8 +9,8 @@ pub mod prelude {
     pub use ringwork_core::prelude::*;
     #[doc(inline)]
     pub use ringwork_core::prelude::{
-        AddWinsMap, AddWinsSet, CallId, Command, Counter, Effect, Item, ItemModule, ItemsError, Latest,
-        Lease, Max, Min, OfItems, Once, Outgoing, Ranking, Runs, SavedItems,
+        CallId, Command, Counter, Effect, Item, ItemModule, ItemsError, Latest, Lease, Max, Min, OfItems,
+        Once, Outgoing, Ranking, Runs, SavedItems,
     };
     #[doc(inline)]
     pub use ringwork_runtime::actor::{ActorModule, Call, Entries, Handles, OfActor, VnodeHandle};
