@@ -19,6 +19,9 @@ const MEMBERS_PER_LINE: usize = 10_000;
 
 /// The header with the length of a [`Description`] at the start of the body.
 pub(super) const DESCRIPTION_BYTES: &str = "x-ringwork-description-bytes";
+/// The header with the content type of such a request. It has no `Content-Type`, so a node of an earlier release
+/// refuses it, and does not store the description as part of the value.
+pub(super) const DESCRIBED_TYPE: &str = "x-ringwork-content-type";
 /// The header that says that the texts of an update are percent-encoded.
 pub(super) const PERCENT_ENCODED: &str = "x-ringwork-percent-encoded";
 
@@ -208,13 +211,19 @@ fn request(line: Value) -> Result<ImportRequest, String> {
     let route =
         (Method::PUT, format!("{typed}/buckets/{}/keys/{}", line.bucket.in_path()?, line.key.in_path()?));
     let content_type = line.content_type.as_deref().unwrap_or("application/octet-stream");
-    let description: Description = (line.metadata, line.indexes, line.links);
-    let mut body = serde_json::to_vec(&description).map_err(|error| error.to_string())?;
-    let description_bytes = body.len();
-    body.extend(line.value.bytes()?);
+    let value = line.value.bytes()?;
 
-    let mut request = ImportRequest::new(route, String::new(), content_type, body.into());
-    request.add_header(DESCRIPTION_BYTES, description_bytes.to_string());
+    let mut request = if line.metadata.is_empty() && line.indexes.is_empty() && line.links.is_empty() {
+        ImportRequest::new(route, String::new(), content_type, value.into())
+    } else {
+        let description: Description = (line.metadata, line.indexes, line.links);
+        let description = serde_json::to_vec(&description).map_err(|error| error.to_string())?;
+        let mut request =
+            ImportRequest::new(route, String::new(), "", [&description[..], &value].concat().into());
+        request.add_header(DESCRIPTION_BYTES, description.len().to_string());
+        request.add_header(DESCRIBED_TYPE, content_type);
+        request
+    };
     line.content_encoding.into_iter().for_each(|encoding| request.add_header("content-encoding", encoding));
     Ok(request)
 }

@@ -62,7 +62,7 @@ section! {
         siblings_warn: usize = ringwork_kv::limits::SIBLINGS_WARN_DEFAULT, Kind::Count { min: 1, max: 10_000 };
         /// How long clients see the tombstone of a deleted object and its causal context. `delayed`: for
         /// `kv.delete_delay`. `immediate`: not at all. `keep`: for `kv.tombstone_keep`. Deleted objects stay
-        /// deleted in every mode.
+        /// deleted in every mode. The tombstone of a counter, set or map is always kept.
         delete_mode: DeleteMode = DeleteMode::Delayed, Kind::Choice(&["delayed", "immediate", "keep"]);
         /// See `kv.delete_mode`. Make it long enough for a client to rewrite an object that it has just
         /// deleted.

@@ -3,6 +3,7 @@
 
 use super::fault::Fault;
 use super::link;
+use crate::services::kv::portable;
 use actix_web::http::header::{self, HeaderMap, HeaderValue, HttpDate};
 use actix_web::web::Bytes;
 use ringwork_core::clock::dotted::CausalContext;
@@ -43,7 +44,9 @@ fn shown(name: &str) -> &str {
 
 /// Parses the value of a write with its metadata.
 pub(super) fn content(headers: &HeaderMap, body: Bytes) -> Result<Content, Fault> {
-    let announced = optional(headers, header::CONTENT_TYPE.as_str())?.filter(|text| !text.trim().is_empty());
+    let is_described = description_bytes(headers)? > 0;
+    let named = if is_described { portable::DESCRIBED_TYPE } else { header::CONTENT_TYPE.as_str() };
+    let announced = optional(headers, named)?.filter(|text| !text.trim().is_empty());
     let announced = announced.ok_or_else(|| Fault::bad_request("Missing Content-Type request header"))?;
     let (content_type, charset) = media_type(announced);
     let mut content = Content { content_type, charset, ..Content::of(Blob(body)) };
@@ -72,8 +75,7 @@ pub(super) fn content(headers: &HeaderMap, body: Bytes) -> Result<Content, Fault
 /// The length of the JSON that an import puts before the value; 0 if there is none.
 pub(super) fn description_bytes(headers: &HeaderMap) -> Result<usize, Fault> {
     // JSON can take six bytes for one.
-    let (name, max) =
-        (crate::services::kv::portable::DESCRIPTION_BYTES, 7 * ringwork_kv::limits::DESCRIPTION_BYTES_MAX);
+    let (name, max) = (portable::DESCRIPTION_BYTES, 7 * ringwork_kv::limits::DESCRIPTION_BYTES_MAX);
     let bytes =
         optional(headers, name)?.map_or(Some(0), |text| text.parse().ok()).filter(|bytes| *bytes <= max);
     bytes.ok_or_else(|| Fault::bad_request(format!("{name} must be a number up to {max}")))

@@ -46,6 +46,15 @@ async fn a_query_follows_writes_and_deletes() {
     served.stop().await.unwrap();
 }
 
+/// An earlier release would store such a request with its description in the value, so `import` must not send one.
+#[actix_rt::test]
+async fn a_description_with_a_content_type_header_is_refused() {
+    let (served, client) = served().await;
+    let headers = [("x-ringwork-description-bytes", "10"), ("content-type", "text/plain")];
+    assert_eq!(put(&client, "/buckets/b/keys/k", &headers, "[{},[],[]]v").await.status, 400);
+    served.stop().await.unwrap();
+}
+
 #[actix_rt::test]
 async fn a_set_takes_updates_and_no_values() {
     let (served, client) = served().await;
@@ -60,6 +69,7 @@ async fn a_set_takes_updates_and_no_values() {
     assert_eq!(value(&removed)["value"], json!(["b"]));
 
     assert_eq!(put(&client, "/types/sets/buckets/b/keys/k", &[], "plain").await.status, 400);
+    assert_eq!(post(&client, "/types/sets/buckets/b/counters/new", json!(1)).await.status, 400);
     assert_eq!(post(&client, "/buckets/b/datatypes/k", json!({ "add": "a" })).await.status, 400);
     let large = post(&client, path, json!({ "add": "x".repeat(9000) })).await;
     assert_eq!((large.status, &value(&get(&client, path, &[]).await)["value"]), (413, &json!(["b"])));
