@@ -20,9 +20,8 @@ use ringwork_core::cluster::metadata::Family;
 use ringwork_runtime::context::run_time_settings::RunTimeSetting;
 use ringwork_runtime::platform::time::Clock;
 use std::io::{self, IsTerminal, Write};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::mpsc;
+use std::sync::{Arc, OnceLock, mpsc};
 use std::time::Duration;
 use style::Style;
 use tracing_subscriber::fmt::MakeWriter;
@@ -40,7 +39,8 @@ const LAST_LINES_WITHIN: Duration = Duration::from_secs(2);
 /// How long a panicking thread waits for its message to be written, so that the log explains a subsequent abort.
 const PANIC_WITHIN: Duration = Duration::from_millis(100);
 
-// A process has one logger, so these counters are global.
+// A process has one logger, so its queue and counters are global.
+static QUEUE: OnceLock<Arc<Queue>> = OnceLock::new();
 static DROPPED: AtomicU64 = AtomicU64::new(0);
 static REPEATED: AtomicU64 = AtomicU64::new(0);
 
@@ -117,6 +117,7 @@ impl Log {
         let (filter, handle) = reload::Layer::new(filter);
         let grouping_layer = GroupingLayer { grouping: grouping.clone(), queue: queue.clone() };
         tracing_subscriber::registry().with(filter).with(lines).with(grouping_layer).try_init()?;
+        QUEUE.get_or_init(|| queue.clone());
         let writer =
             Writer { queue: queue.clone(), grouping: grouping.clone(), output, style, lost: Lost::default() };
         std::thread::Builder::new().name("ringwork-log".to_owned()).spawn(move || writer.run())?;
@@ -180,6 +181,12 @@ impl Drop for Log {
 pub(crate) fn print_final_message(words: Vec<u8>) {
     let (sender, receiver) = mpsc::channel();
     let print = move || {
+        // Other threads may still log, and the reason for the exit must be the last line.
+        if let Some(queue) = QUEUE.get() {
+            queue.close();
+            queue.wait_until_written(LAST_LINES_WITHIN / 2);
+        }
+
         // If standard error is closed, the exit code still reports the failure.
         let _ = io::stderr().write_all(&words);
         let _ = sender.send(());

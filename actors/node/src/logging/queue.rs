@@ -39,6 +39,7 @@ struct State {
     full: bool,
     /// Whether the writer thread is busy with an entry or with its own summaries.
     writing: bool,
+    is_closed: bool,
 }
 
 impl Queue {
@@ -49,6 +50,10 @@ impl Queue {
     /// Queues a line. Returns false if it was dropped.
     pub(super) fn offer(&self, line: Vec<u8>) -> bool {
         let mut state = self.locked();
+        if state.is_closed {
+            return false;
+        }
+
         let share = if state.full { 2 } else { 1 };
         state.full = state.lines >= LINES_MAX / share || state.bytes + line.len() > BYTES_MAX / share;
         let fits = !state.full;
@@ -64,6 +69,11 @@ impl Queue {
         drop(state);
         self.arrived.notify_one();
         fits
+    }
+
+    /// Takes no more lines. Those that are queued are still written.
+    pub(super) fn close(&self) {
+        self.locked().is_closed = true;
     }
 
     /// Requests that the log file be reopened before any queued line is written.
@@ -159,6 +169,15 @@ mod tests {
             assert!(queue.wait_until_written(Duration::from_secs(60)), "more is asked for");
             queue.offer(b"b\n".to_vec());
         });
+    }
+
+    #[test]
+    fn a_closed_queue_keeps_its_lines_and_takes_no_more() {
+        let queue = Queue::default();
+        queue.offer(b"a\n".to_vec());
+        queue.close();
+        assert!(!queue.offer(b"b\n".to_vec()));
+        assert_eq!(drain(&queue), [Entry::Line(b"a\n".to_vec())]);
     }
 
     #[test]
