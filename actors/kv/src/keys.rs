@@ -67,6 +67,10 @@ impl Row for KvRow {
 impl Question<Kv> for KvList {
     type Row = KvRow;
 
+    fn waits_for_repair(&self) -> bool {
+        IndexQuery::in_list(self).is_some()
+    }
+
     fn cover(
         &self,
         snapshot: &Snapshot,

@@ -3,6 +3,7 @@
 //! this node ([`service_core`]) and from other nodes (`remote`).
 
 pub(crate) mod answering;
+pub(crate) mod catching_up;
 pub(crate) mod changed_feeds;
 pub(crate) mod due_jobs;
 pub(crate) mod hosted;

@@ -11,6 +11,7 @@ use crate::context::repair_monitor::{RepairLine, RepairSettings};
 use crate::net::Channel;
 use crate::net::families;
 use crate::partition::answering::{self, moving, not_now};
+use crate::partition::catching_up::CatchingUp;
 use crate::partition::hosted::Hosting;
 use crate::partition::remote::TreesAsked;
 use crate::partition::service_core::ServiceCore;
@@ -37,6 +38,7 @@ use ringwork_core::wire::codec;
 use std::collections::{BTreeMap, BTreeSet};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
 
@@ -82,13 +84,14 @@ pub(crate) struct AntiEntropy<V: Vnode> {
 struct Circumstances {
     view: Arc<RingView>,
     trees: u64,
+    failures: u64,
     settings: RepairSettings,
     serves: bool,
 }
 
 impl PartialEq for Circumstances {
     fn eq(&self, other: &Self) -> bool {
-        let of = |it: &Self| (it.trees, it.settings, it.serves);
+        let of = |it: &Self| (it.trees, it.failures, it.settings, it.serves);
         Arc::ptr_eq(&self.view, &other.view) && of(self) == of(other)
     }
 }
@@ -140,12 +143,19 @@ impl<V: Vnode> AntiEntropy<V> {
         // stored.
         let serves = node.spawner.complete() && !node.is_stopping() && !node.is_outside();
         let (settings, trees) = (node.repair.settings(), self.service.trees.changes());
-        let around = Circumstances { view: view.clone(), trees, settings, serves };
+        let failures = node.completeness.failures.load(Ordering::SeqCst);
+        let around = Circumstances { view: view.clone(), trees, failures, settings, serves };
         let now_ms = self.now_ms();
         if self.resting.as_ref().is_some_and(|(until_ms, as_of)| now_ms < *until_ms && *as_of == around) {
             return node.repair.grow_older(V::SERVICE, self.schedule.oldest_ms(now_ms));
         }
         let held = self.held(view.state());
+        if self.service.catching_up.load().failures != failures {
+            // All partitions, because one that is on its way here may lack a write, too.
+            let partitions = view.size().partitions().collect();
+            self.schedule.compare_anew(&partitions);
+            self.service.catching_up.store(Arc::new(CatchingUp { failures, partitions }));
+        }
         if serves && view.state().was_ever_shared() {
             if node.repair.settings().compares() {
                 self.build_next(&held, ctx);
@@ -179,17 +189,29 @@ impl<V: Vnode> AntiEntropy<V> {
             let answers = view.availability(holder) == Availability::Up;
             (holder == node.id || answers && view.can_be_asked(V::SERVICE, holder)).then_some(holder)
         };
+        let catching_up = self.service.catching_up.load_full();
+        let mut unverified = node.unverified.of(V::SERVICE);
+        unverified.extend(node.refills.open(V::SERVICE, view.state(), node.id));
+        unverified.extend(&catching_up.partitions);
         let around = Surroundings {
             size: view.size(),
             n: node.quorum.n_val,
             ready: &ready,
-            unverified: &(&node.unverified.of(V::SERVICE)
-                | &node.refills.open(V::SERVICE, view.state(), node.id)),
+            unverified: &unverified,
             holder: &holder,
             limit: settings.exchanges,
             interval_ms: milliseconds(settings.interval),
             pressure: pressure(&self.service),
         };
+
+        if !catching_up.partitions.is_empty() {
+            let is_here = |partition: &Partition| held.contains(partition) || moving.contains(partition);
+            let open = catching_up.partitions.iter().filter(|partition| is_here(partition));
+            let partitions =
+                open.copied().filter(|open| !self.schedule.is_caught_up(*open, &around)).collect();
+            self.service.catching_up.store(Arc::new(CatchingUp { partitions, ..*catching_up }));
+        }
+
         let Decisions { surveys: root_comparisons, starts } = self.schedule.decide(self.now_ms(), &around);
         for root_comparison in root_comparisons {
             let look = comparing_roots::look(self.service.clone(), root_comparison);

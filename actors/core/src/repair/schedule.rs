@@ -7,7 +7,7 @@
 //! Most pairs are equal most of the time. So the roots of all pairs with one node are compared together first, in a
 //! [`RootComparison`], one at a time with each node. Pairs that are not found equal get an exchange.
 
-use super::exchange::{Ending, NotNow, Repaired, SETTLE_MS};
+use super::exchange::{Ending, NotNow, Repaired, SETTLE_MS, Side};
 use super::root_comparison::Sight;
 use crate::ids::{NodeId, Partition};
 use crate::limits::ROOT_COMPARISON_TREES_MAX;
@@ -25,6 +25,9 @@ const SETTLE_MS_SPREAD: u64 = SETTLE_MS + SETTLE_MS / 7 + 1;
 /// If the fullest queue is filled to this percentage, only one exchange runs; from `PRESSURE_STOP` on none is started.
 const PRESSURE_SLOW: u8 = 25;
 const PRESSURE_STOP: u8 = 60;
+/// A replica that refuses this many comparisons in a row is not waited for. A single refusal is common: each replica is
+/// incomplete for a moment after another node has returned.
+const REFUSALS_MAX: u8 = 2;
 
 /// Two replicas of a group. The first one begins.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
@@ -107,6 +110,8 @@ struct PairState {
     /// The pause after it.
     rest: Rest,
     failures: u32,
+    /// How many comparisons in a row the other replica has refused, for a reason other than overload.
+    refusals: u8,
     /// How often in a row the trees differed but the items did not.
     trees_differed: u32,
     /// The leaves that differed, if the last comparison was a first look.
@@ -141,6 +146,12 @@ enum Rest {
 impl PairState {
     fn is_at_rest(&self) -> bool {
         !self.running && !self.in_root_comparison
+    }
+
+    /// Forgets all results. A second look would only see the differences of the first.
+    fn begin_anew(&mut self) {
+        (self.was_compared, self.refusals, self.before) = (false, 0, None);
+        (self.next, self.rest) = (Next::RootComparison, Rest::Of(PAUSE_MS));
     }
 
     /// When the pair is due. The times are spread over an eighth of the pause, constant for each pair, so that not all
@@ -342,6 +353,10 @@ impl Schedule {
         let is_outdated = std::mem::take(&mut state.is_outdated);
         state.was_compared |= !is_outdated
             && matches!(ending, Ending::Equal | Ending::Repaired { more: false, .. } | Ending::TreesDiffer);
+        state.refusals = match ending {
+            Ending::NotNow(Side::Theirs, why, _) if *why != NotNow::Busy => state.refusals.saturating_add(1),
+            _ => 0,
+        };
         state.next = match ending {
             Ending::Unsettled(_) | Ending::GaveUp { .. } => Next::Exchange,
             _ => Next::RootComparison,
@@ -386,7 +401,7 @@ impl Schedule {
         };
         state.ended_ms = Some(now_ms);
         if is_outdated {
-            state.rest = Rest::Of(PAUSE_MS);
+            state.begin_anew();
         }
         consequence
     }
@@ -395,10 +410,16 @@ impl Schedule {
     pub fn compare_anew(&mut self, partitions: &BTreeSet<Partition>) {
         for (_, state) in self.states.iter_mut().filter(|(pair, _)| partitions.contains(&pair.mine)) {
             state.is_outdated = !state.is_at_rest();
-            if std::mem::take(&mut state.was_compared) {
-                state.rest = Rest::Of(PAUSE_MS);
-            }
+            state.begin_anew();
         }
+    }
+
+    /// Whether a partition has been compared with all other replicas that can be compared now.
+    pub fn is_caught_up(&self, partition: Partition, around: &Surroundings<'_>) -> bool {
+        let is_done = |state: &PairState| state.was_compared || state.refusals >= REFUSALS_MAX;
+        let mut reachable = pairs_with(around.size, around.n, partition)
+            .filter(|pair| (around.holder)(pair.theirs).is_some());
+        around.ready.contains(&partition) && reachable.all(|pair| self.states.get(&pair).is_some_and(is_done))
     }
 
     /// Whether a partition that was unverified has been compared with all other replicas since.

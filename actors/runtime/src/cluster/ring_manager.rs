@@ -497,11 +497,17 @@ impl RingManager {
         ctx: &mut Context<Self>,
     ) {
         if self.availability != availability {
-            for (node, (generation, _)) in &availability {
-                let before = self.availability.get(node).map_or(0, |(before, _)| *before);
-                if before > 0 && *generation > before && !planted(Mutant::NoDoubt) {
+            for (node, (generation, seen)) in &availability {
+                let known = self.availability.get(node).filter(|(generation, _)| *generation > 0);
+                let Some((generation_before, seen_before)) = known else { continue };
+
+                let has_returned = generation > generation_before;
+                if has_returned && !planted(Mutant::NoDoubt) {
                     self.completeness.returned(*node);
                     self.node.completeness.returns.fetch_add(1, Ordering::SeqCst);
+                }
+                if has_returned || (seen != seen_before && *seen != Availability::Up) {
+                    self.node.completeness.failures.fetch_add(1, Ordering::SeqCst);
                 }
             }
             self.availability = availability;

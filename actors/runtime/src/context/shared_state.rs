@@ -29,6 +29,8 @@ pub(crate) struct CompletenessState {
     pub(crate) epoch: AtomicU64,
     /// How often a member came back in a new life. What it took in as hints for this node is then unknown.
     pub(crate) returns: AtomicU64,
+    /// How often a member was found silent or restarted, this node included. It may have lost copies of writes.
+    pub(crate) failures: AtomicU64,
     /// Other nodes have been told, or are being told, that this node stops. From then on no replica here is complete.
     pub(crate) leaving: AtomicBool,
     /// Partitions of this node for which other members may have hints, as last published by the ring manager.

@@ -313,6 +313,8 @@ struct Begun {
     telemetry: Arc<Telemetry>,
     generations: Arc<Generations>,
     unverified: Unverified,
+    /// The last run was in a cluster, and did not stop in order.
+    has_failed: bool,
     stamp_life: Boot,
     /// Where the last run ended, unless it is known that the store may lack writes.
     last_run: Option<Position>,
@@ -409,7 +411,8 @@ impl DataDirectory {
         let is_shared = state.members().count() > 1;
         // If the directory was copied while the node ran, its files are of different moments, and it is unknown what is
         // missing.
-        let torn = copied && self.before.is_some() && !self.stopped_in_peace() && is_shared;
+        let has_failed = self.before.is_some() && !self.stopped_in_peace() && is_shared;
+        let torn = copied && has_failed;
         let (node, random) = (self.identity.node, options.randomness.clone());
         let lost = self.rebuild || torn;
         let generations = Generations::load(store.clone(), storage.clone(), random, state, node, lost)?;
@@ -421,7 +424,18 @@ impl DataDirectory {
         let unverified = Unverified::begin(&*store, may_have_lost && is_shared, state.held_set(node))?;
         let random = options.randomness.bytes().map_err(StartError::Randomness)?;
         let stamp_life = Boot(u32::from_be_bytes(random) & STAMP_LIFE_MASK);
-        Ok(Begun { store, storage, hybrid, telemetry, generations, unverified, stamp_life, last_run, origin })
+        Ok(Begun {
+            store,
+            storage,
+            hybrid,
+            telemetry,
+            generations,
+            unverified,
+            has_failed,
+            stamp_life,
+            last_run,
+            origin,
+        })
     }
 }
 
@@ -464,6 +478,7 @@ fn share(
         checked_services: Default::default(),
         // Any partition may have hints elsewhere, until all members have answered.
         completeness: CompletenessState {
+            failures: AtomicU64::new(begun.has_failed.into()),
             maybe_hinted: ArcSwap::from_pointee(state.held_set(identity.node)),
             ..Default::default()
         },

@@ -5,6 +5,7 @@ use crate::context::node_core::NodeCore;
 use crate::context::run_time_settings::RunTimeSetting;
 use crate::net::families;
 use crate::net::{Channel, LinkError, Network, SendError};
+use crate::partition::catching_up::CatchingUp;
 use crate::partition::changed_feeds::ChangedFeeds;
 use crate::partition::due_jobs::DueJobs;
 use crate::partition::late_copies::LateCopies;
@@ -52,6 +53,8 @@ pub struct ServiceCore<V: Vnode> {
     pub(crate) changed_feeds: ChangedFeeds,
     /// State of the hash trees of each vnode on this node.
     pub(crate) trees: TreeTable,
+    /// Written by the anti-entropy actor.
+    pub(crate) catching_up: ArcSwap<CatchingUp>,
     /// Acknowledged writes that a replica still lacks.
     pub(crate) late_copies: LateCopies<V>,
     /// When the vnodes have timers, messages or effects to carry out.
@@ -118,6 +121,7 @@ impl<V: Vnode> ServiceCore<V> {
             listings: Default::default(),
             changed_feeds: ChangedFeeds::default(),
             trees: TreeTable::new(),
+            catching_up: ArcSwap::default(),
             late_copies: LateCopies::default(),
             master: OnceLock::new(),
             node,

@@ -461,3 +461,34 @@ fn an_unverified_partition_starts_comparisons_with_all_replicas() {
     starts(&mut schedule, 2, &around(&NONE));
     assert!(!schedule.is_verified(size, 3, mine), "the pairs that others begin are forgotten");
 }
+
+#[test]
+fn catching_up_waits_only_for_replicas_that_can_be_compared() {
+    let (mut schedule, mine) = (Schedule::default(), Partition(9));
+    let ready = BTreeSet::from([mine]);
+    let around = Surroundings {
+        size: size(64),
+        n: 3,
+        ready: &ready,
+        unverified: &ready,
+        holder: &|partition| Some(owner(partition, 3)).filter(|holder| *holder != node(2)),
+        limit: 100,
+        interval_ms: 15_000,
+        pressure: 0,
+    };
+    let mut round = |now_ms, ending: Ending| {
+        for start in starts(&mut schedule, now_ms, &around) {
+            schedule.ended(now_ms, start.pair, &ending);
+        }
+        let is_caught_up = schedule.is_caught_up(mine, &around);
+        if is_caught_up {
+            schedule.compare_anew(&ready);
+        }
+        is_caught_up
+    };
+    let refusal = |why| Ending::NotNow(Side::Theirs, why, Repaired::default());
+
+    assert!(round(0, Ending::Equal), "the node that is down is not waited for");
+    assert!(!round(10_000, refusal(NotNow::Busy)) && !round(20_000, refusal(NotNow::Busy)));
+    assert!(!round(30_000, refusal(NotNow::Building)) && round(40_000, refusal(NotNow::Building)));
+}

@@ -6,6 +6,7 @@ use crate::partition::messages::{PageAsk, ReplyTo, VnodeAnswer};
 use crate::platform::time::Moment;
 use ringwork_core::module::keyspace::Sequence;
 use ringwork_core::module::page::read_page;
+use ringwork_core::module::question::Question;
 use ringwork_core::module::vnode::Vnode;
 use ringwork_core::mutant::{Mutant, planted};
 use ringwork_core::routing::quorum::Refusal;
@@ -22,6 +23,11 @@ impl<V: Vnode> VnodeActor<V> {
         if !is_whole && !planted(Mutant::ListIncomplete) {
             return reply.answer(VnodeAnswer::Refused(Refusal::Incomplete));
         }
+        if ask.question.waits_for_repair() && service.is_catching_up(partition) {
+            let why = "a node has failed, and this replica is still being compared with the others";
+            return reply.answer(VnodeAnswer::Refused(Refusal::Unavailable(why.to_owned())));
+        }
+
         let Some(state) = &self.state else { return };
         state.host.committed(Sequence(self.committed.load(Ordering::Acquire)));
         let snapshot = state.host.snapshot();

@@ -1,0 +1,32 @@
+//! Replicas that may lack writes because a node has failed. A coordinator acknowledges a write before the last replica
+//! has it, and only the coordinator would send it again. So after each failure all replicas are compared at once, see
+//! [`crate::repair`]. This module records which have not been compared yet.
+//!
+//! These replicas still count as complete. A read asks a quorum and so finds the write, and it must not depend on a
+//! comparison. Only listings that ask for it wait.
+
+use crate::partition::service_core::ServiceCore;
+use ringwork_core::ids::Partition;
+use ringwork_core::module::vnode::Vnode;
+use std::collections::BTreeSet;
+use std::sync::atomic::Ordering;
+
+/// See the module's head.
+#[derive(Default)]
+pub(crate) struct CatchingUp {
+    /// The number of node failures that the comparisons have begun for.
+    pub(crate) failures: u64,
+    /// The partitions that have not been compared since.
+    pub(crate) partitions: BTreeSet<Partition>,
+}
+
+impl<V: Vnode> ServiceCore<V> {
+    /// Whether the replica of this partition waits for its comparison after the failure of a node.
+    pub(crate) fn is_catching_up(&self, partition: Partition) -> bool {
+        let known = self.catching_up.load();
+        let failures = self.node.completeness.failures.load(Ordering::SeqCst);
+        (known.failures != failures || known.partitions.contains(&partition))
+            && self.node.repair.settings().compares()
+            && self.node.ring.load().state().was_ever_shared()
+    }
+}
