@@ -32,7 +32,7 @@ fn switched_off(settings: &Settings) -> Module {
         (
             "kv",
             settings.section::<kv::settings::KvSettings>().enabled,
-            &["/buckets", "/types", "/riak", "/mapred"],
+            &["/buckets", "/types", "/riak", "/mapred", "/kv/batch"],
         ),
     ];
     let off = modules.into_iter().filter(|(_, is_enabled, _)| !is_enabled);

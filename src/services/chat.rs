@@ -17,7 +17,7 @@ use actix_web::{HttpRequest, web};
 use ringwork_chat::{Chat, ChatConfig};
 use ringwork_node::command::client::CliError;
 use ringwork_node::declare;
-use ringwork_node::front::{Problem, event_stream, input, only_get};
+use ringwork_node::front::{Problem, event_stream, input, only_get, only_post};
 use ringwork_node::modules::{Examples, Metric, Module, Modules, Needed, Permissions, Route};
 use settings::ChatSettings;
 use std::io::{stderr, stdout};
@@ -69,6 +69,12 @@ pub(crate) fn configured(settings: &ChatSettings) -> Module {
         .state(move |node| Some(ChatState { chat: node.service::<Chat>()?, text_bytes_max }))
         .routes(routes)
         .permissions(permission)
+        .pipelined(user_of_path)
+}
+
+fn user_of_path(path: &str) -> Option<Vec<u8>> {
+    let user = path.strip_prefix("/chat/users/")?.strip_suffix("/messages")?;
+    Some(ringwork_node::percent::decode(user, false))
 }
 
 fn permission(route: &Route) -> Option<Needed> {
@@ -76,6 +82,8 @@ fn permission(route: &Route) -> Option<Needed> {
         (&Method::GET, ["chat", "users", ..]) => "chat.read",
         (&Method::DELETE, ["chat", "users", ..]) => "chat.delete",
         (_, ["chat", "users", ..]) => "chat.send",
+        // The users are in the body, so the route checks the permissions.
+        (_, ["chat", "messages"]) => return Some(Needed::login()),
         _ => return None,
     };
     Some(Needed::new(permission, route.parts.get(2..3).unwrap_or_default()))
@@ -93,6 +101,7 @@ pub fn routes(config: &mut web::ServiceConfig) {
                     Problem::method(request.method().as_str(), "GET, HEAD, POST, DELETE").response()
                 })),
         )
+        .service(only_post("/chat/messages", web::post().to(messages::batch::send)))
         .service(only_get("/chat/users", web::get().to(users::users)))
         .service(
             only_get("/chat/users/{user:[^/]*}/stream", web::get().to(stream::stream))

@@ -109,6 +109,7 @@ fn with_port(kv: &KvSettings, port: Option<Port>) -> Module {
             }))
         })
         .permissions(riak::permission)
+        .pipelined(riak::key_of_path)
 }
 
 /// The routing key of an object and its number of replicas. The key alone would give the wrong nodes.

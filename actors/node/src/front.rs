@@ -8,6 +8,8 @@
 pub mod access;
 mod admission;
 pub mod audit;
+#[doc(hidden)]
+pub mod batch;
 pub mod budget;
 pub mod changes;
 mod connection;
@@ -18,6 +20,8 @@ pub(crate) mod listener;
 mod metric;
 pub mod openapi;
 mod origins;
+#[doc(hidden)]
+pub mod overlap;
 pub mod problem;
 pub mod session;
 pub(crate) mod traffic;
@@ -99,6 +103,8 @@ pub struct ModuleStates {
     states: BTreeMap<TypeId, Box<dyn Any + Send + Sync>>,
     pub(crate) metrics: Vec<Metric>,
     pub(crate) traffic: traffic::Traffic,
+    /// See [`crate::modules::Module::pipelined`].
+    pub(crate) keys_of_paths: Vec<crate::modules::KeyOfPath>,
     /// The memory that the node may use, if it has a limit.
     pub(crate) memory_bytes_max: Option<u64>,
 }

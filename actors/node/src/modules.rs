@@ -36,6 +36,9 @@ pub type Actors<A> = web::Data<Service<OfActor<A>>>;
 /// Adds a module's routes; each HTTP worker calls it once.
 pub type Routes = Arc<dyn Fn(&mut web::ServiceConfig) + Send + Sync>;
 
+/// See [`Module::pipelined`].
+pub(crate) type KeyOfPath = fn(&str) -> Option<Vec<u8>>;
+
 type Host = Box<dyn FnOnce(NodeBuilder) -> NodeBuilder>;
 type MakeState = Box<dyn FnOnce(&Node, &mut ModuleStates)>;
 type MakeRoutes = Box<dyn FnOnce(&Node, &web::Data<AppState>) -> Option<Routes>>;
@@ -103,6 +106,7 @@ struct Rest {
     stopping: Vec<Stopping>,
     metrics: Vec<Metric>,
     permissions: Vec<Classify>,
+    keys_of_paths: Vec<KeyOfPath>,
     ports: Vec<(Port, MakeServe)>,
 }
 
@@ -193,6 +197,14 @@ impl Module {
     /// request needs the `read` or `write` permission of the service named by its first path segment.
     pub fn permissions(mut self, classify: Classify) -> Self {
         self.rest.permissions.push(classify);
+        self
+    }
+
+    /// Lets requests overlap that a client sends on one connection without waiting for answers. `key_of` gets the path
+    /// as it was sent, and returns the one key that the route reads or writes, decoded. Requests for one key still run
+    /// in their order. If it returns `None`, the request runs alone.
+    pub fn pipelined(mut self, key_of: fn(&str) -> Option<Vec<u8>>) -> Self {
+        self.rest.keys_of_paths.push(key_of);
         self
     }
 
@@ -426,6 +438,7 @@ impl Hosted {
                 make(node, &mut states);
             }
             states.metrics.append(&mut module.metrics);
+            states.keys_of_paths.append(&mut module.keys_of_paths);
         }
         states
     }

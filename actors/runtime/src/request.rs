@@ -2,6 +2,7 @@
 //! machines on the node that received the request. This module decides which replica is asked when, and follows a
 //! partition that has moved to its new holder. Core decides when a request ends, and with which result.
 
+mod batch;
 mod coverage;
 pub mod feed;
 mod following;
@@ -13,6 +14,8 @@ mod replicas;
 mod run;
 mod write;
 
+#[doc(hidden)]
+pub use batch::in_key_order;
 pub use coverage::{Covering, Listing};
 pub use following::Following;
 pub use following_all::FollowingAll;

@@ -1,5 +1,6 @@
 //! The routes of chat in `/openapi.json`.
 
+use super::messages::batch::{Batch, BatchOutcomes};
 use super::messages::{SendBody, Sent};
 use super::users::ShownUsers;
 use ringwork_chat::limits::{KEY_BYTES_MAX, USER_BYTES_MAX};
@@ -59,6 +60,9 @@ ringwork_node::declare!(Described(|api| {
         .header("Idempotency-Key", text(1, KEY_BYTES_MAX + 2), "The same key is the same message")
         .takes::<SendBody>()
         .answers::<Sent>(201);
+    with_quorums(api.route("POST /chat/messages", "Sends many messages"))
+        .takes::<Batch>()
+        .answers::<BatchOutcomes>(200);
     with_quorums(api.route("GET /chat/users/{user}/messages", "Reads a page of messages"))
         .query("limit", json!({ "type": "integer", "minimum": 1 }), "By default 100")
         .query("after", id(), "An id, or next or resume of an earlier page")

@@ -1,6 +1,7 @@
 //! The chat routes: send, get and delete. Each validates its input, calls the chat service and translates the result.
 //! The chat module defines messages and how pages are merged.
 
+pub(super) mod batch;
 mod keyed;
 pub(super) mod written;
 
@@ -93,17 +94,23 @@ async fn try_send(
 ) -> Result<HttpResponse, Problem> {
     let user = user_of(request)?;
     let asked = Query::parse(request, &[])?.quorum(state.request_timeout)?;
-    let key = match input::idempotency_key(request)? {
-        None => None,
-        Some(text) => {
-            let parsed = IdempotencyKey::parse(&text, state.core.clock.wall_ms());
-            Some(parsed.map_err(|error| Problem::bad_request("bad-idempotency-key", error.to_string()))?)
-        }
-    };
+    let key = input::idempotency_key(request)?.map(|text| key_of(state, &text)).transpose()?;
     let body: SendBody = {
         let bytes = input::body(request, payload, state.body_bytes_max, state.request_timeout).await?;
         input::json(request, &bytes, SEND_EXAMPLE)?
     };
+
+    let content = content_of(state, body)?;
+    let stored = send_one(state, &user, key, content, Bounds::new(state, asked)).await?;
+    Ok(answer_send(state, &user, stored))
+}
+
+fn key_of(state: &AppState, text: &str) -> Result<IdempotencyKey, Problem> {
+    let parsed = IdempotencyKey::parse(text, state.core.clock.wall_ms());
+    parsed.map_err(|error| Problem::bad_request("bad-idempotency-key", error.to_string()))
+}
+
+fn content_of(state: &AppState, body: SendBody) -> Result<Content, Problem> {
     let text_bytes_max = state.module::<ChatState>()?.text_bytes_max;
     if body.text.len() > text_bytes_max {
         let (found, max) = (body.text.len(), text_bytes_max);
@@ -114,12 +121,27 @@ async fn try_send(
     if let Some(from) = &body.from {
         validate_from(from).map_err(|error| Problem::bad_request("bad-from", error.to_string()))?;
     }
-    let content = Content { text: body.text, from: body.from };
-    let bounds = Bounds::new(state, asked);
+    Ok(Content { text: body.text, from: body.from })
+}
+
+/// A message that enough replicas have confirmed.
+struct Stored {
+    id: MessageId,
+    written: Written<ChatReply>,
+}
+
+async fn send_one(
+    state: &AppState,
+    user: &str,
+    key: Option<IdempotencyKey>,
+    content: Content,
+    bounds: Bounds,
+) -> Result<Stored, Problem> {
+    // The futures of sends with a key are large, and each send would have room for them.
     match key {
-        None => send_minted(state, &user, content, bounds).await,
-        Some(IdempotencyKey::Id(id)) => send_with_id(state, &user, id, content, bounds).await,
-        Some(IdempotencyKey::Text(key)) => keyed::send(state, &user, key, content, bounds).await,
+        None => send_minted(state, user, content, bounds).await,
+        Some(IdempotencyKey::Id(id)) => Box::pin(send_with_id(state, user, id, content, bounds)).await,
+        Some(IdempotencyKey::Text(key)) => Box::pin(keyed::send(state, user, key, content, bounds)).await,
     }
 }
 
@@ -129,17 +151,17 @@ async fn send_minted(
     user: &str,
     content: Content,
     bounds: Bounds,
-) -> Result<HttpResponse, Problem> {
+) -> Result<Stored, Problem> {
     let mut above = HybridTime::default();
     for _ in 0..MINT_ATTEMPTS_MAX {
         let id = MessageId::from_stamp(state.core.stamp_above(above));
         let item = ChatItem::Message { user: user.to_owned(), id, content: content.clone() };
         let written = merge(state, user, item, bounds).await?;
         if written.declined != Some(Merged::Absorbed) {
-            return answer_send(state, user, id, written);
+            return stored(id, written);
         }
         // A delete mark lies above the id: mint above the mark.
-        let page = read_page(state, newest(user, None, 1), bounds).await?.page;
+        let page = Box::pin(read_page(state, newest(user, None, 1), bounds)).await?.page;
         above = page.mark.map_or(above, |mark| mark.hybrid_time());
     }
     let detail = "the user's log was repeatedly deleted up to a time in the future; nothing was written";
@@ -153,19 +175,19 @@ async fn send_with_id(
     id: MessageId,
     content: Content,
     bounds: Bounds,
-) -> Result<HttpResponse, Problem> {
+) -> Result<Stored, Problem> {
     // If two contents have the same id, a join keeps one, not necessarily the first. So check for reuse of the id
     // before writing. Only concurrent sends can still conflict in the join.
     let (after, before) = (id.previous(), id.next());
     let own = PageQuery { user: user.to_owned(), after, before, limit: 1, backward: false };
-    let stored = read_page(state, own, bounds).await?.page;
-    if stored.items.iter().any(|item| item.id() == id && item.content() != Some(&content)) {
+    let known = read_page(state, own, bounds).await?.page;
+    if known.items.iter().any(|item| item.id() == id && item.content() != Some(&content)) {
         state.core.telemetry.merge_conflicts.increment();
         return Err(reused_key(id));
     }
     let item = ChatItem::Message { user: user.to_owned(), id, content };
     let written = merge(state, user, item, bounds).await?;
-    answer_send(state, user, id, written)
+    stored(id, written)
 }
 
 fn reused_key(id: MessageId) -> Problem {
@@ -174,22 +196,20 @@ fn reused_key(id: MessageId) -> Problem {
     Problem::conflict("idempotency-key-reused", detail).with("id", id.to_string())
 }
 
-fn answer_send<R>(
-    state: &AppState,
-    user: &str,
-    id: MessageId,
-    written: Written<R>,
-) -> Result<HttpResponse, Problem> {
+fn stored(id: MessageId, written: Written<ChatReply>) -> Result<Stored, Problem> {
     match (&written.verdict, written.declined) {
-        (Verdict::Done, _) => {}
+        (Verdict::Done, _) => Ok(Stored { id, written }),
         (Verdict::Declined, Some(Merged::Absorbed)) => {
             let detail = "the user's log has been deleted up to an id above this one: the message was deleted, \
                           or came too late to be stored";
-            return Err(Problem::conflict("deleted", detail).with("id", id.to_string()));
+            Err(Problem::conflict("deleted", detail).with("id", id.to_string()))
         }
-        (Verdict::Declined, _) => return Err(reused_key(id)),
-        (verdict, _) => return Err(failed_send(verdict, Some(id))),
+        (Verdict::Declined, _) => Err(reused_key(id)),
+        (verdict, _) => Err(failed_send(verdict, Some(id))),
     }
+}
+
+fn answer_send(state: &AppState, user: &str, Stored { id, written }: Stored) -> HttpResponse {
     let text = id.to_string();
     let names: Vec<Arc<str>> = written.nodes.iter().map(|node| state.core.name_of(*node)).collect();
     let nodes = names.iter().map(AsRef::as_ref).collect();
@@ -209,7 +229,7 @@ fn answer_send<R>(
     if let Ok(value) = HeaderValue::from_bytes(&location) {
         response.insert_header((LOCATION, value));
     }
-    Ok(response.json(sent))
+    response.json(sent)
 }
 
 fn failed_send(verdict: &Verdict, id: Option<MessageId>) -> Problem {

@@ -55,6 +55,8 @@ fn request(line: Value) -> Result<ImportRequest, String> {
     let route = (Method::POST, format!("/chat/users/{}/messages", percent_encode(&user)));
     let body = json!({ "text": text, "from": from }).to_string().into();
     let mut request = ImportRequest::new(route, key.clone().unwrap_or_default(), "application/json", body);
+    let message = json!({ "user": user, "text": text, "from": from, "idempotency_key": key });
+    request.allow_batch("/chat/messages", Some("messages"), &message);
     key.into_iter().for_each(|key| request.add_header("idempotency-key", key));
     Ok(request)
 }

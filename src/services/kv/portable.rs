@@ -35,9 +35,9 @@ declare!(Restorable::new("bucket", "kv", |name, _| {
 declare!(Portable::new("kv", exporter, request));
 
 /// Bytes, as a text where they are one.
-#[derive(Serialize, Deserialize)]
+#[derive(Clone, Serialize, Deserialize)]
 #[serde(untagged, deny_unknown_fields, expecting = "expected a text, or {\"base64\": TEXT}")]
-enum Data {
+pub(super) enum Data {
     Text(String),
     Binary { base64: String },
 }
@@ -48,7 +48,7 @@ impl Data {
             .map_or_else(|_| Self::Binary { base64: STANDARD.encode(bytes) }, |text| Self::Text(text.into()))
     }
 
-    fn bytes(self) -> Result<Vec<u8>, String> {
+    pub(super) fn bytes(self) -> Result<Vec<u8>, String> {
         match self {
             Self::Text(text) => Ok(text.into()),
             Self::Binary { base64 } => STANDARD.decode(base64).map_err(|error| format!("base64: {error}")),
@@ -63,7 +63,7 @@ impl Data {
 /// One value. An object with siblings has a line for each.
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Line {
+pub(super) struct Line {
     #[serde(rename = "type", skip_serializing_if = "Option::is_none")]
     bucket_type: Option<String>,
     bucket: Data,
@@ -101,8 +101,14 @@ type Description = (BTreeMap<String, String>, Vec<(String, Data)>, Vec<(Data, Da
 
 /// Adds a [`Description`] in JSON to a value.
 pub(super) fn describe(content: &mut Content, json: &[u8]) -> Result<(), String> {
-    let (metadata, indexes, links): Description =
-        serde_json::from_slice(json).map_err(|why| why.to_string())?;
+    add_description(content, serde_json::from_slice(json).map_err(|why| why.to_string())?)
+}
+
+/// Adds a [`Description`] to a value, and checks the result.
+pub(super) fn add_description(
+    content: &mut Content,
+    (metadata, indexes, links): Description,
+) -> Result<(), String> {
     content.metadata.extend(metadata);
     for (name, term) in indexes {
         content.indexes.insert(IndexEntry::parse(&name, &term.bytes()?).map_err(|why| why.to_string())?);
@@ -154,7 +160,7 @@ fn update_request(line: Value) -> Result<ImportRequest, String> {
     Ok(request)
 }
 
-fn line_of(name: &ObjectName, content: &Content) -> Line {
+pub(super) fn line_of(name: &ObjectName, content: &Content) -> Line {
     let charset = content.charset.as_ref().map(|charset| format!("; charset={charset}")).unwrap_or_default();
     let term = |term: &IndexTerm| match term {
         IndexTerm::Binary(bytes) => Data::of(bytes),
@@ -205,7 +211,9 @@ fn request(line: Value) -> Result<ImportRequest, String> {
         return update_request(line);
     }
 
+    let mut operation = line.clone();
     let line: Line = serde_json::from_value(line).map_err(|error| error.to_string())?;
+    operation["op"] = "put".into();
     let typed =
         line.bucket_type.map(|named| format!("/types/{}", encode(named.as_bytes()))).unwrap_or_default();
     let route =
@@ -225,5 +233,6 @@ fn request(line: Value) -> Result<ImportRequest, String> {
         request
     };
     line.content_encoding.into_iter().for_each(|encoding| request.add_header("content-encoding", encoding));
+    request.allow_batch("/kv/batch", Some("operations"), &operation);
     Ok(request)
 }

@@ -1,11 +1,13 @@
 //! Riak's protocol buffers. A frame is its length in four bytes, a code, and a message. This file reads the frames of a
-//! connection, handles TLS and logins, and dispatches requests, one after the other.
+//! connection, handles TLS and logins, and dispatches requests. They run one after the other, except for those of
+//! `keyed`.
 //!
 //! Reading order: `messages` and `request` (parsing), `failure` (errors), `options` (what requests have in common);
 //! then `objects`, `datatypes`, `lists`, `props`, `search` (handlers).
 
 mod datatypes;
 mod failure;
+mod keyed;
 mod lists;
 mod messages;
 mod objects;
@@ -26,6 +28,7 @@ use request::Request;
 use ringwork_core::routing::quorum::Refusal;
 use ringwork_node::front::access::Caller;
 use ringwork_node::front::budget::Reserved;
+use ringwork_node::front::overlap::Overlap;
 use ringwork_node::front::session::{Outcome, Serve, Session};
 use std::io;
 use std::sync::Arc;
@@ -56,9 +59,9 @@ pub(super) fn server(riak: web::Data<Riak>) -> Serve {
             statistics.connects.add(riak.app.core.clock.moment());
             let _active = Active::within(&statistics.connections, u64::MAX);
 
-            let (input, output) = (BytesMut::new(), Vec::new());
+            let (input, overlap) = (BytesMut::new(), Overlap::default());
             let mut connection =
-                Connection { riak: &riak, session, input, output, client_id: Bytes::from_static(&[0; 4]) };
+                Connection { riak: &riak, session, input, overlap, client_id: Bytes::from_static(&[0; 4]) };
             while connection.serve_one().await.is_ok() {}
         })
     })
@@ -78,12 +81,43 @@ pub(crate) fn read_request(code: u8, bytes: &[u8]) {
 
 /// One client.
 struct Connection<'a> {
-    riak: &'a Riak,
+    riak: &'a web::Data<Riak>,
     session: Session,
     input: BytesMut,
-    output: Vec<u8>,
+    overlap: Overlap,
     /// Stored and returned, without effect, as in Riak.
     client_id: Bytes,
+}
+
+/// An encoded answer.
+struct Frame {
+    bytes: Vec<u8>,
+    _room: Reserved,
+}
+
+impl Frame {
+    fn of(riak: &Riak, code: u8, message: &impl Message) -> Result<Self, Failure> {
+        let length = message.encoded_len();
+        let _room = riak.reserve(length)?;
+
+        let mut bytes = Vec::with_capacity(HEAD_BYTES + length);
+        bytes.put_u32(u32::try_from(length + 1).map_err(|_| Failure::invalid("the answer is too large"))?);
+        bytes.put_u8(code);
+        message.encode(&mut bytes).map_err(|error| Failure::invalid(error.to_string()))?;
+        Ok(Self { bytes, _room })
+    }
+
+    /// The answer to a write that has succeeded. If there is no room for it, that must not look like a refusal.
+    fn of_write(riak: &Riak, code: u8, whole: &impl Message, bare: &impl Message) -> Result<Self, Failure> {
+        Self::of(riak, code, whole).or_else(|_| Self::of(riak, code, bare))
+    }
+
+    /// An error means that the connection cannot go on.
+    fn of_failure(riak: &Riak, failure: &Failure) -> io::Result<Self> {
+        let Failure::Told(_, text) = failure else { return Err(io::ErrorKind::BrokenPipe.into()) };
+        let answer = messages::ErrorAnswer { text: text.clone().into(), code: 0 };
+        Self::of(riak, ERROR, &answer).map_err(|_| io::ErrorKind::BrokenPipe.into())
+    }
 }
 
 fn timed_out(_: tokio::time::error::Elapsed) -> io::Error {
@@ -157,35 +191,26 @@ impl Connection<'_> {
         Ok(Request::decode(code, message).map(|request| (request, room)))
     }
 
-    /// Sends a frame.
-    async fn send(&mut self, code: u8, message: &impl Message) -> Result<(), Failure> {
-        let bytes = message.encoded_len();
-        let _room = self.riak.reserve(bytes)?;
-        self.output.clear();
-        self.output.reserve(HEAD_BYTES + bytes);
-        self.output
-            .put_u32(u32::try_from(bytes + 1).map_err(|_| Failure::invalid("the answer is too large"))?);
-        self.output.put_u8(code);
-        message.encode(&mut self.output).map_err(|error| Failure::invalid(error.to_string()))?;
-
+    async fn write(&mut self, bytes: &[u8]) -> io::Result<()> {
         let (stream, within) =
-            (self.session.stream(), Duration::from_secs((bytes / BYTES_PER_SECOND_MIN) as u64));
+            (self.session.stream(), Duration::from_secs((bytes.len() / BYTES_PER_SECOND_MIN) as u64));
         let written = async {
-            stream.write_all(&self.output).await?;
+            stream.write_all(bytes).await?;
             stream.flush().await
         };
-        let written = timeout(STALLED_AFTER + within, written).await;
-        if self.output.capacity() > BUFFER_BYTES {
-            self.output = Vec::new();
-        }
-        written.ok().and_then(Result::ok).ok_or(Failure::Closed)
+        timeout(STALLED_AFTER + within, written).await.map_err(timed_out)?
+    }
+
+    /// Sends a frame.
+    async fn send(&mut self, code: u8, message: &impl Message) -> Result<(), Failure> {
+        let frame = Frame::of(self.riak, code, message)?;
+        self.write(&frame.bytes).await.map_err(|_| Failure::Closed)
     }
 
     /// Reports a failure to the client. An error means that the connection cannot go on.
     async fn refuse(&mut self, failure: &Failure) -> io::Result<()> {
-        let Failure::Told(_, text) = failure else { return Err(io::ErrorKind::BrokenPipe.into()) };
-        let answer = messages::ErrorAnswer { text: text.clone().into(), code: 0 };
-        self.send(ERROR, &answer).await.map_err(|_| io::ErrorKind::BrokenPipe.into())
+        let frame = Frame::of_failure(self.riak, failure)?;
+        self.write(&frame.bytes).await
     }
 
     /// Waits for the next part of a stream. The stream ends if the node stops, or if the login is no longer valid.
@@ -216,6 +241,9 @@ impl Connection<'_> {
                 Err(problem) => Err(Failure::invalid(format!("Authentication failed: {}", problem.detail()))),
             },
             Ok(_) if self.session.needs_login() => Err(self.login_needed()),
+            Ok(first) if first.0.is_keyed() && self.has_keyed_request() => {
+                return Box::pin(self.serve_group(first)).await;
+            }
             Ok((request, _room)) => return self.admit(request).await,
         };
         if let Err(failure) = served { self.refuse(&failure).await } else { Ok(()) }
@@ -247,17 +275,17 @@ impl Connection<'_> {
         if let Err(failure) = served { self.refuse(&failure).await } else { Ok(()) }
     }
 
-    /// The numbers are the codes of the answers.
     async fn dispatch(&mut self, request: Request, caller: &Caller) -> Result<(), Failure> {
-        let riak = self.riak;
-        match request {
-            Request::Get(get) => self.send(10, &objects::get(riak, caller, get).await?).await,
-            Request::Put(put) => objects::put(self, caller, *put).await,
-            // The futures of the others are large, and each connection would have room for them.
-            other => Box::pin(self.dispatch_others(other, caller)).await,
+        if !request.is_keyed() {
+            // Their futures are large, and each connection would have room for them.
+            return Box::pin(self.dispatch_others(request, caller)).await;
         }
+
+        let frame = keyed::answer(self.riak, caller, request).await?;
+        self.write(&frame.bytes).await.map_err(|_| Failure::Closed)
     }
 
+    /// The numbers are the codes of the answers.
     async fn dispatch_others(&mut self, request: Request, caller: &Caller) -> Result<(), Failure> {
         let riak = self.riak;
         match request {
@@ -271,7 +299,6 @@ impl Connection<'_> {
                 let (node, version) = (riak.app.core.name.to_string().into(), RIAK_VERSION.into());
                 self.send(8, &messages::ServerInfo { node, version }).await
             }
-            Request::Delete(delete) => self.send(14, &objects::delete(riak, caller, delete).await?).await,
             Request::ListBuckets(list) => lists::buckets(self, caller, list).await,
             Request::ListKeys(list) => lists::keys(self, caller, list).await,
             Request::GetBucket(bucket) => self.send(20, &props::of_bucket(riak, caller, bucket)?).await,
@@ -284,12 +311,6 @@ impl Connection<'_> {
             Request::Job(job) => lists::job(self, caller, job).await,
             Request::Query(query) => lists::query(self, caller, *query).await,
             Request::GetPreflist(get) => self.send(34, &objects::preflist(riak, caller, get)?).await,
-            Request::AddToCounter(add) => {
-                self.send(51, &datatypes::add_to_counter(riak, caller, add).await?).await
-            }
-            Request::GetCounter(get) => self.send(53, &datatypes::counter(riak, caller, get).await?).await,
-            Request::Fetch(fetch) => self.send(81, &datatypes::fetch(riak, caller, fetch).await?).await,
-            Request::Update(update) => datatypes::update(self, caller, *update).await,
             Request::Search(asked) => self.send(28, &search::find(riak, caller, *asked).await?).await,
             Request::GetIndex(named) => self.send(55, &search::indexes(riak, caller, named)?).await,
             Request::PutIndex(put) => self.send(12, &search::put_index(riak, caller, put).await?).await,
@@ -298,22 +319,7 @@ impl Connection<'_> {
             }
             Request::GetSchema(named) => self.send(59, &search::schema(riak, caller, named)?).await,
             Request::PutSchema(put) => self.send(12, &search::put_schema(riak, caller, put).await?).await,
-            Request::Get(_) | Request::Put(_) | Request::Login(_) | Request::StartTls => {
-                Err(Failure::invalid("the request is out of place"))
-            }
-        }
-    }
-
-    /// Sends the answer to a write that has succeeded. If there is no room for it, that must not look like a refusal.
-    async fn send_done(
-        &mut self,
-        code: u8,
-        whole: &impl Message,
-        bare: &impl Message,
-    ) -> Result<(), Failure> {
-        match self.send(code, whole).await {
-            Err(Failure::Told(..)) => self.send(code, bare).await,
-            sent => sent,
+            _ => Err(Failure::invalid("the request is out of place")),
         }
     }
 }

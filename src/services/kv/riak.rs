@@ -2,10 +2,11 @@
 //! on path and method. The store ([`crate::services::kv::store`]) carries out the operations.
 //!
 //! Reading order: `path` (routing); `query`, `value`, `link`, `accept` (request parsing); `render`, `fault`,
-//! `stream` (responses); then `object`, `walk`, `counter`, `datatype`, `bucket`, `list`, `index`, `job`, `about`.
+//! `stream` (responses); then `object`, `batch`, `walk`, `counter`, `datatype`, `bucket`, `list`, `index`, `job`, `about`.
 
 mod about;
 mod accept;
+mod batch;
 mod bucket;
 mod counter;
 mod datatype;
@@ -107,9 +108,18 @@ pub(crate) fn read_path(path: &str) {
     let _ = Target::of(path);
 }
 
+/// The key that a request reads or writes. Equal keys of different buckets only overlap less.
+pub(super) fn key_of_path(path: &str) -> Option<Vec<u8>> {
+    match Target::of(path).ok()? {
+        Target::Object(_, key) | Target::Counter(_, key) | Target::Datatype(_, Some(key)) => Some(key),
+        _ => None,
+    }
+}
+
 /// The permission that a request needs.
 pub(super) fn permission(route: &Route) -> Option<Needed> {
-    if let ["" | "stats"] = route.parts {
+    // A batch checks the permissions for each of its operations.
+    if let ["" | "stats"] | ["kv", "batch"] = route.parts {
         return Some(Needed::login());
     }
     let ["buckets" | "types" | "riak" | "mapred", ..] = route.parts else { return None };
@@ -156,6 +166,7 @@ pub fn routes(config: &mut web::ServiceConfig) {
     config
         .service(ringwork_node::front::only_get("/", web::get().to(about::resources)))
         .service(ringwork_node::front::only_get("/stats", web::get().to(about::stats)))
+        .service(ringwork_node::front::only_post("/kv/batch", web::post().to(batch::answer)))
         .configure(super::bucket_types::routes);
 }
 

@@ -78,8 +78,12 @@ fn exporter(metadata: Metadata) -> Exporter {
 
 fn request(line: Value) -> Result<ImportRequest, String> {
     let Line { index, document } = serde_json::from_value(line).map_err(|error| error.to_string())?;
-    let route = (Method::POST, format!("/solr/{}/update", percent_encode(&index)));
+    let path = format!("/solr/{}/update", percent_encode(&index));
     // If the unique key has another name, all documents are sent in order.
     let id = document.get("id").map(Value::to_string).unwrap_or_default();
-    Ok(ImportRequest::new(route, id, "application/json", json!([document]).to_string().into()))
+    let document = Value::from(document);
+    let body = format!("[{document}]").into();
+    let mut request = ImportRequest::new((Method::POST, path.clone()), id, "application/json", body);
+    request.allow_batch(path, None, &document);
+    Ok(request)
 }

@@ -77,6 +77,11 @@ impl Door {
         self.inside.load(Ordering::Relaxed)
     }
 
+    /// How many more requests would be admitted.
+    pub(super) fn room(&self) -> usize {
+        self.max.saturating_sub(self.inside())
+    }
+
     /// The number of responses being built or sent.
     pub(crate) fn sending(&self) -> usize {
         self.sending.load(Ordering::Relaxed)
@@ -108,7 +113,8 @@ pub async fn admit(
     next: Next<impl MessageBody + 'static>,
 ) -> Result<ServiceResponse<BoxBody>, Error> {
     let (id, begun) = (state.core.next_request(), state.core.clock.moment());
-    let exchange = request.conn_data::<Rc<Exchange>>().cloned();
+    let exchange =
+        request.conn_data::<Rc<Exchange>>().cloned().or_else(|| request.extensions().get().cloned());
     let open = always_open(request.request());
     let permit = state.door.enter();
     let unreadable = exchange.as_ref().and_then(|exchange| exchange.unreadable());

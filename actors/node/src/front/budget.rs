@@ -39,6 +39,14 @@ impl AnswerBudget {
         Some(HeldAnswer { bytes: Some(bytes), _room: room })
     }
 
+    /// Counts a response that must be sent even if the budget is exhausted.
+    #[doc(hidden)]
+    pub fn hold_anyway(self: &Arc<Self>, bytes: impl Into<Bytes>) -> HeldAnswer {
+        let (bytes, mut room) = (bytes.into(), Reserved { counted: 0, budget: self.clone() });
+        room.grow(bytes.len());
+        HeldAnswer { bytes: Some(bytes), _room: room }
+    }
+
     /// Reserves memory, for example for a body that is about to be read. Returns `None` if the budget is exhausted.
     pub fn reserve(self: &Arc<Self>, bytes: usize) -> Option<Reserved> {
         let counted = if bytes < COUNTED_BYTES_MIN { 0 } else { bytes };

@@ -1,5 +1,6 @@
 //! An adapter between a client's socket and the HTTP library. It passes on one request at a time, each after the
-//! previous response is written. `requests` finds request boundaries, and `head` parses and validates heads.
+//! previous response is written. `requests` finds request boundaries, `head` parses and validates heads, and
+//! `pipeline` lets requests overlap.
 //!
 //! This works around three problems of the library. It reads ahead, and then formats a response for the version, method
 //! and keep-alive mode of the last request read. It silently closes the connection after a request that offers a
@@ -10,24 +11,27 @@
 mod client_stream;
 mod head;
 mod http2;
+pub(super) mod pipeline;
 mod requests;
 
 use super::admission::Sending;
+use super::overlap::Overlap;
 use super::problem::Problem;
 use actix_http::Protocol;
 use actix_web::body::{BodySize, BoxBody, MessageBody};
 use actix_web::web::Bytes;
-use bytes::BytesMut;
+use bytes::{Buf, BytesMut};
 pub(crate) use client_stream::{Client, ClientStream};
 pub(super) use head::http2_refused;
+use pipeline::{Group, OUTPUT_BYTES_MAX, Pipelines};
 use requests::Requests;
 use ringwork_runtime::net::certificates::Certificates;
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::io;
 use std::pin::Pin;
 use std::rc::Rc;
 use std::sync::Arc;
-use std::task::{Context, Poll, Waker};
+use std::task::{Context, Poll, Waker, ready};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 
@@ -49,11 +53,12 @@ pub(crate) struct Connection<Io> {
     frames: Option<http2::Frames>,
     /// With HTTP/2: whether the last poll has read something.
     has_read: bool,
+    pipelines: Option<Rc<Pipelines>>,
 }
 
 /// State shared between the connection and its current request.
 #[derive(Default)]
-pub(super) struct Exchange {
+pub(crate) struct Exchange {
     answered: Cell<bool>,
     /// The number of requests in flight.
     open: Cell<usize>,
@@ -63,12 +68,26 @@ pub(super) struct Exchange {
     /// Set while the response is written but not yet flushed.
     unflushed: Cell<Option<Sending>>,
     client: Rc<Client>,
+    /// The requests that run together with the one that the library has got last.
+    group: Cell<Option<Box<Group>>>,
+    overlap: Cell<Overlap>,
+    /// Their answers, which precede what the library writes.
+    output: RefCell<BytesMut>,
+    /// The task to wake when the output is written.
+    writer: Cell<Option<Waker>>,
+    /// One of these answers has broken off, so no later one can be written.
+    is_broken: Cell<bool>,
 }
 
 impl Exchange {
     /// What is known of the client.
     pub(super) fn client(&self) -> &Client {
         &self.client
+    }
+
+    /// Takes the requests that run together with the current one.
+    pub(super) fn group(&self) -> Option<Box<Group>> {
+        self.group.take()
     }
 
     /// Takes the parse error, if the current request is the placeholder for a malformed one.
@@ -93,6 +112,10 @@ impl Drop for Underway {
     fn drop(&mut self) {
         self.exchange.unflushed.set(self.sending.take());
         self.exchange.open.set(self.exchange.open.get() - 1);
+        if self.exchange.open.get() > 0 {
+            return;
+        }
+
         self.exchange.answered.set(true);
         if let Some(reader) = self.exchange.reader.take() {
             reader.wake();
@@ -106,12 +129,13 @@ impl Connection<ClientStream> {
         stream: TcpStream,
         certificates: Option<Arc<Certificates>>,
         is_at_operators_address: bool,
+        pipelines: Option<Rc<Pipelines>>,
     ) -> Self {
         let client = Client::of(&stream, is_at_operators_address);
         let frames = http2::is_spoken(&stream).await.then(http2::Frames::new);
         let stream = ClientStream::new(stream, certificates, client.clone());
         let exchange = Rc::new(Exchange { client, ..Exchange::default() });
-        Self { exchange, frames, ..Self::new(stream) }
+        Self { exchange, frames, pipelines, ..Self::new(stream) }
     }
 }
 
@@ -126,6 +150,7 @@ impl<Io> Connection<Io> {
             exchange: Rc::default(),
             frames: None,
             has_read: false,
+            pipelines: None,
         }
     }
 
@@ -146,6 +171,13 @@ impl<Io> Connection<Io> {
         if self.buffered.is_empty() {
             return;
         }
+
+        let pipelines = self.pipelines.as_ref().filter(|_| self.requests.is_before_request());
+        if let Some((group, bytes)) = pipelines.and_then(|all| all.group(&self.exchange, &self.buffered)) {
+            self.buffered.advance(bytes);
+            self.exchange.group.set(Some(Box::new(group)));
+        }
+
         let sorted = self.requests.sort(&self.buffered, self.ended);
         let mut buffered = self.buffered.split_to(sorted.taken);
         buffered.truncate(sorted.unchanged);
@@ -222,7 +254,7 @@ impl<Io: AsyncRead + Unpin> AsyncRead for Connection<Io> {
             let new = &into.filled()[before..];
             this.ended = new.is_empty();
             // Fast path: a single complete request or a part of a body needs no copy.
-            let passed = if this.buffered.is_empty() { this.requests.pass(new) } else { 0 };
+            let passed = if this.buffered.is_empty() { this.requests.pass_single(new) } else { 0 };
             this.buffered.extend_from_slice(&new[passed..]);
             into.set_filled(before + passed);
             if passed > 0 {
@@ -232,16 +264,48 @@ impl<Io: AsyncRead + Unpin> AsyncRead for Connection<Io> {
     }
 }
 
+impl<Io: AsyncWrite + Unpin> Connection<Io> {
+    /// Writes the answers of a group.
+    fn poll_output(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        let mut output = self.exchange.output.borrow_mut();
+        while !output.is_empty() {
+            match ready!(Pin::new(&mut self.io).poll_write(context, &output))? {
+                0 => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
+                written if written < output.len() => output.advance(written),
+                _ => {
+                    *output = BytesMut::new();
+                    self.exchange.writer.take().into_iter().for_each(Waker::wake);
+                }
+            }
+        }
+        Poll::Ready(if self.exchange.is_broken.get() {
+            Err(io::ErrorKind::BrokenPipe.into())
+        } else {
+            Ok(())
+        })
+    }
+}
+
 impl<Io: AsyncWrite + Unpin> AsyncWrite for Connection<Io> {
     fn poll_write(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
+        // The last answer of a group goes out with the others.
+        let waiting = self.exchange.output.borrow().len();
+        if waiting > 0 && waiting + bytes.len() <= OUTPUT_BYTES_MAX && !self.exchange.is_broken.get() {
+            self.exchange.output.borrow_mut().extend_from_slice(bytes);
+            return Poll::Ready(Ok(bytes.len()));
+        }
+
+        ready!(self.poll_output(context))?;
         Pin::new(&mut self.io).poll_write(context, bytes)
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        ready!(self.poll_output(context))?;
+
         // The library flushes when it has written all that it has.
         let flushed = Pin::new(&mut self.io).poll_flush(context);
         if flushed.is_ready() {
@@ -251,6 +315,7 @@ impl<Io: AsyncWrite + Unpin> AsyncWrite for Connection<Io> {
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        ready!(self.poll_output(context))?;
         Pin::new(&mut self.io).poll_shutdown(context)
     }
 }

@@ -301,7 +301,12 @@ pub fn header<'a>(request: &'a HttpRequest, name: &'static str) -> Result<Option
 /// and most clients send it without; both are the same key.
 pub fn idempotency_key(request: &HttpRequest) -> Result<Option<String>, Problem> {
     let Some(sent) = header(request, "idempotency-key")? else { return Ok(None) };
-    let key = unquoted(sent).unwrap_or_else(|| sent.to_owned());
+    checked_key(unquoted(sent).unwrap_or_else(|| sent.to_owned())).map(Some)
+}
+
+/// Checks an idempotency key, wherever it was given.
+#[doc(hidden)]
+pub fn checked_key(key: String) -> Result<String, Problem> {
     let wrong = |why: String| {
         let detail = format!(
             "the idempotency key {why}: 1 to {IDEMPOTENCY_KEY_BYTES_MAX} printable bytes are expected"
@@ -316,7 +321,7 @@ pub fn idempotency_key(request: &HttpRequest) -> Result<Option<String>, Problem>
     }
     match key.find(char::is_control) {
         Some(at) => wrong(format!("has a control character at byte {at}")),
-        None => Ok(Some(key)),
+        None => Ok(key),
     }
 }
 

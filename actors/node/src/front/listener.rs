@@ -2,18 +2,22 @@
 //! requests.
 
 use super::AppState;
-use super::connection::{ClientStream, Connection};
+use super::connection::pipeline::{self, Pipelines};
+use super::connection::{ClientStream, Connection, Exchange};
 use super::session::{Serve, Session};
-use actix_http::{HttpService, Request, Response};
+use actix_http::{HttpService, Request, Response, ServiceConfig};
 use actix_server::Server;
-use actix_service::{IntoServiceFactory, Service, ServiceFactory, ServiceFactoryExt, fn_service, map_config};
-use actix_web::body::MessageBody;
+use actix_service::{
+    IntoServiceFactory, Service, ServiceFactory, ServiceFactoryExt, apply_fn_factory, fn_service, map_config,
+};
+use actix_web::body::{BoxBody, MessageBody};
 use actix_web::dev::AppConfig;
 use actix_web::{Error, web};
 use futures_util::FutureExt;
 use std::fmt::Debug;
 use std::io;
 use std::net::{SocketAddr, TcpListener};
+use std::rc::Rc;
 use std::time::Duration;
 use tokio::net::{TcpSocket, TcpStream};
 
@@ -76,9 +80,22 @@ where
     let Bounds { workers, connections_max, head_timeout, keep_alive } = *bounds;
     let certificates = state.security.certificates().cloned();
     let connections = |address: SocketAddr, is_for_operators: bool| {
-        let (application, certificates) = (application.clone(), certificates.clone());
+        let (application, certificates, state) = (application.clone(), certificates.clone(), state.clone());
         move || {
-            let application = application().into_factory().map_err(|error| error.into().error_response());
+            let application = application()
+                .into_factory()
+                .map(|response| response.into().map_into_boxed_body())
+                .map_err(|error| Response::<BoxBody>::from(error.into().error_response()));
+            let application = apply_fn_factory(application, |request: Request, application| {
+                let exchange = request.conn_data::<Rc<Exchange>>();
+                match exchange.and_then(|exchange| Some((exchange.group()?, exchange.clone()))) {
+                    None => application.call(request).left_future(),
+                    Some((group, exchange)) => {
+                        let call = |request| application.call(request);
+                        pipeline::run(exchange, *group, request, call).map(Ok).right_future()
+                    }
+                }
+            });
             let application = map_config(application, move |()| {
                 // The library has no other constructor for this; its own test server uses it too.
                 AppConfig::__priv_test_new(false, address.to_string(), address)
@@ -92,12 +109,17 @@ where
                     data.insert(connection.exchange());
                 })
                 .finish(application);
-            let certificates = certificates.clone();
+
+            let config =
+                ServiceConfig::new(keep_alive.into(), head_timeout, CLOSE_WITHIN, false, Some(address));
+            let (certificates, pipelines) =
+                (certificates.clone(), Rc::new(Pipelines { state: state.clone(), config }));
             fn_service(move |stream: TcpStream| {
-                let certificates = certificates.clone();
+                let (certificates, pipelines) = (certificates.clone(), Some(pipelines.clone()));
                 async move {
                     let peer = stream.peer_addr().ok();
-                    let connection = Connection::accepted(stream, certificates, is_for_operators).await;
+                    let connection =
+                        Connection::accepted(stream, certificates, is_for_operators, pipelines).await;
                     let protocol = connection.protocol();
                     Ok((connection, protocol, peer))
                 }

@@ -308,14 +308,20 @@ impl Problem {
         self.status
     }
 
-    /// The answer to send.
-    pub fn response(self) -> HttpResponse {
-        let mut body = self.more;
+    /// The body of the answer.
+    #[doc(hidden)]
+    pub fn to_json(&self) -> Value {
+        let mut body = self.more.clone();
         body.insert("type".into(), json!(format!("urn:ringwork:problem:{}", self.code)));
         body.insert("title".into(), json!(self.title));
         body.insert("status".into(), json!(self.status.as_u16()));
         body.insert("detail".into(), json!(self.detail));
         body.insert("code".into(), json!(self.code));
+        body.into()
+    }
+
+    /// The answer to send.
+    pub fn response(self) -> HttpResponse {
         let mut response = HttpResponse::build(self.status);
         response.insert_header((CONTENT_TYPE, "application/problem+json"));
         if self.retry_after_s > 0 {
@@ -329,7 +335,7 @@ impl Problem {
         if let Some(allow) = self.allow {
             response.insert_header((ALLOW, allow));
         }
-        response.body(Value::Object(body).to_string())
+        response.body(self.to_json().to_string())
     }
 }
 

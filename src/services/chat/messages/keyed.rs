@@ -2,9 +2,8 @@
 //! the id, so that a replica which runs the send late cannot move the message above a later message or delete.
 
 use super::{
-    Bounds, MINT_ATTEMPTS_MAX, answer_send, chat, failed_send, merge, newest, read_page, reused_key,
+    Bounds, MINT_ATTEMPTS_MAX, Stored, chat, failed_send, merge, newest, read_page, reused_key, stored,
 };
-use actix_web::HttpResponse;
 use ringwork_chat::{ChatCommand, ChatItem, ChatReply, Content, MessageId};
 use ringwork_core::clock::hybrid::HybridTime;
 use ringwork_core::module::vnode::Merged;
@@ -18,7 +17,7 @@ pub(super) async fn send(
     key: String,
     content: Content,
     bounds: Bounds,
-) -> Result<HttpResponse, Problem> {
+) -> Result<Stored, Problem> {
     let is_ordered = are_writes_ordered(&state.core, bounds.ends).await;
 
     let (mut above, mut may_have_run) = (HybridTime::default(), false);
@@ -47,7 +46,7 @@ pub(super) async fn send(
                 return move_above_mark(state, user, (key, *id), content, bounds).await;
             }
             (Verdict::Done, Some(ChatReply::Sent { id, .. })) => {
-                return answer_send(state, user, *id, written);
+                return stored(*id, written);
             }
             (_, Some(ChatReply::Page(last))) => {
                 let end = last.items.last().map(|item| item.id()).max(last.mark);
@@ -71,7 +70,7 @@ async fn move_above_mark(
     (key, hidden): (String, MessageId),
     content: Content,
     bounds: Bounds,
-) -> Result<HttpResponse, Problem> {
+) -> Result<Stored, Problem> {
     let unknown = || failed_send(&Verdict::Unknown, None);
     let mark = read_page(state, newest(user, None, 1), bounds).await.map_err(|_| unknown())?.page.mark;
     let end = mark.unwrap_or(hidden).max(hidden);
@@ -83,5 +82,5 @@ async fn move_above_mark(
     let item =
         ChatItem::Keyed { user: user.to_owned(), key, id, aliases: [hidden].into(), content: Some(content) };
     let written = merge(state, user, item, bounds).await?;
-    if written.verdict == Verdict::Done { answer_send(state, user, id, written) } else { Err(unknown()) }
+    if written.verdict == Verdict::Done { stored(id, written) } else { Err(unknown()) }
 }

@@ -1,7 +1,7 @@
 //! Reads and updates data types, and the counters of Riak 1.4.
 
 use super::options::{Target, count, given, number};
-use super::{Connection, Failure, messages};
+use super::{Failure, Frame, messages};
 use crate::services::kv::permissions::Action;
 use crate::services::kv::service::Riak;
 use crate::services::kv::store::{Fetched, KvFailure, UpdateRequest};
@@ -135,11 +135,10 @@ pub(super) async fn fetch(
 }
 
 pub(super) async fn update(
-    connection: &mut Connection<'_>,
+    riak: &Riak,
     caller: &Caller,
     mut sent: messages::Update,
-) -> Result<(), Failure> {
-    let riak = connection.riak;
+) -> Result<Frame, Failure> {
     let new_key = given(&sent.key).is_none().then(|| Bytes::from(riak.store.new_key(None)));
     let key = new_key.as_deref().or(given(&sent.key)).unwrap_or_default();
     let target = Target::of(riak, (caller, Action::Put), (&sent.bucket_type, &sent.bucket, key))?;
@@ -171,9 +170,12 @@ pub(super) async fn update(
     let (value, context) = shown.unwrap_or_default();
     let messages::TypedValue { counter, set, map, hll, gset } = value.unwrap_or_default();
     let bare = messages::UpdateAnswer { key: new_key.clone(), ..Default::default() };
-    connection
-        .send_done(83, &messages::UpdateAnswer { key: new_key, context, counter, set, map, hll, gset }, &bare)
-        .await
+    Frame::of_write(
+        riak,
+        83,
+        &messages::UpdateAnswer { key: new_key, context, counter, set, map, hll, gset },
+        &bare,
+    )
 }
 
 fn amount(object: &Object) -> Result<messages::Amount, Failure> {

@@ -1,7 +1,7 @@
 //! Gets, puts and deletes objects.
 
 use super::options::{Target, count, given, number, text};
-use super::{Connection, Failure, messages};
+use super::{Failure, Frame, messages};
 use crate::services::kv::permissions::Action;
 use crate::services::kv::service::Riak;
 use crate::services::kv::store::{KvFailure, PutRequest};
@@ -123,12 +123,7 @@ fn quorums_of(put: &messages::Put) -> Result<Quorums, Failure> {
     })
 }
 
-pub(super) async fn put(
-    connection: &mut Connection<'_>,
-    caller: &Caller,
-    mut put: messages::Put,
-) -> Result<(), Failure> {
-    let riak = connection.riak;
+pub(super) async fn put(riak: &Riak, caller: &Caller, mut put: messages::Put) -> Result<Frame, Failure> {
     let new_key = given(&put.key).is_none().then(|| Bytes::from(riak.store.new_key(None)));
     let key = new_key.as_deref().or(given(&put.key)).unwrap_or_default();
     let target = Target::of(riak, (caller, Action::Put), (&put.bucket_type, &put.bucket, key))?;
@@ -161,10 +156,10 @@ pub(super) async fn put(
 
     let bare = messages::PutAnswer { key: new_key, ..Default::default() };
     let Some(object) = done.stored.object.filter(|_| return_object) else {
-        return connection.send(12, &bare).await;
+        return Frame::of(riak, 12, &bare);
     };
     let (contents, vclock) = (contents(&object, put.return_body()), Some(target.shown(&object.context())));
-    connection.send_done(12, &messages::PutAnswer { contents, vclock, ..bare.clone() }, &bare).await
+    Frame::of_write(riak, 12, &messages::PutAnswer { contents, vclock, ..bare.clone() }, &bare)
 }
 
 /// As in Riak, deleting a missing object succeeds.

@@ -60,6 +60,11 @@ pub(super) fn bytes_max(code: u8, object_bytes_max: usize) -> usize {
     }
 }
 
+/// Whether a request with this code is for one key.
+pub(super) fn has_key(code: u8) -> bool {
+    matches!(code, 9 | PUT | 13 | 50 | 52 | 80 | UPDATE)
+}
+
 /// The messages that have lists in them. Lists in all others are bounded by [`SMALL_BYTES_MAX`].
 #[derive(Clone, Copy)]
 enum Shape {
@@ -158,6 +163,25 @@ impl Request {
             255 => Self::StartTls,
             _ => return Err(Failure::invalid(format!("Unknown message code: {code}"))),
         })
+    }
+
+    /// Whether it is for one key.
+    pub(super) fn is_keyed(&self) -> bool {
+        matches!(self, Self::Put(_) | Self::Update(_)) || self.key().is_some()
+    }
+
+    /// The key, without its bucket; `None` also if the node is to generate one.
+    pub(super) fn key(&self) -> Option<Bytes> {
+        match self {
+            Self::Get(Get { key, .. })
+            | Self::Delete(Delete { key, .. })
+            | Self::AddToCounter(AddToCounter { key, .. })
+            | Self::GetCounter(GetCounter { key, .. })
+            | Self::Fetch(Fetch { key, .. }) => Some(key.clone()),
+            Self::Put(put) => put.key.clone().filter(|key| !key.is_empty()),
+            Self::Update(update) => update.key.clone().filter(|key| !key.is_empty()),
+            _ => None,
+        }
     }
 
     /// The HTTP method that would do the same, for the metrics.

@@ -180,6 +180,15 @@ impl Fault {
         }
     }
 
+    /// Whether a write may have been applied, if the request was valid.
+    pub(super) fn outcome(&self) -> Option<&'static str> {
+        match self.outcome {
+            Outcome::Wrong => None,
+            Outcome::Refused => Some("refused"),
+            Outcome::Unknown => Some("unknown"),
+        }
+    }
+
     /// Builds the HTTP response.
     pub(super) fn response(self) -> HttpResponse {
         let mut response = HttpResponse::build(self.status);

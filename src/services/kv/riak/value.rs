@@ -100,7 +100,7 @@ fn terms(text: &str) -> impl Iterator<Item = &str> {
 }
 
 /// Splits a content type into the media type and the charset.
-fn media_type(announced: &str) -> (String, Option<String>) {
+pub(super) fn media_type(announced: &str) -> (String, Option<String>) {
     let mut charset = None;
     let mut content_type = String::new();
     for (place, part) in announced.split(';').map(str::trim).enumerate() {

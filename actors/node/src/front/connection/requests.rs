@@ -26,7 +26,7 @@ enum ParseState {
 }
 
 /// Requests of a connection.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(super) struct Requests {
     state: ParseState,
     /// The current request has been answered, which can happen before its body ends.
@@ -53,8 +53,24 @@ impl Requests {
         }
     }
 
+    /// Whether the next bytes begin a request that may be released.
+    pub(super) fn is_before_request(&self) -> bool {
+        self.state == ParseState::Head
+    }
+
+    /// As `pass`, but passes nothing if the bytes begin with several requests. These may run together.
+    pub(super) fn pass_single(&mut self, bytes: &[u8]) -> usize {
+        let before = self.clone();
+        let passed = self.pass(bytes);
+        if passed < bytes.len() && before.is_before_request() {
+            *self = before;
+            return 0;
+        }
+        passed
+    }
+
     /// Returns how many of these bytes can be passed on unchanged. The rest must go through `sort`.
-    pub(super) fn pass(&mut self, bytes: &[u8]) -> usize {
+    fn pass(&mut self, bytes: &[u8]) -> usize {
         let mut passed = 0;
         while passed < bytes.len() {
             let rest = &bytes[passed..];

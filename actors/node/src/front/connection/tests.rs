@@ -68,5 +68,5 @@ async fn accepted_sockets_have_tcp_nodelay() {
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let _client = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
     let (stream, _) = listener.accept().await.unwrap();
-    assert!(Connection::accepted(stream, None, false).await.io.tcp().nodelay().unwrap());
+    assert!(Connection::accepted(stream, None, false, None).await.io.tcp().nodelay().unwrap());
 }

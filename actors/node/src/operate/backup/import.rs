@@ -28,6 +28,9 @@ Example:
 const GROUP_LINES_MAX: usize = 1024;
 const GROUP_BYTES_MAX: usize = 8 * 1024 * 1024;
 const REQUESTS_IN_FLIGHT_MAX: usize = 32;
+/// The lines of one batch, and the size of each. Larger lines gain nothing from a batch.
+const BATCH_LINES_MAX: usize = 256;
+const BATCH_LINE_BYTES_MAX: usize = 8 * 1024;
 
 /// Arguments of `ringwork import`.
 #[derive(clap::Args)]
@@ -47,12 +50,31 @@ pub struct ImportRequest {
     body: Bytes,
     /// Requests with the same path and the same value here are sent in the order of their lines.
     item: String,
+    /// The route that takes many lines, and this line as its entry.
+    in_batch: Option<(BatchRoute, String)>,
 }
+
+/// A path, and the name of the list in its body.
+type BatchRoute = (String, Option<&'static str>);
 
 impl ImportRequest {
     /// `item` tells apart the items that are written through one path.
     pub fn new((method, path): (Method, String), item: String, content_type: &str, body: Bytes) -> Self {
-        Self { method, path, headers: vec![("content-type".to_owned(), content_type.to_owned())], body, item }
+        Self {
+            method,
+            path,
+            headers: vec![("content-type".to_owned(), content_type.to_owned())],
+            body,
+            item,
+            in_batch: None,
+        }
+    }
+
+    /// Lets the line be posted to `path` together with others. The body is an object with the entries in `list`, and
+    /// the answer has their `results`. Without `list` the body is the list itself, and may be sent twice.
+    pub fn allow_batch(&mut self, path: impl Into<String>, list: Option<&'static str>, entry: &Value) {
+        let entry = Some(entry.to_string()).filter(|entry| entry.len() <= BATCH_LINE_BYTES_MAX);
+        self.in_batch = entry.map(|entry| ((path.into(), list), entry));
     }
 
     /// Adds a header.
@@ -129,6 +151,70 @@ fn next_group(file: &mut impl BufRead, number: &mut u64) -> Result<Option<Vec<Wr
     Ok((bytes > 0).then(|| items.into_values().collect()))
 }
 
+/// Sends lines as one batch. Returns those that were not written: sent alone, they are retried or get their error.
+async fn send_batch(
+    client: &NodeClient,
+    (path, list): &BatchRoute,
+    lines: Writes,
+) -> Result<Writes, CliError> {
+    let entries = lines.iter().filter_map(|(_, request)| Some(request.in_batch.as_ref()?.1.as_str()));
+    let entries = format!("[{}]", entries.collect::<Vec<_>>().join(","));
+    let body = list.map(|list| format!("{{\"{list}\":{entries}}}")).unwrap_or(entries);
+
+    let first = lines.first().map_or(0, |(number, _)| *number);
+    let headers = [("content-type", "application/json")];
+    let answer = client.request_with(Method::POST, path, &headers, Some(body.into())).await;
+    let answer = answer.map_err(|error| at_line(first, error))?;
+    match (answer.status, list) {
+        (200..300, None) => return Ok(Vec::new()),
+        (200..300, Some(_)) => {}
+        // A node of an earlier release has no such route.
+        (400..500 | 503, _) | (_, None) => return Ok(lines),
+        _ => return Err(at_line(first, client.refusal(&answer))),
+    }
+
+    let outcomes: Value = serde_json::from_slice(&answer.body).map_err(|error| at_line(first, error))?;
+    let mut unwritten = Vec::new();
+    for (position, (number, request)) in lines.into_iter().enumerate() {
+        let result = &outcomes["results"][position];
+        match result["status"].as_u64() {
+            Some(200..300) => {}
+            Some(400..500 | 503) if result["outcome"] != "unknown" => unwritten.push((number, request)),
+            _ => return Err(at_line(number, "too few replicas confirmed it; it may have been written")),
+        }
+    }
+    Ok(unwritten)
+}
+
+/// Sends what can go into batches. Returns the number of lines that are written, and the rest.
+async fn send_batches(client: &NodeClient, group: Vec<Writes>) -> Result<(usize, Vec<Writes>), CliError> {
+    // Several lines of one item are sent alone, so that a retry cannot change their order.
+    let (mut rest, mut by_route) = (Vec::new(), BTreeMap::<BatchRoute, Vec<Writes>>::new());
+    for lines in group {
+        let [(_, ImportRequest { in_batch: Some((route, _)), .. })] = lines.as_slice() else {
+            rest.push(lines);
+            continue;
+        };
+        let batches = by_route.entry(route.clone()).or_default();
+        match batches.last_mut().filter(|last| last.len() < BATCH_LINES_MAX) {
+            Some(last) => last.extend(lines),
+            None => batches.push(lines),
+        }
+    }
+
+    let batches =
+        by_route.into_iter().flat_map(|(route, all)| all.into_iter().map(move |one| (route.clone(), one)));
+    let sent = stream::iter(batches).map(async |(route, lines)| {
+        Ok::<_, CliError>((lines.len(), send_batch(client, &route, lines).await?))
+    });
+    let mut written = 0;
+    for (lines, unwritten) in sent.buffer_unordered(REQUESTS_IN_FLIGHT_MAX).try_collect::<Vec<_>>().await? {
+        written += lines - unwritten.len();
+        rest.extend(unwritten.into_iter().map(|line| vec![line]));
+    }
+    Ok((written, rest))
+}
+
 /// Runs `ringwork import`.
 pub(crate) async fn import(arguments: ImportArguments, output: &mut dyn Write) -> Result<(), CliError> {
     let client = arguments.node.client()?.with_answer_timeout(2 * ANSWER_TIMEOUT);
@@ -143,7 +229,10 @@ pub(crate) async fn import(arguments: ImportArguments, output: &mut dyn Write) -
 
     let (mut number, mut imported, mut deleted) = (0, 0, 0);
     while let Some(group) = next_group(&mut file, &mut number)? {
-        let sent = stream::iter(group).map(&in_order).buffer_unordered(REQUESTS_IN_FLIGHT_MAX);
+        let (written, rest) = send_batches(&client, group).await?;
+        imported += written;
+
+        let sent = stream::iter(rest).map(&in_order).buffer_unordered(REQUESTS_IN_FLIGHT_MAX);
         for is_stored in sent.try_concat().await? {
             *(if is_stored { &mut imported } else { &mut deleted }) += 1;
         }
