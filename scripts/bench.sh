@@ -1,10 +1,11 @@
 #!/usr/bin/env bash
 # Runs the benchmarks for all performance targets, with a bare echo server as the baseline, and writes the table with
-# machine and commit into docs/performance.md. Takes under 15 minutes on two cores. The figures are only meaningful on
-# an otherwise idle machine.
+# machine and commit into docs/internals/benchmarks.md. Takes under 15 minutes on two cores. The figures are only
+# meaningful on an otherwise idle machine.
 #
 #   scripts/bench.sh                       all of it
 #   scripts/bench.sh --only three          one part, shown and not written
+#   scripts/bench.sh --peers               beside Redis and NATS, for docs/performance.md
 #   scripts/bench.sh --rounds 20           steadier ratios
 #   scripts/bench.sh --help                the parts, and where data goes
 set -euo pipefail
@@ -12,6 +13,11 @@ cd "$(dirname "$0")/.."
 
 commit="$(git rev-parse --short HEAD 2>/dev/null || echo 'a tree without a commit')"
 git diff --quiet HEAD -- . ':!docs' 2>/dev/null || commit="$commit with changes"
+
+if [[ " $* " == *" --peers "* ]] && ! { command -v redis-server && command -v nats-server; } >/dev/null; then
+  echo "--peers needs redis-server and nats-server on the PATH; Debian has packages with these names" >&2
+  exit 1
+fi
 
 build() { cargo build --release "$@" --message-format=json-render-diagnostics; }
 built="$(build -p ringwork -p ringwork-benches -p ringwork-index --bin ringwork --bench echo --bench transfer --bench suite --bench beside_tantivy)"
@@ -25,4 +31,4 @@ program() {
 
 exec "$(program suite)" --ringwork "$(program ringwork)" --echo "$(program echo)" --transfer "$(program transfer)" \
   --beside-tantivy "$(program beside_tantivy)" \
-  --commit "$commit" --write docs/performance.md "$@"
+  --commit "$commit" --write docs "$@"

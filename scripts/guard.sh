@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Counts the instructions of the main paths (benches/counted) and compares them with those on record
+# Counts the instructions and allocations of the main paths (benches/counted) and compares them with those on record
 # (benches/instructions.toml): fails when a path grew by more than 15 %, says so when one fell by as much.
 #
 #   scripts/guard.sh                   all paths
@@ -41,7 +41,7 @@ export program work
 count() {
   local name="$1" operations="$2" out="$work/$1"
   if ! valgrind --tool=callgrind --collect-atstart=no --toggle-collect='*counted_section*' \
-    --callgrind-out-file="$out.callgrind" "$program" "$name" "$operations" >"$out.log" 2>&1; then
+    --compress-strings=no --callgrind-out-file="$out.callgrind" "$program" "$name" "$operations" >"$out.log" 2>&1; then
     cat "$out.log" >&2
     return 1
   fi
@@ -49,6 +49,12 @@ count() {
   total="$(sed -n 's/^totals: //p' "$out.callgrind" | head -n 1)"
   [ "${total:-0}" -gt "$operations" ] || { echo "$name: nothing was counted" >&2; return 1; }
   echo $((total / operations)) >"$out.count"
+
+  # The calls of the allocator. A line "calls=" follows the name of the function that is called.
+  awk -v operations="$operations" '
+    /^cfn=/ { allocates = /^cfn=mi_(malloc|zalloc|realloc)_aligned$/ }
+    /^calls=/ && allocates { calls += substr($1, 7) }
+    END { printf "%.0f\n", calls / operations }' "$out.callgrind" >"$out-allocations.count"
 }
 export -f count
 
@@ -66,13 +72,16 @@ xargs -P "$(nproc)" -L 1 bash -c 'count "$1" "$2"' _ <"$work/chosen"
 if [ -n "$renew" ]; then
   [ $# -eq 0 ] || { echo "--record renews all of them" >&2; exit 2; }
   {
-    echo "# Instructions of one operation of each path of benches/counted, in the build of scripts/sim.sh."
+    echo "# Instructions and allocations of one operation of each path of benches/counted, in the build of scripts/sim.sh."
     echo "# Made by scripts/guard.sh --record; compared by scripts/guard.sh, which .ci/run calls."
     echo "toolchain = \"$toolchain\""
     echo "host = \"$host\""
     echo
     echo "[instructions]"
     while read -r name _; do echo "$name = $(cat "$work/$name.count")"; done <"$work/paths"
+    echo
+    echo "[allocations]"
+    while read -r name _; do echo "$name-allocations = $(cat "$work/$name-allocations.count")"; done <"$work/paths"
   } >"$record"
   cat "$record"
   exit 0
@@ -81,16 +90,16 @@ fi
 grep -qxF "toolchain = \"$toolchain\"" "$record" ||
   echo "note: $record is of $(sed -n 's/^toolchain = //p' "$record"), this is \"$toolchain\""
 worst=0
-printf '%-16s %12s %12s %9s\n' path 'on record' now change
+printf '%-28s %12s %12s %9s\n' path 'on record' now change
 while read -r name _; do
   now="$(cat "$work/$name.count")"
   before="$(sed -n "s/^$name = //p" "$record")"
   if [ -z "$before" ]; then
-    printf '%-16s %12s %12s            not on record: renew it\n' "$name" - "$now"
+    printf '%-28s %12s %12s            not on record: renew it\n' "$name" - "$now"
     worst=1
     continue
   fi
-  change=$(((now - before) * 1000 / before))
+  change=$(((now - before) * 1000 / (before > 0 ? before : 1)))
   remark=
   if [ $((now * 100)) -gt $((before * (100 + grown_percent_max))) ]; then
     remark="GREW by more than $grown_percent_max %"
@@ -100,8 +109,8 @@ while read -r name _; do
   fi
   sign=+ size=$change
   if [ "$change" -lt 0 ]; then sign=- size=$((-change)); fi
-  printf '%-16s %12s %12s %9s %% %s\n' "$name" "$before" "$now" "$sign$((size / 10)).$((size % 10))" "$remark"
-done <"$work/chosen"
+  printf '%-28s %12s %12s %9s %% %s\n' "$name" "$before" "$now" "$sign$((size / 10)).$((size % 10))" "$remark"
+done < <(cat "$work/chosen"; sed 's/ /-allocations /' "$work/chosen")
 if [ "$worst" -ne 0 ]; then
   echo "Look with: callgrind_annotate on a run of benches/counted; see docs/internals/testing.md. If the cost is needed," \
     "scripts/guard.sh --record renews the record."

@@ -243,7 +243,7 @@ pub fn ranges(suite: &Suite, table: &mut Table) -> Outcome {
     for ((cluster, objects), host) in clusters.into_iter().zip(OBJECTS).zip(1..) {
         cluster.stop()?;
         let cluster = start(host, objects, "8MiB")?;
-        Requests::new(&cluster, &few).run(|number| number < 100)?;
+        Requests { connections: 4, ..Requests::new(&cluster, &few) }.run(|number| number < 100)?;
         let (grown_mb, bytes) = stream_all(cluster.node(0)?)?;
         let what = format!("memory that a stream of {objects} index entries takes, with 8 MiB of cache");
         table.row(&what, Bar::Most(32.0, 8.0), grown_mb, "MB", format!("{} MB sent", bytes >> 20));

@@ -14,6 +14,7 @@ mod load;
 mod members;
 mod moves;
 mod node;
+mod peers;
 mod requests;
 #[path = "../counted/ring.rs"]
 mod ring;
@@ -45,8 +46,11 @@ struct Arguments {
     /// Rounds per ratio; more rounds give steadier results and take longer.
     #[arg(long, value_name = "N", default_value_t = 10)]
     rounds: u32,
-    /// Write the table between the two markers in this file, if all parts have run.
-    #[arg(long, value_name = "FILE")]
+    /// Compare with Redis and NATS instead, which must be on the PATH.
+    #[arg(long, conflicts_with = "only")]
+    peers: bool,
+    /// The manual. The comparison with the peers is written into it, and so is the table of a run of all parts.
+    #[arg(long, value_name = "DIR")]
     write: Option<PathBuf>,
     /// The commit to name in the table.
     #[arg(long, value_name = "TEXT", default_value = "an unknown tree")]
@@ -73,6 +77,8 @@ pub struct Suite {
     programs: Programs,
     rounds: u32,
     directory: tempfile::TempDir,
+    /// Where the manual is, and the heading of a table in it.
+    manual: Option<(PathBuf, String)>,
 }
 
 type Part = (&'static str, fn(&Suite, &mut Table) -> Outcome);
@@ -116,9 +122,16 @@ fn main() -> Outcome {
         transfer: arguments.transfer,
         beside_tantivy: arguments.beside_tantivy,
     };
-    let suite = Suite { programs, rounds: arguments.rounds, directory };
     let (clock, errors) = (ringwork::runtime::platform::time::Clock::system(), &mut std::io::stderr());
-    let mut table = Table::default();
+    let heading = table::heading(&arguments.commit, clock.wall_ms());
+    let manual = arguments.write.map(|manual| (manual, heading.clone()));
+    let (suite, mut table) =
+        (Suite { programs, rounds: arguments.rounds, directory, manual }, Table::default());
+    if arguments.peers {
+        peers::peers(&suite, &mut table)?;
+        return Ok(writeln!(std::io::stdout(), "{heading}{}", table.markdown())?);
+    }
+
     let mut failed = Vec::new();
     for (name, part) in PARTS {
         if !arguments.only.is_empty() && !arguments.only.iter().any(|only| only == name) {
@@ -133,15 +146,16 @@ fn main() -> Outcome {
         }
         writeln!(errors, "{name} took {} s", (clock.moment() - begun).as_secs())?;
     }
-    let text = table.markdown(&arguments.commit, clock.wall_ms());
+    let text = heading + &table.markdown();
     writeln!(std::io::stdout(), "{text}")?;
     if !failed.is_empty() {
         return Err(
             format!("not everything was measured, so nothing is written: {}", failed.join("; ")).into()
         );
     }
-    if let (Some(file), true) = (&arguments.write, arguments.only.is_empty()) {
-        table::write_between_marks(file, &text)?;
+    if let (Some((manual, _)), true) = (&suite.manual, arguments.only.is_empty()) {
+        let file = manual.join("internals/benchmarks.md");
+        table::write_between_marks(&file, &text)?;
         writeln!(errors, "written to {}", file.display())?;
     }
     Ok(())

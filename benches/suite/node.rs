@@ -34,7 +34,8 @@ pub const PROTOBUF_PORT: u16 = CLUSTER_PORT + 7;
 const ECHO_HOST: u8 = 200;
 const FIRST_HOST: u8 = 1;
 
-fn address(host: u8, port: u16) -> SocketAddr {
+/// An address that only this suite uses.
+pub fn address(host: u8, port: u16) -> SocketAddr {
     let [a, b, c] = NETWORK;
     SocketAddr::from((Ipv4Addr::new(a, b, c, host), port))
 }
@@ -112,6 +113,14 @@ impl Process {
         Ok(echo)
     }
 
+    /// Starts a server of another system, which will listen at `address`.
+    pub fn other(mut command: Command, address: SocketAddr) -> Outcome<Self> {
+        let child = command.stdout(Stdio::null()).stderr(Stdio::null()).spawn();
+        let child =
+            child.map_err(|error| format!("cannot start {}: {error}", command.get_program().display()))?;
+        Ok(Self { child, http: address })
+    }
+
     /// The base URL.
     pub fn url(&self) -> String {
         format!("http://{}", self.http)
@@ -119,12 +128,22 @@ impl Process {
 
     /// The CPU time of all live threads, as counted by the kernel's scheduler in nanoseconds.
     pub fn cpu_time(&self) -> Duration {
+        Duration::from_nanos(self.scheduled(0))
+    }
+
+    /// How often a live thread has got a processor.
+    pub fn wake_ups(&self) -> u64 {
+        self.scheduled(2)
+    }
+
+    /// The sum of one of the scheduler's counters over all threads.
+    fn scheduled(&self, field: usize) -> u64 {
         let tasks = std::fs::read_dir(format!("/proc/{}/task", self.child.id()));
         let of_task = |task: std::fs::DirEntry| {
             let text = std::fs::read_to_string(task.path().join("schedstat")).unwrap_or_default();
-            text.split(' ').next().and_then(|text| text.parse::<u64>().ok()).unwrap_or_default()
+            text.split_whitespace().nth(field).and_then(|text| text.parse::<u64>().ok()).unwrap_or_default()
         };
-        Duration::from_nanos(tasks.into_iter().flatten().flatten().map(of_task).sum())
+        tasks.into_iter().flatten().flatten().map(of_task).sum()
     }
 
     /// Resident memory, in MB.

@@ -94,15 +94,19 @@ impl Table {
         }
     }
 
-    /// Formats the table as Markdown, with the date, commit and machine.
-    pub fn markdown(&self, commit: &str, wall_ms: u64) -> String {
-        let mut text = format!("{} at {commit}, {}.\n\n", date(wall_ms), machine());
-        text.push_str("| what | at least | aim | found | |\n|---|---|---|---|---|\n");
+    /// Formats the table as Markdown.
+    pub fn markdown(&self) -> String {
+        let mut text = "| what | at least | aim | found | |\n|---|---|---|---|---|\n".to_owned();
         for row in &self.0 {
             text.push_str(&format!("| {} |\n", row.cells().join(" | ")));
         }
         text
     }
+}
+
+/// The paragraph before a table: the date, commit and machine.
+pub fn heading(commit: &str, wall_ms: u64) -> String {
+    format!("{} at {commit}, {}.\n\n", date(wall_ms), machine())
 }
 
 /// Replaces the text between the two markers in `file` with `text`.

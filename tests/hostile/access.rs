@@ -224,6 +224,27 @@ fn grant_on_bucket_stays_within_it() {
 }
 
 #[test]
+fn grants_hold_for_each_entry_of_a_batch() {
+    let operation = |op, bucket| json!({ "op": op, "bucket": bucket, "key": "k" });
+    let operations = [operation("get", "fruit"), operation("get", "other"), operation("delete", "fruit")];
+    let messages = ["ann", "eve", "ann/x"].map(|user| json!({ "user": user, "text": "hello" }));
+    for (permission, on, line, body, first) in [
+        ("kv.get", "default/fruit", "POST /kv/batch", json!({ "operations": operations }), 404),
+        ("chat.send", "ann", "POST /chat/messages", json!({ "messages": messages }), 201),
+    ] {
+        run(async {
+            let node = Secured::start();
+            let bob = node.add_user(permission, on).await;
+            assert_eq!(node.ask_as("Basic Ym9iOng=", line, body.clone()).await.status, 401);
+
+            let outcomes = node.ask_as(&bob, line, body).await.json();
+            let statuses = [0, 1, 2].map(|position| outcomes["results"][position]["status"].clone());
+            assert_eq!(statuses, [first, 403, 403], "{outcomes}");
+        });
+    }
+}
+
+#[test]
 fn grant_on_index_changes_no_shared_schema() {
     run(async {
         let node = Secured::start();

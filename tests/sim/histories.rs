@@ -28,13 +28,15 @@ use std::rc::Rc;
 use std::time::Duration;
 
 /// The modules that the check runs for.
-pub const MODULES: [&str; 7] = ["chat", "kv", "datatypes", "indexes", "search", "items", "metadata"];
+pub const MODULES: [&str; 8] =
+    ["chat", "kv", "batches", "datatypes", "indexes", "search", "items", "metadata"];
 
 /// Runs one seed for one of [`MODULES`].
 pub fn run(module: &str, seed: u64, readable: bool) -> Report {
     match module {
         "chat" => order::run(seed, Messages::default(), readable),
         "kv" => order::run(seed, Objects, readable),
+        "batches" => order::run(seed, of_kv::Batches::default(), readable),
         "datatypes" => order::run(seed, of_kv::Datatypes, readable),
         "indexes" => order::run(seed, of_kv::Indexed, readable),
         "search" => order::run(seed, Books::default(), readable),

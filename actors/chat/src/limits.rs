@@ -25,9 +25,6 @@ pub const CURSOR_SEEN_MAX: usize = 512;
 pub const CURSOR_LOOK_BACK_MS: u64 = 2_000;
 /// Users whose delete mark and last id a vnode caches, with about 200 bytes each.
 pub(crate) const HEADS_MAX: usize = 4096;
-/// Approximate size of the messages that a vnode caches. A node with all 64 partitions of a ring uses 32 MiB if all of
-/// them are read.
-pub(crate) const RECENT_BYTES_MAX: usize = 512 * 1024;
 /// Size of the cached part of one log: a page of a hundred short messages.
 pub(crate) const RECENT_PIECE_BYTES_MAX: usize = 32 * 1024;
 /// Rows that one turn removes, which takes about a millisecond.
@@ -42,7 +39,6 @@ const _: () = {
     assert!(2 * USER_BYTES_MAX + KEY_BYTES_MAX + 64 < ringwork_core::limits::STORE_KEY_BYTES_MAX);
     assert!(TEXT_BYTES_DEFAULT <= TEXT_BYTES_MAX && TEXT_BYTES_MAX <= PAGE_BYTES_MAX);
     assert!(PAGE_BYTES_MAX + TEXT_BYTES_MAX < ringwork_core::limits::MESSAGE_BYTES_MAX);
-    assert!(RECENT_PIECE_BYTES_MAX < RECENT_BYTES_MAX);
     assert!(SCAN_MARKS_MAX <= ringwork_core::limits::TURN_ITEMS_MAX);
 };
 

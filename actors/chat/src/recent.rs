@@ -9,10 +9,11 @@
 use crate::digest::PageDigest;
 use crate::id::MessageId;
 use crate::item::ChatItem;
-use crate::limits::{RECENT_BYTES_MAX, RECENT_PIECE_BYTES_MAX};
+use crate::limits::RECENT_PIECE_BYTES_MAX;
 use crate::page::{PageBounds, PageQuery, PageReply, Room, Span, cut, span_of};
 use crate::shared::SharedItem;
 use ringwork_core::module::keyspace::Sequence;
+use ringwork_core::module::keyspace::cache::CacheShare;
 use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::slice::Iter;
@@ -49,10 +50,9 @@ pub(crate) struct Piece {
 }
 
 /// The cache of a vnode.
-#[derive(Default)]
 pub(crate) struct Recent {
     pieces: BTreeMap<String, Piece>,
-    bytes: usize,
+    share: CacheShare,
     /// The user whose part was dropped last.
     dropped: String,
 }
@@ -134,16 +134,22 @@ impl Piece {
 }
 
 impl Recent {
+    pub(crate) fn within(share: CacheShare) -> Self {
+        Self { pieces: BTreeMap::new(), share, dropped: String::new() }
+    }
+
     /// Caches this part of the user's log instead of the previous one, unless it is too large.
     pub(crate) fn keep(&mut self, user: &str, piece: Piece) {
         self.forget(user);
         if piece.bytes > RECENT_PIECE_BYTES_MAX {
             return;
         }
-        while self.bytes + piece.bytes > RECENT_BYTES_MAX {
+        while !self.share.grow(piece.bytes) {
+            if self.pieces.is_empty() {
+                return;
+            }
             self.make_room();
         }
-        self.bytes += piece.bytes;
         self.pieces.insert(user.to_owned(), piece);
     }
 
@@ -175,37 +181,32 @@ impl Recent {
         if !piece.covered.contains(item.id()) {
             return;
         }
-        let bytes = bytes_of(&item);
-        if piece.bytes + bytes > RECENT_PIECE_BYTES_MAX || self.bytes + bytes > RECENT_BYTES_MAX {
-            let user = item.user().to_owned();
-            return self.forget(&user);
-        }
-        let at = piece.items.partition_point(|kept| kept.id < item.id());
-        if piece.items.get(at).is_some_and(|kept| kept.id == item.id()) {
-            // The message was lost on disk and has been restored.
-            let user = item.user().to_owned();
-            return self.forget(&user);
+        let (bytes, at) = (bytes_of(&item), piece.items.partition_point(|kept| kept.id < item.id()));
+
+        // A message that is here already was lost on disk and has been restored.
+        let is_known = piece.items.get(at).is_some_and(|kept| kept.id == item.id());
+        if is_known || piece.bytes + bytes > RECENT_PIECE_BYTES_MAX || !self.share.grow(bytes) {
+            return self.forget(item.user());
         }
         piece.items.insert(at, SharedItem::from(item).into());
         piece.written = turn;
         piece.bytes += bytes;
-        self.bytes += bytes;
     }
 
     /// Drops the cached part of a log, after any other change.
     pub(crate) fn forget(&mut self, user: &str) {
         if let Some(piece) = self.pieces.remove(user) {
-            self.bytes -= piece.bytes;
+            self.share.shrink(piece.bytes);
         }
     }
 
     #[cfg(test)]
     pub(crate) fn bytes(&self) -> usize {
-        self.bytes
+        self.share.bytes()
     }
 
     /// Drops everything, for example after an error.
     pub(crate) fn clear(&mut self) {
-        *self = Self::default();
+        *self = Self::within(self.share.another());
     }
 }

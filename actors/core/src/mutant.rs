@@ -107,6 +107,8 @@ pub enum Mutant {
     SkipMergedEntries,
     /// A replica that lacks parts of a large set counts as having confirmed an addition.
     IgnoreMissingParts,
+    /// The calls of a batch or pipeline for one key run at the same time.
+    OverlapSameKey,
 }
 
 impl Mutant {
@@ -125,6 +127,7 @@ impl Mutant {
         (Self::IgnoreMissingParts, "datatypes"),
         (Self::KeepIndexEntries, "indexes"),
         (Self::SkipMergedEntries, "indexes"),
+        (Self::OverlapSameKey, "batches"),
     ];
 
     /// All other faults.

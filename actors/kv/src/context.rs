@@ -47,7 +47,9 @@ pub fn to_text(context: &CausalContext, name: &ObjectName) -> String {
 
 /// The same without base 64, for protocol buffers.
 pub fn to_bytes(context: &CausalContext, name: &ObjectName) -> Vec<u8> {
-    let mut bytes = vec![LAYOUT];
+    // Most contexts have up to three dots.
+    let mut bytes = Vec::with_capacity(48);
+    bytes.push(LAYOUT);
     for Dot { actor, counter } in context.dots() {
         bytes.extend(actor.0.to_be_bytes());
         write_number(counter, &mut bytes);

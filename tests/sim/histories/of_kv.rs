@@ -1,4 +1,4 @@
-//! The history check for kv's data types and secondary indexes.
+//! The history check for kv's data types, secondary indexes and batches.
 
 use super::{counts, ended_in_kv};
 use ringwork::kv::datatype::Update;
@@ -10,6 +10,8 @@ use ringwork::kv::{
 use ringwork_runtime::request::Service as Calls;
 use ringwork_sim::{Ended, Observed, Operations};
 use serde_json::{Value, json};
+use std::cell::RefCell;
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 fn object(calls: Calls<Kv>, key: &str, datatype: Option<Datatype>) -> (KvStore, ObjectName, BucketProps) {
@@ -155,5 +157,68 @@ impl Operations for Indexed {
         tokio::time::sleep(LAG_MAX).await;
         let terms = terms_of(&KvStore::new(calls), key).await?;
         Some(Observed::default().last(terms.first().copied()).last(terms.last().copied()))
+    }
+}
+
+/// Objects that are written and read within batches. Pipelines order their requests with the same function.
+#[derive(Default)]
+pub struct Batches {
+    /// What the batch of a key's last write has read after that write. It is the result of the next read.
+    read_back: RefCell<BTreeMap<String, Observed>>,
+}
+
+enum Call {
+    Put(u64),
+    Get,
+    Delete,
+}
+
+/// Returns how a write has ended, or what a get has read.
+async fn call(calls: Calls<Kv>, key: &str, call: Call) -> (Ended, Option<Observed>) {
+    let (store, name, props) = object(calls, key, None);
+    let request = Request::new(&name, &props);
+    match call {
+        Call::Put(number) => {
+            let put = PutRequest::of(Content::of(number.to_string().as_str()));
+            (ended_in_kv(store.put(&request, put).await), None)
+        }
+        Call::Delete => (ended_in_kv(store.delete(&request, None, Default::default()).await), None),
+        Call::Get => {
+            let observed = store.get(&request).await.ok().map(|got| {
+                let value = got.object.siblings().find(|sibling| !sibling.content.deleted);
+                Observed::default()
+                    .last(value.map(|value| serde_json::from_slice(&value.content.value).unwrap()))
+            });
+            (Ended::Refused, observed)
+        }
+    }
+}
+
+impl Batches {
+    async fn write_and_read(&self, calls: Calls<Kv>, key: &str, write: Call) -> Ended {
+        let batch = [(key, write), ("other", Call::Put(0)), (key, Call::Get), ("other", Call::Get)];
+        let mut outcomes = calls.batch(batch.map(|(key, what)| (key, call(calls.clone(), key, what)))).await;
+
+        let mut read_back = self.read_back.borrow_mut();
+        read_back.remove(key);
+        read_back.extend(outcomes.remove(2).1.map(|observed| (key.to_owned(), observed)));
+        outcomes.remove(0).0
+    }
+}
+
+impl Operations for Batches {
+    type Module = Kv;
+
+    async fn write(&self, calls: Calls<Kv>, key: &str, number: u64) -> Ended {
+        self.write_and_read(calls, key, Call::Put(number)).await
+    }
+
+    async fn remove(&self, calls: Calls<Kv>, key: &str) -> Ended {
+        self.write_and_read(calls, key, Call::Delete).await
+    }
+
+    async fn read(&self, calls: Calls<Kv>, key: &str) -> Option<Observed> {
+        let read_back = self.read_back.borrow_mut().remove(key);
+        if read_back.is_some() { read_back } else { call(calls, key, Call::Get).await.1 }
     }
 }

@@ -6,7 +6,7 @@ use crate::digest::PageDigest;
 use crate::harness::{Harness, content, id_at, keyed, mark, message};
 use crate::item::ChatItem;
 use crate::layout;
-use crate::limits::{RECENT_BYTES_MAX, RECENT_PIECE_BYTES_MAX};
+use crate::limits::RECENT_PIECE_BYTES_MAX;
 use crate::page::{PageBounds, PageQuery, PageReply, read_page};
 use ringwork_core::module::keyspace::Sequence;
 use ringwork_core::module::store::{KeyspaceId, Store, Write};
@@ -145,7 +145,7 @@ fn what_is_kept_is_bounded() {
         for ms in 1..=30 {
             harness.merge(message(&user, id_at(ms), &text));
             page(&mut harness, &of(&user));
-            assert!(harness.vnode.recent.bytes() <= RECENT_BYTES_MAX);
+            assert!(harness.vnode.recent.bytes() <= 512 * 1024);
         }
         let returned = page(&mut harness, &of(&user));
         assert_eq!((returned.items.len(), returned.more), (20, true), "what is too large to be kept is read");

@@ -5,6 +5,8 @@
 //! A write is *staged* while its turn runs, *pending* from the end of the turn until its commit, and then in the store.
 //! All writes of a turn share one sequence number; turns are committed in that order.
 
+#[doc(hidden)]
+pub mod cache;
 pub mod changes;
 pub mod items;
 mod rows;
@@ -14,12 +16,16 @@ use crate::module::store::{Direction, Flow, KeyRange, OpenTree, StoreError, Tree
 use crate::module::vnode::Item;
 use crate::mutant::{Mutant, planted};
 use bytes::Bytes;
+use cache::CacheShare;
 use changes::{ChangeRecorder, Changes};
 use rows::Rows;
 use std::collections::VecDeque;
 use std::collections::btree_map::{BTreeMap, Entry};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+/// The room that the lists of writes keep between turns.
+const BUFFERED_WRITES_MAX: usize = 16;
 
 /// Numbers the turns that wrote to a keyspace, from 1. 0 means that there is nothing to wait for.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
@@ -52,7 +58,8 @@ struct State {
     staged: Vec<(Bytes, Option<Bytes>)>,
     /// Keys in `staged` for which a write of an earlier turn is still pending.
     replaced: Vec<Bytes>,
-    sealed: VecDeque<(Sequence, Vec<Bytes>)>,
+    /// The keys of pending writes, each with its turn, the oldest first.
+    sealed: VecDeque<(Sequence, Bytes)>,
     last: Sequence,
     observed: Sequence,
     /// Cache of rows that were recently read from the store.
@@ -122,6 +129,12 @@ impl Keyspace {
     pub fn new(open: OpenTree) -> (Keyspace, KeyspaceHost) {
         let shared = Arc::new(Shared { slot: open.slot, tree: open.tree, state: Mutex::default() });
         (Keyspace(shared.clone()), KeyspaceHost(shared))
+    }
+
+    /// An empty share of the node's cache budget, for a cache of the module's own.
+    #[doc(hidden)]
+    pub fn cache_share(&self) -> CacheShare {
+        self.0.state().rows.share.another()
     }
 
     /// The value under `key`.
@@ -240,7 +253,14 @@ impl KeyspaceHost {
     /// Clears the row cache, so that the next reads see what is on disk. To be called before damaged rows are repaired:
     /// otherwise an item whose cached row is intact would not be written again.
     pub fn look_up_anew(&self) {
-        self.0.state().rows = Rows::default();
+        let mut state = self.0.state();
+        state.rows = Rows::within(state.rows.share.another());
+    }
+
+    /// Makes the caches of this keyspace part of the node's budget. To be called before the vnode is created.
+    #[doc(hidden)]
+    pub fn cache_within(&self, share: CacheShare) {
+        self.0.state().rows = Rows::within(share);
     }
 
     /// Ends a turn that succeeded.
@@ -263,14 +283,11 @@ impl KeyspaceHost {
                 pending.before = None;
             }
         }
-        let staged = std::mem::take(&mut state.staged);
-        let mut keys = Vec::with_capacity(staged.len());
-        let write = |(key, value): (Bytes, Option<Bytes>)| {
-            keys.push(key.clone());
-            Write { tree: self.0.slot, key, value }
-        };
-        let writes = staged.into_iter().map(write).collect();
-        state.sealed.push_back((sequence, keys));
+
+        let State { staged, sealed, .. } = &mut *state;
+        sealed.extend(staged.iter().map(|(key, _)| (sequence, key.clone())));
+        let writes = staged.drain(..).map(|(key, value)| Write { tree: self.0.slot, key, value }).collect();
+        staged.shrink_to(BUFFERED_WRITES_MAX);
         Sealed { writes, sequence, wait_for: sequence, changes }
     }
 
@@ -295,16 +312,18 @@ impl KeyspaceHost {
     pub fn committed(&self, sequence: Sequence) {
         let mut state = self.0.state();
         while state.sealed.front().is_some_and(|(sealed, _)| *sealed <= sequence) {
-            let Some((sealed, keys)) = state.sealed.pop_front() else { return };
-            for key in keys {
-                // A later turn may have written the key again.
-                if let Entry::Occupied(held) = state.overlay.entry(key)
-                    && held.get().sequence == sealed
-                {
-                    let (key, pending) = held.remove_entry();
-                    state.rows.changed(key, pending.value);
-                }
+            let Some((sealed, key)) = state.sealed.pop_front() else { return };
+
+            // A later turn may have written the key again.
+            if let Entry::Occupied(held) = state.overlay.entry(key)
+                && held.get().sequence == sealed
+            {
+                let (key, pending) = held.remove_entry();
+                state.rows.changed(key, pending.value);
             }
+        }
+        if state.sealed.is_empty() {
+            state.sealed.shrink_to(BUFFERED_WRITES_MAX);
         }
     }
 

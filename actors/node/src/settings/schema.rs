@@ -160,7 +160,7 @@ section! {
             Kind::Span { min: Span::from_millis(10), max: Span::from_secs(60) };
         /// Size of the block cache, shared by all partitions. Make it large enough for frequently read data.
         /// The operating system caches the files too, so more than a quarter of the machine's memory rarely
-        /// helps.
+        /// helps. Recently read items and pages are cached besides, in up to three quarters of this size.
         cache_bytes: Size = Size::from_bytes(64 * MIB),
             Kind::Size { min: Size::from_bytes(MIB), max: Size::from_bytes(TIB) };
         /// Maximum writes queued for the storage thread; further ones are refused as overload. The default is

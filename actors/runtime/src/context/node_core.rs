@@ -29,6 +29,7 @@ use arc_swap::{ArcSwap, ArcSwapOption};
 use ringwork_core::clock::hybrid::{HybridTime, Stamp};
 use ringwork_core::cluster::membership::Ownership;
 use ringwork_core::ids::{Boot, Generation, NodeId, Partition, RequestId};
+use ringwork_core::module::keyspace::cache::CacheBudget;
 use ringwork_core::module::store::{Space, Store};
 use ringwork_core::routing::preflist::RingView;
 use ringwork_core::routing::quorum::{QuorumDefaults, Refusal};
@@ -173,6 +174,8 @@ pub struct NodeCore {
     pub(crate) refills: Refills,
     /// The modules and effects that run here.
     pub(crate) modules: Modules,
+    /// The memory for the caches of all vnodes.
+    pub(crate) caches: Arc<CacheBudget>,
     /// How the other nodes answer requests.
     pub(crate) peers: PeerState,
     /// What decides whether the replicas here are complete.

@@ -17,6 +17,19 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+/// The size of the vnodes' caches if there is no block cache to go by.
+const VNODE_CACHE_BYTES: usize = 32 * 1024 * 1024;
+
+impl Keep {
+    /// The size of the caches of all vnodes together: three quarters of the block cache.
+    pub(crate) fn vnode_cache_bytes(&self) -> usize {
+        match self {
+            Self::Directory { cache_bytes, .. } => usize::try_from(cache_bytes / 4 * 3).unwrap_or(usize::MAX),
+            _ => VNODE_CACHE_BYTES,
+        }
+    }
+}
+
 /// Where a node keeps its data.
 #[derive(Clone)]
 pub enum Keep {

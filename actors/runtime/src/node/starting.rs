@@ -51,6 +51,7 @@ use ringwork_core::ids::{Boot, ClusterId};
 use ringwork_core::limits::RING_SIZE_MAX;
 use ringwork_core::membership::ClusterState;
 use ringwork_core::metadata::Metadata;
+use ringwork_core::module::keyspace::cache::CacheBudget;
 use ringwork_core::module::vnode::is_service_name;
 use ringwork_core::mutant::{Mutant, planted};
 use ringwork_core::preflist::RingView;
@@ -474,6 +475,7 @@ fn share(
         refills,
         modules: Default::default(),
         pulse: Default::default(),
+        caches: CacheBudget::new(options.keep.vnode_cache_bytes()),
         peers: Default::default(),
         checked_services: Default::default(),
         // Any partition may have hints elsewhere, until all members have answered.

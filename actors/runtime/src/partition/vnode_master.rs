@@ -512,6 +512,7 @@ fn open<V: Vnode>(service: &ServiceCore<V>, partition: Partition) -> Result<Open
         }
     };
     let (handle, host) = Keyspace::new(opened.clone());
+    host.cache_within(node.caches.share());
     let trees = Trees::open::<V>(node, partition, &keyspace, &own, (&opened, &host)).map_err(text)?;
     let vnode = V::init(partition, &service.config, handle).map_err(|e| e.to_string())?;
     let held = node.generations.held(partition);

@@ -5,6 +5,7 @@ use super::Service;
 use futures_util::future::OptionFuture;
 use futures_util::{FutureExt, StreamExt, stream};
 use ringwork_core::module::vnode::Vnode;
+use ringwork_core::mutant::{Mutant, planted};
 use std::collections::BTreeMap;
 use tokio::sync::oneshot;
 
@@ -19,7 +20,8 @@ pub fn in_key_order<K: Ord, F: Future>(
     let mut last_of_key = BTreeMap::new();
     calls.into_iter().map(move |(key, call)| {
         let (running, ended) = oneshot::channel::<()>();
-        let previous = OptionFuture::from(last_of_key.insert(key, ended));
+        let previous =
+            OptionFuture::from(last_of_key.insert(key, ended).filter(|_| !planted(Mutant::OverlapSameKey)));
         previous.then(|_| call.inspect(|_| drop(running)))
     })
 }

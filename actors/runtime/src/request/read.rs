@@ -16,9 +16,10 @@ use ringwork_core::module::vnode::Vnode;
 use ringwork_core::mutant::{Mutant, planted};
 use ringwork_core::routing::preflist::{Preflist, PreflistEntry, Role};
 use ringwork_core::routing::quorum::{ReadAnswer, ReadQuorum, ReadStep, Refusal};
+use smallvec::SmallVec;
 use std::future::poll_fn;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::task::{Poll, Waker};
 use std::time::Duration;
 
@@ -27,9 +28,13 @@ const DEGRADED_WAIT: Duration = Duration::from_secs(1);
 /// Maximum number of nodes with hinted data that one read asks. More than this can hardly have been fallbacks for one
 /// key.
 const HINTED_ASKED_MAX: usize = 64;
+/// More than a read has replicas and nodes with hinted data. A reply is labelled with its place and its attempt.
+const PLACES: usize = 1 << 16;
 
 /// See the module's head.
 pub(super) struct ReadGather<V: Vnode> {
+    /// Replies come through a plain reference, and may have to ask again.
+    me: Weak<Self>,
     service: Service<V>,
     command: V::Command,
     /// The digest read, for replicas that need not send the full reply.
@@ -97,7 +102,7 @@ impl<V: Vnode> ReadGather<V> {
         let state = ReadState { quorum, places, news: false, waker: None };
         let service = service.clone();
         let (lost, state) = (AtomicBool::new(false), Mutex::new(state));
-        Arc::new(Self { service, command, digest, deadline, listed, lost, state })
+        Arc::new_cyclic(|me| Self { me: me.clone(), service, command, digest, deadline, listed, lost, state })
     }
 
     /// The command that is asked.
@@ -137,8 +142,8 @@ impl<V: Vnode> ReadGather<V> {
             place.attempt += 1;
             (place.entry, place.whole, place.attempt)
         };
-        let sink: Arc<dyn Sink<V>> = Arc::new(ReplySink { gather: self.clone(), attempt });
-        let reply = ReplyTo::new(sink, replica);
+        debug_assert!(replica < PLACES);
+        let reply = ReplyTo::new(self.clone(), attempt as usize * PLACES + replica);
         let command = self.digest.as_ref().filter(|_| !whole).unwrap_or(&self.command);
         let ask = Ask::Read(command);
         self.service.0.ask(&entry, (&entry).into(), &ask, reply, self.deadline, false);
@@ -288,7 +293,8 @@ impl<V: Vnode> ReadGather<V> {
     /// for all of it.
     fn settle(self: &Arc<Self>, degraded: bool) -> Option<Result<Answered<V::Reply>, ReadFailure>> {
         let mut state = self.state();
-        let (mut at, mut entries, mut replies) = (Vec::new(), Vec::new(), Vec::new());
+        let (mut at, mut entries) = (SmallVec::<[_; 3]>::new(), SmallVec::<[_; 3]>::new());
+        let mut replies = SmallVec::<[_; 3]>::new();
         for (place, replied) in state.places.iter_mut().enumerate() {
             if let Some(reply) = replied.reply.take() {
                 at.push(place);
@@ -403,19 +409,15 @@ impl<V: Vnode> ReadGather<V> {
     }
 }
 
-/// Receives the reply to one question.
-struct ReplySink<V: Vnode> {
-    gather: Arc<ReadGather<V>>,
-    attempt: u32,
-}
-
-impl<V: Vnode> Sink<V> for ReplySink<V> {
-    fn answer(&self, replica: usize, answer: VnodeAnswer<V>) {
-        self.gather.replied(replica, self.attempt, answer);
+impl<V: Vnode> Sink<V> for ReadGather<V> {
+    fn answer(&self, place: usize, answer: VnodeAnswer<V>) {
+        if let Some(me) = self.me.upgrade() {
+            me.replied(place % PLACES, (place / PLACES) as u32, answer);
+        }
     }
 
-    fn lost(&self, replica: usize, lost: Lost) {
-        self.gather.lost.store(true, Ordering::Relaxed);
-        self.gather.replied(replica, self.attempt, lost.into());
+    fn lost(&self, place: usize, lost: Lost) {
+        self.lost.store(true, Ordering::Relaxed);
+        self.answer(place, lost.into());
     }
 }

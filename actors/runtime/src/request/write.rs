@@ -19,7 +19,7 @@ use ringwork_core::routing::quorum::{Answer, Refusal, Verdict, WriteQuorum};
 use smallvec::SmallVec;
 use std::future::poll_fn;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::task::{Poll, Waker};
 
 /// What it means if the state of a replica speaks against an item.
@@ -49,7 +49,10 @@ pub(super) type Ran<V> = (<V as Vnode>::Reply, Vec<<V as Vnode>::Item>);
 
 /// See the module's head.
 pub(super) struct WriteGather<V: Vnode> {
+    /// Replies come through a plain reference, and may have to send the items again.
+    me: Weak<Self>,
     service: Service<V>,
+    replicas: usize,
     items: Vec<V::Item>,
     /// What every replica runs, in place of merging items.
     command: Option<V::Command>,
@@ -170,11 +173,13 @@ impl<V: Vnode> WriteGather<V> {
             has_written.store(true, Ordering::Relaxed);
         }
 
-        let parts = items.len() + usize::from(command.is_some());
+        let (replicas, parts) = (preflist.len(), items.len() + usize::from(command.is_some()));
         let places = preflist.into_iter().map(|entry| ReplicaWrite::new(entry, parts)).collect();
         let state = WriteState { quorum, places, verdict: None, declined: None, waker: None };
-        Arc::new(Self {
+        Arc::new_cyclic(|me| Self {
+            me: me.clone(),
             service: service.clone(),
+            replicas,
             items,
             command,
             ran: Mutex::default(),
@@ -202,7 +207,7 @@ impl<V: Vnode> WriteGather<V> {
     }
 
     pub(super) fn replicas(&self) -> usize {
-        self.state().places.len()
+        self.replicas
     }
 
     /// Sends all items to a replica. The replica counts once it has acknowledged all of them.
@@ -224,15 +229,21 @@ impl<V: Vnode> WriteGather<V> {
         let Some(ask) = self.items.get(number).map(Ask::Merge).or(self.command.as_ref().map(Ask::Run)) else {
             return;
         };
-        let sink: Arc<dyn Sink<V>> = Arc::new(Confirmation { gather: self.clone(), attempt });
-        let reply = ReplyTo::new(sink, replica * self.parts() + number);
+        let reply =
+            ReplyTo::new(self.clone(), (attempt as usize * self.replicas + replica) * self.parts() + number);
         let Sending { deadline, sync, .. } = self.sending;
         self.service.0.ask(entry, entry.into(), &ask, reply, deadline, sync);
     }
 
+    /// The replica, the item and the attempt that a reply is for.
+    fn sent_as(&self, place: usize) -> (usize, usize, u32) {
+        let (parts, replicas) = (self.parts().max(1), self.replicas.max(1));
+        (place / parts % replicas, place % parts, (place / parts / replicas) as u32)
+    }
+
     /// The node of a replica cannot be reached. The answer counts only if no other node replaces it before the
     /// deadline. [`Self::look_after`] looks for one: this function may run where many requests are released at once.
-    fn lost(&self, replica: usize, attempt: u32, lost: Lost) {
+    fn node_lost(&self, replica: usize, attempt: u32, lost: Lost) {
         let answer = match lost {
             Lost::Unsent(why) => Answer::Refused(Refusal::Unavailable(why)),
             Lost::Sent(_) => Answer::Failed,
@@ -453,19 +464,16 @@ impl<V: Vnode> Drop for WriteGather<V> {
     }
 }
 
-/// Receives the replies to one attempt.
-struct Confirmation<V: Vnode> {
-    gather: Arc<WriteGather<V>>,
-    attempt: u32,
-}
-
-impl<V: Vnode> Sink<V> for Confirmation<V> {
+impl<V: Vnode> Sink<V> for WriteGather<V> {
     fn answer(&self, place: usize, answer: VnodeAnswer<V>) {
-        let items = self.gather.parts().max(1);
-        self.gather.item_answered(place / items, place % items, self.attempt, answer);
+        let (replica, number, attempt) = self.sent_as(place);
+        if let Some(me) = self.me.upgrade() {
+            me.item_answered(replica, number, attempt, answer);
+        }
     }
 
     fn lost(&self, place: usize, lost: Lost) {
-        self.gather.lost(place / self.gather.parts().max(1), self.attempt, lost);
+        let (replica, _, attempt) = self.sent_as(place);
+        self.node_lost(replica, attempt, lost);
     }
 }

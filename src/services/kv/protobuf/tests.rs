@@ -143,3 +143,22 @@ async fn a_node_does_not_start_without_the_address_that_it_was_given() {
     let why = served_at(taken.local_addr().unwrap()).await.err().unwrap();
     assert!(why.contains("kv.pb_address"), "{why}");
 }
+
+#[actix_rt::test]
+async fn a_pipeline_keeps_the_order_of_each_key() {
+    let (served, mut client, _) = served().await;
+    let key = |number: usize| bytes::Bytes::from((number % 3).to_string());
+    let frames = (0..100).flat_map(|number| {
+        let put = Put { key: Some(key(number)), ..put(&number.to_string()) };
+        let get = Get { key: key(number), ..get() };
+        [frame(11, &put.encode_to_vec()), frame(9, b"\xff"), frame(9, &get.encode_to_vec())].concat()
+    });
+    client.0.write_all(&frames.collect::<Vec<u8>>()).await.unwrap();
+
+    for number in 0..100 {
+        client.receive::<()>().await.unwrap();
+        assert!(client.receive::<()>().await.unwrap_err().contains("damaged"));
+        assert_eq!(client.receive::<GetAnswer>().await.unwrap().contents[0].value, number.to_string());
+    }
+    served.stop().await.unwrap();
+}

@@ -1,5 +1,6 @@
 //! Tests of Riak's routes over HTTP against a running node.
 
+mod batches;
 mod degraded;
 mod queries;
 mod statuses;

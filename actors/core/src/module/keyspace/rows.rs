@@ -1,13 +1,11 @@
 //! A cache of rows that were recently read from the store. This module decides which rows are kept; the keyspace
 //! reports when a row changes. Uncommitted writes are not in here: the keyspace looks for them first.
 
+use super::cache::CacheShare;
 use bytes::Bytes;
 use std::collections::BTreeMap;
 use std::ops::Bound;
 
-/// Approximate limit for the keys and values cached for one keyspace. A node with a replica of all partitions of a ring
-/// of 64 uses up to 16 MiB.
-const BYTES_MAX: usize = 256 * 1024;
 /// Larger rows are not cached.
 const ROW_BYTES_MAX: usize = 16 * 1024;
 /// Memory that a row takes besides its key and value.
@@ -31,12 +29,16 @@ pub(super) struct Rows {
     /// Indexed by the checksum of the key, because every changed row is looked up here and integers are the fastest to
     /// compare. Of two keys with the same checksum the later one is kept.
     rows: BTreeMap<u32, Row>,
-    bytes: usize,
+    pub(super) share: CacheShare,
     /// The checksum of the row that was evicted last.
     dropped: u32,
 }
 
 impl Rows {
+    pub(super) fn within(share: CacheShare) -> Self {
+        Self { rows: BTreeMap::new(), share, dropped: 0 }
+    }
+
     /// The cached value, or `Some(&None)` if the store has no such row; `None` if the row is not cached.
     pub(super) fn get(&self, key: &[u8]) -> Option<&Option<Bytes>> {
         self.rows.get(&crc32c::crc32c(key)).filter(|row| row.key == key).map(|row| &row.value)
@@ -65,16 +67,18 @@ impl Rows {
         if bytes > ROW_BYTES_MAX {
             return;
         }
-        while self.bytes + bytes > BYTES_MAX {
+        while !self.share.grow(bytes) {
+            if self.rows.is_empty() {
+                return;
+            }
             self.make_room();
         }
-        self.bytes += bytes;
         self.rows.insert(sum, row);
     }
 
     fn forget(&mut self, sum: u32) {
         if let Some(row) = self.rows.remove(&sum) {
-            self.bytes -= row.bytes();
+            self.share.shrink(row.bytes());
         }
     }
 
@@ -108,23 +112,23 @@ mod tests {
         assert_eq!(rows.get(b"a"), Some(&value("2")));
         rows.changed(Bytes::from_static(b"a"), value(&"x".repeat(ROW_BYTES_MAX)));
         assert_eq!(rows.get(b"a"), None, "too large to be kept, and what was kept is not so any more");
-        assert_eq!(rows.bytes, 0);
+        assert_eq!(rows.share.bytes(), 0);
         rows.keep(b"a", value(&"x".repeat(ROW_BYTES_MAX)));
         assert_eq!(rows.get(b"a"), None);
     }
 
     #[test]
     fn rows_go_in_turn_when_there_are_too_many() {
-        let mut rows = Rows::default();
+        let mut rows = Rows::within(super::super::cache::CacheBudget::new(340 * 1024).share());
         let key = |number: usize| format!("{number:06}").into_bytes();
         for number in 0..10_000 {
             rows.keep(&key(number), value("v"));
-            assert!(rows.bytes <= BYTES_MAX);
+            assert!(rows.share.bytes() <= 256 * 1024);
         }
         let found: Vec<bool> = (0..10_000).map(|number| rows.get(&key(number)).is_some()).collect();
         assert!(found[9_999] && !found[..5_000].contains(&true), "those that were kept first have gone");
         assert!(rows.rows.len() > 1000);
-        assert_eq!(rows.bytes, rows.rows.values().map(Row::bytes).sum::<usize>());
+        assert_eq!(rows.share.bytes(), rows.rows.values().map(Row::bytes).sum::<usize>());
     }
 
     #[test]

@@ -1,0 +1,106 @@
+//! One memory budget for the caches of all vnodes of a node. Each cache stays on the thread of its vnode and evicts only
+//! its own entries, so a read takes no lock. A cache that is used much can take what the others leave.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+
+/// The budget of a keyspace that belongs to no node.
+const ALONE_BYTES: usize = 512 * 1024;
+/// A quarter is kept for caches that begin late, because idle vnodes give nothing back.
+const RESERVED_PART: usize = 4;
+
+/// See the module's head.
+#[derive(Debug)]
+pub struct CacheBudget {
+    bytes_max: usize,
+    bytes: AtomicUsize,
+    /// The number of caches that are not empty.
+    caches: AtomicUsize,
+}
+
+/// What one cache has taken from a budget. It is returned on drop.
+#[derive(Debug)]
+pub struct CacheShare {
+    budget: Arc<CacheBudget>,
+    bytes: usize,
+}
+
+impl CacheBudget {
+    /// An unused budget.
+    pub fn new(bytes_max: usize) -> Arc<Self> {
+        Arc::new(Self { bytes_max, bytes: AtomicUsize::new(0), caches: AtomicUsize::new(0) })
+    }
+
+    /// An empty share.
+    pub fn share(self: &Arc<Self>) -> CacheShare {
+        CacheShare { budget: self.clone(), bytes: 0 }
+    }
+}
+
+impl Default for CacheShare {
+    fn default() -> Self {
+        CacheBudget::new(ALONE_BYTES).share()
+    }
+}
+
+impl CacheShare {
+    /// An empty share of the same budget.
+    pub fn another(&self) -> Self {
+        self.budget.share()
+    }
+
+    /// The size of the cache.
+    pub fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// Takes bytes from the budget. If that fails, the cache must evict something or keep nothing.
+    #[must_use]
+    pub fn grow(&mut self, more: usize) -> bool {
+        let CacheBudget { bytes_max, bytes, caches } = &*self.budget;
+        let (total, common) = (bytes.load(Relaxed) + more, bytes_max - bytes_max / RESERVED_PART);
+        let is_below_average = || self.bytes + more <= common / caches.load(Relaxed).max(1);
+        if total > *bytes_max || (total > common && !is_below_average()) {
+            return false;
+        }
+
+        if self.bytes == 0 && more > 0 {
+            caches.fetch_add(1, Relaxed);
+        }
+        bytes.fetch_add(more, Relaxed);
+        self.bytes += more;
+        true
+    }
+
+    /// Gives bytes back.
+    pub fn shrink(&mut self, fewer: usize) {
+        debug_assert!(fewer <= self.bytes);
+        self.bytes -= fewer;
+        self.budget.bytes.fetch_sub(fewer, Relaxed);
+        if self.bytes == 0 && fewer > 0 {
+            self.budget.caches.fetch_sub(1, Relaxed);
+        }
+    }
+}
+
+impl Drop for CacheShare {
+    fn drop(&mut self) {
+        self.shrink(self.bytes);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_late_cache_gets_the_reserve() {
+        let budget = CacheBudget::new(100);
+        let [mut early, mut late, mut last] = [(); 3].map(|()| budget.share());
+        assert!(early.grow(75) && !early.grow(1));
+        assert!(late.grow(25) && !last.grow(1));
+
+        drop(early);
+        assert!(last.grow(50) && !last.grow(1));
+    }
+}

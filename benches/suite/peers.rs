@@ -1,0 +1,210 @@
+//! Three nodes beside Redis with two replicas and three nodes of NATS JetStream. All run at the same time, and are
+//! loaded in turn.
+
+mod client;
+mod load;
+mod plot;
+mod servers;
+
+use crate::node::{Cluster, PROTOBUF_PORT, Process};
+use crate::table::{self, Bar, Table, median};
+use crate::{Outcome, Suite};
+use client::{Protocol, Work};
+use load::{Load, Measured};
+use std::net::SocketAddr;
+
+const DEPTH: usize = 16;
+/// The loads at which the latency is measured, as parts of our highest rate.
+const SHARES: [f64; 4] = [0.1, 0.25, 0.5, 0.75];
+const NAMES: [&str; 3] = ["ringwork", "Redis", "NATS"];
+const REDIS: usize = 1;
+const NATS: usize = 2;
+
+/// A line of the comparison.
+struct Row {
+    what: &'static str,
+    work: Work,
+    depth: usize,
+    /// How our nodes are spoken to.
+    protocol: Protocol,
+    /// The peer that our cost is compared with, and the most that it may be as a multiple.
+    bar: Option<(usize, f64)>,
+}
+
+const fn row(
+    what: &'static str,
+    work: Work,
+    depth: usize,
+    protocol: Protocol,
+    bar: Option<(usize, f64)>,
+) -> Row {
+    Row { what, work, depth, protocol, bar }
+}
+
+const ROWS: [Row; 10] = [
+    row("append", Work::Append, 1, Protocol::Http, Some((REDIS, 1.4))),
+    row("append, pipelined", Work::Append, DEPTH, Protocol::Http, Some((NATS, 1.0))),
+    row("append, in batches", Work::Append, DEPTH, Protocol::HttpBatch, Some((REDIS, 1.0))),
+    row("read 20 messages", Work::Page, 1, Protocol::Http, Some((REDIS, 2.0))),
+    row("put, HTTP", Work::Put, 1, Protocol::Http, None),
+    row("put, HTTP, pipelined", Work::Put, DEPTH, Protocol::Http, Some((NATS, 1.0))),
+    row("put, protocol buffers", Work::Put, 1, Protocol::Protobuf, Some((REDIS, 2.0))),
+    row("put, protocol buffers, pipelined", Work::Put, DEPTH, Protocol::Protobuf, Some((NATS, 1.0))),
+    row("get from one copy, HTTP", Work::Get, 1, Protocol::Http, None),
+    row("get from one copy, protocol buffers", Work::Get, 1, Protocol::Protobuf, Some((REDIS, 2.0))),
+];
+
+/// The processes of each system, in the order of [`NAMES`].
+struct Systems<'a>([Vec<&'a Process>; 3]);
+
+/// For each row and system, the results of the rounds. NATS cannot read a page.
+type Costs = Vec<[Vec<Measured>; 3]>;
+
+impl<'a> Systems<'a> {
+    fn load(&self, system: usize, row: &Row) -> Load<'a> {
+        let servers = self.0[system].clone();
+        let protocol = [row.protocol, Protocol::Redis, Protocol::Nats][system];
+        let port = |at: SocketAddr| if protocol == Protocol::Protobuf { PROTOBUF_PORT } else { at.port() };
+        let asked = servers.iter().take(if system == REDIS { 1 } else { servers.len() });
+        let addresses = asked.map(|server| SocketAddr::new(server.http.ip(), port(server.http))).collect();
+        Load { servers, addresses, protocol, work: row.work, depth: row.depth, per_second: None }
+    }
+
+    async fn costs(&self, rounds: u32) -> Outcome<Costs> {
+        let mut costs: Costs = vec![Default::default(); ROWS.len()];
+        for round in 0..rounds as usize {
+            for (number, row) in ROWS.iter().enumerate() {
+                // The peers have one protocol, so rows that differ only in ours share their results.
+                let same = ROWS[..number]
+                    .iter()
+                    .position(|other| (other.work, other.depth) == (row.work, row.depth));
+                for system in (0..NAMES.len()).map(|system| (system + round) % NAMES.len()) {
+                    let measured = match same {
+                        _ if system == NATS && row.work == Work::Page => continue,
+                        Some(same) if system > 0 => costs[same][system][round],
+                        _ => self.load(system, row).measure().await?,
+                    };
+                    costs[number][system].push(measured);
+                }
+            }
+        }
+        Ok(costs)
+    }
+
+    async fn curves(&self, rounds: u32, rate_max: f64) -> Outcome<[plot::Curve; 3]> {
+        let mut curves = NAMES.map(|name| (name, Vec::new()));
+        for rate in SHARES.map(|share| share * rate_max) {
+            let mut tails = [(); 3].map(|()| Vec::new());
+            for system in (0..rounds).flat_map(|_| 0..NAMES.len()) {
+                let load = Load { per_second: Some(rate), ..self.load(system, &ROWS[0]) };
+                tails[system].push(load.measure().await?.p99_ms);
+            }
+            for ((_, points), tails) in curves.iter_mut().zip(tails) {
+                points.extend(median(tails).map(|p99_ms| (rate, p99_ms)));
+            }
+        }
+        Ok(curves)
+    }
+}
+
+fn middle(rounds: &[Measured], figure: fn(&Measured) -> f64) -> f64 {
+    median(rounds.iter().map(figure).collect()).unwrap_or(f64::NAN)
+}
+
+fn compare(table: &mut Table, what: &str, bar: f64, ours: &[Measured], other: &[Measured]) {
+    let ratio = median(ours.iter().zip(other).map(|(ours, other)| ours.cpu_us / other.cpu_us).collect());
+    let shown = |rounds| {
+        let (cpu_us, wake_ups) =
+            (middle(rounds, |round| round.cpu_us), middle(rounds, |round| round.wake_ups));
+        format!("{cpu_us:.1} µs and {wake_ups:.2} wake-ups")
+    };
+    let remark = format!("{} against {}", shown(ours), shown(other));
+    table.row(what, Bar::Most(bar, 1.0), ratio.unwrap_or(f64::NAN), "×", remark);
+}
+
+fn judge(table: &mut Table, costs: &Costs, curves: &[plot::Curve; 3], resident_mb: f64) {
+    for (row, cost) in ROWS.iter().zip(costs) {
+        let Some((peer, bar)) = row.bar else { continue };
+        compare(table, &format!("{}, against {}", row.what, NAMES[peer]), bar, &cost[0], &cost[peer]);
+
+        let is_single =
+            |other: &Row| (other.work, other.protocol, other.depth) == (row.work, row.protocol, 1);
+        if let Some(single) = ROWS.iter().position(is_single).filter(|_| row.depth > 1) {
+            compare(
+                table,
+                &format!("{}, against 64 connections", row.what),
+                1.0,
+                &cost[0],
+                &costs[single][0],
+            );
+        }
+    }
+
+    let half = SHARES.iter().position(|share| *share == 0.5).unwrap_or_default();
+    let [(rate, ours), (_, nats)] = [0, NATS].map(|system| curves[system].1[half]);
+    let remark = format!("{ours:.1} ms against {nats:.1} ms, at {rate:.0}/s");
+    table.row(
+        "p99 of an append at half of our most, against NATS",
+        Bar::Most(1.0, 1.0),
+        ours / nats,
+        "×",
+        remark,
+    );
+    table.row(
+        "resident memory of a node after that",
+        Bar::Most(120.0, 120.0),
+        resident_mb,
+        "MB",
+        "the largest",
+    );
+}
+
+/// The table for the manual.
+fn markdown(costs: &Costs, resident_mb: [f64; 3]) -> String {
+    let mut text = format!(
+        "| CPU of all servers, µs | {} | ringwork, a second |\n|---|---|---|---|---|\n",
+        NAMES.join(" | ")
+    );
+    for (row, cost) in ROWS.iter().zip(costs) {
+        let cell = |rounds: &Vec<_>| match middle(rounds, |round| round.cpu_us) {
+            none if none.is_nan() => String::new(),
+            cpu_us => format!("{cpu_us:.0}"),
+        };
+        let rate = (middle(&cost[0], |round| round.per_second) / 1000.0).round();
+        text += &format!("| {} | {} | {rate} 000 |\n", row.what, cost.each_ref().map(cell).join(" | "));
+    }
+    text + &format!(
+        "| resident MB of the largest process | {} | |\n",
+        resident_mb.map(|mb| format!("{mb:.0}")).join(" | ")
+    )
+}
+
+async fn measure(suite: &Suite, table: &mut Table) -> Outcome {
+    let directory = suite.directory.path().join("peers");
+    let (cluster, _) = Cluster::start(&suite.programs, &directory, 3, &[])?;
+    let (redis, nats) = (servers::redis(&directory).await?, servers::nats(&directory).await?);
+    let systems = Systems([cluster.running().collect(), redis.iter().collect(), nats.iter().collect()]);
+    for system in 0..NAMES.len() {
+        systems.load(system, &ROWS[0]).fill(20).await?;
+        Load { work: Work::Put, ..systems.load(system, &ROWS[0]) }.fill(1).await?;
+    }
+
+    let costs = systems.costs(suite.rounds).await?;
+    let curves = systems.curves(suite.rounds, middle(&costs[0][0], |round| round.per_second)).await?;
+    let largest =
+        |servers: &Vec<&Process>| servers.iter().map(|server| server.resident_mb()).fold(0.0, f64::max);
+    let resident_mb = systems.0.each_ref().map(largest);
+    judge(table, &costs, &curves, resident_mb[0]);
+
+    let Some((manual, heading)) = &suite.manual else { return Ok(()) };
+    table::write_between_marks(
+        &manual.join("performance.md"),
+        &format!("{heading}{}", markdown(&costs, resident_mb)),
+    )?;
+    Ok(std::fs::write(manual.join("latency.svg"), plot::svg(&curves)?)?)
+}
+
+/// Measures all systems, and writes the table and the plot of the manual.
+pub fn peers(suite: &Suite, table: &mut Table) -> Outcome {
+    tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(measure(suite, table))
+}

@@ -1,0 +1,251 @@
+//! The least that a client of each system has to do: encode requests, and check their answers.
+
+use std::io::{self, Write};
+use std::net::SocketAddr;
+use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
+use tokio::net::TcpStream;
+
+/// How a system is spoken to.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Protocol {
+    Http,
+    /// HTTP, with all operations of a round trip in one request.
+    HttpBatch,
+    Protobuf,
+    Redis,
+    Nats,
+}
+
+/// What is asked.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Work {
+    Append,
+    /// Reads 20 messages.
+    Page,
+    Put,
+    /// Reads from one copy.
+    Get,
+}
+
+/// One connection.
+pub struct Client {
+    protocol: Protocol,
+    stream: BufReader<TcpStream>,
+    /// The last line or body that was read.
+    input: Vec<u8>,
+    output: Vec<u8>,
+    /// Tells apart the connections and requests of NATS, because several replicas may answer a get.
+    inbox: (u16, u64),
+}
+
+fn protobuf_field(output: &mut Vec<u8>, number: u8, bytes: &[u8]) {
+    debug_assert!(bytes.len() < 128, "the length has one byte");
+    output.extend([number << 3 | 2, bytes.len() as u8]);
+    output.extend(bytes);
+}
+
+fn redis_command(output: &mut Vec<u8>, words: &[&str]) -> io::Result<()> {
+    write!(output, "*{}\r\n", words.len())?;
+    words.iter().try_for_each(|word| write!(output, "${}\r\n{word}\r\n", word.len()))
+}
+
+impl Client {
+    /// Connects.
+    pub async fn connect(protocol: Protocol, address: SocketAddr) -> io::Result<Self> {
+        let stream = TcpStream::connect(address).await?;
+        stream.set_nodelay(true)?;
+        let inbox = (stream.local_addr()?.port(), 0);
+        let mut client =
+            Self { protocol, stream: BufReader::new(stream), input: Vec::new(), output: Vec::new(), inbox };
+
+        if protocol == Protocol::Nats {
+            let options = r#"{"verbose":false,"headers":true,"no_responders":true}"#;
+            write!(client.output, "CONNECT {options}\r\nSUB inbox.{}.* 1\r\nPING\r\n", inbox.0)?;
+            client.flush().await?;
+            while client.line().await? != "PONG" {}
+        }
+        Ok(client)
+    }
+
+    async fn flush(&mut self) -> io::Result<()> {
+        self.stream.write_all(&self.output).await?;
+        self.output.clear();
+        Ok(())
+    }
+
+    async fn line(&mut self) -> io::Result<&str> {
+        self.input.clear();
+        if self.stream.read_until(b'\n', &mut self.input).await? == 0 {
+            return Err(io::ErrorKind::UnexpectedEof.into());
+        }
+        std::str::from_utf8(self.input.trim_ascii_end()).map_err(io::Error::other)
+    }
+
+    async fn body(&mut self, bytes: usize) -> io::Result<&[u8]> {
+        self.input.resize(bytes, 0);
+        self.stream.read_exact(&mut self.input).await?;
+        Ok(&self.input)
+    }
+
+    fn must(&self, holds: bool) -> io::Result<()> {
+        let wrong = || format!("{:?} answers {}", self.protocol, String::from_utf8_lossy(&self.input));
+        if holds { Ok(()) } else { Err(io::Error::other(wrong())) }
+    }
+
+    /// Sends an operation for each key at once, and waits for all answers.
+    pub async fn round_trip(&mut self, work: Work, entries: &[(String, String)]) -> io::Result<()> {
+        match self.protocol {
+            Protocol::Http => self.http(work, entries).await,
+            Protocol::HttpBatch => self.http_batch(entries).await,
+            Protocol::Protobuf => self.protobuf(work, entries).await,
+            Protocol::Redis => self.redis(work, entries).await,
+            Protocol::Nats => {
+                let subject = |key| match work {
+                    Work::Append => format!("chat.{key}"),
+                    Work::Put => format!("kv.{key}"),
+                    Work::Page | Work::Get => format!("$JS.API.DIRECT.GET.kv.kv.{key}"),
+                };
+                let payload = |value| if work == Work::Get { "" } else { value };
+                self.nats(entries.iter().map(|(key, value)| (subject(key), payload(value)))).await
+            }
+        }
+    }
+
+    fn http_request(&mut self, target: std::fmt::Arguments<'_>, body: &str) -> io::Result<()> {
+        write!(self.output, "{target} HTTP/1.1\r\nhost: n\r\n")?;
+        if !body.is_empty() {
+            write!(self.output, "content-type: application/json\r\ncontent-length: {}\r\n", body.len())?;
+        }
+        write!(self.output, "\r\n{body}")
+    }
+
+    async fn http_answer(&mut self) -> io::Result<()> {
+        let (is_success, mut length) = (self.line().await?.starts_with("HTTP/1.1 2"), 0);
+        while let Some((name, value)) = self.line().await?.split_once(": ") {
+            if name == "content-length" {
+                length = value.parse().map_err(io::Error::other)?;
+            }
+        }
+        self.body(length).await?;
+        self.must(is_success)
+    }
+
+    async fn http(&mut self, work: Work, entries: &[(String, String)]) -> io::Result<()> {
+        for (key, value) in entries {
+            match work {
+                Work::Append => {
+                    let body = format!(r#"{{"text":"{value}"}}"#);
+                    self.http_request(format_args!("POST /chat/users/{key}/messages"), &body)
+                }
+                Work::Page => self.http_request(format_args!("GET /chat/users/{key}/messages?limit=20"), ""),
+                Work::Put => self.http_request(format_args!("PUT /buckets/b/keys/{key}"), value),
+                Work::Get => self.http_request(format_args!("GET /buckets/b/keys/{key}?r=1"), ""),
+            }?;
+        }
+        self.flush().await?;
+
+        for _ in entries {
+            self.http_answer().await?;
+        }
+        Ok(())
+    }
+
+    async fn http_batch(&mut self, entries: &[(String, String)]) -> io::Result<()> {
+        let messages: Vec<_> =
+            entries.iter().map(|(key, value)| format!(r#"{{"user":"{key}","text":"{value}"}}"#)).collect();
+        self.http_request(
+            format_args!("POST /chat/messages"),
+            &format!(r#"{{"messages":[{}]}}"#, messages.join(",")),
+        )?;
+        self.flush().await?;
+
+        self.http_answer().await?;
+        self.must(self.input.starts_with(br#"{"failed":0,"#))
+    }
+
+    async fn protobuf(&mut self, work: Work, entries: &[(String, String)]) -> io::Result<()> {
+        let code = if work == Work::Put { 11 } else { 9 };
+        for (key, value) in entries {
+            let (mut frame, mut content) = (vec![code], Vec::new());
+            protobuf_field(&mut frame, 1, b"b");
+            protobuf_field(&mut frame, 2, key.as_bytes());
+            if work == Work::Put {
+                protobuf_field(&mut content, 1, value.as_bytes());
+                protobuf_field(&mut frame, 4, &content);
+            } else {
+                // r = 1
+                frame.extend([3 << 3, 1]);
+            }
+            self.output.extend((frame.len() as u32).to_be_bytes().into_iter().chain(frame));
+        }
+        self.flush().await?;
+
+        for _ in entries {
+            let length = self.stream.read_u32().await? as usize;
+            let is_answer = self.body(length).await?.first() == Some(&(code + 1));
+            self.must(is_answer && (work == Work::Put || length > 1))?;
+        }
+        Ok(())
+    }
+
+    async fn redis(&mut self, work: Work, entries: &[(String, String)]) -> io::Result<()> {
+        for (key, value) in entries {
+            let log = format!("log:{key}");
+            match work {
+                Work::Append => redis_command(&mut self.output, &["XADD", &log, "*", "text", value]),
+                Work::Page => redis_command(&mut self.output, &["XRANGE", &log, "-", "+", "COUNT", "20"]),
+                Work::Put => redis_command(&mut self.output, &["SET", key, value]),
+                Work::Get => redis_command(&mut self.output, &["GET", key]),
+            }?;
+        }
+        // One wait for a second copy covers all writes before it.
+        let waits = matches!(work, Work::Append | Work::Put);
+        if waits {
+            redis_command(&mut self.output, &["WAIT", "1", "10000"])?;
+        }
+        self.flush().await?;
+
+        let mut values_left = entries.len() + usize::from(waits);
+        while values_left > 0 {
+            values_left -= 1;
+            let line = self.line().await?;
+            match (line.bytes().next(), line.get(1..).and_then(|rest| rest.parse::<usize>().ok())) {
+                (Some(b'*'), Some(count)) => values_left += count,
+                (Some(b'$'), Some(bytes)) => drop(self.body(bytes + 2).await?),
+                (Some(b'+'), _) | (Some(b':'), Some(1..)) => {}
+                _ => self.must(false)?,
+            }
+        }
+        Ok(())
+    }
+
+    /// Publishes to these subjects, and waits for a reply to each.
+    pub async fn nats(&mut self, requests: impl Iterator<Item = (String, &str)>) -> io::Result<()> {
+        let mut open = Vec::new();
+        for (subject, payload) in requests {
+            self.inbox.1 += 1;
+            let inbox = format!("inbox.{}.{}", self.inbox.0, self.inbox.1);
+            write!(self.output, "PUB {subject} {inbox} {}\r\n{payload}\r\n", payload.len())?;
+            open.push(inbox);
+        }
+        self.flush().await?;
+
+        while !open.is_empty() {
+            let words: Vec<&str> = self.line().await?.split(' ').collect();
+            match words.as_slice() {
+                ["MSG" | "HMSG", inbox, .., bytes] => {
+                    let bytes: usize = bytes.parse().map_err(io::Error::other)?;
+                    open.retain(|waiting| waiting != inbox);
+                    let body = self.body(bytes + 2).await?;
+                    let has_failed =
+                        body.starts_with(b"NATS/1.0 ") || body.windows(7).any(|text| text == b"\"error\"");
+                    self.must(!has_failed)?;
+                }
+                ["PING"] => self.stream.write_all(b"PONG\r\n").await?,
+                ["INFO", ..] => {}
+                _ => self.must(false)?,
+            }
+        }
+        Ok(())
+    }
+}

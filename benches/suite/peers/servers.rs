@@ -1,0 +1,80 @@
+//! Starts Redis with two replicas, and three nodes of NATS JetStream. The programs are found on the PATH.
+
+use super::client::{Client, Protocol, Work};
+use crate::Outcome;
+use crate::node::{Process, address};
+use serde_json::json;
+use std::net::SocketAddr;
+use std::path::Path;
+use std::process::Command;
+use std::time::Duration;
+
+const HOSTS: [u8; 3] = [101, 102, 103];
+const REDIS_PORT: u16 = 6379;
+const NATS_PORT: u16 = 4222;
+const NATS_CLUSTER_PORT: u16 = 6222;
+const ATTEMPTS_MAX: usize = 200;
+const ATTEMPT_WITHIN: Duration = Duration::from_secs(2);
+
+/// Tries until the servers have found each other.
+async fn eventually(attempt: impl AsyncFn() -> std::io::Result<()>) -> Outcome {
+    for _ in 1..ATTEMPTS_MAX {
+        if let Ok(Ok(())) = tokio::time::timeout(ATTEMPT_WITHIN, attempt()).await {
+            return Ok(());
+        }
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
+    Ok(tokio::time::timeout(ATTEMPT_WITHIN, attempt()).await??)
+}
+
+/// The first is the master.
+pub async fn redis(directory: &Path) -> Outcome<Vec<Process>> {
+    let (master, mut servers) = (address(HOSTS[0], REDIS_PORT), Vec::new());
+    for at in HOSTS.map(|host| address(host, REDIS_PORT)) {
+        let directory = directory.join(format!("redis-{}", at.ip()));
+        std::fs::create_dir_all(&directory)?;
+
+        let mut command = Command::new("redis-server");
+        command.current_dir(directory).args(["--bind", &at.ip().to_string(), "--protected-mode", "no"]);
+        command.args(["--appendonly", "yes", "--save", "", "--repl-diskless-sync-delay", "0"]);
+        if at != master {
+            command.args(["--replicaof", &master.ip().to_string(), &REDIS_PORT.to_string()]);
+        }
+        servers.push(Process::other(command, at)?);
+    }
+
+    let entry = [("first".to_owned(), "value".to_owned())];
+    eventually(async || Client::connect(Protocol::Redis, master).await?.round_trip(Work::Put, &entry).await)
+        .await?;
+    Ok(servers)
+}
+
+/// With a stream for logs, and one that keeps the last value of each key.
+pub async fn nats(directory: &Path) -> Outcome<Vec<Process>> {
+    let route = |host| format!("nats://{}", address(host, NATS_CLUSTER_PORT));
+    let mut servers = Vec::new();
+    for host in HOSTS {
+        let (at, name) = (address(host, NATS_PORT), format!("nats-{host}"));
+        let mut command = Command::new("nats-server");
+        command.args(["--addr", &at.ip().to_string(), "--name", &name, "--jetstream", "--store_dir"]);
+        command.arg(directory.join(name)).args(["--cluster_name", "peers", "--cluster", &route(host)]);
+        command.args(["--routes", &HOSTS.map(route).join(",")]);
+        servers.push(Process::other(command, at)?);
+    }
+
+    let first: SocketAddr = address(HOSTS[0], NATS_PORT);
+    for (name, kept) in [("chat", -1), ("kv", 1)] {
+        let stream = json!({
+            "name": name, "subjects": [format!("{name}.>")], "storage": "file", "num_replicas": 3,
+            "max_msgs_per_subject": kept, "allow_direct": true,
+        });
+        let (subject, stream) = (format!("$JS.API.STREAM.CREATE.{name}"), stream.to_string());
+        eventually(async || {
+            let mut client = Client::connect(Protocol::Nats, first).await?;
+            client.nats([(subject.clone(), &*stream)].into_iter()).await?;
+            client.nats([(format!("{name}.first"), "value")].into_iter()).await
+        })
+        .await?;
+    }
+    Ok(servers)
+}

@@ -1,0 +1,121 @@
+//! Tests of batches and pipelines over HTTP, for kv and chat.
+
+use super::*;
+use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
+use tokio::net::TcpStream;
+
+async fn post(client: &NodeClient, path: &str, body: Value) -> Answer {
+    ask(client, Method::POST, path, &[JSON], &body.to_string()).await
+}
+
+fn statuses(outcomes: &Value) -> Vec<u64> {
+    outcomes["results"].as_array().unwrap().iter().map(|result| result["status"].as_u64().unwrap()).collect()
+}
+
+fn raw(line: &str, body: &str) -> String {
+    let length = body.len();
+    format!(
+        "{line} HTTP/1.1\r\nhost: n\r\ncontent-type: application/json\r\ncontent-length: {length}\r\n\r\n{body}"
+    )
+}
+
+/// Sends all requests before it reads. Returns the status and the body of each answer.
+async fn pipeline(served: &Served, requests: &[String]) -> Vec<(u16, String)> {
+    let mut stream = BufReader::new(TcpStream::connect(served.address()).await.unwrap());
+    stream.write_all(requests.concat().as_bytes()).await.unwrap();
+    stream.shutdown().await.unwrap();
+
+    let mut answers = Vec::new();
+    for _ in requests {
+        let mut head = String::new();
+        while stream.read_line(&mut head).await.unwrap() > 2 {}
+        let length = head.lines().find_map(|line| line.strip_prefix("content-length: ")?.parse().ok());
+        let mut body = vec![0; length.unwrap_or(0)];
+        stream.read_exact(&mut body).await.unwrap();
+        answers.push((head[9..12].parse().unwrap(), String::from_utf8(body).unwrap()));
+    }
+    answers
+}
+
+#[actix_rt::test]
+async fn a_pipeline_keeps_the_order_of_each_key() {
+    let (served, _) = served().await;
+    let (mut requests, mut expected) = (Vec::new(), Vec::new());
+    for number in 0..200 {
+        // One key has several paths. The answers of a group exceed what is buffered for the client.
+        let (key, value) = (number % 5, format!("{number:0width$}", width = number * 40));
+        requests.push(raw(&format!("PUT /buckets/b/keys/a%20{key}"), &value));
+        requests.push(raw(&format!("GET /riak/b/a+{key}"), ""));
+        expected.extend([(204, String::new()), (200, value)]);
+        if number % 47 == 0 {
+            requests.extend([raw("GET /ping", ""), raw("GET /buckets/b/keys/none", "")]);
+            expected.extend([(200, "OK".to_owned()), (404, "not found\n".to_owned())]);
+        }
+    }
+
+    assert_eq!(pipeline(&served, &requests).await, expected);
+    served.stop().await.unwrap();
+}
+
+#[actix_rt::test]
+async fn pipelined_requests_overlap() {
+    let (served, _) = served().await;
+    let send = |user: &str| raw(&format!("POST /chat/users/{user}/messages"), r#"{"text": "hello"}"#);
+    let answers = pipeline(&served, &[send("ann"), send("ann"), send("bob")]).await;
+
+    // Ids ascend in the order in which the sends begin. Bob's does not wait for the first of Ann's.
+    let id = |(_, body): &(u16, String)| serde_json::from_str::<Value>(body).unwrap()["id"].to_string();
+    let ids: Vec<String> = answers.iter().map(id).collect();
+    assert!(ids[0] < ids[2] && ids[2] < ids[1], "{answers:?}");
+    served.stop().await.unwrap();
+}
+
+#[actix_rt::test]
+async fn each_operation_has_its_outcome() {
+    let (served, client) = served().await;
+    let binary = json!({ "base64": "/w==" });
+    let operations = json!([
+        { "op": "put", "bucket": "b", "key": "k", "value": binary, "indexes": [["n_int", "1"]] },
+        { "op": "put", "bucket": "b", "key": "k", "value": "no", "if_none_match": true },
+        { "op": "get", "bucket": "b", "key": "k" },
+        { "op": "put", "bucket": "b", "key": "large", "value": "x".repeat(9000) },
+        { "op": "get", "bucket": "b", "key": "k", "value": "misplaced" },
+        { "op": "delete", "bucket": "b", "key": "k" },
+        { "op": "get", "bucket": "b", "key": "k" },
+    ]);
+    let outcomes = value(&post(&client, "/kv/batch", json!({ "operations": operations })).await);
+    assert_eq!(statuses(&outcomes), [204, 412, 200, 413, 400, 204, 404], "{outcomes}");
+    let read = &outcomes["results"][2]["values"][0];
+    assert_eq!(
+        (&read["value"], &read["indexes"], &outcomes["failed"]),
+        (&binary, &json!([["n_int", "1"]]), &json!(3))
+    );
+
+    let many = vec![json!({ "op": "put", "bucket": "b", "key": "k", "value": "v" }); 1001];
+    let refused = post(&client, "/kv/batch", json!({ "operations": many })).await;
+    assert!(refused.status == 400 && text(&refused).contains("at most 1000"), "{}", text(&refused));
+    assert_eq!(get(&client, "/buckets/b/keys/k", &[]).await.status, 404);
+    served.stop().await.unwrap();
+}
+
+#[actix_rt::test]
+async fn a_batch_keeps_the_order_of_each_user() {
+    let (served, client) = served().await;
+    let message = |number: usize| {
+        let key = number.is_multiple_of(70).then(|| format!("key-{number}"));
+        json!({ "user": if number % 9 == 8 { "bob" } else { "ann" }, "text": number.to_string(), "idempotency_key": key })
+    };
+    let mut messages: Vec<Value> = (0..300).map(message).collect();
+    messages.extend([message(0), json!({ "user": "ann", "text": "" }), json!({ "user": "", "text": "a" })]);
+
+    let outcomes = value(&post(&client, "/chat/messages", json!({ "messages": messages })).await);
+    assert_eq!(statuses(&outcomes), [&[201; 301][..], &[400, 400]].concat());
+    assert_eq!(outcomes["results"][300]["id"], outcomes["results"][0]["id"]);
+
+    let page = value(&get(&client, "/chat/users/ann/messages?limit=1000", &[]).await);
+    let texts: Vec<_> =
+        page["messages"].as_array().unwrap().iter().map(|read| read["text"].clone()).collect();
+    let sent = messages[..300].iter().filter(|sent| sent["user"] == "ann");
+    assert_eq!(texts, sent.map(|sent| sent["text"].clone()).collect::<Vec<_>>());
+    served.stop().await.unwrap();
+}
