@@ -22,7 +22,7 @@ const TAILS: usize = 3;
 /// The same for every ring size, so that all large rings have the same number of active vnodes.
 const USERS_OF_RINGS: u64 = 100;
 
-/// The cost of Riak and riak_core as multiples of an echo server measured with them (docs/performance.md).
+/// The cost of Riak and riak_core as multiples of an echo server measured with them.
 const RIAK_PUT_ECHOES: f64 = 85.0;
 const RIAK_CORE_CHAT_ECHOES: f64 = 8.5;
 

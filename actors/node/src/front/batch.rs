@@ -13,6 +13,8 @@ use std::marker::PhantomData;
 pub const ENTRIES_MAX: usize = 1000;
 /// The largest body of a batch.
 pub const BODY_BYTES_MAX: usize = 4 * 1024 * 1024;
+/// Parsed entries take up to this many times the size of their JSON.
+const PARSED_TIMES: usize = 8;
 
 /// Reads the JSON of a batch. Keep the reservation as long as the entries.
 pub async fn read<T: DeserializeOwned>(
@@ -22,7 +24,7 @@ pub async fn read<T: DeserializeOwned>(
     example: &str,
 ) -> Result<(T, Reserved), Problem> {
     let mut room = state.answers.reserve(0).ok_or_else(|| Problem::refused(&Refusal::Overloaded))?;
-    let grow = |bytes| room.grow(bytes);
+    let grow = |bytes| room.grow(PARSED_TIMES * bytes);
     let bytes = input::body_with_room(request, payload, BODY_BYTES_MAX, state.request_timeout, grow).await?;
     Ok((input::json(request, &bytes, example)?, room))
 }

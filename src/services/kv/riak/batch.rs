@@ -15,6 +15,7 @@ use ringwork_kv::{
 };
 use ringwork_node::front::access::Caller;
 use ringwork_node::front::budget::Reserved;
+use ringwork_node::front::problem::quoted;
 use ringwork_node::front::{Problem, batch, input};
 use ringwork_runtime::platform::time::Moment;
 use serde::{Deserialize, Serialize};
@@ -22,6 +23,7 @@ use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 
 const EXAMPLE: &str = r#"{"operations": [{"op": "put", "bucket": "fruit", "key": "apple", "value": "red"}]}"#;
+const PARAMETERS: &str = "n_val, r, w, dw, rw, pr, pw, node_confirms, notfound_ok, basic_quorum, sync_on_write, sloppy_quorum, timeout";
 /// The values that one batch returns. A get beyond that is refused.
 const VALUE_BYTES_MAX: usize = 4 * 1024 * 1024;
 /// The gets of one batch that are under way at a time. The size of an object is unknown until it is read.
@@ -118,8 +120,13 @@ async fn try_answer(riak: &Riak, request: &HttpRequest, payload: Payload) -> Res
         ));
     }
     let parameters = Parameters::of(request.query_string())?;
-    if parameters.is("returnbody")? {
-        return Err(Fault::bad_request("a batch has no returnbody; add a get of the key after the put"));
+    let given = input::pairs(request.query_string()).map_err(Fault::bad_request)?;
+    if let Some((name, _)) = given.iter().find(|(name, _)| !PARAMETERS.split(", ").any(|known| known == name))
+    {
+        return Err(Fault::bad_request(format!(
+            "a batch has no parameter {:?}; it has {PARAMETERS}",
+            quoted(name)
+        )));
     }
     let (quorums, within) = (parameters.quorums()?, parameters.timeout(WITHIN_DEFAULT, TIMEOUT_MAX)?);
     let (Batch { operations }, _room) = batch::read(&riak.app, request, payload, EXAMPLE).await?;
