@@ -21,6 +21,7 @@
 mod histories;
 mod ids_keep_up;
 mod library;
+mod nearest;
 mod overtaken;
 mod plan;
 mod runner;
