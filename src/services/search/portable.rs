@@ -81,9 +81,13 @@ fn request(line: Value) -> Result<ImportRequest, String> {
     let path = format!("/solr/{}/update", percent_encode(&index));
     // If the unique key has another name, all documents are sent in order.
     let id = document.get("id").map(Value::to_string).unwrap_or_default();
+    // A batch may be sent twice, so it has no partial updates and no conditions.
+    let is_whole = !document.values().any(Value::is_object) && !document.contains_key(VERSION);
     let document = Value::from(document);
     let body = format!("[{document}]").into();
     let mut request = ImportRequest::new((Method::POST, path.clone()), id, "application/json", body);
-    request.allow_batch(path, None, &document);
+    if is_whole {
+        request.allow_batch(path, None, &document);
+    }
     Ok(request)
 }

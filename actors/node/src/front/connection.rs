@@ -60,6 +60,8 @@ pub(crate) struct Connection<Io> {
 #[derive(Default)]
 pub(crate) struct Exchange {
     answered: Cell<bool>,
+    /// The library may have bytes of an answer that it has not written. A group's answers would overtake them.
+    has_unwritten: Cell<bool>,
     /// The number of requests in flight.
     open: Cell<usize>,
     /// The task to wake when the response is written.
@@ -117,6 +119,7 @@ impl Drop for Underway {
         }
 
         self.exchange.answered.set(true);
+        self.exchange.has_unwritten.set(true);
         if let Some(reader) = self.exchange.reader.take() {
             reader.wake();
         }
@@ -172,7 +175,8 @@ impl<Io> Connection<Io> {
             return;
         }
 
-        let pipelines = self.pipelines.as_ref().filter(|_| self.requests.is_before_request());
+        let may_group = self.requests.is_before_request() && !self.exchange.has_unwritten.get();
+        let pipelines = self.pipelines.as_ref().filter(|_| may_group);
         if let Some((group, bytes)) = pipelines.and_then(|all| all.group(&self.exchange, &self.buffered)) {
             self.buffered.advance(bytes);
             self.exchange.group.set(Some(Box::new(group)));
@@ -304,9 +308,10 @@ impl<Io: AsyncWrite + Unpin> AsyncWrite for Connection<Io> {
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        // The library flushes when it has written all that it has.
+        self.exchange.has_unwritten.set(false);
         ready!(self.poll_output(context))?;
 
-        // The library flushes when it has written all that it has.
         let flushed = Pin::new(&mut self.io).poll_flush(context);
         if flushed.is_ready() {
             self.exchange.unflushed.take();

@@ -42,13 +42,18 @@ pub struct Session {
 /// A request that counts as in flight. A node that stops waits for it.
 pub struct Admitted {
     caller: Caller,
-    _places: (Permit, Sending),
+    places: (Permit, Sending),
 }
 
 impl Admitted {
     /// Who has sent it.
     pub fn caller(&self) -> &Caller {
         &self.caller
+    }
+
+    /// Makes room for another request. A node that stops still waits until the result is dropped.
+    pub fn answered(self) -> impl Sized + use<> {
+        self.places.1
     }
 }
 
@@ -132,7 +137,7 @@ impl Session {
             _ if state.core.is_stopping() => Problem::refused(&Refusal::Stopping),
             _ if !state.ready.load(Ordering::Relaxed) => Problem::starting(),
             None => Problem::refused(&Refusal::Overloaded),
-            Some(permit) => return Ok(Admitted { caller, _places: (permit, Sending::of(&state.door)) }),
+            Some(permit) => return Ok(Admitted { caller, places: (permit, Sending::of(&state.door)) }),
         };
         state.core.telemetry.requests_overloaded.increment();
         Err(refusal)

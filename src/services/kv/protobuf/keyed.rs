@@ -6,7 +6,7 @@ use super::{BUFFER_BYTES, Connection, Failure, Frame, HEAD_BYTES, datatypes, obj
 use crate::services::kv::service::Riak;
 use ringwork_node::front::access::Caller;
 use ringwork_node::front::budget::Reserved;
-use ringwork_node::front::session::Outcome;
+use ringwork_node::front::session::{Admitted, Outcome};
 use ringwork_runtime::request::in_key_order;
 use std::io;
 
@@ -61,7 +61,7 @@ impl Connection<'_> {
                     (_, Err(problem)) => Err(problem.clone().into()),
                     (Ok((request, _room)), Ok(admitted)) => answer(&riak, admitted.caller(), request).await,
                 };
-                (served, verb, admitted)
+                (served, verb, admitted.map(Admitted::answered).ok())
             }));
         }
 

@@ -19,14 +19,18 @@ fn raw(line: &str, body: &str) -> String {
     )
 }
 
-/// Sends all requests before it reads. Returns the status and the body of each answer.
+/// Sends all requests at once, and reads with pauses. Returns the status and the body of each answer.
 async fn pipeline(served: &Served, requests: &[String]) -> Vec<(u16, String)> {
-    let mut stream = BufReader::new(TcpStream::connect(served.address()).await.unwrap());
-    stream.write_all(requests.concat().as_bytes()).await.unwrap();
-    stream.shutdown().await.unwrap();
+    let (stream, mut sending) = TcpStream::connect(served.address()).await.unwrap().into_split();
+    let (mut stream, all) = (BufReader::new(stream), requests.concat());
+    actix_rt::spawn(async move { sending.write_all(all.as_bytes()).await });
 
     let mut answers = Vec::new();
-    for _ in requests {
+    for number in 0..requests.len() {
+        if number % 500 == 1 {
+            tokio::time::sleep(std::time::Duration::from_millis(500)).await;
+        }
+
         let mut head = String::new();
         while stream.read_line(&mut head).await.unwrap() > 2 {}
         let length = head.lines().find_map(|line| line.strip_prefix("content-length: ")?.parse().ok());
@@ -54,6 +58,24 @@ async fn a_pipeline_keeps_the_order_of_each_key() {
     }
 
     assert_eq!(pipeline(&served, &requests).await, expected);
+    served.stop().await.unwrap();
+}
+
+#[actix_rt::test]
+async fn a_slow_reader_gets_its_answers_in_order() {
+    let (served, client) = served().await;
+    let value = |key: usize| key.to_string().repeat(8000);
+    for key in 0..3 {
+        put(&client, &format!("/riak/b/{key}"), &[], &value(key)).await;
+    }
+
+    // After a request that runs alone, the library may still have its answer when the next group begins.
+    let path =
+        |number: usize| format!("GET /riak/b/{}{}", number % 3, if number % 3 == 0 { "?a=<" } else { "" });
+    let requests: Vec<String> = (0..2000).map(|number| raw(&path(number), "")).collect();
+    for (number, answer) in pipeline(&served, &requests).await.into_iter().enumerate() {
+        assert!(answer == (200, value(number % 3)), "answer {number} is another one");
+    }
     served.stop().await.unwrap();
 }
 
