@@ -51,6 +51,9 @@ fn commands_watch_and_fail_in_json() {
     let failed = node.run(&["kv", "props", "fruit", "n_val=many", "--json"]);
     let error: Value = serde_json::from_slice(&failed.stderr).unwrap();
     assert_eq!((failed.status.code(), error["error"]["status"].as_u64()), (Some(1), Some(400)));
+    let misspelt = node.run(&["kv", "props", "fruit", "--rest", "--json"]);
+    let error: Value = serde_json::from_slice(&misspelt.stderr).unwrap();
+    assert!(misspelt.status.code() == Some(2) && error["error"].to_string().contains("--rest"), "{error}");
 
     let printed = |words: &[&str]| String::from_utf8(node.run(words).stdout).unwrap();
     assert!(printed(&["kv", "props", "fruit", "allow_mult=true"]).contains("allow_mult = true"));

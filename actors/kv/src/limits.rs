@@ -80,7 +80,9 @@ pub enum KvInputError {
         bytes: usize,
     },
     /// A text is too long or has control characters.
-    #[error("{field} must be at most {max} bytes of printable text; it has {bytes}")]
+    #[error(
+        "{field} must be at most {max} bytes of printable text, without control characters; it has {bytes}"
+    )]
     Text {
         /// The name of the field.
         field: &'static str,

@@ -178,7 +178,17 @@ async fn watch(matches: &ArgMatches, in_json: bool) -> Result<(), CliError> {
 /// Parses the arguments of this process, and runs the command that they name.
 #[doc(hidden)]
 pub fn run_command(program: clap::Command, modules: Modules) -> ExitCode {
-    let mut matches = program.get_matches();
+    let wants_json = || std::env::args_os().take_while(|word| word != "--").any(|word| word == "--json");
+    let mut matches = match program.try_get_matches() {
+        Ok(matches) => matches,
+        Err(error) if error.use_stderr() && wants_json() => {
+            let text = error.to_string();
+            let text = text.strip_prefix("error: ").unwrap_or(&text).trim_end();
+            return ExitCode::from(report(Err(CliError::Usage(text.to_owned())), true));
+        }
+        Err(error) => error.exit(),
+    };
+
     let ((modules, own), in_json) = (modules.take_commands(), has_flag(&matches, "json"));
     if let Some(OwnCommand { run, .. }) =
         own.into_iter().find(|own| Some(own.command.get_name()) == matches.subcommand_name())

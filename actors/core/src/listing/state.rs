@@ -259,6 +259,14 @@ impl<R: Row> ListingState<R> {
         });
     }
 
+    /// Processes the answer that a vnode will soon be able to list. Others are tried, but that does not count as a
+    /// failure: only the seconds in which none can list do.
+    pub fn postponed(&mut self, now: Duration, ask: u64, why: String) {
+        let Some((id, _)) = self.asks.get(&ask).copied() else { return };
+        self.forget_ask(id);
+        self.give_to_others(now, id, why, 0);
+    }
+
     /// The next step. `holders` is called when a vnode must be found.
     pub fn step(&mut self, now: Duration, holders: &dyn Fn() -> Holders) -> Step<R> {
         self.look(now, holders);
@@ -450,10 +458,14 @@ impl<R: Row> ListingState<R> {
 
     /// Records a failure, so that other vnodes list the remaining keys.
     fn fail(&mut self, now: Duration, id: StretchId, why: String) {
+        self.give_to_others(now, id, why, 1);
+    }
+
+    fn give_to_others(&mut self, now: Duration, id: StretchId, why: String, failures: u8) {
         let Some(stretch) = self.stretches.get_mut(&id) else { return };
         let Some(part) = stretch.place.take() else { return };
         stretch.keys = part.keys.of(self.size, part.partition).collect();
-        stretch.failures += 1;
+        stretch.failures += failures;
         stretch.overloads = 0;
         stretch.rests_until = now;
         self.why = Some(why);

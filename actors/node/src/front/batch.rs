@@ -42,7 +42,8 @@ pub fn entries<'de, D: Deserializer<'de>, T: Deserialize<'de>>(list: D) -> Resul
 
         fn visit_seq<A: SeqAccess<'de>>(self, mut list: A) -> Result<Vec<T>, A::Error> {
             let mut entries = Vec::new();
-            while let Some(entry) = list.next_element()? {
+            let numbered = |number, error| A::Error::custom(format!("entry {number}: {error}"));
+            while let Some(entry) = list.next_element().map_err(|error| numbered(entries.len() + 1, error))? {
                 if entries.len() == ENTRIES_MAX {
                     return Err(A::Error::custom(format!("a batch has at most {ENTRIES_MAX} entries")));
                 }

@@ -15,6 +15,7 @@ pub(super) mod pipeline;
 mod requests;
 
 use super::admission::Sending;
+use super::listener::CLOSE_WITHIN;
 use super::overlap::Overlap;
 use super::problem::Problem;
 use actix_http::Protocol;
@@ -34,6 +35,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll, Waker, ready};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
+use tokio::time::Sleep;
 
 /// The maximum bytes of pipelined requests to buffer while one is in flight.
 const HELD_BYTES_MAX: usize = head::HEAD_BYTES_MAX;
@@ -54,6 +56,8 @@ pub(crate) struct Connection<Io> {
     /// With HTTP/2: whether the last poll has read something.
     has_read: bool,
     pipelines: Option<Rc<Pipelines>>,
+    /// Set once the node has closed its side: the end of the wait for the client to do the same.
+    closing: Option<Pin<Box<Sleep>>>,
 }
 
 /// State shared between the connection and its current request.
@@ -154,6 +158,7 @@ impl<Io> Connection<Io> {
             frames: None,
             has_read: false,
             pipelines: None,
+            closing: None,
         }
     }
 
@@ -290,7 +295,7 @@ impl<Io: AsyncWrite + Unpin> Connection<Io> {
     }
 }
 
-impl<Io: AsyncWrite + Unpin> AsyncWrite for Connection<Io> {
+impl<Io: AsyncRead + AsyncWrite + Unpin> AsyncWrite for Connection<Io> {
     fn poll_write(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -320,8 +325,27 @@ impl<Io: AsyncWrite + Unpin> AsyncWrite for Connection<Io> {
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        ready!(self.poll_output(context))?;
-        Pin::new(&mut self.io).poll_shutdown(context)
+        let this = &mut *self;
+        if this.closing.is_none() {
+            ready!(this.poll_output(context))?;
+            ready!(Pin::new(&mut this.io).poll_shutdown(context))?;
+        }
+        if this.buffered.is_empty() || this.ended {
+            return Poll::Ready(Ok(()));
+        }
+
+        // Closing with requests unread would reset the connection, and the client would lose earlier answers.
+        let closing = this.closing.get_or_insert_with(|| Box::pin(tokio::time::sleep(CLOSE_WITHIN)));
+        let mut discarded = [0; 4096];
+        while closing.as_mut().poll(context).is_pending() {
+            let mut into = ReadBuf::new(&mut discarded);
+            if ready!(Pin::new(&mut this.io).poll_read(context, &mut into)).is_err()
+                || into.filled().is_empty()
+            {
+                break;
+            }
+        }
+        Poll::Ready(Ok(()))
     }
 }
 

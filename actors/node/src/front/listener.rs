@@ -24,7 +24,7 @@ use tokio::net::{TcpSocket, TcpStream};
 /// The accept queue length, sized for many clients reconnecting after a restart. This is Linux's default maximum.
 const BACKLOG: u32 = 4096;
 /// How long to drain a closing connection, so that the client receives the response.
-const CLOSE_WITHIN: Duration = Duration::from_secs(5);
+pub(super) const CLOSE_WITHIN: Duration = Duration::from_secs(5);
 
 /// The bounds of a server.
 pub(crate) struct Bounds {

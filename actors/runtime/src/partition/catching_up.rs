@@ -11,6 +11,10 @@ use ringwork_core::module::vnode::Vnode;
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
 
+/// The reason that such a replica gives. A listing knows by it that waiting will help.
+pub(crate) const CATCHING_UP: &str =
+    "a node has failed, and this replica is still being compared with the others";
+
 /// See the module's head.
 #[derive(Default)]
 pub(crate) struct CatchingUp {

@@ -4,6 +4,7 @@
 //! Pages are only requested while the stream is polled. Dropping the stream ends the listing.
 
 use super::Service;
+use crate::partition::catching_up::CATCHING_UP;
 use crate::partition::messages::{PageAsk, ReplyTo, Sink, VnodeAnswer};
 use crate::platform::post::Permit;
 use crate::platform::time::Moment;
@@ -175,8 +176,12 @@ impl<V: Vnode> Listing<V> {
         let answers = std::mem::take(&mut self.inbox.lock().answers);
         for (ask, answer) in answers {
             let partition = self.asked.remove(&ask);
-            let answer = self.understand(partition, answer);
-            self.state.answered(now, ask, answer);
+            match self.understand(partition, answer) {
+                Err(PageFailure::Unavailable(why)) if why.contains(CATCHING_UP) => {
+                    self.state.postponed(now, ask, why)
+                }
+                answer => self.state.answered(now, ask, answer),
+            }
         }
     }
 

@@ -29,7 +29,7 @@ pub(in crate::services::chat) struct Batch {
 }
 
 #[derive(Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
+#[serde(deny_unknown_fields, expecting = "an object with user and text")]
 struct BatchMessage {
     user: String,
     text: String,

@@ -45,7 +45,7 @@ enum Verb {
 }
 
 #[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
+#[serde(deny_unknown_fields, expecting = "an object with op, bucket and key")]
 struct Operation {
     op: Verb,
     #[serde(rename = "type")]
@@ -182,6 +182,10 @@ impl Operation {
         if let Some(announced) = self.content_type {
             (content.content_type, content.charset) = value::media_type(&announced);
         }
+        if content.content_type.is_empty() {
+            return Err("the content_type is empty; leave it out for application/octet-stream".to_owned());
+        }
+
         content.content_encoding = self.content_encoding;
         portable::add_description(&mut content, (self.metadata, self.indexes, self.links)).map(|()| content)
     }

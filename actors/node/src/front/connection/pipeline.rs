@@ -119,6 +119,8 @@ where
         let (mut must_close, mut answer_bytes) = (false, 0);
         for task in running {
             let mut response = answer(task.await);
+            // The library reuses heads, and leaves the version of an earlier answer in them.
+            response.head_mut().version = Version::HTTP_11;
             must_close |= !response.keep_alive();
             response.head_mut().set_connection_type(ConnectionType::KeepAlive);
             match exchange.write_earlier(&mut codec, response).await {

@@ -70,3 +70,15 @@ async fn accepted_sockets_have_tcp_nodelay() {
     let (stream, _) = listener.accept().await.unwrap();
     assert!(Connection::accepted(stream, None, false, None).await.io.tcp().nodelay().unwrap());
 }
+
+#[tokio::test]
+async fn unanswered_requests_are_read_before_the_close() {
+    let (mut client, mut connection) = pipe();
+    client.write_all(&GET.repeat(2)).await.unwrap();
+    assert_eq!(read(&mut connection).as_deref(), Some(GET));
+
+    assert!(connection.shutdown().now_or_never().is_none(), "the client may still be sending");
+    client.write_all(GET).await.unwrap();
+    client.shutdown().await.unwrap();
+    connection.shutdown().await.unwrap();
+}

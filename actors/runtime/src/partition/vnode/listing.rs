@@ -2,6 +2,7 @@
 //! module decides that only a replica with complete data answers. Core decides the content of a page.
 
 use super::{VnodeActor, panic_text, take};
+use crate::partition::catching_up::CATCHING_UP;
 use crate::partition::messages::{PageAsk, ReplyTo, VnodeAnswer};
 use crate::platform::time::Moment;
 use ringwork_core::module::keyspace::Sequence;
@@ -24,8 +25,7 @@ impl<V: Vnode> VnodeActor<V> {
             return reply.answer(VnodeAnswer::Refused(Refusal::Incomplete));
         }
         if ask.question.waits_for_repair() && service.is_catching_up(partition) {
-            let why = "a node has failed, and this replica is still being compared with the others";
-            return reply.answer(VnodeAnswer::Refused(Refusal::Unavailable(why.to_owned())));
+            return reply.answer(VnodeAnswer::Refused(Refusal::Unavailable(CATCHING_UP.to_owned())));
         }
 
         let Some(state) = &self.state else { return };

@@ -70,11 +70,23 @@ async fn a_slow_reader_gets_its_answers_in_order() {
     }
 
     // After a request that runs alone, the library may still have its answer when the next group begins.
-    let path =
-        |number: usize| format!("GET /riak/b/{}{}", number % 3, if number % 3 == 0 { "?a=<" } else { "" });
+    let path = |number: usize| {
+        format!("GET /riak/b/{}{}", number % 3, if number.is_multiple_of(3) { "?a=<" } else { "" })
+    };
     let requests: Vec<String> = (0..2000).map(|number| raw(&path(number), "")).collect();
     for (number, answer) in pipeline(&served, &requests).await.into_iter().enumerate() {
         assert!(answer == (200, value(number % 3)), "answer {number} is another one");
+    }
+    served.stop().await.unwrap();
+}
+
+#[actix_rt::test]
+async fn an_old_client_does_not_close_later_pipelines() {
+    let (served, _) = served().await;
+    let mut requests = ["PUT /riak/b/a", "GET /riak/b/b", "GET /riak/b/c"].map(|line| raw(line, ""));
+    requests[2] = requests[2].replace("HTTP/1.1", "HTTP/1.0");
+    for _ in 0..3 {
+        assert_eq!(pipeline(&served, &requests).await[2].0, 404);
     }
     served.stop().await.unwrap();
 }
@@ -102,15 +114,16 @@ async fn each_operation_has_its_outcome() {
         { "op": "get", "bucket": "b", "key": "k" },
         { "op": "put", "bucket": "b", "key": "large", "value": "x".repeat(9000) },
         { "op": "get", "bucket": "b", "key": "k", "value": "misplaced" },
+        { "op": "put", "bucket": "b", "key": "k", "value": "v", "content_type": "" },
         { "op": "delete", "bucket": "b", "key": "k" },
         { "op": "get", "bucket": "b", "key": "k" },
     ]);
     let outcomes = value(&post(&client, "/kv/batch", json!({ "operations": operations })).await);
-    assert_eq!(statuses(&outcomes), [204, 412, 200, 413, 400, 204, 404], "{outcomes}");
+    assert_eq!(statuses(&outcomes), [204, 412, 200, 413, 400, 400, 204, 404], "{outcomes}");
     let read = &outcomes["results"][2]["values"][0];
     assert_eq!(
         (&read["value"], &read["indexes"], &outcomes["failed"]),
-        (&binary, &json!([["n_int", "1"]]), &json!(3))
+        (&binary, &json!([["n_int", "1"]]), &json!(4))
     );
 
     let many = vec![json!({ "op": "put", "bucket": "b", "key": "k", "value": "v" }); 1001];
