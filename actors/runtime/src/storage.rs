@@ -94,7 +94,10 @@ struct Shared {
     limits: QueueLimits,
     /// Wakes a committer that runs as a task.
     wake: Option<Notify>,
+    /// New writes are refused.
     stopping: AtomicBool,
+    /// The committer ends as soon as nothing waits.
+    may_end: AtomicBool,
     failed: watch::Sender<Option<StoreError>>,
     /// The thread that holds this lock commits, and only it may take entries out of the queue, so that commits keep the
     /// order of the queue. `None` when no more commits are possible.
@@ -122,6 +125,7 @@ impl Shared {
 
     fn fail(&self, error: StoreError) {
         self.stopping.store(true, Ordering::Relaxed);
+        self.may_end.store(true, Ordering::Relaxed);
         self.failed.send_replace(Some(error));
     }
 
@@ -132,7 +136,7 @@ impl Shared {
         let committer = &mut desk.as_mut()?.committer;
         committer.commit_all(self, self.queue.take());
         committer.do_duties(self);
-        if self.stopping.load(Ordering::Relaxed) && !committer.is_unsynced() && self.queue.end_if_empty() {
+        if self.may_end.load(Ordering::Relaxed) && !committer.is_unsynced() && self.queue.end_if_empty() {
             return None;
         }
         Some(committer.time_to_next_duty())
@@ -266,6 +270,7 @@ impl Storage {
             limits,
             wake: as_task.then(Notify::new),
             stopping: AtomicBool::new(false),
+            may_end: AtomicBool::new(false),
             failed: watch::Sender::new(None),
             desk: Mutex::new(Some(Desk { committer, shards_pause_until: Moment::ZERO })),
             syncs_always: durability == Durability::Sync,
@@ -353,7 +358,14 @@ impl Storage {
     /// Refuses new writes, commits and syncs what waits, and stops the committer.
     pub async fn stop(&self) -> Result<(), StoreError> {
         self.0.stopping.store(true, Ordering::Relaxed);
-        self.barrier(true).await
+
+        // An idle committer must not end before it has got this last entry, or the stop would count as failed.
+        let ((sender, receiver), shared) = (oneshot::channel(), self.0.clone());
+        self.submit(Vec::new(), true, move |result| {
+            shared.may_end.store(true, Ordering::Relaxed);
+            let _ = sender.send(result.map(drop));
+        });
+        receiver.await.unwrap_or_else(|_| Err(stopped()))
     }
 
     /// The limits of the queue.
@@ -511,6 +523,16 @@ mod tests {
         assert_eq!(GOING_TO_COMMIT.get(), 0);
         let by = receiver.recv_timeout(Duration::from_secs(20)).unwrap();
         assert_ne!(by, std::thread::current().id());
+    }
+
+    #[tokio::test]
+    async fn an_idle_committer_waits_for_the_stop() {
+        let (storage, _) = start(MemoryStore::new(), Durability::Os, Clock::system());
+
+        // The committer wakes up between the two steps of a stop.
+        storage.0.stopping.store(true, Ordering::Relaxed);
+        assert!(storage.0.work().is_some());
+        storage.stop().await.unwrap();
     }
 
     /// A store whose commits take a given time, on a clock that only commits advance.
