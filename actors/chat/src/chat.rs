@@ -23,7 +23,7 @@ use ringwork_core::module::vnode::{After, Item, Merged, Outcome, Resolution, Tur
 use ringwork_core::mutant::{Mutant, planted};
 use ringwork_core::wire::{Wire, WireError};
 use serde::{Deserialize, Serialize};
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 /// The settings for operators.
@@ -193,7 +193,7 @@ pub struct Chat {
     pub(crate) config: ChatConfig,
     /// Heads of recently used logs. The map is emptied when it is full, because reading a head again takes only two
     /// look-ups.
-    pub(crate) heads: HashMap<String, KnownHead>,
+    pub(crate) heads: BTreeMap<String, KnownHead>,
     /// Pages of recently read logs.
     pub(crate) recent: Recent,
     /// No second scan or clean-up starts before these times. They are times instead of flags, so that one that was lost
@@ -387,7 +387,7 @@ impl Vnode for Chat {
 
     fn init(_: Partition, config: &ChatConfig, store: Keyspace) -> Result<Self, ChatError> {
         let config = config.clone();
-        let (heads, recent) = (HashMap::new(), Recent::within(store.cache_share()));
+        let (heads, recent) = (BTreeMap::new(), Recent::within(store.cache_share()));
         Ok(Self { store, config, heads, recent, scanning_until_ms: 0, clearing_until_ms: 0 })
     }
 

@@ -103,8 +103,7 @@ pub struct ModuleStates {
     states: BTreeMap<TypeId, Box<dyn Any + Send + Sync>>,
     pub(crate) metrics: Vec<Metric>,
     pub(crate) traffic: traffic::Traffic,
-    /// See [`crate::modules::Module::pipelined`].
-    pub(crate) keys_of_paths: Vec<crate::modules::KeyOfPath>,
+    pub(crate) keys_of_paths: Vec<overlap::KeyOfPath>,
     /// The memory that the node may use, if it has a limit.
     pub(crate) memory_bytes_max: Option<u64>,
 }

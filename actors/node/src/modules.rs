@@ -2,6 +2,7 @@
 //! Built-in and custom modules use the same interface.
 
 use crate::command::client::CliError;
+use crate::front::overlap::KeyOfPath;
 use crate::front::session::Serve;
 use crate::front::{ModuleStates, listener};
 use crate::security::permission::Classify;
@@ -35,9 +36,6 @@ pub type Actors<A> = web::Data<Service<OfActor<A>>>;
 
 /// Adds a module's routes; each HTTP worker calls it once.
 pub type Routes = Arc<dyn Fn(&mut web::ServiceConfig) + Send + Sync>;
-
-/// See [`Module::pipelined`].
-pub(crate) type KeyOfPath = fn(&str) -> Option<Vec<u8>>;
 
 type Host = Box<dyn FnOnce(NodeBuilder) -> NodeBuilder>;
 type MakeState = Box<dyn FnOnce(&Node, &mut ModuleStates)>;

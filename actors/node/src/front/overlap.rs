@@ -9,6 +9,9 @@ const REQUESTS_MAX: usize = 32;
 /// The number grows as long as the answers of a group stay below this size.
 const ANSWER_BYTES_MAX: usize = 1024 * 1024;
 
+/// Finds the key in the path of a module's route: see `Module::pipelined`.
+pub(crate) type KeyOfPath = fn(&str) -> Option<Vec<u8>>;
+
 /// See the module's head.
 #[derive(Clone, Copy, Debug)]
 pub struct Overlap(usize);

@@ -1,5 +1,5 @@
-//! Many calls at once. Calls for different keys overlap, so they share messages between nodes and commits. Calls for one
-//! key keep their order.
+//! Many calls at once. Calls for different keys overlap, so they share messages between nodes and commits. Calls for
+//! one key keep their order.
 
 use super::Service;
 use futures_util::future::OptionFuture;

@@ -23,7 +23,8 @@ use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 
 const EXAMPLE: &str = r#"{"operations": [{"op": "put", "bucket": "fruit", "key": "apple", "value": "red"}]}"#;
-const PARAMETERS: &str = "n_val, r, w, dw, rw, pr, pw, node_confirms, notfound_ok, basic_quorum, sync_on_write, sloppy_quorum, timeout";
+const PARAMETERS: &str = "n_val, r, w, dw, rw, pr, pw, node_confirms, notfound_ok, basic_quorum, \
+    sync_on_write, sloppy_quorum, timeout";
 /// The values that one batch returns. A get beyond that is refused.
 const VALUE_BYTES_MAX: usize = 4 * 1024 * 1024;
 /// The gets of one batch that are under way at a time. The size of an object is unknown until it is read.

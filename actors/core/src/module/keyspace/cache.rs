@@ -1,5 +1,5 @@
-//! One memory budget for the caches of all vnodes of a node. Each cache stays on the thread of its vnode and evicts only
-//! its own entries, so a read takes no lock. A cache that is used much can take what the others leave.
+//! One memory budget for the caches of all vnodes of a node. Each cache stays on the thread of its vnode and evicts
+//! only its own entries, so a read takes no lock. A cache that is used much can take what the others leave.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
