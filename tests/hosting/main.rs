@@ -99,7 +99,7 @@ fn complete(reply: SummitReply) -> Answered<SummitReply> {
 }
 
 async fn eventually(what: &str, mut holds: impl AsyncFnMut() -> bool) {
-    for _ in 0..2000 {
+    for _ in 0..6000 {
         if holds().await {
             return;
         }

@@ -2,7 +2,8 @@
 //! on path and method. The store ([`crate::services::kv::store`]) carries out the operations.
 //!
 //! Reading order: `path` (routing); `query`, `value`, `link`, `accept` (request parsing); `render`, `fault`,
-//! `stream` (responses); then `object`, `batch`, `walk`, `counter`, `datatype`, `bucket`, `list`, `index`, `job`, `about`.
+//! `stream` (responses); then `object`, `batch`, `walk`, `counter`, `datatype`, `bucket`, `list`, `index`, `job`,
+//! `about`.
 
 mod about;
 mod accept;

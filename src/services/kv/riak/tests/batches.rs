@@ -138,7 +138,8 @@ async fn a_batch_keeps_the_order_of_each_user() {
     let (served, client) = served().await;
     let message = |number: usize| {
         let key = number.is_multiple_of(70).then(|| format!("key-{number}"));
-        json!({ "user": if number % 9 == 8 { "bob" } else { "ann" }, "text": number.to_string(), "idempotency_key": key })
+        let user = if number % 9 == 8 { "bob" } else { "ann" };
+        json!({ "user": user, "text": number.to_string(), "idempotency_key": key })
     };
     let mut messages: Vec<Value> = (0..300).map(message).collect();
     messages.extend([message(0), json!({ "user": "ann", "text": "" }), json!({ "user": "", "text": "a" })]);
