@@ -21,7 +21,6 @@
 mod histories;
 mod ids_keep_up;
 mod library;
-mod nearest;
 mod overtaken;
 mod plan;
 mod runner;

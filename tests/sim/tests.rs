@@ -34,7 +34,6 @@ pub fn main() -> ExitCode {
         Trial::test("one_seed_is_one_run_to_the_byte", one_seed_is_one_run_to_the_byte),
         Trial::test("what_was_found_once_stays_away", what_was_found_once_stays_away),
         Trial::test("a_paused_replica_loses_no_change", a_paused_replica_loses_no_change),
-        Trial::test("a_put_waits_for_the_first_replica", a_put_waits_for_the_first_replica),
     ];
     if is_full {
         trials.push(Trial::test(
@@ -71,11 +70,6 @@ fn later_writes_win(module: &str) -> Result<(), Failed> {
 
 fn a_paused_replica_loses_no_change() -> Result<(), Failed> {
     let mut reports = (0..scaled(2, 10)).map(crate::overtaken::run);
-    reports.find(|report| !report.violations.is_empty()).map_or(Ok(()), |report| Err(summary(&report).into()))
-}
-
-fn a_put_waits_for_the_first_replica() -> Result<(), Failed> {
-    let mut reports = (0..scaled(2, 10)).map(crate::nearest::run);
     reports.find(|report| !report.violations.is_empty()).map_or(Ok(()), |report| Err(summary(&report).into()))
 }
 

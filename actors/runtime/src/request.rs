@@ -120,7 +120,6 @@ pub struct Keyed<'a, V: Vnode> {
     options: QuorumOptions,
     within: Duration,
     declining: Declining,
-    may_run_here: bool,
 }
 
 impl<V: Vnode> Service<V> {
@@ -143,7 +142,6 @@ impl<V: Vnode> Service<V> {
             options: QuorumOptions::default(),
             within: Duration::from_secs(10),
             declining: Declining::Ends,
-            may_run_here: false,
         }
     }
 

@@ -42,7 +42,7 @@ pub(crate) use jobs::Asker;
 
 use ringwork_core::clock::dotted::CausalContext;
 use ringwork_core::clock::hybrid::HybridTime;
-use ringwork_core::cluster::metadata::features::{KV_INDEXES_AND_TYPES, LONG_OBJECT_NAMES, ORDERED_WRITES};
+use ringwork_core::cluster::metadata::features::{KV_INDEXES_AND_TYPES, LONG_OBJECT_NAMES};
 use ringwork_core::ids::{ActorId, Dot, NodeId};
 use ringwork_core::mutant::{Mutant, planted};
 use ringwork_core::routing::quorum::{ImpossibleQuorum, QuorumOptions, Refusal, Verdict};
@@ -460,11 +460,7 @@ impl KvStore {
             let calls = self.calls.key(name.bytes()).quorum(options).within(self.left(ends));
             let write = KvCommand::Write(Box::new(Write { put: put.clone(), operation }));
             let mut objections = Objections::default();
-            // A write that has read first has seen all earlier ones.
-            let may_be_hidden =
-                !had_read && matches!(rules.conflicts, Conflicts::Latest | Conflicts::Overwrite);
-            let may_run_here = may_be_hidden && key.is_none() && node.metadata.is_active(ORDERED_WRITES);
-            let written = calls.may_run_here(may_run_here).run_checked(write, &mut objections).await?;
+            let written = calls.run_checked(write, &mut objections).await?;
 
             let outcome = match outcome(written) {
                 // An earlier attempt may be stored.
@@ -472,6 +468,9 @@ impl KvStore {
                 outcome => outcome?,
             };
             may_be_stored |= matches!(outcome, Outcome::Done(_));
+            // A write that has read first has seen all earlier ones.
+            let may_be_hidden =
+                !had_read && matches!(rules.conflicts, Conflicts::Latest | Conflicts::Overwrite);
             match if may_be_hidden { outcome.with_objections(&objections.replies) } else { outcome } {
                 Outcome::Done(done) => return Ok(done),
                 Outcome::Overtaken(latest, done) => {

@@ -74,11 +74,6 @@ impl Coordination {
         }
     }
 
-    /// Asks this holder before all others, if it is complete.
-    pub fn begin_with(&mut self, replica: usize) {
-        self.candidates.sort_by_key(|(place, complete_only, _)| (*place, *complete_only) != (replica, true));
-    }
-
     /// A node that is not in the preference list may have run the command.
     pub fn has_run_elsewhere(&mut self) {
         self.may_have_run = true;

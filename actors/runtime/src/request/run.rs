@@ -16,7 +16,7 @@ use ringwork_core::ids::NodeId;
 use ringwork_core::module::vnode::Vnode;
 use ringwork_core::routing::coordination::{Coordination, CoordinationStep};
 use ringwork_core::routing::preflist::{Preflist, PreflistEntry, Role};
-use ringwork_core::routing::quorum::{Answer, ImpossibleQuorum, Refusal, Rules, Verdict};
+use ringwork_core::routing::quorum::{Answer, ImpossibleQuorum, Refusal, Verdict};
 use ringwork_core::wire::handshake::FEATURE_REPEATED_COMMANDS;
 use smallvec::SmallVec;
 use std::sync::OnceLock;
@@ -98,8 +98,6 @@ struct Command<'a, V: Vnode> {
     sync: bool,
     /// The additional time for the bytes of the command.
     takes: Duration,
-    /// The place of this node's replica, if that is asked before the first one.
-    here: Option<usize>,
 }
 
 impl<V: Vnode> Command<'_, V> {
@@ -117,27 +115,6 @@ impl<V: Vnode> Keyed<'_, V> {
     /// command may run twice (see [`Vnode::again`]), the next replica is asked as well.
     pub async fn run(&self, command: V::Command) -> Result<Written<V::Reply>, ImpossibleQuorum> {
         self.run_checked(command, &mut Objections::default()).await
-    }
-
-    /// Lets this node's replica run the command, if it has one. The changed items then go to all others at once, not
-    /// to the first replica, back, and out again. Only for commands whose outcome does not depend on the state, and
-    /// whose callers heed the [`Objections`].
-    #[doc(hidden)]
-    pub fn may_run_here(self, may_run_here: bool) -> Self {
-        Self { may_run_here, ..self }
-    }
-
-    /// The place of this node's replica, if it may run the command while the replicas before it are healthy.
-    fn place_here(&self, rules: &Rules, preflist: &Preflist) -> Option<usize> {
-        let (core, node) = (&self.service.0, &self.service.0.node);
-        if !self.may_run_here || rules.w <= rules.n / 2 {
-            return None;
-        }
-
-        let here = preflist.iter().position(|entry| entry.node == node.id)?;
-        let is_prompt = |of| of == node.id || (core.reaches(of) && !node.peers.latencies.is_late(of));
-        let mut until_here = preflist.iter().take(here + 1);
-        until_here.all(|entry| entry.role == Role::Primary && is_prompt(entry.node)).then_some(here)
     }
 
     /// As [`Self::run`], and reports objections of the other replicas. The replica that runs the command may lack an
@@ -166,7 +143,6 @@ impl<V: Vnode> Keyed<'_, V> {
             deadline,
             sync,
             takes,
-            here: self.place_here(&rules, &preflist),
         };
         let mut may_have_run = false;
         let Coordinated { replica, at, reply, mut changed, mut durable, unsettled } = loop {
@@ -208,11 +184,6 @@ impl<V: Vnode> Keyed<'_, V> {
         gather.take(replica, Answer::Done { durable }, None);
         if changed_nothing {
             return Ok(gather.written(Verdict::Done, Some(reply), rules.w));
-        }
-
-        // A conditional write runs at the first replica. It must find this write there, or this one must find it.
-        if command.here == Some(replica) {
-            gather.await_first(replica);
         }
         for other in (0..gather.replicas()).filter(|other| *other != replica) {
             gather.send(other);
@@ -256,12 +227,6 @@ impl<V: Vnode> Keyed<'_, V> {
         if may_have_run {
             coordination.has_run_elsewhere();
         }
-        if let Some(here) =
-            command.here.filter(|here| preflist.get(*here).is_some_and(|at| at.node == node.id))
-        {
-            coordination.begin_with(here);
-        }
-
         let mut asked = FuturesUnordered::new();
         let mut waits_for: SmallVec<[NodeId; 5]> = SmallVec::new();
         let (mut last_asked, mut late_at) = (node.id, command.deadline);

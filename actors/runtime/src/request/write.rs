@@ -67,8 +67,6 @@ struct WriteState {
     quorum: WriteQuorum,
     places: SmallVec<[ReplicaWrite; 5]>,
     verdict: Option<Verdict>,
-    /// The request also waits for this many replicas at the start of the list, unless they are late.
-    awaited: usize,
     declined: Option<Merged>,
     waker: Option<Waker>,
 }
@@ -143,17 +141,8 @@ impl WriteState {
                 answer = Answer::Failed;
             }
         }
-        if let Some(verdict) = self.quorum.answer(replica, answer) {
-            self.verdict = Some(verdict);
-        }
-        self.ended()?;
+        self.verdict = Some(self.quorum.answer(replica, answer)?);
         self.waker.take()
-    }
-
-    /// The verdict, once the request need not wait any more.
-    fn ended(&self) -> Option<&Verdict> {
-        let mut awaited = self.places.iter().take(self.awaited);
-        self.verdict.as_ref().filter(|_| awaited.all(|place| place.answered || place.lost.is_some()))
     }
 }
 
@@ -186,7 +175,7 @@ impl<V: Vnode> WriteGather<V> {
 
         let (replicas, parts) = (preflist.len(), items.len() + usize::from(command.is_some()));
         let places = preflist.into_iter().map(|entry| ReplicaWrite::new(entry, parts)).collect();
-        let state = WriteState { quorum, places, verdict: None, awaited: 0, declined: None, waker: None };
+        let state = WriteState { quorum, places, verdict: None, declined: None, waker: None };
         Arc::new_cyclic(|me| Self {
             me: me.clone(),
             service: service.clone(),
@@ -219,11 +208,6 @@ impl<V: Vnode> WriteGather<V> {
 
     pub(super) fn replicas(&self) -> usize {
         self.replicas
-    }
-
-    /// Makes the request wait for the first replicas of the list, besides its quorum.
-    pub(super) fn await_first(&self, replicas: usize) {
-        self.state().awaited = replicas;
     }
 
     /// Sends all items to a replica. The replica counts once it has acknowledged all of them.
@@ -322,10 +306,6 @@ impl<V: Vnode> WriteGather<V> {
             .map(|(replica, place)| (replica, place.entry.node))
             .collect();
         let node = &self.service.0.node;
-        let awaited = std::mem::take(&mut self.state().awaited);
-        let late = waiting.iter().filter(|(replica, _)| *replica < awaited);
-        late.for_each(|(_, of)| node.peers.latencies.note_late(*of));
-
         node.peers.awaited.note(waiting.iter().map(|(_, of)| *of).filter(|of| *of != node.id));
         waiting.into_iter().for_each(|(replica, _)| self.replace(replica));
     }
@@ -426,7 +406,7 @@ impl<V: Vnode> WriteGather<V> {
     pub(super) async fn verdict(&self) -> Verdict {
         poll_fn(|cx| {
             let mut state = self.state();
-            match state.ended() {
+            match &state.verdict {
                 Some(verdict) => Poll::Ready(verdict.clone()),
                 None => {
                     state.waker = Some(cx.waker().clone());
