@@ -91,6 +91,7 @@ async fn try_send(
     payload: Payload,
 ) -> Result<HttpResponse, Problem> {
     let asked = Query::parse(request, &[])?.quorum(state.request_timeout)?;
+    asked.0.resolve(&chat(state)?.quorum_defaults())?;
     if input::idempotency_key(request)?.is_some() {
         let detail = "a batch has no idempotency key of its own; give each message an \"idempotency_key\"";
         return Err(Problem::bad_request("bad-idempotency-key", detail));
