@@ -168,12 +168,19 @@ pub fn vtag(dot: Dot) -> String {
 }
 
 /// 22 characters, as needed for 128 bits.
-fn base62(mut number: u128) -> String {
+fn base62(number: u128) -> String {
     const DIGITS: &[u8; 62] = b"0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz";
+    // Dividing 128 bits is slow, so the number is split into parts of ten digits first.
+    const PART: u128 = 62u128.pow(10);
+    let upper = number / PART;
+    let parts = [number % PART, upper % PART, upper / PART].map(|part| part as u64);
+
     let mut text = [b'0'; 22];
-    for digit in text.iter_mut().rev() {
-        *digit = DIGITS[(number % 62) as usize];
-        number /= 62;
+    for (digits, mut part) in text.rchunks_mut(10).zip(parts) {
+        for digit in digits.iter_mut().rev() {
+            *digit = DIGITS[(part % 62) as usize];
+            part /= 62;
+        }
     }
     text.iter().map(|digit| char::from(*digit)).collect()
 }
@@ -215,5 +222,11 @@ mod tests {
         assert_eq!(vtag(dot(0, 1)), "0000000000000000000001");
         assert_eq!(vtag(dot(u64::MAX, u64::MAX)).len(), 22);
         assert_ne!(vtag(dot(1, 2)), vtag(dot(2, 1)));
+    }
+
+    #[test]
+    fn base62_keeps_all_digits() {
+        assert_eq!(base62(62u128.pow(10) + 61), "000000000001000000000z");
+        assert_eq!(base62(u128::MAX), "7n42DGM5Tflk9n8mt7Fhc7");
     }
 }

@@ -6,6 +6,8 @@ use ringwork_core::module::store::TreeSlot;
 use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+const ENTRIES_RESERVED_MAX: usize = 128;
+
 /// The entries that wait for a commit, in order. `Storage::has_room` bounds their number before a turn. A channel would
 /// be slower: its receiver spins and yields before it sleeps, which costs more than a wake-up on busy processors, and
 /// it takes one entry at a time.
@@ -33,7 +35,9 @@ struct Waiting {
 impl Waiting {
     fn take(&mut self) -> Vec<Entry> {
         (self.writes, self.bytes, self.sync) = (0, 0, false);
-        std::mem::take(&mut self.entries)
+        // The next commit is probably as large.
+        let next = Vec::with_capacity(self.entries.len().min(ENTRIES_RESERVED_MAX));
+        std::mem::replace(&mut self.entries, next)
     }
 }
 

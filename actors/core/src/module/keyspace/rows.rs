@@ -50,14 +50,17 @@ impl Rows {
         self.put(crc32c::crc32c(key), row);
     }
 
-    /// Updates a row after a commit. Rows that are not cached are not added.
+    /// Updates a row after a commit. A new row is cached only once it is read, so that loading many rows does not
+    /// evict those that are in use.
     pub(super) fn changed(&mut self, key: Bytes, value: Option<Bytes>) {
         if self.rows.is_empty() {
             return;
         }
         let sum = crc32c::crc32c(&key);
-        if self.rows.get(&sum).is_some_and(|row| row.key == key) {
-            self.put(sum, Row { key, value });
+        match self.rows.get(&sum).filter(|row| row.key == key) {
+            Some(Row { value: None, .. }) => self.forget(sum),
+            Some(_) => self.put(sum, Row { key, value }),
+            None => {}
         }
     }
 
@@ -108,6 +111,9 @@ mod tests {
         assert_eq!(rows.get(b"a"), None, "nobody has looked it up");
         rows.keep(b"a", None);
         assert_eq!(rows.get(b"a"), Some(&None));
+        rows.changed(Bytes::from_static(b"a"), value("1"));
+        assert_eq!(rows.get(b"a"), None, "it is new, and nobody has read it");
+        rows.keep(b"a", value("1"));
         rows.changed(Bytes::from_static(b"a"), value("2"));
         assert_eq!(rows.get(b"a"), Some(&value("2")));
         rows.changed(Bytes::from_static(b"a"), value(&"x".repeat(ROW_BYTES_MAX)));
