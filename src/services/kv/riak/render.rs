@@ -6,12 +6,13 @@ use super::link;
 use super::path::Bucket;
 use super::value::{INDEX, META, VCLOCK};
 use actix_web::http::StatusCode;
-use actix_web::http::header::HttpDate;
+use actix_web::http::header::{HeaderName, HttpDate};
 use actix_web::web::Bytes;
 use memchr::memmem;
 use ringwork_core::ring::KeyHash;
 use ringwork_kv::content::DEFAULT_CONTENT_TYPE;
 use ringwork_kv::{Content, IndexTerm, Object, ObjectName, Sibling, context};
+use ringwork_node::percent;
 use std::collections::BTreeMap;
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -205,7 +206,7 @@ fn description(content: &Content, bucket: &Bucket) -> Vec<(String, String)> {
     headers.extend(
         content.content_encoding.iter().map(|encoding| ("content-encoding".to_owned(), encoding.clone())),
     );
-    headers.extend(content.metadata.iter().map(|(name, value)| (format!("{META}{name}"), one_line(value))));
+    headers.extend(content.metadata.iter().map(|(name, value)| (header_name(META, name), one_line(value))));
     let mut terms: BTreeMap<&str, Vec<String>> = BTreeMap::new();
     for entry in &content.indexes {
         let term = match &entry.term {
@@ -215,9 +216,17 @@ fn description(content: &Content, bucket: &Bucket) -> Vec<(String, String)> {
         terms.entry(&entry.field).or_default().push(term);
     }
     headers.extend(
-        terms.into_iter().map(|(field, terms)| (format!("{INDEX}{field}"), one_line(&terms.join(", ")))),
+        terms.into_iter().map(|(field, terms)| (header_name(INDEX, field), one_line(&terms.join(", ")))),
     );
     headers
+}
+
+/// A name that was not written over HTTP may have characters that a header cannot have. It is percent-encoded then.
+fn header_name(prefix: &str, name: &str) -> String {
+    match HeaderName::from_bytes(name.as_bytes()) {
+        Ok(_) => format!("{prefix}{name}"),
+        Err(_) => format!("{prefix}{}", percent::encode(name.as_bytes())),
+    }
 }
 
 /// Replaces control characters, so that text that was not written over HTTP cannot inject a header.
@@ -289,6 +298,7 @@ mod tests {
         content.charset = Some("utf-8".into());
         content.content_encoding = Some("gzip".into());
         content.metadata.insert("color".into(), "red".into());
+        content.metadata.insert("ü b:%".into(), "odd".into());
         content.links.push(Link { bucket: "b2".into(), key: "k2".into(), tag: "t".into() });
         for (field, term) in [("age_int", "5"), ("age_int", "-1"), ("a_bin", "x")] {
             content.indexes.insert(IndexEntry::parse(field, term.as_bytes()).unwrap());
@@ -302,6 +312,7 @@ mod tests {
             ("last-modified", "Sun, 09 Sep 2001 01:47:45 GMT"),
             ("link", "</buckets/b>; rel=\"up\", </buckets/b2/keys/k2>; riaktag=\"t\""),
             ("x-riak-meta-color", "red"),
+            ("x-riak-meta-%C3%BC%20b%3A%25", "odd"),
             ("x-riak-index-age_int", "-1, 5"),
             ("x-riak-index-a_bin", "x"),
         ] {
