@@ -4,12 +4,13 @@
 use crate::stores::{Gate, GatedStore};
 use crate::summit::Summit;
 use crate::{eventually, options, run, stop};
+use futures_util::future::join_all;
 use ringwork_core::cluster::metadata::features::SHARED_SETTINGS;
-use ringwork_core::cluster::metadata::{NamespaceName, Stage, features};
+use ringwork_core::cluster::metadata::{Metadata, NamespaceName, Stage, features};
 use ringwork_core::module::store::memory::MemoryStore;
 use ringwork_core::module::vnode::Vnode;
 use ringwork_runtime::context::administration::{AdministrationRefusal, Change, ClusterSetting};
-use ringwork_runtime::context::metadata::change;
+use ringwork_runtime::context::metadata::{catch_up, change};
 use ringwork_runtime::context::repair_monitor::RepairSettings;
 use ringwork_runtime::node::{ClusterOptions, Keep, Node, NodeLimits, NodeOptions};
 use ringwork_runtime::platform::randomness::Randomness;
@@ -368,6 +369,31 @@ fn an_entry_becomes_ready_when_every_member_has_it_and_a_member_that_is_away_is_
         for node in &nodes {
             eventually("it is used everywhere", async || stage(node) == Some(Stage::Active)).await;
         }
+        stop_all(nodes).await;
+    });
+}
+
+#[test]
+fn concurrent_changes_of_one_entry_are_all_kept() {
+    run(async {
+        let (_machines, nodes) = cluster(3, |_| features::own()).await;
+        let name = || NamespaceName::try_from("letters").unwrap();
+        let letters = move |metadata: &Metadata| {
+            metadata.namespace(&name()).and_then(|all| all.value("all")).unwrap_or_default().to_vec()
+        };
+        let append = async |letter: u8| {
+            let changed = change(nodes[usize::from(letter) % 3].core(), move |metadata, at| {
+                let put = metadata.put(&name(), "all", [letters(metadata), vec![letter]].concat(), at);
+                put.map_err(|error| AdministrationRefusal::new("x", error.to_string()))
+            });
+            changed.await.is_ok().then_some(letter)
+        };
+
+        let acknowledged: Vec<u8> = join_all((0..12).map(append)).await.into_iter().flatten().collect();
+        assert!(acknowledged.len() > 3);
+        catch_up(nodes[0].core()).await;
+        let kept = letters(&nodes[0].core().metadata.current());
+        assert!(acknowledged.iter().all(|letter| kept.contains(letter)), "{kept:?}");
         stop_all(nodes).await;
     });
 }

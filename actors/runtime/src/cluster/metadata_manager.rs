@@ -115,6 +115,7 @@ impl MetadataManager {
         manager.publish();
         manager.copy_to_store();
         exchange::serve(&manager.node);
+        crate::context::metadata::lease::serve(&manager.node);
         Ok(Postbox::start(IN_FLIGHT_MAX, |_| manager))
     }
 

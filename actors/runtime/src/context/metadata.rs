@@ -3,12 +3,15 @@
 //! writes it.
 
 pub(crate) mod exchange;
+pub(crate) mod lease;
 
 use crate::context::administration::AdministrationRefusal;
 use crate::context::node_core::NodeCore;
 use crate::context::run_time_settings::RunTimeSettings;
 use arc_swap::ArcSwap;
 use exchange::Awaited;
+use futures_util::future::join;
+use lease::Lease;
 use ringwork_core::cluster::metadata::{At, Metadata};
 use ringwork_core::mutant::{Mutant, planted};
 use std::collections::BTreeSet;
@@ -141,19 +144,41 @@ pub async fn catch_up(node: &NodeCore) {
 }
 
 /// Changes the metadata with a function that does the whole change or refuses. If a majority of the members can be
-/// reached, the function sees all changes that were acknowledged before. When this returns `Ok`, the change is on disk
-/// and in force, here and on the members that answer. After a refusal with the code `deadline`, it may still take
-/// effect.
+/// reached, the function sees all changes that were acknowledged before, and no other node makes one meanwhile. When
+/// this returns `Ok`, the change is on disk and in force, here and on the members that answer. After a refusal with the
+/// code `deadline`, it may still take effect.
 pub async fn change(
     node: &NodeCore,
     change: impl FnOnce(&mut Metadata, At) -> Result<(), AdministrationRefusal> + Send + 'static,
 ) -> Result<Arc<Metadata>, AdministrationRefusal> {
+    let lease = Lease::take(node).await?;
     catch_up(node).await;
-    let changed = change_here(node, change).await?;
-    if !planted(Mutant::ChangeStaleMetadata) {
-        exchange::with_members(node, Awaited::All).await;
+
+    let (usable_until, clock) = (lease.usable_until, node.clock.clone());
+    let changed = change_here(node, move |metadata, at| {
+        if usable_until.is_some_and(|until| clock.moment() > until) {
+            let why = "this node was paused or too busy, and has changed nothing; try again";
+            return Err(AdministrationRefusal::new("overloaded", why));
+        }
+        change(metadata, at)
+    });
+    let changed = changed.await;
+
+    // The next holder of the lease finds the change at a majority. It need not wait for the other members.
+    let spread = async |awaited| {
+        if changed.is_ok() && !planted(Mutant::ChangeStaleMetadata) {
+            exchange::with_members(node, awaited).await;
+        }
+    };
+    if usable_until.is_some() {
+        spread(Awaited::Majority).await;
     }
-    Ok(changed)
+    let (was_alone, ()) = join(lease.release(node), spread(Awaited::All)).await;
+    if changed.is_ok() && !was_alone {
+        let why = "this node was paused or too busy, and another change may have replaced this one; check it";
+        return Err(AdministrationRefusal::new("deadline", why));
+    }
+    changed
 }
 
 async fn change_here(
