@@ -245,6 +245,23 @@ fn grants_hold_for_each_entry_of_a_batch() {
 }
 
 #[test]
+fn only_the_last_answer_of_a_pipeline_closes() {
+    run(async {
+        let node = Secured::start();
+        let bob = node.add_user("kv.get", "default/fruit").await;
+        let get =
+            |bucket| request("GET", &format!("/buckets/{bucket}/keys/k"), &[("authorization", &bob)], b"");
+        let mut client = Connection::open(node.server.address).await;
+        client.write(&[get("other"), get("fruit"), get("fruit")].concat()).await;
+
+        for expected in [(403, None), (404, None), (404, Some("close"))] {
+            let answer = client.answer().await.unwrap();
+            assert_eq!((answer.status, answer.header("connection")), expected);
+        }
+    });
+}
+
+#[test]
 fn grant_on_index_changes_no_shared_schema() {
     run(async {
         let node = Secured::start();

@@ -74,7 +74,9 @@ pub enum KvInputError {
     #[error("the {0} must not be empty")]
     Empty(&'static str),
     /// The name is too long.
-    #[error("type, bucket and key have {bytes} bytes together: at most {NAME_BYTES_MAX} are allowed")]
+    #[error(
+        "type, bucket and key have {bytes} bytes together with separators: at most {NAME_BYTES_MAX} are allowed"
+    )]
     NameLength {
         /// Its length, including separators.
         bytes: usize,

@@ -9,7 +9,10 @@ use super::Exchange;
 use super::head::{self, Body, Head, Reading};
 use crate::front::AppState;
 use actix_http::h1::{Codec, Message};
-use actix_http::{ConnectionType, HttpMessage, Method, Request, Response, ServiceConfig, Version, header};
+use actix_http::{
+    ConnectionType, HttpMessage, Method, Request, Response, ResponseHead, ServiceConfig, StatusCode, Version,
+    header,
+};
 use actix_web::body::{BodySize, BoxBody, MessageBody};
 use actix_web::web;
 use bytes::BytesMut;
@@ -121,8 +124,12 @@ where
             let mut response = answer(task.await);
             // The library reuses heads, and leaves the version of an earlier answer in them.
             response.head_mut().version = Version::HTTP_11;
-            must_close |= !response.keep_alive();
-            response.head_mut().set_connection_type(ConnectionType::KeepAlive);
+            if !response.keep_alive() {
+                // Only a new head is without the flag. A client would take this answer for the last one.
+                let closing = std::mem::replace(response.head_mut(), ResponseHead::new(StatusCode::OK));
+                (response.head_mut().status, response.head_mut().headers) = (closing.status, closing.headers);
+                must_close = true;
+            }
             match exchange.write_earlier(&mut codec, response).await {
                 Ok(bytes) => answer_bytes += bytes,
                 Err(_) => {
