@@ -1,7 +1,8 @@
 #!/usr/bin/env python3
 """Measures the CPU time and the memory that one ringwork node and Solr need for the same documents and searches.
 
-Both must run already on this machine, with nothing else to do. Linux only.
+Both must run already on this machine, with nothing else to do. Start the node with `--set quorum.n_val=1`, so that
+each keeps one copy. Linux only.
 """
 
 import argparse

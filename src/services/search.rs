@@ -51,25 +51,36 @@ pub(crate) struct SearchNode {
     cluster: Searcher,
     /// When the refresh that was planned last begins, in milliseconds since 1970.
     refresh_at_ms: AtomicU64,
+    /// The setting `search.duplicate_ids`.
+    duplicate_ids: bool,
 }
 
 /// A refresh is not planned further ahead.
 const REFRESH_DELAY_MS_MAX: u64 = 5000;
+/// The least time that is left for the refresh itself.
+const REFRESH_TAKES_MS: u64 = 200;
 
 impl SearchNode {
     /// `None` if the node does not run search.
     pub(crate) fn new(node: &Node, app: &web::Data<AppState>) -> Option<Self> {
         let (calls, cluster) = (node.service::<OfItems<Documents>>()?, Searcher::new(node.core().clone()));
-        Some(Self { app: app.clone(), calls, cluster, refresh_at_ms: AtomicU64::new(0) })
+        Some(Self {
+            app: app.clone(),
+            calls,
+            cluster,
+            refresh_at_ms: AtomicU64::new(0),
+            duplicate_ids: false,
+        })
     }
 
     fn core(&self) -> &Arc<NodeCore> {
         &self.app.core
     }
 
-    /// Makes what is stored searchable within `ms`, half of which is left for doing it. Updates share a refresh.
+    /// Makes what is stored searchable within `ms`, if the nodes are quick enough. Updates share a refresh.
     fn refresh_within(&self, ms: u64, timeout: Duration) {
-        let (now_ms, delay_ms) = (self.core().clock.wall_ms(), (ms / 2).clamp(1, REFRESH_DELAY_MS_MAX));
+        let delay_ms = (ms / 2).min(ms.saturating_sub(REFRESH_TAKES_MS)).clamp(1, REFRESH_DELAY_MS_MAX);
+        let now_ms = self.core().clock.wall_ms();
         let plan = |at_ms| (at_ms <= now_ms || at_ms > now_ms + delay_ms).then_some(now_ms + delay_ms);
         if self.refresh_at_ms.fetch_update(Ordering::Relaxed, Ordering::Relaxed, plan).is_ok() {
             let cluster = self.cluster.clone();
@@ -109,6 +120,7 @@ pub(crate) async fn run_command(arguments: commands::SearchArguments) -> Result<
 pub(crate) fn configured(settings: &Settings) -> Module {
     let on_disk = settings.store.engine != Engine::Memory;
     let directory = on_disk.then(|| settings.node.data_dir.join("search"));
+    let duplicate_ids = settings.section::<SearchSettings>().duplicate_ids;
     let sizes = Arc::new(std::sync::OnceLock::<indexing::Sizes>::new());
     let gauge = |name, help, of: fn(&ringwork_search::request::IndexStatus) -> u64| {
         let sizes = sizes.clone();
@@ -125,7 +137,7 @@ pub(crate) fn configured(settings: &Settings) -> Module {
             |index| index.partitions.saturating_sub(index.partitions_ready) as u64,
         ))
         .routes_over(move |node, app| {
-            let search = web::Data::new(SearchNode::new(node, app)?);
+            let search = web::Data::new(SearchNode { duplicate_ids, ..SearchNode::new(node, app)? });
             let _ = sizes.set(indexing::start(node, directory.as_deref()));
             let sweeper = search.calls.clone();
             node.core().spawner.on_control(move || drop(actix_rt::spawn(deleting::sweep(sweeper))));

@@ -13,8 +13,13 @@ const SHOP: &str = r#"[
 
 /// A node with the index `shop`.
 fn with_shop(test: impl FnOnce(&RunningNode)) {
+    with_shop_and(&[], test);
+}
+
+fn with_shop_and(settings: &[&str], test: impl FnOnce(&RunningNode)) {
     let directory = tempfile::tempdir().unwrap();
-    let node = RunningNode::start(&directory.path().join("data"), &["cluster.ring_size=8"]);
+    let node =
+        RunningNode::start(&directory.path().join("data"), &[&["cluster.ring_size=8"], settings].concat());
     assert!(node.run(&["search", "index", "create", "shop"]).status.success());
     assert_eq!(update(&node, SHOP), 200);
     test(&node);
@@ -42,6 +47,7 @@ fn select(node: &RunningNode, form: &str) -> Value {
 fn searches_are_answered_as_by_solr() {
     let ids = [
         ("q=red - hat&sort=id asc", "123"),
+        ("q=blue&qt=/autocomplete", "2"),
         (r#"q=name_t:"hat red"~2"#, "3"),
         (r#"q=name_t:"red red"~2"#, ""),
         ("q=at_dt:[2020-02-01T12:00:00Z/DAY TO *]&TZ=Europe/Berlin", "1"),
@@ -59,6 +65,7 @@ fn searches_are_answered_as_by_solr() {
     let parts = [
         ("q=id:1&fl=*_s,cost:price&pick=/response/docs".into(), json!([{"kind_s": "coat", "cost": 10.0}])),
         ("q=id:3&fl=id,parts,[child]&pick=/response/docs/0/parts".into(), json!([{"id": "4"}])),
+        ("q=id:3&fl=id,parts,[child limit=-1]&pick=/response/docs/0/parts".into(), json!([{"id": "4"}])),
         ("q=id:3&fl=id,[child]&pick=/response/docs".into(), json!([{"id": "3"}])),
         (format!("{facet}kind_s&pick=/facet_counts/facet_fields/kind_s"), json!(["coat", 1, "hat", 0])),
         (
@@ -130,6 +137,30 @@ fn updates_are_checked() {
         );
         assert_eq!(select(node, "q=n_f:0.3 -at_dts:*"), "5");
         assert_eq!(node.ask("POST", "/solr/shop/update?commitWithin=soon", "[]").status, 400);
+    });
+}
+
+#[test]
+fn duplicate_ids_need_a_setting() {
+    let add = |node: &RunningNode, body: Value| {
+        node.ask("POST", "/solr/shop/update?commit=true&overwrite=false", &body.to_string()).status
+    };
+    with_shop(|node| assert_eq!(add(node, json!([{"id": "1"}])), 409));
+
+    with_shop_and(&["search.duplicate_ids=true"], |node| {
+        assert_eq!(
+            add(node, json!([{"id": "1", "n_i": 3}, {"id": "1", "n_i": 4}, {"id": "1", "n_i": 4}])),
+            200
+        );
+        assert_eq!(select(node, "q=id:1"), "1111");
+        assert_eq!(add(node, json!([{"id": "3"}])), 400, "it has a nested document");
+
+        assert_eq!(update(node, json!({"delete": {"query": "n_i:4"}})), 200);
+        assert_eq!(select(node, "q=id:1"), "11");
+        assert_eq!(node.ask("GET", "/solr/shop/get?id=1", "").json()["doc"]["n_i"], 3, "the latest one");
+
+        assert_eq!(update(node, json!([{"id": "1", "n_i": {"inc": 2}}])), 200);
+        assert_eq!([select(node, "q=id:1"), select(node, "q=n_i:5")], ["1", "1"]);
     });
 }
 

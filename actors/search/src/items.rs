@@ -126,12 +126,18 @@ enum Action {
     Delete,
     /// Deletes the nested document with this version.
     DeleteNested(i64),
+    Add(String),
 }
 
 impl Write {
     /// Stores a document.
     pub fn put(text: String, version: i64) -> Self {
         Self { version, action: Action::Put(text) }
+    }
+
+    /// Stores a document beside those that have its id.
+    pub fn add(text: String) -> Self {
+        Self { version: 0, action: Action::Add(text) }
     }
 
     /// Changes some fields.
@@ -169,6 +175,11 @@ impl Command<Documents> for Write {
 
         match self.action {
             Action::Put(text) => documents = vec![text],
+            Action::Add(text) => {
+                if let Err(DocumentError(why)) = block::add_duplicate(&mut documents, text) {
+                    return Ok(Outcome::Wrong(why));
+                }
+            }
             Action::Delete => documents.clear(),
             Action::DeleteNested(version) => {
                 match documents.iter().position(|text| document::version_of(text) == version) {
@@ -178,9 +189,15 @@ impl Command<Documents> for Write {
             }
             Action::Edit(edits) => {
                 let root = documents.pop_if(|text| !fields(text).contains_key(block::PARENT));
+                let root = root.as_deref().map(fields).unwrap_or_default();
+                // As in Solr, the result replaces all duplicates.
+                if !root.is_empty() && !root.contains_key(block::ROOT) {
+                    documents.clear();
+                }
+
                 let edits =
                     serde_json::from_str::<Edits>(&edits).map_err(|error| DocumentError(error.to_string()));
-                match edits.and_then(|edits| edits.apply(root.as_deref().map(fields).unwrap_or_default())) {
+                match edits.and_then(|edits| edits.apply(root)) {
                     Ok(text) => documents.push(text),
                     Err(DocumentError(why)) => return Ok(Outcome::Wrong(why)),
                 }
@@ -214,7 +231,8 @@ mod tests {
         );
         check_module::<Documents>(|draw| {
             let text = format!(r#"{{"id":"a/b","n_i":{}}}"#, draw.below(4));
-            match draw.below(5) {
+            match draw.below(6) {
+                5 => call::<Documents, _>(KEY, Write::add(text)),
                 3 => call::<Documents, _>(KEY, Write::put(text, draw.below(3) as i64 - 1)),
                 4 => call::<Documents, _>(KEY, Write::delete(1)),
                 0 => call::<Documents, _>(KEY, Update { changes: r#"{"n_i":{"set":7}}"#.to_owned() }),

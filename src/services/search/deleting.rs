@@ -6,7 +6,7 @@ use ringwork_core::module::item::ItemFields;
 use ringwork_node::front::Problem;
 use ringwork_runtime::context::metadata::change;
 use ringwork_search::directory;
-use ringwork_search::document::block::ROOT;
+use ringwork_search::document::block::{ROOT, is_block};
 use ringwork_search::document::{Fields, id_of};
 use ringwork_search::items::{Outcome, StoredDocument, Write};
 use ringwork_search::order::SortBy;
@@ -77,11 +77,16 @@ impl SearchNode {
         let (id, mut is_unchanged) =
             (id_of(to.schema, &fields).unwrap_or_default(), !fields.contains_key(ROOT));
         let at = self.calls.at(to.key(&id)).within(to.within);
+        let mut has_duplicates = false;
         let removal = at.remove_if((), |stored| {
-            is_unchanged = stored.text.value() == text;
+            (is_unchanged, has_duplicates) = (stored.text.value() == text, is_block(stored.text.value()));
             is_unchanged
         });
         removal.await?;
+
+        if has_duplicates && !fields.contains_key(ROOT) {
+            return Ok(at.run(Write::delete_nested(text)).await? == Outcome::Stored);
+        }
         Ok(is_unchanged)
     }
 }

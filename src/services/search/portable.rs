@@ -28,11 +28,11 @@ struct Line {
     document: Fields,
 }
 
-/// A stored document with its children within it, as it was sent.
-fn nested(schema: &Schema, text: &str) -> Result<Fields, String> {
+/// The stored documents of an id with their children within them, as they were sent.
+fn nested(schema: &Schema, text: &str) -> Result<Vec<Fields>, String> {
     let mut waiting: BTreeMap<String, Vec<(String, Fields)>> = BTreeMap::new();
     // A child comes before its parent, and the outermost document last.
-    let mut last = Fields::new();
+    let mut outermost = Vec::new();
     for text in block::documents(text) {
         let mut fields: Fields = serde_json::from_str(&text).map_err(|error| error.to_string())?;
         let mut take = |name| fields.remove(name).and_then(|value| value.as_str().map(str::to_owned));
@@ -52,10 +52,10 @@ fn nested(schema: &Schema, text: &str) -> Result<Fields, String> {
             Some(parent) => {
                 waiting.entry(parent).or_default().push((label.unwrap_or("_childDocuments_#".into()), fields))
             }
-            None => last = fields,
+            None => outermost.push(fields),
         }
     }
-    Ok(last)
+    Ok(outermost)
 }
 
 fn exporter(metadata: Metadata) -> Exporter {
@@ -71,8 +71,9 @@ fn exporter(metadata: Metadata) -> Exporter {
         let Some(schema) = indexes.get(&(index.to_owned(), incarnation)) else { return Ok(Vec::new()) };
 
         let schema = schema.as_ref().ok_or_else(|| format!("the index {index} has no valid schema"))?;
-        let document = Some(nested(schema, stored.text.value())?).filter(|document| !document.is_empty());
-        Ok(document.map(|document| json!(Line { index: index.to_owned(), document })).into_iter().collect())
+        let documents =
+            nested(schema, stored.text.value())?.into_iter().filter(|document| !document.is_empty());
+        Ok(documents.map(|document| json!(Line { index: index.to_owned(), document })).collect())
     })
 }
 

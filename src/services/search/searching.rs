@@ -254,6 +254,14 @@ impl Searcher {
         refresh(self.core(), within).await
     }
 
+    /// The number of nodes that have partitions and are down. [`Self::refresh`] does not ask them.
+    pub(super) fn nodes_down(&self) -> usize {
+        let view = self.core.ring.load();
+        let holders =
+            view.size().partitions().filter_map(|partition| Some(view.ownership(partition)?.holder));
+        holders.collect::<BTreeSet<_>>().difference(&nodes(self.core())).count()
+    }
+
     /// The indexing progress of each node.
     pub(super) async fn status(&self, within: Duration) -> Vec<(NodeId, Result<Vec<IndexStatus>, String>)> {
         let ends = self.core().clock.moment() + within;

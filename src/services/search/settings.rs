@@ -11,5 +11,8 @@ section! {
         /// Whether the node runs the search module. The same on all nodes of a cluster. Without an index it
         /// uses almost no resources.
         enabled: bool = true, Kind::Flag;
+        /// What an update with `overwrite=false` does if the id exists. With `true` it adds a second document with
+        /// this id, as Solr does. Otherwise it is refused with 409.
+        duplicate_ids: bool = false, Kind::Flag;
     }
 }

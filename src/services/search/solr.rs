@@ -168,7 +168,8 @@ async fn read(asking: &Asking<'_>, action: &str) -> Result<Entries, Problem> {
         "mlt" => similar::answer(asking).await,
         "terms" => terms::answer(asking).await,
         "admin/ping" => Ok(entries([("status", Output::text("OK"))])),
-        "select" | "query" | "standard" | "" => {
+        // Solr 9 answers every `qt` as `select`.
+        _ => {
             let has_similar = asking.parameters.flag("mlt");
             let mut found = select::answer(asking, has_similar).await?;
             if has_similar {
@@ -178,9 +179,6 @@ async fn read(asking: &Asking<'_>, action: &str) -> Result<Entries, Problem> {
                 found.more.extend(terms::answer(asking).await?);
             }
             Ok(found.into_body())
-        }
-        other => {
-            Err(bad(format!("qt={:?} is not supported; there are select, get, mlt and terms", shown(other))))
         }
     }
 }

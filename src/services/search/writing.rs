@@ -39,6 +39,11 @@ pub(super) enum Change {
         version: i64,
         only_new: bool,
     },
+    /// Keeps the documents that have this id.
+    Add {
+        id: String,
+        text: String,
+    },
     Edit(Box<Edits>, i64),
     /// With a root, the document is nested in that one.
     Delete {
@@ -54,6 +59,7 @@ impl Change {
     fn id(&self) -> Option<&str> {
         match self {
             Self::Put { id, .. }
+            | Self::Add { id, .. }
             | Self::Delete { id, root: None, .. }
             | Self::Delete { root: Some(id), .. } => Some(id),
             Self::Edit(edits, _) => Some(edits.id()),
@@ -64,7 +70,7 @@ impl Change {
     /// The memory that it takes.
     pub(super) fn bytes_about(&self) -> usize {
         let content = match self {
-            Self::Put { text, .. } => text.len(),
+            Self::Put { text, .. } | Self::Add { text, .. } => text.len(),
             Self::Edit(edits, _) => edits.bytes_about(),
             Self::Delete { .. } => 0,
             Self::DeleteQuery(search) => size_of::<Search>() + search.query.len(),
@@ -78,6 +84,7 @@ impl Change {
             Self::Put { text, version, .. } => *version != 0 || is_block(text),
             Self::Edit(edits, version) => *version != 0 || edits.as_changes().is_none(),
             Self::Delete { version, root, .. } => *version != 0 || root.is_some(),
+            Self::Add { .. } => true,
             Self::DeleteQuery(_) => false,
         }
     }
@@ -107,8 +114,7 @@ impl SearchNode {
         let ends = self.core().clock.moment() + to.within;
         let is_upgraded = !could_be_new || is_supported(self.core(), SEARCH_DETAILS, ends).await;
         if !is_upgraded && changes.iter().any(Change::is_new) {
-            let why =
-                "versions, nested documents and several changes of a field need all nodes to be upgraded";
+            let why = "versions, nested documents, duplicates and several changes of a field need all nodes upgraded";
             return Err(Problem::refused(&Refusal::Unavailable(why.to_owned())));
         }
 
@@ -223,6 +229,7 @@ impl SearchNode {
                 at.run(Put { text: text.clone(), only_new: *only_new }).await
             }
             Change::Put { text, version, .. } => at.run(Write::put(text.clone(), *version)).await,
+            Change::Add { text, .. } => at.run(Write::add(text.clone())).await,
             Change::Edit(edits, version) if is_upgraded => at.run(Write::edit(edits, *version)).await,
             Change::Edit(edits, _) => {
                 let mut changes = edits.as_changes().unwrap_or_default();

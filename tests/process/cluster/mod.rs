@@ -23,6 +23,7 @@ mod objects;
 mod quorums;
 mod replacement;
 mod restart;
+mod search;
 mod settings;
 #[allow(dead_code)] // shared with tests/long
 mod steps;

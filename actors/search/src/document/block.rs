@@ -1,7 +1,9 @@
 //! Nested documents. A document and all that it contains are stored together, as a JSON list in which children come
-//! before their parent. The index keeps that order, which is how queries get from one to the other.
+//! before their parent. The index keeps that order, which is how queries get from one to the other. Documents
+//! that share an id are stored in such a list too, the latest one last.
 
 use super::{DocumentError, Fields, complete, text_within_limits, within_limit, wrong};
+use crate::limits::DOCUMENT_BYTES_MAX;
 use crate::schema::Schema;
 use crate::value::shown;
 use serde_json::Value as Json;
@@ -71,6 +73,22 @@ impl Block<'_> {
         self.texts.push(text_within_limits(&id, fields)?);
         Ok(())
     }
+}
+
+/// Adds a stored text to the documents that have its id.
+pub(crate) fn add_duplicate(documents: &mut Vec<String>, text: String) -> Result<(), DocumentError> {
+    let is_nested =
+        |text: &String| serde_json::from_str(text).is_ok_and(|fields: Fields| fields.contains_key(ROOT));
+    if documents.last().is_some_and(|last| is_block(&text) || is_nested(last)) {
+        return wrong("a document with nested ones cannot share its id; send it without overwrite=false");
+    }
+
+    let bytes = text.len() + documents.iter().map(String::len).sum::<usize>();
+    if bytes > DOCUMENT_BYTES_MAX {
+        return wrong(format!("all documents with this id may have {DOCUMENT_BYTES_MAX} bytes together"));
+    }
+    documents.push(text);
+    Ok(())
 }
 
 /// Whether a stored text has several documents.

@@ -39,6 +39,10 @@ impl<'a> Shown<'a> {
     /// the version comes from Solr, whose clients do not.
     pub(super) fn of(asking: &'a Asking<'a>, has_scores: bool) -> Result<Self, Problem> {
         let mut all = asking.parameters.names("fl");
+        // All children are shown anyway.
+        if let Some(at) = all.windows(2).position(|pair| pair == ["[child", "limit=-1]"]) {
+            all.splice(at..at + 2, ["[child]".to_owned()]);
+        }
         if all.iter().all(|name| name == SCORE) && (all.is_empty() || asking.schema.is_like_default()) {
             let has_score = has_scores && !(all.is_empty() && asking.schema.names(VERSION));
             all = ["*"].into_iter().chain(has_score.then_some(SCORE)).map(str::to_owned).collect();

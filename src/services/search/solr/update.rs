@@ -28,6 +28,7 @@ use ringwork_search::document::block::Nested;
 use ringwork_search::document::edits::{Edit, Edits, NOT_NESTED};
 use ringwork_search::schema::Schema;
 use ringwork_search::value::{self, shown, text_of};
+use std::mem::take;
 use std::sync::Arc;
 
 /// Maximum body size of an update.
@@ -125,8 +126,14 @@ pub(super) async fn answer(
     drop(body);
 
     for change in &mut changes {
-        if let Change::DeleteQuery(search) = change {
-            **search = asking.search(asking.query(&search.query, parameters.get("defType"))?);
+        match change {
+            Change::DeleteQuery(search) => {
+                **search = asking.search(asking.query(&search.query, parameters.get("defType"))?);
+            }
+            Change::Put { id, text, version: 0, only_new: true } if node.duplicate_ids => {
+                *change = Change::Add { id: take(id), text: take(text) };
+            }
+            _ => {}
         }
     }
     let skips_conflicts = !parameters.flag_or("failOnVersionConflicts", true);
@@ -146,7 +153,7 @@ pub(super) async fn answer(
     if let (Commit::WithinMs(ms), false) = (commit, commits) {
         node.refresh_within(ms, within);
     }
-    let missing = if commits { node.cluster.refresh(within).await } else { 0 };
+    let missing = if commits { node.cluster.nodes_down() + node.cluster.refresh(within).await } else { 0 };
     let warning = format!("the changes are stored, but {missing} of the nodes cannot find all of them yet");
     Ok(Vec::from_iter(
         (missing > 0)
