@@ -20,10 +20,11 @@ use ringwork_core::cluster::membership::Ownership;
 use ringwork_core::ids::Partition;
 use ringwork_core::module::freshness::READ_ROUNDS_MAX;
 use ringwork_core::module::outbox::{self, ATTEMPT_WITHIN, Deliver, Delivery, Job, JobCommand, JobName};
-use ringwork_core::module::store::{Direction, Flow, KeyRange};
+use ringwork_core::module::store::{Direction, Flow, KeyRange, KeyspaceId};
 use ringwork_core::module::vnode::Vnode;
 use ringwork_core::ring::{KeyHash, RingSize};
 use ringwork_core::routing::quorum::{QuorumOptions, Verdict};
+use std::collections::BTreeSet;
 use std::ops::Bound;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -108,10 +109,23 @@ impl<V: Vnode> Reachable for ServiceCore<V> {
     }
 
     fn start_jobs(self: Arc<Self>) {
-        if V::OUTBOX.is_some() {
-            self.node.ring.load().state().held_by(self.node.id).for_each(|held| self.due_jobs.note(held, 0));
-            actix_rt::spawn(run(self));
+        if V::OUTBOX.is_none() {
+            return;
         }
+
+        // A large ring has thousands of partitions that were never written to.
+        let partition_of = |keyspace| match keyspace {
+            KeyspaceId::Vnode { service, partition, .. } if service == V::SERVICE => Some(partition),
+            _ => None,
+        };
+        let stored: Option<BTreeSet<Partition>> =
+            self.node.store.keyspaces().ok().map(|all| all.into_iter().filter_map(partition_of).collect());
+        for held in self.node.ring.load().state().held_by(self.node.id) {
+            if stored.as_ref().is_none_or(|stored| stored.contains(&held)) {
+                self.due_jobs.note(held, 0);
+            }
+        }
+        actix_rt::spawn(run(self));
     }
 }
 

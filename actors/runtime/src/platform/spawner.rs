@@ -238,13 +238,20 @@ impl Spawner {
         receiver.await.map_err(|_| PoolFull)
     }
 
-    /// As [`Self::on_pool_for`], but waits until the pool has room. For work that no client waits for.
+    /// As [`Self::on_pool_for`], but waits until the pool has room. For work that no client waits for: it leaves half
+    /// of the queue to requests.
     pub async fn on_pool_in_turn<T: Send + 'static>(
         &self,
         job: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, PoolFull> {
         let job = Arc::new(Mutex::new(Some(job)));
+        let is_half_full = |pool: &Sender<Job>| pool.capacity().is_some_and(|room| 2 * pool.len() >= room);
         for _ in 0..TURN_TRIES {
+            if locked(&self.0.pool).as_ref().is_some_and(is_half_full) {
+                tokio::time::sleep(TURN_PAUSE).await;
+                continue;
+            }
+
             let (sender, receiver) = oneshot::channel();
             let taken = job.clone();
             let queued = self.on_pool(move || {
@@ -304,4 +311,25 @@ fn step_back(niceness: i32) {
 /// Starts a named thread.
 pub(crate) fn start_thread(name: &str, body: impl FnOnce() + Send + 'static) -> std::io::Result<()> {
     std::thread::Builder::new().name(format!("ringwork-{name}")).spawn(body).map(drop)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use futures_util::future::join_all;
+
+    #[actix_rt::test]
+    async fn waiting_work_leaves_room_for_requests() {
+        let spawner = Spawner::start(Placement::Adopted(1), 1, 8).unwrap();
+        let (go_on, blocked) = bounded::<()>(0);
+        spawner.on_pool(move || _ = blocked.recv()).unwrap();
+
+        let mut waiting = std::pin::pin!(join_all((0..20).map(|_| spawner.on_pool_in_turn(|| ()))));
+        assert!(futures_util::FutureExt::now_or_never(&mut waiting).is_none());
+        assert_eq!(spawner.on_pool(|| ()), Ok(()));
+
+        drop(go_on);
+        assert_eq!(waiting.await, [Ok(()); 20]);
+        spawner.stop();
+    }
 }
