@@ -254,6 +254,13 @@ mod tests {
     }
 
     #[test]
+    fn duplicates_are_bounded() {
+        let mut replica = harness::<Documents>(1);
+        let outcomes = (0..101).map(|_| run(&mut replica, KEY, Write::add("{}".to_owned())));
+        assert_eq!(outcomes.take_while(|outcome| *outcome == Outcome::Stored).count(), 100);
+    }
+
+    #[test]
     fn a_document_is_put_and_updated() {
         assert_eq!(parts(KEY), Some(("books", 31, "a/b")));
         assert_eq!((key("books", 31, "a/b").as_str(), parts("books")), (KEY, None));

@@ -6,6 +6,8 @@ pub const NAME_BYTES_MAX: usize = 128;
 pub const ID_BYTES_MAX: usize = 3072;
 /// Maximum size of a document, as JSON.
 pub const DOCUMENT_BYTES_MAX: usize = 4 * 1024 * 1024;
+/// Maximum number of documents with one id. Each write of one reads and indexes all of them.
+pub(crate) const DUPLICATES_MAX: usize = 100;
 /// Maximum number of values in a document.
 pub const VALUES_MAX: usize = 10_000;
 /// Maximum size of a schema, as XML. Every node keeps all schemas in memory.

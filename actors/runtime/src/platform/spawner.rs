@@ -322,7 +322,9 @@ mod tests {
     async fn waiting_work_leaves_room_for_requests() {
         let spawner = Spawner::start(Placement::Adopted(1), 1, 8).unwrap();
         let (go_on, blocked) = bounded::<()>(0);
-        spawner.on_pool(move || _ = blocked.recv()).unwrap();
+        spawner.on_pool(move || blocked.iter().for_each(drop)).unwrap();
+        // Otherwise the thread could make room later, by taking that job out of the queue.
+        go_on.send(()).unwrap();
 
         let mut waiting = std::pin::pin!(join_all((0..20).map(|_| spawner.on_pool_in_turn(|| ()))));
         assert!(futures_util::FutureExt::now_or_never(&mut waiting).is_none());

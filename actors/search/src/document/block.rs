@@ -3,7 +3,7 @@
 //! that share an id are stored in such a list too, the latest one last.
 
 use super::{DocumentError, Fields, complete, text_within_limits, within_limit, wrong};
-use crate::limits::DOCUMENT_BYTES_MAX;
+use crate::limits::{DOCUMENT_BYTES_MAX, DUPLICATES_MAX};
 use crate::schema::Schema;
 use crate::value::shown;
 use serde_json::Value as Json;
@@ -83,6 +83,9 @@ pub(crate) fn add_duplicate(documents: &mut Vec<String>, text: String) -> Result
         return wrong("a document with nested ones cannot share its id; send it without overwrite=false");
     }
 
+    if documents.len() >= DUPLICATES_MAX {
+        return wrong(format!("at most {DUPLICATES_MAX} documents may have one id"));
+    }
     let bytes = text.len() + documents.iter().map(String::len).sum::<usize>();
     if bytes > DOCUMENT_BYTES_MAX {
         return wrong(format!("all documents with this id may have {DOCUMENT_BYTES_MAX} bytes together"));

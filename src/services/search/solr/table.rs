@@ -81,7 +81,7 @@ const TABLE: &[(Routes, Support, &str, &str)] = &[
         Reads,
         Obeyed,
         "echoParams qt csv.separator csv.mv.separator",
-        "`none` leaves the parameters out of the header; the route; for `wt=csv`",
+        "`none` leaves the parameters out of the header; the route, `select` if it is unknown; for `wt=csv`",
     ),
     (Reads, Flag, "csv.header", "for `wt=csv`"),
     (
