@@ -76,7 +76,13 @@ fn the_table_of_keys_and_the_settings_agree_on_names_and_defaults() {
     let of_table: BTreeMap<_, _> = keys().map(|key| (key.name.to_owned(), (key.default)())).collect();
 
     // These are younger than the released struct, and so have no field.
-    for key in ["node.memory_bytes_max", "store.free_bytes_min", "kv.pb_enabled", "kv.pb_address"] {
+    for key in [
+        "node.memory_bytes_max",
+        "store.free_bytes_min",
+        "kv.pb_enabled",
+        "kv.pb_address",
+        "search.duplicate_ids",
+    ] {
         assert!(of_settings.insert(key.to_owned(), Settings::default().value(key).unwrap()).is_none());
     }
     assert_eq!(of_settings, of_table);

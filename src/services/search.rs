@@ -35,7 +35,7 @@ use ringwork_runtime::context::node_core::NodeCore;
 use ringwork_runtime::node::Node;
 use ringwork_runtime::request::Service;
 use ringwork_search::items::Documents;
-use settings::SearchSettings;
+use settings::{SearchSettings, UpdateSettings};
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -120,7 +120,7 @@ pub(crate) async fn run_command(arguments: commands::SearchArguments) -> Result<
 pub(crate) fn configured(settings: &Settings) -> Module {
     let on_disk = settings.store.engine != Engine::Memory;
     let directory = on_disk.then(|| settings.node.data_dir.join("search"));
-    let duplicate_ids = settings.section::<SearchSettings>().duplicate_ids;
+    let duplicate_ids = settings.section::<UpdateSettings>().duplicate_ids;
     let sizes = Arc::new(std::sync::OnceLock::<indexing::Sizes>::new());
     let gauge = |name, help, of: fn(&ringwork_search::request::IndexStatus) -> u64| {
         let sizes = sizes.clone();
