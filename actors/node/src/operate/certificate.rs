@@ -478,10 +478,10 @@ mod tests {
         let mut output = Vec::new();
         show(std::slice::from_ref(&out), &mut output).unwrap();
         let shown = String::from_utf8(output).unwrap();
-        assert!(
-            shown.contains("node n1") && shown.contains("30") && shown.contains("the authority"),
-            "{shown}"
-        );
+        let line_of_n1 = shown.lines().find(|line| line.contains("node n1")).unwrap();
+        // Whole days count, so there is one less as soon as a second has passed.
+        assert!(line_of_n1.ends_with(" 30") || line_of_n1.ends_with(" 29"), "{shown}");
+        assert!(shown.contains("the authority"), "{shown}");
     }
 
     #[test]
