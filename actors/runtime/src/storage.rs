@@ -4,9 +4,9 @@
 //!
 //! This module decides which thread commits, and when. A reply leaves only after what it promises has been done. A
 //! shard whose turns have written little commits that itself, after all other work that is ready. That saves a wake-up
-//! of another thread, which costs more than the commit. The storage thread does everything that may take long: syncs,
-//! large batches, and for a while all commits after one that took long. This module does not know vnodes: each
-//! submission has a callback for the result.
+//! of another thread, which costs more than the commit. The storage thread does everything that may take long: syncs
+//! that a reply waits for, large batches, and for a while all commits after one that took long. This module does not
+//! know vnodes: each submission has a callback for the result.
 //!
 //! Each batch also stores the number of the commit. A small file beside the database contains the number of the last
 //! commit. So a start detects whether the engine has silently cut the end of a damaged journal.
@@ -16,6 +16,7 @@ pub mod engine;
 pub(crate) mod in_memory;
 mod mark;
 mod queue;
+mod syncer;
 
 pub use mark::CommitMark;
 pub(crate) use mark::machine_went_on;
@@ -136,7 +137,7 @@ impl Shared {
         let committer = &mut desk.as_mut()?.committer;
         committer.commit_all(self, self.queue.take());
         committer.do_duties(self);
-        if self.may_end.load(Ordering::Relaxed) && !committer.is_unsynced() && self.queue.end_if_empty() {
+        if self.may_end.load(Ordering::Relaxed) && !committer.needs_sync() && self.queue.end_if_empty() {
             return None;
         }
         Some(committer.time_to_next_duty())
@@ -178,14 +179,14 @@ impl Shared {
         let Some(entries) = committer.take_little(&self.queue, SHARD_WRITES_MAX, SHARD_BYTES_MAX) else {
             return self.queue.call();
         };
-        let was_unsynced = committer.is_unsynced();
+        let needed_sync = committer.needs_sync();
         committer.commit_all(self, entries);
         let ended = committer.now();
         let took = ended.saturating_sub(begun);
         if took > SHARD_PATIENCE {
             *shards_pause_until = ended + (took * SHARD_PAUSE_TIMES).min(SHARD_PAUSE_MAX);
         }
-        if committer.is_unsynced() && !was_unsynced {
+        if committer.needs_sync() && !needed_sync {
             // The storage thread must know that there will be something to sync.
             self.queue.call();
         }
@@ -262,8 +263,13 @@ impl Storage {
         }
         let as_task = placement == Placement::Here;
         let clocks = (clock, hybrid);
-        let committer =
+        let mut committer =
             Committer::starting(store, (node, mark), (number, latest_ms), durability, clocks, telemetry);
+        let no_thread = |error| StoreError::Broken(format!("the storage thread cannot be started: {error}"));
+        if !as_task {
+            committer.sync_on_own_thread().map_err(no_thread)?;
+        }
+
         let shared = Arc::new(Shared {
             queue: Queue::default(),
             waiting: Gauge::default(),
@@ -279,8 +285,7 @@ impl Storage {
         if as_task {
             actix_rt::spawn(async move { tenure.shared.run_as_task().await });
         } else {
-            start_thread("storage", move || tenure.shared.run_as_thread())
-                .map_err(|e| StoreError::Broken(format!("the storage thread cannot be started: {e}")))?;
+            start_thread("storage", move || tenure.shared.run_as_thread()).map_err(no_thread)?;
         }
         Ok(Self(shared))
     }
@@ -580,6 +585,54 @@ mod tests {
             },
         );
         receiver.await.unwrap().unwrap()
+    }
+
+    /// A store whose syncs beside commits end as they are told. It counts the other syncs.
+    struct SyncsSlowly(MemoryStore, crossbeam_channel::Receiver<Result<(), StoreError>>, Arc<AtomicU64>);
+
+    impl Store for SyncsSlowly {
+        fn open(&self, keyspace: &KeyspaceId) -> Result<OpenTree, StoreError> {
+            self.0.open(keyspace)
+        }
+        fn keyspaces(&self) -> Result<Vec<KeyspaceId>, StoreError> {
+            self.0.keyspaces()
+        }
+        fn commit(&self, writes: &mut Vec<Write>) -> Result<(), StoreError> {
+            self.0.commit(writes)
+        }
+        fn sync(&self) -> Result<(), StoreError> {
+            self.2.fetch_add(1, Ordering::SeqCst);
+            self.0.sync()
+        }
+        fn sync_beside_commits(&self) -> Result<(), StoreError> {
+            self.1.recv().unwrap_or(Ok(()))
+        }
+        fn drop_keyspace(&self, keyspace: &KeyspaceId) -> Result<(), StoreError> {
+            self.0.drop_keyspace(keyspace)
+        }
+    }
+
+    #[tokio::test]
+    async fn commits_wait_only_for_a_late_sync() {
+        let (end_sync, ends) = crossbeam_channel::bounded(0);
+        let (now, awaited) = (Arc::new(AtomicU64::new(0)), Arc::new(AtomicU64::new(0)));
+        let store = SyncsSlowly(MemoryStore::new(), ends, awaited.clone());
+        let clock = Clock::of(Arc::new(Milliseconds(now.clone())));
+        let (storage, slot) = start(store, Durability::Interval(Duration::from_secs(1)), clock);
+        let awaited_at = async |now_ms| {
+            now.store(now_ms, Ordering::SeqCst);
+            committed_on(&storage, slot, 1, false).await;
+            storage.barrier(false).await.unwrap();
+            awaited.load(Ordering::SeqCst)
+        };
+
+        assert_eq!(awaited_at(500).await, 0, "a sync has begun");
+        assert_eq!(awaited_at(999).await, 0);
+        assert_eq!(awaited_at(1000).await, 1, "it has not ended");
+
+        let error = StoreError::Broken("planted".to_owned());
+        end_sync.send_timeout(Err(error), Duration::from_secs(30)).unwrap();
+        assert!(storage.failure().await.to_string().contains("planted"));
     }
 
     #[test]

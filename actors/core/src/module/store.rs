@@ -274,6 +274,12 @@ pub trait Store: Send + Sync + 'static {
     /// Makes all committed writes durable, so that they also survive a crash of the machine.
     fn sync(&self) -> Result<(), StoreError>;
 
+    /// Like [`Self::sync`], but another thread may commit meanwhile, and should not have to wait.
+    #[doc(hidden)]
+    fn sync_beside_commits(&self) -> Result<(), StoreError> {
+        self.sync()
+    }
+
     /// Removes a keyspace with all its data. Later writes to its slot are ignored.
     fn drop_keyspace(&self, keyspace: &KeyspaceId) -> Result<(), StoreError>;
 

@@ -5,6 +5,7 @@
 use super::in_memory::is_in_memory;
 use super::mark::CommitMark;
 use super::queue::Queue;
+use super::syncer::Syncer;
 use super::{COMMIT_NUMBER_KEY, Committed, Durability, Entry, Shared};
 use crate::platform::telemetry::Telemetry;
 use crate::platform::time::{Clock, HybridClock, Moment};
@@ -33,7 +34,11 @@ pub(super) struct Committer {
     clock: Clock,
     telemetry: Arc<Telemetry>,
     mark: Option<CommitMark>,
+    syncer: Option<Syncer>,
+    /// A commit may not be on the disk yet.
     unsynced: bool,
+    /// No sync has begun since the last commit.
+    needs_sync: bool,
     synced_at: Moment,
     looked_at: Moment,
     broken: Option<StoreError>,
@@ -60,15 +65,27 @@ impl Committer {
             clock,
             telemetry,
             mark,
+            syncer: None,
             unsynced: false,
+            needs_sync: false,
             synced_at,
             looked_at,
             broken: None,
         }
     }
 
-    pub(super) fn is_unsynced(&self) -> bool {
-        self.unsynced
+    /// Lets commits go on during the syncs at intervals. These then begin twice as often, and commits only wait for one
+    /// that takes half of the interval. So no more than the commits of one interval are ever unsynced.
+    pub(super) fn sync_on_own_thread(&mut self) -> std::io::Result<()> {
+        if let Durability::Interval(every) = &mut self.durability {
+            self.syncer = Some(Syncer::start(self.store.clone())?);
+            *every /= 2;
+        }
+        Ok(())
+    }
+
+    pub(super) fn needs_sync(&self) -> bool {
+        self.needs_sync
     }
 
     /// Takes all entries for a commit by a shard; see [`Queue::take_little`]. Also returns `None` if the engine might
@@ -100,7 +117,7 @@ impl Committer {
         let now = self.clock.moment();
         let look = (self.looked_at + PROGRESS_INTERVAL).saturating_sub(now);
         match self.durability {
-            Durability::Interval(every) if self.unsynced => {
+            Durability::Interval(every) if self.needs_sync => {
                 look.min((self.synced_at + every).saturating_sub(now))
             }
             _ => look,
@@ -113,9 +130,18 @@ impl Committer {
             Durability::Interval(every) => now >= self.synced_at + every,
             Durability::Sync | Durability::Os => false,
         };
-        if self.unsynced && due {
-            self.sync(shared);
+        if let Some(Err(error)) = self.syncer.as_mut().map(Syncer::check) {
+            self.fail(shared, error);
         }
+        if self.needs_sync && due {
+            if self.syncer.as_mut().is_some_and(Syncer::begin) {
+                self.telemetry.storage_syncs.increment();
+                (self.needs_sync, self.synced_at) = (false, now);
+            } else {
+                self.sync(shared);
+            }
+        }
+
         if now >= self.looked_at + PROGRESS_INTERVAL {
             self.looked_at = now;
             if let Err(error) = self.store.check_progress(now.as_millis() as u64) {
@@ -185,7 +211,7 @@ impl Committer {
                 return Err(self.fail(shared, error));
             }
             self.number = number;
-            self.unsynced = true;
+            (self.unsynced, self.needs_sync) = (true, true);
             if let Some(mark) = &mut self.mark
                 && let Err(error) = mark.advance(number)
             {
@@ -205,7 +231,7 @@ impl Committer {
         self.telemetry.storage_syncs.increment();
         match self.store.sync() {
             Ok(()) => {
-                self.unsynced = false;
+                (self.unsynced, self.needs_sync) = (false, false);
                 self.synced_at = self.clock.moment();
             }
             Err(error) => {
@@ -216,7 +242,7 @@ impl Committer {
 
     pub(super) fn fail(&mut self, shared: &Shared, error: StoreError) -> StoreError {
         let error = self.broken.get_or_insert(error).clone();
-        self.unsynced = false; // no sync is possible any more, so do not wait for one
+        (self.unsynced, self.needs_sync) = (false, false); // no sync is possible any more, so do not wait for one
         shared.fail(error.clone());
         error
     }

@@ -133,6 +133,10 @@ impl Store for WithMemory {
         self.disk.sync()
     }
 
+    fn sync_beside_commits(&self) -> Result<(), StoreError> {
+        self.disk.sync_beside_commits()
+    }
+
     fn drop_keyspace(&self, keyspace: &KeyspaceId) -> Result<(), StoreError> {
         if !self.keeps(keyspace) {
             return self.disk.drop_keyspace(keyspace);

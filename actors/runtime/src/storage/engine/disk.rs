@@ -4,7 +4,7 @@
 //! is missing although this node had one, flushes that make no progress, and (in `verify`) files that have changed.
 
 use super::engine_log;
-use super::pace::{Flushes, Pacer, row_bytes};
+use super::pace::{Flushes, Memtable, Pacer, row_bytes};
 use super::rescue::journals;
 use super::upkeep::Upkeep;
 use super::verify::{self, Comparison};
@@ -90,19 +90,25 @@ struct Engine {
 }
 
 impl Flushes for Engine {
-    fn flush(&self, slot: usize) {
+    fn flush(&self, slot: usize) -> Option<Memtable> {
         let keyspace = {
             let slots = self.slots.read().unwrap_or_else(PoisonError::into_inner);
             slots.get(slot).and_then(Option::as_ref).map(|slot| slot.keyspace.clone())
         };
-        let Some(keyspace) = keyspace else { return };
+        let keyspace = keyspace?;
+
         // A later write gets the same error and reports it to its submitter. On some kinds of damage the engine panics.
         // This thread must continue in that case, because otherwise all memtables would be flushed at once again.
-        match catch_unwind(AssertUnwindSafe(|| keyspace.rotate_memtable())) {
-            Ok(Ok(_)) => {}
+        let rotate = || {
+            let memtable = keyspace.tree.active_memtable();
+            keyspace.rotate_memtable().map(|_| memtable)
+        };
+        match catch_unwind(AssertUnwindSafe(rotate)) {
+            Ok(Ok(memtable)) => return Some(memtable),
             Ok(Err(error)) => tracing::warn!(error = reason(&error), "cannot flush a memtable"),
             Err(_) => tracing::error!("the engine panicked while flushing a memtable"),
         }
+        None
     }
 
     fn is_busy(&self, slot: usize) -> bool {
@@ -380,6 +386,15 @@ impl Store for DiskStore {
 
     fn sync(&self) -> Result<(), StoreError> {
         self.database.persist(PersistMode::SyncData).map_err(|e| self.error("syncing", &e))
+    }
+
+    fn sync_beside_commits(&self) -> Result<(), StoreError> {
+        // The engine syncs under a lock that commits need, so its file is synced without it. Only the newest journal
+        // has unsynced commits: the engine syncs a journal before it creates the next.
+        match journals(&self.directory).last().and_then(|path| File::options().write(true).open(path).ok()) {
+            Some(journal) => journal.sync_data().map_err(|e| self.error("syncing", &e.into())),
+            None => self.sync(),
+        }
     }
 
     fn drop_keyspace(&self, keyspace: &KeyspaceId) -> Result<(), StoreError> {

@@ -3,8 +3,10 @@
 //! engine flush one keyspace after the other, beginning with the oldest data, so that journals can be deleted before
 //! they reach the limit.
 //!
-//! It chooses the keyspace and the time from the number of bytes written. It does not know which flushes the engine
-//! starts by itself, except those of memtables that have reached their own size limit. The engine's limits still apply.
+//! It chooses the keyspace and the time from the number of bytes written. A memtable that is nearly full comes first,
+//! because nobody is warned of a flush that the engine starts by itself. The engine's limits still apply.
+//!
+//! It also frees flushed memtables. That takes up to 40 ms, and the engine would do it under a lock that reads need.
 
 use ringwork_core::module::store::{HeldBack, TreeSlot};
 use std::collections::VecDeque;
@@ -31,6 +33,9 @@ const MERGING_MAX: Duration = Duration::from_millis(500);
 /// Approximate overhead of the engine for each row.
 const ROW_BYTES: u64 = 64;
 
+/// Keeps the memory of a memtable until it is dropped.
+pub(super) type Memtable = Arc<dyn Send + Sync>;
+
 /// The size of a row as counted here.
 pub(super) fn row_bytes(key: usize, value: usize) -> u64 {
     (key + value) as u64 + ROW_BYTES
@@ -45,19 +50,21 @@ fn pause(flushed_bytes: u64, total_bytes: u64) -> Duration {
     PAUSE_MAX - (PAUSE_MAX - PAUSE_MIN).mul_f64(less)
 }
 
-/// The contents of memtables, by the slot of the keyspace, in the order of their first rows.
+/// The contents of memtables, by the slot of the keyspace. The order is that of their first rows, after the nearly full.
 #[derive(Default)]
 struct Unflushed {
     slots: Vec<Held>,
     /// Slots with the numbers of their memtables. Those that have been flushed since are skipped.
     order: VecDeque<(usize, u64)>,
     total_bytes: u64,
+    nearly_full: usize,
 }
 
 #[derive(Clone, Copy, Default)]
 struct Held {
     bytes: u64,
     memtable: u64,
+    is_nearly_full: bool,
 }
 
 impl Unflushed {
@@ -75,12 +82,18 @@ impl Unflushed {
         self.total_bytes += bytes;
         if held.bytes > flushed_at {
             self.empty(slot);
+        } else if held.bytes > flushed_at - flushed_at / 8 && !held.is_nearly_full {
+            held.is_nearly_full = true;
+            self.nearly_full += 1;
+            self.order.push_front((slot, held.memtable));
         }
         self.shorten();
     }
 
     fn empty(&mut self, slot: usize) -> u64 {
-        let bytes = self.slots.get_mut(slot).map_or(0, |held| std::mem::take(&mut held.bytes));
+        let Some(held) = self.slots.get_mut(slot) else { return 0 };
+        let bytes = std::mem::take(&mut held.bytes);
+        self.nearly_full -= usize::from(std::mem::take(&mut held.is_nearly_full));
         self.total_bytes -= bytes;
         bytes
     }
@@ -97,8 +110,8 @@ impl Unflushed {
         }
     }
 
-    /// The slot with the oldest memtable, and its size. It counts as flushed from now on.
-    fn take_oldest(&mut self) -> Option<(usize, u64)> {
+    /// The slot of the first memtable in the order, and its size. It counts as flushed from now on.
+    fn take_first(&mut self) -> Option<(usize, u64)> {
         while let Some(place) = self.order.pop_front() {
             if Self::is_there(&self.slots, place) {
                 return Some((place.0, self.empty(place.0)));
@@ -110,8 +123,8 @@ impl Unflushed {
 
 /// The interface to the engine.
 pub(super) trait Flushes: Send + 'static {
-    /// Starts a flush of the keyspace in this slot.
-    fn flush(&self, slot: usize);
+    /// Starts a flush of the keyspace in this slot, and returns its memtable.
+    fn flush(&self, slot: usize) -> Option<Memtable>;
     /// Whether the flush of this slot, or any other flush, still waits.
     fn is_busy(&self, slot: usize) -> bool;
 }
@@ -129,6 +142,8 @@ struct Shared {
     flushed_last: AtomicUsize,
     /// Whether that flush is under way.
     flushing: AtomicBool,
+    /// Flushed memtables that the engine may still use.
+    flushed: Mutex<Vec<Memtable>>,
 }
 
 const NONE: usize = usize::MAX;
@@ -145,13 +160,21 @@ struct State {
 
 impl State {
     fn has_too_much(&self) -> bool {
-        self.unflushed.total_bytes > self.bytes_max.unwrap_or(UNFLUSHED_BYTES_MAX)
+        let bytes_max = self.bytes_max.unwrap_or(UNFLUSHED_BYTES_MAX);
+        self.unflushed.total_bytes > bytes_max || self.unflushed.nearly_full > 0
     }
 }
 
 impl Shared {
     fn state(&self) -> MutexGuard<'_, State> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Frees the memtables that the engine has dropped. Keeps `latest` until it has dropped that one, too.
+    fn free_memtables(&self, latest: Option<Memtable>) {
+        let mut flushed = self.flushed.lock().unwrap_or_else(PoisonError::into_inner);
+        flushed.extend(latest);
+        flushed.retain(|memtable| Arc::strong_count(memtable) > 1);
     }
 
     /// Waits until a memtable has to be flushed; `None` when the thread has to end.
@@ -166,7 +189,7 @@ impl Shared {
             state = self.wake.wait_while(state, has_nothing).unwrap_or_else(PoisonError::into_inner);
         }
         state.sleeps = false;
-        if state.ends { None } else { state.unflushed.take_oldest() }
+        if state.ends { None } else { state.unflushed.take_first() }
     }
 
     /// Waits for the pause, and until the engine has completed the flush. Returns false when the thread has to end.
@@ -200,16 +223,18 @@ impl Pacer {
             wake: Condvar::new(),
             flushed_last: AtomicUsize::new(NONE),
             flushing: AtomicBool::new(false),
+            flushed: Mutex::default(),
         });
         let of_thread = shared.clone();
         let body = move || {
             while let Some((slot, bytes)) = of_thread.next() {
                 of_thread.flushed_last.store(slot, Ordering::Relaxed);
                 of_thread.flushing.store(true, Ordering::Relaxed);
-                engine.flush(slot);
+                let memtable = engine.flush(slot);
                 if !of_thread.wait_while_busy(&engine, slot, bytes) {
                     return;
                 }
+                of_thread.free_memtables(memtable);
             }
         };
         let thread = std::thread::Builder::new().name("ringwork-pace".to_owned()).spawn(body)?;
@@ -248,6 +273,11 @@ impl Pacer {
         self.shared.state().bytes_max = Some(bytes_max.clamp(1, UNFLUSHED_BYTES_MAX));
     }
 
+    /// To be called now and then, because the engine also drops memtables when no further one is flushed.
+    pub(super) fn free_memtables(&self) {
+        self.shared.free_memtables(None);
+    }
+
     /// Called when all memtables have been flushed for another reason.
     pub(super) fn forget_all(&self) {
         self.shared.state().unflushed = Unflushed::default();
@@ -279,17 +309,17 @@ mod tests {
     proptest! {
         /// Compares the result with a list of memtables in the order of their first rows.
         #[test]
-        fn the_oldest_memtable_is_flushed_first_and_bytes_are_counted_once(
+        fn the_nearly_full_and_the_oldest_are_flushed_first(
             steps in prop::collection::vec((0usize..5, 1u64..40, any::<bool>()), 0..400)
         ) {
             let mut unflushed = Unflushed::default();
-            let (mut first, mut held, mut clock) = (BTreeMap::new(), BTreeMap::new(), 0u64);
+            let (mut first, mut held, mut clock) = (BTreeMap::new(), BTreeMap::new(), 0i64);
             for (slot, bytes, flushes) in steps {
                 clock += 1;
                 if flushes {
                     let oldest = first.iter().min_by_key(|(_, at)| **at).map(|(slot, _)| *slot);
                     let taken = oldest.map(|slot| (slot, held[&slot]));
-                    prop_assert_eq!(unflushed.take_oldest(), taken);
+                    prop_assert_eq!(unflushed.take_first(), taken);
                     if let Some(slot) = oldest {
                         first.remove(&slot);
                         held.remove(&slot);
@@ -302,9 +332,12 @@ mod tests {
                     if *now > 100 {
                         first.remove(&slot);
                         held.remove(&slot);
+                    } else if *now > 88 && first[&slot] > 0 {
+                        first.insert(slot, -clock);
                     }
                 }
                 prop_assert_eq!(unflushed.total_bytes, held.values().sum::<u64>());
+                prop_assert_eq!(unflushed.nearly_full, held.values().filter(|bytes| **bytes > 88).count());
                 prop_assert!(unflushed.order.len() <= 2 * unflushed.slots.len());
             }
         }
@@ -329,14 +362,29 @@ mod tests {
     }
 
     impl Flushes for RecordedFlushes {
-        fn flush(&self, slot: usize) {
+        fn flush(&self, slot: usize) -> Option<Memtable> {
             self.asked.send(slot).unwrap();
             // With a time limit, because a failing test drops the pacer first, and that waits for this call.
             let _ = self.goes_on.lock().unwrap().recv_timeout(Duration::from_secs(20));
+            None
         }
         fn is_busy(&self, _: usize) -> bool {
             false
         }
+    }
+
+    #[test]
+    fn a_memtable_is_kept_as_long_as_the_engine_has_it() {
+        let pacer =
+            Pacer::start(RecordedFlushes { asked: channel().0, goes_on: Mutex::new(channel().1) }).unwrap();
+        let of_engine = Arc::new(());
+        let memtable = Arc::downgrade(&of_engine);
+        pacer.shared.free_memtables(Some(of_engine.clone()));
+
+        drop(of_engine);
+        assert!(memtable.upgrade().is_some());
+        pacer.free_memtables();
+        assert!(memtable.upgrade().is_none());
     }
 
     #[test]

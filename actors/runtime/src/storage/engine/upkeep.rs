@@ -246,6 +246,7 @@ impl Rounds {
             self.release()?;
         }
 
+        self.shared.pacer.free_memtables();
         self.shared.measure_store();
         self.seqno = database.seqno();
         let mut usage = locked(&self.shared.usage);
