@@ -1,6 +1,7 @@
 //! The history check for chat, kv, search, a module of items with every type of field, and the metadata.
 
 mod of_kv;
+mod pipelines;
 
 use crate::services::chat::ChatService;
 use futures_util::FutureExt;
@@ -28,8 +29,8 @@ use std::rc::Rc;
 use std::time::Duration;
 
 /// The modules that the check runs for.
-pub const MODULES: [&str; 8] =
-    ["chat", "kv", "batches", "datatypes", "indexes", "search", "items", "metadata"];
+pub const MODULES: [&str; 9] =
+    ["chat", "kv", "batches", "pipelines", "datatypes", "indexes", "search", "items", "metadata"];
 
 /// Runs one seed for one of [`MODULES`].
 pub fn run(module: &str, seed: u64, readable: bool) -> Report {
@@ -37,6 +38,7 @@ pub fn run(module: &str, seed: u64, readable: bool) -> Report {
         "chat" => order::run(seed, Messages::default(), readable),
         "kv" => order::run(seed, Objects, readable),
         "batches" => order::run(seed, of_kv::Batches::default(), readable),
+        "pipelines" => order::run(seed, pipelines::Pipelines::default(), readable),
         "datatypes" => order::run(seed, of_kv::Datatypes, readable),
         "indexes" => order::run(seed, of_kv::Indexed, readable),
         "search" => order::run(seed, Books::default(), readable),
@@ -65,6 +67,14 @@ impl Messages {
         let face = self.faces.borrow()[&calls.core().node.id].clone();
         face.await.perform(operation, Duration::from_secs(10)).await
     }
+
+    fn note_id(&self, key: &str, outcome: &Outcome) {
+        if let Outcome::Acknowledged { id: Some(id), .. } = outcome
+            && self.ids.borrow().get(key) < Some(id)
+        {
+            self.ids.borrow_mut().insert(key.to_owned(), id.clone());
+        }
+    }
 }
 
 fn ended(outcome: &Outcome) -> Ended {
@@ -86,11 +96,7 @@ impl Operations for Messages {
     async fn write(&self, calls: Calls<Chat>, key: &str, serial: u64) -> Ended {
         let name = serial.is_multiple_of(2).then(|| format!("name-{serial}"));
         let outcome = self.perform(calls, Operation::Write { key: key.to_owned(), serial, name, w: 2 }).await;
-        if let Outcome::Acknowledged { id: Some(id), .. } = &outcome
-            && self.ids.borrow().get(key) < Some(id)
-        {
-            self.ids.borrow_mut().insert(key.to_owned(), id.clone());
-        }
+        self.note_id(key, &outcome);
         ended(&outcome)
     }
 

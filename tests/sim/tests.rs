@@ -62,8 +62,8 @@ pub fn main() -> ExitCode {
 }
 
 fn later_writes_win(module: &str) -> Result<(), Failed> {
-    // A seed of the metadata takes five times as long as others.
-    let seeds = scaled(1, if module == "metadata" { 4 } else { 20 });
+    // A seed of these takes five times as long as others.
+    let seeds = scaled(1, if ["metadata", "pipelines"].contains(&module) { 4 } else { 20 });
     let mut reports = (0..seeds).map(|seed| histories::run(module, seed, false));
     reports.find(|report| !report.violations.is_empty()).map_or(Ok(()), |report| Err(summary(&report).into()))
 }

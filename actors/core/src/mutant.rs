@@ -127,7 +127,7 @@ impl Mutant {
         (Self::IgnoreMissingParts, "datatypes"),
         (Self::KeepIndexEntries, "indexes"),
         (Self::SkipMergedEntries, "indexes"),
-        (Self::OverlapSameKey, "batches"),
+        (Self::OverlapSameKey, "pipelines"),
     ];
 
     /// All other faults.

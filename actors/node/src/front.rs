@@ -30,6 +30,8 @@ mod unread;
 pub use admission::{Door, admit};
 pub use budget::AnswerBudget;
 pub use connection::read_requests_in_pieces;
+#[doc(hidden)]
+pub use listener::serve_stream;
 pub use metric::Metric;
 pub use problem::Problem;
 

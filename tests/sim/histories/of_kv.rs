@@ -160,7 +160,7 @@ impl Operations for Indexed {
     }
 }
 
-/// Objects that are written and read within batches. Pipelines order their requests with the same function.
+/// Objects that are written and read within batches.
 #[derive(Default)]
 pub struct Batches {
     /// What the batch of a key's last write has read after that write. It is the result of the next read.

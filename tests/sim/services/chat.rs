@@ -38,11 +38,7 @@ impl Service for ChatService {
     }
 
     fn face(&self, node: &Node) -> Later<Rc<dyn Face>> {
-        let (closing, closes) = watch::channel(false);
-        let state =
-            app_state(&Settings::default(), node, ringwork_sim::network::address_of(0), closes).unwrap();
-        state.ready.store(true, Ordering::Relaxed);
-        let state: web::Data<AppState> = web::Data::new(state);
+        let (state, closing) = state_of(node);
         Box::pin(async move {
             let app = App::new()
                 .app_data(state)
@@ -84,6 +80,14 @@ impl Service for ChatService {
         // The key of a deleted message is kept, but no read returns it, so read repair does not cover it.
         !item.contains("content: None")
     }
+}
+
+/// The state of a node's routes. They take requests while the sender exists.
+pub fn state_of(node: &Node) -> (web::Data<AppState>, watch::Sender<bool>) {
+    let (closing, closes) = watch::channel(false);
+    let state = app_state(&Settings::default(), node, ringwork_sim::network::address_of(0), closes).unwrap();
+    state.ready.store(true, Ordering::Relaxed);
+    (web::Data::new(state), closing)
 }
 
 async fn read(response: ServiceResponse) -> (u16, Value) {
@@ -132,7 +136,7 @@ fn text(value: &Value) -> Option<String> {
     value.as_str().map(str::to_owned)
 }
 
-fn written(status: u16, body: &Value) -> Outcome {
+pub fn written(status: u16, body: &Value) -> Outcome {
     match (status, body["code"].as_str()) {
         (201, _) => {
             let nodes = body["nodes"].as_array().into_iter().flatten().filter_map(text).collect();

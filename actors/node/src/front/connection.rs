@@ -162,6 +162,11 @@ impl<Io> Connection<Io> {
         }
     }
 
+    /// Wraps a stream that has HTTP/1 without encryption.
+    pub(super) fn plain(io: Io, pipelines: Rc<Pipelines>) -> Self {
+        Self { pipelines: Some(pipelines), ..Self::new(io) }
+    }
+
     pub(super) fn protocol(&self) -> Protocol {
         if self.frames.is_some() { Protocol::Http2 } else { Protocol::Http1 }
     }

@@ -3,9 +3,10 @@
 
 use super::AppState;
 use super::connection::pipeline::{self, Pipelines};
-use super::connection::{ClientStream, Connection, Exchange};
+use super::connection::{Connection, Exchange};
 use super::session::{Serve, Session};
-use actix_http::{HttpService, Request, Response, ServiceConfig};
+use actix_http::error::DispatchError;
+use actix_http::{HttpService, KeepAlive, Protocol, Request, Response, ServiceConfig};
 use actix_server::Server;
 use actix_service::{
     IntoServiceFactory, Service, ServiceFactory, ServiceFactoryExt, apply_fn_factory, fn_service, map_config,
@@ -19,6 +20,7 @@ use std::io;
 use std::net::{SocketAddr, TcpListener};
 use std::rc::Rc;
 use std::time::Duration;
+use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpSocket, TcpStream};
 
 /// The accept queue length, sized for many clients reconnecting after a restart. This is Linux's default maximum.
@@ -59,6 +61,77 @@ pub(crate) struct Listeners {
     pub(crate) of_modules: Vec<(TcpListener, Serve)>,
 }
 
+/// Speaks HTTP on connections, and passes their requests to the application.
+fn http_service<Io, S, B>(
+    application: S,
+    address: SocketAddr,
+    head_timeout: Duration,
+    keep_alive: KeepAlive,
+) -> impl ServiceFactory<
+    (Connection<Io>, Protocol, Option<SocketAddr>),
+    Config = (),
+    Response = (),
+    Error = DispatchError,
+    InitError = (),
+>
+where
+    Io: AsyncRead + AsyncWrite + Unpin + 'static,
+    S: ServiceFactory<Request, Config = AppConfig, InitError: Debug> + 'static,
+    S::Error: Into<Error>,
+    S::Response: Into<Response<B>>,
+    B: MessageBody + 'static,
+{
+    let application = application
+        .map(|response| response.into().map_into_boxed_body())
+        .map_err(|error| Response::<BoxBody>::from(error.into().error_response()));
+    let application = apply_fn_factory(application, |request: Request, application| {
+        let exchange = request.conn_data::<Rc<Exchange>>();
+        match exchange.and_then(|exchange| Some((exchange.group()?, exchange.clone()))) {
+            None => application.call(request).left_future(),
+            Some((group, exchange)) => {
+                let call = |request| application.call(request);
+                pipeline::run(exchange, *group, request, call).map(Ok).right_future()
+            }
+        }
+    });
+
+    let application = map_config(application, move |()| {
+        // The library has no other constructor for this; its own test server uses it too.
+        AppConfig::__priv_test_new(false, address.to_string(), address)
+    });
+
+    HttpService::build()
+        .client_request_timeout(head_timeout)
+        .client_disconnect_timeout(CLOSE_WITHIN)
+        .keep_alive(keep_alive)
+        .local_addr(address)
+        .on_connect_ext(|connection: &Connection<Io>, data| {
+            data.insert(connection.exchange());
+        })
+        .finish(application)
+}
+
+/// Serves an application on a stream that is no socket, and without timeouts. For simulations.
+#[doc(hidden)]
+pub async fn serve_stream<I, S, B>(
+    stream: impl AsyncRead + AsyncWrite + Unpin + 'static,
+    state: web::Data<AppState>,
+    application: I,
+) where
+    I: IntoServiceFactory<S, Request>,
+    S: ServiceFactory<Request, Config = AppConfig, InitError: Debug> + 'static,
+    S::Error: Into<Error>,
+    S::Response: Into<Response<B>>,
+    B: MessageBody + 'static,
+{
+    let http = http_service(application.into_factory(), state.address, Duration::ZERO, KeepAlive::Os);
+    let Ok(http) = http.new_service(()).await else { return };
+
+    let pipelines = Rc::new(Pipelines { state, config: ServiceConfig::default() });
+    // As on a socket, the client learns of a failure by the end of the stream.
+    let _ = http.call((Connection::plain(stream, pipelines), Protocol::Http1, None)).await;
+}
+
 /// Serves an application. Each worker thread builds one instance per address.
 pub(crate) fn serve<F, I, S, B>(
     listeners: Listeners,
@@ -82,34 +155,7 @@ where
     let connections = |address: SocketAddr, is_for_operators: bool| {
         let (application, certificates, state) = (application.clone(), certificates.clone(), state.clone());
         move || {
-            let application = application()
-                .into_factory()
-                .map(|response| response.into().map_into_boxed_body())
-                .map_err(|error| Response::<BoxBody>::from(error.into().error_response()));
-            let application = apply_fn_factory(application, |request: Request, application| {
-                let exchange = request.conn_data::<Rc<Exchange>>();
-                match exchange.and_then(|exchange| Some((exchange.group()?, exchange.clone()))) {
-                    None => application.call(request).left_future(),
-                    Some((group, exchange)) => {
-                        let call = |request| application.call(request);
-                        pipeline::run(exchange, *group, request, call).map(Ok).right_future()
-                    }
-                }
-            });
-            let application = map_config(application, move |()| {
-                // The library has no other constructor for this; its own test server uses it too.
-                AppConfig::__priv_test_new(false, address.to_string(), address)
-            });
-            let http = HttpService::build()
-                .client_request_timeout(head_timeout)
-                .client_disconnect_timeout(CLOSE_WITHIN)
-                .keep_alive(keep_alive)
-                .local_addr(address)
-                .on_connect_ext(|connection: &Connection<ClientStream>, data| {
-                    data.insert(connection.exchange());
-                })
-                .finish(application);
-
+            let http = http_service(application().into_factory(), address, head_timeout, keep_alive.into());
             let config =
                 ServiceConfig::new(keep_alive.into(), head_timeout, CLOSE_WITHIN, false, Some(address));
             let (certificates, pipelines) =
