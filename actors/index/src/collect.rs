@@ -13,7 +13,7 @@ use smallvec::SmallVec;
 use std::collections::{BTreeMap, BinaryHeap};
 use std::sync::{Arc, Mutex, PoisonError};
 use tantivy::collector::{Collector, SegmentCollector};
-use tantivy::columnar::{Column, ColumnValues, StrColumn};
+use tantivy::columnar::{Column, ColumnValues, MonotonicallyMappableToU64, StrColumn};
 use tantivy::query::Weight;
 use tantivy::{
     COLLECT_BLOCK_BUFFER_LEN, DocAddress, DocId, Score, SegmentOrdinal, SegmentReader, f64_to_u64,
@@ -21,7 +21,8 @@ use tantivy::{
 };
 
 /// How many documents a block has at most.
-const BLOCKS_EVERY: u64 = COLLECT_BLOCK_BUFFER_LEN as u64;
+const BLOCK: usize = COLLECT_BLOCK_BUFFER_LEN;
+const BLOCKS_EVERY: u64 = BLOCK as u64;
 
 /// Collects the results of one search.
 pub(crate) struct Best {
@@ -84,7 +85,30 @@ fn of_score(score: Score) -> u64 {
     f64_to_u64(f64::from(score))
 }
 
+/// The first value of each document of a block. Reading them together is several times as fast.
+fn first_values<T: MonotonicallyMappableToU64>(column: &Column<T>, docs: &[DocId]) -> [Option<T>; BLOCK] {
+    let mut values = [None; BLOCK];
+    column.first_vals(docs, &mut values[..docs.len()]);
+    values
+}
+
 impl Keys {
+    /// The keys of a block of documents. Those beyond its end mean nothing.
+    fn of_block(&self, docs: &[DocId], scores: &[Score; BLOCK], descending: bool) -> [u128; BLOCK] {
+        let of = |value: Option<u64>| value.map_or(MISSING, |value| key(value, descending));
+        match self {
+            Self::Score => scores.map(|score| key(of_score(score), descending)),
+            Self::Of(Values::Long(column)) => {
+                first_values(column, docs).map(|value| of(value.map(i64_to_u64)))
+            }
+            Self::Of(Values::Double(column)) => {
+                first_values(column, docs).map(|value| of(value.map(f64_to_u64)))
+            }
+            Self::Of(Values::Word(column)) => first_values(column.ords(), docs).map(of),
+            _ => std::array::from_fn(|at| docs.get(at).map_or(MISSING, |doc| self.of(*doc, 0.0, descending))),
+        }
+    }
+
     fn of(&self, doc: DocId, score: Score, descending: bool) -> u128 {
         let value = match self {
             Self::Score => Some(of_score(score)),
@@ -205,6 +229,15 @@ enum Counter {
 }
 
 impl Counter {
+    fn count_block(&mut self, docs: &[DocId]) {
+        match self {
+            Self::Word(column, counts) if !column.ords().get_cardinality().is_multivalue() => {
+                first_values(column.ords(), docs).into_iter().flatten().for_each(|word| counts.count(word));
+            }
+            _ => docs.iter().for_each(|doc| self.count(*doc)),
+        }
+    }
+
     fn count(&mut self, doc: DocId) {
         match self {
             Self::Word(column, counts) => {
@@ -291,6 +324,11 @@ pub(crate) struct PartBest {
     /// A facet has more different values than are counted.
     has_too_many: bool,
     deadline: Deadline,
+    doc_count: u32,
+    /// The documents that wait for their block to be full, and how many they are.
+    docs: [DocId; BLOCK],
+    scores: [Score; BLOCK],
+    waiting: usize,
 }
 
 impl PartBest {
@@ -301,13 +339,48 @@ impl PartBest {
         self.partitions.as_ref().is_none_or(of)
     }
 
-    /// Adds a document to the results, if it is among the best.
-    fn rank(&mut self, doc: DocId, score: Score) {
-        let first = self.keys[0].0.of(doc, score, self.keys[0].1);
-        let is_full = self.heap.len() >= self.results_max;
-        if self.results_max == 0 || is_full && self.heap.peek().is_some_and(|worst| worst.key[0] < first) {
+    /// Counts and ranks the documents that wait.
+    fn take_block(&mut self) {
+        let (count, before) = (std::mem::take(&mut self.waiting), self.total);
+        self.total += count as u64;
+        if self.has_too_many || !self.deadline.allows(before + BLOCKS_EVERY) {
             return;
         }
+
+        let docs = &self.docs[..count];
+        self.best_score = self.scores[..count].iter().copied().chain(self.best_score).reduce(Score::max);
+        self.counters.iter_mut().for_each(|counter| counter.count_block(docs));
+        self.has_too_many = self.counters.iter().any(|counter| counter.len() > FACET_VALUES_MAX);
+        if self.results_max == 0 {
+            return;
+        }
+
+        let firsts = self.keys[0].0.of_block(docs, &self.scores, self.keys[0].1);
+        let (columns, mut worst) = (self.columns.clone(), self.worst());
+        for (at, first) in firsts.into_iter().enumerate().take(count) {
+            let doc = self.docs[at];
+            if first < worst.0
+                || first == worst.0 && columns.first_digits(self.doc_count)[doc as usize] <= worst.1
+            {
+                self.rank(doc, self.scores[at], first);
+                worst = self.worst();
+            }
+        }
+    }
+
+    /// What a document has to reach: the first key of the worst result, and the first digits of its number if that
+    /// decides between equal ones.
+    fn worst(&self) -> (u128, u16) {
+        match self.heap.peek().filter(|_| self.heap.len() >= self.results_max).map(|worst| &worst.key[..]) {
+            Some([first, number]) => (*first, digits_of((number >> 1) as u64)),
+            Some([first, ..]) => (*first, u16::MAX),
+            _ => (MISSING, u16::MAX),
+        }
+    }
+
+    /// Adds a document with this first key to the results, if it is among the best.
+    fn rank(&mut self, doc: DocId, score: Score, first: u128) {
+        let is_full = self.heap.len() >= self.results_max;
         let rest = self.keys[1..].iter().map(|(keys, descending)| keys.of(doc, score, *descending));
         let key: Key = std::iter::once(first).chain(rest).collect();
         if self.after.as_ref().is_some_and(|after| key <= *after) {
@@ -509,6 +582,10 @@ impl Collector for Best {
             total: 0,
             best_score: None,
             has_too_many: false,
+            doc_count: segment.max_doc(),
+            docs: [0; BLOCK],
+            scores: [0.0; BLOCK],
+            waiting: 0,
             deadline: self.deadline.clone(),
         })
     }
@@ -590,25 +667,21 @@ impl Collector for Best {
 impl SegmentCollector for PartBest {
     type Fruit = Collected;
 
+    #[inline]
     fn collect(&mut self, doc: DocId, score: Score) {
         if !self.counts(doc) {
             return;
         }
-        self.total += 1;
-        if self.has_too_many || !self.deadline.allows(self.total) {
-            return;
+        (self.docs[self.waiting], self.scores[self.waiting]) = (doc, score);
+        self.waiting += 1;
+        if self.waiting == BLOCK {
+            self.take_block();
         }
-        if self.total.is_multiple_of(LOOK_EVERY) {
-            self.has_too_many = self.counters.iter().any(|counter| counter.len() > FACET_VALUES_MAX);
-        }
-        if self.best_score.is_none_or(|best| best < score) {
-            self.best_score = Some(score);
-        }
-        self.counters.iter_mut().for_each(|counter| counter.count(doc));
-        self.rank(doc, score);
     }
 
-    fn harvest(self) -> Collected {
+    fn harvest(mut self) -> Collected {
+        self.take_block();
+
         let too_many = self.counters.iter().any(|counter| counter.len() > FACET_VALUES_MAX);
         let failure = too_many.then(too_many_values);
         let keys = &self.keys;
