@@ -165,6 +165,16 @@ fn duplicate_ids_need_a_setting() {
 }
 
 #[test]
+fn a_single_copy_keeps_the_order_of_writes() {
+    with_shop_and(&["quorum.n_val=1"], |node| {
+        let changes = json!([{"id": "1", "n_i": 5}, {"id": "1", "n_i": 4}, {"id": "1", "n_i": {"inc": 3}}]);
+        assert_eq!(update(node, changes), 200);
+        assert_eq!(update(node, r#"{"delete": "2", "add": {"doc": {"id": "2", "n_i": 7}}}"#), 200);
+        assert_eq!(select(node, "q=n_i:7&sort=id asc"), "12");
+    });
+}
+
+#[test]
 fn a_file_and_a_new_field_are_added() {
     with_shop(|node| {
         let field = json!({"add-field": {"name": "weight", "type": "long"}});

@@ -100,6 +100,13 @@ impl<'a, M: ItemModule> Writing<'a, M> {
         prepared::decode(&reply).map_err(wrong)
     }
 
+    /// With one copy on a single node, the replica that runs the write has all that a read could find.
+    fn has_one_copy(&self) -> bool {
+        let rules = self.at.options.resolve(&self.at.service.quorum_defaults());
+        let is_alone = || self.at.service.core().node.ring.load().state().members().nth(1).is_none();
+        rules.is_ok_and(|rules| rules.n == 1) && is_alone()
+    }
+
     /// Returns the encoded reply; `None` if the replica runs a release that does not know the write.
     async fn apply(
         &self,
@@ -108,7 +115,7 @@ impl<'a, M: ItemModule> Writing<'a, M> {
     ) -> Result<Option<Blob>, CallError> {
         let (node, mut round) = (&self.at.service.core().node, 0);
         prepared.begin_reads(freshness(node, round));
-        let mut may_run_twice = self.prepare(&mut prepared).await? && is_repeatable;
+        let mut may_run_twice = !self.has_one_copy() && self.prepare(&mut prepared).await? && is_repeatable;
 
         loop {
             let write =
