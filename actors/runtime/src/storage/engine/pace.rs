@@ -50,7 +50,7 @@ fn pause(flushed_bytes: u64, total_bytes: u64) -> Duration {
     PAUSE_MAX - (PAUSE_MAX - PAUSE_MIN).mul_f64(less)
 }
 
-/// The contents of memtables, by the slot of the keyspace. The order is that of their first rows, after the nearly full.
+/// The contents of memtables, by slot. The nearly full come first, then the others in the order of their first rows.
 #[derive(Default)]
 struct Unflushed {
     slots: Vec<Held>,
