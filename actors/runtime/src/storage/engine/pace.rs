@@ -6,7 +6,7 @@
 //! It chooses the keyspace and the time from the number of bytes written. A memtable that is nearly full comes first,
 //! because nobody is warned of a flush that the engine starts by itself. The engine's limits still apply.
 //!
-//! It also frees flushed memtables. That takes up to 40 ms, and the engine would do it under a lock that reads need.
+//! It also frees flushed memtables. The engine would free their rows one by one under a lock that reads need.
 
 use ringwork_core::module::store::{HeldBack, TreeSlot};
 use std::collections::VecDeque;
@@ -173,6 +173,8 @@ impl Shared {
     /// Frees the memtables that the engine has dropped. Keeps `latest` until it has dropped that one, too.
     fn free_memtables(&self, latest: Option<Memtable>) {
         let mut flushed = self.flushed.lock().unwrap_or_else(PoisonError::into_inner);
+        // Two entries for one memtable would keep each other for ever.
+        let latest = latest.filter(|latest| !flushed.iter().any(|known| Arc::ptr_eq(known, latest)));
         flushed.extend(latest);
         flushed.retain(|memtable| Arc::strong_count(memtable) > 1);
     }
@@ -379,7 +381,8 @@ mod tests {
             Pacer::start(RecordedFlushes { asked: channel().0, goes_on: Mutex::new(channel().1) }).unwrap();
         let of_engine = Arc::new(());
         let memtable = Arc::downgrade(&of_engine);
-        pacer.shared.free_memtables(Some(of_engine.clone()));
+        // An empty memtable is not flushed, so it comes again.
+        (0..2).for_each(|_| pacer.shared.free_memtables(Some(of_engine.clone())));
 
         drop(of_engine);
         assert!(memtable.upgrade().is_some());
