@@ -41,11 +41,15 @@ pub fn with_one_wrong_clock(seed: u64) -> Plan {
     }
 }
 
+/// A mutant, and the module of the history check that must find it, if any.
+#[cfg(feature = "mutants")]
+pub type Sought = (ringwork_core::mutant::Mutant, Option<&'static str>);
+
 /// The run of a seed when searching for a mutant.
 #[cfg(feature = "mutants")]
-pub fn run_for(mutant: ringwork_core::mutant::Mutant, seed: u64, readable: bool) -> Report {
-    match ringwork_core::mutant::Mutant::OF_HISTORIES.iter().find(|(planted, _)| *planted == mutant) {
-        Some((_, module)) => crate::histories::run(module, seed, readable),
+pub fn run_for((mutant, history): Sought, seed: u64, readable: bool) -> Report {
+    match history {
+        Some(module) => crate::histories::run(module, seed, readable),
         None => run(plan_for(mutant, seed), readable),
     }
 }

@@ -2,7 +2,7 @@
 
 use crate::histories::{self, MODULES};
 #[cfg(feature = "mutants")]
-use crate::plan::run_for;
+use crate::plan::{Sought, run_for};
 use crate::plan::{plan_of, run};
 use ringwork_sim::runs::{quiet_planted_panics, runs, summary};
 use ringwork_sim::world::Report;
@@ -128,21 +128,23 @@ fn one(run: impl FnOnce() -> Report) -> ExitCode {
 }
 
 #[cfg(feature = "mutants")]
-fn all_mutants() -> impl Iterator<Item = &'static ringwork_core::mutant::Mutant> {
+fn all_mutants() -> impl Iterator<Item = Sought> {
     use ringwork_core::mutant::Mutant;
-    Mutant::OF_HISTORIES.iter().map(|(mutant, _)| mutant).chain(&Mutant::ALL)
+    let of_histories = Mutant::OF_HISTORIES.iter().map(|(mutant, module)| (*mutant, Some(*module)));
+    of_histories.chain(Mutant::ALL.map(|mutant| (mutant, None)))
 }
 
 /// Runs one seed with a mutant and prints its trace.
 #[cfg(feature = "mutants")]
 fn one_with(name: &str, seed: u64) -> ExitCode {
     use ringwork_core::mutant::plant;
-    let Some(mutant) = all_mutants().find(|mutant| name == format!("{mutant:?}")) else {
-        eprintln!("no planted fault is named {name}; there are {:?}", all_mutants().collect::<Vec<_>>());
+    let Some(sought) = all_mutants().find(|(mutant, _)| name == format!("{mutant:?}")) else {
+        let known: std::collections::BTreeSet<_> = all_mutants().map(|(mutant, _)| mutant).collect();
+        eprintln!("no planted fault is named {name}; there are {known:?}");
         return ExitCode::from(2);
     };
-    plant(Some(*mutant));
-    one(|| run_for(*mutant, seed, true))
+    plant(Some(sought.0));
+    one(|| run_for(sought, seed, true))
 }
 
 #[cfg(not(feature = "mutants"))]
@@ -192,27 +194,28 @@ fn cpu_time() -> Duration {
 /// only one service is tested with the seeds that host it.
 #[cfg(feature = "mutants")]
 fn mutants(from: u64, most: u64, only: Option<&str>, service: Option<&str>) -> ExitCode {
-    use ringwork_core::mutant::{Mutant, plant};
+    use ringwork_core::mutant::plant;
     use std::sync::Mutex;
     use std::sync::atomic::{AtomicU64, Ordering};
-    let found: Mutex<BTreeMap<Mutant, String>> = Mutex::default();
+    let found: Mutex<BTreeMap<Sought, String>> = Mutex::default();
     let next = AtomicU64::new(0);
     std::thread::scope(|scope| {
         for _ in 0..std::thread::available_parallelism().map_or(1, usize::from) {
             scope.spawn(|| {
-                while let Some(mutant) = all_mutants().nth(next.fetch_add(1, Ordering::Relaxed) as usize) {
+                while let Some(sought) = all_mutants().nth(next.fetch_add(1, Ordering::Relaxed) as usize) {
+                    let (mutant, history) = sought;
                     if only.is_some_and(|only| only != format!("{mutant:?}")) {
                         continue;
                     }
-                    plant(Some(*mutant));
+                    plant(Some(mutant));
                     let of = seeds(from, most, service.or(mutant.service()));
                     let caught = of.iter().zip(1..).find_map(|(seed, runs)| {
-                        let report = run_for(*mutant, *seed, false);
+                        let report = run_for(sought, *seed, false);
                         // A run that also fails without the planted fault shows nothing about it.
                         let is_its_cause = |_: &&String| {
                             plant(None);
-                            let without = run_for(*mutant, *seed, false);
-                            plant(Some(*mutant));
+                            let without = run_for(sought, *seed, false);
+                            plant(Some(mutant));
                             if !without.violations.is_empty() {
                                 println!("fails without {mutant:?}, too: {}", summary(&without));
                             }
@@ -225,8 +228,9 @@ fn mutants(from: u64, most: u64, only: Option<&str>, service: Option<&str>) -> E
                     });
                     plant(None);
                     let text = caught.unwrap_or_else(|| "NOT FOUND".to_owned());
-                    println!("{mutant:?}: {text}");
-                    found.lock().unwrap().insert(*mutant, text);
+                    let place = history.map(|module| format!(" in {module}")).unwrap_or_default();
+                    println!("{mutant:?}{place}: {text}");
+                    found.lock().unwrap().insert(sought, text);
                 }
             });
         }

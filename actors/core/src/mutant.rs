@@ -112,7 +112,7 @@ pub enum Mutant {
 }
 
 impl Mutant {
-    /// The faults that the history check finds, each with the module that shows it.
+    /// The faults that the history check finds, each with every module that must show it.
     pub const OF_HISTORIES: &[(Self, &str)] = &[
         (Self::RestampLateRun, "search"),
         (Self::WriteWithoutRead, "items"),
@@ -127,6 +127,7 @@ impl Mutant {
         (Self::IgnoreMissingParts, "datatypes"),
         (Self::KeepIndexEntries, "indexes"),
         (Self::SkipMergedEntries, "indexes"),
+        (Self::OverlapSameKey, "batches"),
         (Self::OverlapSameKey, "pipelines"),
     ];
 
