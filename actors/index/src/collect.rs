@@ -85,7 +85,7 @@ fn of_score(score: Score) -> u64 {
     f64_to_u64(f64::from(score))
 }
 
-/// The first value of each document of a block. Reading them together is several times as fast.
+/// The first value of each document of a block. Reading them together saves a dynamic call for each.
 fn first_values<T: MonotonicallyMappableToU64>(column: &Column<T>, docs: &[DocId]) -> [Option<T>; BLOCK] {
     let mut values = [None; BLOCK];
     column.first_vals(docs, &mut values[..docs.len()]);
