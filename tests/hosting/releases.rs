@@ -35,6 +35,12 @@ fn nodes_of_releases_that_fingerprint_differently_compare_nothing_and_send_nothi
         let second = two.start_with::<Summit<BEFORE>>(Some(one.listen), features::own()).await;
         let nodes = [first, second];
         become_one(&nodes).await;
+
+        // Until the partitions have moved, the second node may hold no replica of a key.
+        for node in &nodes {
+            eventually("the partitions have moved", async || node.administration().cluster_status().settled)
+                .await;
+        }
         climb::<NOW>(&nodes[0]).await;
         climb::<BEFORE>(&nodes[1]).await;
         for node in &nodes {
