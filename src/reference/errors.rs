@@ -108,6 +108,12 @@ pub(super) const REQUESTS: &[Row] = &[
         "the search was stopped at `timeAllowed`, or at `http.request_timeout`; narrow it down",
         "",
     ),
+    (
+        "503",
+        &["file-not-read"],
+        "a file for `update/extract` was not read within the timeout, or `pdftotext` could not run",
+        "",
+    ),
     ("404", &["no-such-route"], "no such path", ""),
     ("501", &["switched-off"], "the module of this path is switched off on this node", ""),
     ("404", &["unknown-bucket-type"], "there is no such bucket type", ""),

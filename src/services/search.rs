@@ -8,6 +8,7 @@ mod chat;
 pub mod commands;
 mod deleting;
 mod directory;
+mod file_text;
 mod frequencies;
 mod indexing;
 mod portable;
@@ -40,6 +41,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
+use tokio::sync::Semaphore;
 
 /// The handle for calls to the module's vnodes.
 type Calls = Service<OfItems<Documents>>;
@@ -53,8 +55,12 @@ pub(crate) struct SearchNode {
     refresh_at_ms: AtomicU64,
     /// The setting `search.duplicate_ids`.
     duplicate_ids: bool,
+    /// A turn to read an uploaded file.
+    file_readers: Arc<Semaphore>,
 }
 
+/// So many uploaded files are read at a time. Each can take a core and some hundred megabytes.
+const FILE_READERS: usize = 2;
 /// A refresh is not planned further ahead.
 const REFRESH_DELAY_MS_MAX: u64 = 5000;
 /// The least time that is left for the refresh itself.
@@ -70,6 +76,7 @@ impl SearchNode {
             cluster,
             refresh_at_ms: AtomicU64::new(0),
             duplicate_ids: false,
+            file_readers: Arc::new(Semaphore::new(FILE_READERS)),
         })
     }
 

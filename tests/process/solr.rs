@@ -175,6 +175,22 @@ fn a_single_copy_keeps_the_order_of_writes() {
 }
 
 #[test]
+fn the_text_of_a_file_is_found() {
+    with_shop(|node| {
+        let page = "<html><title>Care</title><p>Wash it cold";
+        let url = "/solr/shop/update/extract?commit=true&fmap.content=body_t&fmap.title=title_s";
+        assert_eq!(node.ask("POST", &format!("{url}&literal.id=8"), page).status, 200);
+        assert_eq!(node.ask("POST", &format!("{url}&literal.id=9&literal.title=Mine"), page).status, 200);
+        assert_eq!([select(node, "q=body_t:cold&sort=id asc"), select(node, "q=title_s:Care")], ["89", "8"]);
+
+        let shown = node.ask("POST", &format!("{url}&extractOnly=true&extractFormat=text"), page).json();
+        assert_eq!(shown[""], "Wash it cold");
+        assert_eq!(node.ask("POST", &format!("{url}&literal.id=7"), "\0\0").status, 400);
+        assert_eq!(node.ask("POST", &format!("{url}&literal.id=7&xpath=/a"), page).status, 400);
+    });
+}
+
+#[test]
 fn a_file_and_a_new_field_are_added() {
     with_shop(|node| {
         let field = json!({"add-field": {"name": "weight", "type": "long"}});

@@ -132,7 +132,8 @@ async fn try_answer(
     };
 
     let is_read = ["select", "query", "get", "mlt", "terms", "admin/ping"].contains(&action);
-    let is_update = ["update", "update/json", "update/json/docs", "update/csv"].contains(&action);
+    let is_update =
+        ["update", "update/json", "update/json/docs", "update/csv", "update/extract"].contains(&action);
     if !is_read && !is_update && action.split('/').next() != Some("schema") {
         let known = "select, get, mlt, terms, update, schema and admin/ping";
         let why = format!("there is no {:?} of an index here; there are {known}", shown(action));

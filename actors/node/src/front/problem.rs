@@ -265,6 +265,16 @@ impl Problem {
         problem
     }
 
+    /// 503: an uploaded file could not be read now.
+    #[doc(hidden)]
+    pub fn file_not_read(why: &str) -> Self {
+        let detail = format!("{why}{NOTHING_WRITTEN}");
+        let mut problem =
+            Self::new(StatusCode::SERVICE_UNAVAILABLE, "file-not-read", "The file was not read", detail);
+        problem.retry_after_s = RETRY_AFTER_SECONDS;
+        problem
+    }
+
     /// 503: a search was stopped at its time limit.
     #[doc(hidden)]
     pub fn search_too_slow(detail: impl Into<String>) -> Self {

@@ -43,7 +43,7 @@ impl Parameters {
         pairs.into_iter().try_for_each(|(name, value)| self.push(name, value))
     }
 
-    fn push(&mut self, name: String, value: String) -> Result<(), Problem> {
+    pub(super) fn push(&mut self, name: String, value: String) -> Result<(), Problem> {
         self.0.push((name, value));
         if self.0.len() > PARAMETERS_MAX {
             Err(bad(format!("more than {PARAMETERS_MAX} parameters")))

@@ -52,6 +52,7 @@ const TABLE: &[(Routes, Support, &str, &str)] = &[
         "qf mm tie qs pf ps pf2 ps2 pf3 ps3 bq q.alt lowercaseOperators",
         "of `dismax` and `edismax`",
     ),
+    (Updates, Obeyed, "stream.type", "for [files](#files): replaces the content type"),
     (All, Obeyed, "_route_", "the id of the outermost document, to get or delete a nested one by its id"),
     (
         All,
@@ -154,8 +155,21 @@ const TABLE: &[(Routes, Support, &str, &str)] = &[
         "with `false`: refuses to replace a document; skips one whose `_version_` differs",
     ),
     (Updates, Obeyed, "_version_", "for the documents that have none"),
-    (Updates, Obeyed, "+separator encapsulator escape fieldnames skip skipLines literal.*", "for CSV"),
+    (Updates, Obeyed, "+separator encapsulator escape fieldnames skip skipLines", "for CSV"),
     (Updates, Flag, "header +trim +keepEmpty +split", "for CSV"),
+    (Updates, Obeyed, "literal.*", "adds a field to the documents of CSV, and to that of a file"),
+    (Updates, Obeyed, "fmap.*", "renames a field of a file's document"),
+    (
+        Updates,
+        Obeyed,
+        "uprefix defaultField",
+        "for its fields that the schema lacks: a prefix, or one field for all",
+    ),
+    (Updates, Obeyed, "resource.name", "the value of `resourcename`"),
+    (Updates, Flag, "lowernames", "names in lower case, with `_` for other signs"),
+    (Updates, Flag, "literalsOverride", "with `false`: the file's values are added to the literal ones"),
+    (Updates, Flag, "extractOnly ignoreTikaException", "see [files](#files)"),
+    (Updates, Obeyed, "extractFormat", "`xml` or `text`, for `extractOnly`"),
     (Updates, Obeyed, "commitWithin", "in milliseconds"),
     (
         Updates,
@@ -167,7 +181,8 @@ const TABLE: &[(Routes, Support, &str, &str)] = &[
         Updates,
         Refused,
         "versions rollback prepareCommit update.* processor post-processor f srcField mapUniqueKeyOnly echo \
-         json.command rowid rowidOffset +map +encapsulator +escape",
+         json.command rowid rowidOffset +map +encapsulator +escape capture captureAttr xpath resource.password \
+         passwordsFile extraction.* tikaserver.*",
         "",
     ),
 ];

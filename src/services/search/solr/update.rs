@@ -1,7 +1,9 @@
 //! `update`: reads the commands of a body one after the other, and checks all of them before anything is written.
 //! `json`, `xml`, `csv` and [`javabin`] read the formats, and `tree` makes documents of what they have read.
+//! `extract` makes a document of any other file.
 
 pub(super) mod csv;
+mod extract;
 mod json;
 mod tree;
 pub(super) mod xml;
@@ -22,6 +24,7 @@ use actix_web::http::Method;
 use actix_web::web::Payload;
 use bytes::Bytes;
 use encoding_rs::{Encoding, UTF_8};
+use extract::Upload;
 use ringwork_node::front::{Problem, input};
 use ringwork_search::document::VERSION;
 use ringwork_search::document::block::Nested;
@@ -110,11 +113,25 @@ pub(super) async fn answer(
     if request.method() != Method::POST && !bytes.is_empty() {
         return Err(Problem::method(request.method().as_str(), "POST"));
     }
-    let (bytes, syntax) = recognised(request, action, bytes, parameters)?;
+    let (upload, (mut bytes, syntax)) = match action {
+        "update/extract" => {
+            (Some(Upload::of(request, bytes, parameters).await?), (Bytes::new(), Syntax::Json))
+        }
+        _ => (None, recognised(request, action, bytes, parameters)?),
+    };
     table::check(Routes::Updates, parameters)?;
     Format::of(parameters)?;
 
-    let mut asking = Asking::new(node, name, parameters)?;
+    let (mut asking, mut warnings) = (Asking::new(node, name, parameters)?, Vec::new());
+    if let Some(upload) = upload {
+        let mut extracted = upload.read(node, parameters, within).await?;
+        warnings.append(&mut extracted.warnings);
+        if parameters.flag("extractOnly") {
+            return Ok(with_warnings(extracted.shown(parameters)?, &warnings));
+        }
+        bytes = extracted.document(parameters, &asking.schema);
+    }
+
     let mut body = Body { bytes, syntax, parameters: parameters.clone(), schema: asking.schema.clone() };
     if asking.schema.guesses_fields() && body.elsewhere(node, Body::guesses).await?.add_to(&asking).await? {
         asking = Asking::new(node, name, parameters)?;
@@ -154,11 +171,21 @@ pub(super) async fn answer(
         node.refresh_within(ms, within);
     }
     let missing = if commits { node.cluster.nodes_down() + node.cluster.refresh(within).await } else { 0 };
-    let warning = format!("the changes are stored, but {missing} of the nodes cannot find all of them yet");
-    Ok(Vec::from_iter(
-        (missing > 0)
-            .then(|| (HEADER.to_owned(), Output::Map(entries([("warning", Output::Text(warning))])))),
-    ))
+    if missing > 0 {
+        warnings
+            .push(format!("the changes are stored, but {missing} of the nodes cannot find all of them yet"));
+    }
+    Ok(with_warnings(Vec::new(), &warnings))
+}
+
+fn with_warnings(mut answer: Entries, warnings: &[String]) -> Entries {
+    if !warnings.is_empty() {
+        answer.push((
+            HEADER.to_owned(),
+            Output::Map(entries([("warning", Output::Text(warnings.join("; ")))])),
+        ));
+    }
+    answer
 }
 
 /// Finds the syntax of a body, and converts it to UTF-8. A form has only parameters.

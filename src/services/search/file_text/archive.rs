@@ -1,0 +1,178 @@
+//! ZIP archives. Office files and books are archives of which only some parts have text.
+
+use super::encoding::decoded;
+use super::sheet::Workbook;
+use super::xml::{self, Words};
+use super::{Allowance, FileError, FileText, html};
+use std::io::{Cursor, Read};
+use zip::ZipArchive;
+
+/// The most that the archives of one request may unpack to.
+pub(super) const UNPACKED_BYTES_MAX: usize = 64 * 1024 * 1024;
+const FILES_MAX: usize = 10_000;
+/// An archive may contain office files, which are archives themselves.
+const DEPTH_MAX: usize = 2;
+
+const OPEN_XML: &str = "application/vnd.openxmlformats-officedocument";
+const WORKBOOK: &str = "xl/workbook.xml";
+/// A part that shows the kind of file, and the end of its content type.
+const OPEN_XML_KINDS: [(&str, &str); 4] = [
+    ("word/document.xml", "wordprocessingml.document"),
+    ("word/document2.xml", "wordprocessingml.document"),
+    (WORKBOOK, "spreadsheetml.sheet"),
+    ("ppt/presentation.xml", "presentationml.presentation"),
+];
+/// How the names of the parts with text begin, after their first folder.
+const OPEN_XML_TEXTS: [&str; 11] = [
+    "document",
+    "slides/slide",
+    "header",
+    "footer",
+    "footnotes",
+    "endnotes",
+    "notesSlides/notes",
+    "comments",
+    "drawings/drawing",
+    "charts/chart",
+    "diagrams/data",
+];
+
+struct Archive<'a> {
+    zip: ZipArchive<Cursor<&'a [u8]>>,
+    allowance: &'a mut Allowance,
+}
+
+fn damaged(error: impl std::fmt::Display) -> FileError {
+    FileError::Unreadable(format!("the archive cannot be read: {error}"))
+}
+
+/// Adds the text of an archive, and returns its content type.
+pub(super) fn read(
+    file: &mut FileText,
+    bytes: &[u8],
+    allowance: &mut Allowance,
+    depth: usize,
+) -> Result<String, FileError> {
+    if depth >= DEPTH_MAX {
+        return Err(FileError::Unreadable("archives are nested too deeply".to_owned()));
+    }
+    let zip = ZipArchive::new(Cursor::new(bytes)).map_err(damaged)?;
+    if zip.len() > FILES_MAX {
+        return Err(FileError::Refused(format!("it contains more than {FILES_MAX} files")));
+    }
+
+    // The tenth slide comes after the ninth.
+    let names = zip.file_names().flatten().filter(|name| !name.ends_with('/'));
+    let mut names: Vec<String> = names.map(Into::into).collect();
+    names.sort_by_cached_key(|name| {
+        (name.replace(|letter: char| letter.is_ascii_digit(), ""), name.len(), name.clone())
+    });
+    let has = |wanted: &str| names.iter().any(|name| name == wanted);
+    let mut archive = Archive { zip, allowance };
+
+    if let Some((part, kind)) = OPEN_XML_KINDS.iter().find(|(part, _)| has(part)) {
+        if *part == WORKBOOK {
+            archive.read_workbook(file, &names)?;
+        }
+        archive.read_open_xml(file, &names)?;
+        return Ok(format!("{OPEN_XML}.{kind}"));
+    }
+    if has("[Content_Types].xml") {
+        return Err(FileError::Unreadable(
+            "it is an office file without a document, workbook or slides".to_owned(),
+        ));
+    }
+
+    let named = if has("mimetype") { archive.unpack("mimetype")? } else { Vec::new() };
+    let named = String::from_utf8_lossy(&named[..named.len().min(100)]).trim().to_owned();
+    if named.starts_with("application/vnd.oasis.opendocument.") {
+        archive.read_parts(file, [&"content.xml".to_owned()], Words::OfOpenDocument)?;
+        archive.read_parts(file, names.iter().filter(|name| *name == "meta.xml"), Words::AreMetadata)?;
+        return Ok(named);
+    }
+    if named == "application/epub+zip" {
+        archive.read_parts(file, names.iter().filter(|name| name.ends_with(".opf")), Words::AreMetadata)?;
+        for name in names.iter().filter(|name| name.ends_with("html") || name.ends_with(".htm")) {
+            let page = archive.text(file, name)?;
+            html::read(file, &page, archive.allowance)?;
+        }
+        return Ok(named);
+    }
+
+    archive.read_files(file, names, depth)?;
+    Ok("application/zip".to_owned())
+}
+
+impl Archive<'_> {
+    /// The size that an archive states is not trusted.
+    fn unpack(&mut self, name: &str) -> Result<Vec<u8>, FileError> {
+        self.allowance.time_left()?;
+        let (left, mut bytes) = (&mut self.allowance.unpacked_bytes, Vec::new());
+        let result = self.zip.by_name(name).map_err(damaged)?.take(*left as u64 + 1).read_to_end(&mut bytes);
+
+        let too_large = || FileError::Refused(format!("it unpacks to more than {UNPACKED_BYTES_MAX} bytes"));
+        *left = left.checked_sub(bytes.len()).ok_or_else(too_large)?;
+        result.map(|_| bytes).map_err(damaged)
+    }
+
+    fn text(&mut self, file: &mut FileText, name: &str) -> Result<String, FileError> {
+        Ok(decoded(file, &self.unpack(name)?, "")?.into_owned())
+    }
+
+    fn read_parts<'n>(
+        &mut self,
+        file: &mut FileText,
+        names: impl IntoIterator<Item = &'n String>,
+        words: Words,
+    ) -> Result<(), FileError> {
+        for name in names {
+            let part = self.text(file, name)?;
+            xml::read(file, &part, words, self.allowance)?;
+            file.end_line();
+        }
+        Ok(())
+    }
+
+    fn read_open_xml(&mut self, file: &mut FileText, names: &[String]) -> Result<(), FileError> {
+        for start in OPEN_XML_TEXTS {
+            let is_such = |name: &&String| {
+                name.split_once('/')
+                    .is_some_and(|(_, rest)| rest.starts_with(start) && rest.ends_with(".xml"))
+            };
+            self.read_parts(file, names.iter().filter(is_such), Words::OfOpenXml)?;
+        }
+        self.read_parts(file, names.iter().filter(|name| *name == "docProps/core.xml"), Words::AreMetadata)
+    }
+
+    fn read_workbook(&mut self, file: &mut FileText, names: &[String]) -> Result<(), FileError> {
+        let parts = |start: &'static str| names.iter().filter(move |name| name.starts_with(start));
+        let (mut workbook, part) = (Workbook::default(), self.text(file, WORKBOOK)?);
+        workbook.read_names(file, &part, self.allowance)?;
+
+        for name in parts("xl/sharedStrings.xml") {
+            workbook.read_texts(&self.text(file, name)?, self.allowance)?;
+        }
+        for name in parts("xl/styles.xml") {
+            workbook.read_styles(&self.text(file, name)?, self.allowance)?;
+        }
+        for name in parts("xl/worksheets/sheet").filter(|name| name.ends_with(".xml")) {
+            let part = self.text(file, name)?;
+            workbook.read_sheet(file, &part, self.allowance)?;
+        }
+        Ok(())
+    }
+
+    /// Adds the name and the text of each file. Their metadata is not that of the archive.
+    fn read_files(&mut self, file: &mut FileText, names: Vec<String>, depth: usize) -> Result<(), FileError> {
+        for name in names {
+            file.push_line(&name)?;
+            match self.unpack(&name).and_then(|bytes| file.add(&bytes, "", self.allowance, depth + 1)) {
+                Ok(_) => {}
+                Err(FileError::Unreadable(_)) => file.skipped.push(name),
+                Err(refused) => return Err(refused),
+            }
+        }
+        file.metadata.clear();
+        Ok(())
+    }
+}

@@ -1,0 +1,73 @@
+//! PDF is read by Poppler's `pdftotext`. In a process of its own, a hostile file cannot take the node's memory, and its
+//! time can be limited.
+
+use super::{Allowance, FileError, FileText, html, too_much_text, too_slow};
+use ringwork_search::limits::DOCUMENT_BYTES_MAX;
+use std::io::{ErrorKind, Read, Write};
+use std::process::{Child, Command, Stdio};
+use std::sync::mpsc::channel;
+
+pub(super) fn read(file: &mut FileText, bytes: &[u8], allowance: &Allowance) -> Result<(), FileError> {
+    file.push(&convert(bytes, &["-nopgbrk"], allowance)?)?;
+
+    // Only this form has the metadata, but some versions do not escape the text in it.
+    let page = convert(bytes, &["-htmlmeta", "-l", "1"], allowance)?;
+    html::read(file, page.split("<body>").next().unwrap_or_default(), allowance)
+}
+
+fn convert(bytes: &[u8], options: &[&str], allowance: &Allowance) -> Result<String, FileError> {
+    let within = allowance.time_left()?;
+    let mut command = Command::new("pdftotext");
+    command.args(["-q", "-enc", "UTF-8"]).args(options).args(["-", "-"]);
+    command.env_clear().envs(std::env::var_os("PATH").map(|path| ("PATH", path)));
+    let started = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null()).spawn();
+    let mut child = started.map_err(|error| match error.kind() {
+        ErrorKind::NotFound => FileError::Refused(
+            "PDF needs the program pdftotext on the node; install poppler-utils".to_owned(),
+        ),
+        _ => FileError::Unavailable(format!("pdftotext cannot be started: {error}")),
+    })?;
+    limit_memory(&child);
+
+    // The program reads all of its input before it writes anything. Its end also ends the thread.
+    let (pipes, (sender, receiver)) = (child.stdin.take().zip(child.stdout.take()), channel());
+    let exchange = move || {
+        let Some((mut input, output)) = pipes else { return };
+        let (_, mut text) = (input.write_all(bytes), Vec::new());
+        drop(input);
+        let _ = sender.send(output.take(DOCUMENT_BYTES_MAX as u64 + 1).read_to_end(&mut text).map(|_| text));
+    };
+    let text = std::thread::scope(|scope| {
+        let thread =
+            std::thread::Builder::new().name("ringwork-pdf".to_owned()).spawn_scoped(scope, exchange);
+        let text = match thread.map(|_| receiver.recv_timeout(within)) {
+            Ok(Ok(Ok(text))) if text.len() <= DOCUMENT_BYTES_MAX => return Ok(text),
+            Ok(Ok(Ok(_))) => Err(too_much_text()),
+            Ok(Err(_)) => Err(too_slow()),
+            Ok(Ok(Err(error))) | Err(error) => {
+                Err(FileError::Unavailable(format!("pdftotext has failed: {error}")))
+            }
+        };
+        let _ = child.kill();
+        text
+    });
+
+    let has_succeeded = child.wait().is_ok_and(|status| status.success());
+    let text = String::from_utf8_lossy(&text?).into_owned();
+    has_succeeded
+        .then_some(text)
+        .ok_or_else(|| FileError::Unreadable("the PDF is damaged or has a password".to_owned()))
+}
+
+#[cfg(target_os = "linux")]
+fn limit_memory(child: &Child) {
+    use rustix::process::{Pid, Resource, Rlimit, prlimit};
+    const MEMORY_BYTES_MAX: Option<u64> = Some(1024 * 1024 * 1024);
+
+    // This fails if the program has ended, or already has a lower limit.
+    let limit = Rlimit { current: MEMORY_BYTES_MAX, maximum: MEMORY_BYTES_MAX };
+    let _ = prlimit(Some(Pid::from_child(child)), Resource::As, limit);
+}
+
+#[cfg(not(target_os = "linux"))]
+fn limit_memory(_: &Child) {}

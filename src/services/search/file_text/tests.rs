@@ -1,0 +1,174 @@
+//! Tests of reading files.
+
+use super::*;
+use std::io::{Cursor, Write};
+
+fn allowance() -> Allowance {
+    Allowance::new(Clock::system(), Duration::from_secs(600))
+}
+
+fn read(bytes: &[u8]) -> Result<FileText, FileError> {
+    FileText::of(bytes, "", &mut allowance())
+}
+
+fn zipped(files: &[(&str, &[u8])]) -> Vec<u8> {
+    let mut zip = zip::ZipWriter::new(Cursor::new(Vec::new()));
+    for (name, bytes) in files {
+        zip.start_file(*name, zip::write::SimpleFileOptions::default()).unwrap();
+        zip.write_all(bytes).unwrap();
+    }
+    zip.finish().unwrap().into_inner()
+}
+
+#[test]
+fn encodings_give_the_same_text() {
+    let files: [&[u8]; 5] = [
+        "café\r\n".as_bytes(),
+        b"caf\xe9",
+        b"\xff\xfec\0a\0f\0\xe9\0",
+        b"<?xml version='1.0' encoding='macintosh'?><a>caf\x8e</a>",
+        b"<html><meta charset=macintosh>caf\x8e",
+    ];
+    for bytes in files {
+        assert_eq!(read(bytes).unwrap().text, "café", "{bytes:?}");
+    }
+}
+
+#[test]
+fn a_guess_comes_with_a_warning() {
+    let russian = "Съешь ещё этих мягких французских булок";
+    let japanese = "これは日本語の文章です。検索できますか。";
+    for (text, encoding) in [(russian, encoding_rs::WINDOWS_1251), (japanese, encoding_rs::SHIFT_JIS)] {
+        let file = read(&encoding.encode(text).0).unwrap();
+        assert_eq!(file.text, text);
+        assert!(file.doubt.unwrap().contains(encoding.name()));
+    }
+
+    let file = read(&[russian.as_bytes(), b"\xff"].concat()).unwrap();
+    assert_eq!((file.text, file.doubt.is_some()), (format!("{russian}\u{fffd}"), true));
+    assert_eq!(read(russian.as_bytes()).unwrap().doubt, None);
+}
+
+#[test]
+fn cells_have_what_is_shown() {
+    let styles = "<s><numFmt numFmtId='164' formatCode='[Red]0 \"days\"'/><numFmt numFmtId='165' formatCode='d.m.yy'/>
+        <xf numFmtId='14'/><cellXfs><xf/><xf numFmtId='14'/><xf numFmtId='164'/><xf numFmtId='165'/></cellXfs></s>";
+    let cells = "<r><c t='s'><v>1</v></c><c><f>A1</f><v>19.989999999999998</v></c><c s='1'><v>45352</v></c>
+        <c s='2'><v>3</v></c><c s='3'><v>45352.5</v></c><c t='b'><v>1</v></c><c t='s'><v>0</v></c>
+        <c t='inlineStr'><is><t>in</t><t>line</t></is></c><oddHeader>&amp;C</oddHeader></r>";
+    let parts: [(&str, &[u8]); 5] = [
+        ("xl/workbook.xml", b"<w><sheet name='Stock'/></w>"),
+        ("xl/styles.xml", styles.as_bytes()),
+        ("xl/worksheets/sheet1.xml", cells.as_bytes()),
+        ("xl/comments1.xml", b"<c><author>Ann</author><comment><t>check</t></comment></c>"),
+        ("xl/sharedStrings.xml", b"<s><si><t>a_x000D_b</t></si><si><t>price</t><rPh><t>x</t></rPh></si></s>"),
+    ];
+
+    let expected = "Stock|price|19.99|2024-03-01|3|2024-03-01 12:00:00|TRUE|a b|inline|check";
+    assert_eq!(read(&zipped(&parts)).unwrap().text.replace('\n', "|"), expected);
+    assert!(matches!(read(&zipped(&parts[..4])), Err(FileError::Unreadable(_))));
+}
+
+#[test]
+fn html_has_only_what_is_shown() {
+    let html = "<!DOCTYPE html><title>A &amp; B</title><meta name=Author content=Ann><style>p{}</style>
+        <script>if (a<b) c()</script><p>w<b>or</b>d   two<p>three<!-- four --><br>five";
+    let file = read(html.as_bytes()).unwrap();
+    assert_eq!(file.text, "word two\nthree\nfive");
+    assert_eq!((&*file.metadata["title"], &*file.metadata["author"]), ("A & B", "Ann"));
+}
+
+#[test]
+fn office_files_have_whole_words() {
+    let letter = zipped(&[
+        (
+            "word/document.xml",
+            b"<d><w:p><w:t>wo</w:t><w:delText>x</w:delText><w:t>rd</w:t></w:p><w:p><w:t>R&amp;D</w:t></w:p></d>",
+        ),
+        ("word/styles.xml", b"<s>unseen</s>"),
+        ("docProps/core.xml", b"<c><dc:creator>Ann</dc:creator></c>"),
+    ]);
+    let file = read(&letter).unwrap();
+    assert_eq!((&*file.text, &*file.metadata["author"]), ("word\nR&D", "Ann"));
+
+    let file = read(&zipped(&[("a.docx", &letter), ("b.png", b"\x89PNG\0")])).unwrap();
+    assert_eq!((&*file.text, file.skipped), ("a.docx\nword\nR&D\nb.png", vec!["b.png".to_owned()]));
+    assert!(!file.metadata.contains_key("author"));
+}
+
+#[test]
+fn other_files_are_unreadable() {
+    let files: [&[u8]; 9] = [
+        b"",
+        b"\xd0\xcf\x11\xe0\0\0",
+        b"{\\rtf1 a}",
+        b"From: a\r\nMIME-Version: 1.0\r\n\r\nYQ==",
+        b"PK\x03\x04",
+        b"<?xml version='1.0'?><a></b>",
+        b"<?xml version='1.0'?><a>cut",
+        b"<?xml version='1.0'?><!DOCTYPE a [<!ENTITY b 'c'>]><a>&b;</a>",
+        &zipped(&[("[Content_Types].xml", b"<t/>")]),
+    ];
+    for bytes in files {
+        assert!(matches!(read(bytes), Err(FileError::Unreadable(_))), "{bytes:?}");
+    }
+}
+
+#[test]
+fn no_changed_byte_causes_a_panic() {
+    let html = b"<html><meta charset=utf-8><title>a</title><p>b &amp; c";
+    let xml = b"<?xml version='1.0'?><a t='s'><![CDATA[b]]>&#99;</a>";
+    let files = [html.to_vec(), xml.to_vec(), zipped(&[("word/document.xml", xml)])];
+
+    let mut unreadable = 0;
+    for (file, byte) in files.iter().flat_map(|file| [0, b'<', 0xff].map(|byte| (file, byte))) {
+        let changed = (0..file.len()).map(|at| [&file[..at], &[byte], &file[at + 1..]].concat());
+        unreadable += changed.filter(|bytes| read(bytes).is_err()).count();
+    }
+    assert!(unreadable > 100, "{unreadable}");
+}
+
+#[test]
+fn limits_refuse_a_file() {
+    assert_eq!(read(&vec![b'a'; DOCUMENT_BYTES_MAX + 1]).unwrap_err(), too_much_text());
+
+    let archive = zipped(&[("a", &[0; 600]), ("b", &[0; 600])]);
+    let error = |mut allowance| FileText::of(&archive, "", &mut allowance).unwrap_err();
+    let unpacked = error(Allowance { unpacked_bytes: 1000, ..allowance() });
+    assert!(matches!(unpacked, FileError::Refused(why) if why.contains("unpacks")));
+
+    let nested = format!("<?xml version='1.0'?>{}", "<a>".repeat(1001));
+    assert!(matches!(read(nested.as_bytes()), Err(FileError::Refused(why)) if why.contains("nested")));
+}
+
+#[test]
+fn reading_ends_at_the_timeout() {
+    for bytes in [&zipped(&[("a", b"a")])[..], b"<p>a", b"<?xml version='1.0'?><a/>"] {
+        let mut allowance = Allowance::new(Clock::system(), Duration::ZERO);
+        assert_eq!(FileText::of(bytes, "", &mut allowance).unwrap_err(), too_slow());
+    }
+}
+
+#[test]
+fn a_pdf_is_read_if_poppler_is_installed() {
+    let pdf = "%PDF-1.4
+        1 0 obj <</Type /Catalog /Pages 2 0 R>> endobj
+        2 0 obj <</Type /Pages /Kids [3 0 R] /Count 1>> endobj
+        3 0 obj <</Type /Page /Parent 2 0 R /MediaBox [0 0 200 200] /Contents 4 0 R /Resources
+            <</Font <</F <</Type /Font /Subtype /Type1 /BaseFont /Helvetica>> >> >> >> endobj
+        4 0 obj <</Length 39>> stream
+        BT /F 12 Tf 20 20 Td (Do not <b>) Tj ET
+        endstream endobj
+        5 0 obj <</Title (Guide)>> endobj
+        trailer <</Root 1 0 R /Info 5 0 R>>";
+    let pdf = pdf.lines().map(str::trim).collect::<Vec<_>>().join("\n");
+
+    if std::process::Command::new("pdftotext").arg("-v").output().is_err() {
+        return assert!(
+            matches!(read(pdf.as_bytes()), Err(FileError::Refused(why)) if why.contains("poppler"))
+        );
+    }
+    let file = read(pdf.as_bytes()).unwrap();
+    assert_eq!((&*file.text, &*file.metadata["title"]), ("Do not <b>", "Guide"));
+    assert!(matches!(read(b"%PDF-1.4 nothing"), Err(FileError::Unreadable(_))));
+}
