@@ -234,7 +234,12 @@ async fn pivot(
             let mut narrower = search.clone();
             narrower.filters.push(filter);
             let below = Box::pin(pivot(asking, narrower, inner, searches_left)).await?;
-            branch.extend((below != Output::List(Vec::new())).then(|| ("pivot".to_owned(), below)));
+
+            // Solr leaves out an empty list, unless the documents without a value were counted.
+            let counts_missing = asking.parameters.of_field(&inner[0], "facet.").flag("facet.missing");
+            if counts_missing || below != Output::List(Vec::new()) {
+                branch.push(("pivot".to_owned(), below));
+            }
         }
         branches.push(Output::Map(branch));
     }
