@@ -10,6 +10,7 @@ import argparse
 import json
 import math
 import random
+import re
 import subprocess
 import sys
 import time
@@ -48,7 +49,8 @@ class Draw(random.Random):
         optional = {
             "title_t": self.words(1, 5),
             "body_txt_en": self.words(3, 30),
-            "parts_txt_en_split": self.words(1, 6),
+            # Lucene's flattenGraph counts several stop words in a row as one.
+            "parts_txt_en_split": re.sub(r"\b(the|of)( the| of)+\b", r"\1", self.words(1, 6)),
             "notes_txt": [self.words(1, 4) for _ in range(2)],
             "kind_s": self.choice(KINDS),
             "tags_ss": self.sample("abcdef", self.randint(1, 3)),
