@@ -191,6 +191,43 @@ fn the_text_of_a_file_is_found() {
 }
 
 #[test]
+fn ids_and_fields_are_guessed() {
+    with_shop(|node| {
+        let schema = r#"<schema autoCreateFields="true"><uniqueKey>id</uniqueKey>
+            <fieldType name="string" class="solr.StrField"/><field name="id" type="string"/>
+            <fieldType name="plongs" class="solr.LongPointField" multiValued="true"/>
+            <fieldType name="text_general" class="solr.TextField"><analyzer><tokenizer name="standard"/></analyzer>
+            </fieldType><dynamicField name="*_str" type="string" multiValued="true"/></schema>"#;
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(&file, schema).unwrap();
+        assert!(
+            node.run(&["search", "schema", "put", "any", file.path().to_str().unwrap()]).status.success()
+        );
+        assert!(node.run(&["search", "index", "create", "any", "--schema", "any"]).status.success());
+
+        for text in ["2024", "words"] {
+            let answer = node.ask("POST", "/solr/any/update/extract?commit=true", text);
+            assert_eq!(answer.status, 200, "{}", answer.body);
+        }
+        wait_until("both are found", || {
+            node.ask("GET", "/solr/any/select?q=content:(2024+words)", "").json()["response"]["numFound"] == 2
+        });
+        assert!(node.ask("POST", "/solr/shop/update/extract", "words").body.contains("literal.id"));
+    });
+}
+
+#[test]
+fn an_empty_pivot_is_shown_with_missing_values() {
+    with_shop(|node| {
+        assert_eq!(update(node, r#"[{"id": "9", "outer_s": "a", "inner_s": "b"}]"#), 200);
+        let query = "q=id:9&facet=true&facet.pivot={!key=p}outer_s,inner_s&f.inner_s.facet.offset=1\
+            &pick=/facet_counts/facet_pivot/p/0";
+        assert_eq!(select(node, query).get("pivot"), None);
+        assert_eq!(select(node, &format!("facet.missing=true&{query}"))["pivot"], json!([]));
+    });
+}
+
+#[test]
 fn a_file_and_a_new_field_are_added() {
     with_shop(|node| {
         let field = json!({"add-field": {"name": "weight", "type": "long"}});

@@ -1,9 +1,10 @@
 //! Finds the text in a file. The content decides what kind of file it is, because uploads often have the wrong type.
-//! `archive` reads ZIP and the office formats, `sheet` the cells of `.xlsx`, and `pdf` calls `pdftotext`.
+//! `archive` reads ZIP, `open_xml` Microsoft's office files, `sheet` their cells, and `pdf` calls `pdftotext`.
 
 mod archive;
 mod encoding;
 mod html;
+mod open_xml;
 mod pdf;
 mod sheet;
 #[cfg(test)]
@@ -45,7 +46,7 @@ pub(super) struct FileText {
     pub(super) metadata: BTreeMap<&'static str, String>,
     /// The files in an archive that have no text that can be read.
     pub(super) skipped: Vec<String>,
-    /// Why some letters may be wrong.
+    /// Why the text may be wrong or incomplete.
     pub(super) doubt: Option<String>,
 }
 
@@ -108,6 +109,9 @@ impl FileText {
         let content_type = file.add(bytes, announced, allowance, 0)?;
         file.metadata.insert("content_type", content_type);
         file.text = file.text.trim().to_owned();
+        if file.text.is_empty() {
+            file.doubt.get_or_insert_with(|| "the file has no text; words in images are not read".to_owned());
+        }
         Ok(file)
     }
 

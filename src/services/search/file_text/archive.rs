@@ -1,45 +1,21 @@
 //! ZIP archives. Office files and books are archives of which only some parts have text.
 
 use super::encoding::decoded;
-use super::sheet::Workbook;
 use super::xml::{self, Words};
-use super::{Allowance, FileError, FileText, html};
+use super::{Allowance, FileError, FileText, html, open_xml};
+use ringwork_search::value::shown;
 use std::io::{Cursor, Read};
 use zip::ZipArchive;
 
 /// The most that the archives of one request may unpack to.
 pub(super) const UNPACKED_BYTES_MAX: usize = 64 * 1024 * 1024;
-const FILES_MAX: usize = 10_000;
+pub(super) const FILES_MAX: usize = 10_000;
 /// An archive may contain office files, which are archives themselves.
 const DEPTH_MAX: usize = 2;
 
-const OPEN_XML: &str = "application/vnd.openxmlformats-officedocument";
-const WORKBOOK: &str = "xl/workbook.xml";
-/// A part that shows the kind of file, and the end of its content type.
-const OPEN_XML_KINDS: [(&str, &str); 4] = [
-    ("word/document.xml", "wordprocessingml.document"),
-    ("word/document2.xml", "wordprocessingml.document"),
-    (WORKBOOK, "spreadsheetml.sheet"),
-    ("ppt/presentation.xml", "presentationml.presentation"),
-];
-/// How the names of the parts with text begin, after their first folder.
-const OPEN_XML_TEXTS: [&str; 11] = [
-    "document",
-    "slides/slide",
-    "header",
-    "footer",
-    "footnotes",
-    "endnotes",
-    "notesSlides/notes",
-    "comments",
-    "drawings/drawing",
-    "charts/chart",
-    "diagrams/data",
-];
-
-struct Archive<'a> {
+pub(super) struct Archive<'a> {
     zip: ZipArchive<Cursor<&'a [u8]>>,
-    allowance: &'a mut Allowance,
+    pub(super) allowance: &'a mut Allowance,
 }
 
 fn damaged(error: impl std::fmt::Display) -> FileError {
@@ -61,7 +37,7 @@ pub(super) fn read(
         return Err(FileError::Refused(format!("it contains more than {FILES_MAX} files")));
     }
 
-    // The tenth slide comes after the ninth.
+    // The tenth chapter comes after the ninth.
     let names = zip.file_names().flatten().filter(|name| !name.ends_with('/'));
     let mut names: Vec<String> = names.map(Into::into).collect();
     names.sort_by_cached_key(|name| {
@@ -70,17 +46,8 @@ pub(super) fn read(
     let has = |wanted: &str| names.iter().any(|name| name == wanted);
     let mut archive = Archive { zip, allowance };
 
-    if let Some((part, kind)) = OPEN_XML_KINDS.iter().find(|(part, _)| has(part)) {
-        if *part == WORKBOOK {
-            archive.read_workbook(file, &names)?;
-        }
-        archive.read_open_xml(file, &names)?;
-        return Ok(format!("{OPEN_XML}.{kind}"));
-    }
     if has("[Content_Types].xml") {
-        return Err(FileError::Unreadable(
-            "it is an office file without a document, workbook or slides".to_owned(),
-        ));
+        return open_xml::read(file, &mut archive, &names);
     }
 
     let named = if has("mimetype") { archive.unpack("mimetype")? } else { Vec::new() };
@@ -108,18 +75,19 @@ impl Archive<'_> {
     fn unpack(&mut self, name: &str) -> Result<Vec<u8>, FileError> {
         self.allowance.time_left()?;
         let (left, mut bytes) = (&mut self.allowance.unpacked_bytes, Vec::new());
-        let result = self.zip.by_name(name).map_err(damaged)?.take(*left as u64 + 1).read_to_end(&mut bytes);
+        let part = self.zip.by_name(name).map_err(|error| damaged(format!("{:?}: {error}", shown(name))))?;
+        let result = part.take(*left as u64 + 1).read_to_end(&mut bytes);
 
         let too_large = || FileError::Refused(format!("it unpacks to more than {UNPACKED_BYTES_MAX} bytes"));
         *left = left.checked_sub(bytes.len()).ok_or_else(too_large)?;
         result.map(|_| bytes).map_err(damaged)
     }
 
-    fn text(&mut self, file: &mut FileText, name: &str) -> Result<String, FileError> {
+    pub(super) fn text(&mut self, file: &mut FileText, name: &str) -> Result<String, FileError> {
         Ok(decoded(file, &self.unpack(name)?, "")?.into_owned())
     }
 
-    fn read_parts<'n>(
+    pub(super) fn read_parts<'n>(
         &mut self,
         file: &mut FileText,
         names: impl IntoIterator<Item = &'n String>,
@@ -129,35 +97,6 @@ impl Archive<'_> {
             let part = self.text(file, name)?;
             xml::read(file, &part, words, self.allowance)?;
             file.end_line();
-        }
-        Ok(())
-    }
-
-    fn read_open_xml(&mut self, file: &mut FileText, names: &[String]) -> Result<(), FileError> {
-        for start in OPEN_XML_TEXTS {
-            let is_such = |name: &&String| {
-                name.split_once('/')
-                    .is_some_and(|(_, rest)| rest.starts_with(start) && rest.ends_with(".xml"))
-            };
-            self.read_parts(file, names.iter().filter(is_such), Words::OfOpenXml)?;
-        }
-        self.read_parts(file, names.iter().filter(|name| *name == "docProps/core.xml"), Words::AreMetadata)
-    }
-
-    fn read_workbook(&mut self, file: &mut FileText, names: &[String]) -> Result<(), FileError> {
-        let parts = |start: &'static str| names.iter().filter(move |name| name.starts_with(start));
-        let (mut workbook, part) = (Workbook::default(), self.text(file, WORKBOOK)?);
-        workbook.read_names(file, &part, self.allowance)?;
-
-        for name in parts("xl/sharedStrings.xml") {
-            workbook.read_texts(&self.text(file, name)?, self.allowance)?;
-        }
-        for name in parts("xl/styles.xml") {
-            workbook.read_styles(&self.text(file, name)?, self.allowance)?;
-        }
-        for name in parts("xl/worksheets/sheet").filter(|name| name.ends_with(".xml")) {
-            let part = self.text(file, name)?;
-            workbook.read_sheet(file, &part, self.allowance)?;
         }
         Ok(())
     }

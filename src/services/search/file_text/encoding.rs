@@ -2,7 +2,7 @@
 
 use super::{FileError, FileText, HEAD_BYTES, unsupported};
 use chardetng::{EncodingDetector, Iso2022JpDetection, Utf8Detection};
-use encoding_rs::{Encoding, UTF_8};
+use encoding_rs::{Encoding, ISO_2022_JP, UTF_8};
 use std::borrow::Cow;
 
 /// A guess looks at so many bytes, from the first that is not ASCII.
@@ -16,19 +16,25 @@ pub(super) fn decoded<'a>(
     announced: &str,
 ) -> Result<Cow<'a, str>, FileError> {
     let marked = Encoding::for_bom(bytes).map(|(encoding, _)| encoding);
-    let named = marked.or_else(|| named_after(announced, "charset=")).or_else(|| declared(bytes));
+    let charset = named_after(announced, "charset=");
+    if charset.is_none() && announced.contains("charset=") {
+        return Err(FileError::Refused(
+            "the charset of its content type is not known; send UTF-8".to_owned(),
+        ));
+    }
+    let named = marked.or(charset).or_else(|| declared(bytes));
     let encoding = named.unwrap_or_else(|| guessed(bytes));
 
     let is_control = |letter: char| matches!(letter, '\0'..='\x08' | '\x0e'..='\x19');
     if encoding.decode(head(bytes)).0.contains(is_control) {
-        return Err(unsupported("of a kind that is not supported"));
+        return Err(unsupported("of another kind, or text in UTF-32 or in UTF-16 without a byte order mark"));
     }
 
     let (text, _, has_errors) = encoding.decode(bytes);
     if has_errors {
         file.doubt = Some(format!("some bytes are not {} and were replaced", encoding.name()));
     } else if named.is_none() && encoding != UTF_8 {
-        file.doubt = Some(format!("the text names no encoding and was read as {}", encoding.name()));
+        file.doubt = Some(format!("the text names no known encoding and was read as {}", encoding.name()));
     }
     Ok(text)
 }
@@ -51,6 +57,10 @@ fn declared(bytes: &[u8]) -> Option<&'static Encoding> {
 }
 
 fn guessed(bytes: &[u8]) -> &'static Encoding {
+    if bytes.is_ascii() {
+        return if memchr::memmem::find(bytes, b"\x1b$B").is_some() { ISO_2022_JP } else { UTF_8 };
+    }
+
     // Other encodings also form letters of UTF-8 by chance, but with many wrong bytes between them.
     let (mut letters, mut errors) = (0, 0);
     for chunk in bytes.utf8_chunks() {

@@ -1,7 +1,7 @@
 //! The text of HTML. No tree is built.
 
 use super::{Allowance, FileError, FileText};
-use html5gum::{DefaultEmitter, Token, Tokenizer};
+use html5gum::{Token, Tokenizer, naive_next_state};
 
 /// The HTML elements that can be inside a word.
 const INLINE: [&str; 16] = [
@@ -10,12 +10,10 @@ const INLINE: [&str; 16] = [
 ];
 
 pub(super) fn read(file: &mut FileText, html: &str, allowance: &Allowance) -> Result<(), FileError> {
-    let mut emitter = DefaultEmitter::default();
-    emitter.naively_switch_states(true);
-
-    let mut open = String::new();
-    for (number, token) in Tokenizer::new_with_emitter(html, emitter).flatten().enumerate() {
+    let (mut tokens, mut open) = (Tokenizer::new(html), String::new());
+    for number in 0.. {
         allowance.check_time(number)?;
+        let Some(Ok(token)) = tokens.next() else { break };
         match token {
             Token::StartTag(tag) => {
                 open = String::from_utf8_lossy(&tag.name).into_owned();
@@ -27,6 +25,13 @@ pub(super) fn read(file: &mut FileText, html: &str, allowance: &Allowance) -> Re
                 }
                 if !INLINE.contains(&&*open) {
                     file.end_line();
+                }
+
+                // A script has no tags within it. But in XHTML, `<script/>` is already at its end.
+                if tag.self_closing {
+                    open.clear();
+                } else if let Some(state) = naive_next_state(&tag.name) {
+                    tokens.set_state(state);
                 }
             }
             Token::EndTag(tag) => {

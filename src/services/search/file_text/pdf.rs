@@ -3,24 +3,31 @@
 
 use super::{Allowance, FileError, FileText, html, too_much_text, too_slow};
 use ringwork_search::limits::DOCUMENT_BYTES_MAX;
-use std::io::{ErrorKind, Read, Write};
+use std::io::{BufRead, BufReader, ErrorKind, Read, Write};
 use std::process::{Child, Command, Stdio};
 use std::sync::mpsc::channel;
 
 pub(super) fn read(file: &mut FileText, bytes: &[u8], allowance: &Allowance) -> Result<(), FileError> {
-    file.push(&convert(bytes, &["-nopgbrk"], allowance)?)?;
+    let (text, has_complained) = convert(bytes, &["-nopgbrk"], allowance)?;
+    file.push(&text)?;
+
+    // Many files have harmless faults, so this is no reason to refuse one.
+    if has_complained {
+        file.doubt = Some("the PDF has errors, so some text may be wrong or missing".to_owned());
+    }
 
     // Only this form has the metadata, but some versions do not escape the text in it.
-    let page = convert(bytes, &["-htmlmeta", "-l", "1"], allowance)?;
+    let (page, _) = convert(bytes, &["-htmlmeta", "-l", "1"], allowance)?;
     html::read(file, page.split("<body>").next().unwrap_or_default(), allowance)
 }
 
-fn convert(bytes: &[u8], options: &[&str], allowance: &Allowance) -> Result<String, FileError> {
+/// Returns what the program has written, and whether it has reported an error.
+fn convert(bytes: &[u8], options: &[&str], allowance: &Allowance) -> Result<(String, bool), FileError> {
     let within = allowance.time_left()?;
     let mut command = Command::new("pdftotext");
-    command.args(["-q", "-enc", "UTF-8"]).args(options).args(["-", "-"]);
+    command.args(["-enc", "UTF-8"]).args(options).args(["-", "-"]);
     command.env_clear().envs(std::env::var_os("PATH").map(|path| ("PATH", path)));
-    let started = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null()).spawn();
+    let started = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn();
     let mut child = started.map_err(|error| match error.kind() {
         ErrorKind::NotFound => FileError::Refused(
             "PDF needs the program pdftotext on the node; install poppler-utils".to_owned(),
@@ -29,7 +36,7 @@ fn convert(bytes: &[u8], options: &[&str], allowance: &Allowance) -> Result<Stri
     })?;
     limit_memory(&child);
 
-    // The program reads all of its input before it writes anything. Its end also ends the thread.
+    // The program reads all of its input before it writes anything. Its end also ends the threads.
     let (pipes, (sender, receiver)) = (child.stdin.take().zip(child.stdout.take()), channel());
     let exchange = move || {
         let Some((mut input, output)) = pipes else { return };
@@ -37,9 +44,17 @@ fn convert(bytes: &[u8], options: &[&str], allowance: &Allowance) -> Result<Stri
         drop(input);
         let _ = sender.send(output.take(DOCUMENT_BYTES_MAX as u64 + 1).read_to_end(&mut text).map(|_| text));
     };
+    let (errors, mut has_complained) = (child.stderr.take(), false);
+    let read_errors = || {
+        let Some(errors) = errors else { return };
+        for line in BufReader::new(errors).split(b'\n').map_while(Result::ok) {
+            has_complained |= line.starts_with(b"Syntax Error");
+        }
+    };
     let text = std::thread::scope(|scope| {
+        let builder = || std::thread::Builder::new().name("ringwork-pdf".to_owned());
         let thread =
-            std::thread::Builder::new().name("ringwork-pdf".to_owned()).spawn_scoped(scope, exchange);
+            builder().spawn_scoped(scope, read_errors).and_then(|_| builder().spawn_scoped(scope, exchange));
         let text = match thread.map(|_| receiver.recv_timeout(within)) {
             Ok(Ok(Ok(text))) if text.len() <= DOCUMENT_BYTES_MAX => return Ok(text),
             Ok(Ok(Ok(_))) => Err(too_much_text()),
@@ -55,7 +70,7 @@ fn convert(bytes: &[u8], options: &[&str], allowance: &Allowance) -> Result<Stri
     let has_succeeded = child.wait().is_ok_and(|status| status.success());
     let text = String::from_utf8_lossy(&text?).into_owned();
     has_succeeded
-        .then_some(text)
+        .then_some((text, has_complained))
         .ok_or_else(|| FileError::Unreadable("the PDF is damaged or has a password".to_owned()))
 }
 

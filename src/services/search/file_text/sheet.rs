@@ -117,7 +117,12 @@ impl Workbook {
             return number.to_string();
         }
 
-        let first_day = if self.counts_from_1904 { DAY_OF_1970_FROM_1904 } else { DAY_OF_1970 };
+        let first_day = match number {
+            _ if self.counts_from_1904 => DAY_OF_1970_FROM_1904,
+            // Excel counts a 29 February 1900, which did not exist.
+            ..60.0 => DAY_OF_1970 - 1.0,
+            _ => DAY_OF_1970,
+        };
         let text = date_text(((number - first_day) * DAY_SECONDS).round() as i64 * 1000);
         match text.trim_end_matches('Z').split_once('T') {
             Some((_, time)) if number < 1.0 => time.to_owned(),

@@ -3,6 +3,8 @@
 use super::*;
 use std::io::{Cursor, Write};
 
+const TYPES: (&str, &[u8]) = ("[Content_Types].xml", b"<t/>");
+
 fn allowance() -> Allowance {
     Allowance::new(Clock::system(), Duration::from_secs(600))
 }
@@ -38,7 +40,11 @@ fn encodings_give_the_same_text() {
 fn a_guess_comes_with_a_warning() {
     let russian = "Съешь ещё этих мягких французских булок";
     let japanese = "これは日本語の文章です。検索できますか。";
-    for (text, encoding) in [(russian, encoding_rs::WINDOWS_1251), (japanese, encoding_rs::SHIFT_JIS)] {
+    for (text, encoding) in [
+        (russian, encoding_rs::WINDOWS_1251),
+        (japanese, encoding_rs::SHIFT_JIS),
+        (japanese, encoding_rs::ISO_2022_JP),
+    ] {
         let file = read(&encoding.encode(text).0).unwrap();
         assert_eq!(file.text, text);
         assert!(file.doubt.unwrap().contains(encoding.name()));
@@ -47,6 +53,7 @@ fn a_guess_comes_with_a_warning() {
     let file = read(&[russian.as_bytes(), b"\xff"].concat()).unwrap();
     assert_eq!((file.text, file.doubt.is_some()), (format!("{russian}\u{fffd}"), true));
     assert_eq!(read(russian.as_bytes()).unwrap().doubt, None);
+    assert!(FileText::of(b"a", "text/plain; charset=cp850", &mut allowance()).is_err());
 }
 
 #[test]
@@ -56,16 +63,31 @@ fn cells_have_what_is_shown() {
     let cells = "<r><c t='s'><v>1</v></c><c><f>A1</f><v>19.989999999999998</v></c><c s='1'><v>45352</v></c>
         <c s='2'><v>3</v></c><c s='3'><v>45352.5</v></c><c t='b'><v>1</v></c><c t='s'><v>0</v></c>
         <c t='inlineStr'><is><t>in</t><t>line</t></is></c><oddHeader>&amp;C</oddHeader></r>";
-    let parts: [(&str, &[u8]); 5] = [
-        ("xl/workbook.xml", b"<w><sheet name='Stock'/></w>"),
+    let parts: [(&str, &[u8]); 7] = [
+        TYPES,
+        ("xl/workbook.xml", b"<w><sheet name='Stock' r:id='a'/></w>"),
+        ("xl/_rels/workbook.xml.rels", b"<r><Relationship Id='a' Target='/xl/cells.xml'/></r>"),
         ("xl/styles.xml", styles.as_bytes()),
-        ("xl/worksheets/sheet1.xml", cells.as_bytes()),
+        ("xl/cells.xml", cells.as_bytes()),
         ("xl/comments1.xml", b"<c><author>Ann</author><comment><t>check</t></comment></c>"),
         ("xl/sharedStrings.xml", b"<s><si><t>a_x000D_b</t></si><si><t>price</t><rPh><t>x</t></rPh></si></s>"),
     ];
 
     let expected = "Stock|price|19.99|2024-03-01|3|2024-03-01 12:00:00|TRUE|a b|inline|check";
     assert_eq!(read(&zipped(&parts)).unwrap().text.replace('\n', "|"), expected);
+    assert!(matches!(read(&zipped(&parts[..6])), Err(FileError::Unreadable(_))));
+}
+
+#[test]
+fn slides_come_in_their_order() {
+    let parts: [(&str, &[u8]); 5] = [
+        TYPES,
+        ("ppt/presentation.xml", b"<p><sldId id='1' r:id='b'/><sldId id='2' r:id='a'/><sldId id='1'/></p>"),
+        ("ppt/_rels/presentation.xml.rels", b"<r><R Id='a' Target='1.xml'/><R Id='b' Target='2.xml'/></r>"),
+        ("ppt/1.xml", b"<s><a:t>last</a:t><a:tableStyleId>7</a:tableStyleId></s>"),
+        ("ppt/2.xml", b"<s><a:t>first</a:t></s>"),
+    ];
+    assert_eq!(read(&zipped(&parts)).unwrap().text, "first\nlast");
     assert!(matches!(read(&zipped(&parts[..4])), Err(FileError::Unreadable(_))));
 }
 
@@ -76,11 +98,14 @@ fn html_has_only_what_is_shown() {
     let file = read(html.as_bytes()).unwrap();
     assert_eq!(file.text, "word two\nthree\nfive");
     assert_eq!((&*file.metadata["title"], &*file.metadata["author"]), ("A & B", "Ann"));
+    assert_eq!(read(b"<html><title/><script src='a'/><p>word").unwrap().text, "word");
+    assert!(read(b"<html><img src='a'>").unwrap().doubt.is_some());
 }
 
 #[test]
 fn office_files_have_whole_words() {
     let letter = zipped(&[
+        TYPES,
         (
             "word/document.xml",
             b"<d><w:p><w:t>wo</w:t><w:delText>x</w:delText><w:t>rd</w:t></w:p><w:p><w:t>R&amp;D</w:t></w:p></d>",
@@ -107,7 +132,7 @@ fn other_files_are_unreadable() {
         b"<?xml version='1.0'?><a></b>",
         b"<?xml version='1.0'?><a>cut",
         b"<?xml version='1.0'?><!DOCTYPE a [<!ENTITY b 'c'>]><a>&b;</a>",
-        &zipped(&[("[Content_Types].xml", b"<t/>")]),
+        &zipped(&[TYPES]),
     ];
     for bytes in files {
         assert!(matches!(read(bytes), Err(FileError::Unreadable(_))), "{bytes:?}");
@@ -118,7 +143,7 @@ fn other_files_are_unreadable() {
 fn no_changed_byte_causes_a_panic() {
     let html = b"<html><meta charset=utf-8><title>a</title><p>b &amp; c";
     let xml = b"<?xml version='1.0'?><a t='s'><![CDATA[b]]>&#99;</a>";
-    let files = [html.to_vec(), xml.to_vec(), zipped(&[("word/document.xml", xml)])];
+    let files = [html.to_vec(), xml.to_vec(), zipped(&[TYPES, ("word/document.xml", xml)])];
 
     let mut unreadable = 0;
     for (file, byte) in files.iter().flat_map(|file| [0, b'<', 0xff].map(|byte| (file, byte))) {
@@ -170,5 +195,6 @@ fn a_pdf_is_read_if_poppler_is_installed() {
     }
     let file = read(pdf.as_bytes()).unwrap();
     assert_eq!((&*file.text, &*file.metadata["title"]), ("Do not <b>", "Guide"));
+    assert!(read(pdf.replace("Tj", "Tj Xy").as_bytes()).unwrap().doubt.is_some());
     assert!(matches!(read(b"%PDF-1.4 nothing"), Err(FileError::Unreadable(_))));
 }

@@ -9,12 +9,14 @@ use ringwork_search::value::shown;
 
 const DEPTH_MAX: usize = 1000;
 /// The elements of office formats that end a word: paragraphs, headings, spaces, comments and values of charts.
-const ENDING_WORDS: [&str; 13] = [
+const ENDING_WORDS: [&str; 15] = [
     "p",
     "h",
     "br",
     "cr",
     "tab",
+    "ptab",
+    "rt",
     "s",
     "line-break",
     "note-citation",
@@ -57,6 +59,15 @@ impl Tag<'_> {
     pub(super) fn attribute(&self, name: &str) -> Option<String> {
         let attribute = self.start?.try_get_attribute(name).ok()??;
         attribute.normalized_value(XmlVersion::Implicit1_0).ok().map(Into::into)
+    }
+
+    /// The attribute `r:id`, with any prefix. In an office file it stands for another part.
+    pub(super) fn relation(&self) -> Option<String> {
+        let mut attributes = self.start?.attributes();
+        let mut attributes = attributes.with_checks(false).map_while(Result::ok);
+        attributes
+            .find(|attribute| attribute.key.into_inner().ends_with(":id"))
+            .map(|found| found.value.into())
     }
 }
 

@@ -187,10 +187,15 @@ enum Guess {
 }
 
 /// The fields of an update that the schema does not have.
-#[derive(Default)]
 pub(super) struct Guesses(BTreeMap<String, Guess>);
 
 impl Guesses {
+    /// Begins with the fields that are known to be text.
+    pub(super) fn of_text(schema: &Schema, names: &[String]) -> Self {
+        let new = names.iter().filter(|name| schema.field(name).is_none() && !name.starts_with('_'));
+        Self(new.map(|name| (name.clone(), Guess::Text)).collect())
+    }
+
     pub(super) fn note(&mut self, schema: &Schema, document: &Nested, edits: &[Edit]) -> Result<(), String> {
         let fields = document
             .fields

@@ -26,6 +26,7 @@ use bytes::Bytes;
 use encoding_rs::{Encoding, UTF_8};
 use extract::Upload;
 use ringwork_node::front::{Problem, input};
+use ringwork_runtime::platform::randomness::Randomness;
 use ringwork_search::document::VERSION;
 use ringwork_search::document::block::Nested;
 use ringwork_search::document::edits::{Edit, Edits, NOT_NESTED};
@@ -95,6 +96,9 @@ struct Body {
     syntax: Syntax,
     parameters: Parameters,
     schema: Arc<Schema>,
+    /// The fields that are text whatever their values look like.
+    text_fields: Vec<String>,
+    randomness: Randomness,
 }
 
 pub(super) async fn answer(
@@ -123,16 +127,18 @@ pub(super) async fn answer(
     Format::of(parameters)?;
 
     let (mut asking, mut warnings) = (Asking::new(node, name, parameters)?, Vec::new());
+    let mut text_fields = Vec::new();
     if let Some(upload) = upload {
         let mut extracted = upload.read(node, parameters, within).await?;
         warnings.append(&mut extracted.warnings);
         if parameters.flag("extractOnly") {
             return Ok(with_warnings(extracted.shown(parameters)?, &warnings));
         }
-        bytes = extracted.document(parameters, &asking.schema);
+        (bytes, text_fields) = extracted.document(parameters, &asking.schema)?;
     }
 
-    let mut body = Body { bytes, syntax, parameters: parameters.clone(), schema: asking.schema.clone() };
+    let (schema, randomness) = (asking.schema.clone(), node.core().randomness.clone());
+    let mut body = Body { bytes, syntax, parameters: parameters.clone(), schema, text_fields, randomness };
     if asking.schema.guesses_fields() && body.elsewhere(node, Body::guesses).await?.add_to(&asking).await? {
         asking = Asking::new(node, name, parameters)?;
         body.schema = asking.schema.clone();
@@ -284,7 +290,7 @@ impl Body {
     }
 
     fn guesses(&self) -> Result<Guesses, String> {
-        let mut guesses = Guesses::default();
+        let mut guesses = Guesses::of_text(&self.schema, &self.text_fields);
         self.read(&mut |command| match command {
             Command::Add { document, edits, .. } => guesses.note(&self.schema, &document, &edits),
             _ => Ok(()),
@@ -342,6 +348,13 @@ impl Body {
         let version = own.transpose().map_err(|why| format!("{VERSION}: {why}"))?.unwrap_or(version);
 
         if edits.is_empty() {
+            // In Solr, the same chain of processors guesses fields and makes up ids.
+            if self.schema.guesses_fields() && !document.fields.contains_key(&self.schema.unique_key) {
+                let bytes = self.randomness.bytes().map_err(|error| format!("no id can be made: {error}"))?;
+                let id = uuid::Builder::from_random_bytes(bytes).into_uuid().to_string();
+                document.fields.insert(self.schema.unique_key.clone(), id.into());
+            }
+
             let (id, text) = document.prepare(&self.schema, now_ms).map_err(|error| error.0)?;
             let only_new = !overwrite.unwrap_or(self.parameters.flag_or("overwrite", true));
             return Ok(Change::Put { id, text, version, only_new });
@@ -366,7 +379,8 @@ mod tests {
         let (schema, mut all) = (Arc::new(ringwork_search::schema::default_schema()), Vec::new());
         let parameters = Parameters::of("f.t.split=true&f.t.separator=|").unwrap();
         let bytes = in_utf8(text.to_owned().into(), "").unwrap();
-        Body { bytes, syntax, parameters, schema }.read(&mut |command| {
+        let (text_fields, randomness) = (Vec::new(), Randomness::seeded(0));
+        Body { bytes, syntax, parameters, schema, text_fields, randomness }.read(&mut |command| {
             all.push(command);
             Ok(())
         })?;

@@ -17,6 +17,7 @@ use std::convert::Infallible;
 use std::time::Duration;
 
 const CONTENT: &str = "content";
+const SIZE: &str = "stream_size";
 
 /// A file as it was sent.
 pub(super) struct Upload {
@@ -99,7 +100,7 @@ impl Upload {
         };
 
         let (part_name, file_name) = names.unzip();
-        file.metadata.insert("stream_size", size.to_string());
+        file.metadata.insert(SIZE, size.to_string());
         file.metadata.extend(file_name.map(|name| ("stream_source_info", name)));
         file.metadata.extend(parameters.get("resource.name").map(|name| ("resourcename", name.to_owned())));
         Ok(Extracted { file, part_name: part_name.unwrap_or_default(), warnings })
@@ -135,8 +136,12 @@ impl Extracted {
         ])
     }
 
-    /// The document as the JSON body of an update.
-    pub(super) fn document(self, parameters: &Parameters, schema: &Schema) -> Bytes {
+    /// The document as the JSON body of an update, and the fields that have text of the file.
+    pub(super) fn document(
+        self,
+        parameters: &Parameters,
+        schema: &Schema,
+    ) -> Result<(Bytes, Vec<String>), Problem> {
         let lowers_names = parameters.flag("lowernames");
         let field_of = |name: &str| {
             let lower = || name.to_lowercase().replace(|letter: char| !letter.is_alphanumeric(), "_");
@@ -156,14 +161,20 @@ impl Extracted {
         let overrides = parameters.flag_or("literalsOverride", true);
         let is_given = |field: &str| overrides && literals().any(|(name, _)| field_of(name) == field);
 
+        let mut text_fields = Vec::new();
         for (name, value) in self.file.metadata.into_iter().chain([(CONTENT, self.file.text)]) {
             // Nobody has asked for the metadata, so a schema need not have fields for it.
             let field = field_of(name);
             let is_wanted = name == CONTENT || schema.field(&field).is_some() || schema.guesses_fields();
             if is_wanted && !value.is_empty() && !is_given(&field) {
+                text_fields.extend((name != SIZE).then(|| field.clone()));
                 append(&mut fields, field, value.into());
             }
         }
-        serde_json::json!([fields]).to_string().into()
+
+        if !fields.contains_key(&schema.unique_key) && !schema.guesses_fields() {
+            return Err(bad(format!("the file needs an id: add literal.{}=ID", schema.unique_key)));
+        }
+        Ok((serde_json::json!([fields]).to_string().into(), text_fields))
     }
 }
