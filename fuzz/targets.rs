@@ -127,8 +127,11 @@ pub(crate) fn searches(data: &[u8]) {
         let _ = Schema::from_xml(&text);
     } else {
         let _ = parse(&text, kind % 2 == 0);
-        let _ = ringwork_search::query::dismax::Typed::read(&text, |name| name.len() < 3)
-            .extended(kind % 2 == 0, true);
+        let _ = ringwork_search::query::dismax::Typed::read(&text, |name| name.len() < 3).extended(
+            kind % 2 == 0,
+            true,
+            &|_| kind % 3 == 0,
+        );
     }
 }
 

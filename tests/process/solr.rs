@@ -48,6 +48,9 @@ fn searches_are_answered_as_by_solr() {
     let ids = [
         ("q=red - hat&sort=id asc", "123"),
         ("q=blue&qt=/autocomplete", "2"),
+        // The field makes no word of the dash, so AND refers to the word before it.
+        (r#"q=name_t:red name_t:"-" AND name_t:hat"#, "3"),
+        (r#"q=red -"-" AND hat&defType=edismax&qf=name_t"#, "3"),
         (r#"q=name_t:"hat red"~2"#, "3"),
         (r#"q=name_t:"red red"~2"#, ""),
         ("q=at_dt:[2020-02-01T12:00:00Z/DAY TO *]&TZ=Europe/Berlin", "1"),

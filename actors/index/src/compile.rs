@@ -9,7 +9,7 @@ mod parsers;
 mod patterns;
 mod text;
 
-use crate::analysis::normalised;
+use crate::analysis::{normalised, words};
 use crate::columns::Columns;
 use crate::deadline::{Deadline, Timed};
 use crate::excluded::Excluded;
@@ -182,6 +182,29 @@ impl<'a> Compiler<'a> {
             (None, None, None) => {
                 wrong("the query names no field, and neither df nor the schema has a default one")
             }
+        }
+    }
+
+    /// Whether the fields of a query make no word of it.
+    fn is_empty(&self, query: &Asked, scope: &Scope) -> bool {
+        let (field, text) = match query {
+            Asked::Term(field, text) | Asked::Phrase(field, text, _) => (field, text),
+            Asked::Boost(query, _) | Asked::Constant(query, _) => return self.is_empty(query, scope),
+            Asked::Boolean(clauses) => {
+                return clauses.iter().all(|clause| self.is_empty(&clause.query, scope));
+            }
+            _ => return false,
+        };
+        let is_empty_in = |name: &str| {
+            let named =
+                self.named(name).ok().filter(|named| name != NESTED && named.slot.kind == SlotKind::Text);
+            let analyzers = named.and_then(|named| named.field.analyzers.as_ref());
+            analyzers.is_some_and(|analyzers| words(&analyzers.query, text).is_empty())
+        };
+
+        match (field, &scope.spread) {
+            (None, Some(spread)) => spread.fields.iter().all(|(name, _)| is_empty_in(name)),
+            _ => field.as_deref().or(scope.default_field.as_deref()).is_some_and(is_empty_in),
         }
     }
 

@@ -5,6 +5,8 @@ pub mod dismax;
 pub mod local;
 mod parse;
 
+#[doc(hidden)]
+pub use parse::{IsEmpty, parse_skipping};
 pub use parse::{ParseError, parse};
 
 /// The field of a term whose text is a query with [local parameters](local).

@@ -13,7 +13,7 @@ use tantivy::query::{DisjunctionMaxQuery, EmptyQuery, Occur};
 
 /// Where words without a field are searched.
 pub(super) struct Spread {
-    fields: Vec<(String, f32)>,
+    pub(super) fields: Vec<(String, f32)>,
     /// How much the fields count beside the best one.
     tie: f32,
     /// Of the phrases that were typed.
@@ -60,8 +60,11 @@ impl Compiler<'_> {
         let rule =
             scope.parameter("mm").unwrap_or(if scope.needs_all && !is_extended { "100%" } else { "0" });
         let scope = &Scope { needs_all: scope.needs_all && is_extended, ..scope.clone() };
+        let lower_case_operators = scope.parameter("lowercaseOperators") == Some("true");
         let query = match is_extended {
-            true => typed.extended(scope.needs_all, scope.parameter("lowercaseOperators") == Some("true")),
+            true => {
+                typed.extended(scope.needs_all, lower_case_operators, &|query| self.is_empty(query, scope))
+            }
             false => typed.simple(scope.needs_all),
         };
         let query = query.or_else(|error| wrong(error.to_string()))?;

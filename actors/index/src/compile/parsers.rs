@@ -5,7 +5,7 @@ use super::{Compiler, Named, Outcome, Scope, all, constant, wrong};
 use crate::nested::{Combine, Relatives};
 use crate::slots::SlotKind;
 use ringwork_search::query::local::Local;
-use ringwork_search::query::{Piece, parse};
+use ringwork_search::query::{Piece, parse_skipping};
 use ringwork_search::request::SearchFailure;
 use ringwork_search::value::{Zone, shown};
 use std::sync::Arc;
@@ -101,7 +101,8 @@ impl Compiler<'_> {
     }
 
     fn lucene(&self, text: &str, scope: &Scope) -> Outcome {
-        self.query(&parse(text, scope.needs_all).or_else(|error| wrong(error.to_string()))?, scope)
+        let query = parse_skipping(text, scope.needs_all, &|query| self.is_empty(query, scope));
+        self.query(&query.or_else(|error| wrong(error.to_string()))?, scope)
     }
 
     fn parsed_by(&self, parser: &str, text: &str, local: &Local, scope: &Scope) -> Outcome {

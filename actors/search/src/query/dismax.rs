@@ -1,7 +1,7 @@
 //! Queries from a search box, for Solr's parsers `dismax` and `edismax`. What people type is never an error: what is
 //! no valid syntax is searched as words. The index spreads the words over the fields.
 
-use super::{Clause, NESTED, Occurs, ParseError, Query, parse};
+use super::{Clause, IsEmpty, NESTED, Occurs, ParseError, Query, parse, parse_skipping};
 use crate::value::shown;
 
 /// A part of what was typed, between spaces.
@@ -70,7 +70,12 @@ impl Typed {
     }
 
     /// With Lucene's syntax, as far as it is valid.
-    pub fn extended(&self, needs_all: bool, lower_case_operators: bool) -> Result<Query, ParseError> {
+    pub fn extended(
+        &self,
+        needs_all: bool,
+        lower_case_operators: bool,
+        is_empty: IsEmpty<'_>,
+    ) -> Result<Query, ParseError> {
         let typed = |(place, part): (usize, &Part)| match part.typed.to_uppercase() {
             word if lower_case_operators
                 && (1..self.0.len() - 1).contains(&place)
@@ -81,7 +86,7 @@ impl Typed {
             _ => part.typed.replace("{!", "\\{\\!"),
         };
         let text: Vec<String> = self.0.iter().enumerate().map(typed).collect();
-        parse(&text.join(" "), needs_all).or_else(|_| self.simple(needs_all))
+        parse_skipping(&text.join(" "), needs_all, is_empty).or_else(|_| self.simple(needs_all))
     }
 
     /// With signs, fields and phrases only.
@@ -193,7 +198,7 @@ mod tests {
             text in "([ab:()\\[\\]{}\"^~*?/\\\\+\\-!&|é 0-9.]|AND |OR |NOT ){0,30}"
         ) {
             let typed = Typed::read(&text, |name| name == "a");
-            prop_assert!(typed.extended(false, true).is_ok(), "{:?}", typed);
+            prop_assert!(typed.extended(false, true, &|_| false).is_ok(), "{:?}", typed);
         }
     }
 }

@@ -17,11 +17,22 @@ pub struct ParseError {
 
 /// Reads a query. `needs_all` makes AND the operator between clauses that have none. An empty text matches nothing.
 pub fn parse(text: &str, needs_all: bool) -> Result<Query, ParseError> {
+    parse_skipping(text, needs_all, &|_| false)
+}
+
+/// Whether a clause has nothing to search for, such as a stop word.
+#[doc(hidden)]
+pub type IsEmpty<'a> = &'a dyn Fn(&Query) -> bool;
+
+/// Reads a query in which AND and OR refer to the last clause before them that is not empty, as in Lucene.
+#[doc(hidden)]
+pub fn parse_skipping(text: &str, needs_all: bool, is_empty: IsEmpty<'_>) -> Result<Query, ParseError> {
     if text.len() > QUERY_BYTES_MAX {
         let why = format!("the query has {} bytes, and at most {QUERY_BYTES_MAX} are allowed", text.len());
         return Err(ParseError { at: 1, why });
     }
-    let mut parser = Parser { text: text.chars().collect(), at: 0, needs_all, clauses: 0, depth: 0 };
+    let mut parser =
+        Parser { text: text.chars().collect(), at: 0, needs_all, is_empty, clauses: 0, depth: 0 };
     let query = parser.clauses(None)?;
     match parser.peek() {
         None => Ok(query),
@@ -29,10 +40,11 @@ pub fn parse(text: &str, needs_all: bool) -> Result<Query, ParseError> {
     }
 }
 
-struct Parser {
+struct Parser<'a> {
     text: Vec<char>,
     at: usize,
     needs_all: bool,
+    is_empty: IsEmpty<'a>,
     clauses: usize,
     depth: usize,
 }
@@ -50,7 +62,7 @@ type Parsed<T> = Result<T, ParseError>;
 /// Characters that end a word unless `\` stands before them.
 const ENDS_WORD: &str = "()[]{}\"^~:";
 
-impl Parser {
+impl Parser<'_> {
     fn peek(&self) -> Option<char> {
         self.text.get(self.at).copied()
     }
@@ -116,6 +128,9 @@ impl Parser {
             self.clauses += 1;
             if self.clauses > CLAUSES_MAX {
                 return self.fail(format!("more than {CLAUSES_MAX} clauses"));
+            }
+            if conjunction != Conjunction::None {
+                while clauses.pop_if(|before| (self.is_empty)(&before.query)).is_some() {}
             }
             if let Some(before) = clauses.last_mut().filter(|before| before.occurs != Occurs::MustNot) {
                 match conjunction {
