@@ -184,8 +184,9 @@ fn interval_durability_syncs_without_a_request() {
         let lazy =
             NodeOptions { durability: interval, ..options(Placement::Own(1), Arc::new(store.clone())) };
         let (node, summit) = start(lazy).await;
-        summit.key(b"k2").merge(item("k2", 1)).await.unwrap();
-        eventually("a sync", async || node.core().telemetry.storage_syncs.value() > 0).await;
+        let all = QuorumOptions { w: Some(Count::All), ..QuorumOptions::default() };
+        summit.key(b"k2").quorum(all).merge(item("k2", 1)).await.unwrap();
+        eventually("the write is synced", async || store.unsynced_commits() == 0).await;
         store.lose_unsynced();
         assert_eq!(get(&summit, "k2").await, Ok(complete(SummitReply::Number(1))));
         stop(node).await;
