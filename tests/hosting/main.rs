@@ -8,6 +8,7 @@ mod actors;
 mod feeds;
 mod heard;
 mod joins;
+mod listing;
 mod log;
 mod manual;
 mod names;

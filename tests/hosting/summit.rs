@@ -3,7 +3,7 @@
 
 use ringwork_core::ids::{ActorId, Dot, Partition};
 use ringwork_core::module::keyspace::{Keyspace, Snapshot};
-use ringwork_core::module::question::NoQuestion;
+use ringwork_core::module::question::EveryItem;
 use ringwork_core::module::store::{Direction, Flow, KeyRange, StoreError};
 use ringwork_core::module::vnode::{After, Item, Merged, Outcome, Resolution, Turn, Vnode};
 use ringwork_core::wire::Wire;
@@ -135,7 +135,7 @@ impl<const RELEASE: u16> Vnode for Summit<RELEASE> {
     type Command = Ask;
     type Reply = SummitReply;
     type Item = Highest<RELEASE>;
-    type Question = NoQuestion;
+    type Question = EveryItem;
     type Error = StoreError;
 
     fn init(_: Partition, _: &(), store: Keyspace) -> Result<Self, StoreError> {

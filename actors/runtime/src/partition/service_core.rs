@@ -9,7 +9,7 @@ use crate::partition::catching_up::CatchingUp;
 use crate::partition::changed_feeds::ChangedFeeds;
 use crate::partition::due_jobs::DueJobs;
 use crate::partition::late_copies::LateCopies;
-use crate::partition::messages::{Asked, Lost, ReplyTo, Request, VnodeAnswer};
+use crate::partition::messages::{Asked, Lost, ReplyTo, Request, Task, VnodeAnswer};
 use crate::partition::relay::{self, relay_to};
 use crate::partition::remote::{Ask, decode_answer, encode_request};
 use crate::partition::sealed_read::with_sealed;
@@ -196,6 +196,9 @@ impl<V: Vnode> ServiceCore<V> {
     pub(crate) fn post(self: &Arc<Self>, partition: Partition, request: Request<V>) {
         let request = with_sealed(self, partition, request);
         let refused = self.routes.find(partition, |postbox| match postbox {
+            // A listing reads only this replica. So it must not overtake a write that has waited for the vnode to start
+            // and is still at the master.
+            Some(_) if matches!(request.task, Task::Page(_)) => self.want(partition, request),
             Some(postbox) => postbox.post(request).err().map(|full| full.0),
             // Do not open a vnode only to answer that another node holds the partition.
             None => match self.node.ring.load().judge(
@@ -218,7 +221,8 @@ impl<V: Vnode> ServiceCore<V> {
         }
     }
 
-    /// Passes a request for a vnode that does not run to the vnode master. Returns it if the master's mailbox is full.
+    /// Passes a request to the vnode master, which starts the vnode if needed. Returns it if the master's mailbox is
+    /// full.
     fn want(&self, partition: Partition, request: Request<V>) -> Option<Request<V>> {
         if !self.node.ring.load().size().contains(partition) {
             let why = format!("there is no partition {partition}");

@@ -1,7 +1,8 @@
 //! The vnode master of one service. It starts a vnode with its first request, restarts it from its store after a panic
 //! (the first time at once, then with growing pauses), and stops all vnodes cleanly. It publishes the routing table in
-//! which requests find the address of a vnode. Only requests to a vnode that does not run pass through the master, and
-//! wait in it. `handoff` has its tasks for transfers.
+//! which requests find the address of a vnode. Requests to a vnode that does not run wait in the master. The pages of
+//! listings pass through it to stay behind them; other requests go directly to the vnode. `handoff` has its tasks for
+//! transfers.
 
 mod handoff;
 
@@ -98,7 +99,7 @@ impl<V: Vnode> Routes<V> {
 
 /// Messages to the master.
 pub enum MasterMessage<V: Vnode> {
-    /// A request for a vnode that does not run: start the vnode and forward the request.
+    /// Forward a request to a vnode, and start that first if it does not run.
     Wanted(Partition, Request<V>),
     /// The vnode runs, and its address is in the routing table.
     Started(Partition),
