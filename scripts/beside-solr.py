@@ -42,6 +42,9 @@ class Draw(random.Random):
     def words(self, least: int, most: int) -> str:
         return " ".join(self.choices(WORDS.split(), k=self.randint(least, most)))
 
+    def rare_word(self) -> str:
+        return "".join(self.choices("aeostnr", k=self.randint(3, 6)))
+
     def date(self) -> str:
         return DAY.format(self.randint(1, 3), self.randint(1, 28), self.randint(0, 23))
 
@@ -57,6 +60,8 @@ class Draw(random.Random):
             "price_d": self.randint(0, 200) / 4,
             "at_dt": self.date(),
             "sold_b": self.random() < 0.5,
+            "stars": self.randint(-3, 12),
+            "_text_": f"{self.rare_word()} {self.rare_word()} {self.choice(['stone', 'rest', 'snore'])}",
         }
         return {"id": name, "n_i": self.randint(0, 20)} | {k: v for k, v in optional.items() if self.random() < 0.8}
 
@@ -109,7 +114,7 @@ class Draw(random.Random):
         return [option for option in options if self.random() < share]
 
     def facets(self) -> Parameters:
-        field = self.choice(["kind_s", "tags_ss", "n_i", "price_d", "{!ex=k key=all}kind_s"])
+        field = self.choice(["kind_s", "tags_ss", "n_i", "price_d", "sold_b", "stars", "{!ex=k key=all}kind_s"])
         options = [("facet.limit", "3"), ("f.tags_ss.facet.offset", "1"), ("facet.missing", "true")]
         options += [("facet.sort", "index"), ("f.kind_s.facet.prefix", "c")]
         options += [("json.nl", self.choice(["map", "arrarr"]))]
@@ -125,7 +130,18 @@ class Draw(random.Random):
         ranges += self.some([("facet.range.include", "upper"), ("facet.range.include", "edge")], 0.3)
         return [("facet", "true"), ("facet.field", field), *self.some(options, 0.25), *self.choice([[], ranges])]
 
+    def spelling(self) -> Parameters:
+        typed = " ".join(self.choice(["", "", "+", "_text_:"]) + self.rare_word() for _ in range(self.randint(1, 3)))
+        options = [("onlyMorePopular", "true"), ("alternativeTermCount", "0"), ("accuracy", "0.7"), ("count", "7")]
+        options += [("collateExtendedResults", "false"), ("maxCollationTries", "0"), ("maxCollations", "2")]
+        options += [("maxResultsForSuggest", "100"), ("collateParam.q.op", "AND"), ("q", self.rare_word())]
+        asked = [(f"spellcheck.{name}", value) for name, value in self.some(options, 0.2)]
+        return asked + [("q", typed), ("rows", "0"), ("fl", "id"), *self.some([("fq", "sold_b:true")], 0.2)]
+
     def search(self, scored: bool) -> tuple[str, Parameters]:
+        # Solr suggests the words of replaced documents, too.
+        if scored and self.random() < 0.1:
+            return "spell", self.spelling()
         if self.random() < 0.04:
             return "get", [("ids", f"d{self.randint(0, 300)},d{self.randint(0, 300)}"), ("fl", "id,*_s,n_i")]
         special = ["{!terms f=tags_ss}a,c", "{!term f=kind_s}Red hat", "{!bool must=$a must_not=$b}"]
@@ -144,6 +160,8 @@ class Draw(random.Random):
         if self.random() < 0.1:
             asked += [("hl", "true"), ("hl.fl", "title_t"), ("hl.q", self.choice(["red", "r*", '"red hat"', "café"]))]
             asked += self.some([("hl.encoder", "html"), ("hl.tag.pre", "<b>")], 0.3)
+        if scored and self.random() < 0.1:
+            asked += [("debug", "results"), ("debug.explain.structured", "true")]
         return "select", asked
 
     def update(self) -> Any:
@@ -162,6 +180,8 @@ class Draw(random.Random):
 def difference(ours: Any, solrs: Any, place: str) -> str | None:
     if isinstance(ours, dict) and isinstance(solrs, dict):
         names = (ours.keys() | solrs.keys()) - {"responseHeader"}
+        # Of an explanation, only the result is the same.
+        names -= {"description", "details"} if place.startswith(".debug.explain.") else set()
         found = (difference(ours.get(name), solrs.get(name), f"{place}.{name}") for name in sorted(names))
     elif isinstance(ours, list) and isinstance(solrs, list) and len(ours) == len(solrs):
         found = (difference(one, other, f"{place}[{at}]") for at, (one, other) in enumerate(zip(ours, solrs)))
@@ -198,8 +218,12 @@ def main() -> int:
             print(f"{route} {urllib.parse.unquote_plus(body):.600}\n    {found}")
         return found is not None
 
+    stars = {"add-field-type": {"name": "trie", "class": "solr.TrieIntField"}}
+    stars["add-field"] = {"name": "stars", "type": "trie"}
+    different = int(differs("schema", json.dumps(stars), "application/json"))
+
     documents = [draw.document(f"d{number}") for number in range(250)]
-    different = int(differs("update?commit=true", json.dumps(documents), "application/json"))
+    different += int(differs("update?commit=true", json.dumps(documents), "application/json"))
     for number in range(options.requests):
         scored = number < options.requests / 2
         if not scored and draw.random() < 0.1:

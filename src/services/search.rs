@@ -181,7 +181,7 @@ fn permission(route: &Route) -> Option<Needed> {
         ["search", ..] => ("search.query", None),
         ["solr", index, "schema", ..] if reads => ("search.query", Some(index)),
         ["solr", index, "schema", ..] => ("search.admin", Some(index)),
-        ["solr", index, "select" | "query" | "get" | "mlt" | "terms" | "admin", ..] => {
+        ["solr", index, "select" | "query" | "get" | "mlt" | "terms" | "spell" | "admin", ..] => {
             ("search.query", Some(index))
         }
         ["solr", index, ..] => ("search.update", Some(index)),

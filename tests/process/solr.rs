@@ -106,6 +106,85 @@ fn searches_are_answered_as_by_solr() {
 }
 
 #[test]
+fn queries_and_scores_are_explained() {
+    with_shop(|node| {
+        let asked = "q=name_t:(RED^2 -ha*)&fq=n_i:[1 TO 5}&sort=id asc&hl=on&hl.fl=kind_s&debug=";
+        let answer = select(node, &format!("{asked}true&pick="));
+        assert_eq!(answer["highlighting"], json!({"1": {}}));
+        assert_eq!(answer["debug"]["parsedquery"], "(name_t:red^2 -name_t:ha*)");
+        assert_eq!(answer["debug"]["parsed_filter_queries"], json!(["n_i:[1 TO 5}"]));
+        let text = answer["debug"]["explain"]["1"].as_str().unwrap();
+        assert!(text.contains("n = 2 of N = 3") && text.contains("freq = 1, dl = 2"), "{text}");
+
+        let answer = select(node, &format!("{asked}results&debug.explain.structured=true&pick="));
+        let tree = &answer["debug"]["explain"]["1"];
+        assert_eq!(tree["value"], answer["response"]["docs"][0]["score"]);
+        assert_eq!(
+            tree["details"][0]["details"][1],
+            json!({"match": true, "value": 2.0, "description": "boost"})
+        );
+        assert_eq!(answer["debug"].get("parsedquery"), None);
+        assert_eq!(select(node, &format!("{asked}most&pick=/error/code")), 400);
+    });
+}
+
+#[test]
+fn words_and_queries_are_suggested() {
+    with_shop(|node| {
+        assert_eq!(
+            update(node, r#"[{"id": "5", "name_t": "blue coal"}, {"id": "6", "name_t": "coat"}]"#),
+            200
+        );
+        let spelled =
+            |form: &str| select(node, &format!("{form}&spellcheck=true&pick="))["spellcheck"].clone();
+        let coam = json!({"numFound": 2, "startOffset": 7, "endOffset": 11, "suggestion": ["coat", "coal"]});
+        assert_eq!(spelled("q=😀 red Coam&spellcheck.count=5"), json!({"suggestions": ["coam", coam]}));
+        assert_eq!(spelled("q=red coal"), Value::Null, "both are in the index");
+
+        let asked = "q=name_t:(bleu AND coam)&spellcheck.count=5&spellcheck.collate=true";
+        assert_eq!(spelled(asked)["collations"], json!(["collation", "name_t:(blue AND coat)"]));
+        let tried = spelled(&format!("{asked}&spellcheck.maxCollationTries=5"));
+        assert_eq!(tried["collations"], json!(["collation", "name_t:(blue AND coal)"]));
+
+        assert_eq!(update(node, r#"{"delete": "5"}"#), 200);
+        let answer = node.ask("GET", "/solr/shop/spell?q=coal&spellcheck.dictionary=name_t", "").json();
+        let (spelled, hits) = (&answer["spellcheck"], &answer["spellcheck"]["collations"][1]["hits"]);
+        assert_eq!(spelled["suggestions"][1]["suggestion"], json!([{"word": "coat", "freq": 2}]));
+        assert_eq!((&spelled["correctlySpelled"], hits), (&json!(false), &json!(2)));
+
+        for wrong in ["spellcheck.dictionary=n_i", "spellcheck.count=101", "spellcheck.accuracy=2"] {
+            assert_eq!(select(node, &format!("q=coam&spellcheck=true&{wrong}&pick=/error/code")), 400);
+        }
+    });
+}
+
+#[test]
+fn only_point_fields_leave_out_unused_values() {
+    with_shop(|node| {
+        let types = r#"{"add-field-type": {"name": "trie", "class": "solr.TrieIntField"},
+                        "add-field": {"name": "stars", "type": "trie"}}"#;
+        assert_eq!(node.ask("POST", "/solr/shop/schema", types).status, 200);
+        let document =
+            |(id, stars): (usize, i32)| json!({"id": id + 5, "stars": stars, "sold_b": stars == 7});
+        assert_eq!(
+            update(node, [7, 10, -3, 2].into_iter().enumerate().map(document).collect::<Value>()),
+            200
+        );
+
+        let counts = |name| {
+            select(
+                node,
+                &format!(
+                    "q=id:5&facet=on&facet.limit=3&facet.field={name}&pick=/facet_counts/facet_fields/{name}"
+                ),
+            )
+        };
+        wait_until("the index has the field", || counts("stars") == json!(["7", 1, "-3", 0, "2", 0]));
+        assert_eq!([counts("sold_b"), counts("n_i")], [json!(["true", 1, "false", 0]), json!([])]);
+    });
+}
+
+#[test]
 fn updates_are_checked() {
     with_shop(|node| {
         let version =

@@ -43,12 +43,17 @@ impl Word {
 
 /// The words of a text, in the order of their places.
 pub(crate) fn words(analyzer: &Analyzer, text: &str) -> Vec<Word> {
+    words_with(analyzer, text, |_| true)
+}
+
+/// The same with only some of the filters.
+pub(crate) fn words_with(analyzer: &Analyzer, text: &str, is_used: impl Fn(&&Filter) -> bool) -> Vec<Word> {
     let word = |(place, (begins, ends)): (usize, (usize, usize))| {
         let place = if matches!(analyzer.tokenizer, Tokenizer::Path(_)) { 0 } else { place };
         Word { text: text[begins..ends].to_owned(), place, length: 1, begins, ends, ..Word::default() }
     };
     let words = spans(&analyzer.tokenizer, text).into_iter().enumerate().map(word).collect();
-    analyzer.filters.iter().fold(words, filtered)
+    analyzer.filters.iter().filter(is_used).fold(words, filtered)
 }
 
 /// A word of a pattern as the words of the field are written. It is neither split nor reduced to its stem.

@@ -1,27 +1,24 @@
-//! Collects the best results of each part of the index, and counts. Each result has a key for every criterion, as a
-//! number whose order is that of the criterion, so that comparing two results is quick. Only the best results are
-//! turned into values that other parts and other nodes understand.
+//! Collects the best results of each part of the index, and passes all results to the counters. Each result has a key
+//! for every criterion, as a number whose order is that of the criterion, so that comparing two results is quick. Only
+//! the best results are turned into values that other parts and other nodes understand.
 
-use crate::columns::{Columns, PartColumns, Values, digits_of};
+use crate::columns::{BLOCK, Columns, PartColumns, Values, digits_of, first_values};
+use crate::counts::{Counter, too_many_values};
 use crate::deadline::{Deadline, LOOK_EVERY};
 use crate::slots::Slot;
 use ringwork_search::limits::FACET_VALUES_MAX;
 use ringwork_search::order::{SortBy, SortValue, compare};
 use ringwork_search::schema::Kind;
-use ringwork_search::value::date_text;
 use smallvec::SmallVec;
 use std::collections::{BTreeMap, BinaryHeap};
 use std::sync::{Arc, Mutex, PoisonError};
 use tantivy::collector::{Collector, SegmentCollector};
-use tantivy::columnar::{Column, ColumnValues, MonotonicallyMappableToU64, StrColumn};
+use tantivy::columnar::{ColumnValues, StrColumn};
 use tantivy::query::Weight;
 use tantivy::{
-    COLLECT_BLOCK_BUFFER_LEN, DocAddress, DocId, Score, SegmentOrdinal, SegmentReader, f64_to_u64,
-    i64_to_u64, u64_to_f64, u64_to_i64,
+    DocAddress, DocId, Score, SegmentOrdinal, SegmentReader, f64_to_u64, i64_to_u64, u64_to_f64, u64_to_i64,
 };
 
-/// How many documents a block has at most.
-const BLOCK: usize = COLLECT_BLOCK_BUFFER_LEN;
 const BLOCKS_EVERY: u64 = BLOCK as u64;
 
 /// Collects the results of one search.
@@ -83,13 +80,6 @@ fn key(value: u64, descending: bool) -> u128 {
 
 fn of_score(score: Score) -> u64 {
     f64_to_u64(f64::from(score))
-}
-
-/// The first value of each document of a block. Reading them together saves a dynamic call for each.
-fn first_values<T: MonotonicallyMappableToU64>(column: &Column<T>, docs: &[DocId]) -> [Option<T>; BLOCK] {
-    let mut values = [None; BLOCK];
-    column.first_vals(docs, &mut values[..docs.len()]);
-    values
 }
 
 impl Keys {
@@ -175,116 +165,6 @@ fn word(column: &StrColumn, ord: u64) -> String {
     // A number that comes from the column itself is in its dictionary.
     let _ = column.ord_to_str(ord, &mut text);
     text
-}
-
-/// How often words occur, by their places in the dictionary.
-enum WordCounts {
-    /// A place for each word, where there are few.
-    All(Vec<u32>),
-    Some(BTreeMap<u64, u32>),
-}
-
-impl WordCounts {
-    fn of(column: &StrColumn) -> Self {
-        let words = column.dictionary().num_terms();
-        if words <= FACET_VALUES_MAX { Self::All(vec![0; words]) } else { Self::Some(BTreeMap::new()) }
-    }
-
-    fn count(&mut self, word: u64) {
-        match self {
-            Self::All(counts) => {
-                if let Some(count) = counts.get_mut(word as usize) {
-                    *count += 1;
-                }
-            }
-            Self::Some(counts) => *counts.entry(word).or_default() += 1,
-        }
-    }
-
-    /// The words, from the dictionary read once: a look-up of each takes a hundred times as long.
-    fn harvest(self, column: &StrColumn, deadline: &Deadline) -> BTreeMap<String, u64> {
-        let counted: Vec<(u64, u32)> = match self {
-            Self::All(counts) => (0..).zip(counts).filter(|(_, count)| *count > 0).collect(),
-            Self::Some(counts) => counts.into_iter().collect(),
-        };
-        let places: Vec<u64> = counted.iter().map(|(place, _)| *place).collect();
-        let (mut counts, mut found) = (counted.into_iter(), Vec::new());
-        // The places come from the column itself, so all are in its dictionary.
-        let _ = column.dictionary().sorted_ords_to_term_cb(&places, |word| {
-            let count = counts.next().map_or(0, |(_, count)| u64::from(count));
-            if deadline.allows(found.len() as u64) {
-                found.push((String::from_utf8_lossy(word).into_owned(), count));
-            }
-        });
-        found.into_iter().collect()
-    }
-}
-
-/// Counts the values of a field.
-enum Counter {
-    Word(StrColumn, WordCounts),
-    Long(Column<i64>, BTreeMap<i64, u64>, Kind),
-    Double(Column<f64>, BTreeMap<u64, (f64, u64)>),
-    None,
-}
-
-impl Counter {
-    fn count_block(&mut self, docs: &[DocId]) {
-        match self {
-            Self::Word(column, counts) if !column.ords().get_cardinality().is_multivalue() => {
-                first_values(column.ords(), docs).into_iter().flatten().for_each(|word| counts.count(word));
-            }
-            _ => docs.iter().for_each(|doc| self.count(*doc)),
-        }
-    }
-
-    fn count(&mut self, doc: DocId) {
-        match self {
-            Self::Word(column, counts) => {
-                column.ords().values_for_doc(doc).for_each(|word| counts.count(word));
-            }
-            Self::Long(column, counts, _) => {
-                column.values_for_doc(doc).for_each(|value| *counts.entry(value).or_default() += 1);
-            }
-            Self::Double(column, counts) => column.values_for_doc(doc).for_each(|value| {
-                counts.entry(f64_to_u64(value)).or_insert((value, 0)).1 += 1;
-            }),
-            Self::None => {}
-        }
-    }
-
-    fn len(&self) -> usize {
-        match self {
-            // As many as there can be at the most, where each has its place.
-            Self::Word(_, WordCounts::All(_)) => 0,
-            Self::Word(_, WordCounts::Some(counts)) => counts.len(),
-            Self::Long(_, counts, _) => counts.len(),
-            Self::Double(_, counts) => counts.len(),
-            Self::None => 0,
-        }
-    }
-
-    fn harvest(self, deadline: &Deadline) -> BTreeMap<String, u64> {
-        match self {
-            Self::Word(column, counts) => counts.harvest(&column, deadline),
-            Self::Long(_, counts, kind) => {
-                let shown = |value: i64| match kind {
-                    Kind::Date => date_text(value),
-                    Kind::Boolean => (value != 0).to_string(),
-                    _ => value.to_string(),
-                };
-                counts.into_iter().map(|(value, count)| (shown(value), count)).collect()
-            }
-            Self::Double(_, counts) => {
-                counts.into_values().map(|(value, count)| (value.to_string(), count)).collect()
-            }
-            Self::None => BTreeMap::new(),
-        }
-    }
-}
-
-fn too_many_values() -> String {
-    format!("a facet would count more than {FACET_VALUES_MAX} different values; narrow the search")
 }
 
 /// A result in the heap, whose greatest element is the worst one.
@@ -559,17 +439,7 @@ impl Collector for Best {
             }
             None => None,
         };
-        let counter = |(slot, kind): &(Slot, Kind)| -> tantivy::Result<Counter> {
-            Ok(match columns.of(slot, segment)? {
-                Values::Word(column) => {
-                    let counts = WordCounts::of(&column);
-                    Counter::Word(column, counts)
-                }
-                Values::Long(column) => Counter::Long(column, BTreeMap::new(), kind.clone()),
-                Values::Double(column) => Counter::Double(column, BTreeMap::new()),
-                Values::None => Counter::None,
-            })
-        };
+        let counter = |(slot, kind): &(Slot, Kind)| Ok(Counter::of(columns.of(slot, segment)?, kind));
         Ok(PartBest {
             part,
             counters: self.facets.iter().map(counter).collect::<tantivy::Result<_>>()?,

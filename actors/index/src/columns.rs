@@ -3,9 +3,11 @@
 use crate::slots::{NUMBER, PARTITION, Slot, SlotKind};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock, PoisonError, RwLock};
-use tantivy::columnar::{Column, ColumnValues, DynamicColumn, NumericalType, StrColumn};
+use tantivy::columnar::{
+    Column, ColumnValues, DynamicColumn, MonotonicallyMappableToU64, NumericalType, StrColumn,
+};
 use tantivy::index::SegmentId;
-use tantivy::{Searcher, SegmentReader, i64_to_u64};
+use tantivy::{DocId, Searcher, SegmentReader, i64_to_u64};
 
 /// The values of a field in one part of the index.
 #[derive(Clone)]
@@ -100,4 +102,17 @@ impl Columns {
             searcher.segment_readers().iter().map(SegmentReader::segment_id).collect();
         self.0.write().unwrap_or_else(PoisonError::into_inner).retain(|part, _| kept.contains(part));
     }
+}
+
+/// How many documents a block has at most.
+pub(crate) const BLOCK: usize = tantivy::COLLECT_BLOCK_BUFFER_LEN;
+
+/// The first value of each document of a block. Reading them together saves a dynamic call for each.
+pub(crate) fn first_values<T: MonotonicallyMappableToU64>(
+    column: &Column<T>,
+    docs: &[DocId],
+) -> [Option<T>; BLOCK] {
+    let mut values = [None; BLOCK];
+    column.first_vals(docs, &mut values[..docs.len()]);
+    values
 }

@@ -13,10 +13,12 @@ use crate::analysis::{normalised, words};
 use crate::columns::Columns;
 use crate::deadline::{Deadline, Timed};
 use crate::excluded::Excluded;
+use crate::explain::{Description, Rarity, as_asked, described};
 use crate::frequencies::{Frequencies, Scored};
 use crate::highlight::Mark;
 use crate::slots::{Slot, SlotKind};
 use dismax::Spread;
+pub(crate) use patterns::similar_words;
 use ringwork_search::document::VERSION;
 use ringwork_search::limits::CLAUSES_MAX;
 use ringwork_search::query::local::Local;
@@ -53,6 +55,8 @@ pub(crate) struct Compiler<'a> {
     pub(crate) deadline: Deadline,
     /// False if only the words that have a score are wanted. Patterns have none.
     pub(crate) expands_patterns: bool,
+    /// Whether queries get descriptions, see [`crate::explain`].
+    pub(crate) describes: Cell<bool>,
     /// The number of clauses so far, of all queries of the search.
     pub(crate) clauses: Cell<usize>,
     /// The number of words and nested queries so far, of the present query.
@@ -108,6 +112,25 @@ impl<'a> Compiler<'a> {
         Ok(self.with_parser(text, &self.outermost)?.unwrap_or_else(|| Box::new(EmptyQuery)))
     }
 
+    /// The same with its description.
+    pub(crate) fn describe(&self, text: &str) -> Result<Compiled, SearchFailure> {
+        self.describes.set(true);
+        let query = self.compile(text);
+        self.describes.set(false);
+        query
+    }
+
+    /// Describes a query that is not made of words, if that is wanted.
+    fn shown_as(&self, query: Compiled, shown: impl FnOnce() -> String) -> Compiled {
+        described(self.describes.get().then(|| Description::as_asked(shown(), &*query)), query)
+    }
+
+    /// All documents. Without the constant, tantivy leaves this out of the score in some parts of an index and not in
+    /// others.
+    fn all(&self) -> Compiled {
+        self.shown_as(constant(Box::new(AllQuery), 1.0), || "*:*".to_owned())
+    }
+
     /// Whether all documents that match have the score 1.
     pub(crate) fn is_constant(&self, text: &str) -> bool {
         let query = parse(text, self.outermost.needs_all);
@@ -153,7 +176,7 @@ impl<'a> Compiler<'a> {
         self.spend(1)?;
         // The parser has bounded how deep this goes.
         let field = match query {
-            Asked::All => return Ok(Some(all())),
+            Asked::All => return Ok(Some(self.all())),
             Asked::Boolean(clauses) => {
                 return Ok(self.clauses_of(clauses, scope)?.map(|parts| self.boolean(parts, 0)));
             }
@@ -196,6 +219,10 @@ impl<'a> Compiler<'a> {
             _ => return false,
         };
         let is_empty_in = |name: &str| {
+            // Compiling then fails, so the answer does not matter.
+            if self.deadline.is_over() {
+                return false;
+            }
             let named =
                 self.named(name).ok().filter(|named| name != NESTED && named.slot.kind == SlotKind::Text);
             let analyzers = named.and_then(|named| named.field.analyzers.as_ref());
@@ -210,19 +237,26 @@ impl<'a> Compiler<'a> {
 
     /// A query without parts, in this field.
     fn in_field(&self, query: &Asked, named: &Named<'_>, scope: &Scope) -> Outcome {
-        match query {
-            Asked::Term(_, text) if named.slot.kind == SlotKind::Text => self.text(named, text, scope),
+        let compiled = match query {
+            Asked::Term(_, text) if named.slot.kind == SlotKind::Text => {
+                return self.text(named, text, scope);
+            }
             Asked::Phrase(_, text, slop) if named.slot.kind == SlotKind::Text => {
                 let slop = scope.spread.as_ref().filter(|_| *slop == 0).map_or(*slop, |spread| spread.slop);
-                self.phrase(named, text, slop)
+                return self.phrase(named, text, slop);
             }
-            Asked::Term(_, text) | Asked::Phrase(_, text, _) => self.value(named, text, scope).map(Some),
-            Asked::Fuzzy(_, text, edits) => self.fuzzy(named, text, *edits).map(Some),
-            Asked::Pattern(_, pieces) => self.wildcard(named, pieces).map(Some),
-            Asked::Regex(_, expression) => self.expanded(named, expression).map(Some),
-            Asked::Range(_, from, to) => self.range(named, (from, to), scope).map(Some),
-            _ => Ok(Some(term(Term::from_field_text(self.frequencies.slots.fixed.names, named.name)))),
-        }
+            Asked::Term(_, text) | Asked::Phrase(_, text, _) => {
+                return self.value(named, text, scope).map(Some);
+            }
+            Asked::Fuzzy(_, text, edits) => self.fuzzy(named, text, *edits)?,
+            Asked::Pattern(_, pieces) => self.wildcard(named, pieces)?,
+            Asked::Regex(_, expression) => self.expanded(named, expression)?,
+            Asked::Range(_, from, to) => self.range(named, (from, to), scope)?,
+            _ => term(Term::from_field_text(self.frequencies.slots.fixed.names, named.name)),
+        };
+        Ok(Some(
+            self.shown_as(compiled, || format!("{}:{}", named.name, as_asked(query).unwrap_or_default())),
+        ))
     }
 
     /// A value as it is in the index.
@@ -232,19 +266,23 @@ impl<'a> Compiler<'a> {
             _ if named.field.definition.kind == Kind::Boolean => {
                 let (term, field) =
                     (self.exact(named, text, scope)?, self.frequencies.of_field(named.name, &named.slot)?);
-                Ok(Box::new(Scored {
-                    documents: self.frequencies.of_term(named.name, text, &term)?,
-                    term,
-                    field,
-                }))
+                let documents = self.frequencies.of_term(named.name, text, &term)?;
+                let description = self.describes.get().then(|| {
+                    let (value, documents) = (field.rarity(documents), (vec![documents], field.documents));
+                    let rarity = Rarity { value, documents, phrase: None };
+                    Description::words(named.name, &vec![(0, vec![text.to_owned()])], 0, rarity)
+                });
+                Ok(described(description, Box::new(Scored { documents, term, field })))
             }
-            _ => Ok(term(self.exact(named, text, scope)?)),
+            _ => {
+                Ok(self.shown_as(term(self.exact(named, text, scope)?), || format!("{}:{text}", named.name)))
+            }
         }
     }
 
     /// Several queries as one.
     pub(crate) fn joined(&self, clauses: Vec<(Occur, Compiled)>) -> Compiled {
-        Box::new(BooleanQuery::new(self.timed(clauses)))
+        described(Description::sum(&clauses, 0), Box::new(BooleanQuery::new(self.timed(clauses))))
     }
 
     fn timed(&self, clauses: Vec<(Occur, Compiled)>) -> Vec<(Occur, Compiled)> {
@@ -290,12 +328,15 @@ impl<'a> Compiler<'a> {
         let mut parts: Vec<_> = parts.into_iter().map(guarded).collect();
         if parts.iter().all(|(occur, _)| *occur == Occur::MustNot) {
             // Everything but these.
-            parts.push((Occur::Must, all()));
+            parts.push((Occur::Must, self.all()));
         }
 
         match needed {
             0 => self.joined(parts),
-            _ => Box::new(BooleanQuery::with_minimum_required_clauses(self.timed(parts), needed)),
+            _ => described(
+                Description::sum(&parts, needed),
+                Box::new(BooleanQuery::with_minimum_required_clauses(self.timed(parts), needed)),
+            ),
         }
     }
 
@@ -355,20 +396,17 @@ fn occur(occurs: Occurs) -> Occur {
 }
 
 pub(crate) fn constant(query: Compiled, score: f32) -> Compiled {
-    Box::new(ConstScoreQuery::new(query, score))
+    described(Description::constant(&*query, score), Box::new(ConstScoreQuery::new(query, score)))
 }
 
 fn boosted(query: Compiled, weight: f32) -> Compiled {
-    if weight == 1.0 { query } else { Box::new(BoostQuery::new(query, weight)) }
+    if weight == 1.0 {
+        return query;
+    }
+    described(Description::boost(&*query, weight), Box::new(BoostQuery::new(query, weight)))
 }
 
 /// A term without a score of its own.
 fn term(term: Term) -> Compiled {
     constant(Box::new(TermQuery::new(term, IndexRecordOption::Basic)), 1.0)
-}
-
-/// All documents. Without the constant, tantivy leaves this out of the score in some parts of an index and not in
-/// others.
-fn all() -> Compiled {
-    constant(Box::new(AllQuery), 1.0)
 }

@@ -16,7 +16,7 @@ pub(crate) const B: f32 = 0.75;
 /// The statistics of a field.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct OfField {
-    documents: u64,
+    pub(crate) documents: u64,
     words: u64,
 }
 

@@ -5,15 +5,17 @@
 //! Read the modules in this order: [`node_index`] (one index: documents in, commits), `slots` and `layout` (fields of
 //! documents as fields of tantivy), `analysis` (text as words), `compile` (a query as one of tantivy's), `frequencies`
 //! (scores), `phrase`, `nested` and `excluded` (queries of our own), `columns` (values of fields), `collect` (the best
-//! results and counts), `search` (a whole search), `highlight`, `words` (the words of a field), `deadline` (the time
-//! limit), `writer_files` (how merges read).
+//! results), `counts` (facets), `search` (a whole search), `highlight`, `explain` (how a score comes about), `words`
+//! (the words of a field), `deadline` (the time limit), `writer_files` (how merges read).
 
 mod analysis;
 mod collect;
 mod columns;
 mod compile;
+mod counts;
 mod deadline;
 mod excluded;
+mod explain;
 mod frequencies;
 mod highlight;
 mod known;
@@ -29,4 +31,4 @@ mod writer_files;
 pub use deadline::TimeIsOver;
 pub use node_index::{IndexError, NodeIndex};
 pub use search::Reading;
-pub use words::words_of;
+pub use words::{query_words, words_of};

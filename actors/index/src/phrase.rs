@@ -44,8 +44,20 @@ impl Query for Phrase {
     }
 }
 
-impl Weight for Phrase {
-    fn scorer(&self, part: &SegmentReader, boost: Score) -> tantivy::Result<Box<dyn Scorer>> {
+impl Phrase {
+    /// How often each of these documents has the phrase, and how long its field is. They must match, and be in order.
+    pub(crate) fn counts_and_lengths(
+        &self,
+        part: &SegmentReader,
+        docs: &[DocId],
+    ) -> tantivy::Result<Vec<(f32, u32)>> {
+        let Some(mut matches) = self.matches(part, 1.0)? else { return Ok(Vec::new()) };
+        let of = |doc: &DocId| (matches.seek(*doc) == *doc).then(|| (matches.count, matches.length()));
+        Ok(docs.iter().map_while(of).collect())
+    }
+
+    /// `None` if a word is not in this part.
+    fn matches(&self, part: &SegmentReader, boost: Score) -> tantivy::Result<Option<Matches>> {
         let index = part.inverted_index(self.slot.field)?;
         let needed = if self.places.len() > 1 {
             IndexRecordOption::WithFreqsAndPositions
@@ -60,7 +72,7 @@ impl Weight for Phrase {
                 .filter_map(|word| index.read_postings(&self.slot.word(word), needed).transpose());
             let postings = postings.collect::<Result<Vec<_>, _>>()?;
             if postings.is_empty() {
-                return Ok(Box::new(EmptyScorer));
+                return Ok(None);
             }
             let twin = self.places.iter().position(|(_, others)| others == words).unwrap_or_default();
             places.push(Place { postings, offset: *offset as i64, twin, found: Vec::new(), at: 0 });
@@ -77,7 +89,16 @@ impl Weight for Phrase {
         let mut matches =
             Matches { places, lengths, weight, average_length, slop, deadline, doc: 0, count: 0.0, steps: 0 };
         matches.find(0);
-        Ok(Box::new(matches))
+        Ok(Some(matches))
+    }
+}
+
+impl Weight for Phrase {
+    fn scorer(&self, part: &SegmentReader, boost: Score) -> tantivy::Result<Box<dyn Scorer>> {
+        Ok(match self.matches(part, boost)? {
+            Some(matches) => Box::new(matches),
+            None => Box::new(EmptyScorer),
+        })
     }
 
     fn explain(&self, _: &SegmentReader, _: DocId) -> tantivy::Result<Explanation> {
@@ -173,6 +194,18 @@ impl Matches {
         }
         self.doc = TERMINATED;
         TERMINATED
+    }
+
+    /// The number of words in the field of the present document.
+    #[inline]
+    fn length(&self) -> u32 {
+        match &self.lengths {
+            Lengths::Norms(norms) => norms.fieldnorm(self.doc),
+            Lengths::Column(column) => {
+                let words = column.values_for_doc(self.doc).sum::<i64>() as u32;
+                FieldNormReader::id_to_fieldnorm(FieldNormReader::fieldnorm_to_id(words))
+            }
+        }
     }
 
     fn count_in(&mut self, doc: DocId) -> f32 {
@@ -276,13 +309,7 @@ impl DocSet for Matches {
 
 impl Scorer for Matches {
     fn score(&mut self) -> Score {
-        let length = match &self.lengths {
-            Lengths::Norms(norms) => norms.fieldnorm(self.doc),
-            Lengths::Column(column) => {
-                let words = column.values_for_doc(self.doc).sum::<i64>() as u32;
-                FieldNormReader::id_to_fieldnorm(FieldNormReader::fieldnorm_to_id(words))
-            }
-        };
+        let length = self.length();
         self.weight * self.count / (self.count + K1 * (1.0 - B + B * length as f32 / self.average_length))
     }
 }

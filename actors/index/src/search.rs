@@ -1,18 +1,22 @@
 //! A whole search in one index of this node: query and filters, order, counts, documents, marked words.
 
-use crate::collect::{Best, Collected};
+use crate::collect::{Best, Collected, Ranked};
 use crate::compile::{Compiled, Compiler, Scope, constant, failed, wrong};
+use crate::counts::value_of;
 use crate::deadline::{Deadline, TimeIsOver};
+use crate::explain;
 use crate::frequencies::Frequencies;
 use crate::highlight::Marker;
 use crate::node_index::NodeIndex;
 use crate::slots::{Slot, SlotKind, Slots, whole};
-use crate::words;
+use crate::words::WordCounter;
 use ringwork_core::ids::Partition;
 use ringwork_search::document::{Fields, with_copies};
 use ringwork_search::limits::ANSWER_BYTES_MAX;
 use ringwork_search::order::SortBy;
-use ringwork_search::request::{Details, Found, Hit, Search, SearchFailure, Statistics, Words, matches};
+use ringwork_search::request::{
+    Details, EXPLANATION, Found, Hit, Search, SearchFailure, Statistics, Words, matches,
+};
 use ringwork_search::schema::Kind;
 use ringwork_search::value::shown;
 use std::collections::BTreeMap;
@@ -139,6 +143,7 @@ impl<'a> Run<'a> {
             now_ms: search.now_ms,
             deadline: Deadline::new(time_is_over),
             expands_patterns: true,
+            describes: Default::default(),
             clauses: Default::default(),
             words: Default::default(),
             marks: Default::default(),
@@ -148,10 +153,18 @@ impl<'a> Run<'a> {
 
     fn find(&self, details: &Details) -> Result<Found, SearchFailure> {
         let search = self.search;
+        let only = |field_counts| Found { field_counts, ..Found::default() };
         if let Some(words) = &search.words {
-            let field_counts =
-                words.fields.iter().map(|field| self.words(field, words)).collect::<Result<_, _>>()?;
-            return Ok(Found { field_counts, ..Found::default() });
+            return self.words(words, &details.similar_words).map(only);
+        }
+        if details.shows_queries {
+            let shown = |text: &String| Ok([(explain::shown(&*self.compiler.describe(text)?), 1)].into());
+            return [&search.query]
+                .into_iter()
+                .chain(&search.filters)
+                .map(shown)
+                .collect::<Result<_, _>>()
+                .map(only);
         }
 
         let (query, marker) = self.query(details)?;
@@ -175,8 +188,8 @@ impl<'a> Run<'a> {
 
         let best_score = collected.best_score.filter(|_| best.with_scores);
         let mut found = Found { total: collected.total, best_score, ..Found::default() };
-        for (number, (counts, (slot, _))) in collected.facets.into_iter().zip(&best.facets).enumerate() {
-            let counts = self.with_unused(counts, slot, details.facet_values.get(number))?;
+        for (number, (counts, column)) in collected.facets.into_iter().zip(&best.facets).enumerate() {
+            let counts = self.with_unused(counts, column, details.facet_values.get(number))?;
             found.field_counts.push(most(counts, search.facets.values_max));
         }
         for text in &search.facets.queries {
@@ -184,27 +197,42 @@ impl<'a> Run<'a> {
             found.query_counts.push(self.collect(&BooleanQuery::new(both), &self.nothing())?.total);
         }
 
-        let mut bytes = 0;
-        for (place, result) in collected.results.into_iter().enumerate() {
-            self.compiler.deadline.check()?;
-            let mut hit = Hit {
-                order: result.order,
-                score: result.score,
-                text: String::new(),
-                highlights: BTreeMap::new(),
-            };
+        found.results = self.hits(collected.results, marker.as_ref(), details)?;
+        Ok(found)
+    }
+
+    fn hits(
+        &self,
+        results: Vec<Ranked>,
+        marker: Option<&Marker<'_>>,
+        details: &Details,
+    ) -> Result<Vec<Hit>, SearchFailure> {
+        let (search, deadline) = (self.search, &self.compiler.deadline);
+        let mut explanations = BTreeMap::new();
+        if details.explains {
+            let shown: Vec<_> = results.iter().skip(search.without_text).map(|result| result.at).collect();
+            let query = self.compiler.describe(&search.query)?;
+            explanations = explain::explain(&*query, &self.reading.searcher, &shown, deadline)?;
+        }
+
+        let (mut hits, mut bytes) = (Vec::new(), 0);
+        for (place, Ranked { order, score, at }) in results.into_iter().enumerate() {
+            deadline.check()?;
+            let mut hit = Hit { order, score, text: String::new(), highlights: BTreeMap::new() };
             if place >= search.without_text {
-                self.fill(&mut hit, result.at, marker.as_ref(), details)?;
+                self.fill(&mut hit, at, marker, details)?;
+                hit.highlights.extend(explanations.remove(&at).map(|lines| (EXPLANATION.to_owned(), lines)));
             }
+
             bytes += hit.text.len() + hit.highlights.values().flatten().map(String::len).sum::<usize>();
             if bytes > ANSWER_BYTES_MAX {
                 return wrong(format!(
                     "these documents have more than {ANSWER_BYTES_MAX} bytes; ask for fewer rows"
                 ));
             }
-            found.results.push(hit);
+            hits.push(hit);
         }
-        Ok(found)
+        Ok(hits)
     }
 
     /// The query with its filters, and what marks its words.
@@ -294,40 +322,52 @@ impl<'a> Run<'a> {
     fn with_unused(
         &self,
         mut counts: BTreeMap<String, u64>,
-        slot: &Slot,
+        (slot, kind): &(Slot, Kind),
         wanted: Option<&(String, usize)>,
     ) -> Result<BTreeMap<String, u64>, SearchFailure> {
         let Some((prefix, words_max)) = wanted.cloned() else { return Ok(counts) };
         counts.retain(|value, _| value.starts_with(&prefix));
-        if words_max > 0 && slot.kind == SlotKind::Word {
-            let (wanted, compiler) = (Words { fields: Vec::new(), prefix, words_max }, &self.compiler);
-            let all = words::count(
-                &self.reading.searcher,
-                &compiler.columns,
-                slot,
-                (&wanted, 1),
-                None,
-                &compiler.deadline,
-            )?;
-            all.into_keys().for_each(|value| _ = counts.entry(value).or_default());
+        if words_max > 0 && (slot.kind == SlotKind::Word || prefix.is_empty()) {
+            let counter = WordCounter { partitions: None, count_max: 1, ..self.word_counter(slot) };
+            let all = counter.first(&Words { fields: Vec::new(), prefix, words_max })?;
+            all.into_keys().for_each(|word| _ = counts.entry(value_of(word, kind)).or_default());
         }
         Ok(counts)
     }
 
-    fn words(&self, name: &str, wanted: &Words) -> Result<BTreeMap<String, u64>, SearchFailure> {
-        let (slot, compiler) = (self.compiler.named(name)?.slot, &self.compiler);
-        if !matches!(slot.kind, SlotKind::Text | SlotKind::Word) {
-            return wrong(format!("{} has no words; facet.field counts its values", shown(name)));
+    /// The counts of the words of each field, or of those that are similar to each of some words.
+    fn words(
+        &self,
+        wanted: &Words,
+        similar: &[(String, u8)],
+    ) -> Result<Vec<BTreeMap<String, u64>>, SearchFailure> {
+        let mut all = Vec::new();
+        for name in &wanted.fields {
+            let slot = self.compiler.named(name)?.slot;
+            if !matches!(slot.kind, SlotKind::Text | SlotKind::Word) {
+                return wrong(format!("{} has no words; facet.field counts its values", shown(name)));
+            }
+
+            let counter = self.word_counter(&slot);
+            if similar.is_empty() {
+                all.push(counter.first(wanted)?);
+            }
+            for (word, edits) in similar {
+                all.push(counter.similar((word, *edits), wanted.words_max)?);
+            }
         }
-        let partitions = self.partitions.as_ref().map(|all| all.as_slice());
-        words::count(
-            &self.reading.searcher,
-            &compiler.columns,
-            &slot,
-            (wanted, u64::MAX),
-            partitions,
-            &compiler.deadline,
-        )
+        Ok(all)
+    }
+
+    fn word_counter<'b>(&'b self, slot: &'b Slot) -> WordCounter<'b> {
+        WordCounter {
+            searcher: &self.reading.searcher,
+            columns: &self.compiler.columns,
+            slot,
+            partitions: self.partitions.as_ref().map(|all| all.as_slice()),
+            count_max: u64::MAX,
+            deadline: &self.compiler.deadline,
+        }
     }
 
     /// Only counts the documents.

@@ -153,7 +153,21 @@ pub struct Details {
     pub summarises: bool,
     /// Whether all values of a field are returned, also those without marks.
     pub keeps_values: bool,
+    /// Whether each result says how its score comes about, under [`EXPLANATION`] in its highlights.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub explains: bool,
+    /// Show how the query and each filter are understood, instead of finding documents. The answer has each as the only
+    /// value of a facet.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub shows_queries: bool,
+    /// With [`Search::words`]: count only the words within so many edits of one, and with its first letter. The answer
+    /// has a facet for each entry, with the first [`Words::words_max`] words by their edits and then by the alphabet.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub similar_words: Vec<(String, u8)>,
 }
+
+/// See [`Details::explains`]. Each line is `VALUE = TEXT`, with two spaces before it for each line that it is part of.
+pub const EXPLANATION: &str = "\0explanation";
 
 /// Whether the name of a field matches a pattern with `*` and `?`.
 pub fn matches(pattern: &str, name: &str) -> bool {

@@ -98,6 +98,8 @@ pub struct Field {
     pub is_shown_by_name: bool,
     /// Whether it only matches the pattern `*`.
     pub is_catch_all: bool,
+    /// Whether it has one of Solr's point types. Their facets show no values with the count 0.
+    pub is_point: bool,
 }
 
 /// How the text of a field becomes words.

@@ -97,6 +97,8 @@ impl Searcher {
         let (mut each, mut wanted) = self.parts(&search);
         let (mut found, mut passed_over) = (Found::default(), BTreeSet::new());
         let sort = search.order();
+        let needs_scores =
+            search.with_scores || search.results_max > 0 && sort.iter().any(|by| by.field.is_none());
         let mut is_first = true;
         loop {
             let (asked, uncovered) = self.plan(&each, &wanted, &passed_over);
@@ -106,7 +108,7 @@ impl Searcher {
                 if search.without_text < search.results_max {
                     each.iter_mut().for_each(|search| search.without_text = 0);
                 }
-                if is_first && sort.iter().any(|by| by.field.is_none()) {
+                if is_first && needs_scores {
                     let statistics = self.count(&each, &asked, ends).await;
                     each.iter_mut().for_each(|search| search.statistics.clone_from(&statistics));
                 }
@@ -301,12 +303,12 @@ impl NodeSearch {
     }
 }
 
-/// What nodes of earlier releases can do of the details: mark words in one way. They send all fields, and no unused
-/// values of facets.
+/// What nodes of earlier releases can do of the details: mark words in one way. They send all fields, no unused
+/// values of facets, and nothing for debugging.
 fn for_earlier_releases(mut details: Details) -> Result<Option<Highlight>, SearchFailure> {
     let highlight = details.highlights.pop();
-    (details.fields, details.facet_values) = Default::default();
-    let why = "these options of highlighting need all nodes to be upgraded";
+    (details.fields, details.facet_values, details.explains, details.shows_queries) = Default::default();
+    let why = "spelling and these options of highlighting need all nodes to be upgraded";
     if details == Details::default() {
         Ok(highlight)
     } else {

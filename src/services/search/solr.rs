@@ -2,10 +2,11 @@
 //! formats errors.
 //!
 //! Requests: `parameters`, `table` (which of them are supported), `asking` (what the searches of a request share).
-//! Routes: `select` with `facets` and `shown`, `get`, `similar`, `terms`, `update`, `schema`. Answers: `output`,
-//! `render`, `javabin`, `flat`.
+//! Routes: `select` with `facets`, `shown` and `debug`, `get`, `similar`, `spelling`, `terms`, `update`, `schema`.
+//! Answers: `output`, `render`, `javabin`, `flat`.
 
 mod asking;
+mod debug;
 mod facets;
 pub(super) mod flat;
 mod get;
@@ -17,6 +18,7 @@ mod schema;
 mod select;
 mod shown;
 mod similar;
+mod spelling;
 mod table;
 mod terms;
 mod update;
@@ -131,11 +133,11 @@ async fn try_answer(
         None => path.strip_prefix("/solr/").and_then(|rest| rest.split_once('/')).unwrap_or_default(),
     };
 
-    let is_read = ["select", "query", "get", "mlt", "terms", "admin/ping"].contains(&action);
+    let is_read = ["select", "query", "get", "mlt", "terms", "spell", "admin/ping"].contains(&action);
     let is_update =
         ["update", "update/json", "update/json/docs", "update/csv", "update/extract"].contains(&action);
     if !is_read && !is_update && action.split('/').next() != Some("schema") {
-        let known = "select, get, mlt, terms, update, schema and admin/ping";
+        let known = "select, get, mlt, terms, spell, update, schema and admin/ping";
         let why = format!("there is no {:?} of an index here; there are {known}", shown(action));
         return Err(Problem::not_found("no-such-route", why));
     }
@@ -153,6 +155,9 @@ async fn try_answer(
     let echoed =
         (parameters.get("echoParams") != Some("none") && action != "get").then(|| echoed(parameters));
     parameters.expand_json()?;
+    if handler(parameters, action) == "spell" {
+        spelling::add_defaults(parameters);
+    }
     table::check(Routes::Reads, parameters)?;
     Format::of(parameters)?;
 
@@ -161,10 +166,13 @@ async fn try_answer(
     Ok(body)
 }
 
+/// The route that a request is for.
+fn handler<'a>(parameters: &'a Parameters, action: &'a str) -> &'a str {
+    parameters.get("qt").filter(|_| action == "select").map_or(action, |name| name.trim_start_matches('/'))
+}
+
 async fn read(asking: &Asking<'_>, action: &str) -> Result<Entries, Problem> {
-    let handler =
-        asking.parameters.get("qt").filter(|_| action == "select").map(|name| name.trim_start_matches('/'));
-    match handler.unwrap_or(action) {
+    match handler(asking.parameters, action) {
         "get" => get::answer(asking).await,
         "mlt" => similar::answer(asking).await,
         "terms" => terms::answer(asking).await,
@@ -178,6 +186,9 @@ async fn read(asking: &Asking<'_>, action: &str) -> Result<Entries, Problem> {
             }
             if asking.parameters.flag("terms") {
                 found.more.extend(terms::answer(asking).await?);
+            }
+            if asking.parameters.flag("spellcheck") {
+                found.more.extend(spelling::answer(asking, found.page.total).await?);
             }
             Ok(found.into_body())
         }

@@ -2,6 +2,7 @@
 //! further queries only add to the score.
 
 use super::{Compiled, Compiler, Named, Outcome, Scope, boosted, occur, wrong};
+use crate::explain::{Description, described};
 use crate::slots::SlotKind;
 use ringwork_search::query::dismax::{Typed, needed_clauses, plain_text, weighted_fields};
 use ringwork_search::query::{Clause, Query as Asked};
@@ -154,11 +155,10 @@ impl Compiler<'_> {
         if each.len() < 2 {
             return each.pop();
         }
+        let description = Description::best(&each, tie);
         let each = self.timed(each.into_iter().map(|query| (Occur::Should, query)).collect());
-        Some(Box::new(DisjunctionMaxQuery::with_tie_breaker(
-            each.into_iter().map(|(_, query)| query).collect(),
-            tie,
-        )))
+        let each = each.into_iter().map(|(_, query)| query).collect();
+        Some(described(description, Box::new(DisjunctionMaxQuery::with_tie_breaker(each, tie))))
     }
 
     /// The phrases that raise the score: all words, and each two or three of them.

@@ -1,11 +1,12 @@
 //! Queries that name their parser in local parameters, such as `{!terms f=id}1,2`. A parameter that the parser does not
 //! know is refused.
 
-use super::{Compiler, Named, Outcome, Scope, all, constant, wrong};
+use super::{Compiler, Named, Outcome, Scope, constant, wrong};
+use crate::explain::{Description, described};
 use crate::nested::{Combine, Relatives};
 use crate::slots::SlotKind;
 use ringwork_search::query::local::Local;
-use ringwork_search::query::{Piece, parse_skipping};
+use ringwork_search::query::{Piece, Query as Asked, parse_skipping};
 use ringwork_search::request::SearchFailure;
 use ringwork_search::value::{Zone, shown};
 use std::sync::Arc;
@@ -128,7 +129,7 @@ impl Compiler<'_> {
             },
             "prefix" => {
                 let pieces: Vec<Piece> = text.chars().map(Piece::Character).chain([Piece::Any]).collect();
-                self.wildcard(&self.named(needed("f")?)?, &pieces).map(Some)
+                self.in_field(&Asked::Pattern(None, pieces), &self.named(needed("f")?)?, scope)
             }
             "bool" => self.listed_clauses(local, scope),
             "parent" => {
@@ -151,7 +152,8 @@ impl Compiler<'_> {
         Ok(Some(if terms.is_empty() {
             Box::new(EmptyQuery)
         } else {
-            constant(Box::new(TermSetQuery::new(terms)), 1.0)
+            let shown = || format!("({{!terms f={}}}{text})", named.name);
+            self.shown_as(constant(Box::new(TermSetQuery::new(terms)), 1.0), shown)
         }))
     }
 
@@ -178,10 +180,14 @@ impl Compiler<'_> {
             self.unmarked(|| self.with_parser(parents, scope))?.unwrap_or_else(|| Box::new(EmptyQuery));
         let query = match (text.trim(), to_parents) {
             ("", Some(_)) => return Ok(Some(constant(parents, 0.0))),
-            ("", None) => Some(all()),
+            ("", None) => Some(self.all()),
             (text, _) => self.with_parser(text, scope)?,
         };
-        Ok(query.map(|query| Box::new(Relatives { query, parents, to_parents }) as _))
+        let parser = if to_parents.is_some() { "parent which" } else { "child of" };
+        Ok(query.map(|query| {
+            let description = Description::relatives(parser, &*parents, &*query);
+            described(description, Box::new(Relatives { query, parents, to_parents }))
+        }))
     }
 }
 

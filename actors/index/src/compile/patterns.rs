@@ -2,7 +2,8 @@
 
 use super::{Compiled, Compiler, Named, boosted, constant, failed, wrong};
 use crate::analysis::normalised;
-use crate::slots::SlotKind;
+use crate::deadline::Deadline;
+use crate::slots::{Slot, SlotKind};
 use levenshtein_automata::{DFA, Distance, LevenshteinAutomatonBuilder, SINK_STATE};
 use ringwork_search::limits::EXPANDED_TERMS_MAX;
 use ringwork_search::query::Piece;
@@ -10,6 +11,7 @@ use ringwork_search::request::SearchFailure;
 use ringwork_search::value::shown;
 use std::collections::BTreeSet;
 use std::sync::OnceLock;
+use tantivy::Searcher;
 use tantivy::query::{EmptyQuery, Occur, TermSetQuery};
 use tantivy_fst::{Automaton, Regex};
 
@@ -22,6 +24,20 @@ const FUZZY_LETTERS_MAX: usize = 255;
 
 /// Accepts the words within some edits of one.
 struct Near(DFA);
+
+impl Near {
+    fn new(text: &str, edits: u8) -> Result<Self, SearchFailure> {
+        static BUILDERS: [OnceLock<LevenshteinAutomatonBuilder>; 3] = [const { OnceLock::new() }; 3];
+        if text.chars().count() > FUZZY_LETTERS_MAX {
+            return wrong(format!("a fuzzy word has at most {FUZZY_LETTERS_MAX} letters"));
+        }
+
+        let edits = edits.min(2);
+        let builder =
+            BUILDERS[usize::from(edits)].get_or_init(|| LevenshteinAutomatonBuilder::new(edits, true));
+        Ok(Self(builder.build_dfa(text)))
+    }
+}
 
 impl Automaton for Near {
     type State = u32;
@@ -64,6 +80,43 @@ impl<A: Automaton<State: Clone>> Automaton for After<'_, A> {
     fn accept(&self, (left, state): &Self::State, byte: u8) -> Self::State {
         if *left > 0 { (left - 1, state.clone()) } else { (0, self.1.accept(state, byte)) }
     }
+}
+
+/// The words of a field that have the first letter of a word and are within some edits of it, the nearest first.
+pub(crate) fn similar_words(
+    searcher: &Searcher,
+    slot: &Slot,
+    (word, edits): (&str, u8),
+    deadline: &Deadline,
+) -> Result<Vec<String>, SearchFailure> {
+    if edits == 0 {
+        return Ok(vec![word.to_owned()]);
+    }
+    let (first, rest) = word.split_at(word.ceil_char_boundary(1));
+    let (near, prefix) = (Near::new(rest, edits)?, [&slot.prefix, first].concat().into_bytes());
+
+    let mut found = BTreeSet::new();
+    for part in searcher.segment_readers() {
+        let index = part.inverted_index(slot.field).map_err(failed)?;
+        // No word of UTF-8 has the last byte.
+        let words =
+            index
+                .terms()
+                .search(After(prefix.len(), &near))
+                .ge(&prefix)
+                .lt([&prefix[..], &[u8::MAX]].concat());
+        let mut words = words.into_stream().map_err(failed)?;
+        while words.advance() {
+            deadline.check()?;
+            let edits = near.0.eval(&words.key()[prefix.len()..]).to_u8();
+            found.insert((edits, String::from_utf8_lossy(&words.key()[slot.prefix.len()..]).into_owned()));
+            if found.len() > EXPANDED_TERMS_MAX {
+                found.pop_last();
+            }
+        }
+        deadline.check()?;
+    }
+    Ok(found.into_iter().map(|(_, word)| word).collect())
 }
 
 /// A word that is not split, as the field writes it.
@@ -131,14 +184,8 @@ impl Compiler<'_> {
     /// Each similar word counts less for each edit. All count as equally frequent, so that a rare misspelling does not
     /// come first.
     pub(super) fn fuzzy(&self, named: &Named<'_>, text: &str, edits: u8) -> Result<Compiled, SearchFailure> {
-        static BUILDERS: [OnceLock<LevenshteinAutomatonBuilder>; 3] = [const { OnceLock::new() }; 3];
-        let (text, edits) = (written(named, text)?, edits.min(2));
-        if text.chars().count() > FUZZY_LETTERS_MAX {
-            return wrong(format!("a fuzzy word has at most {FUZZY_LETTERS_MAX} letters"));
-        }
-        let builder =
-            BUILDERS[usize::from(edits)].get_or_init(|| LevenshteinAutomatonBuilder::new(edits, true));
-        let near = Near(builder.build_dfa(&text));
+        let text = written(named, text)?;
+        let near = Near::new(&text, edits)?;
 
         let similarity = |word: &str| match near.0.eval(word).to_u8() {
             0 => 1.0,

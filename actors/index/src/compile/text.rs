@@ -3,6 +3,7 @@
 
 use super::{Compiled, Compiler, Named, Outcome, Scope, occur, wrong};
 use crate::analysis::{Word, words};
+use crate::explain::{Description, Rarity, described};
 use crate::frequencies::Scored;
 use crate::highlight::Mark;
 use crate::phrase::{Phrase, Places};
@@ -172,20 +173,32 @@ impl Compiler<'_> {
         counts: &[u64],
     ) -> Result<Compiled, SearchFailure> {
         self.mark(named, || (places.clone(), slop));
-        let (field, slot) = (self.frequencies.of_field(named.name, &named.slot)?, named.slot.clone());
+        let (field, slot) = (self.frequencies.of_field(named.name, &named.slot)?, &named.slot);
 
         let is_text = named.field.analyzers.is_some();
+        let phrase = |places, rarity| {
+            let (average_length, omits_norms) = (field.average_length(), named.field.omits_norms);
+            let (slot, columns, deadline) = (slot.clone(), self.columns.clone(), self.deadline.clone());
+            Phrase { slot, places, slop, rarity, average_length, omits_norms, columns, deadline }
+        };
+        let description = |value| {
+            self.describes.get().then(|| {
+                let phrase = is_text.then(|| phrase(places.clone(), value));
+                let rarity = Rarity { value, documents: (counts.to_vec(), field.documents), phrase };
+                Description::words(named.name, &places, slop, rarity)
+            })
+        };
+
         if let ([(_, texts)], [documents]) = (&places[..], counts)
             && let [text] = &texts[..]
             && !(is_text && (slot.is_shared() || named.field.omits_norms))
         {
-            return Ok(Box::new(Scored { term: slot.word(text), field, documents: *documents }));
+            let word = Scored { term: slot.word(text), field, documents: *documents };
+            return Ok(described(description(field.rarity(*documents)), Box::new(word)));
         }
 
         let rarity = counts.iter().filter(|count| **count > 0).map(|count| field.rarity(*count)).sum();
-        let (average_length, omits_norms) = (field.average_length(), named.field.omits_norms);
-        let (columns, deadline) = (self.columns.clone(), self.deadline.clone());
-        Ok(Box::new(Phrase { slot, places, slop, rarity, average_length, omits_norms, columns, deadline }))
+        Ok(described(description(rarity), Box::new(phrase(places, rarity))))
     }
 
     pub(super) fn mark(&self, named: &Named<'_>, what: impl FnOnce() -> (Places, u32)) {

@@ -10,7 +10,9 @@ use ringwork_index::node_index::Notes;
 use ringwork_index::{NodeIndex, Reading};
 use ringwork_search::document::{Fields, prepare};
 use ringwork_search::order::{self, SortValue};
-use ringwork_search::request::{Facets, Found, Highlight, Hit, Search, SearchFailure, Words};
+use ringwork_search::request::{
+    Details, EXPLANATION, Facets, Found, Highlight, Hit, Search, SearchFailure, Words,
+};
 use ringwork_search::schema::{DEFAULT_XML, default_schema};
 use serde_json::json;
 use std::path::Path;
@@ -102,6 +104,49 @@ fn every_query_finds_what_a_plain_scan_finds_in_the_same_order() {
     }
     assert!(QUERIES.lines().count() >= 200);
     assert!(wrong.is_empty(), "{} wrong\n{}", wrong.len(), wrong.join("\n"));
+}
+
+/// Checks that the value of the next line follows from those below it, and returns it.
+fn recalculated(lines: &mut &[String]) -> f32 {
+    let depth = |line: &String| line.len() - line.trim_start().len();
+    let line = lines.split_off_first().unwrap();
+    let (value, text) = line.trim_start().split_once(" = ").unwrap();
+    let mut parts = Vec::new();
+    while lines.first().is_some_and(|next| depth(next) > depth(line)) {
+        parts.push(recalculated(lines));
+    }
+
+    let named =
+        |name: &str| text.split_once(name).unwrap().1.split(',').next().unwrap().parse::<f32>().unwrap();
+    let (value, most) = (value.parse::<f32>().unwrap(), parts.iter().copied().fold(0.0, f32::max));
+    let expected = match text {
+        "sum of:" => parts.iter().sum(),
+        "max plus 0.5 times others of:" => most + 0.5 * (parts.iter().sum::<f32>() - most),
+        _ if text.ends_with("product of:") => parts.iter().product(),
+        _ if text.starts_with("tf, ") => {
+            named(" freq = ")
+                / (named(" freq = ") + 1.2 * (0.25 + 0.75 * named(" dl = ") / named(" avgdl = ")))
+        }
+        _ => value,
+    };
+    assert!((value - expected).abs() <= 1e-4 * expected, "{line}: {expected}");
+    value
+}
+
+#[test]
+fn explanations_add_up_to_the_scores() {
+    let (index, mut details) = (index(None), Details::default());
+    details.explains = true;
+    let more = ["{!edismax qf='title^2 text' tie=0.5 pf=text}rust ring", "{!terms f=id}1,2", "-rust"];
+
+    for query in QUERIES.lines().chain(more) {
+        let found = Reading::of(&index).find_with(&search(query), &details, true, Arc::new(|| false));
+        for hit in found.unwrap().results {
+            let lines = &hit.highlights[EXPLANATION];
+            let value = recalculated(&mut &lines[..]);
+            assert!((value - hit.score).abs() <= 1e-4 * value, "{query}: {} {lines:#?}", hit.score);
+        }
+    }
 }
 
 #[test]

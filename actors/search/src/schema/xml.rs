@@ -154,6 +154,7 @@ fn field_of(
         omits_norms: flag(&nodes, "omitNorms", is_plain)?,
         is_shown_by_name: has_column && !definition.is_stored,
         is_catch_all: name == "*",
+        is_point: class.ends_with("PointField"),
         definition,
     })
 }

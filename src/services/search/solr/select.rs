@@ -2,13 +2,14 @@
 
 use super::asking::Asking;
 use super::bad;
+use super::debug::Debugging;
 use super::facets::Counting;
 use super::output::{Entries, Output, Page, entries};
 use super::shown::{Shown, fields_of, id_of};
 use ringwork_node::front::Problem;
 use ringwork_search::limits::{CLAUSES_MAX, RESULTS_MAX};
 use ringwork_search::order::{CURSOR_START, cursor, cursor_after, parse};
-use ringwork_search::request::{Details, Highlight, Hit, Search};
+use ringwork_search::request::{Details, EXPLANATION, Highlight, Hit, Search};
 use ringwork_search::value::shown;
 
 const ROWS_DEFAULT: usize = 10;
@@ -44,10 +45,12 @@ pub(super) async fn answer(asking: &Asking<'_>, needs_whole: bool) -> Result<Sel
     if parameters.flag("hl") {
         highlighted(asking, &mut details)?;
     }
+    let debugging = Debugging::begin(asking, &mut search, &mut details)?;
     let order = search.order();
     let mut found = asking.find(search, details).await?;
 
-    let hits = found.results.split_off(start.min(found.results.len()));
+    let mut hits = found.results.split_off(start.min(found.results.len()));
+    let explanations = hits.iter_mut().map(|hit| hit.highlights.remove(EXPLANATION)).collect();
     let best_score = shown.has_score().then(|| found.best_score.unwrap_or_default());
     let mut page = Page { total: found.total, start, best_score, documents: Vec::new() };
     for hit in &hits {
@@ -75,7 +78,15 @@ pub(super) async fn answer(asking: &Asking<'_>, needs_whole: bool) -> Result<Sel
         };
         more.push(("highlighting".to_owned(), Output::Map(hits.iter().map(of).collect())));
     }
+    if let Some(debugging) = debugging {
+        more.push(("debug".to_owned(), debugging.answer(asking, &hits, explanations).await?));
+    }
     Ok(Selected { page, more, hits })
+}
+
+/// The number of documents that a search finds.
+pub(super) async fn count(asking: &Asking<'_>) -> Result<u64, Problem> {
+    Ok(asking.find(query_and_filters(asking)?.0, Details::default()).await?.total)
 }
 
 /// Also returns the tags of the query, and then those of each filter.

@@ -78,7 +78,8 @@ async fn like(
 fn without(parameters: &Parameters, names: &[&str], rows: usize) -> Parameters {
     let mut parameters = parameters.with(&[("rows", rows.to_string())]);
     let is_dropped = |name: &str| {
-        names.contains(&name) || ["fq", "start", "cursorMark", "facet", "stats", "hl"].contains(&name)
+        let always = ["fq", "start", "cursorMark", "facet", "stats", "hl", "debug", "debugQuery"];
+        names.contains(&name) || always.contains(&name)
     };
     parameters.0.retain(|(name, _)| !is_dropped(name));
     parameters

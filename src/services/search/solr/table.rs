@@ -11,7 +11,7 @@ use ringwork_search::value::shown;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Routes {
     All,
-    /// `select`, `query`, `get`, `mlt` and `terms`.
+    /// `select`, `query`, `get`, `mlt`, `terms` and `spell`.
     Reads,
     Updates,
 }
@@ -53,6 +53,8 @@ const TABLE: &[(Routes, Support, &str, &str)] = &[
         "of `dismax` and `edismax`",
     ),
     (Updates, Obeyed, "stream.type", "for [files](#files): replaces the content type"),
+    (Reads, Obeyed, "debug", "`query`, `results`, `timing` or `all`: see [debugging](#debugging)"),
+    (Reads, Flag, "debugQuery debug.explain.structured", "as `debug=all`; explanations as trees"),
     (All, Obeyed, "_route_", "the id of the outermost document, to get or delete a nested one by its id"),
     (
         All,
@@ -134,17 +136,33 @@ const TABLE: &[(Routes, Support, &str, &str)] = &[
     (Reads, Obeyed, "terms terms.fl terms.prefix terms.limit terms.sort terms.mincount", "of `terms`"),
     (
         Reads,
+        Flag,
+        "spellcheck spellcheck.extendedResults spellcheck.onlyMorePopular spellcheck.collate \
+         spellcheck.collateExtendedResults",
+        "adds [suggestions](#spelling); options of that",
+    ),
+    (
+        Reads,
+        Obeyed,
+        "spellcheck.q spellcheck.dictionary spellcheck.count spellcheck.accuracy spellcheck.alternativeTermCount \
+         spellcheck.maxResultsForSuggest spellcheck.maxCollations spellcheck.maxCollationTries \
+         spellcheck.collateParam.*",
+        "which words and queries are suggested",
+    ),
+    (
+        Reads,
         NoEffect,
         "+facet.method facet.threads +facet.overrequest.* +facet.enum.cache.minDf +facet.range.method +hl.method \
          +hl.offsetSource +hl.maxAnalyzedChars hl.usePhraseHighlighter hl.highlightMultiTerm hl.weightMatches \
-         minExactCount multiThreaded cache spellcheck.* group.* suggest.* expand.*",
+         minExactCount multiThreaded cache spellcheck.build spellcheck.reload spellcheck.maxCollationEvaluations \
+         spellcheck.collateMaxCollectDocs group.* suggest.* expand.*",
         "choose how Solr works, or belong to something that is switched off",
     ),
     (
         Reads,
         Refused,
-        "group collapse expand spellcheck suggest tv clustering rq elevateIds excludeIds segmentTerminateEarly \
-         json.* csv.* +facet.* +hl.* +stats.* mlt.* terms.*",
+        "group collapse expand suggest tv clustering rq elevateIds excludeIds segmentTerminateEarly \
+         json.* csv.* +facet.* +hl.* +stats.* mlt.* terms.* spellcheck.* explainOther",
         "",
     ),
     (Updates, Flag, "commit softCommit optimize", "waits until all nodes can find the changes"),

@@ -87,7 +87,8 @@ impl Values {
         let is_by_count = !by_value
             && values.prefix.is_empty()
             && matches!(Output::typed(&values.field, "0"), Output::Text(_));
-        let unused = if values.count_min == 0 { first.min(FACET_VALUES_MAX) } else { 0 };
+        let shows_unused = values.count_min == 0 && !values.field.is_point;
+        let unused = if shows_unused { first.min(FACET_VALUES_MAX) } else { 0 };
         values.counts =
             batch.add_field(name, &values.prefix, if is_by_count { first } else { usize::MAX }, unused);
         Ok(values)
