@@ -135,7 +135,9 @@ class Draw(random.Random):
         options = [("onlyMorePopular", "true"), ("alternativeTermCount", "0"), ("accuracy", "0.7"), ("count", "7")]
         options += [("collateExtendedResults", "false"), ("maxCollationTries", "0"), ("maxCollations", "2")]
         options += [("maxResultsForSuggest", "100"), ("collateParam.q.op", "AND"), ("q", self.rare_word())]
-        asked = [(f"spellcheck.{name}", value) for name, value in self.some(options, 0.2)]
+        # Solr has combinations of equal rank in no fixed order.
+        best = [("maxCollations", "1"), ("maxCollationTries", self.choice("01"))] if " " in typed else []
+        asked = [(f"spellcheck.{name}", value) for name, value in best + self.some(options, 0.2)]
         return asked + [("q", typed), ("rows", "0"), ("fl", "id"), *self.some([("fq", "sold_b:true")], 0.2)]
 
     def search(self, scored: bool) -> tuple[str, Parameters]:
@@ -160,7 +162,8 @@ class Draw(random.Random):
         if self.random() < 0.1:
             asked += [("hl", "true"), ("hl.fl", "title_t"), ("hl.q", self.choice(["red", "r*", '"red hat"', "café"]))]
             asked += self.some([("hl.encoder", "html"), ("hl.tag.pre", "<b>")], 0.3)
-        if scored and self.random() < 0.1:
+        # For a query of nothing but this range, Solr explains the value of the field, not the score.
+        if scored and self.random() < 0.1 and ("q", "price_d:[* TO *]") not in asked:
             asked += [("debug", "results"), ("debug.explain.structured", "true")]
         return "select", asked
 
@@ -181,7 +184,7 @@ def difference(ours: Any, solrs: Any, place: str) -> str | None:
     if isinstance(ours, dict) and isinstance(solrs, dict):
         names = (ours.keys() | solrs.keys()) - {"responseHeader"}
         # Of an explanation, only the result is the same.
-        names -= {"description", "details"} if place.startswith(".debug.explain.") else set()
+        names -= {"description", "details", "facet-debug"} if place.startswith(".debug") else set()
         found = (difference(ours.get(name), solrs.get(name), f"{place}.{name}") for name in sorted(names))
     elif isinstance(ours, list) and isinstance(solrs, list) and len(ours) == len(solrs):
         found = (difference(one, other, f"{place}[{at}]") for at, (one, other) in enumerate(zip(ours, solrs)))

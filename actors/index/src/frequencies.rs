@@ -1,5 +1,6 @@
 //! How often words occur, and the scores that follow: BM25 as Lucene calculates it. Only the documents that have a
-//! field count for its statistics. For scores that are the same on all nodes, the numbers can come from outside.
+//! word in a field count for its statistics. For scores that are the same on all nodes, the numbers can come from
+//! outside.
 
 use crate::columns::{Columns, Values};
 use crate::compile::failed;
@@ -60,10 +61,17 @@ impl Frequencies<'_> {
             return Ok(known);
         }
 
-        let documents = self.searcher.doc_freq(&Term::from_field_text(self.slots.fixed.names, name));
-        let (documents, words) = (documents.map_err(failed)?, self.words_in(slot).map_err(failed)?);
+        let documents = self.documents_with(name, slot).map_err(failed)?;
+        let words = self.words_in(slot).map_err(failed)?;
         self.counted.borrow_mut().words.extend([(key, documents), (name.to_owned(), words)]);
         Ok(OfField { documents: documents.max(1), words: words.max(1) })
+    }
+
+    fn documents_with(&self, name: &str, slot: &Slot) -> tantivy::Result<u64> {
+        if slot.kind != SlotKind::Text {
+            return self.searcher.doc_freq(&Term::from_field_text(self.slots.fixed.names, name));
+        }
+        self.searcher.segment_readers().iter().map(|part| self.columns.of(part)?.with_words(slot, part)).sum()
     }
 
     fn words_in(&self, slot: &Slot) -> tantivy::Result<u64> {

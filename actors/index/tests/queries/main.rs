@@ -150,6 +150,26 @@ fn explanations_add_up_to_the_scores() {
 }
 
 #[test]
+fn a_field_without_words_changes_no_score() {
+    // With a hundred other text fields first, it has no slot of its own.
+    for others in [0, 100] {
+        let index = open(None, DEFAULT_XML).0;
+        let score_after = |document: serde_json::Value| {
+            let (id, text) =
+                prepare(&default_schema(), serde_json::from_value(document).unwrap(), NOW_MS).unwrap();
+            index.put(&id, partition(0), &[&text]).unwrap();
+            index.commit(&Notes::new()).unwrap();
+            find(&index, &search("body_en:rust")).unwrap().best_score
+        };
+        let names = (0..others).map(|number| format!("f{number}_t")).chain(["id".to_owned()]);
+        assert_eq!(score_after(names.map(|name| (name, "0")).collect()), None);
+
+        let alone = score_after(json!({"id": "1", "body_en": "rust rings"})).unwrap();
+        assert_eq!(score_after(json!({"id": "2", "body_en": "of the"})), Some(alone));
+    }
+}
+
+#[test]
 fn results_are_sorted_and_read_page_by_page() {
     let index = index(None);
     for sort in [

@@ -124,11 +124,12 @@ pub(super) async fn answer(asking: &Asking<'_>, results: u64) -> Result<Entries,
 
     // Solr's `select` has no spell checker unless one is configured, and pysolr's suite expects that answer.
     let is_extended = parameters.flag("spellcheck.extendedResults");
-    if checked.is_empty() && !is_extended {
+    let doubted: Vec<_> = checked.iter().filter(|word| !word.suggestions.is_empty()).collect();
+    if doubted.is_empty() && !is_extended {
         return Ok(Entries::new());
     }
 
-    let suggestions = checked.iter().map(|word| shown_word(word, text, is_extended));
+    let suggestions = doubted.iter().map(|word| shown_word(word, text, is_extended));
     let mut all = entries([("suggestions", Output::Pairs(suggestions.collect()))]);
     if is_extended {
         let is_correct = results > options.results_max.unwrap_or(0);
@@ -140,35 +141,45 @@ pub(super) async fn answer(asking: &Asking<'_>, results: u64) -> Result<Entries,
     Ok(entries([("spellcheck", Output::Map(all))]))
 }
 
-/// The words that get suggestions.
+/// The words that get suggestions or may stay.
 async fn check(
     asking: &Asking<'_>,
-    mut words: Vec<TypedWord>,
+    words: Vec<TypedWord>,
     options: &Options,
 ) -> Result<Vec<Checked>, Problem> {
-    words.retain(|typed| LETTERS.contains(&typed.word.chars().count()));
+    // Most words are in the index. Finding that out costs much less than looking for similar ones.
     let own = similar(asking, &options.field, words.iter(), 0).await?;
-    let documents = own.into_iter().map(|counts| counts.into_values().sum::<u64>());
-    let mut words: Vec<(TypedWord, u64)> = words.into_iter().zip(documents).collect();
+    let counted = |(typed, counts): (TypedWord, BTreeMap<String, u64>)| {
+        let documents = counts.into_values().sum();
+        Checked {
+            typed,
+            documents,
+            suggestions: Vec::new(),
+            may_stay: options.alternatives > 0 && documents > 0,
+        }
+    };
+    let mut words: Vec<Checked> = words.into_iter().zip(own).map(counted).collect();
 
-    // Most words are in the index. Looking for similar ones costs much more than finding that out.
     let checks_known = options.only_more_popular || options.alternatives > 0;
     let mut documents_max = 0;
-    if checks_known && words.iter().any(|(_, documents)| *documents > 0) {
+    if checks_known && words.iter().any(|word| word.documents > 0) {
         let all = asking.find(asking.search("*:*".to_owned()), Details::default()).await?.total;
         documents_max = (all as f64 * RARE_SHARE_MAX).ceil() as u64;
     }
-    words.retain(|(_, documents)| *documents <= documents_max);
-
-    let candidates = similar(asking, &options.field, words.iter().map(|(typed, _)| typed), EDITS_MAX).await?;
-    let checked = |((typed, documents), candidates): ((TypedWord, u64), _)| {
-        let may_stay = options.alternatives > 0 && documents > 0;
-        let mut suggestions = best(&typed.word, candidates, options.accuracy);
-        suggestions.retain(|other| !options.only_more_popular || other.documents > documents);
-        suggestions.truncate(if may_stay { options.alternatives } else { options.count });
-        (!suggestions.is_empty()).then_some(Checked { typed, documents, suggestions, may_stay })
+    let is_doubted = |word: &&mut Checked| {
+        word.documents <= documents_max && LETTERS.contains(&word.typed.word.chars().count())
     };
-    Ok(words.into_iter().zip(candidates).filter_map(checked).collect())
+    let doubted: Vec<&mut Checked> = words.iter_mut().filter(is_doubted).collect();
+
+    let candidates =
+        similar(asking, &options.field, doubted.iter().map(|word| &word.typed), EDITS_MAX).await?;
+    for (word, candidates) in doubted.into_iter().zip(candidates) {
+        word.suggestions = best(&word.typed.word, candidates, options.accuracy);
+        word.suggestions.retain(|other| !options.only_more_popular || other.documents > word.documents);
+        word.suggestions.truncate(if word.may_stay { options.alternatives } else { options.count });
+    }
+    words.retain(|word| word.may_stay || !word.suggestions.is_empty());
+    Ok(words)
 }
 
 /// For each word those of the field within some edits of it, with the number of their documents.
