@@ -146,6 +146,9 @@ fn words_and_queries_are_suggested() {
         let tried = spelled(&format!("{asked}&spellcheck.maxCollationTries=5"));
         assert_eq!(tried["collations"], json!(["collation", "name_t:(blue AND coal)"]));
 
+        let known = spelled("q=coal&spellcheck.alternativeTermCount=1&spellcheck.collate=true");
+        assert_eq!(known["collations"], json!(["collation", "coat"]), "not the query itself");
+
         assert_eq!(update(node, r#"{"delete": "5"}"#), 200);
         let answer = node.ask("GET", "/solr/shop/spell?q=coal&spellcheck.dictionary=name_t", "").json();
         let (spelled, hits) = (&answer["spellcheck"], &answer["spellcheck"]["collations"][1]["hits"]);

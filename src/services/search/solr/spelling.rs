@@ -227,7 +227,9 @@ async fn collations(
 ) -> Result<Output, Problem> {
     let choices = |word: &'_ Checked| word.suggestions.len() + usize::from(word.may_stay);
     let is_tried = options.tries_max > 0;
-    let combinations = Combinations::new(words.iter().map(choices).collect());
+    // The first one is the query itself if all of its words may stay.
+    let is_first_unchanged = words.iter().all(|word| word.may_stay);
+    let combinations = Combinations::new(words.iter().map(choices).collect()).skip(is_first_unchanged.into());
 
     let mut all = Vec::new();
     for choice in combinations.take(if is_tried { options.tries_max } else { options.collations_max }) {
