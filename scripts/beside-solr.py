@@ -2,8 +2,8 @@
 """Sends the same random documents, updates and queries to Solr and to ringwork, and prints the differences.
 
 Both must run already; docs/internals/testing.md says how. Each gets a new index with Solr's `_default` schema. Scores
-are only compared before the first change: both count replaced documents for a while, but not for equally long. The
-queries avoid the differences that docs/solr.md lists.
+are only compared before the first change: Solr counts replaced documents for a while. The queries avoid the
+differences that docs/solr.md lists.
 """
 
 import argparse
@@ -89,6 +89,7 @@ class Draw(random.Random):
             f"price_d:{{{self.randint(0, 50)} TO *]",
             f"at_dt:[{self.date()}/DAY TO NOW/MONTH]",
             "sold_b:true",
+            f"filter(tags_ss:{self.choice('abcdef')} n_i:3)",
             f"{self.choice(['price_d', 'kind_s'])}:[* TO *]",
         ])  # fmt: skip
 
@@ -134,7 +135,7 @@ class Draw(random.Random):
         typed = " ".join(self.choice(["", "", "+", "_text_:"]) + self.rare_word() for _ in range(self.randint(1, 3)))
         options = [("onlyMorePopular", "true"), ("alternativeTermCount", "0"), ("accuracy", "0.7"), ("count", "7")]
         options += [("collateExtendedResults", "false"), ("maxCollationTries", "0"), ("maxCollations", "2")]
-        options += [("maxResultsForSuggest", "100"), ("collateParam.q.op", "AND"), ("q", self.rare_word())]
+        options += [("maxResultsForSuggest", self.choice(["100", "0.01"])), ("collateParam.q.op", "AND"), ("q", self.rare_word())]
         # Solr has combinations of equal rank in no fixed order.
         best = [("maxCollations", "1"), ("maxCollationTries", self.choice("01"))] if " " in typed else []
         asked = [(f"spellcheck.{name}", value) for name, value in best + self.some(options, 0.2)]

@@ -48,6 +48,7 @@ fn searches_are_answered_as_by_solr() {
     let ids = [
         ("q=red - hat&sort=id asc", "123"),
         ("q=blue&qt=/autocomplete", "2"),
+        ("q=+red +filter(kind_s:hat OR n_i:10)", "3"),
         // The field makes no word of the dash, so AND refers to the word before it.
         (r#"q=name_t:red name_t:"-" AND name_t:hat"#, "3"),
         (r#"q=red -"-" AND hat&defType=edismax&qf=name_t"#, "3"),
@@ -145,6 +146,15 @@ fn words_and_queries_are_suggested() {
         assert_eq!(spelled(asked)["collations"], json!(["collation", "name_t:(blue AND coat)"]));
         let tried = spelled(&format!("{asked}&spellcheck.maxCollationTries=5"));
         assert_eq!(tried["collations"], json!(["collation", "name_t:(blue AND coal)"]));
+
+        assert_eq!(
+            spelled("q=red&spellcheck.q=coam (&spellcheck.collate=on&spellcheck.maxCollationTries=1")["collations"],
+            json!([])
+        );
+        let is_suggested =
+            |share| !spelled(&format!("q=red coam&spellcheck.maxResultsForSuggest={share}")).is_null();
+        assert_eq!([0.2, 0.4].map(is_suggested), [false, true], "two of six documents are found");
+        assert!(!spelled(&format!("q={}coam", "red ".repeat(200))).is_null());
 
         let known = spelled("q=coal&spellcheck.alternativeTermCount=1&spellcheck.collate=true");
         assert_eq!(known["collations"], json!(["collation", "coat"]), "not the query itself");

@@ -1,6 +1,7 @@
 //! The columns of each part of an index, kept open between searches: opening them takes longer than most searches.
 
 use crate::slots::{NUMBER, PARTITION, Slot, SlotKind};
+use crate::tallies::Tallies;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock, PoisonError, RwLock};
 use tantivy::columnar::{
@@ -26,9 +27,8 @@ pub(crate) struct PartColumns {
     /// The partition of each document.
     pub(crate) partitions: Arc<dyn ColumnValues<u64>>,
     of_slots: RwLock<BTreeMap<String, Values>>,
-    /// The number of documents with a word, for each text field that was searched.
-    with_words: RwLock<BTreeMap<String, u64>>,
     first_digits: OnceLock<Box<[u16]>>,
+    pub(crate) tallies: Tallies,
 }
 
 /// The first digits of a number whose order is that of an unsigned one.
@@ -43,7 +43,7 @@ impl PartColumns {
             numbers: columns.column_first_or_default(NUMBER)?,
             partitions: columns.column_first_or_default(PARTITION)?,
             of_slots: RwLock::default(),
-            with_words: RwLock::default(),
+            tallies: Tallies::default(),
             first_digits: OnceLock::new(),
         })
     }
@@ -52,28 +52,6 @@ impl PartColumns {
     pub(crate) fn first_digits(&self, documents: u32) -> &[u16] {
         let read = |doc| digits_of(i64_to_u64(self.numbers.get_val(doc)));
         self.first_digits.get_or_init(|| (0..documents).map(read).collect())
-    }
-
-    /// The number of documents that have a word in a text field. One with nothing but stop words has none.
-    pub(crate) fn with_words(&self, slot: &Slot, part: &SegmentReader) -> tantivy::Result<u64> {
-        if let Some(count) = self.with_words.read().unwrap_or_else(PoisonError::into_inner).get(&slot.column)
-        {
-            return Ok(*count);
-        }
-
-        let documents = 0..part.max_doc();
-        let count = match self.of(slot, part)? {
-            Values::Long(lengths) => {
-                documents.filter(|doc| lengths.values_for_doc(*doc).any(|words| words > 0)).count()
-            }
-            _ if slot.is_shared() => return Ok(0),
-            _ => {
-                let lengths = part.get_fieldnorms_reader(slot.field)?;
-                documents.filter(|doc| lengths.fieldnorm_id(*doc) > 0).count()
-            }
-        } as u64;
-        self.with_words.write().unwrap_or_else(PoisonError::into_inner).insert(slot.column.clone(), count);
-        Ok(count)
     }
 
     /// The values of a field.

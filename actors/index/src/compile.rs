@@ -112,7 +112,15 @@ impl<'a> Compiler<'a> {
         Ok(self.with_parser(text, &self.outermost)?.unwrap_or_else(|| Box::new(EmptyQuery)))
     }
 
-    /// The same with its description.
+    /// Compiles queries whose scores are needed. For the others, no words are counted.
+    pub(crate) fn with_scores<T>(&self, compile: impl FnOnce() -> T) -> T {
+        self.frequencies.are_needed.set(true);
+        let compiled = compile();
+        self.frequencies.are_needed.set(false);
+        compiled
+    }
+
+    /// The query that `text` stands for, with its description.
     pub(crate) fn describe(&self, text: &str) -> Result<Compiled, SearchFailure> {
         self.describes.set(true);
         let query = self.compile(text);

@@ -1,12 +1,15 @@
 //! How often words occur, and the scores that follow: BM25 as Lucene calculates it. Only the documents that have a
-//! word in a field count for its statistics. For scores that are the same on all nodes, the numbers can come from
-//! outside.
+//! word in a field count for its statistics. Where no node has all documents, the numbers come from outside: they are
+//! the sums of what each node has counted for its partitions.
 
-use crate::columns::{Columns, Values};
+use crate::columns::Columns;
 use crate::compile::failed;
-use crate::slots::{Slot, SlotKind, Slots};
+use crate::deadline::Deadline;
+use crate::slots::{Slot, Slots};
+use crate::tallies::Tally;
 use ringwork_search::request::{SearchFailure, Statistics};
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
+use std::sync::Arc;
 use tantivy::query::{Bm25StatisticsProvider, BoostWeight, EnableScoring, Query, TermQuery, Weight};
 use tantivy::schema::{Field, IndexRecordOption};
 use tantivy::{Searcher, Term};
@@ -33,11 +36,16 @@ impl OfField {
     }
 }
 
-/// See the module's head. Deleted documents count until their part of the index is merged.
+/// See the module's head.
 pub(crate) struct Frequencies<'a> {
     pub(crate) searcher: &'a Searcher,
     pub(crate) slots: &'a Slots,
     pub(crate) columns: &'a Columns,
+    /// Whose documents count, by their number; `None` if all do.
+    pub(crate) partitions: Option<Arc<Vec<bool>>>,
+    pub(crate) deadline: Deadline,
+    /// False while queries are compiled whose scores nobody needs. All numbers are 1 then.
+    pub(crate) are_needed: Cell<bool>,
     pub(crate) given: Option<&'a Statistics>,
     /// All that was counted here.
     pub(crate) counted: RefCell<Statistics>,
@@ -50,6 +58,10 @@ fn documents_key(name: &str) -> String {
 
 impl Frequencies<'_> {
     pub(crate) fn of_field(&self, name: &str, slot: &Slot) -> Result<OfField, SearchFailure> {
+        if !self.are_needed.get() {
+            return Ok(OfField { documents: 1, words: 1 });
+        }
+
         let key = documents_key(name);
         let of = |statistics: &Statistics| {
             Some(OfField {
@@ -61,34 +73,32 @@ impl Frequencies<'_> {
             return Ok(known);
         }
 
-        let documents = self.documents_with(name, slot).map_err(failed)?;
-        let words = self.words_in(slot).map_err(failed)?;
+        let (mut documents, mut words) = (0, 0);
+        for tally in self.tallies() {
+            let of_part = tally?.of_field(slot).map_err(failed)?;
+            (documents, words) = (documents + of_part.0, words + of_part.1);
+        }
         self.counted.borrow_mut().words.extend([(key, documents), (name.to_owned(), words)]);
         Ok(OfField { documents: documents.max(1), words: words.max(1) })
     }
 
-    fn documents_with(&self, name: &str, slot: &Slot) -> tantivy::Result<u64> {
-        if slot.kind != SlotKind::Text {
-            return self.searcher.doc_freq(&Term::from_field_text(self.slots.fixed.names, name));
-        }
-        self.searcher.segment_readers().iter().map(|part| self.columns.of(part)?.with_words(slot, part)).sum()
+    /// One for each part of the index, while there is time.
+    fn tallies(&self) -> impl Iterator<Item = Result<Tally<'_>, SearchFailure>> {
+        let partitions = self.partitions.as_ref().map(|all| all.as_slice());
+        self.searcher.segment_readers().iter().map(move |part| {
+            self.deadline.check()?;
+            Ok(Tally { part, columns: self.columns.of(part).map_err(failed)?, partitions })
+        })
     }
 
-    fn words_in(&self, slot: &Slot) -> tantivy::Result<u64> {
-        if !slot.is_shared() {
-            return self.searcher.total_num_tokens(slot.field);
-        }
-        let of_part = |part| {
-            Ok(match self.columns.of(part)?.of(slot, part)? {
-                Values::Long(lengths) if slot.kind == SlotKind::Text => {
-                    lengths.values.iter().map(i64::unsigned_abs).sum()
-                }
-                Values::Long(values) => values.values.num_vals().into(),
-                Values::Word(words) => words.ords().values.num_vals().into(),
-                _ => 0,
-            })
-        };
-        self.searcher.segment_readers().iter().map(of_part).sum()
+    /// The number of all documents.
+    pub(crate) fn documents(&self) -> Result<u64, SearchFailure> {
+        self.tallies().map(|tally| Ok(tally?.documents())).sum()
+    }
+
+    /// The number of documents with a term here.
+    pub(crate) fn documents_with(&self, term: &Term) -> Result<u64, SearchFailure> {
+        self.tallies().map(|tally| tally?.documents_with(term).map_err(failed)).sum()
     }
 
     /// The number of documents with a word.
@@ -98,11 +108,15 @@ impl Frequencies<'_> {
 
     /// The same for a term that is written in another way.
     pub(crate) fn of_term(&self, name: &str, word: &str, term: &Term) -> Result<u64, SearchFailure> {
+        if !self.are_needed.get() {
+            return Ok(1);
+        }
+
         let key = (name.to_owned(), word.as_bytes().to_vec());
         if let Some(given) = self.given.and_then(|given| given.terms.get(&key)) {
             return Ok(*given);
         }
-        let documents = self.searcher.doc_freq(term).map_err(failed)?;
+        let documents = self.documents_with(term)?;
         self.counted.borrow_mut().terms.insert(key, documents);
         Ok(documents)
     }

@@ -9,7 +9,7 @@ use crate::frequencies::Frequencies;
 use crate::highlight::Marker;
 use crate::node_index::NodeIndex;
 use crate::slots::{Slot, SlotKind, Slots, whole};
-use crate::words::WordCounter;
+use crate::words::{self, WordCounter};
 use ringwork_core::ids::Partition;
 use ringwork_search::document::{Fields, with_copies};
 use ringwork_search::limits::ANSWER_BYTES_MAX;
@@ -44,7 +44,7 @@ impl Reading {
     }
 
     pub(crate) fn compile(&self, query: &str) -> Result<Compiled, SearchFailure> {
-        Run::new(self, &Search::default(), endless()).compiler.compile(query)
+        Run::new(self, &Search::default(), false, endless()).compiler.compile(query)
     }
 
     /// Finds documents. `has_others` says whether the index can contain documents of other partitions than those that
@@ -66,8 +66,7 @@ impl Reading {
         has_others: bool,
         time_is_over: TimeIsOver,
     ) -> Result<Found, SearchFailure> {
-        let mut run = Run::new(self, search, time_is_over);
-        run.partitions.take_if(|_| !has_others);
+        let run = Run::new(self, search, has_others, time_is_over);
         let found = catch_unwind(AssertUnwindSafe(|| run.find(details)));
         let found = found.unwrap_or_else(|_| Err(failed("a search has ended with a panic")));
 
@@ -77,15 +76,24 @@ impl Reading {
         found
     }
 
-    /// How often the terms of a search occur here. `share` is the part of these documents that nobody else counts.
-    pub fn count(&self, search: &Search, share: f64) -> Result<Statistics, SearchFailure> {
-        let mut compiler = Run::new(self, search, endless()).compiler;
+    /// How often the terms of a search occur in its partitions. The arguments are those of [`Self::find`].
+    pub fn statistics(
+        &self,
+        search: &Search,
+        has_others: bool,
+        time_is_over: TimeIsOver,
+    ) -> Result<Statistics, SearchFailure> {
+        let mut compiler = Run::new(self, search, has_others, time_is_over).compiler;
         (compiler.expands_patterns, compiler.frequencies.given) = (false, None);
-        compiler.compile(&search.query)?;
+        compiler.with_scores(|| compiler.compile(&search.query))?;
 
-        let mut counted = compiler.frequencies.counted.into_inner();
-        counted.documents =
-            self.searcher.segment_readers().iter().map(|part| u64::from(part.max_doc())).sum();
+        let documents = compiler.frequencies.documents()?;
+        Ok(Statistics { documents, ..compiler.frequencies.counted.into_inner() })
+    }
+
+    /// Estimates [`Self::statistics`] as a share of those of all documents here.
+    pub fn count(&self, search: &Search, share: f64) -> Result<Statistics, SearchFailure> {
+        let mut counted = self.statistics(search, false, endless())?;
         let counts =
             counted.words.values_mut().chain(counted.terms.values_mut()).chain([&mut counted.documents]);
         counts.for_each(|count| *count = (*count as f64 * share).ceil() as u64);
@@ -121,10 +129,11 @@ struct Run<'a> {
 }
 
 impl<'a> Run<'a> {
-    fn new(reading: &'a Reading, search: &'a Search, time_is_over: TimeIsOver) -> Self {
+    fn new(reading: &'a Reading, search: &'a Search, has_others: bool, time_is_over: TimeIsOver) -> Self {
         let most = search.partitions.iter().map(|Partition(number)| usize::from(*number) + 1).max();
         let mut partitions = vec![false; most.unwrap_or_default()];
         search.partitions.iter().for_each(|Partition(number)| partitions[usize::from(*number)] = true);
+        let (partitions, deadline) = (has_others.then(|| Arc::new(partitions)), Deadline::new(time_is_over));
 
         let Reading { index, searcher, slots } = reading;
         let (schema, given) = (&index.schema, search.statistics.as_ref());
@@ -135,20 +144,23 @@ impl<'a> Run<'a> {
                 searcher,
                 slots,
                 columns: &index.columns,
+                partitions: partitions.clone(),
+                deadline: deadline.clone(),
+                are_needed: Default::default(),
                 given,
                 counted: Default::default(),
             },
             columns: index.columns.clone(),
             outermost: Scope::new(default_field, search.needs_all.unwrap_or(schema.needs_all)),
             now_ms: search.now_ms,
-            deadline: Deadline::new(time_is_over),
+            deadline,
             expands_patterns: true,
             describes: Default::default(),
             clauses: Default::default(),
             words: Default::default(),
             marks: Default::default(),
         };
-        Self { reading, search, compiler, partitions: Some(Arc::new(partitions)) }
+        Self { reading, search, compiler, partitions }
     }
 
     fn find(&self, details: &Details) -> Result<Found, SearchFailure> {
@@ -167,11 +179,12 @@ impl<'a> Run<'a> {
                 .map(only);
         }
 
-        let (query, marker) = self.query(details)?;
         let sort = search.order();
+        let with_scores = search.with_scores || sort.iter().any(|by| by.field.is_none());
+        let (query, marker) = self.query(details, with_scores)?;
         let best = Best {
             slots: sort.iter().map(|by| self.sorted(by)).collect::<Result<_, _>>()?,
-            with_scores: search.with_scores || sort.iter().any(|by| by.field.is_none()),
+            with_scores,
             is_constant: query.is::<ConstScoreQuery>() && self.compiler.is_constant(&search.query),
             results_max: search.results_max,
             after: search.after.clone(),
@@ -211,7 +224,7 @@ impl<'a> Run<'a> {
         let mut explanations = BTreeMap::new();
         if details.explains {
             let shown: Vec<_> = results.iter().skip(search.without_text).map(|result| result.at).collect();
-            let query = self.compiler.describe(&search.query)?;
+            let query = self.compiler.with_scores(|| self.compiler.describe(&search.query))?;
             explanations = explain::explain(&*query, &self.reading.searcher, &shown, deadline)?;
         }
 
@@ -236,15 +249,19 @@ impl<'a> Run<'a> {
     }
 
     /// The query with its filters, and what marks its words.
-    fn query<'b>(&'b self, details: &'b Details) -> Result<(Compiled, Option<Marker<'b>>), SearchFailure> {
+    fn query<'b>(
+        &'b self,
+        details: &'b Details,
+        with_scores: bool,
+    ) -> Result<(Compiled, Option<Marker<'b>>), SearchFailure> {
         let (compiler, search) = (&self.compiler, self.search);
         let highlights: Vec<_> = details.highlights.iter().chain(&search.highlight).collect();
         compiler.marks.replace((!highlights.is_empty()).then(Vec::new));
+        let own = || compiler.compile(&search.query);
+        let own = || if with_scores { compiler.with_scores(own) } else { own() };
         let query = match &details.marked_query {
-            Some(marked) => compiler
-                .compile(marked)
-                .and_then(|_| compiler.unmarked(|| compiler.compile(&search.query)))?,
-            None => compiler.compile(&search.query)?,
+            Some(marked) => compiler.compile(marked).and_then(|_| compiler.unmarked(own))?,
+            None => own()?,
         };
         let (schema, deadline) = (compiler.schema, &compiler.deadline);
         let marker =
@@ -348,12 +365,16 @@ impl<'a> Run<'a> {
                 return wrong(format!("{} has no words; facet.field counts its values", shown(name)));
             }
 
-            let counter = self.word_counter(&slot);
             if similar.is_empty() {
-                all.push(counter.first(wanted)?);
+                all.push(self.word_counter(&slot).first(wanted)?);
             }
             for (word, edits) in similar {
-                all.push(counter.similar((word, *edits), wanted.words_max)?);
+                all.push(words::similar(
+                    &self.compiler.frequencies,
+                    &slot,
+                    (word, *edits),
+                    wanted.words_max,
+                )?);
             }
         }
         Ok(all)

@@ -4,6 +4,7 @@ use crate::analysis;
 use crate::columns::Columns;
 use crate::compile::{failed, similar_words};
 use crate::deadline::Deadline;
+use crate::frequencies::Frequencies;
 use crate::slots::{Slot, SlotKind, digits};
 use ringwork_search::limits::FACET_VALUES_MAX;
 use ringwork_search::request::{SearchFailure, Words};
@@ -51,6 +52,24 @@ pub fn query_words(schema: &Schema, field: &str, text: &str) -> Vec<(String, Ran
     words
 }
 
+/// The first of the words within some edits of one, each with the number of its documents.
+pub(crate) fn similar(
+    frequencies: &Frequencies<'_>,
+    slot: &Slot,
+    to: (&str, u8),
+    words_max: usize,
+) -> Result<BTreeMap<String, u64>, SearchFailure> {
+    let mut counts = BTreeMap::new();
+    for word in similar_words(frequencies.searcher, slot, to, &frequencies.deadline)? {
+        if counts.len() == words_max {
+            break;
+        }
+        let count = frequencies.documents_with(&slot.word(&word))?;
+        counts.extend((count > 0).then_some((word, count)));
+    }
+    Ok(counts)
+}
+
 /// Counts in how many documents the words of a field occur.
 pub(crate) struct WordCounter<'a> {
     pub(crate) searcher: &'a Searcher,
@@ -91,28 +110,6 @@ impl WordCounter<'_> {
 
         while counts.len() > most {
             counts.pop_last();
-        }
-        Ok(counts)
-    }
-
-    /// The first of the words within some edits of one.
-    pub(crate) fn similar(
-        &self,
-        to: (&str, u8),
-        words_max: usize,
-    ) -> Result<BTreeMap<String, u64>, SearchFailure> {
-        let mut counts = BTreeMap::new();
-        for word in similar_words(self.searcher, self.slot, to, self.deadline)? {
-            if counts.len() == words_max {
-                break;
-            }
-            let (term, mut count) = (self.slot.word(&word), 0);
-            for part in self.searcher.segment_readers() {
-                let index = part.inverted_index(self.slot.field).map_err(failed)?;
-                let documents = index.read_postings(&term, IndexRecordOption::Basic).map_err(failed)?;
-                count += documents.map_or(Ok(0), |documents| self.count(part, documents))?;
-            }
-            counts.extend((count > 0).then_some((word, count)));
         }
         Ok(counts)
     }

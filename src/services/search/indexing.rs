@@ -158,11 +158,12 @@ impl Indexes {
         Ok(found)
     }
 
-    fn count(&self, search: &Search) -> Result<Statistics, SearchFailure> {
+    fn count(&self, mut search: Search, clock: &Clock) -> Result<Statistics, SearchFailure> {
         let (index, able, all) = self
-            .of(search)
+            .of(&search)
             .ok_or_else(|| SearchFailure::Unavailable("this node does not have the index yet".to_owned()))?;
-        index.count(search, able.len() as f64 / all.max(1) as f64)
+        search.partitions = able;
+        index.statistics(&search, search.partitions.len() < all, time_limit(&search, clock))
     }
 
     fn status(&self, source: &str) -> Vec<IndexStatus> {
@@ -219,7 +220,7 @@ impl Sources {
                 found.map(|found| Answer::Found(Box::new(found)))
             }
             Question::Count(search) => {
-                let counted = self.of(&search, epoch).and_then(|indexes| indexes.count(&search));
+                let counted = self.of(&search, epoch).and_then(|indexes| indexes.count(*search, clock));
                 counted.map(|counted| Answer::Counted(Box::new(counted)))
             }
             Question::Status => {
@@ -258,23 +259,17 @@ impl Sources {
 /// A copy of the search with a short time limit. Other work queues behind this attempt, so a search that takes longer
 /// is restarted on the background pool.
 fn first_attempt(question: &Question) -> Option<Question> {
-    match question {
-        Question::Find(search) if search.within_ms > FIRST_ATTEMPT_MS => {
-            Some(Question::Find(Box::new(Search { within_ms: FIRST_ATTEMPT_MS, ..(**search).clone() })))
-        }
-        _ => None,
-    }
+    let mut first = question.clone();
+    let (Question::Find(search) | Question::Count(search)) = &mut first else { return None };
+    (std::mem::replace(&mut search.within_ms, FIRST_ATTEMPT_MS) > FIRST_ATTEMPT_MS).then_some(first)
 }
 
 /// Subtracts the time already waited from a search's time limit.
-fn with_time_left(question: Question, waited: Duration) -> Question {
-    match question {
-        Question::Find(mut search) => {
-            search.within_ms = search.within_ms.saturating_sub(waited.as_millis() as u64);
-            Question::Find(search)
-        }
-        other => other,
+fn with_time_left(mut question: Question, waited: Duration) -> Question {
+    if let Question::Find(search) | Question::Count(search) = &mut question {
+        search.within_ms = search.within_ms.saturating_sub(waited.as_millis() as u64);
     }
+    question
 }
 
 /// Keeps the indexes of this node up to date until it stops, and answers questions about them.

@@ -150,6 +150,39 @@ fn explanations_add_up_to_the_scores() {
 }
 
 #[test]
+fn statistics_are_those_of_the_requested_partitions_without_deleted_documents() {
+    // Enough for the counts of words to be kept.
+    let with_documents = |is_there: &dyn Fn(usize) -> bool| {
+        let index = open(None, DEFAULT_XML).0;
+        for number in (0..1800).filter(|number| is_there(*number)) {
+            let body = format!("rust {}", "ring ".repeat(number % 97));
+            let fields = json!({"id": number, "body": body, "tags_ss": ["a", (number % 5).to_string()]});
+            let (id, text) =
+                prepare(&default_schema(), serde_json::from_value(fields).unwrap(), NOW_MS).unwrap();
+            index.put(&id, partition(number), &[&text]).unwrap();
+        }
+        index.commit(&Notes::new()).unwrap();
+        index
+    };
+    let asked = Search { partitions: vec![Partition(1)], ..search("body:(rust ring) tags_ss:3") };
+    let of = |index: &Arc<NodeIndex>, has_others| {
+        let (reading, never) = (Reading::of(index), Arc::new(|| false));
+        (
+            reading.statistics(&asked, has_others, never.clone()),
+            reading.find(&asked, has_others, never).unwrap().best_score,
+        )
+    };
+
+    let all = with_documents(&|_| true);
+    assert_eq!(of(&all, true), of(&with_documents(&|number| number % 3 == 1), false));
+
+    (0..500).for_each(|number| all.remove(&number.to_string()).unwrap());
+    all.commit(&Notes::new()).unwrap();
+    assert_eq!(of(&all, true), of(&with_documents(&|number| number % 3 == 1 && number >= 500), false));
+    assert_eq!(of(&all, false), of(&with_documents(&|number| number >= 500), false));
+}
+
+#[test]
 fn a_field_without_words_changes_no_score() {
     // With a hundred other text fields first, it has no slot of its own.
     for others in [0, 100] {

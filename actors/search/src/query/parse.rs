@@ -166,6 +166,10 @@ impl Parser<'_> {
             let query = self.nested()?;
             return self.boosted(query);
         }
+        if self.starts("filter(") && self.eat("filter") {
+            let query = Query::Constant(Box::new(self.primary(field)?), 0.0);
+            return self.boosted(query);
+        }
         let own = self.field()?;
         let field = own.as_deref().or(field);
         let query = self.primary(field)?;

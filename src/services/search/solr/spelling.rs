@@ -51,8 +51,6 @@ struct Options {
     alternatives: usize,
     only_more_popular: bool,
     accuracy: f32,
-    /// A search with more results gets no suggestions.
-    results_max: Option<u64>,
     collations_max: usize,
     tries_max: usize,
 }
@@ -69,8 +67,6 @@ impl Options {
             accuracy
                 .ok_or_else(|| bad(format!("spellcheck.accuracy={:?} is not between 0 and 1", shown(text))))
         })?;
-        let name = "spellcheck.maxResultsForSuggest";
-        let results_max = parameters.get(name).map(|_| parameters.count(name, 0)).transpose()?;
 
         Ok(Self {
             field: field(asking)?,
@@ -78,7 +74,6 @@ impl Options {
             alternatives: count("spellcheck.alternativeTermCount", 0)?,
             only_more_popular: parameters.flag("spellcheck.onlyMorePopular"),
             accuracy,
-            results_max: results_max.map(|results| results as u64),
             collations_max: count("spellcheck.maxCollations", 1)?,
             tries_max: count("spellcheck.maxCollationTries", 0)?,
         })
@@ -96,11 +91,29 @@ fn field(asking: &Asking<'_>) -> Result<String, Problem> {
         _ => return Err(bad("send spellcheck.dictionary once")),
     };
 
-    let has_words = |name: &&str| {
-        asking.schema.definition(name).is_some_and(|field| matches!(field.kind, Kind::Text(_) | Kind::Word))
-    };
-    let why = "spellcheck needs a field with words: name one with spellcheck.dictionary, or with df";
-    name.filter(has_words).map(str::to_owned).ok_or_else(|| bad(why))
+    let name =
+        name.ok_or_else(|| bad("spellcheck needs a field: name one with spellcheck.dictionary or df"))?;
+    match asking.schema.definition(name).map(|field| &field.kind) {
+        Some(Kind::Text(_) | Kind::Word) => Ok(name.to_owned()),
+        _ => Err(bad(format!(
+            "spellcheck takes its words from {:?}, which is no field of text or strings",
+            shown(name)
+        ))),
+    }
+}
+
+/// The number of results above which a search gets no suggestions. A number below 1 is a share of all documents.
+async fn results_max(asking: &Asking<'_>) -> Result<Option<u64>, Problem> {
+    let name = "spellcheck.maxResultsForSuggest";
+    let Some(text) = asking.parameters.get(name) else { return Ok(None) };
+    Ok(Some(match text.trim().parse::<f64>() {
+        Ok(share) if share > 0.0 && share < 1.0 => (share * documents(asking).await? as f64).round() as u64,
+        _ => asking.parameters.count(name, 0)? as u64,
+    }))
+}
+
+async fn documents(asking: &Asking<'_>) -> Result<u64, Problem> {
+    Ok(asking.find(asking.search("*:*".to_owned()), Details::default()).await?.total)
 }
 
 /// A word of the query, and what could replace it.
@@ -117,8 +130,8 @@ struct Checked {
 pub(super) async fn answer(asking: &Asking<'_>, results: u64) -> Result<Entries, Problem> {
     let (parameters, options) = (asking.parameters, Options::of(asking)?);
     let (text, words) = typed::words(asking, &options.field)?;
-    let mut checked = Vec::new();
-    if options.results_max.is_none_or(|most| results <= most) {
+    let (results_max, mut checked) = (results_max(asking).await?, Vec::new());
+    if results_max.is_none_or(|most| results <= most) {
         checked = check(asking, words, &options).await?;
     }
 
@@ -132,7 +145,7 @@ pub(super) async fn answer(asking: &Asking<'_>, results: u64) -> Result<Entries,
     let suggestions = doubted.iter().map(|word| shown_word(word, text, is_extended));
     let mut all = entries([("suggestions", Output::Pairs(suggestions.collect()))]);
     if is_extended {
-        let is_correct = results > options.results_max.unwrap_or(0);
+        let is_correct = results > results_max.unwrap_or(0);
         all.push(("correctlySpelled".to_owned(), Output::Bool(is_correct)));
     }
     if parameters.flag("spellcheck.collate") {
@@ -163,8 +176,7 @@ async fn check(
     let checks_known = options.only_more_popular || options.alternatives > 0;
     let mut documents_max = 0;
     if checks_known && words.iter().any(|word| word.documents > 0) {
-        let all = asking.find(asking.search("*:*".to_owned()), Details::default()).await?.total;
-        documents_max = (all as f64 * RARE_SHARE_MAX).ceil() as u64;
+        documents_max = (documents(asking).await? as f64 * RARE_SHARE_MAX).ceil() as u64;
     }
     let is_doubted = |word: &&mut Checked| {
         word.documents <= documents_max && LETTERS.contains(&word.typed.word.chars().count())
@@ -228,11 +240,12 @@ async fn collations(
     let choices = |word: &'_ Checked| word.suggestions.len() + usize::from(word.may_stay);
     let is_tried = options.tries_max > 0;
     // The first one is the query itself if all of its words may stay.
-    let is_first_unchanged = words.iter().all(|word| word.may_stay);
-    let combinations = Combinations::new(words.iter().map(choices).collect()).skip(is_first_unchanged.into());
+    let unchanged = usize::from(words.iter().all(|word| word.may_stay));
+    let wanted = if is_tried { options.tries_max } else { options.collations_max };
+    let combinations = Combinations::new(words.iter().map(choices).collect(), unchanged + wanted);
 
     let mut all = Vec::new();
-    for choice in combinations.take(if is_tried { options.tries_max } else { options.collations_max }) {
+    for choice in combinations.skip(unchanged) {
         if all.len() == options.collations_max {
             break;
         }
@@ -261,7 +274,14 @@ async fn results_of(asking: &Asking<'_>, query: &str) -> Result<u64, Problem> {
     });
     let parameters = asking.parameters.with(&own.chain([("q", query.to_owned())]).collect::<Vec<_>>());
     super::table::check(super::Routes::Reads, &parameters)?;
-    select::count(&asking.with(&parameters)?).await
+
+    match select::count(&asking.with(&parameters)?).await {
+        // The text of `spellcheck.q` need not be a valid query.
+        Err(problem) if problem.status().is_client_error() && parameters.get("spellcheck.q").is_some() => {
+            Ok(0)
+        }
+        counted => counted,
+    }
 }
 
 fn shown_collation(

@@ -47,13 +47,16 @@ pub(super) struct Combinations {
     counts: Vec<usize>,
     /// Those that can come next, with their sum.
     waiting: BTreeSet<(usize, Vec<usize>)>,
+    /// How many more are wanted.
+    left: usize,
 }
 
 impl Combinations {
-    pub(super) fn new(counts: Vec<usize>) -> Self {
+    /// The first `wanted` of them.
+    pub(super) fn new(counts: Vec<usize>, wanted: usize) -> Self {
         debug_assert!(!counts.contains(&0));
         let first = (!counts.is_empty()).then(|| (0, vec![0; counts.len()]));
-        Self { waiting: first.into_iter().collect(), counts }
+        Self { waiting: first.into_iter().collect(), counts, left: wanted }
     }
 }
 
@@ -61,11 +64,18 @@ impl Iterator for Combinations {
     type Item = Vec<usize>;
 
     fn next(&mut self) -> Option<Vec<usize>> {
+        self.left = self.left.checked_sub(1)?;
         let (sum, ranks) = self.waiting.pop_first()?;
-        for word in (0..ranks.len()).filter(|word| ranks[*word] + 1 < self.counts[*word]) {
+
+        // Of those with the same sum, the one that changes a later word comes first.
+        let changeable = (0..ranks.len()).rev().filter(|word| ranks[*word] + 1 < self.counts[*word]);
+        for word in changeable.take(self.left) {
             let mut next = ranks.clone();
             next[word] += 1;
             self.waiting.insert((sum + 1, next));
+            if self.waiting.len() > self.left {
+                self.waiting.pop_last();
+            }
         }
         Some(ranks)
     }
@@ -86,9 +96,10 @@ mod tests {
 
     #[test]
     fn each_combination_comes_once_and_the_best_first() {
-        let all: Vec<_> = Combinations::new(vec![2, 1, 3]).collect();
+        let all: Vec<_> = Combinations::new(vec![2, 1, 3], 9).collect();
         assert_eq!(all, [[0, 0, 0], [0, 0, 1], [1, 0, 0], [0, 0, 2], [1, 0, 1], [1, 0, 2]]);
-        assert_eq!(Combinations::new(vec![100; 100]).take(100).count(), 100);
-        assert_eq!(Combinations::new(Vec::new()).count(), 0);
+        assert!((0..6).all(|wanted| Combinations::new(vec![2, 1, 3], wanted).eq(all[..wanted].to_vec())));
+        assert_eq!(Combinations::new(vec![100; 1000], 100).count(), 100);
+        assert_eq!(Combinations::new(Vec::new(), 9).count(), 0);
     }
 }

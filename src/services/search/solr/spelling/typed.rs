@@ -4,12 +4,10 @@ use super::super::asking::Asking;
 use super::super::bad;
 use ringwork_index::query_words;
 use ringwork_node::front::Problem;
-use ringwork_search::limits::QUERY_BYTES_MAX;
+use ringwork_search::limits::{CLAUSES_MAX, QUERY_BYTES_MAX};
 use ringwork_search::query::local::Local;
 use std::ops::Range;
 
-/// The most words of a query that is checked.
-const WORDS_MAX: usize = 128;
 /// The characters that have a meaning in a query.
 const SYNTAX: &str = "+-!():^[]\"{}~*?|&/\\";
 
@@ -42,8 +40,8 @@ pub(super) fn words<'a>(asking: &Asking<'a>, field: &str) -> Result<(&'a str, Ve
     words.retain(|typed| {
         typed.word.chars().any(char::is_alphabetic) && text.get(typed.place.clone()).is_some()
     });
-    if words.len() > WORDS_MAX {
-        return Err(bad(format!("spellcheck takes at most {WORDS_MAX} words; send fewer in spellcheck.q")));
+    if words.len() > CLAUSES_MAX {
+        return Err(bad(format!("spellcheck takes at most {CLAUSES_MAX} words; send fewer in spellcheck.q")));
     }
     Ok((text, words))
 }
@@ -62,8 +60,9 @@ fn without_syntax(query: &str) -> Vec<Range<usize>> {
         let is_field = next == Some(':') && !query[end + 1..].starts_with(char::is_whitespace);
         let is_pattern =
             part.trim_end_matches('?').contains(['*', '?']) || part.starts_with('/') || next == Some('~');
-        if !(part.is_empty() || is_in_range || is_field || is_pattern || ["AND", "OR", "NOT"].contains(&part))
-        {
+        let is_operator = ["AND", "OR", "NOT"].contains(&part)
+            || next == Some('(') && part.trim_start_matches(['+', '-', '!']) == "filter";
+        if !(part.is_empty() || is_in_range || is_field || is_pattern || is_operator) {
             parts.push(at + part.len() - part.trim_start_matches(['+', '-', '!']).len()..end);
         }
 
@@ -108,7 +107,7 @@ mod tests {
             without_syntax(query).into_iter().map(|part| &query[part]).collect::<Vec<_>>()
         };
         assert_eq!(parts(r#"{!df=name}+title:(rnig OR "réd hta") -caot"#), ["rnig", "réd", "hta", "caot"]);
-        assert_eq!(parts("run* r?ng /r.ng/ rnig~ n_i:[abcd TO efgh} last"), ["last"]);
+        assert_eq!(parts("run* r?ng /r.ng/ rnig~ n_i:[abcd TO efgh} +filter(last)"), ["last"]);
         assert_eq!(parts("note: [whre] is it?"), ["note", "whre", "is", "it?"]);
     }
 
