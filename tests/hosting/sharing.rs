@@ -9,13 +9,16 @@ use ringwork_core::cluster::metadata::features::SHARED_SETTINGS;
 use ringwork_core::cluster::metadata::{Metadata, NamespaceName, Stage, features};
 use ringwork_core::module::store::memory::MemoryStore;
 use ringwork_core::module::vnode::Vnode;
-use ringwork_runtime::context::administration::{AdministrationRefusal, Change, ClusterSetting};
+use ringwork_runtime::context::administration::{
+    AdministrationRefusal, Availability, Change, ClusterSetting, MemberStatus,
+};
 use ringwork_runtime::context::metadata::{catch_up, change};
 use ringwork_runtime::context::repair_monitor::RepairSettings;
 use ringwork_runtime::node::{ClusterOptions, Keep, Node, NodeLimits, NodeOptions};
 use ringwork_runtime::platform::randomness::Randomness;
 use ringwork_runtime::platform::spawner::Placement;
 use std::collections::BTreeSet;
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::path::Path;
 use std::sync::Arc;
@@ -79,7 +82,8 @@ impl Machine {
     pub(crate) fn options(&mut self, seed: Option<SocketAddr>, own: BTreeSet<String>) -> NodeOptions {
         self.starts += 1;
         let seeds = seed.map(|seed| seed.to_string()).into_iter().collect();
-        let seed = u64::from(self.listen.port()) << 16 | self.starts;
+        // The node's id follows from this. Machines can have the same port, but not the same host.
+        let seed = BuildHasherDefault::<DefaultHasher>::default().hash_one((self.listen, self.starts));
         let store = Arc::new(GatedStore { inner: self.store.clone(), gate: self.gate.clone() });
         NodeOptions {
             name: self.name.clone(),
@@ -123,9 +127,15 @@ pub(crate) async fn become_one(nodes: &[Node]) {
     })
     .await;
     for node in nodes {
-        eventually("all are members", async || {
-            let status = node.administration().cluster_status();
-            status.members.len() == count && status.members.iter().all(|member| member.status == "valid")
+        // Until a node knows that another one is up and runs a module, it sends that one's writes to a fallback.
+        eventually("all are members that take requests", async || {
+            let members = node.administration().cluster_status().members;
+            let takes_requests = |member: &MemberStatus| {
+                member.status == "valid"
+                    && member.available == Availability::Up
+                    && !member.services.is_empty()
+            };
+            members.len() == count && members.iter().all(takes_requests)
         })
         .await;
     }
