@@ -190,7 +190,7 @@ def difference(ours: Any, solrs: Any, place: str) -> str | None:
     elif isinstance(ours, list) and isinstance(solrs, list) and len(ours) == len(solrs):
         found = (difference(one, other, f"{place}[{at}]") for at, (one, other) in enumerate(zip(ours, solrs)))
     elif isinstance(ours, float) and isinstance(solrs, float):
-        return None if math.isclose(ours, solrs, rel_tol=1e-3) else f"{place}: {ours}, Solr {solrs}"
+        return None if math.isclose(ours, solrs, rel_tol=1e-3, abs_tol=1e-9) else f"{place}: {ours}, Solr {solrs}"
     else:
         is_same = ours == solrs or (ours, solrs) == (None, "NaN")
         return None if is_same else f"{place}: {ours!s:.200}, Solr {solrs!s:.200}"

@@ -151,9 +151,11 @@ fn words_and_queries_are_suggested() {
             spelled("q=red&spellcheck.q=coam (&spellcheck.collate=on&spellcheck.maxCollationTries=1")["collations"],
             json!([])
         );
-        let is_suggested =
-            |share| !spelled(&format!("q=red coam&spellcheck.maxResultsForSuggest={share}")).is_null();
-        assert_eq!([0.2, 0.4].map(is_suggested), [false, true], "two of six documents are found");
+        let is_suggested = |share| {
+            !spelled(&format!("q=red coam&fq=*:*&fq=name_t:*&spellcheck.maxResultsForSuggest={share}"))
+                .is_null()
+        };
+        assert_eq!([0.28, 0.4].map(is_suggested), [false, true], "two of five documents are found");
         assert!(!spelled(&format!("q={}coam", "red ".repeat(200))).is_null());
 
         let known = spelled("q=coal&spellcheck.alternativeTermCount=1&spellcheck.collate=true");

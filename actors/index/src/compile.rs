@@ -16,6 +16,7 @@ use crate::excluded::Excluded;
 use crate::explain::{Description, Rarity, as_asked, described};
 use crate::frequencies::{Frequencies, Scored};
 use crate::highlight::Mark;
+use crate::in_order::InOrder;
 use crate::slots::{Slot, SlotKind};
 use dismax::Spread;
 pub(crate) use patterns::similar_words;
@@ -55,6 +56,8 @@ pub(crate) struct Compiler<'a> {
     pub(crate) deadline: Deadline,
     /// False if only the words that have a score are wanted. Patterns have none.
     pub(crate) expands_patterns: bool,
+    /// Whether scores must be the same on all replicas to their last digit, see [`crate::in_order`].
+    pub(crate) adds_in_order: bool,
     /// Whether queries get descriptions, see [`crate::explain`].
     pub(crate) describes: Cell<bool>,
     /// The number of clauses so far, of all queries of the search.
@@ -290,7 +293,20 @@ impl<'a> Compiler<'a> {
 
     /// Several queries as one.
     pub(crate) fn joined(&self, clauses: Vec<(Occur, Compiled)>) -> Compiled {
-        described(Description::sum(&clauses, 0), Box::new(BooleanQuery::new(self.timed(clauses))))
+        described(Description::sum(&clauses, 0), self.summed(BooleanQuery::new(self.timed(clauses))))
+    }
+
+    fn summed(&self, query: BooleanQuery) -> Compiled {
+        if self.needs_order(query.clauses().len()) {
+            Box::new(InOrder { query, tie: None })
+        } else {
+            Box::new(query)
+        }
+    }
+
+    /// The sum of two numbers is the same in any order.
+    fn needs_order(&self, clauses: usize) -> bool {
+        self.adds_in_order && clauses > 2
     }
 
     fn timed(&self, clauses: Vec<(Occur, Compiled)>) -> Vec<(Occur, Compiled)> {
@@ -343,7 +359,7 @@ impl<'a> Compiler<'a> {
             0 => self.joined(parts),
             _ => described(
                 Description::sum(&parts, needed),
-                Box::new(BooleanQuery::with_minimum_required_clauses(self.timed(parts), needed)),
+                self.summed(BooleanQuery::with_minimum_required_clauses(self.timed(parts), needed)),
             ),
         }
     }

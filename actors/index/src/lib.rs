@@ -4,9 +4,9 @@
 //!
 //! Read the modules in this order: [`node_index`] (one index: documents in, commits), `slots` and `layout` (fields of
 //! documents as fields of tantivy), `analysis` (text as words), `compile` (a query as one of tantivy's), `frequencies`
-//! (scores) with `tallies`, `phrase`, `nested` and `excluded` (queries of our own), `columns` (values of fields),
-//! `collect` (the best results), `counts` (facets), `search` (a whole search), `highlight`, `explain` (how a score
-//! comes about), `words` (the words of a field), `deadline` (the time limit), `writer_files` (how merges read).
+//! (scores) with `tallies`, `phrase`, `nested`, `in_order` and `excluded` (queries of our own), `columns` (values of
+//! fields), `collect` (the best results), `counts` (facets), `search` (a whole search), `highlight`, `explain` (how a
+//! score comes about), `words` (the words of a field), `deadline` (the time limit), `writer_files` (how merges read).
 
 mod analysis;
 mod collect;
@@ -18,6 +18,7 @@ mod excluded;
 mod explain;
 mod frequencies;
 mod highlight;
+mod in_order;
 mod known;
 mod layout;
 mod nested;

@@ -66,7 +66,8 @@ impl Reading {
         has_others: bool,
         time_is_over: TimeIsOver,
     ) -> Result<Found, SearchFailure> {
-        let run = Run::new(self, search, has_others, time_is_over);
+        let mut run = Run::new(self, search, has_others, time_is_over);
+        run.compiler.adds_in_order = details.has_stable_scores;
         let found = catch_unwind(AssertUnwindSafe(|| run.find(details)));
         let found = found.unwrap_or_else(|_| Err(failed("a search has ended with a panic")));
 
@@ -155,6 +156,7 @@ impl<'a> Run<'a> {
             now_ms: search.now_ms,
             deadline,
             expands_patterns: true,
+            adds_in_order: false,
             describes: Default::default(),
             clauses: Default::default(),
             words: Default::default(),

@@ -153,6 +153,9 @@ pub struct Details {
     pub summarises: bool,
     /// Whether all values of a field are returned, also those without marks.
     pub keeps_values: bool,
+    /// Whether scores must be the same on all replicas to their last digit, which takes longer.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub has_stable_scores: bool,
     /// Whether each result says how its score comes about, under [`EXPLANATION`] in its highlights.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub explains: bool,

@@ -308,6 +308,7 @@ impl NodeSearch {
 fn for_earlier_releases(mut details: Details) -> Result<Option<Highlight>, SearchFailure> {
     let highlight = details.highlights.pop();
     (details.fields, details.facet_values, details.explains, details.shows_queries) = Default::default();
+    details.has_stable_scores = false;
     let why = "spelling and these options of highlighting need all nodes to be upgraded";
     if details == Details::default() {
         Ok(highlight)

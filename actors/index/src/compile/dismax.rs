@@ -3,6 +3,7 @@
 
 use super::{Compiled, Compiler, Named, Outcome, Scope, boosted, occur, wrong};
 use crate::explain::{Description, described};
+use crate::in_order::InOrder;
 use crate::slots::SlotKind;
 use ringwork_search::query::dismax::{Typed, needed_clauses, plain_text, weighted_fields};
 use ringwork_search::query::{Clause, Query as Asked};
@@ -10,7 +11,7 @@ use ringwork_search::request::SearchFailure;
 use ringwork_search::value::shown;
 use std::str::FromStr;
 use std::sync::Arc;
-use tantivy::query::{DisjunctionMaxQuery, EmptyQuery, Occur};
+use tantivy::query::{BooleanQuery, DisjunctionMaxQuery, EmptyQuery, Occur};
 
 /// Where words without a field are searched.
 pub(super) struct Spread {
@@ -157,6 +158,12 @@ impl Compiler<'_> {
         }
         let description = Description::best(&each, tie);
         let each = self.timed(each.into_iter().map(|query| (Occur::Should, query)).collect());
+        if self.needs_order(each.len()) {
+            return Some(described(
+                description,
+                Box::new(InOrder { query: BooleanQuery::new(each), tie: Some(tie) }),
+            ));
+        }
         let each = each.into_iter().map(|(_, query)| query).collect();
         Some(described(description, Box::new(DisjunctionMaxQuery::with_tie_breaker(each, tie))))
     }

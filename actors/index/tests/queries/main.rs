@@ -183,6 +183,49 @@ fn statistics_are_those_of_the_requested_partitions_without_deleted_documents() 
 }
 
 #[test]
+fn stable_scores_do_not_depend_on_the_parts_of_an_index() {
+    let mut details = Details::default();
+    details.has_stable_scores = true;
+    let stable = |index: &Arc<NodeIndex>, query: &str| {
+        Reading::of(index).find_with(&search(query), &details, true, Arc::new(|| false)).unwrap()
+    };
+
+    // Which word is the rarest differs from part to part.
+    let [in_parts, in_one_part] = [20, 100].map(|part_size| {
+        let index = open(None, DEFAULT_XML).0;
+        for number in 0..100 {
+            let word =
+                |(word, at): (&str, usize)| format!("{word} ").repeat((number * at + number / 20) % (at + 2));
+            let text = |from| ["a", "b", "c", "d", "e"].into_iter().zip(from..).map(word).collect::<String>();
+            let fields = serde_json::from_value(json!({"id": number, "x": text(3), "y": text(5)})).unwrap();
+            let (id, text) = prepare(&default_schema(), fields, NOW_MS).unwrap();
+            index.put(&id, partition(number), &[&text]).unwrap();
+            if (number + 1) % part_size == 0 {
+                index.commit(&Notes::new()).unwrap();
+            }
+        }
+        index
+    });
+    let queries =
+        ["x:(+a +b +c +d +e)", "x:(a b c^0.3 -d e)", "{!edismax qf='x y^2 text' tie=0.3 mm=3}a b c d"];
+    queries
+        .iter()
+        .for_each(|query| assert_eq!(stable(&in_parts, query), stable(&in_one_part, query), "{query}"));
+
+    let corpus = index(None);
+    let all =
+        queries.iter().map(|query| (&in_parts, *query)).chain(QUERIES.lines().map(|query| (&corpus, query)));
+    for (index, query) in all {
+        let (found, usual) = (stable(index, query), find(index, &search(query)).unwrap());
+        let is_near = |(one, other): (&Hit, &Hit)| (one.score - other.score).abs() <= 1e-5 * one.score;
+        assert!(
+            found.total == usual.total && found.results.iter().zip(&usual.results).all(is_near),
+            "{query}"
+        );
+    }
+}
+
+#[test]
 fn a_field_without_words_changes_no_score() {
     // With a hundred other text fields first, it has no slot of its own.
     for others in [0, 100] {

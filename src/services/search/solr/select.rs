@@ -47,6 +47,7 @@ pub(super) async fn answer(asking: &Asking<'_>, needs_whole: bool) -> Result<Sel
     }
     let debugging = Debugging::begin(asking, &mut search, &mut details)?;
     let order = search.order();
+    details.has_stable_scores = mark.is_some() && order.iter().any(|by| by.field.is_none());
     let mut found = asking.find(search, details).await?;
 
     let mut hits = found.results.split_off(start.min(found.results.len()));
@@ -84,13 +85,8 @@ pub(super) async fn answer(asking: &Asking<'_>, needs_whole: bool) -> Result<Sel
     Ok(Selected { page, more, hits })
 }
 
-/// The number of documents that a search finds.
-pub(super) async fn count(asking: &Asking<'_>) -> Result<u64, Problem> {
-    Ok(asking.find(query_and_filters(asking)?.0, Details::default()).await?.total)
-}
-
 /// Also returns the tags of the query, and then those of each filter.
-fn query_and_filters(asking: &Asking<'_>) -> Result<(Search, Vec<Vec<String>>), Problem> {
+pub(super) fn query_and_filters(asking: &Asking<'_>) -> Result<(Search, Vec<Vec<String>>), Problem> {
     let (text, parser) = (asking.parameters.get("q").unwrap_or_default(), asking.parameters.get("defType"));
     // What people type into a search box has no local parameters.
     let labelled =

@@ -102,18 +102,24 @@ fn field(asking: &Asking<'_>) -> Result<String, Problem> {
     }
 }
 
-/// The number of results above which a search gets no suggestions. A number below 1 is a share of all documents.
+/// The number of results above which a search gets no suggestions. A number below 1 is a share of the documents that
+/// pass the narrowest filter; without filters there is no limit then.
 async fn results_max(asking: &Asking<'_>) -> Result<Option<u64>, Problem> {
     let name = "spellcheck.maxResultsForSuggest";
     let Some(text) = asking.parameters.get(name) else { return Ok(None) };
-    Ok(Some(match text.trim().parse::<f64>() {
-        Ok(share) if share > 0.0 && share < 1.0 => (share * documents(asking).await? as f64).round() as u64,
-        _ => asking.parameters.count(name, 0)? as u64,
-    }))
+    let Some(share) = text.trim().parse::<f64>().ok().filter(|share| *share > 0.0 && *share < 1.0) else {
+        return Ok(Some(asking.parameters.count(name, 0)? as u64));
+    };
+
+    let mut counts = Vec::new();
+    for filter in select::query_and_filters(asking)?.0.filters {
+        counts.push(count(asking, asking.search(filter)).await?);
+    }
+    Ok(counts.into_iter().min().map(|documents| (share * documents as f64).round() as u64))
 }
 
-async fn documents(asking: &Asking<'_>) -> Result<u64, Problem> {
-    Ok(asking.find(asking.search("*:*".to_owned()), Details::default()).await?.total)
+async fn count(asking: &Asking<'_>, search: Search) -> Result<u64, Problem> {
+    Ok(asking.find(search, Details::default()).await?.total)
 }
 
 /// A word of the query, and what could replace it.
@@ -176,7 +182,8 @@ async fn check(
     let checks_known = options.only_more_popular || options.alternatives > 0;
     let mut documents_max = 0;
     if checks_known && words.iter().any(|word| word.documents > 0) {
-        documents_max = (documents(asking).await? as f64 * RARE_SHARE_MAX).ceil() as u64;
+        let all = count(asking, asking.search("*:*".to_owned())).await?;
+        documents_max = (all as f64 * RARE_SHARE_MAX).ceil() as u64;
     }
     let is_doubted = |word: &&mut Checked| {
         word.documents <= documents_max && LETTERS.contains(&word.typed.word.chars().count())
@@ -275,7 +282,9 @@ async fn results_of(asking: &Asking<'_>, query: &str) -> Result<u64, Problem> {
     let parameters = asking.parameters.with(&own.chain([("q", query.to_owned())]).collect::<Vec<_>>());
     super::table::check(super::Routes::Reads, &parameters)?;
 
-    match select::count(&asking.with(&parameters)?).await {
+    let other = asking.with(&parameters)?;
+    let counted = async { count(&other, select::query_and_filters(&other)?.0).await };
+    match counted.await {
         // The text of `spellcheck.q` need not be a valid query.
         Err(problem) if problem.status().is_client_error() && parameters.get("spellcheck.q").is_some() => {
             Ok(0)
