@@ -195,10 +195,13 @@ impl<V: Vnode> ServiceCore<V> {
     /// reason.
     pub(crate) fn post(self: &Arc<Self>, partition: Partition, request: Request<V>) {
         let request = with_sealed(self, partition, request);
+        let is_master_busy = || self.master().is_some_and(|master| master.depth() > 0);
         let refused = self.routes.find(partition, |postbox| match postbox {
             // A listing reads only this replica. So it must not overtake a write that has waited for the vnode to start
             // and is still at the master.
-            Some(_) if matches!(request.task, Task::Page(_)) => self.want(partition, request),
+            Some(_) if matches!(request.task, Task::Page(_)) && is_master_busy() => {
+                self.want(partition, request)
+            }
             Some(postbox) => postbox.post(request).err().map(|full| full.0),
             // Do not open a vnode only to answer that another node holds the partition.
             None => match self.node.ring.load().judge(

@@ -1,8 +1,7 @@
 //! The vnode master of one service. It starts a vnode with its first request, restarts it from its store after a panic
 //! (the first time at once, then with growing pauses), and stops all vnodes cleanly. It publishes the routing table in
-//! which requests find the address of a vnode. Requests to a vnode that does not run wait in the master. The pages of
-//! listings pass through it to stay behind them; other requests go directly to the vnode. `handoff` has its tasks for
-//! transfers.
+//! which requests find the address of a vnode. Requests to a vnode that does not run wait in the master. While it is
+//! busy, the pages of listings pass through it to stay behind them. `handoff` has its tasks for transfers.
 
 mod handoff;
 
@@ -446,14 +445,17 @@ async fn open_and_start<V: Vnode>(
     let permits = Permits::new(node.limits.vnode_in_flight_max);
     let starter = move || {
         let (table, to_master) = (service.clone(), master.clone());
-        VnodeActor::create(|ctx| {
-            let mut actor = VnodeActor::new(partition, service, master, opened);
-            let postbox = Postbox::new(ctx.address(), permits);
-            actor.set_postbox(postbox.clone());
-            table.routes.publish(partition, postbox);
-            actor
-        });
-        to_master.post_control(MasterMessage::Started(partition));
+        let create = || {
+            VnodeActor::create(|ctx| {
+                let mut actor = VnodeActor::new(partition, service, master, opened);
+                let postbox = Postbox::new(ctx.address(), permits);
+                actor.set_postbox(postbox.clone());
+                table.routes.publish(partition, postbox);
+                actor
+            });
+        };
+        // Whoever finds the address also finds the master busy, until it has forwarded the requests that wait.
+        to_master.post_control_after(create, MasterMessage::Started(partition));
     };
     if node.spawner.on_shard(partition.0 as usize, starter) {
         Ok(())

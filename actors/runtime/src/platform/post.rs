@@ -35,7 +35,7 @@ impl Permits {
 
     /// Number of permits in use.
     pub fn used(&self) -> usize {
-        self.used.load(Ordering::Relaxed)
+        self.used.load(Ordering::Acquire)
     }
 }
 
@@ -44,7 +44,7 @@ pub struct Permit(Arc<Permits>);
 
 impl Drop for Permit {
     fn drop(&mut self) {
-        self.0.used.fetch_sub(1, Ordering::Relaxed);
+        self.0.used.fetch_sub(1, Ordering::Release);
     }
 }
 
@@ -117,6 +117,19 @@ impl<A: Actor> Postbox<A> {
         A::Context: ToEnvelope<A, Posted<M>>,
     {
         self.deliver(Posted { message, permit: None });
+    }
+
+    /// Sends a control message after `prepare`. It counts for [`Self::depth`] from before that, also beyond the limit.
+    pub(crate) fn post_control_after<M>(&self, prepare: impl FnOnce(), message: M)
+    where
+        M: Send + 'static,
+        A: Handler<Posted<M>>,
+        A::Context: ToEnvelope<A, Posted<M>>,
+    {
+        self.permits.used.fetch_add(1, Ordering::Relaxed);
+        let permit = Some(Permit(self.permits.clone()));
+        prepare();
+        self.deliver(Posted { message, permit });
     }
 
     #[allow(clippy::disallowed_methods)] // the only place where this is allowed
