@@ -190,7 +190,9 @@ def difference(ours: Any, solrs: Any, place: str) -> str | None:
     elif isinstance(ours, list) and isinstance(solrs, list) and len(ours) == len(solrs):
         found = (difference(one, other, f"{place}[{at}]") for at, (one, other) in enumerate(zip(ours, solrs)))
     elif isinstance(ours, float) and isinstance(solrs, float):
-        return None if math.isclose(ours, solrs, rel_tol=1e-3, abs_tol=1e-9) else f"{place}: {ours}, Solr {solrs}"
+        # Where all scores are 0, Solr gives Java's smallest float as the largest.
+        is_same = math.isclose(ours, solrs, rel_tol=1e-3) or (ours, solrs) == (0.0, 1.4e-45)
+        return None if is_same else f"{place}: {ours}, Solr {solrs}"
     else:
         is_same = ours == solrs or (ours, solrs) == (None, "NaN")
         return None if is_same else f"{place}: {ours!s:.200}, Solr {solrs!s:.200}"

@@ -93,20 +93,6 @@ impl<const BLOCKS: bool> Cluster<BLOCKS> {
         self.probe(number).at(key).send(Ask::Entries).await.unwrap()
     }
 
-    /// The same from the first read that is neither refused nor degraded, as reads are while data moves.
-    async fn complete_entries(&self, number: usize, key: &str) -> BTreeMap<String, u64> {
-        let degraded = || self.nodes[number].core().telemetry.reads_degraded.value();
-        let mut entries = None;
-        until("a read is complete", async || {
-            let before = degraded();
-            entries =
-                self.probe(number).at(key).send(Ask::Entries).await.ok().filter(|_| degraded() == before);
-            entries.is_some()
-        })
-        .await;
-        entries.unwrap()
-    }
-
     /// Has the first replica do something.
     async fn first(&self, key: &str, what: Do) -> Result<u64, CallError> {
         self.probe(1).at(key).send(First(what)).await
@@ -290,10 +276,7 @@ fn a_call_that_is_awaited_during_a_handoff_is_kept() {
 
         until("the old actors have ended", async || cluster.journal.count("deleted") == 6).await;
         for number in 0..24 {
-            assert_eq!(
-                cluster.complete_entries(1, &format!("k{number}")).await,
-                map([("told", 1), ("x", 1)])
-            );
+            assert_eq!(cluster.entries(1, &format!("k{number}")).await, map([("told", 1), ("x", 1)]));
         }
     });
 }
