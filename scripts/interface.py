@@ -5,9 +5,9 @@
     scripts/interface.py --record COMMIT    stores the interface of a new release there
 
 An interface is a set of facts, such as "this path names that type" or "this method has that signature", taken from
-rustdoc's JSON. A release's facts must still hold. Differences that the last release already had are accepted, so that
-list cannot grow. cargo-semver-checks cannot do this here: it does not follow re-exports between crates, counts hidden
-items as removed, and does not compare types.
+rustdoc's JSON. A release's facts must still hold. Only the differences between the first two releases are accepted, so
+that list cannot grow. cargo-semver-checks cannot do this here: it does not follow re-exports between crates, counts
+hidden items as removed, and does not compare types.
 """
 
 import gzip
@@ -23,7 +23,7 @@ from typing import Any
 
 ROOT = Path(__file__).resolve().parent.parent
 # Oldest first.
-RELEASES = ["53a7b6e", "fb13881"]
+RELEASES = ["53a7b6e", "fb13881", "ae17ef0"]
 FACADE_CRATES = ["ringwork", "ringwork_node", "ringwork_sim"]
 FACADE_ITEMS_MAX = 300
 # The compiler implements these by itself, and programs cannot or should not rely on them.
@@ -298,12 +298,13 @@ def differences(before: set[Fact], now: set[Fact]) -> set[str]:
 
 
 def check() -> bool:
-    interface, last = read_tree(ROOT), read_release(RELEASES[-1])
+    interface, second = read_tree(ROOT), read_release(RELEASES[1])
     is_good = True
     for commit in RELEASES:
         release = read_release(commit)
-        breaks = differences(release, interface.facts) - differences(release, last)
-        breaks = {line for line in breaks if not WIDENED.match(line)}
+        breaks = differences(release, interface.facts)
+        if commit in RELEASES[:2]:
+            breaks = {line for line in breaks - differences(release, second) if not WIDENED.match(line)}
         print(*sorted(breaks), f"{commit}: {len(release)} facts, {len(breaks)} new differences", sep="\n")
         is_good &= not breaks
 

@@ -1,16 +1,22 @@
 #!/usr/bin/env bash
 # The examples, tests and benchmarks of a release are programs that were written against it. This compiles them,
 # unchanged, with today's crates. scripts/interface.py compares the interfaces themselves.
+#
+#   scripts/released-programs.sh             those of all releases
+#   scripts/released-programs.sh COMMIT...   those of some
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
-for commit in 53a7b6e fb13881; do
+[ $# -gt 0 ] || set -- 53a7b6e fb13881 ae17ef0
+
+for release in "$@"; do
+  commit="$(git rev-parse --verify "$release^{commit}" | cut -c1-7)"
   programs="$PWD/target/released/$commit"
   rm -rf "$programs"
   mkdir -p "$programs"
   git archive "$commit" | tar -x -C "$programs"
   cp Cargo.lock "$programs"
-  mv "$programs"/actors/runtime/tests/* "$programs/tests"
+  [ ! -d "$programs/actors/runtime/tests" ] || mv "$programs"/actors/runtime/tests/* "$programs/tests"
   mv "$programs"/actors/{core,runtime}/benches/*.rs "$programs/examples"
   rm "$programs/src/lib.rs"
   # A known difference: this test matches all variants of `settings::Kind`.
@@ -19,7 +25,15 @@ for commit in 53a7b6e fb13881; do
   sed -i -e '/^\(default-\)\?members = /d' -e '/^\[lib\]/,/^$/d' -e 's|path = "actors/|path = "../../../actors/|' \
     -e '/^\[package\]/,/^$/s/^name = .*/name = "programs"/' \
     -e 's|^\[dependencies\]|&\nringwork = { path = "../../..", version = "0.1" }|' "$programs/Cargo.toml"
-  cargo check --manifest-path "$programs/Cargo.toml" --target-dir target --all-targets --keep-going \
-    --message-format short 2>"$programs.log" || { grep error "$programs.log" >&2; exit 1; }
+  # Since ae17ef0 the benchmarks are a package of their own.
+  if [ -e "$programs/benches/Cargo.toml" ]; then
+    sed -i -e 's|^\[workspace\]|&\nmembers = ["benches"]|' \
+      -e 's|^ringwork = { path = "\."|ringwork = { path = "../../.."|' "$programs/Cargo.toml"
+    sed -i 's/^name = "ringwork-benches"/name = "programs-benches"/' "$programs/benches/Cargo.toml"
+  fi
+
+  cargo check --manifest-path "$programs/Cargo.toml" --target-dir "${CARGO_TARGET_DIR:-target}" --workspace \
+    --all-targets --keep-going --message-format short 2>"$programs.log" ||
+    { grep error "$programs.log" >&2; exit 1; }
   echo "the programs of $commit compile"
 done

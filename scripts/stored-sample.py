@@ -4,9 +4,11 @@ of what must be found in them. tests/process/cluster/stored.rs starts today's pr
 
   scripts/stored-sample.py PROGRAM COMMIT        writes tests/process/stored/COMMIT-*.{tar.gz,json}
 
-PROGRAM is that commit's example `notes`, a whole node with a module of items.
+PROGRAM is that commit's example `notes`, a whole node with a module of items. Its examples `durable_chat` and `auction`
+must be in the same directory.
 `alone` is one node that was stopped in peace. `cluster` is three nodes that were killed: one was down and hints wait for
 it, one was being given partitions, and one idempotency key got two ids on two sides that did not see each other.
+`actors` and `timers` are one killed node each, of those two examples. All samples of one node also have backups of it.
 Ports: PORT (24900) and the nine after it. It wants tar; nothing but Python's standard library."""
 import atexit, http.client, json, os, shutil, signal, subprocess, sys, tempfile, time
 
@@ -198,6 +200,73 @@ def fill_items(node: Node) -> list[str]:
     ]
 
 
+def datatype_path(kind: str, key: str) -> str:
+    return f"/types/{kind}s/buckets/b/datatypes/{key}"
+
+
+def update(node: Node, kind: str, key: str, change: dict[str, object], once: str | None = None) -> None:
+    node.must("POST", datatype_path(kind, key) + "?w=all", change, {"Idempotency-Key": once} if once else {})
+
+
+def fill_datatypes(nodes: list[Node]) -> tuple[list[str], dict[str, str]]:
+    """Updates data types through all nodes in turn. Returns the paths that show them, and contexts for removals."""
+    node = nodes[0]
+    keys = {"counter": ["visits"], "set": ["small", "large", "again"], "gset": ["seen"], "hll": ["few", "many"], "map": ["ann"]}
+    for kind in keys:
+        cli(node, "bucket-type", "create", kind + "s", "datatype=" + kind, "--activate")
+        until("all have the type", lambda: all(each.status(f"/types/{kind}s/props") == 200 for each in nodes))
+
+    # An object remembers 32 updates. A map adds up the increments before those.
+    for number in range(80):
+        writer = nodes[number % len(nodes)]
+        update(writer, "counter", "visits", {"increment": 2} if number % 2 else {"decrement": 1})
+        home = {"update": {"rings_counter": 2, "door_map": {"update": {"knocks_counter": -1}}}}
+        update(writer, "map", "ann", {"update": {"logins_counter": 1, "spare_counter": 3, "home_map": home}})
+
+    home = {"update": {"verified_flag": "enable", "open_flag": "enable", "pets_set": {"add_all": ["cat", "dog", "eel"]}}}
+    update(node, "map", "ann", {"update": {"name_register": "Anne", "gone_counter": 9, "home_map": home}})
+    home = {"update": {"open_flag": "disable", "pets_set": {"remove": "eel"}}}
+    update(node, "map", "ann", {"update": {"name_register": "Ann", "home_map": home}, "remove": ["gone_counter"]})
+    update(node, "map", "ann", {"update": {"logins_counter": 20}}, once="login-17")
+    update(node, "counter", "visits", {"increment": 2}, once="visit-17")
+
+    update(node, "set", "small", {"add_all": ["eggs", "milk", "removed", "th\u00e9"]})
+    update(node, "set", "small", {"remove": "removed"})
+    update(node, "set", "again", {"add": "before its deletion"})
+    node.must("DELETE", "/types/sets/buckets/b/keys/again")
+    update(node, "set", "again", {"add": "after its deletion"})
+    update(node, "gset", "seen", {"add_all": ["a", "b"]})
+    update(node, "hll", "few", {"add_all": ["a", "b", "c"]})
+    update(node, "hll", "many", {"add_all": [str(number) for number in range(10000)]})
+
+    # Each batch has more than 4 KiB and becomes a part. A removal merges the parts, so it comes early.
+    for batch in range(3):
+        members = [f"{batch}-{number:02}-" + "x" * 90 for number in range(45)]
+        update(nodes[batch % len(nodes)], "set", "large", {"add_all": [f"in part {batch}", *members]})
+        if batch == 0:
+            update(node, "set", "large", {"remove": members[0]})
+    update(node, "set", "large", {"add": "in no part"})
+
+    removable = [datatype_path("set", "small"), datatype_path("set", "large"), datatype_path("map", "ann")]
+    contexts = {path: node.json(path)["context"] for path in removable}
+    update(node, "set", "small", {"add": "milk"})  # the context has not seen this addition
+    return [datatype_path(kind, key) + "?include_context=false" for kind in keys for key in keys[kind]], contexts
+
+
+def fill_indexes(node: Node) -> list[str]:
+    """Stores, replaces and deletes entries of secondary indexes. Returns the queries that show them."""
+    for name, age in (("ann", 41), ("ann", 42), ("bob", -1), ("deleted", 5)):
+        entries = {"X-Riak-Index-age_int": str(age), "X-Riak-Index-city_bin": "Oslo, Rome"}
+        node.put(f"/buckets/people/keys/{name}?w=all", name, entries)
+    node.must("DELETE", "/buckets/people/keys/deleted?w=all")
+    return ["/buckets/people/index/" + query for query in ("age_int/-9/99?return_terms=true", "city_bin/Oslo", "$bucket/_")]
+
+
+def back_up(node: Node, root: str) -> None:
+    """Adds a backup to the sample. The first is full, and later ones have the changes."""
+    cli(node, "backup", os.path.join(root, "backups"))
+
+
 def cli(node, *arguments):
     asked = ["--node", "http://127.0.0.1:%d" % node.http]
     subprocess.run([node.program, *arguments, *asked], check=True, stdout=subprocess.DEVNULL, timeout=PATIENCE_S)
@@ -223,6 +292,7 @@ def keep(root, out, nodes, what):
     for node in nodes:
         shutil.rmtree(os.path.join(node.data, "store.rescue"), ignore_errors=True)
     directories = [node.name for node in nodes]
+    directories += ["backups"] if os.path.isdir(os.path.join(root, "backups")) else []
     # Use a sparse archive: a journal is 64 MiB but mostly empty.
     subprocess.run(["tar", "-cSzf", out + ".tar.gz", "--owner=0", "--group=0", "-C", root, *directories], check=True)
     with open(out + ".json", "w") as file:
@@ -249,7 +319,12 @@ def alone(program, root, out):
     cli(node, "set", "chat.r", "one")
     keyed, cursor = fill_chat(node)
     paths = fill_kv(node)
-    what = found(node, paths, fill_items(node), keyed=keyed, cursor=cursor)
+    datatypes, contexts = fill_datatypes([node])
+    back_up(node, root)
+    update(node, "set", "large", {"add": "after the first backup"})
+    items = fill_items(node) + fill_indexes(node) + datatypes
+    back_up(node, root)
+    what = found(node, paths, items, keyed=keyed, cursor=cursor, contexts=contexts)
     node.end(signal.SIGTERM)
     keep(root, out, [node], what)
 
@@ -284,6 +359,10 @@ def cluster(program, root, out):
     cli(stays, "set", "handoff.bytes_per_second", "256KiB")
     keyed, cursor = fill_chat(stays)
     paths, items = fill_kv(stays), fill_items(stays)
+    datatypes, contexts = fill_datatypes([stays, goes])
+    items += datatypes
+    # Ask the indexes now: they may refuse while a node is down.
+    queries = {path: stays.json(path) for path in fill_indexes(stays)}
     for number in range(6):  # enough for a transfer to be under way for some seconds
         path = "/buckets/large/keys/%d" % number
         stays.put(path, "0123456789abcde%d" % number * 50000)
@@ -296,9 +375,12 @@ def cluster(program, root, out):
         stays.send("ann", "hinted %d" % number)
         stays.put("/buckets/hinted/keys/%d" % number, "hinted")
         paths.append("/buckets/hinted/keys/%d" % number)
+    stays.must("POST", datatype_path("set", "large"), {"add": "hinted"})
 
     cursor["texts"] += ["hinted %d" % number for number in range(5)]
     what = found(stays, paths, items, keyed=keyed, cursor=cursor, aliases={"user": "keyed", "ids": sorted(ids), "text": "twice"})
+    what["json"].update(queries)
+    what["contexts"] = contexts
 
     # Create marks by writing to partitions that are being transferred.
     third = Node(program, root, 3, seed=stays, settings=KV)
@@ -323,6 +405,40 @@ def cluster(program, root, out):
     for node, row in ((stays, b"mark.0"), (stays, b"held.0"), (third, b"inbound.0")):
         assert row in journals(node), "%s has no row %s" % (node.name, row)
     keep(root, out, sorted((stays, goes, third), key=lambda node: node.name), what)
+
+
+def actors(program: str, root: str, out: str) -> None:
+    node = Node(os.path.join(os.path.dirname(program), "durable_chat"), root, 1, settings=KV)
+    node.start()
+    for user, text in (("ann", "one"), ("ann", "two"), ("zo%C3%AB", "three")):
+        node.must("POST", "/log/" + user, text)
+
+    back_up(node, root)
+    what = {"json": {path: node.json(path) for path in ("/log/ann", "/log/zo%C3%AB")}}
+    node.end(signal.SIGKILL)
+    keep(root, out, [node], what)
+
+
+def timers(program: str, root: str, out: str) -> None:
+    os.environ.pop("AUCTION_WEBHOOK", None)  # so the effect of a sale fails, and stays in the outbox
+    node = Node(os.path.join(os.path.dirname(program), "auction"), root, 1, settings=KV)
+    node.start()
+
+    def auction(name: str, seconds: int, user: str) -> None:
+        for step in ({"Open": {"seconds": seconds}}, {"Bid": {"price": 7, "user": user}}):
+            assert node.must("POST", "/auctions/" + name, step)[1] == "true"
+
+    auction("sold", 2, "ann")
+    until("the winner is charged", lambda: node.json("/wallets/ann"))
+    auction("lasting", 3_000_000_000, "cy")
+    due = time.monotonic() + 10
+    auction("overdue", 10, "bob")
+
+    back_up(node, root)
+    what = {"json": {path: node.json(path) for path in ("/wallets/ann", "/wallets/cy")}}
+    node.end(signal.SIGKILL)
+    assert time.monotonic() < due, "the timer may have fired"
+    keep(root, out, [node], what)
 
 
 def journals(node):
@@ -356,7 +472,7 @@ def main():
     program, commit = os.path.abspath(sys.argv[1]), sys.argv[2]
     out = os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "tests", "process", "stored", commit)
     os.makedirs(os.path.dirname(out), exist_ok=True)
-    for make in (alone, cluster):
+    for make in (alone, cluster, actors, timers):
         if len(sys.argv) == 4 and sys.argv[3] != make.__name__:
             continue
         root = tempfile.mkdtemp(prefix="ringwork-sample-")

@@ -3,15 +3,17 @@
 
 use super::harness::{Cluster, launches};
 use crate::modules::example;
-use crate::node::{Answer, Launch, RunningNode, ask, waited_for};
-use serde_json::Value;
+use crate::node::{Answer, Launch, RunningNode, ask, wait_until, waited_for};
+use serde_json::{Value, json};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
 /// The released commits. The samples of the second one also have documents, users, and items of the example `notes`.
+/// The third adds data types, secondary indexes, durable actors, timers and backups.
 const FIRST: &str = "53a7b6e";
 const SECOND: &str = "fb13881";
+const THIRD: &str = "ae17ef0";
 /// The settings that the samples were created with, plus a tombstone retention that outlasts the samples.
 const SETTINGS: [&str; 3] = ["cluster.ring_size=8", "kv.delete_mode=keep", "kv.tombstone_keep=3650d"];
 
@@ -29,6 +31,22 @@ fn unpack(name: &str, into: &Path) -> Value {
     let unpacked = Command::new("tar").arg("-xzf").arg(packed).arg("-C").arg(into).status().unwrap();
     assert!(unpacked.success());
     serde_json::from_slice(&std::fs::read(sample(name).with_extension("json")).unwrap()).unwrap()
+}
+
+fn start(program: &Path, data: &Path) -> RunningNode {
+    let launch = Launch::new(data).by(program).named("n1").set(&SETTINGS);
+    launch.attempt().unwrap_or_else(|(code, said)| panic!("no start: {code:?}\n{said}"))
+}
+
+/// Starts an empty node and restores the backups of an unpacked sample into it.
+fn restore(program: &Path, unpacked: &Path) -> RunningNode {
+    let node = start(program, &unpacked.join("restored"));
+    let mut command = Command::new(program);
+    command.arg("restore").arg(unpacked.join("backups")).args(["--node", &node.url()]);
+
+    let output = command.output().unwrap();
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    node
 }
 
 fn entries<'a>(list: &'a Value, what: &str) -> impl Iterator<Item = (&'a String, &'a Value)> {
@@ -50,6 +68,12 @@ fn says_as_much(now: &Value, before: &Value) -> bool {
 
 fn get(node: SocketAddr, path: &str) -> Answer {
     ask(node, "GET", path, &[], "").unwrap_or_else(|| panic!("{node} does not answer GET {path}"))
+}
+
+/// The answer as JSON, or else as a text: kv refuses in plain text.
+fn json_of(node: SocketAddr, path: &str) -> Value {
+    let body = get(node, path).body;
+    serde_json::from_str(&body).unwrap_or_else(|_| body.into())
 }
 
 /// The values of an object, with siblings in the order of their bytes.
@@ -109,7 +133,12 @@ fn missing(node: SocketAddr, list: &Value) -> Vec<String> {
         compare(path, get(node, path).body.into(), sum);
     }
     for (path, answer) in entries(list, "json") {
-        compare(path, get(node, path).json(), answer);
+        let now = json_of(node, path);
+        if path.contains("/datatypes/") {
+            // A map must not have additional fields: they were removed.
+            compare(path, now["value"].to_string().into(), &answer["value"].to_string().into());
+        }
+        compare(path, now, answer);
     }
     missing
 }
@@ -155,34 +184,123 @@ fn check_goes_on(node: SocketAddr, list: &Value) {
         assert_eq!(ask(node, "POST", "/solr/books/update?commit=true", &[], update).unwrap().status, 200);
         assert_eq!(get(node, "/solr/books/select?q=id:updated").json()["response"]["docs"][0]["sold_i"], 43);
     }
+
+    if list["contexts"].is_object() {
+        check_additions(node, list);
+        check_set_removals(node, &list["contexts"]);
+        check_map_updates(node, &list["contexts"]);
+        check_index_entries_are_replaced(node);
+    }
+}
+
+/// Updates a data type and reads its new value.
+fn updated(node: SocketAddr, path: &str, headers: &[(&str, &str)], update: Value) -> Value {
+    let answer = ask(node, "POST", path, headers, &update.to_string()).unwrap();
+    assert_eq!(answer.status, 204, "{path}, {update}: {}", answer.body);
+    get(node, path).json()["value"].clone()
+}
+
+fn check_additions(node: SocketAddr, list: &Value) {
+    let counter = "/types/counters/buckets/b/datatypes/visits";
+    // The sample has the first key already.
+    for (key, sum) in [("visit-17", 42), ("visit-18", 44), ("visit-18", 44), ("visit-17", 44)] {
+        assert_eq!(
+            updated(node, counter, &[("idempotency-key", key)], json!({"increment": 2})),
+            sum,
+            "{key}"
+        );
+    }
+    assert_eq!(updated(node, counter, &[], json!({"decrement": 1})), 43);
+
+    let gset = "/types/gsets/buckets/b/datatypes/seen";
+    assert_eq!(updated(node, gset, &[], json!({"add_all": ["b", "c"]})), json!(["a", "b", "c"]));
+
+    let few = "/types/hlls/buckets/b/datatypes/few";
+    assert_eq!(updated(node, few, &[], json!({"add_all": ["c", "d"]})), 4);
+
+    let many = "/types/hlls/buckets/b/datatypes/many?include_context=false";
+    let known: Vec<String> = (0..1000).map(|number| number.to_string()).collect();
+    assert_eq!(updated(node, many, &[], json!({"add_all": known})), list["json"][many]["value"]);
+}
+
+fn check_set_removals(node: SocketAddr, contexts: &Value) {
+    let small = "/types/sets/buckets/b/datatypes/small";
+    let removal = json!({"remove_all": ["eggs", "milk"], "context": contexts[small]});
+    assert_eq!(updated(node, small, &[], removal), json!(["milk", "thé"]), "milk was added again later");
+
+    let large = "/types/sets/buckets/b/datatypes/large";
+    let mut members = get(node, large).json()["value"].as_array().unwrap().clone();
+    members.push("new".into());
+    assert_eq!(updated(node, large, &[], json!({"add_all": ["in part 0", "new"]})), json!(members));
+
+    let removal = json!({"remove_all": ["in part 0", "in part 1", "in no part"], "context": contexts[large]});
+    members.retain(|member| member != "in part 1" && member != "in no part");
+    assert_eq!(updated(node, large, &[], removal), json!(members));
+}
+
+fn check_map_updates(node: SocketAddr, contexts: &Value) {
+    let map = "/types/maps/buckets/b/datatypes/ann";
+    let repeat = json!({"update": {"logins_counter": 20}});
+    assert_eq!(updated(node, map, &[("idempotency-key", "login-17")], repeat)["logins_counter"], 100);
+
+    let home = json!({"update": {"rings_counter": 5, "door_map": {"update": {"knocks_counter": -1}}}});
+    let update = json!({"update": {"logins_counter": 1, "name_register": "Anna", "home_map": home}});
+    assert_eq!(updated(node, map, &[], update)["home_map"]["rings_counter"], 165);
+
+    // Of `rings_counter`, the increment that the context has not seen stays.
+    let home = json!({"remove": ["rings_counter"], "update": {"pets_set": {"remove": "cat"}}});
+    let removal =
+        json!({"remove": ["spare_counter"], "update": {"home_map": home}, "context": contexts[map]});
+    let home = json!({
+        "door_map": {"knocks_counter": -81},
+        "open_flag": false,
+        "pets_set": ["dog"],
+        "rings_counter": 5,
+        "verified_flag": true,
+    });
+    let expected = json!({"logins_counter": 101, "name_register": "Anna", "home_map": home});
+    assert_eq!(updated(node, map, &[], removal), expected);
+}
+
+fn check_index_entries_are_replaced(node: SocketAddr) {
+    let put =
+        ask(node, "PUT", "/buckets/people/keys/ann?w=all", &[("x-riak-index-age_int", "43")], "1").unwrap();
+    assert_eq!(put.status, 204, "{}", put.body);
+
+    let ages = json!({"results": [{"-1": "bob"}, {"43": "ann"}]});
+    wait_for_json(node, "/buckets/people/index/age_int/-9/99?return_terms=true", &ages);
+    wait_for_json(node, "/buckets/people/index/city_bin/Oslo", &json!({"keys": ["bob"]}));
+}
+
+fn wait_for_json(node: SocketAddr, path: &str, expected: &Value) {
+    let found = waited_for(|| json_of(node, path) == *expected);
+    assert!(found.is_ok(), "{path}: {} in place of {expected}", json_of(node, path));
 }
 
 #[test]
 fn all_data_of_a_gracefully_stopped_node_is_served() {
-    [FIRST, SECOND].into_iter().for_each(check_node);
+    [FIRST, SECOND, THIRD].into_iter().for_each(check_node);
 }
 
 fn check_node(release: &str) {
     let directory = tempfile::tempdir().unwrap();
     let list = unpack(&format!("{release}-alone"), directory.path());
     let data = directory.path().join("n1");
-    let launch = Launch::new(&data).by(&program_for(release)).named("n1").set(&SETTINGS);
-    let start = || launch.attempt().unwrap_or_else(|(code, said)| panic!("no start: {code:?}\n{said}"));
-    let node = start();
+    let node = start(&program_for(release), &data);
     check_found(node.address, &list);
     let boot = node.ask("GET", "/admin/status", "").json()["boot"].as_u64().unwrap();
     assert!(boot > list["boot"].as_u64().unwrap(), "a boot number is never given twice");
     check_goes_on(node.address, &list);
     node.stop();
     // The node also reads back its own writes after a restart.
-    let node: RunningNode = start();
+    let node = start(&program_for(release), &data);
     assert_eq!(values(node.address, "/types/carts/buckets/b/keys/siblings"), ["one of them"]);
     node.stop();
 }
 
 #[test]
 fn all_data_of_a_cluster_killed_with_hints_and_a_running_transfer_is_served() {
-    [FIRST, SECOND].into_iter().for_each(check_cluster);
+    [FIRST, SECOND, THIRD].into_iter().for_each(check_cluster);
 }
 
 fn check_cluster(release: &str) {
@@ -192,6 +310,9 @@ fn check_cluster(release: &str) {
     let nodes =
         launches(directory.path(), 3, &SETTINGS).into_iter().map(|launch| launch.by(&program_for(release)));
     let cluster = Cluster::of(nodes.collect(), directory);
+    // The sample has slowed its transfers down, to be killed during one.
+    let faster = ["set", "handoff.bytes_per_second", "64MiB"];
+    wait_until("transfers are fast again", || cluster.node(0).run(&faster).status.success());
     cluster.wait_settled();
     for number in 0..3 {
         check_found(cluster.address(number), &list);
@@ -206,4 +327,49 @@ fn check_cluster(release: &str) {
         assert!(!texts.is_empty() && !texts.contains(&&aliases["text"]), "behind {id}: {texts:?}");
     }
     check_goes_on(cluster.address(1), &list);
+}
+
+#[test]
+fn all_data_of_a_backup_is_restored() {
+    let directory = tempfile::tempdir().unwrap();
+    let list = unpack(&format!("{THIRD}-alone"), directory.path());
+
+    let node = restore(&program_for(THIRD), directory.path());
+    check_found(node.address, &list);
+    check_goes_on(node.address, &list);
+}
+
+/// Checks the sample of an example twice: on its data directory, and restored from its backup.
+fn check_example(program: &str, name: &str, check: impl Fn(&RunningNode)) {
+    let (program, directory) = (example(program), tempfile::tempdir().unwrap());
+    let list = unpack(&format!("{THIRD}-{name}"), directory.path());
+
+    for node in [start(&program, &directory.path().join("n1")), restore(&program, directory.path())] {
+        for (path, answer) in entries(&list, "json") {
+            wait_for_json(node.address, path, answer);
+        }
+        check(&node);
+    }
+}
+
+#[test]
+fn durable_actors_get_their_entries() {
+    check_example("durable_chat", "actors", |node| {
+        assert_eq!(node.ask("POST", "/log/ann", "new").status, 200);
+        assert_eq!(json_of(node.address, "/log/ann"), json!(["one", "two", "new"]));
+    });
+}
+
+#[test]
+fn overdue_timers_fire() {
+    check_example("auction", "timers", |node| {
+        wait_for_json(node.address, "/wallets/bob", &json!([["overdue", 7]]));
+        wait_until("the failing effect is listed", || {
+            get(node.address, "/admin/outbox").body.contains("sold")
+        });
+
+        let bid = r#"{"Bid": {"price": 8, "user": "dan"}}"#;
+        assert_eq!(node.ask("POST", "/auctions/overdue", bid).body, "false");
+        assert_eq!(node.ask("POST", "/auctions/lasting", bid).body, "true");
+    });
 }
