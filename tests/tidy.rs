@@ -218,6 +218,7 @@ const LAYERS: [(&str, &[&str]); 4] = [
             "limits",
             "ids",
             "mutant",
+            "knobs",
             "ring",
             "latency",
             "clock",

@@ -177,7 +177,12 @@ fn a_panic_costs_one_call_and_no_entry() {
         let started = 12;
         until("all actors run", async || cluster.journal.count("started") == started).await;
         for (number, end) in [Do::Panic, Do::PanicLater, Do::Stop].into_iter().enumerate() {
-            assert_eq!(cluster.first("ann", end).await, Err(CallError::Unknown));
+            let why =
+                if matches!(end, Do::Stop) { "stopped by itself" } else { "panicked: as the test wants" };
+            assert_eq!(
+                cluster.first("ann", end).await,
+                Err(CallError::Aborted(format!("the actor has {why}")))
+            );
             until("it is started again", async || cluster.journal.count("started") == started + number + 1)
                 .await;
             assert_eq!(cluster.first("ann", Do::Count).await, Ok(number as u64 + 1));

@@ -29,6 +29,8 @@ mod compat;
 pub mod gossip;
 pub mod handoff;
 pub mod ids;
+#[doc(hidden)]
+pub mod knobs;
 pub mod latency;
 pub mod limits;
 pub mod listing;

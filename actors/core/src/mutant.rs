@@ -109,6 +109,22 @@ pub enum Mutant {
     IgnoreMissingParts,
     /// The calls of a batch or pipeline for one key run at the same time.
     OverlapSameKey,
+    /// If a replica is late with an update, a second one does it, too.
+    RepeatLateUpdate,
+    /// If a replica is lost during an update, a second one does it, too.
+    RepeatLostUpdate,
+    /// An idempotency key is known only as long as its object remembers it.
+    SkipReceipts,
+    /// The answer to an update has only what the replica has that did it.
+    ReturnOwnCopy,
+    /// A message without a waiting caller goes to the first replica, whatever that has missed.
+    TellStaleReplica,
+    /// A message goes to the first replica although only others have answered the read before it.
+    CallUnreadReplica,
+    /// A call is handled while another one for its key awaits with changes that are not stored.
+    ShareOpenChanges,
+    /// A degraded read of actors or items is returned like any other.
+    HideDegradedRead,
 }
 
 impl Mutant {
@@ -129,6 +145,16 @@ impl Mutant {
         (Self::SkipMergedEntries, "indexes"),
         (Self::OverlapSameKey, "batches"),
         (Self::OverlapSameKey, "pipelines"),
+        (Self::RepeatLateUpdate, "busy-counters"),
+        (Self::RepeatLateUpdate, "busy-sets"),
+        (Self::RepeatLostUpdate, "busy-counters"),
+        (Self::ReturnOwnCopy, "busy-counters"),
+        (Self::SkipReceipts, "busy-retries"),
+        (Self::TellStaleReplica, "busy-actors"),
+        (Self::CallUnreadReplica, "busy-actors"),
+        (Self::ShareOpenChanges, "busy-actors"),
+        (Self::HideDegradedRead, "busy-actors"),
+        (Self::HideDegradedRead, "busy-items"),
     ];
 
     /// All other faults.
@@ -205,4 +231,15 @@ pub fn planted(mutant: Mutant) -> bool {
         let _ = mutant;
         false
     }
+}
+
+/// Whether a fault is active that needs a second replica to run a command which must run once.
+#[doc(hidden)]
+#[inline(always)]
+pub fn runs_twice() -> bool {
+    planted(Mutant::RepeatLateUpdate)
+        || planted(Mutant::RepeatLostUpdate)
+        || planted(Mutant::CountTwice)
+        || planted(Mutant::UpdateTwice)
+        || planted(Mutant::KeepRepeated)
 }

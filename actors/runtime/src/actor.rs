@@ -2,12 +2,14 @@
 //! partition, which keeps an encoded copy of its entries ([`ringwork_core::module::entries`]).
 //!
 //! Reading order: `entries` (the state of an actor), `call` (what a handler gets), `calling` (the coordinator),
-//! `supervision` (how an actor starts and ends), `handling` (what happens inside of it).
+//! `supervision` (how an actor starts and ends), `handling` (what happens inside of it), `starting` (the kinds of
+//! replies).
 
 mod call;
 mod calling;
 mod entries;
 mod handling;
+mod starting;
 mod supervision;
 
 pub use call::{Call, VnodeHandle};
@@ -16,13 +18,13 @@ pub use entries::Entries;
 
 use crate::partition::vnode::Actors;
 use actix::{Actor, Context, Handler, Message};
-use handling::Started;
 use ringwork_core::module::entries::{EntryModule, JoinEncoded, Mode, OfEntries, decode, encode};
 use ringwork_core::module::item::order::Ordered;
 use ringwork_core::module::outbox::Outgoing;
 use ringwork_core::wire::blob::Blob;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use starting::Started;
 use std::any::{Any, TypeId};
 use std::marker::PhantomData;
 use std::sync::Arc;
@@ -76,7 +78,7 @@ pub trait ActorModule: Actor<Context = Context<Self>> {
 /// Adds the second value to the first.
 type Join<T> = fn(&mut T, T);
 /// Decodes a message, and passes it to its handler.
-type Start<A> = fn(Call<&[u8]>, &mut A, &mut Context<A>) -> Result<Started, String>;
+type Start<A> = fn(Call<&[u8]>, &mut A, &mut Context<A>) -> Result<Started<A>, String>;
 
 /// A message in the list of an actor module. Its name is part of requests and stored timers, and can never change.
 pub struct Handles<A: Actor<Context = Context<A>>> {
@@ -94,7 +96,7 @@ impl<A: Actor<Context = Context<A>>> Handles<A> {
         A: Handler<Call<M>>,
         M: Message<Result: Serialize + DeserializeOwned> + DeserializeOwned + 'static,
     {
-        Self { name, mode: Mode::All, message: TypeId::of::<M>(), start: handling::start::<A, M> }
+        Self { name, mode: Mode::All, message: TypeId::of::<M>(), start: starting::start::<A, M> }
     }
 
     /// The first available replica handles the message, and the others get the entries that it has changed.
@@ -195,5 +197,7 @@ fn join_encoded<A: ActorModule>(one: &Blob, other: &Blob) -> Blob {
 
     // Joins also run where nothing catches a panic.
     let joined = std::panic::catch_unwind(std::panic::AssertUnwindSafe(joined));
-    joined.ok().flatten().unwrap_or_else(|| larger.clone())
+    // A value that this release cannot read must stay, so that its key reports it.
+    let unjoined = || if read(larger).is_some() && read(smaller).is_none() { smaller } else { larger };
+    joined.ok().flatten().unwrap_or_else(|| unjoined().clone())
 }

@@ -24,4 +24,5 @@ pub mod resting;
 pub mod run_time_settings;
 pub(crate) mod shared_state;
 pub mod start_error;
+pub(crate) mod tells;
 pub(crate) mod unverified;

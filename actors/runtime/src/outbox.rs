@@ -13,9 +13,11 @@ use crate::partition::due_jobs::Duty;
 use crate::partition::items::{self, MergedItems, read_partition};
 use crate::partition::service_core::ServiceCore;
 use crate::platform::post::Later;
-use crate::request::{Objections, Service, are_writes_ordered, done, freshness, of_majority};
+use crate::request::{
+    Degraded, Keyed, Objections, Service, are_writes_ordered, done, freshness, of_majority,
+};
 use bytes::Bytes;
-use futures_util::StreamExt;
+use futures_util::{FutureExt, StreamExt};
 use ringwork_core::cluster::membership::Ownership;
 use ringwork_core::ids::Partition;
 use ringwork_core::module::freshness::READ_ROUNDS_MAX;
@@ -39,7 +41,10 @@ const PAGE_ROWS_MAX: usize = 256;
 const CLAIMS_IN_FLIGHT_MAX: usize = 16;
 /// The time limit for a claim, and for writing a result. Both together with an attempt fit into the claim.
 const WRITE_WITHIN: Duration = Duration::from_secs(2);
-const WRITE_TRIES: usize = 3;
+/// The tries to write a result or to release a claim, and the pause between them. A node refuses writes for half a
+/// second after it was paused.
+const WRITE_TRIES: usize = 4;
+const WRITE_PAUSE: Duration = Duration::from_millis(300);
 /// The pause before jobs that are still overdue are looked at again.
 const LOOK_AGAIN_MS: u64 = 1000;
 /// The longest wait for a job without a look at the clock, which may have been set.
@@ -91,6 +96,7 @@ impl<V: Vnode> Reachable for ServiceCore<V> {
                 if request.merge_all(vec![outbox.item(job.clone())]).await.is_ok() {
                     return true;
                 }
+                tokio::time::sleep(WRITE_PAUSE).await;
             }
             false
         })
@@ -224,21 +230,19 @@ impl<V: Vnode> Look<V> {
             return;
         };
         let core = self.service.core();
-        let request =
-            self.service.key(name.key()).quorum(of_majority(QuorumOptions::default())).within(WRITE_WITHIN);
+        let (request, claimed_ms) = (by_majority(&self.service, &name), core.node.clock.wall_ms());
 
-        let (claim, mut objections) =
-            (JobCommand::Claim(name.clone(), core.node.clock.wall_ms()), Objections::default());
+        let (claim, mut objections) = (JobCommand::Claim(name.clone(), claimed_ms), Objections::default());
         let Ok(written) = request.run_checked(outbox.command(claim), &mut objections).await else { return };
+        if written.verdict == Verdict::Unknown || objections.declined.is_some() {
+            let release = release(self.service.clone(), name, claimed_ms);
+            return drop(actix_rt::spawn(release.map(|()| drop(permit))));
+        }
         if written.verdict != Verdict::Done {
             return;
         }
 
-        match written
-            .reply
-            .and_then(|reply| outbox.job_in_reply(reply))
-            .filter(|_| objections.declined.is_none())
-        {
+        match written.reply.and_then(|reply| outbox.job_in_reply(reply)) {
             Some(job) if job.is_given_up() => note_failure(&core.node, V::SERVICE, &job),
             Some(job) => {
                 let attempt = attempt(core.node.clone(), V::SERVICE, core.clone(), job);
@@ -250,6 +254,28 @@ impl<V: Vnode> Look<V> {
             // This replica or the first one has an old copy of the job. A read repairs that.
             None => drop(request.read(outbox.command(JobCommand::Get(name))).await),
         }
+    }
+}
+
+fn by_majority<'a, V: Vnode>(service: &'a Service<V>, name: &JobName) -> Keyed<'a, V> {
+    service.key(name.key()).quorum(of_majority(QuorumOptions::default())).within(WRITE_WITHIN)
+}
+
+/// Takes back a claim that was not confirmed. If that fails, the job waits until the claim ends.
+async fn release<V: Vnode>(service: Service<V>, name: JobName, claimed_ms: u64) {
+    let (core, Some(outbox)) = (service.core(), V::OUTBOX) else { return };
+    for _ in 0..WRITE_TRIES {
+        let read = by_majority(&service, &name).read(outbox.command(JobCommand::Get(name.clone()))).await;
+        let Ok(Ok(answered)) = read else {
+            tokio::time::sleep(WRITE_PAUSE).await;
+            continue;
+        };
+
+        let job = outbox.job_in_reply(answered.reply);
+        if let Some(released) = job.and_then(|job| job.released(claimed_ms, core.node.clock.wall_ms())) {
+            core.clone().write(released).await;
+        }
+        return;
     }
 }
 
@@ -344,7 +370,9 @@ async fn run_command<V: Vnode>(
     // A timer often decides something for good, so it must see all that was written before.
     let is_timer = delivery.timer.is_some();
     let options = if is_timer { of_majority(QuorumOptions::default()) } else { QuorumOptions::default() };
-    let request = service.key(&delivery.action.key).quorum(options);
+    let degraded = if is_timer { Degraded::Refused } else { Degraded::AllowedWhileDown };
+    let key = delivery.action.key.clone();
+    let request = || service.key(&key).quorum(options);
     let is_ordered = are_writes_ordered(node, node.clock.moment() + ATTEMPT_WITHIN).await;
     let mut delivering = deliver(delivery, node.clock.wall_ms(), is_ordered);
     let stamp = |earliest| {
@@ -355,18 +383,14 @@ async fn run_command<V: Vnode>(
     for round in 0..READ_ROUNDS_MAX {
         delivering.begin_reads(freshness(node, round));
         for _ in 0..READS_MAX {
-            let read = request.read(delivering.read(stamp(delivering.earliest()))?).await;
-            let answered =
-                read.map_err(|error| error.to_string())?.map_err(|failure| text(failure.into()))?;
-            if answered.degraded && is_timer {
-                return Err("too few replicas have all data now".to_owned());
-            }
-            if !delivering.learn(answered.reply) {
+            let read = request().read_unless(degraded, delivering.read(stamp(delivering.earliest()))?).await;
+            let reply = read.map_err(|error| error.to_string())?.map_err(|failure| text(failure.into()))?;
+            if !delivering.learn(reply) {
                 break;
             }
         }
 
-        let written = request.run(delivering.write(stamp(delivering.earliest()))?).await;
+        let written = request().run(delivering.write(stamp(delivering.earliest()))?).await;
         let written = written.map_err(|error| error.to_string())?;
         done(written.verdict).map_err(text)?;
         if delivering.result(written.reply.ok_or("the replica has not replied")?)? {

@@ -3,6 +3,7 @@
 //! partition that has moved to its new holder. Core decides when a request ends, and with which result.
 
 mod batch;
+mod complete;
 mod coverage;
 pub mod feed;
 mod following;
@@ -16,6 +17,7 @@ mod write;
 
 #[doc(hidden)]
 pub use batch::in_key_order;
+pub(crate) use complete::Degraded;
 pub use coverage::{Covering, Listing};
 pub use following::Following;
 pub use following_all::FollowingAll;
@@ -23,7 +25,9 @@ pub use items::{At, CallError, Claimed};
 pub(crate) use ordering::freshness;
 #[doc(hidden)]
 pub use ordering::{are_writes_ordered, is_supported};
-pub(crate) use replicas::{before_write, done, of_majority};
+pub(crate) use replicas::{done, done_or_aborted, of_majority};
+#[doc(hidden)]
+pub use run::Runner;
 
 use crate::context::awaited::LOOK_INTERVAL;
 use crate::partition::messages::{Lost, ReplyTo};
@@ -86,11 +90,16 @@ pub struct Objections<R> {
     pub declined: Option<Merged>,
     /// See [`Vnode::merge_or_object`].
     pub replies: Vec<R>,
+    /// The replica that has run the command.
+    #[doc(hidden)]
+    pub ran_at: Option<PreflistEntry>,
+    /// Why a replica has failed that may have run it.
+    pub(crate) failure: Option<String>,
 }
 
 impl<R> Default for Objections<R> {
     fn default() -> Self {
-        Self { declined: None, replies: Vec::new() }
+        Self { declined: None, replies: Vec::new(), ran_at: None, failure: None }
     }
 }
 
@@ -120,6 +129,7 @@ pub struct Keyed<'a, V: Vnode> {
     options: QuorumOptions,
     within: Duration,
     declining: Declining,
+    runner: Runner,
 }
 
 impl<V: Vnode> Service<V> {
@@ -142,6 +152,7 @@ impl<V: Vnode> Service<V> {
             options: QuorumOptions::default(),
             within: Duration::from_secs(10),
             declining: Declining::Ends,
+            runner: Runner::First,
         }
     }
 
@@ -179,7 +190,12 @@ impl<V: Vnode> Service<V> {
         within: Duration,
     ) -> Result<V::Reply, ReadFailure> {
         let deadline = self.0.node.clock.moment() + within;
-        match tokio::time::timeout(within, self.run_at(entry, entry.into(), command, deadline, false)).await {
+        match tokio::time::timeout(
+            within,
+            self.run_at(entry, entry.into(), Ask::Run(command), deadline, false),
+        )
+        .await
+        {
             Ok(Ran::Done { reply, .. }) => Ok(reply),
             Ok(Ran::Refused(refusal)) => Err(ReadFailure::Refused(refusal)),
             Ok(Ran::Lost(Lost::Unsent(why))) => Err(ReadFailure::Refused(Refusal::Unavailable(why))),
@@ -187,7 +203,7 @@ impl<V: Vnode> Service<V> {
                 let why = "the partition has moved; take a new preference list".to_owned();
                 Err(ReadFailure::Refused(Refusal::Unavailable(why)))
             }
-            Ok(Ran::Failed | Ran::Lost(_)) | Err(_) => Err(ReadFailure::Deadline),
+            Ok(Ran::Failed(_) | Ran::Lost(_)) | Err(_) => Err(ReadFailure::Deadline),
         }
     }
 

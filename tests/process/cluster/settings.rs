@@ -35,6 +35,7 @@ fn a_setting_is_changed_while_nodes_run_and_kept() {
             status["features"]
                 == serde_json::json!([
                     "chat-digests",
+                    "key-lookups",
                     "kv-indexes-and-types",
                     "long-object-names",
                     "ordered-writes",

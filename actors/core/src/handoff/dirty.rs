@@ -6,6 +6,7 @@
 //! model checking, in 23 steps with one broken connection). Marks are on disk, and not only in memory, because a
 //! transfer also resumes after the source was killed.
 
+use crate::knobs;
 use crate::limits::DIRTY_KEYS_MAX;
 use std::collections::BTreeMap;
 
@@ -65,7 +66,7 @@ impl DirtyKeys {
             mark.change = change;
             return Marked::Again;
         }
-        if self.keys.len() >= DIRTY_KEYS_MAX {
+        if self.keys.len() >= knobs::bound("dirty keys", DIRTY_KEYS_MAX) {
             self.keys.clear();
             self.unfetched = 0;
             return Marked::TooMany;

@@ -17,6 +17,7 @@ pub use versions::{Change, Versions, Writer};
 pub use crate::module::item::value::{decode, encode_named as encode};
 
 use crate::ids::Partition;
+use crate::knobs;
 use crate::limits::SCAN_STEP_ITEMS_MAX;
 use crate::module::call_id::CallId;
 use crate::module::item::prefix_of;
@@ -195,7 +196,9 @@ impl<M: EntryModule> OfEntries<M> {
             Items::fold(snapshot, &range, &mut |item: Stored<M>| {
                 bytes += item.bytes_about();
                 page.entries.extend(item.entry().cloned());
-                if page.entries.len() < PAGE_ENTRIES_MAX && bytes < PAGE_BYTES_MAX {
+                if page.entries.len() < knobs::bound("entries in a page", PAGE_ENTRIES_MAX)
+                    && bytes < PAGE_BYTES_MAX
+                {
                     return Flow::Continue(());
                 }
                 page.end = Some(item.key().into());

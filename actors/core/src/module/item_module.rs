@@ -331,6 +331,8 @@ impl<M: ItemModule> Vnode for OfItems<M> {
     }
 
     fn started(&mut self, turn: &mut Turn<'_, Self>) -> Result<(), ItemsError> {
+        // Items can arrive before the first command, and must not be joined with those that have expired.
+        self.now_ms = turn.now_ms();
         turn.later(sweep::EVERY, ItemsCommand::Sweep(Sweep::Look));
         Ok(())
     }

@@ -30,6 +30,8 @@ const FAILING: u8 = b'x';
 pub const ATTEMPT_WITHIN: Duration = Duration::from_secs(10);
 /// How long a claim lasts. After that, the attempt counts as lost.
 const CLAIM_LASTS_MS: u64 = 15_000;
+/// The pause after a claim that was not confirmed. If a rival has won, its attempt usually ends within it.
+const RELEASED_PAUSE_MS: u64 = 500;
 /// The pause after the first failure. It doubles with each further one, up to the maximum.
 const PAUSE_MS_MIN: u64 = 1000;
 const PAUSE_MS_MAX: u64 = 3_600_000;
@@ -212,6 +214,17 @@ impl Job {
         let lasts_ms = if planted(Mutant::LoseClaimedJob) { u64::MAX } else { CLAIM_LASTS_MS };
         let (step, attempts) = (self.step.saturating_add(1), self.attempts + 1);
         Some(Self { step, attempts, due_ms: now_ms.saturating_add(lasts_ms), ..self.clone() })
+    }
+
+    /// The job without the claim that was asked for at `claimed_ms` and not confirmed. Nobody acts on that claim, but
+    /// it would keep others away. `None` if the job has moved on.
+    pub fn released(&self, claimed_ms: u64, now_ms: u64) -> Option<Self> {
+        // The claim may still be on its way, so it has to lose against the result even if it is not here.
+        let claimed = self.claimed(claimed_ms).unwrap_or_else(|| self.clone());
+        let is_ours = claimed.attempts > 0 && claimed.due_ms()? == claimed_ms.saturating_add(CLAIM_LASTS_MS);
+
+        let (step, due_ms) = (claimed.step.saturating_add(1), now_ms.saturating_add(RELEASED_PAUSE_MS));
+        is_ours.then(|| Self { step, due_ms, attempts: claimed.attempts - 1, ..claimed })
     }
 
     /// Whether it has had all its attempts.

@@ -74,6 +74,16 @@ impl Coordination {
         }
     }
 
+    /// Asks this replica before all others, whether it is complete or not.
+    pub fn prefer(&mut self, replica: usize) {
+        self.candidates.insert(0, (replica, false, false));
+    }
+
+    /// Asks only the replicas for which `is_allowed` holds.
+    pub fn restrict(&mut self, is_allowed: impl Fn(usize) -> bool) {
+        self.candidates.retain(|(replica, ..)| is_allowed(*replica));
+    }
+
     /// A node that is not in the preference list may have run the command.
     pub fn has_run_elsewhere(&mut self) {
         self.may_have_run = true;

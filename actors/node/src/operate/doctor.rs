@@ -74,6 +74,12 @@ impl Findings {
                     );
                     self.add("members", true, found, "its log has the reason");
                 }
+                Some(report) if report.entries_unreadable > 0 => {
+                    let entries = counted(report.entries_unreadable as usize, "entry", "entries");
+                    let found = format!("{name} has {entries} that its actors cannot read");
+                    let advice = "its log names the keys and the cause; install a version that reads them";
+                    self.add("members", true, found, advice);
+                }
                 Some(report) if !report.ready => {
                     self.add(
                         "members",

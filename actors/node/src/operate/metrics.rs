@@ -24,6 +24,9 @@ pub(crate) fn of(state: &AppState) -> Metrics {
     handoff_metrics::add_metrics(&core.handoff.snapshot(), &mut metrics);
     core.repair.add_metrics(&mut metrics);
     failing::add_metrics(core, &mut metrics);
+    metrics
+        .gauge("actor_entries_unreadable", "Stored entries that the actors cannot read.")
+        .set(core.entries_unreadable());
     crate::logging::add_metrics(&mut metrics);
     state.modules.metrics.iter().for_each(|metric| metric.add_to(&mut metrics));
     metrics

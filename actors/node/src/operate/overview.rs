@@ -59,6 +59,8 @@ pub(crate) struct Report {
     pub(crate) disk: Option<Disk>,
     /// Vnodes that wait to be restarted after a failure.
     pub(crate) vnodes_resting: usize,
+    /// Stored entries that the actors of this node cannot read.
+    pub(crate) entries_unreadable: u64,
     /// The requests that this node has received, by module.
     pub(crate) modules: BTreeMap<String, ModuleTraffic>,
     /// The transfers out of this node that run, and the number of those that wait.
@@ -105,6 +107,7 @@ fn report(state: &AppState) -> Report {
         open_files_max: open_files::allowed() as u64,
         disk,
         vnodes_resting: core.resting.all().len(),
+        entries_unreadable: core.entries_unreadable(),
         modules: state.modules.traffic.by_module(),
         transfers: handoff.running,
         transfers_waiting: handoff.waiting.len(),

@@ -65,8 +65,8 @@ impl<M> Call<M> {
         Call { message, key: self.key, id: self.id, now_ms: self.now_ms, shared: self.shared }
     }
 
-    /// Names an entry that this call writes or removes. If a handler names any, only these are replicated. Otherwise
-    /// all entries of the key are compared, which takes long if there are many.
+    /// Names an entry that this call writes or removes. If a handler names any, it must name all: of a large key only
+    /// these are read. Otherwise all entries of the key are compared, which takes long if there are many.
     pub fn changed(&self, id: &impl Ordered) {
         if let Some(changes) = &mut *self.shared.changes() {
             changes.ids.push(id.ordered());

@@ -3,19 +3,27 @@
 
 use super::{ActorModule, Call, Hosted, OfActor, handles};
 use crate::platform::time::Moment;
-use crate::request::{CallError, Keyed, Service, done, freshness, of_majority};
+use crate::request::{
+    CallError, Degraded, Keyed, Objections, Runner, Service, done_or_aborted, freshness, of_majority,
+};
 use actix::{Handler, Message};
 use futures_util::StreamExt;
 use ringwork_core::clock::hybrid::{HybridTime, Stamp};
+use ringwork_core::ids::Partition;
+use ringwork_core::knobs;
 use ringwork_core::limits::ROUTING_KEY_BYTES_MAX;
 use ringwork_core::module::call_id::CallId;
 use ringwork_core::module::entries::{
-    self, Answer, CallHead, EntriesCommand, EntriesReply, Handled, Mode, Stored,
+    self, Answer, CallHead, EntriesCommand, EntriesReply, Handled, Mode, Page, Stored,
 };
 use ringwork_core::module::freshness::READ_ROUNDS_MAX;
 use ringwork_core::module::item::type_name;
 use ringwork_core::module::outbox::Delivery;
-use ringwork_core::routing::quorum::{QuorumOptions, Refusal};
+use ringwork_core::module::vnode::Vnode;
+use ringwork_core::mutant::{Mutant, planted};
+use ringwork_core::ring::KeyHash;
+use ringwork_core::routing::preflist::{PreflistEntry, Role};
+use ringwork_core::routing::quorum::{QuorumOptions, Refusal, Verdict};
 use ringwork_core::wire::blob::Blob;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -31,6 +39,7 @@ pub struct ActorAt<'a, A: ActorModule> {
     key: String,
     options: QuorumOptions,
     within: Duration,
+    degraded: Degraded,
 }
 
 fn wrong(error: impl ToString) -> CallError {
@@ -45,6 +54,7 @@ impl<A: ActorModule> Service<OfActor<A>> {
             key: key.into(),
             options: QuorumOptions::default(),
             within: Duration::from_secs(10),
+            degraded: Degraded::Refused,
         }
     }
 
@@ -106,7 +116,7 @@ impl<A: ActorModule> Service<OfActor<A>> {
 
         let mut head = CallHead::new(&action.key, (action.name, action.body), Mode::First, id, self.now_ms());
         head.timer = timer;
-        at.call(head).await.map(drop)
+        at.call(head, at.deadline()).await.map(drop)
     }
 }
 
@@ -126,13 +136,24 @@ impl<A: ActorModule> ActorAt<'_, A> {
         Self { options: of_majority(self.options), ..self }
     }
 
+    /// Accepts reads that may lack acknowledged writes, when too few replicas have all data. By default they are
+    /// refused.
+    pub fn allow_degraded(self) -> Self {
+        Self { degraded: Degraded::Allowed, ..self }
+    }
+
     /// Sends a message, and returns the reply. `MESSAGES` says which replicas handle it.
     pub async fn send<M>(&self, message: M) -> Result<M::Result, CallError>
     where
         A: Handler<Call<M>>,
         M: Message<Result: DeserializeOwned> + Serialize + DeserializeOwned + 'static,
     {
-        decode(&self.call(self.service.head(self.key.as_bytes(), &message)?).await?)
+        let deadline = self.deadline();
+        // The wait is limited, because a handler may call its own key.
+        if let Some(earlier) = self.service.core().node.modules.tells.last(|| self.hash()) {
+            let _ = tokio::time::timeout(self.within / 2, earlier).await;
+        }
+        decode(&self.call(self.service.head(self.key.as_bytes(), &message)?, deadline).await?)
     }
 
     /// Sends a message without waiting. It is lost if its replicas fail or are overloaded.
@@ -143,12 +164,45 @@ impl<A: ActorModule> ActorAt<'_, A> {
     {
         self.check()?;
         let head = self.service.head(self.key.as_bytes(), &message)?;
-        let replicas = match head.mode {
-            Mode::All => usize::MAX,
-            Mode::First => 1,
-            _ => return Err(wrong(format!("{:?} is a read, so it needs a caller who waits", head.name))),
+        let request = self.request(self.deadline());
+        match head.mode {
+            Mode::Read => Err(wrong(format!("{:?} is a read, so it needs a caller who waits", head.name))),
+            Mode::First if planted(Mutant::TellStaleReplica) => request.tell(&command(head), 1),
+            Mode::All if self.service.core().node.modules.tells.last(|| self.hash()).is_none() => {
+                request.tell(&command(head), usize::MAX)
+            }
+            _ => request.writable().and_then(|_| self.call_later(head)),
+        }
+    }
+
+    /// Makes a call in a task of its own, after the earlier ones for its key.
+    fn call_later(&self, head: CallHead) -> Result<(), CallError> {
+        let Self { options, within, degraded, .. } = *self;
+        let (node, service, key) = (&self.service.core().node, self.service.clone(), self.key.clone());
+        let added = node.modules.tells.add(self.hash(), head.body.len());
+        let (ticket, earlier) = added.ok_or(CallError::Refused(Refusal::Overloaded))?;
+
+        let call = async move || {
+            if let Some(earlier) = earlier {
+                let _ = earlier.await;
+            }
+            let at = ActorAt { service: &service, key, options, within, degraded };
+            if let Err(error) = at.call(head, at.deadline()).await {
+                tracing::warn!(service = A::SERVICE, key = at.key, %error, "a message from `tell` may be lost");
+            }
+            drop(ticket);
         };
-        self.service.key(self.key.as_bytes()).quorum(self.options).tell(&command(head), replicas)
+        let shard = node.ring.load().size().partition_of(&self.hash()).0.into();
+        let has_begun = node.spawner.on_shard(shard, move || drop(actix_rt::spawn(call())));
+        has_begun.then_some(()).ok_or(CallError::Refused(Refusal::Stopping))
+    }
+
+    fn hash(&self) -> KeyHash {
+        KeyHash::of(A::SERVICE, self.key.as_bytes())
+    }
+
+    fn deadline(&self) -> Moment {
+        self.service.core().node.clock.moment().saturating_add(self.within)
     }
 
     fn check(&self) -> Result<(), CallError> {
@@ -169,26 +223,26 @@ impl<A: ActorModule> ActorAt<'_, A> {
         self.service.key(self.key.as_bytes()).quorum(self.options).within(left)
     }
 
-    async fn call(&self, mut head: CallHead) -> Result<Blob, CallError> {
+    async fn call(&self, head: CallHead, deadline: Moment) -> Result<Blob, CallError> {
         self.check()?;
-        let deadline = self.service.core().node.clock.moment().saturating_add(self.within);
-        if head.mode == Mode::All {
-            return self.at_all(head, deadline).await;
+        match head.mode {
+            Mode::All => self.at_all(head, deadline).await,
+            Mode::First => self.at_first(head, deadline).await,
+            _ => self.read(head, deadline).await,
         }
+    }
 
-        for comparisons in 0..=COMPARISONS_MAX {
+    async fn read(&self, mut head: CallHead, deadline: Moment) -> Result<Blob, CallError> {
+        for comparisons in 0..=knobs::bound("comparisons", COMPARISONS_MAX as usize) {
             if comparisons > 0 {
-                self.compare(&mut head, deadline).await.map_err(nothing_done)?;
+                self.compare(&mut head, None, deadline).await.map_err(nothing_done)?;
             }
-            let reply = match head.mode {
-                Mode::First => self.at_first(head.clone(), comparisons, deadline).await?,
-                _ => reply_of(answer_of(self.request(deadline).read(command(head.clone())).await??.reply)?)?,
-            };
-            if let Some(reply) = reply {
+            let reply = self.read_for(&head, command(head.clone()), deadline).await?;
+            if let Some(reply) = reply_of(answer_of(reply)?)? {
                 return Ok(reply);
             }
         }
-        Err(CallError::Refused(Refusal::Unavailable("the replicas of the key still differ".to_owned())))
+        Err(CallError::Refused(still_differing()))
     }
 
     async fn at_all(&self, head: CallHead, deadline: Moment) -> Result<Blob, CallError> {
@@ -211,54 +265,111 @@ impl<A: ActorModule> ActorAt<'_, A> {
         }
     }
 
-    /// `None` if the replicas have to be compared first.
-    async fn at_first(
-        &self,
-        mut head: CallHead,
-        round: u32,
-        deadline: Moment,
-    ) -> Result<Option<Blob>, CallError> {
-        head.fresh = freshness(&self.service.core().node, round);
+    async fn at_first(&self, mut head: CallHead, deadline: Moment) -> Result<Blob, CallError> {
+        // The replicas that have refused the message, and the last reason.
+        let (mut refusing, mut refusal) = (Vec::new(), still_differing());
+        let mut round = 0;
+        while round <= COMPARISONS_MAX && refusing.len() < self.request(deadline).writable()?.len() {
+            head.fresh = freshness(&self.service.core().node, round);
+            let first = self.prepare(&mut head, &refusing, deadline).await.map_err(nothing_done)?;
 
-        // The replica may lack an acknowledged write, and its clock may be behind that of the write.
-        let mut digest = CallHead::new(&head.key, Default::default(), Mode::Digest, head.id, head.now_ms);
-        (digest.needs, digest.compared) = (head.needs.clone(), std::mem::take(&mut head.compared));
-        let answered = self.read_before_write(command(digest), deadline).await.map_err(nothing_done)?;
-        if answered.1 && head.timer.is_some() {
-            return Err(CallError::Refused(Refusal::Incomplete));
-        }
-        let answer = answer_of(answered.0).map_err(nothing_done)?;
-        if answer.handled == Handled::Differs {
-            return Ok(None);
-        }
+            let request = self.request(deadline).by(Runner::Only(first.partition, first.role));
+            let mut objections = Objections::default();
+            let written = request.run_checked(command(head.clone()), &mut objections).await?;
+            // An overloaded replica goes on writing, so no other one may take its place.
+            if let Verdict::Refused(why) = &written.verdict
+                && *why != Refusal::Overloaded
+            {
+                refusing.push(first.partition);
+                refusal = why.clone();
+                continue;
+            }
 
-        head.order_after(answer.latest, self.service.id_above(answer.latest));
-        let written = self.request(deadline).run(command(head)).await?;
-        done(written.verdict)?;
-        reply_of(answer_of(written.reply.ok_or(CallError::Unknown)?)?)
+            done_or_aborted(written.verdict, objections.failure)?;
+            if let Some(reply) = reply_of(answer_of(written.reply.ok_or(CallError::Unknown)?)?)? {
+                return Ok(reply);
+            }
+            round += 1;
+        }
+        Err(CallError::Refused(refusal))
     }
 
-    /// Such a read must not need more replicas than the write. Also returns whether it is degraded.
-    async fn read_before_write(
+    /// Returns the first available replica, after it has been sent all earlier writes that it lacks.
+    async fn prepare(
         &self,
+        head: &mut CallHead,
+        except: &[Partition],
+        deadline: Moment,
+    ) -> Result<PreflistEntry, CallError> {
+        let digest =
+            command(CallHead::new(&head.key, Default::default(), Mode::Digest, head.id, head.now_ms));
+        let quorum = answer_of(self.read_for(head, digest.clone(), deadline).await?)?;
+        // The clock of this node may be behind that of the last write.
+        head.order_after(quorum.latest, self.service.id_above(quorum.latest));
+
+        // The first replica has usually answered that read. If it was late, it may also have missed writes.
+        let request = self.request(deadline);
+        let is_candidate =
+            |entry: &PreflistEntry| entry.role == Role::Primary && !except.contains(&entry.partition);
+        let has_answered = |entry: &PreflistEntry| {
+            quorum.is_complete && (entry.partition == quorum.partition || planted(Mutant::CallUnreadReplica))
+        };
+        let (first, its_digest) =
+            match request.replicas()?.into_iter().find(is_candidate).filter(has_answered) {
+                Some(first) => (first, quorum.digest),
+                None => {
+                    let (first, reply) = request.first(&digest, except).await.map_err(CallError::Refused)?;
+                    (first, answer_of(reply)?.digest)
+                }
+            };
+
+        if quorum.handled == Handled::Differs || its_digest != quorum.digest {
+            self.compare(head, Some(&first), deadline).await?;
+        }
+        Ok(first)
+    }
+
+    /// A read of a quorum for this call.
+    async fn read_for(
+        &self,
+        call: &CallHead,
         read: EntriesCommand<Hosted<A>>,
         deadline: Moment,
-    ) -> Result<(EntriesReply<Hosted<A>>, bool), CallError> {
-        let options = crate::request::before_write(self.options, &self.service.quorum_defaults())?;
-        let answered = self.request(deadline).quorum(options).read(read).await??;
-        Ok((answered.reply, answered.degraded))
+    ) -> Result<EntriesReply<Hosted<A>>, CallError> {
+        let request = self.request(deadline);
+        if call.mode != Mode::First {
+            return Ok(request.read_unless(self.degraded, read).await??);
+        }
+
+        // A timer often decides something for good, so it must see all that was written before.
+        let is_plain = call.timer.is_none() && self.degraded == Degraded::Refused;
+        let degraded = if is_plain { Degraded::AllowedWhileDown } else { self.degraded };
+        Ok(request.before_write()?.read_unless(degraded, read).await??)
     }
 
-    /// Lists the entries of the key, sends all replicas those that differ, and notes them in the call.
-    async fn compare(&self, head: &mut CallHead, deadline: Moment) -> Result<(), CallError> {
+    /// Lists the entries of the key at a quorum and at the replica `first`, sends all replicas those that differ, and
+    /// notes them in the call.
+    async fn compare(
+        &self,
+        head: &mut CallHead,
+        first: Option<&PreflistEntry>,
+        deadline: Moment,
+    ) -> Result<(), CallError> {
         let mut after = None;
         head.needs.clear();
         loop {
             let is_first = after.is_none();
             let list = EntriesCommand::List { key: head.key.clone(), after };
-            let EntriesReply::Page(page) = self.request(deadline).read(list).await??.reply else {
-                return Err(CallError::Unknown);
-            };
+            let mut page = page_of(self.read_for(head, list.clone(), deadline).await?)?;
+            if let Some(first) = first.filter(|first| !page.partitions.contains(&first.partition)) {
+                // If that replica does not answer, all entries count as differing.
+                let left = deadline.saturating_sub(self.service.core().node.clock.moment());
+                let own = self.service.sync_command(first, &list, left).await;
+                let pages =
+                    [EntriesReply::Page(page), own.unwrap_or(EntriesReply::Page(Page::of(first.partition)))];
+                page = page_of(OfActor::<A>::resolve(&list, &pages).ok_or(CallError::Unknown)?.reply)?;
+            }
+
             head.compared.retain(|partition| page.partitions.contains(partition));
             if is_first {
                 head.compared = page.partitions;
@@ -284,6 +395,14 @@ fn command<M>(head: CallHead) -> EntriesCommand<M> {
 
 fn answer_of<M>(reply: EntriesReply<M>) -> Result<Answer<M>, CallError> {
     if let EntriesReply::Answer(answer) = reply { Ok(answer) } else { Err(CallError::Unknown) }
+}
+
+fn page_of<M>(reply: EntriesReply<M>) -> Result<Page, CallError> {
+    if let EntriesReply::Page(page) = reply { Ok(page) } else { Err(CallError::Unknown) }
+}
+
+fn still_differing() -> Refusal {
+    Refusal::Unavailable("the replicas of the key still differ".to_owned())
 }
 
 /// `None` if the replicas differ.

@@ -4,11 +4,12 @@
 use super::handling::{Handling, REPLY_WITHIN};
 use super::{ActorFactory, ActorModule, Hosted, OfActor, VnodeHandle};
 use crate::partition::service_core::ServiceCore;
-use crate::partition::vnode::{Actors, Awaited, Beside, Notice, Place, panic_text};
+use crate::partition::vnode::{ACTOR_ENDED, Actors, Awaited, Beside, Notice, Place, panic_text};
 use crate::platform::post::Later;
 use crate::request::Service;
 use actix::{AsyncContext, Context};
 use futures_util::FutureExt;
+use ringwork_core::knobs;
 use ringwork_core::module::call_id::CallId;
 use ringwork_core::module::entries::{Answer, CallHead, EntriesCommand, Entry, Handled, News, Stored};
 use ringwork_core::module::keyspace::{KeyspaceHost, Snapshot};
@@ -35,6 +36,8 @@ const LOADED_BYTES_MAX: usize = 1024 * 1024;
 /// What an actor has to do. The vnode limits the calls and the news; the others are few.
 pub(super) enum Work<A: ActorModule> {
     Call(Box<CallHead>, Awaited<OfActor<A>>),
+    /// The handler of the open call with this number can go on.
+    Woken(u64),
     News(Vec<News>),
     /// Keys in [`Inbox::changed`].
     Changed,
@@ -59,7 +62,7 @@ pub(super) struct Inbox<A: ActorModule> {
 
 impl<A: ActorModule> Inbox<A> {
     /// Work for an actor that has ended is refused or dropped.
-    fn post(&self, work: Work<A>) {
+    pub(super) fn post(&self, work: Work<A>) {
         if let Err(unsent) = self.work.send(work) {
             refuse(unsent.0);
         }
@@ -70,6 +73,11 @@ impl<A: ActorModule> Inbox<A> {
         if changed.insert(key.to_owned()) && changed.len() == 1 {
             self.post(Work::Changed);
         }
+    }
+
+    /// Takes this key if it is one of them.
+    pub(super) fn take_if_changed(&self, key: &str) -> bool {
+        self.changed.lock().unwrap_or_else(PoisonError::into_inner).remove(key)
     }
 
     /// Takes the next of these keys. The others wait for another turn.
@@ -222,7 +230,7 @@ impl<A: ActorModule> Beside<OfActor<A>> for Supervisor<A> {
 
     fn is_behind(&self) -> bool {
         let waiting = |running: &Running<A>| running.inbox.news_waiting.load(Ordering::Relaxed);
-        self.running.as_ref().map_or(0, waiting) > NEWS_WAITING_MAX
+        self.running.as_ref().map_or(0, waiting) > knobs::bound("waiting news", NEWS_WAITING_MAX)
     }
 }
 
@@ -244,7 +252,7 @@ async fn live<A: ActorModule>(
         let mut context = Context::new();
         context.spawn(handling.clone().pump());
         running.insert(context.into_future(actor)).await;
-        Ok("the actor has stopped by itself".to_owned())
+        Ok::<_, String>(())
     };
     let overdue = async {
         let _ = dismissed.await;
@@ -253,17 +261,18 @@ async fn live<A: ActorModule>(
     let why = tokio::select! {
         biased;
         ended = AssertUnwindSafe(run).catch_unwind() => match ended {
-            Ok(Ok(why) | Err(why)) => why,
-            Err(payload) => panic_text(&*payload),
+            Ok(Ok(())) => format!("{ACTOR_ENDED}stopped by itself"),
+            Ok(Err(why)) => format!("{ACTOR_ENDED}not got its entries: {why}"),
+            Err(payload) => format!("{ACTOR_ENDED}panicked: {}", panic_text(&*payload)),
         },
-        () = overdue => String::new(),
+        () = overdue => format!("{ACTOR_ENDED}not replied before its vnode ended"),
     };
 
-    handling.close().into_iter().for_each(refuse);
+    handling.close(&why).into_iter().for_each(refuse);
     if !inbox.is_dismissed.load(Ordering::Relaxed) {
         inbox.place.tell(EntriesCommand::Panicked(why));
     }
-    let _ = std::panic::catch_unwind(AssertUnwindSafe(|| drop(running)));
+    let _ = std::panic::catch_unwind(AssertUnwindSafe(|| drop((running, handling))));
 }
 
 /// Gives a new actor the entries of its vnode. They are read on the worker pool.
@@ -298,7 +307,9 @@ fn read_entries<A: ActorModule>(
         let Some(entry) = item.entry() else { return Flow::Break(()) };
         entries.push(entry.clone());
         bytes += item.bytes_about();
-        last = (entries.len() == LOADED_AT_A_TIME || bytes >= LOADED_BYTES_MAX).then(|| item.key());
+        last = (entries.len() == knobs::bound("loaded entries", LOADED_AT_A_TIME)
+            || bytes >= LOADED_BYTES_MAX)
+            .then(|| item.key());
         if last.is_none() { Flow::Continue(()) } else { Flow::Break(()) }
     });
     folded.map(|()| (entries, last)).map_err(|error| error.to_string())

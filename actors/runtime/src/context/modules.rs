@@ -1,6 +1,7 @@
 //! The modules and effects of a node, so that one module can reach another. The node keeps them alive; these references
 //! do not.
 
+use crate::context::tells::Tells;
 use crate::platform::post::Later;
 use bytes::Bytes;
 use ringwork_core::cluster::membership::Ownership;
@@ -60,6 +61,10 @@ pub(crate) struct Modules {
     pub(crate) attempts: AtomicU64,
     pub(crate) failures: AtomicU64,
     pub(crate) given_up: AtomicU64,
+    /// The stored entries that the running actors cannot read.
+    pub(crate) entries_unreadable: AtomicU64,
+    /// The messages to actors that this node still has to deliver.
+    pub(crate) tells: Tells,
 }
 
 impl Modules {

@@ -206,6 +206,12 @@ pub struct NodeCore {
 }
 
 impl NodeCore {
+    /// The number of stored entries that the actors on this node cannot read.
+    #[doc(hidden)]
+    pub fn entries_unreadable(&self) -> u64 {
+        self.modules.entries_unreadable.load(Ordering::Relaxed)
+    }
+
     /// A timestamp that no other event has. It is later than `above`, unless `above` is too far ahead to be believed.
     pub fn stamp_above(&self, above: HybridTime) -> Stamp {
         Stamp { time: self.hybrid.next_above(above), node: self.id, boot: self.stamp_life }

@@ -9,6 +9,7 @@ use crate::partition::service_core::ServiceCore;
 use crate::platform::time::Moment;
 use futures_util::future::join_all;
 use ringwork_core::ids::Partition;
+use ringwork_core::knobs;
 use ringwork_core::module::vnode::{Item, Vnode};
 use ringwork_core::ring::KeyHash;
 use ringwork_core::wire::codec;
@@ -62,7 +63,8 @@ impl<V: Vnode> Default for LateCopies<V> {
 
 impl<I> Queue<I> {
     fn push(&mut self, copy: LateCopy<I>) {
-        if self.copies.len() >= COPIES_MAX || self.bytes + copy.bytes > BYTES_MAX {
+        if self.copies.len() >= knobs::bound("late copies", COPIES_MAX) || self.bytes + copy.bytes > BYTES_MAX
+        {
             self.given_up += 1;
             return;
         }

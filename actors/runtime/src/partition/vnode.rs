@@ -42,7 +42,7 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 
 use crate::context::incarnation::Incarnation;
-pub(crate) use beside::{Actors, Awaited, Beside, Notice, Place};
+pub(crate) use beside::{ACTOR_ENDED, Actors, Awaited, Beside, Notice, Place};
 pub(crate) use change_feed::{ChangeFeed, FeedTask};
 pub use change_feed::{FeedChanges, FeedState};
 use handoff::Marks;

@@ -5,8 +5,9 @@
 
 use actix_rt::{Arbiter, ArbiterHandle};
 use crossbeam_channel::{Sender, TrySendError, bounded};
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use tokio::sync::mpsc::UnboundedSender;
 use tokio::sync::oneshot;
 
 /// The pause between two attempts to find room on the pool, and the number of attempts: half a minute in all.
@@ -37,6 +38,7 @@ pub struct Spawner(Arc<Inner>);
 struct Inner {
     placement: Placement,
     shards: Mutex<Vec<ArbiterHandle>>,
+    simulated_shards: Vec<UnboundedSender<Job>>,
     own: Mutex<Vec<Arbiter>>,
     control: Option<ArbiterHandle>,
     handoff: Option<ArbiterHandle>,
@@ -46,6 +48,16 @@ struct Inner {
 
 thread_local! {
     static IS_SHARD: Cell<bool> = const { Cell::new(false) };
+    static SIMULATED_SHARDS: RefCell<Option<StartShards>> = const { RefCell::new(None) };
+}
+
+/// Starts the simulated shards of one node, and returns their queues.
+type StartShards = Box<dyn FnMut() -> Vec<UnboundedSender<Job>>>;
+
+/// Gives simulated shards to the nodes that start on this thread with [`Placement::Here`].
+#[doc(hidden)]
+pub fn simulate_shards(start: Option<StartShards>) {
+    SIMULATED_SHARDS.set(start);
 }
 
 /// Whether the calling thread is a shard of any node.
@@ -92,6 +104,8 @@ impl Spawner {
         Ok(Self(Arc::new(Inner {
             placement,
             shards: Mutex::new(shards),
+            simulated_shards: SIMULATED_SHARDS
+                .with_borrow_mut(|start| start.as_mut().map_or_else(Vec::new, |start| start())),
             own: Mutex::new(own),
             control,
             handoff,
@@ -118,6 +132,9 @@ impl Spawner {
 
     /// Runs `start` on the shard for `number`. Consecutive numbers are spread evenly. Returns false if no shard runs.
     pub fn on_shard(&self, number: usize, start: impl FnOnce() + Send + 'static) -> bool {
+        if let Some(shard) = number.checked_rem(self.0.simulated_shards.len()) {
+            return self.0.simulated_shards[shard].send(Box::new(start)).is_ok();
+        }
         if self.0.placement == Placement::Here {
             start();
             return true;

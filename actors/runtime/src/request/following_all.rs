@@ -71,7 +71,7 @@ impl<M: ItemModule> FollowingAll<M> {
         at.check_key()?;
         loop {
             let key = self.key.as_ref().into();
-            let (records, _) =
+            let records =
                 at.read(ItemsCommand::List { key, after, most: u32::MAX, only_free: false }).await?;
             let Some(last) = records.last() else { break };
             after = Some(last.key().into());

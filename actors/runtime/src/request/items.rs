@@ -3,7 +3,7 @@
 
 mod writing;
 
-use super::{Following, FollowingAll, Keyed, ReadFailure, Service, done, of_majority};
+use super::{Degraded, Following, FollowingAll, Keyed, ReadFailure, Service, done, of_majority};
 use futures_util::StreamExt;
 use ringwork_core::clock::hybrid::{HybridTime, Stamp};
 use ringwork_core::limits::{ROUTING_KEY_BYTES_MAX, STORE_KEY_BYTES_MAX};
@@ -49,6 +49,9 @@ pub enum CallError {
     /// The call is wrong, and would never work.
     #[error("{0}")]
     Wrong(String),
+    /// The actor has panicked or stopped during the call, as the text says. Treat it like [`Self::Unknown`].
+    #[error("{0}; the call may have been done")]
+    Aborted(String),
 }
 
 impl From<ImpossibleQuorum> for CallError {
@@ -72,6 +75,7 @@ pub struct At<'a, M: ItemModule> {
     key: Key<M>,
     options: QuorumOptions,
     within: Duration,
+    degraded: Degraded,
 }
 
 impl<M: ItemModule> Service<OfItems<M>> {
@@ -82,6 +86,7 @@ impl<M: ItemModule> Service<OfItems<M>> {
             key: key.into(),
             options: QuorumOptions::default(),
             within: Duration::from_secs(10),
+            degraded: Degraded::Refused,
         }
     }
 }
@@ -161,6 +166,12 @@ impl<M: ItemModule> At<'_, M> {
         self
     }
 
+    /// Accepts reads that may lack acknowledged writes, when too few replicas have all data. By default they are
+    /// refused.
+    pub fn allow_degraded(self) -> Self {
+        Self { degraded: Degraded::Allowed, ..self }
+    }
+
     /// The cluster's clock, in milliseconds since 1970.
     pub fn now_ms(&self) -> u64 {
         self.service.core().node.clock.wall_ms()
@@ -207,18 +218,17 @@ impl<M: ItemModule> At<'_, M> {
     pub(super) async fn read(
         &self,
         command: ItemsCommand<M::Item>,
-    ) -> Result<(Vec<Record<M::Item>>, bool), CallError> {
+    ) -> Result<Vec<Record<M::Item>>, CallError> {
         let request = self.service.key(self.key.as_ref()).quorum(self.options).within(self.within);
-        let answered = request.read(command).await??;
-        match answered.reply {
-            ItemsReply::Records(records) => Ok((records, answered.degraded)),
+        match request.read_unless(self.degraded, command).await?? {
+            ItemsReply::Records(records) => Ok(records),
             _ => Err(CallError::Unknown),
         }
     }
 
     /// The item with this id, `()` where items have none.
     pub async fn get(&self, id: Id<M>) -> Result<Option<M::Item>, CallError> {
-        let (mut records, _) = self.read(ItemsCommand::Get(self.stored(&id)?.into())).await?;
+        let mut records = self.read(ItemsCommand::Get(self.stored(&id)?.into())).await?;
         Ok(records.pop().and_then(|record| record.at(self.now_ms())))
     }
 
@@ -236,7 +246,7 @@ impl<M: ItemModule> At<'_, M> {
             let missing = u32::try_from(most - found.len()).unwrap_or(u32::MAX);
             // A page that has begun with removed items may be followed by many more of them.
             let page = if before.is_some() { u32::MAX } else { missing };
-            let (records, _) = self.read(ItemsCommand::last(self.key.as_ref(), before, page)).await?;
+            let records = self.read(ItemsCommand::last(self.key.as_ref(), before, page)).await?;
             let Some(first) = records.first() else { break };
             before = Some(first.key().into());
 
@@ -259,7 +269,7 @@ impl<M: ItemModule> At<'_, M> {
         let mut after = after.map(|id| self.stored(&id)).transpose()?;
         loop {
             let (key, from) = (self.key.as_ref().into(), after.map(Into::into));
-            let (records, _) = self.read(ItemsCommand::List { key, after: from, most, only_free }).await?;
+            let records = self.read(ItemsCommand::List { key, after: from, most, only_free }).await?;
             let Some(last) = records.last().map(Item::key) else { return Ok(Vec::new()) };
             let now_ms = self.now_ms();
             let live: Vec<_> = records.into_iter().filter_map(|record| record.at(now_ms)).collect();
@@ -298,7 +308,7 @@ impl<M: ItemModule> At<'_, M> {
         condition: impl FnOnce(&M::Item) -> bool,
     ) -> Result<bool, CallError> {
         let writing = Writing::new(self);
-        let (mut records, _) = self.read(ItemsCommand::Get(self.stored(&id)?.into())).await?;
+        let mut records = self.read(ItemsCommand::Get(self.stored(&id)?.into())).await?;
         let Some(record) = records.pop() else { return Ok(false) };
         let after_version = HybridTime(record.removed_at().0.saturating_add(1));
         if !record.at(self.now_ms()).is_some_and(|item| condition(&item)) {

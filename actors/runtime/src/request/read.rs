@@ -12,6 +12,7 @@ use crate::partition::messages::{Lost, ReplyTo, Sink, VnodeAnswer};
 use crate::partition::remote::Ask;
 use crate::platform::time::Moment;
 use ringwork_core::ids::{NodeId, Partition};
+use ringwork_core::knobs;
 use ringwork_core::module::vnode::Vnode;
 use ringwork_core::mutant::{Mutant, planted};
 use ringwork_core::routing::preflist::{Preflist, PreflistEntry, Role};
@@ -163,7 +164,7 @@ impl<V: Vnode> ReadGather<V> {
             let fresh: Vec<PreflistEntry> = hinted
                 .into_iter()
                 .filter(|entry| !known(entry) && !planted(Mutant::NeverAskStrays))
-                .take(HINTED_ASKED_MAX)
+                .take(knobs::bound("hinted nodes asked", HINTED_ASKED_MAX))
                 .collect();
             let first = state.places.len();
             state.quorum.hinted_asked(fresh.len());

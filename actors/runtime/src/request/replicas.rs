@@ -5,11 +5,13 @@ use super::write::{Declining, WriteGather};
 use super::{CallError, Keyed, REPLICATE_WITHIN, Service};
 use crate::partition::messages::ReplyTo;
 use crate::partition::remote::Ask;
+use crate::partition::vnode::ACTOR_ENDED;
 use futures_util::{Stream, StreamExt};
 use ringwork_core::ids::Partition;
 use ringwork_core::module::vnode::Vnode;
 use ringwork_core::ring::KeyHash;
-use ringwork_core::routing::quorum::{Count, QuorumDefaults, QuorumOptions, Refusal, Verdict};
+use ringwork_core::routing::preflist::Preflist;
+use ringwork_core::routing::quorum::{Count, QuorumOptions, Refusal, Verdict};
 use std::any::Any;
 use std::sync::Arc;
 
@@ -26,24 +28,18 @@ pub(crate) fn done(verdict: Verdict) -> Result<(), CallError> {
     }
 }
 
+/// The same for a call of an actor, with the reason why a replica has failed.
+pub(crate) fn done_or_aborted(verdict: Verdict, failure: Option<String>) -> Result<(), CallError> {
+    match failure.filter(|why| verdict == Verdict::Unknown && why.starts_with(ACTOR_ENDED)) {
+        Some(why) => Err(CallError::Aborted(why)),
+        None => done(verdict),
+    }
+}
+
 /// Only a majority of the replicas that own a key may answer.
 pub(crate) fn of_majority(options: QuorumOptions) -> QuorumOptions {
     let majority = Some(Count::Quorum);
     QuorumOptions { r: majority, w: majority, pr: majority, pw: majority, ..options }
-}
-
-/// The quorums of the read before a write. It must not need more replicas than the write.
-pub(crate) fn before_write(
-    options: QuorumOptions,
-    defaults: &QuorumDefaults,
-) -> Result<QuorumOptions, CallError> {
-    let rules = options.resolve(defaults)?;
-    let at_most_majority = |count: usize| Some(Count::Exactly(count.min(Count::Quorum.of(rules.n))));
-    Ok(QuorumOptions {
-        r: at_most_majority(rules.w.max(rules.pw)),
-        pr: at_most_majority(rules.pw),
-        ..options
-    })
 }
 
 impl<V: Vnode> Service<V> {
@@ -113,17 +109,22 @@ impl<V: Vnode> Keyed<'_, V> {
         let sending = self.sending(&rules, Declining::IsAsGoodAsDone, deadline);
         let gather = WriteGather::with_command(self.service, quorum, preflist, (items, command), sending);
         (0..gather.replicas()).for_each(|replica| gather.send(replica));
-        done(self.wait_for(&gather, deadline).await).map(|()| gather)
+        let verdict = self.wait_for(&gather, deadline).await;
+        let failure = gather.objections().failure.take();
+        done_or_aborted(verdict, failure).map(|()| gather)
+    }
+
+    /// The replicas for a write, unless that would be refused at once.
+    pub(crate) fn writable(&self) -> Result<Preflist, CallError> {
+        let (rules, _) = self.begin()?;
+        let preflist = self.preflist(&rules);
+        self.write_quorum(rules, &preflist).map(|_| preflist).map_err(CallError::Refused)
     }
 
     /// Sends a command to the first `replicas` replicas without waiting. Each sends what it changes to the others.
     pub(crate) fn tell(&self, command: &V::Command, replicas: usize) -> Result<(), CallError> {
-        let (rules, _) = self.begin()?;
-        let preflist = self.preflist(&rules);
-        self.write_quorum(rules, &preflist).map_err(CallError::Refused)?;
-
         let deadline = self.service.0.node.clock.moment() + REPLICATE_WITHIN;
-        for entry in preflist.iter().take(replicas) {
+        for entry in self.writable()?.iter().take(replicas) {
             self.service.0.ask(entry, entry.into(), &Ask::Run(command), ReplyTo::nobody(), deadline, false);
         }
         Ok(())

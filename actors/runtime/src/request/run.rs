@@ -12,8 +12,9 @@ use crate::platform::time::Moment;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use ringwork_core::cluster::membership::Ownership;
-use ringwork_core::ids::NodeId;
+use ringwork_core::ids::{NodeId, Partition};
 use ringwork_core::module::vnode::Vnode;
+use ringwork_core::mutant::{self, Mutant, planted};
 use ringwork_core::routing::coordination::{Coordination, CoordinationStep};
 use ringwork_core::routing::preflist::{Preflist, PreflistEntry, Role};
 use ringwork_core::routing::quorum::{Answer, ImpossibleQuorum, Refusal, Verdict};
@@ -24,6 +25,28 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::time::timeout;
 
+/// Which replica runs a command.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub enum Runner {
+    /// The first available one. If it is late and the command may run twice, the next one as well.
+    First,
+    /// This one if there is one, or another one if it refuses. The command never runs twice.
+    Preferred(Option<Partition>),
+    /// This one in this role, or none.
+    Only(Partition, Role),
+}
+
+/// The order in which replicas are asked.
+#[derive(Clone, Copy)]
+enum Asking<'a> {
+    ToRun(Runner),
+    /// A read that finds a replica which answers quickly.
+    ForQuickest,
+    /// A read that finds the first replica which answers at all, except these.
+    ForFirst(&'a [Partition]),
+}
+
 /// The result of a command at one replica.
 pub(super) enum Ran<V: Vnode> {
     Done {
@@ -33,8 +56,8 @@ pub(super) enum Ran<V: Vnode> {
     },
     Moved(Ownership),
     Refused(Refusal),
-    /// The command may have run, or may still run.
-    Failed,
+    /// The command may have run, or may still run. The text says why there is no reply.
+    Failed(String),
     /// The node cannot be reached.
     Lost(Lost),
 }
@@ -67,20 +90,24 @@ impl<V: Vnode> Service<V> {
         &self,
         entry: &PreflistEntry,
         asked: Asked,
-        command: &V::Command,
+        ask: Ask<'_, V>,
         deadline: Moment,
         sync: bool,
     ) -> Ran<V> {
         let (reply, receiver) = ReplyTo::channel();
-        self.0.ask(entry, asked, &Ask::Run(command), reply, deadline, sync);
+        self.0.ask(entry, asked, &ask, reply, deadline, sync);
         match receiver.await {
+            Ok(Ok(VnodeAnswer::Reply { reply, .. })) => {
+                Ran::Done { reply, changed: Vec::new(), durable: false }
+            }
             Ok(Ok(VnodeAnswer::Ran { reply, touched: changed, durable })) => {
                 Ran::Done { reply, changed, durable }
             }
             Ok(Ok(VnodeAnswer::Refused(refusal))) => Ran::Refused(refusal),
             Ok(Ok(VnodeAnswer::Moved(ownership))) => Ran::Moved(ownership),
             Ok(Err(lost)) => Ran::Lost(lost),
-            _ => Ran::Failed,
+            Ok(Ok(VnodeAnswer::Failed(why))) => Ran::Failed(why),
+            _ => Ran::Failed("the replica answered something else".to_owned()),
         }
     }
 }
@@ -88,6 +115,9 @@ impl<V: Vnode> Service<V> {
 /// A command, and how it is sent.
 struct Command<'a, V: Vnode> {
     first: &'a V::Command,
+    asking: Asking<'a>,
+    /// Why the first replica that failed has done so.
+    failure: OnceLock<String>,
     /// The command for further replicas, created when it is first needed.
     again: OnceLock<Option<V::Command>>,
     /// A node of the first release was asked. The command must then not run at any other replica.
@@ -100,16 +130,101 @@ struct Command<'a, V: Vnode> {
     takes: Duration,
 }
 
-impl<V: Vnode> Command<'_, V> {
+impl<'a, V: Vnode> Command<'a, V> {
+    fn new(first: &'a V::Command, asking: Asking<'a>, deadline: Moment, sync: bool) -> Self {
+        let (failure, again, alone, lost) = Default::default();
+        let takes = time_of_bytes(V::payload_bytes(first));
+        Self { first, asking, failure, again, alone, lost, deadline, sync, takes }
+    }
+
+    fn is_read(&self) -> bool {
+        !matches!(self.asking, Asking::ToRun(_))
+    }
+
     fn again(&self) -> Option<&V::Command> {
-        if self.alone.load(Ordering::Relaxed) {
-            return None;
+        match self.asking {
+            Asking::ForQuickest | Asking::ForFirst(_) => Some(self.first),
+            Asking::ToRun(Runner::First) if !self.alone.load(Ordering::Relaxed) => {
+                self.again.get_or_init(|| V::again(self.first)).as_ref()
+            }
+            Asking::ToRun(_) => None,
         }
-        self.again.get_or_init(|| V::again(self.first)).as_ref()
+    }
+
+    /// Whether another replica is asked if one is late.
+    fn hedges(&self) -> bool {
+        !matches!(self.asking, Asking::ForFirst(_))
+            && self.again().is_some()
+            && !planted(Mutant::RepeatLostUpdate)
+    }
+
+    fn coordination(&self, preflist: &Preflist, is_late: impl Fn(NodeId) -> bool) -> Coordination {
+        // Nodes differ about who is late. A command that cannot run twice often replaces what it has read, so all
+        // nodes must send it to the same replica.
+        let mut coordination = Coordination::new(preflist, |node| is_late(node) && self.hedges());
+        let mut prefer = |partition| {
+            preflist.iter().position(|entry| entry.partition == partition).map(|at| coordination.prefer(at))
+        };
+
+        match self.asking {
+            Asking::ToRun(Runner::Preferred(Some(partition))) => _ = prefer(partition),
+            Asking::ToRun(Runner::Only(partition, role)) => {
+                prefer(partition);
+                coordination.restrict(|at| (preflist[at].partition, preflist[at].role) == (partition, role));
+            }
+            Asking::ForFirst(except) => coordination.restrict(|at| !except.contains(&preflist[at].partition)),
+            Asking::ToRun(_) | Asking::ForQuickest => {}
+        }
+        coordination
     }
 }
 
 impl<V: Vnode> Keyed<'_, V> {
+    /// Sets which replica runs a command.
+    #[doc(hidden)]
+    pub fn by(mut self, runner: Runner) -> Self {
+        self.runner = if mutant::runs_twice() { Runner::First } else { runner };
+        self
+    }
+
+    /// The replicas that this request would ask now.
+    #[doc(hidden)]
+    pub fn replicas(&self) -> Result<Preflist, ImpossibleQuorum> {
+        Ok(self.preflist(&self.begin()?.0))
+    }
+
+    /// The first replica that answers a cheap read in its usual time. A command that must not run twice goes there,
+    /// because it cannot be taken back from a replica that hangs.
+    #[doc(hidden)]
+    pub async fn quickest(&self, read: &V::Command) -> Option<PreflistEntry> {
+        self.find(read, Asking::ForQuickest).await.ok().map(|(entry, _)| entry)
+    }
+
+    /// The first available replica that is not in `except`, with its reply to a read. It waits for one that is late.
+    pub(crate) async fn first(
+        &self,
+        read: &V::Command,
+        except: &[Partition],
+    ) -> Result<(PreflistEntry, V::Reply), Refusal> {
+        self.find(read, Asking::ForFirst(except)).await
+    }
+
+    async fn find(
+        &self,
+        read: &V::Command,
+        asking: Asking<'_>,
+    ) -> Result<(PreflistEntry, V::Reply), Refusal> {
+        let (rules, deadline) = self.begin().map_err(|error| Refusal::Unavailable(error.to_string()))?;
+        match self
+            .coordinate(&self.preflist(&rules), &Command::new(read, asking, deadline, false), false)
+            .await
+        {
+            Ok(Coordinated { at, reply, .. }) => Ok((at, reply)),
+            Err(Verdict::Refused(refusal)) => Err(refusal),
+            Err(_) => Err(Refusal::Expired),
+        }
+    }
+
     /// A coordinated write: the command runs at the first complete replica that can run it, else at the first holder,
     /// else at the first fallback. The changed items are then sent to the other replicas. If a replica is late and the
     /// command may run twice (see [`Vnode::again`]), the next replica is asked as well.
@@ -133,17 +248,7 @@ impl<V: Vnode> Keyed<'_, V> {
             Ok(quorum) => quorum,
             Err(refusal) => return Ok(Written::refused(refusal)),
         };
-        let sync = rules.dw > 0;
-        let takes = time_of_bytes(V::payload_bytes(&command));
-        let command = Command {
-            first: &command,
-            again: OnceLock::new(),
-            alone: AtomicBool::new(false),
-            lost: AtomicBool::new(false),
-            deadline,
-            sync,
-            takes,
-        };
+        let command = Command::new(&command, Asking::ToRun(self.runner), deadline, rules.dw > 0);
         let mut may_have_run = false;
         let Coordinated { replica, at, reply, mut changed, mut durable, unsettled } = loop {
             let mut verdict = match self.coordinate(&preflist, &command, may_have_run).await {
@@ -165,6 +270,7 @@ impl<V: Vnode> Keyed<'_, V> {
             }
             if may_have_run {
                 verdict = Verdict::Unknown;
+                objections.failure = command.failure.get().cloned();
                 self.service.0.node.telemetry.requests_unknown.increment();
             }
             let nothing = Refusal::Replicas { needed: 1, up: 0 };
@@ -189,7 +295,7 @@ impl<V: Vnode> Keyed<'_, V> {
             gather.send(other);
         }
         let verdict = self.wait_for(&gather, deadline).await;
-        *objections = std::mem::take(&mut gather.objections());
+        *objections = Objections { ran_at: Some(at), ..std::mem::take(&mut gather.objections()) };
         Ok(gather.written(verdict, Some(reply), rules.w))
     }
 
@@ -206,7 +312,7 @@ impl<V: Vnode> Keyed<'_, V> {
         let Some(again) = command.again().filter(|_| service.knows_commands(at.node)) else { return done };
         let left = command.deadline.saturating_sub(service.0.node.clock.moment());
         let patience = service.0.node.peers.command_latencies.command_patience(at.node).min(left);
-        let asked = service.run_at(at, Asked::from(at), again, command.deadline, command.sync);
+        let asked = service.run_at(at, Asked::from(at), Ask::Run(again), command.deadline, command.sync);
         match timeout(patience, asked).await {
             Ok(Ran::Done { changed, durable, .. }) if !changed.is_empty() => (changed, durable),
             _ => done,
@@ -223,7 +329,7 @@ impl<V: Vnode> Keyed<'_, V> {
         let node = &self.service.0.node;
         // Response times of this node's own vnodes are not measured by the network, so this node is never late.
         let is_late = |other| other != node.id && node.peers.latencies.is_late(other);
-        let mut coordination = Coordination::new(preflist, is_late);
+        let mut coordination = command.coordination(preflist, is_late);
         if may_have_run {
             coordination.has_run_elsewhere();
         }
@@ -265,7 +371,9 @@ impl<V: Vnode> Keyed<'_, V> {
                                 let unsettled = !again && coordination.is_unsettled(replica);
                                 // If the command changed nothing here, another replica that was asked may still have
                                 // run it.
-                                let is_final = !changed.is_empty() || !coordination.may_be_done(replica);
+                                let is_final = command.is_read()
+                                    || !changed.is_empty()
+                                    || !coordination.may_be_done(replica);
                                 let coordinated =
                                     Coordinated { replica, at, reply, changed, durable, unsettled };
                                 if is_final {
@@ -284,9 +392,12 @@ impl<V: Vnode> Keyed<'_, V> {
                                 command.lost.store(true, Ordering::Relaxed);
                                 coordination.failed(replica, command.again().is_some());
                             }
-                            Ran::Failed => coordination.failed(replica, command.again().is_some()),
+                            Ran::Failed(why) => {
+                                command.failure.get_or_init(|| why);
+                                coordination.failed(replica, command.again().is_some());
+                            }
                         },
-                        Err(_) if hurries && command.again().is_some() => {
+                        Err(_) if hurries && command.hedges() => {
                             node.telemetry.commands_repeated.increment();
                             node.peers.latencies.note_late(last_asked);
                             coordination.late();
@@ -329,14 +440,15 @@ impl<V: Vnode> Keyed<'_, V> {
                 }
             };
             let began = node.clock.moment();
-            let ran = self.service.run_at(&entry, asked, said, command.deadline, command.sync).await;
+            let ask = if command.is_read() { Ask::Read(said) } else { Ask::Run(said) };
+            let ran = self.service.run_at(&entry, asked, ask, command.deadline, command.sync).await;
             match ran {
                 Ran::Moved(ownership) if followed < MOVES_FOLLOWED_MAX => {
                     followed += 1;
                     entry = self.service.follow(&entry, ownership);
                 }
                 ran => {
-                    if matches!(ran, Ran::Done { .. }) {
+                    if matches!(ran, Ran::Done { .. }) && !command.is_read() {
                         let took = node.clock.moment().saturating_sub(began + command.takes);
                         node.peers.command_latencies.of(entry.node).observe(took);
                     }

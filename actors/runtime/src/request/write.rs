@@ -12,6 +12,7 @@ use crate::partition::remote::Ask;
 use crate::platform::time::Moment;
 use ringwork_core::cluster::membership::Ownership;
 use ringwork_core::ids::{NodeId, Partition};
+use ringwork_core::knobs;
 use ringwork_core::module::vnode::{Merged, Vnode};
 use ringwork_core::ring::KeyHash;
 use ringwork_core::routing::preflist::{Preflist, PreflistEntry, Role};
@@ -76,7 +77,7 @@ struct ReplicaWrite {
     /// Number of items that this replica has not acknowledged.
     left: usize,
     durable: bool,
-    followed: u8,
+    followed: usize,
     answered: bool,
     /// The answer was that the replica has the items, or later ones.
     confirmed: bool,
@@ -222,7 +223,7 @@ impl<V: Vnode> WriteGather<V> {
     /// How many items may be on their way to one replica. A turn can change more than a vnode's mailbox takes, so each
     /// further item is sent when an earlier one is acknowledged.
     fn window(&self) -> usize {
-        (self.service.0.node.limits.vnode_in_flight_max / 4).max(1)
+        knobs::bound("items on their way", (self.service.0.node.limits.vnode_in_flight_max / 4).max(1))
     }
 
     fn send_item(self: &Arc<Self>, replica: usize, number: usize, entry: &PreflistEntry, attempt: u32) {
@@ -326,7 +327,7 @@ impl<V: Vnode> WriteGather<V> {
                 return;
             }
             place.followed += 1;
-            let limit = MOVES_FOLLOWED_MAX.saturating_mul(u8::try_from(self.parts()).unwrap_or(u8::MAX));
+            let limit = usize::from(MOVES_FOLLOWED_MAX) * self.parts();
             (place.followed <= limit).then_some(place.entry)
         };
         match next {
@@ -372,7 +373,11 @@ impl<V: Vnode> WriteGather<V> {
             }
             VnodeAnswer::Reply { .. } => (Answer::Done { durable: false }, None),
             VnodeAnswer::Refused(refusal) => (Answer::Refused(refusal), None),
-            VnodeAnswer::Failed(_) | VnodeAnswer::Page(_) => (Answer::Failed, None),
+            VnodeAnswer::Failed(why) => {
+                self.objections().failure = Some(why);
+                (Answer::Failed, None)
+            }
+            VnodeAnswer::Page(_) => (Answer::Failed, None),
         };
         let waker = {
             let mut state = self.state();

@@ -104,7 +104,7 @@ pub enum Handled {
     Differs,
     /// The call can never succeed, for this reason. Nothing was changed.
     Wrong(String),
-    /// The actor has not replied. What it has changed is kept.
+    /// The actor has not replied. Earlier releases keep what it has changed.
     Unknown,
 }
 
@@ -157,7 +157,8 @@ pub struct Page {
 }
 
 impl Page {
-    pub(super) fn of(partition: Partition) -> Self {
+    /// An empty page of a replica.
+    pub fn of(partition: Partition) -> Self {
         Self { partitions: vec![partition], entries: Vec::new(), differing: Vec::new(), end: None }
     }
 }
@@ -300,7 +301,10 @@ fn choose<M>(call: &CallHead, answers: &[&Answer<M>]) -> Option<Answer<M>> {
     };
 
     let latest = answers.iter().map(|answer| answer.latest).max()?;
-    let chosen = chosen.cloned().unwrap_or_else(|| Answer::new(first.partition, Handled::Differs));
+    let chosen = chosen.cloned().unwrap_or_else(|| Answer {
+        is_complete: first.is_complete,
+        ..Answer::new(first.partition, Handled::Differs)
+    });
     Some(Answer { latest, ..chosen })
 }
 

@@ -11,6 +11,7 @@ use crate::platform::time::Moment;
 use actix::{Context, Handler};
 use ringwork_core::cluster::membership::Ownership;
 use ringwork_core::ids::Partition;
+use ringwork_core::limits::REASON_BYTES_MAX;
 use ringwork_core::module::keyspace::KeyspaceHost;
 use ringwork_core::module::outbox::Delivery;
 use ringwork_core::module::vnode::Vnode;
@@ -20,6 +21,8 @@ use std::sync::{Arc, Mutex, PoisonError, Weak};
 
 /// How many times changes follow a partition that has moved.
 const FORWARDS_MAX: u8 = 3;
+/// How the text of a failure begins if the actor has ended during the call. Coordinators look for it.
+pub(crate) const ACTOR_ENDED: &str = "the actor has ";
 
 /// The actors of one service. [`Vnode::actors`] returns a box of this.
 pub(crate) trait Actors<V: Vnode>: Send + Sync {
@@ -121,6 +124,12 @@ impl<V: Vnode> Awaited<V> {
     /// The actor has not seen the request.
     pub(crate) fn refuse(self, refusal: Refusal) {
         self.reply.answer(VnodeAnswer::Refused(refusal));
+    }
+
+    /// The actor has ended while it had the request.
+    pub(crate) fn abort(self, why: &str) {
+        debug_assert!(why.starts_with(ACTOR_ENDED));
+        self.reply.answer(VnodeAnswer::Failed(why[..why.floor_char_boundary(REASON_BYTES_MAX)].to_owned()));
     }
 
     /// Has `guard` dropped after the commit, when the actor has been told what that has changed.

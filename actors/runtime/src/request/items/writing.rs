@@ -4,7 +4,7 @@
 use super::{At, CallError, Id, done};
 use crate::platform::time::Moment;
 use crate::request::write::Declining;
-use crate::request::{Keyed, Objections, ReadFailure, Written, are_writes_ordered, before_write, freshness};
+use crate::request::{Degraded, Keyed, Objections, ReadFailure, Written, are_writes_ordered, freshness};
 use ringwork_core::clock::hybrid::{HybridTime, Stamp};
 use ringwork_core::module::call_id::CallId;
 use ringwork_core::module::freshness::READ_ROUNDS_MAX;
@@ -22,6 +22,8 @@ const READS_MAX: usize = 4;
 pub(super) struct Writing<'a, M: ItemModule> {
     at: &'a At<'a, M>,
     deadline: Moment,
+    /// For the read before the write.
+    degraded: Degraded,
 }
 
 fn wrong(error: WireError) -> CallError {
@@ -35,7 +37,11 @@ fn reply_of<R>(written: Written<R>) -> Result<R, CallError> {
 
 impl<'a, M: ItemModule> Writing<'a, M> {
     pub(super) fn new(at: &'a At<'a, M>) -> Self {
-        Self { at, deadline: at.service.core().node.clock.moment().saturating_add(at.within) }
+        Self {
+            at,
+            deadline: at.service.core().node.clock.moment().saturating_add(at.within),
+            degraded: Degraded::Allowed,
+        }
     }
 
     fn request(&self) -> Keyed<'a, OfItems<M>> {
@@ -53,14 +59,12 @@ impl<'a, M: ItemModule> Writing<'a, M> {
 
     /// Reads the records that the write uses. Returns whether all of them are known now.
     pub(super) async fn prepare(&self, prepared: &mut Prepared<M::Item>) -> Result<bool, CallError> {
-        let options = before_write(self.at.options, &self.at.service.quorum_defaults())?;
-
         let (key, mut was_refused) = (self.at.key.as_ref(), false);
         for _ in 0..READS_MAX {
             let stamp = self.stamp(prepared);
             let read = if was_refused { prepared.trial(key, stamp) } else { prepared.read(key, stamp) };
-            match self.request().quorum(options).read(read.map_err(wrong)?).await? {
-                Ok(answered) => match prepared.learn(answered.reply) {
+            match self.request().before_write()?.read_unless(self.degraded, read.map_err(wrong)?).await? {
+                Ok(reply) => match prepared.learn(reply) {
                     Knowledge::Growing => {}
                     knowledge => return Ok(knowledge == Knowledge::Complete && !was_refused),
                 },
@@ -74,7 +78,12 @@ impl<'a, M: ItemModule> Writing<'a, M> {
     }
 
     /// Runs a command, and returns its reply.
-    pub(super) async fn run<C: Command<M>>(&self, command: C) -> Result<C::Reply, CallError> {
+    pub(super) async fn run<C: Command<M>>(mut self, command: C) -> Result<C::Reply, CallError> {
+        // What such a command writes depends on what it reads.
+        if !C::REPEATABLE && self.at.degraded == Degraded::Refused {
+            self.degraded = Degraded::AllowedWhileDown;
+        }
+
         let node = &self.at.service.core().node;
         let asked_at = node.stamp_above(HybridTime::default());
         let is_ordered = are_writes_ordered(node, self.deadline).await;

@@ -1,0 +1,88 @@
+//! The messages to first replicas for which no caller waits. Each takes several round trips, so this module keeps those
+//! of a key in order, and bounds their number.
+
+use futures_util::FutureExt;
+use futures_util::future::Shared;
+use ringwork_core::knobs;
+use ringwork_core::ring::KeyHash;
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use tokio::sync::oneshot;
+
+/// The messages that may wait on a node, and their size.
+const TELLS_MAX: usize = 16_384;
+const TELLS_BYTES_MAX: usize = 64 * 1024 * 1024;
+
+/// Becomes ready when a message has been delivered or lost.
+pub(crate) type Ended = Shared<oneshot::Receiver<()>>;
+
+/// See the module's head.
+#[derive(Default)]
+pub(crate) struct Tells(Arc<Mutex<Waiting>>);
+
+#[derive(Default)]
+struct Waiting {
+    /// The number of messages of each key, and the end of the last one.
+    keys: BTreeMap<KeyHash, (usize, Ended)>,
+    count: usize,
+    bytes: usize,
+}
+
+/// The place of one message. Dropping it lets the next one begin.
+pub(crate) struct Ticket {
+    tells: Tells,
+    key: KeyHash,
+    bytes: usize,
+    _end: oneshot::Sender<()>,
+}
+
+impl Tells {
+    fn waiting(&self) -> MutexGuard<'_, Waiting> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Adds a message, and returns the end of the one before it. `None` if too many wait.
+    pub(crate) fn add(&self, key: KeyHash, bytes: usize) -> Option<(Ticket, Option<Ended>)> {
+        let mut waiting = self.waiting();
+        if waiting.count >= knobs::bound("waiting tells", TELLS_MAX) || waiting.bytes >= TELLS_BYTES_MAX {
+            return None;
+        }
+        (waiting.count, waiting.bytes) = (waiting.count + 1, waiting.bytes + bytes);
+
+        let ((_end, ended), (count, before)) = (oneshot::channel(), waiting.keys.remove(&key).unzip());
+        waiting.keys.insert(key, (count.unwrap_or(0) + 1, ended.shared()));
+        Some((Ticket { tells: Self(self.0.clone()), key, bytes, _end }, before))
+    }
+
+    /// The end of the last message that waits for a key.
+    pub(crate) fn last(&self, key: impl FnOnce() -> KeyHash) -> Option<Ended> {
+        let waiting = Some(self.waiting()).filter(|waiting| waiting.count > 0)?;
+        waiting.keys.get(&key()).map(|(_, ended)| ended.clone())
+    }
+}
+
+impl Drop for Ticket {
+    fn drop(&mut self) {
+        let mut waiting = self.tells.waiting();
+        (waiting.count, waiting.bytes) = (waiting.count - 1, waiting.bytes - self.bytes);
+        match waiting.keys.get_mut(&self.key) {
+            Some((count @ 2.., _)) => *count -= 1,
+            _ => _ = waiting.keys.remove(&self.key),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn too_many_or_too_large_are_refused() {
+        let (tells, key) = (Tells::default(), KeyHash::of("log", b"ann"));
+        for (bytes, most) in [(1, TELLS_MAX), (TELLS_BYTES_MAX / 2, 2)] {
+            let tickets: Vec<_> = (0..=most).filter_map(|_| tells.add(key, bytes)).collect();
+            assert_eq!(tickets.len(), most);
+        }
+        assert!(tells.last(|| key).is_none());
+    }
+}

@@ -1,0 +1,79 @@
+//! Reads for callers that cannot be told that a result is degraded. After a start or a move, replicas are incomplete
+//! only for a moment, so such a read is repeated. This module decides for how long, and what happens then.
+
+use super::{Answered, Keyed, ReadFailure};
+use crate::context::node_core::NodeCore;
+use ringwork_core::cluster::membership::Member;
+use ringwork_core::gossip::detector::Availability;
+use ringwork_core::module::vnode::Vnode;
+use ringwork_core::mutant::{Mutant, planted};
+use ringwork_core::routing::quorum::{Count, ImpossibleQuorum, QuorumOptions, Refusal};
+use std::time::Duration;
+
+/// The pause before a degraded read is repeated. It doubles up to the maximum.
+const PAUSE_MIN: Duration = Duration::from_millis(10);
+const PAUSE_MAX: Duration = Duration::from_millis(250);
+/// How long a read is repeated while a member is down. Replicas may then stay incomplete until it is back.
+const WAIT_WHILE_DOWN: Duration = Duration::from_secs(1);
+/// For this long after a start, a member that seems down may only not have been heard yet.
+const MEMBERS_HEARD_WITHIN: Duration = Duration::from_secs(3);
+
+/// What becomes of a degraded read.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Degraded {
+    /// It is repeated, and refused in the end.
+    Refused,
+    /// The same while all members are up. For the read before a write, which is also accepted without a majority.
+    AllowedWhileDown,
+    /// It is returned.
+    Allowed,
+}
+
+fn is_member_down(node: &NodeCore) -> bool {
+    let view = node.ring.load();
+    let is_down = |(id, member): (_, &Member)| {
+        let counts = member.status().is_waited_for() || view.state().held_by(id).next().is_some();
+        counts && view.availability(id) == Availability::Down
+    };
+    node.clock.moment() > MEMBERS_HEARD_WITHIN && view.state().members().any(is_down)
+}
+
+impl<V: Vnode> Keyed<'_, V> {
+    /// Makes this the read before a write with these quorums. It must not need more replicas than the write.
+    #[doc(hidden)]
+    pub fn before_write(self) -> Result<Self, ImpossibleQuorum> {
+        let (rules, _) = self.begin()?;
+        let at_most_majority = |count: usize| Some(Count::Exactly(count.min(Count::Quorum.of(rules.n))));
+        let (r, pr) = (at_most_majority(rules.w.max(rules.pw)), at_most_majority(rules.pw));
+        Ok(Self { options: QuorumOptions { r, pr, ..self.options }, ..self })
+    }
+
+    /// As [`Self::read`], with a rule for a degraded result.
+    pub(crate) async fn read_unless(
+        mut self,
+        degraded: Degraded,
+        command: V::Command,
+    ) -> Result<Result<V::Reply, ReadFailure>, ImpossibleQuorum> {
+        let node = &self.service.0.node;
+        let (begun, within, mut pause) = (node.clock.moment(), self.within, PAUSE_MIN);
+        let is_allowed = degraded == Degraded::Allowed || planted(Mutant::HideDegradedRead);
+
+        loop {
+            let reply = match self.read(command.clone()).await? {
+                Ok(Answered { reply, degraded: true }) if !is_allowed => reply,
+                answered => return Ok(answered.map(|answered| answered.reply)),
+            };
+            let is_down = is_member_down(node);
+            if is_down && degraded == Degraded::AllowedWhileDown {
+                return Ok(Ok(reply));
+            }
+
+            let waited = node.clock.moment().saturating_sub(begun) + pause;
+            if waited + pause >= within || is_down && waited >= WAIT_WHILE_DOWN {
+                return Ok(Err(ReadFailure::Refused(Refusal::Incomplete)));
+            }
+            tokio::time::sleep(pause).await;
+            (self.within, pause) = (within - waited, PAUSE_MAX.min(pause * 2));
+        }
+    }
+}
