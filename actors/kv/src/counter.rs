@@ -8,17 +8,19 @@
 //! A delete adds an *opposite* to each entry, with the sums exchanged, and leaves that state in its tombstone. So a
 //! replica that adds to the counter before it learns of the delete brings back only its own addition.
 //!
-//! If a second vnode is asked to do an addition because the first one is late, the addition gets an entry of its own,
-//! named after the request. If it turns out that the first vnode has counted it, too, and remembers that, this entry is
-//! cancelled.
+//! Earlier releases ask a second vnode if the first one is late. Such an addition has an entry of its own, named after
+//! the request. If the first vnode has counted it, too, and remembers that, this entry is cancelled.
 //!
 //! The bytes are the version of the layout (1), and for each entry the actor (8 bytes, highest first) and three
 //! numbers: the counter of the dot, the sum added and the sum subtracted.
+
+pub(crate) mod keyed;
 
 use crate::content::Content;
 use crate::context::{read_number, write_number};
 use crate::object::{Dvvs, Object};
 use crate::operation::Remembered;
+use keyed::KeyedAdditions;
 use ringwork_core::ids::{ActorId, Dot};
 use std::collections::BTreeMap;
 
@@ -55,7 +57,8 @@ impl Counter {
 
     /// Joins values and the tombstones of counters.
     pub(crate) fn joined<'a>(contents: impl Iterator<Item = &'a Content>) -> Result<Self, CountRefusal> {
-        let (mut joined, mut counted) = (Self::default(), Vec::new());
+        let contents: Vec<&Content> = contents.collect();
+        let (mut joined, mut counted) = (Self::corrections(contents.iter().copied()), Vec::new());
         for content in contents {
             match Self::read(content) {
                 Some(counter) => joined.join(&counter),
@@ -66,6 +69,11 @@ impl Counter {
         }
         counted.into_iter().for_each(|entry| joined.cancel(entry));
         Ok(joined)
+    }
+
+    /// What takes back the additions that several of these values have counted under one key.
+    fn corrections<'a>(contents: impl Iterator<Item = &'a Content>) -> Self {
+        Self(KeyedAdditions::of(contents).corrections().collect())
     }
 
     /// The state after a delete. Its value is 0.
@@ -104,12 +112,14 @@ impl Counter {
         let counted = values.values().filter(|content| content.content_type == COUNTER_CONTENT_TYPE);
         let additions = counted.flat_map(Content::remembered).filter(Remembered::fades);
         let entries: Vec<Dot> = additions.map(|addition| addition.entry()).collect();
-        if entries.is_empty() {
+        let corrections = Self::corrections(values.values());
+        if entries.is_empty() && corrections.0.is_empty() {
             return;
         }
         values.for_each(|content| {
             if let Some(mut counter) = Self::read(content) {
                 entries.iter().for_each(|entry| counter.cancel(*entry));
+                counter.join(&corrections);
                 content.value = counter.to_content().value;
             }
         });

@@ -16,6 +16,7 @@ pub use update::{Change, Field, FieldType, Update};
 use crate::Blob;
 use crate::command::{Put, PutRefusal, PutReply};
 use crate::content::Content;
+use crate::counter::keyed::KeyedAdditions;
 use crate::counter::{COUNTER_CONTENT_TYPE, Counter};
 use crate::kv::{Kv, KvError};
 use crate::limits::OBJECT_BYTES_MAX;
@@ -25,6 +26,7 @@ use crate::parts;
 use crate::props::Datatype;
 use entries::{Entries, Writer};
 use ringwork_core::clock::dotted::CausalContext;
+use ringwork_core::knobs;
 use ringwork_core::module::vnode::Turn;
 use ringwork_core::mutant::{Mutant, planted};
 use sketch::Sketch;
@@ -146,12 +148,14 @@ pub(crate) fn note_deletion(tombstone: &mut Content, object: &Object, seen: &Cau
         return;
     }
 
-    let covered = object.siblings().filter(|sibling| seen.contains(sibling.dot));
-    if let Ok(counter) = Counter::joined(covered.map(|sibling| sibling.content))
+    let covered =
+        || object.siblings().filter(|sibling| seen.contains(sibling.dot)).map(|sibling| sibling.content);
+    if let Ok(counter) = Counter::joined(covered())
         && counter != Counter::default()
     {
         let cleared = counter.cleared().to_content();
         (tombstone.content_type, tombstone.value) = (cleared.content_type, cleared.value);
+        KeyedAdditions::of(covered()).store_in(tombstone);
     }
 }
 
@@ -159,7 +163,7 @@ pub(crate) fn note_deletion(tombstone: &mut Content, object: &Object, seen: &Cau
 fn extensible<'a>(object: &'a Object, change: &Change, bytes_max: usize) -> Option<&'a Content> {
     let only = object.siblings().next().filter(|_| object.len() == 1)?.content;
     let has_room = only.parts_bytes() + only.value.len() + change.added_bytes()? <= bytes_max;
-    let has_parts = (1..PARTS_MAX).contains(&only.parts().count());
+    let has_parts = (1..knobs::bound("parts of a set", PARTS_MAX)).contains(&only.parts().count());
     (has_room && has_parts && Datatype::with_entries(only) == Some(change.datatype)).then_some(only)
 }
 
@@ -173,8 +177,13 @@ impl Kv {
         operation: Operation,
         turn: &mut Turn<'_, Self>,
     ) -> Result<PutReply, KvError> {
-        let Put { name, seen, read, return_object, .. } = put;
+        let Put { name, content, seen, read, return_object, .. } = put;
         let mut before = self.load_abridged(&name)?;
+        let has_parts = |item: &KvItem| item.object.siblings().any(|of| of.content.parts_bytes() > 0);
+        if Change::is_only_for_small(&content) && before.as_ref().is_some_and(has_parts) {
+            return Ok(PutReply::Behind);
+        }
+
         let max = self.config.object_bytes_max.min(OBJECT_BYTES_MAX);
         let extended = before.as_ref().filter(|_| read.is_none() && !operation.again);
         let extended = extended.and_then(|item| extensible(&item.object, change, max)).cloned();
@@ -194,6 +203,7 @@ impl Kv {
             }
             return self.store_update(before, KvItem { name, object }, (return_object, existed), turn);
         }
+        self.check_first(&operation)?;
         if change.has_removals() && read.is_none() && !context.descends(&seen) {
             return Ok(PutReply::Behind);
         }

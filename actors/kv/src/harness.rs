@@ -60,6 +60,13 @@ pub(crate) fn some(values: &[&str]) -> BTreeSet<Option<String>> {
 }
 
 impl Harness {
+    /// A vnode that also does updates which another one was asked for, as those of earlier releases do.
+    pub(crate) fn repeating(actor: u8) -> Self {
+        let mut harness = Self::with(KvConfig::default(), actor);
+        harness.vnode.repeats_updates = true;
+        harness
+    }
+
     pub(crate) fn new() -> Self {
         Self::with(KvConfig::default(), 1)
     }

@@ -4,6 +4,7 @@
 
 use crate::command::{Add, KvCommand, KvReply, Put, PutRefusal, PutReply, Stored, Write};
 use crate::content::Content;
+use crate::counter::keyed::KeyedAdditions;
 use crate::counter::{CountRefusal, Counter};
 use crate::datatype::{self, Change};
 use crate::index::entries;
@@ -23,7 +24,7 @@ use ringwork_core::ids::{Dot, Partition};
 use ringwork_core::module::keyspace::{Keyspace, Snapshot};
 use ringwork_core::module::store::{Direction, Flow, KeyRange, StoreError};
 use ringwork_core::module::vnode::{Item, Merged, Outcome, Resolution, Turn, VisitItem, Vnode};
-use ringwork_core::mutant::{Mutant, planted};
+use ringwork_core::mutant::{self, Mutant, planted};
 use std::time::Duration;
 
 /// When the tombstone of a delete is removed. In every mode the object's history is kept for
@@ -84,6 +85,9 @@ pub enum KvError {
     /// Nothing was changed.
     #[error("it is too late to do a write that another replica was asked for, too")]
     TooLate,
+    /// A node of an earlier release has asked another vnode for this update before. Nothing was changed.
+    #[error("another replica was asked for this update, and it must not be done twice")]
+    AskedElsewhere,
     /// The vnode's next dot is already in the object's history, and a new actor id did not help. Nothing was changed.
     #[error("this vnode cannot name a new write of object {0:?}")]
     NoNewDot(ObjectName),
@@ -111,10 +115,12 @@ pub struct Kv {
     pub(crate) burials: Burials,
     /// Whether the keyspace has had no object yet.
     is_new: bool,
+    /// Whether it does updates that another vnode was asked for, as earlier releases do. Only tests set this.
+    pub(crate) repeats_updates: bool,
 }
 
 impl Kv {
-    fn load(&self, name: &ObjectName) -> Result<Option<KvItem>, KvError> {
+    pub(crate) fn load(&self, name: &ObjectName) -> Result<Option<KvItem>, KvError> {
         self.load_abridged(name)?.map(|item| parts::whole(&self.store, item)).transpose()
     }
 
@@ -244,6 +250,12 @@ impl Kv {
         self.store(before, KvItem { name, object }, (rules.conflicts, return_object, existed), turn)
     }
 
+    /// Refuses an update that another vnode may have done, unless a client's key identifies it.
+    pub(crate) fn check_first(&self, operation: &Operation) -> Result<(), KvError> {
+        let is_repeated = operation.again && operation.key.is_none();
+        if is_repeated && !self.repeats_updates { Err(KvError::AskedElsewhere) } else { Ok(()) }
+    }
+
     /// Adds to a counter. The vnode uses its own actor id, and its own object contains all that it has added before.
     fn count(
         &mut self,
@@ -267,13 +279,18 @@ impl Kv {
             let shows = (Conflicts::Siblings, true, existed);
             return self.store(before, KvItem { name, object }, shows, turn);
         }
+        operation.iter().try_for_each(|operation| self.check_first(operation))?;
+
         let dot = turn.dot_unseen_by(&object.context());
+        let mut keyed = KeyedAdditions::of(object.siblings().map(|sibling| sibling.content));
         let counted = counter.and_then(|counter| {
             let mut counter = if existed { counter } else { counter.cleared() };
             let mut remembered = object.remembered(&object.context(), modified);
             match &operation {
                 // Another vnode may have counted the addition already. It can then be found there by its name.
-                Some(operation) if operation.again && !planted(Mutant::CountTwice) => {
+                Some(operation)
+                    if operation.again && self.repeats_updates && !planted(Mutant::CountTwice) =>
+                {
                     counter.add_once(amount, operation.entry());
                 }
                 _ => counter.add(amount, dot)?,
@@ -281,9 +298,11 @@ impl Kv {
             if let Some(operation) = &operation {
                 remembered.extend((!operation.again).then(|| Remembered::request(operation)));
                 remembered.extend(operation.key.map(Remembered::counted));
+                operation.key.into_iter().for_each(|key| keyed.add(key, amount, dot));
             }
             let mut content = Content { modified, ..counter.to_content() };
             content.remember(remembered);
+            keyed.store_in(&mut content);
             Ok(content)
         });
         let content = match counted {
@@ -313,6 +332,7 @@ impl Kv {
         let mut content = Content { modified, ..counter.to_content() };
         let seen = object.context();
         content.remember(object.remembered(&seen, modified));
+        KeyedAdditions::of(object.siblings().map(|sibling| sibling.content)).store_in(&mut content);
         let dot = turn.dot_unseen_by(&seen);
         // Without a new dot, the addition is remembered only for a while, like all others.
         let _ = object.put(content, &seen, dot, Conflicts::Siblings);
@@ -435,7 +455,13 @@ impl Vnode for Kv {
 
     fn init(_: Partition, config: &KvConfig, store: Keyspace) -> Result<Self, KvError> {
         let is_new = !rows::has_objects(&store)?;
-        Ok(Self { store, config: config.clone(), burials: Burials::default(), is_new })
+        Ok(Self {
+            store,
+            config: config.clone(),
+            burials: Burials::default(),
+            is_new,
+            repeats_updates: mutant::runs_twice(),
+        })
     }
 
     fn handle_command(
@@ -451,10 +477,15 @@ impl Vnode for Kv {
             }
             KvCommand::Put(put) => Ok(Outcome::Reply(KvReply::Put(self.put(*put, None, turn)?))),
             KvCommand::Write(write) => {
-                let Write { put, operation } = *write;
+                let Write { mut put, operation } = *write;
                 operation.check_age(turn.now_ms(), put.content.value.len())?;
                 let reply = match Change::in_content(&put.content) {
-                    Some(change) => self.update(put, &change?, operation, turn),
+                    Some(change) => {
+                        let (receipt, name) = (put.name.take_receipt(), put.name.clone());
+                        self.unless_done((&name, receipt), turn, |kv, turn| {
+                            kv.update(put, &change?, operation, turn)
+                        })
+                    }
                     None => self.put(put, Some(operation), turn),
                 };
                 Ok(Outcome::Reply(KvReply::Put(reply?)))
@@ -463,9 +494,13 @@ impl Vnode for Kv {
                 Ok(Outcome::Reply(KvReply::Put(self.count(name, amount, None, turn)?)))
             }
             KvCommand::Add(add) => {
-                let Add { name, amount, operation } = *add;
+                let Add { mut name, amount, operation } = *add;
                 operation.check_age(turn.now_ms(), 0)?;
-                Ok(Outcome::Reply(KvReply::Put(self.count(name, amount, Some(operation), turn)?)))
+                let receipt = name.take_receipt();
+                let reply = self.unless_done((&name, receipt), turn, |kv, turn| {
+                    kv.count(name.clone(), amount, Some(operation), turn)
+                });
+                Ok(Outcome::Reply(KvReply::Put(reply?)))
             }
             KvCommand::Sweep => {
                 // In a separate turn: if it fails, the next sweep is still scheduled.

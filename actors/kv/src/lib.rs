@@ -32,6 +32,8 @@ pub mod operation;
 mod parts;
 pub mod props;
 mod reap;
+#[doc(hidden)]
+pub mod receipt;
 pub mod request;
 mod rows;
 

@@ -7,6 +7,7 @@
 
 use crate::Blob;
 use crate::limits::{KvInputError, NAME_BYTES_MAX, check_type};
+use crate::operation::OperationKey;
 use ringwork_core::module::store::KeyRange;
 use serde::{Deserialize, Serialize};
 use std::fmt;
@@ -16,6 +17,8 @@ pub const DEFAULT_TYPE: &str = "default";
 
 const END: u8 = 0;
 const ESCAPED: u8 = 0xff;
+/// The first byte of the name of a [receipt](crate::receipt). No type has control characters.
+const RECEIPT: u8 = 1;
 
 /// The name of an object, in its encoded form.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -92,10 +95,18 @@ fn parse(bytes: &[u8]) -> Option<Parts<'_>> {
     }
 }
 
-/// Whether [`ObjectName::new`] can return these bytes.
+/// The name of the object within that of a receipt. Other names are returned as they are.
+fn of_object(bytes: &[u8]) -> &[u8] {
+    match bytes {
+        [RECEIPT, rest @ ..] => rest.split_last_chunk::<8>().map_or(bytes, |(name, _)| name),
+        _ => bytes,
+    }
+}
+
+/// Whether these bytes name an object or a receipt.
 fn is_name(bytes: &[u8]) -> bool {
     bytes.len() <= NAME_BYTES_MAX
-        && parse(bytes).is_some_and(|parts| {
+        && parse(of_object(bytes)).is_some_and(|parts| {
             check_type(parts.bucket_type).is_ok() && !parts.escaped_bucket.is_empty() && !parts.key.is_empty()
         })
 }
@@ -130,6 +141,23 @@ impl ObjectName {
     /// Decodes a name; `None` if the bytes are not valid.
     pub fn from_bytes(bytes: &[u8]) -> Option<Self> {
         is_name(bytes).then(|| Self(bytes.into()))
+    }
+
+    /// The name of this object's receipt for a key; `None` if it would be too long.
+    #[doc(hidden)]
+    pub fn receipt(&self, key: OperationKey) -> Option<Self> {
+        Self::from_bytes(&[&[RECEIPT], self.bytes(), &key.bits().to_be_bytes()].concat())
+    }
+
+    /// The bytes that are hashed. A receipt is stored with its object.
+    pub(crate) fn routing_key(&self) -> &[u8] {
+        of_object(&self.0)
+    }
+
+    /// Turns the name of a receipt into that of its object, and returns the former.
+    pub(crate) fn take_receipt(&mut self) -> Option<Self> {
+        let object = (self.0.first() == Some(&RECEIPT)).then(|| Self(self.routing_key().into()))?;
+        Some(std::mem::replace(self, object))
     }
 
     /// The bucket type.

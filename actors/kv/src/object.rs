@@ -484,7 +484,11 @@ impl Wire for KvItem {
 
 impl Item for KvItem {
     fn routing_key(&self) -> &[u8] {
-        self.name.bytes()
+        self.name.routing_key()
+    }
+
+    fn key(&self) -> Vec<u8> {
+        self.name.bytes().to_vec()
     }
 
     fn bytes_about(&self) -> usize {

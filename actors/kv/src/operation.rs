@@ -1,18 +1,22 @@
 //! The identity of a write: the time of the request, and the name under which objects remember it. It is the same for
-//! every vnode that is asked to do the write. With it, a second vnode can be asked if the first one is late, clients
-//! can repeat requests, and a delayed write does not replace a newer one.
+//! every vnode that is asked to do the write. With it, clients can repeat requests, and a delayed write does not replace
+//! a newer one.
 //!
-//! An object remembers writes that may be repeated. All additions to counters, and the replaced writes in buckets that
-//! keep siblings, are remembered for a minute. Writes that a second vnode was asked to do, or that have a client's key,
-//! are remembered for longer. The names are stored in the value that the write has left, as metadata with names that
-//! clients cannot use. A new value takes them over from the values that it replaces. So they need no format of their
-//! own, and releases that do not know them keep them.
+//! An object remembers its last writes: those with a client's key for good, others for a minute. That cannot tell
+//! whether two vnodes of a busy object have done the same write. So only one vnode is asked, unless the bucket keeps a
+//! single value, and updates with a key also have a [receipt](crate::receipt). Earlier releases ask a second vnode if
+//! the first one is late. Their data, and their requests during an upgrade, still need the names of requests.
+//!
+//! The names are stored in the value that the write has left, as metadata with names that clients cannot use. A new
+//! value takes them over from the values that it replaces. So they need no format of their own, and releases that do
+//! not know them keep them.
 
 use crate::content::Content;
-use crate::counter::COUNTER_CONTENT_TYPE;
+use crate::counter::{COUNTER_CONTENT_TYPE, keyed};
 use crate::kv::KvError;
 use ringwork_core::clock::hybrid::{HybridTime, Stamp};
 use ringwork_core::ids::{ActorId, Dot};
+use ringwork_core::knobs;
 use serde::{Deserialize, Serialize};
 use siphasher::sip::SipHasher13;
 use std::hash::Hasher;
@@ -212,9 +216,10 @@ impl Content {
             all.push(if is_kept && entry.fades() { Remembered { sum: KEPT, ..entry } } else { entry });
         }
         // Many writes in a short time must not displace those that are kept.
+        let most = knobs::bound("remembered writes", REMEMBERED_MAX);
         for fades in [true, false] {
             let is_of = |entry: &Remembered| entry.fades() == fades;
-            let mut oldest = all.iter().filter(|entry| is_of(entry)).count().saturating_sub(REMEMBERED_MAX);
+            let mut oldest = all.iter().filter(|entry| is_of(entry)).count().saturating_sub(most);
             all.retain(|entry| {
                 let goes = is_of(entry) && oldest > 0;
                 oldest -= usize::from(goes);
@@ -262,6 +267,7 @@ impl Content {
     pub(crate) fn forget_writes(&mut self) {
         if !self.metadata.is_empty() {
             self.metadata.remove(OWN);
+            self.metadata.remove(keyed::ADDITIONS);
             self.metadata.remove(REMEMBERED);
         }
     }

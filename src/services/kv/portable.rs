@@ -188,6 +188,11 @@ fn exporter(metadata: Metadata) -> Exporter {
     let quorum = QuorumDefaults { n_val: 3, r: Count::Quorum, w: Count::Quorum };
     Box::new(move |copies| {
         let KvItem { name, object } = joined(copies)?;
+        // This includes receipts, which are in no bucket.
+        if object.is_empty() {
+            return Ok(Vec::new());
+        }
+
         let props = directory::bucket_props(&metadata, name.bucket_type(), &name.bucket(), quorum);
         let props = props.map_err(|error| error.to_string())?;
         if let Some(Ok(value)) = props.datatype.filter(|of| of.has_entries()).map(|of| of.value_of(&object)) {

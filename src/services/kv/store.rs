@@ -30,6 +30,7 @@ mod indexes;
 mod jobs;
 mod lists;
 mod mapping;
+mod once;
 pub(super) mod statistics;
 
 pub use buckets::{AskedProps, ChangeFailure};
@@ -40,6 +41,7 @@ pub use lists::{Buckets, BucketsFailure, Keys};
 
 pub(crate) use jobs::Asker;
 
+use once::{KeyedUpdate, Once, preferring};
 use ringwork_core::clock::dotted::CausalContext;
 use ringwork_core::clock::hybrid::HybridTime;
 use ringwork_core::cluster::metadata::features::{KV_INDEXES_AND_TYPES, LONG_OBJECT_NAMES};
@@ -47,7 +49,7 @@ use ringwork_core::ids::{ActorId, Dot, NodeId};
 use ringwork_core::mutant::{Mutant, planted};
 use ringwork_core::routing::quorum::{ImpossibleQuorum, QuorumOptions, Refusal, Verdict};
 use ringwork_runtime::platform::time::Moment;
-use ringwork_runtime::request::{Answered, Objections, ReadFailure, Service, Written};
+use ringwork_runtime::request::{Answered, Objections, ReadFailure, Runner, Service, Written};
 use statistics::Statistics;
 use std::sync::Arc;
 use std::time::Duration;
@@ -289,7 +291,7 @@ impl KvStore {
         }
     }
 
-    fn now(&self) -> Moment {
+    pub(super) fn now(&self) -> Moment {
         self.calls.core().node.clock.moment()
     }
 
@@ -443,13 +445,14 @@ impl KvStore {
         let name = request.name;
         let before = request.quorums.read(request.props)?.first;
         let rules = request.props.put_rules();
+        let once = Once { store: self, request, options, ends };
         // Also read first if the first value wins, because the coordinating vnode may have missed that value.
         let judges = conditions.any() || (rules.conflicts == Conflicts::First && !content.deleted);
         let read = if judges {
             Some(self.read_for_certain(name, before, ends).await?)
-        } else if key.is_some() {
-            // The coordinating vnode may have missed the first attempt.
-            self.read_object(name, before, ends).await.ok().map(|(object, _)| object)
+        } else if key.is_some() || return_object && rules.conflicts == Conflicts::Siblings {
+            // The coordinating vnode may have missed the first attempt, or a sibling that the answer must have.
+            Some(once.read_before().await?)
         } else {
             None
         };
@@ -457,7 +460,14 @@ impl KvStore {
         let (requested_at, mut has_new_time, mut may_be_stored) = (operation.at, false, false);
         loop {
             let had_read = put.read.is_some();
-            let calls = self.calls.key(name.bytes()).quorum(options).within(self.left(ends));
+            let runner = match rules.conflicts {
+                // Conditions and keys are checked atomically only at one replica.
+                Conflicts::Siblings if judges || key.is_some() => preferring(once.first().await),
+                Conflicts::Siblings => preferring(once.nearest().await),
+                // The time of the request makes two runs one write.
+                _ => Runner::First,
+            };
+            let calls = once.calls().by(runner);
             let write = KvCommand::Write(Box::new(Write { put: put.clone(), operation }));
             let mut objections = Objections::default();
             let written = calls.run_checked(write, &mut objections).await?;
@@ -502,7 +512,7 @@ impl KvStore {
         self.count_with_key(request, amount, None).await
     }
 
-    /// [`Self::count`] with an idempotency key: see [`Self::put_with_key`].
+    /// [`Self::count`] with an idempotency key: retries with the same key count once, on any node.
     pub async fn count_with_key(
         &self,
         request: &Request<'_>,
@@ -521,14 +531,39 @@ impl KvStore {
         let (begun, options) = (self.now(), request.quorums.write(request.props)?);
         let stamp = self.calls.core().node.stamp_above(HybridTime::default());
         let operation = Operation { key, ..Operation::of(stamp) };
-        let add = KvCommand::Add(Box::new(Add { name: request.name.clone(), amount, operation }));
-        let calls = self.calls.key(request.name.bytes()).quorum(options).within(request.within);
-        let written = calls.run(add).await?;
+        let command = |name| KvCommand::Add(Box::new(Add { name, amount, operation }));
+        let once = Once { store: self, request, options, ends: begun + request.within };
+        let done = match key {
+            Some(key) => Box::pin(once.run_keyed(KeyedUpdate { key, counts: true, command })).await,
+            None => once
+                .run(preferring(once.nearest().await), command(request.name.clone()))
+                .await
+                .and_then(Outcome::done),
+        };
         self.statistics.note_put((begun, self.now()), false);
-        match outcome(written)? {
-            Outcome::Done(done) => Ok(done),
-            Outcome::Overtaken(..) | Outcome::Behind => Err(unexpected_reply()),
-        }
+
+        let mut done = done?;
+        done.stored.object = done.stored.object.map(|object| object.shown(Conflicts::Siblings));
+        Ok(done)
+    }
+
+    /// Adds to the result of an update the earlier writes that its replica lacks. Also returns whether some may still
+    /// be missing. The update is done, so a read that fails is no error.
+    pub(super) async fn with_earlier_writes(
+        &self,
+        request: &Request<'_>,
+        own: Object,
+        begun: Moment,
+    ) -> (Object, bool) {
+        let quorums = match request.quorums.read(request.props) {
+            Ok(_) if planted(Mutant::ReturnOwnCopy) => return (own, false),
+            Ok(quorums) => quorums,
+            Err(_) => return (own, true),
+        };
+        let read = self.read_object(request.name, quorums.first, begun + request.within).await;
+        let (mut object, degraded) = read.unwrap_or((Object::new(), true));
+        object.join(&own);
+        (object, degraded)
     }
 
     /// Deletes an object by writing a tombstone. It replaces the values that `seen` covers or, without `seen`, those
@@ -594,6 +629,11 @@ enum Outcome {
 }
 
 impl Outcome {
+    /// The result of a write that cannot have another outcome.
+    fn done(self) -> Result<PutDone, KvFailure> {
+        if let Self::Done(done) = self { Ok(done) } else { Err(unexpected_reply()) }
+    }
+
     /// Adds what other replicas know: the vnode that ran the write may lack one with a later timestamp.
     fn with_objections(self, objections: &[KvReply]) -> Self {
         let times = objections.iter().filter_map(|objection| match objection {

@@ -2,15 +2,17 @@
 //! `update`) and the dot of the write that added it. The state also has the context of all writes that it has seen. In
 //! a join, an entry that the other side has seen and lacks was removed there. Nested fields need no further rule.
 //!
-//! Two vnodes may do the same update, with different dots. So an entry also has the name of its request, and a state
+//! Two vnodes may do an update with the same idempotency key. So an entry also has the name of its request, and a state
 //! has seen the entry if its value remembers that name (see [`crate::operation`]).
 //!
 //! Each increment of a counter is an entry, so a removal covers exactly the increments that were observed. When their
-//! names are forgotten, the vnode that wrote them adds them up into one.
+//! names are forgotten, the vnode that wrote them adds them up into one. Until then they are stored `packed`.
 //!
 //! The bytes must not change. They are the layout (1), the number of actors, each actor (8 bytes) with its counter, and
 //! the entries: path, number of the actor, counter, request (8 bytes), data. Other numbers have a variable length, and
 //! path and data follow their lengths. The parts of a large value have the same layout, and only their entries count.
+
+mod packed;
 
 use super::Value;
 use super::update::{Addition, EntrySteps, Field, FieldType, MEMBER};
@@ -90,6 +92,10 @@ impl Entry<'_> {
         take_fixed(&mut &*self.data).unwrap_or_default()
     }
 
+    fn is_sum(&self) -> bool {
+        self.write == SUMMED && self.number() > 1
+    }
+
     fn amount(&self) -> i128 {
         self.data.last_chunk().map_or(0, |amount| i128::from_be_bytes(*amount))
     }
@@ -167,7 +173,11 @@ impl<'a> Entries<'a> {
             let (dot, write) = (Dot { actor, counter: take_number(&mut rest)? }, take_fixed(&mut rest)?);
             entries.push(Entry { path, dot, write, data: take_slice(&mut rest)?.into() });
         }
-        Some(Self { entries, context: actors.into_iter().collect(), writes: Vec::new() })
+        Some(Self {
+            entries: packed::unpack(entries)?,
+            context: actors.into_iter().collect(),
+            writes: Vec::new(),
+        })
     }
 
     /// The bytes of these entries in a state that has seen `context`.
@@ -176,8 +186,9 @@ impl<'a> Entries<'a> {
         context.merge(&self.context);
         let actors: Vec<Dot> = context.dots().collect();
 
+        let entries = packed::pack(&self.entries);
         let entry_bytes = |entry: &Entry<'_>| entry.path.len() + entry.data.len() + 16;
-        let mut bytes = Vec::with_capacity(64 + self.entries.iter().map(entry_bytes).sum::<usize>());
+        let mut bytes = Vec::with_capacity(64 + entries.iter().map(entry_bytes).sum::<usize>());
         bytes.push(LAYOUT);
         write_number(actors.len() as u64, &mut bytes);
         for dot in &actors {
@@ -185,7 +196,7 @@ impl<'a> Entries<'a> {
             write_number(dot.counter, &mut bytes);
         }
 
-        for entry in &self.entries {
+        for entry in entries.iter() {
             let actor = actors.iter().position(|known| known.actor == entry.dot.actor);
             debug_assert!(actor.is_some(), "a state has seen its own entries");
             put_slice(entry.path, &mut bytes);
@@ -203,7 +214,16 @@ impl<'a> Entries<'a> {
             let is_remembered = self.writes.contains(&entry.write) && !planted(Mutant::UpdateTwice);
             is_remembered && own.iter().all(|own| own.write != entry.write)
         };
-        !planted(Mutant::KeepRemovedMembers) && (self.context.contains(entry.dot) || by_name())
+        // A sum has the dot of its last increment, which this state may have dropped as a repeat. A removal would have
+        // taken the earlier increments, too.
+        let is_new_sum = || {
+            let of_vnode = || own.iter().filter(|own| own.dot.actor == entry.dot.actor);
+            entry.is_sum()
+                && of_vnode().any(|own| own.dot < entry.dot)
+                && !of_vnode().any(|own| own.dot > entry.dot && own.is_sum())
+        };
+        !planted(Mutant::KeepRemovedMembers)
+            && (self.context.contains(entry.dot) && !is_new_sum() || by_name())
     }
 
     fn join(mut self, other: &Self) -> Self {
@@ -377,6 +397,24 @@ mod tests {
         let bytes = b"\x01\x01\0\0\0\0\0\0\0\x07\xac\x02\x04a\0\0\0\0\xac\x02\0\0\0\0\0\0\0\x09\0";
         assert_eq!(state.to_bytes(&CausalContext::new()), bytes);
         assert_eq!(Entries::from_bytes(bytes), Some(state));
+    }
+
+    #[test]
+    fn a_sum_outlasts_a_dropped_repeat() {
+        let dot = |counter| Dot { actor: ActorId(7), counter };
+        let sum = |count: u64| Entry {
+            path: b"a\0\0\x01",
+            dot: dot(count),
+            write: SUMMED,
+            data: counted(count, count.into()),
+        };
+        let state = |entry| Entries {
+            entries: vec![entry],
+            context: [dot(10)].into_iter().collect(),
+            writes: Vec::new(),
+        };
+        assert_eq!(state(sum(9)).join(&state(sum(10))).entries, [sum(10)]);
+        assert_eq!(state(sum(10)).join(&state(sum(9))).entries, [sum(10)]);
     }
 
     proptest! {

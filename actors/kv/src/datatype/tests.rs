@@ -4,7 +4,6 @@
 use super::*;
 use crate::command::{KvCommand, KvReply, Write};
 use crate::harness::{Harness, delete, put};
-use crate::kv::KvConfig;
 use proptest::prelude::*;
 use ringwork_core::clock::hybrid::HybridTime;
 use ringwork_core::module::vnode::Vnode;
@@ -19,11 +18,7 @@ struct Replicas {
 
 impl Replicas {
     fn new(datatype: Datatype) -> Self {
-        Self {
-            datatype,
-            vnodes: (1..=3).map(|number| Harness::with(KvConfig::default(), number)).collect(),
-            requests: 0,
-        }
+        Self { datatype, vnodes: (1..=3).map(Harness::repeating).collect(), requests: 0 }
     }
 
     /// A request by a client that has just read from replica `at`.
@@ -261,6 +256,22 @@ fn repeated_updates_do_not_grow_the_state() {
     let (early, late) = (size_after(200), size_after(300));
     assert_eq!(early, late);
     assert_eq!(replicas.value(0)["n_counter"], 500);
+}
+
+#[test]
+fn the_size_of_a_map_follows_its_counters() {
+    let mut replicas = Replicas::new(Datatype::Map);
+    let fields: serde_json::Map<_, _> =
+        (0..200).map(|number| (format!("n{number}_counter"), json!(1))).collect();
+    replicas.update(0, json!({ "update": fields }));
+    let (first_bytes, removal) =
+        (replicas.vnodes[0].get("k").bytes(), replicas.request(0, json!({ "remove": "n7_counter" })));
+
+    (0..24).for_each(|_| replicas.update(0, json!({ "update": fields })));
+    assert!(replicas.vnodes[0].get("k").bytes() < 2 * first_bytes);
+
+    replicas.run(0, &removal, false);
+    assert_eq!([&replicas.value(0)["n7_counter"], &replicas.value(0)["n8_counter"]], [24, 25]);
 }
 
 #[test]

@@ -18,6 +18,8 @@ use std::collections::BTreeMap;
 /// [`crate::KvCommand`] is released and cannot gain variants. So a change travels as a write with a content type that
 /// clients cannot use.
 const CHANGE_CONTENT_TYPE: &str = "\0update";
+/// The metadata entry of such a write if it is only for a small object.
+const ONLY_FOR_SMALL: &str = "\0small";
 /// The type of a member in a path.
 pub(super) const MEMBER: u8 = 0;
 
@@ -227,6 +229,26 @@ impl Change {
     pub fn to_content(&self) -> Result<Content, KvInputError> {
         let bytes = codec::encode(self).map_err(|_| too_large())?;
         Ok(Content { content_type: CHANGE_CONTENT_TYPE.to_owned(), ..Content::of(bytes) })
+    }
+
+    /// Marks the content of a change that only adds members. If the object has parts, the reply is then
+    /// [`crate::PutReply::Behind`]. Such additions are cheap only as long as one replica does them all.
+    #[doc(hidden)]
+    pub fn mark_only_for_small(&self, content: &mut Content) -> bool {
+        self.added_bytes()
+            .map(|_| content.metadata.insert(ONLY_FOR_SMALL.to_owned(), String::new()))
+            .is_some()
+    }
+
+    pub(super) fn is_only_for_small(content: &Content) -> bool {
+        content.metadata.contains_key(ONLY_FOR_SMALL)
+    }
+
+    /// Whether it adds to a counter.
+    #[doc(hidden)]
+    pub fn has_increments(&self) -> bool {
+        let adds = |addition| matches!(addition, &Addition::Increment(_));
+        matches!(&self.steps, Steps::Entries(steps) if steps.additions.values().any(adds))
     }
 
     pub(crate) fn in_content(content: &Content) -> Option<Result<Self, KvError>> {

@@ -216,11 +216,47 @@ fn an_addition_under_a_key_counts_once() {
     assert_eq!(sum(&mut harness), 63);
 }
 
+fn keyed(key: u64, at_ms: u64) -> Operation {
+    Operation { key: Some(OperationKey::of(&key.to_string())), ..requested(at_ms) }
+}
+
+#[test]
+fn a_key_counts_once_at_several_vnodes() {
+    let mut all = [1, 2, 3].map(|actor| Harness::with(KvConfig::default(), actor));
+    (1..).zip(&mut all).for_each(|(at_ms, harness)| add(harness, -5, keyed(0, at_ms)));
+
+    for (ones, (from, to)) in (0..).zip([(0, 1), (1, 2), (2, 0)]) {
+        all[from].fold().into_iter().for_each(|item| _ = all[to].merge(item));
+        assert_eq!(sum(&mut all[to]), i128::from(ones) - 5);
+        add(&mut all[to], 1, requested(10 + ones));
+    }
+}
+
+#[test]
+fn a_receipt_outlasts_the_keys_of_its_object() {
+    let mut harness = Harness::new();
+    for at_ms in 0..200 {
+        let operation = keyed(at_ms % 100, at_ms);
+        let name = name("n").receipt(operation.key.unwrap()).unwrap();
+        run(&mut harness, KvCommand::Add(Box::new(Add { name, amount: 1, operation })));
+    }
+    assert_eq!(sum(&mut harness), 100);
+
+    harness.start();
+    (0..12).for_each(|_| harness.pass(24 * 3_600_000));
+    assert_eq!(harness.fold().len(), 1, "receipts are forgotten with deletions");
+}
+
+#[test]
+fn a_second_vnode_refuses_an_addition() {
+    let add = KvCommand::Add(Box::new(Add { name: name("n"), amount: 5, operation: requested(1) }));
+    assert!(Harness::new().try_run(Kv::again(&add).unwrap()).is_err());
+}
+
 /// A vnode that was also asked does the addition after all others have forgotten it.
 #[test]
 fn an_addition_that_was_settled_counts_once_however_late_another_vnode_does_it() {
-    let (mut first, mut late) =
-        (Harness::with(KvConfig::default(), 1), Harness::with(KvConfig::default(), 2));
+    let (mut first, mut late) = (Harness::with(KvConfig::default(), 1), Harness::repeating(2));
     let again = |operation| Operation { again: true, ..operation };
     add(&mut first, 5, requested(1));
     add(&mut first, 5, again(requested(1)));
@@ -244,7 +280,7 @@ proptest! {
     fn an_addition_that_several_vnodes_were_asked_for_counts_once(
         steps in vec((0usize..3, 0usize..3, 0u64..8, -5i64..6, any::<bool>()), 1..40),
     ) {
-        let mut harnesses: Vec<Harness> = (1..4).map(|actor| Harness::with(KvConfig::default(), actor)).collect();
+        let mut harnesses: Vec<Harness> = (1..4).map(Harness::repeating).collect();
         let mut asked: Vec<Option<(i64, usize)>> = vec![None; 8];
         // For a busy counter, each vnode has done more additions than an object remembers.
         for (at, harness) in harnesses.iter_mut().enumerate() {

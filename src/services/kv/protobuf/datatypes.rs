@@ -205,15 +205,9 @@ pub(super) async fn add_to_counter(
 ) -> Result<messages::Amount, Failure> {
     let target = Target::of(riak, (caller, Action::Put), (&None, &add.bucket, &add.key))?;
     let quorums = Quorums { w: count(add.w), dw: count(add.dw), pw: count(add.pw), ..Quorums::default() };
-    let done = riak
-        .store
-        .count(&target.request(quorums, None), add.amount)
-        .await
-        .map_err(|of| target.failure(of))?;
-    Ok(done
-        .stored
-        .object
-        .filter(|_| add.return_value())
-        .and_then(|object| amount(&object).ok())
-        .unwrap_or_default())
+    let (request, begun) = (target.request(quorums, None), riak.store.now());
+    let done = riak.store.count(&request, add.amount).await.map_err(|of| target.failure(of))?;
+
+    let Some(own) = done.stored.object.filter(|_| add.return_value()) else { return Ok(Default::default()) };
+    Ok(amount(&riak.store.with_earlier_writes(&request, own, begun).await.0).unwrap_or_default())
 }

@@ -56,16 +56,21 @@ pub(super) async fn add(
     let amount: Option<i64> = std::str::from_utf8(&body).ok().and_then(|text| text.trim().parse().ok());
     let amount = amount
         .ok_or_else(|| Fault::bad_request("the body must be a 64-bit whole number, such as 5 or -1"))?;
-    let wanted = asked.request()?;
+    let (wanted, begun) = (asked.request()?, riak.store().now());
     let once = client_key(request)?.as_deref().map(OperationKey::of);
     let done = riak
         .store()
         .count_with_key(&wanted, amount, once)
         .await
         .map_err(|failure| Fault::of(failure, asked.n()))?;
-    let answer = match done.stored.object.as_ref().map(Counter::of) {
-        Some(Ok(Some(counter))) if return_value => text(counter.value()),
+
+    let Some(own) = done.stored.object.filter(|_| return_value) else {
+        return Ok(marked_alone(HttpResponse::NoContent().finish(), done.alone));
+    };
+    let (object, degraded) = riak.store().with_earlier_writes(&wanted, own, begun).await;
+    let answer = match Counter::of(&object) {
+        Ok(Some(counter)) => text(counter.value()),
         _ => HttpResponse::NoContent().finish(),
     };
-    Ok(marked_alone(answer, done.alone))
+    Ok(marked_alone(marked(Ok(answer), degraded), done.alone))
 }

@@ -79,6 +79,7 @@ pub(super) async fn update(
         .update(&asked.request()?, update)
         .await
         .map_err(|failure| Fault::of(failure, asked.n()))?;
+    let degraded = done.fetched.as_ref().is_some_and(|fetched| fetched.degraded);
     let shown =
         done.fetched.filter(|fetched| fetched.value.is_some()).and_then(|of| show(riak, &asked, &of).ok());
     let mut response = shown.unwrap_or_else(|| HttpResponse::NoContent().finish());
@@ -86,5 +87,5 @@ pub(super) async fn update(
         *response.status_mut() = StatusCode::CREATED;
         response.headers_mut().insert(LOCATION, place);
     }
-    Ok(marked_alone(response, done.alone))
+    Ok(marked_alone(marked(Ok(response), degraded), done.alone))
 }

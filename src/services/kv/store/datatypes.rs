@@ -2,17 +2,16 @@
 //! [module](ringwork_kv::datatype) defines their values.
 
 use super::datatype::{Change, OtherValue, Update, Value};
+use super::once::{KeyedUpdate, Once, preferring};
 use super::{
-    Conditions, Datatype, KvCommand, KvFailure, KvReply, KvStore, Object, Operation, OperationKey, Outcome,
-    Put, PutDone, PutRefusal, Request, Write, outcome, uncertain,
+    Conditions, Datatype, KvCommand, KvFailure, KvStore, Object, Operation, OperationKey, Outcome, Put,
+    PutDone, PutRefusal, Request, Write, uncertain,
 };
 use ringwork_core::clock::dotted::CausalContext;
 use ringwork_core::clock::hybrid::HybridTime;
-use ringwork_core::mutant::{Mutant, planted};
 use ringwork_core::routing::preflist::Role;
 use ringwork_core::routing::quorum::{Count, QuorumOptions};
 use ringwork_runtime::platform::time::Moment;
-use ringwork_runtime::request::Objections;
 
 /// The result of reading a data type.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -37,7 +36,7 @@ pub struct UpdateRequest {
     pub seen: Option<CausalContext>,
     /// Whether the result includes the value.
     pub return_value: bool,
-    /// See [`KvStore::put_with_key`].
+    /// See [`KvStore::count_with_key`].
     pub key: Option<OperationKey>,
 }
 
@@ -52,7 +51,7 @@ impl UpdateRequest {
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct Updated {
-    /// The value at the replica that has done the update, if requested.
+    /// The value after the update, if requested.
     pub fetched: Option<Fetched>,
     /// See [`PutDone::alone`].
     pub alone: bool,
@@ -70,7 +69,7 @@ impl KvStore {
         fetched(datatype, &object, degraded)
     }
 
-    /// Updates an object of a bucket with a data type, or creates it. It is done once, even if two replicas are asked.
+    /// Updates an object of a bucket with a data type, or creates it.
     pub async fn update(&self, request: &Request<'_>, update: UpdateRequest) -> Result<Updated, KvFailure> {
         let datatype = request.props.datatype.ok_or(KvFailure::NoDatatype)?;
         let (begun, return_value) = (self.now(), update.return_value);
@@ -91,11 +90,11 @@ impl KvStore {
             other => other,
         })?;
         self.wait_searchable(request.props, begun + request.within).await;
-        let object = done.stored.object.filter(|_| return_value);
-        Ok(Updated {
-            fetched: object.and_then(|object| fetched(datatype, &object, false).ok()),
-            alone: done.alone,
-        })
+        let Some(own) = done.stored.object.filter(|_| return_value) else {
+            return Ok(Updated { fetched: None, alone: done.alone });
+        };
+        let (object, degraded) = self.with_earlier_writes(request, own, begun).await;
+        Ok(Updated { fetched: fetched(datatype, &object, degraded).ok(), alone: done.alone })
     }
 
     async fn run_change(
@@ -110,28 +109,33 @@ impl KvStore {
         let (name, ends) = (request.name, self.ends(request.within));
         let (options, before) =
             (request.quorums.write(request.props)?, request.quorums.read(request.props)?.first);
+        let once = Once { store: self, request, options, ends };
 
         // The vnode may have missed the first attempt with this key, or the delete of a HyperLogLog.
         let reads_first = key.is_some() || datatype == Datatype::HyperLogLog;
         let lacks_context = change.has_removals() && seen.is_none();
         let read = match (lacks_context, reads_first) {
             (true, _) => Some(self.read_for_certain(name, before, ends).await?),
-            (_, true) => self.read_object(name, before, ends).await.ok().map(|(object, _)| object),
+            (_, true) => Some(once.read_before().await?),
             _ => None,
         };
         if let Some(read) =
             read.as_ref().filter(|read| lacks_context && !key.is_some_and(|key| read.has_key(key)))
             && let Some(missing) = update.missing_in(datatype.value_of(read)?.as_ref())
         {
+            // An earlier attempt may have removed it.
+            if let Some(key) = key
+                && let Some(done) = Box::pin(once.done_before(key)).await?
+            {
+                return Ok(done);
+            }
             return Err(KvFailure::NotPresent(String::from_utf8_lossy(&missing).chars().take(200).collect()));
         }
 
         // An assignment must be later than those that were acknowledged before, whichever clock they came from.
         let latest = match &read {
             Some(read) => read.latest(),
-            None if change.has_assignments() => {
-                self.outline(name, before, ends).await.map(|found| found.outline.latest()).unwrap_or_default()
-            }
+            None if change.has_assignments() => once.outline_before(name).await?.latest(),
             None => HybridTime::default(),
         };
         let stamp = self.calls.core().node.stamp_above(latest);
@@ -155,42 +159,41 @@ impl KvStore {
         if !change.has_removals() && replicas.iter().any(|entry| entry.role != Role::Primary) {
             put.read.get_or_insert_default();
         }
-        self.send_change(request, Write { put, operation }, (options, before), ends).await
+        self.send_change(once, change, Write { put, operation }, before).await
     }
 
-    /// Sends an update, and once more if a replica lacks something for it.
+    /// Sends an update, and once more if the replica has not done it.
     async fn send_change(
         &self,
-        request: &Request<'_>,
+        once: Once<'_>,
+        change: &Change,
         mut write: Write,
-        (options, before): (QuorumOptions, QuorumOptions),
-        ends: Moment,
+        before: QuorumOptions,
     ) -> Result<PutDone, KvFailure> {
-        let mut may_be_stored = false;
-        loop {
-            let calls = self.calls.key(request.name.bytes()).quorum(options).within(self.left(ends));
-            let (mut objections, had_read) = (Objections::default(), write.put.read.is_some());
-            let written =
-                calls.run_checked(KvCommand::Write(Box::new(write.clone())), &mut objections).await?;
-            let lacks_parts =
-                objections.replies.contains(&KvReply::Object(None)) && !planted(Mutant::IgnoreMissingParts);
-
-            write.put.read = Some(match outcome(written) {
-                Ok(Outcome::Done(done)) if !lacks_parts => return Ok(done),
-                // A replica that has confirmed has stored nothing. With a read, the vnode sends it the whole object.
-                Ok(Outcome::Done(_)) if !had_read => Object::new(),
-                Ok(Outcome::Behind) if !had_read => {
-                    self.read_observed(request, &write.put.seen, before, ends).await?
-                }
-                Err(failure) if !may_be_stored => return Err(failure),
-                _ => return Err(KvFailure::Unknown { acks: 0 }),
-            });
-            may_be_stored = lacks_parts;
+        if let Some(key) = write.operation.key {
+            let command =
+                |name| KvCommand::Write(Box::new(Write { put: Put { name, ..write.put.clone() }, ..write }));
+            return Box::pin(once.run_keyed(KeyedUpdate { key, counts: change.has_increments(), command }))
+                .await;
         }
+
+        let (mut nearest, mut tried) = (once.nearest().await, write.clone());
+        let is_first = nearest == once.calls().replicas()?.first().copied();
+        let is_marked =
+            !is_first && tried.put.read.is_none() && change.mark_only_for_small(&mut tried.put.content);
+        match once.run(preferring(nearest), KvCommand::Write(Box::new(tried))).await? {
+            Outcome::Behind if is_marked => nearest = once.first().await,
+            Outcome::Behind => {
+                write.put.read =
+                    Some(self.read_observed(once.request, &write.put.seen, before, once.ends).await?);
+            }
+            outcome => return outcome.done(),
+        }
+        once.run(preferring(nearest), KvCommand::Write(Box::new(write))).await?.done()
     }
 
     /// Reads a state that includes what a client has seen. A removal could not cover the rest, so that would return.
-    async fn read_observed(
+    pub(super) async fn read_observed(
         &self,
         request: &Request<'_>,
         seen: &CausalContext,

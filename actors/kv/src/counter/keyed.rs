@@ -1,0 +1,63 @@
+//! The additions of a counter that had a client's key. On two sides of a split network, two vnodes can each count the
+//! same one. So a value lists those whose keys it remembers. When such values meet, the addition with the smallest id
+//! stays, and each of the others gets an entry that takes it back.
+
+use crate::content::Content;
+use crate::operation::OperationKey;
+use ringwork_core::ids::{ActorId, Dot};
+use siphasher::sip::SipHasher13;
+use std::collections::BTreeSet;
+
+/// The metadata entry with the list. Each addition has its key, id and amount, in 16 hexadecimal digits each.
+pub(crate) const ADDITIONS: &str = "\0c";
+
+/// Sorts by key, then by id.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Addition {
+    key: u64,
+    id: u64,
+    amount: i64,
+}
+
+/// See the module's head.
+#[derive(Default)]
+pub(crate) struct KeyedAdditions(BTreeSet<Addition>);
+
+impl KeyedAdditions {
+    /// Joins the lists of these values.
+    pub(crate) fn of<'a>(contents: impl Iterator<Item = &'a Content>) -> Self {
+        let parse = |text: &[u8]| {
+            let number =
+                |at: usize| u64::from_str_radix(str::from_utf8(text.get(at..at + 16)?).ok()?, 16).ok();
+            Some(Addition { key: number(0)?, id: number(16)?, amount: number(32)?.cast_signed() })
+        };
+        let lists = contents.filter_map(|content| content.metadata.get(ADDITIONS));
+        Self(lists.flat_map(|list| list.as_bytes().chunks(48)).filter_map(parse).collect())
+    }
+
+    /// Adds the addition of the write with this dot.
+    pub(crate) fn add(&mut self, key: OperationKey, amount: i64, dot: Dot) {
+        let id = SipHasher13::new_with_keys(dot.actor.0, dot.counter).hash(&[]);
+        self.0.insert(Addition { key: key.bits(), id, amount });
+    }
+
+    /// The entries that take back repeated additions, each with its sums. No vnode has their actor ids.
+    pub(super) fn corrections(&self) -> impl Iterator<Item = (Dot, (u64, u64))> {
+        let repeated = self.0.iter().zip(self.0.iter().skip(1)).filter(|(one, next)| one.key == next.key);
+        repeated.map(|(_, Addition { id, amount, .. })| {
+            let whole = amount.unsigned_abs();
+            (Dot { actor: ActorId(*id), counter: 1 }, if *amount < 0 { (whole, 0) } else { (0, whole) })
+        })
+    }
+
+    /// Stores the additions that count in a value, as far as it remembers their keys.
+    pub(crate) fn store_in(self, content: &mut Content) {
+        if self.0.is_empty() {
+            return;
+        }
+        let mut keys: BTreeSet<u64> = content.remembered().map(|write| write.name()).collect();
+        let counting = self.0.into_iter().filter(|addition| keys.remove(&addition.key));
+        let list = counting.map(|Addition { key, id, amount }| format!("{key:016x}{id:016x}{amount:016x}"));
+        content.metadata.insert(ADDITIONS.to_owned(), list.collect());
+    }
+}
