@@ -104,6 +104,13 @@ impl ChatCommand {
         id.0[19] |= EXACT;
         Self::Send { user, key, content, id }
     }
+
+    /// Reads the message with an idempotency key. It travels as [`Self::Aliased`], because this enum is released: no
+    /// user has a NUL in its name. All members need the feature `key-lookups`.
+    #[doc(hidden)]
+    pub fn with_key(user: &str, key: &str) -> Self {
+        Self::Aliased { user: format!("{user}\0{key}"), id: MessageId::at_ms(0) }
+    }
 }
 
 impl Wire for ChatCommand {
@@ -311,6 +318,15 @@ impl Chat {
         Ok(ChatReply::Sent { id, new, conflicting })
     }
 
+    fn with_key(&mut self, user: &str, key: &str) -> Result<Option<ChatItem>, ChatError> {
+        let mark = self.mark(user)?;
+        match layout::load_keyed(&self.store, user, key, mark)? {
+            LoadedKey::Found(item) => Ok(Some(item)),
+            LoadedKey::Missing => Ok(None),
+            LoadedKey::Unreadable => Err(ChatError::KeyUnreadable { user: user.to_owned() }),
+        }
+    }
+
     fn last_page(&mut self, user: String) -> Result<PageReply, ChatError> {
         self.page(&PageQuery { user, after: None, before: None, limit: 1, backward: true })
     }
@@ -363,7 +379,10 @@ impl Chat {
                 Ok(After::Reply(ChatReply::Digest(PageDigest::of_page(&page))))
             }))),
             ChatCommand::Aliased { user, id } => {
-                let item = layout::aliased(&self.store, &user, id)?;
+                let item = match user.split_once('\0') {
+                    Some((user, key)) => self.with_key(user, key)?,
+                    None => layout::aliased(&self.store, &user, id)?,
+                };
                 Ok(Outcome::Reply(ChatReply::Aliased(item)))
             }
             ChatCommand::Sweep => self.sweep(turn),

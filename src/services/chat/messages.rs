@@ -348,10 +348,12 @@ async fn page_forward(
     let now_ms = state.core.clock.wall_ms();
     let query = PageQuery { before, ..position.query(user, limit) };
     let Page { page, degraded } = read_page(state, query, bounds).await?;
+    // A reader who goes on after a degraded page would never get what that lacks.
+    let unmoved = degraded.then(|| Cursor::Forward(position.clone()).to_string());
     let step = position.advance(page, limit, now_ms);
     let cursor = Cursor::Forward(step.position).to_string();
     let next = step.more.then(|| cursor.clone());
-    let resume = before.is_none().then_some(cursor);
+    let resume = before.is_none().then_some(unmoved.unwrap_or(cursor));
     show(state, user, &step.items, (next, resume), degraded)
 }
 

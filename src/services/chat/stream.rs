@@ -42,8 +42,10 @@ struct Stream {
     watch: Watch<Chat>,
     closing: watch::Receiver<bool>,
     /// The smallest id from the live feed since the last read of the store. Batches are published in id order, so
-    /// missed messages come after it.
+    /// missed messages come after it. After a degraded read, it is at most the position of that read.
     heard_from: Option<MessageId>,
+    /// When the last read of the store began. The node may have been paused since.
+    read_ms: u64,
     /// The position of the next read from the store; `None` while the live feed is enough.
     reading: Option<MessageId>,
     ready: VecDeque<SharedItem>,
@@ -71,6 +73,7 @@ pub(super) async fn stream(state: web::Data<AppState>, request: HttpRequest) -> 
     let stream = Stream {
         closing: state.closing.clone(),
         floor: start.unwrap_or_else(from_now),
+        read_ms: state.core.clock.wall_ms(),
         state,
         user,
         start,
@@ -158,7 +161,8 @@ impl Stream {
         };
         let bounds = Bounds::new(&self.state, (QuorumOptions::default(), self.state.request_timeout));
         match read_page(&self.state, query, bounds).await {
-            Ok(Page { page, .. }) => {
+            Ok(Page { page, degraded }) => {
+                self.heard_from = self.heard_from.into_iter().chain(degraded.then_some(position)).min();
                 self.failures = 0;
                 self.reading = page.next_after();
                 self.ready.extend(page.items);
@@ -178,7 +182,8 @@ impl Stream {
     fn look_back(&mut self) -> MessageId {
         // A client-supplied id may be minutes ahead, and new messages would sort below it.
         let now_ms = self.state.core.clock.wall_ms();
-        let newest_ms = self.shown.last().map_or(now_ms, MessageId::time_ms).min(now_ms);
+        let read_ms = std::mem::replace(&mut self.read_ms, now_ms);
+        let newest_ms = self.shown.last().map_or(read_ms, MessageId::time_ms).min(now_ms);
         let newest = MessageId::at_ms(newest_ms.saturating_sub(LOOK_BACK_MS));
         // Hinted handoff and anti-entropy can deliver many older messages at once.
         self.heard_from.take().map_or(newest, |heard| heard.min(newest)).max(self.floor)

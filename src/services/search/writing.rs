@@ -110,7 +110,9 @@ impl Target<'_> {
 impl SearchNode {
     /// Applies the changes in order. After an error, any of them may have been applied.
     pub(super) async fn change(&self, to: &Target<'_>, changes: Vec<Change>) -> Result<(), Problem> {
-        let could_be_new = changes.iter().any(|change| matches!(change, Change::Edit(..)) || change.is_new());
+        let could_be_new = changes.iter().any(|change| {
+            matches!(change, Change::Edit(..) | Change::Put { only_new: true, .. }) || change.is_new()
+        });
         let ends = self.core().clock.moment() + to.within;
         let is_upgraded = !could_be_new || is_supported(self.core(), SEARCH_DETAILS, ends).await;
         if !is_upgraded && changes.iter().any(Change::is_new) {
@@ -225,6 +227,10 @@ impl SearchNode {
     async fn write(&self, to: &Target<'_>, change: &Change, is_upgraded: bool) -> Result<Outcome, CallError> {
         let at = self.calls.at(to.key(change.id().unwrap_or_default())).within(to.within);
         match change {
+            // A put may run at two replicas, and each would find the id free.
+            Change::Put { text, version: 0, only_new: true, .. } if is_upgraded => {
+                at.run(Write::put(text.clone(), -1)).await
+            }
             Change::Put { text, version: 0, only_new, .. } => {
                 at.run(Put { text: text.clone(), only_new: *only_new }).await
             }

@@ -1,15 +1,17 @@
-//! Sends with a text as idempotency key. The first replica detects whether the key was used before. This node chooses
-//! the id, so that a replica which runs the send late cannot move the message above a later message or delete.
+//! Sends with a text as idempotency key. A read finds earlier sends with the key, and the first replica those at the
+//! same time. This node chooses the id, so that a replica which runs the send late cannot move the message above a
+//! later message or delete.
 
 use super::{
     Bounds, MINT_ATTEMPTS_MAX, Stored, chat, failed_send, merge, newest, read_page, reused_key, stored,
 };
 use ringwork_chat::{ChatCommand, ChatItem, ChatReply, Content, MessageId};
 use ringwork_core::clock::hybrid::HybridTime;
+use ringwork_core::cluster::metadata::features::KEY_LOOKUPS;
 use ringwork_core::module::vnode::Merged;
 use ringwork_core::routing::quorum::Verdict;
 use ringwork_node::front::{AppState, Problem};
-use ringwork_runtime::request::{Objections, are_writes_ordered};
+use ringwork_runtime::request::{Objections, ReadFailure, are_writes_ordered, is_supported};
 
 pub(super) async fn send(
     state: &AppState,
@@ -19,6 +21,20 @@ pub(super) async fn send(
     bounds: Bounds,
 ) -> Result<Stored, Problem> {
     let is_ordered = are_writes_ordered(&state.core, bounds.ends).await;
+    if let Some(earlier) = find(state, user, &key, bounds).await? {
+        if earlier.content().is_some_and(|before| *before != content) {
+            state.core.telemetry.merge_conflicts.increment();
+            return Err(reused_key(earlier.id()));
+        }
+
+        // The earlier send may have left too few copies.
+        let (id, written) = (earlier.id(), merge(state, user, earlier, bounds).await?);
+        return if written.verdict == Verdict::Unknown {
+            Err(failed_send(&written.verdict, None))
+        } else {
+            stored(id, written)
+        };
+    }
 
     let (mut above, mut may_have_run) = (HybridTime::default(), false);
     for attempt in 1..=MINT_ATTEMPTS_MAX {
@@ -61,6 +77,21 @@ pub(super) async fn send(
 
     // The client must retry with its original key, so return no id.
     Err(failed_send(&Verdict::Unknown, None))
+}
+
+/// The message that has this key. The first replica may have missed it, and would then replace it.
+async fn find(state: &AppState, user: &str, key: &str, bounds: Bounds) -> Result<Option<ChatItem>, Problem> {
+    if !is_supported(&state.core, KEY_LOOKUPS, bounds.ends).await {
+        return Ok(None);
+    }
+
+    let request = chat(state)?.key(user.as_bytes()).quorum(bounds.quorum).within(bounds.left(state));
+    match request.before_write()?.read(ChatCommand::with_key(user, key)).await?.map(|answered| answered.reply)
+    {
+        Ok(ChatReply::Aliased(item)) => Ok(item),
+        Err(ReadFailure::Refused(refusal)) => Err(failed_send(&Verdict::Refused(refusal), None)),
+        _ => Err(failed_send(&Verdict::Unknown, None)),
+    }
 }
 
 /// Gives a new message another id, because the replica that stored it did not know of an earlier delete.
