@@ -115,7 +115,9 @@ mod tests {
     use super::*;
     use ringwork::modules::Service;
     use ringwork::testing::{call, check_format, check_module, harness, run};
-    use ringwork_sim::{Client, Ended, Observed, Operations, Workload, check_history, simulate};
+    use ringwork_sim::{
+        Client, Ended, Observed, Operations, Workload, check_contention, check_history, simulate,
+    };
     use std::cell::Cell;
     use std::rc::Rc;
 
@@ -178,6 +180,11 @@ mod tests {
     #[test]
     fn later_writes_win() {
         check_history(0..2, || Edits);
+    }
+
+    #[test]
+    fn busy_keys_stay_exact() {
+        check_contention(0..2, || Edits);
     }
 
     /// Clients that write one note while nodes fail.

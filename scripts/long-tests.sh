@@ -9,6 +9,7 @@ cd "$(dirname "$0")/.."
 
 if [ $# -eq 0 ]; then
   scripts/sim.sh --seeds 300
+  scripts/sim.sh --seeds 500 --history busy
   scripts/sim.sh
 fi
 RUST_TEST_THREADS="${RUST_TEST_THREADS:-1}" cargo test --workspace --config .cargo/optimized.toml --test long -- "$@"

@@ -1,5 +1,7 @@
 //! The history check for chat, kv, search, a module of items with every type of field, and the metadata.
 
+mod busy_actors;
+mod busy_kv;
 mod of_kv;
 mod pipelines;
 
@@ -18,6 +20,7 @@ use ringwork_runtime::node::Node;
 use ringwork_runtime::request::Service as Calls;
 use ringwork_search::items::{Documents, Put, Update};
 use ringwork_sim::history::{Operation, Outcome, Seen};
+use ringwork_sim::order::contention;
 use ringwork_sim::service::{Face, Later, Service};
 use ringwork_sim::world::Report;
 use ringwork_sim::{Ended, Observed, Operations, order};
@@ -32,9 +35,37 @@ use std::time::Duration;
 pub const MODULES: [&str; 9] =
     ["chat", "kv", "batches", "pipelines", "datatypes", "indexes", "search", "items", "metadata"];
 
-/// Runs one seed for one of [`MODULES`].
+/// The same for the check of contention. With `busy`, the seeds take turns between them.
+pub const BUSY: [&str; 9] = [
+    "busy-counters",
+    "busy-sets",
+    "busy-maps",
+    "busy-growing",
+    "busy-siblings",
+    "busy-retries",
+    "busy-actors",
+    "busy-items",
+    "busy-chat",
+];
+
+/// Runs one seed for one of [`MODULES`] or [`BUSY`].
 pub fn run(module: &str, seed: u64, readable: bool) -> Report {
+    use busy_kv::Updates;
+    use kv::Datatype::{Counter, GrowOnlySet, HyperLogLog, Map, Set};
+
     match module {
+        "busy" => run(BUSY[seed as usize % BUSY.len()], seed, readable),
+        "busy-counters" => contention::run(seed, Updates::<false>(&[Some(Counter), None]), readable),
+        "busy-sets" => contention::run(seed, Updates::<false>(&[Some(Set)]), readable),
+        "busy-maps" => contention::run(seed, Updates::<false>(&[Some(Map)]), readable),
+        "busy-growing" => {
+            contention::run(seed, Updates::<false>(&[Some(GrowOnlySet), Some(HyperLogLog)]), readable)
+        }
+        "busy-retries" => contention::run(seed, Updates::<true>(&[Some(Counter), Some(Map)]), readable),
+        "busy-siblings" => contention::run(seed, busy_kv::Siblings, readable),
+        "busy-actors" => contention::run(seed, busy_actors::Transfers::default(), readable),
+        "busy-items" => contention::run(seed, BusyItems, readable),
+        "busy-chat" => contention::run(seed, BusyChat::default(), readable),
         "chat" => order::run(seed, Messages::default(), readable),
         "kv" => order::run(seed, Objects, readable),
         "batches" => order::run(seed, of_kv::Batches::default(), readable),
@@ -108,6 +139,36 @@ impl Operations for Messages {
     async fn read(&self, calls: Calls<Chat>, key: &str) -> Option<Observed> {
         let outcome = self.perform(calls, Operation::Read { key: key.to_owned(), r: 2, whole: true }).await;
         let Outcome::Read { seen: Seen::Writes { writes, .. }, .. } = outcome else { return None };
+        Some(Observed::default().count(writes.len() as u64).all(writes.iter().map(|(serial, _)| *serial)))
+    }
+}
+
+/// A log to which clients send each message several times, with its idempotency key.
+#[derive(Default)]
+struct BusyChat(Messages);
+
+impl Operations for BusyChat {
+    type Module = Chat;
+    const IS_IDEMPOTENT: bool = true;
+
+    fn started(&self, node: &Node) {
+        self.0.started(node);
+    }
+
+    async fn write(&self, calls: Calls<Chat>, key: &str, serial: u64) -> Ended {
+        let name = Some(format!("name-{serial}"));
+        ended(&self.0.perform(calls, Operation::Write { key: key.to_owned(), serial, name, w: 2 }).await)
+    }
+
+    async fn remove(&self, _: Calls<Chat>, _: &str) -> Ended {
+        Ended::Refused
+    }
+
+    async fn read(&self, calls: Calls<Chat>, key: &str) -> Option<Observed> {
+        let outcome = self.0.perform(calls, Operation::Read { key: key.to_owned(), r: 2, whole: true }).await;
+        let Outcome::Read { seen: Seen::Writes { writes, .. }, degraded: false, .. } = outcome else {
+            return None;
+        };
         Some(Observed::default().count(writes.len() as u64).all(writes.iter().map(|(serial, _)| *serial)))
     }
 }
@@ -324,6 +385,28 @@ impl Operations for EveryField {
         // A removed number that came back would be the smallest.
         let newest = sample.newest.iter().next().copied();
         Some(if counts(key) { observed.count(sample.edits.total()).last(newest) } else { observed })
+    }
+}
+
+/// An item with a counter and a set. Its writes need a majority, so a read that is not refused has them.
+struct BusyItems;
+
+impl Operations for BusyItems {
+    type Module = OfItems<EveryField>;
+    const BY_MAJORITY: bool = true;
+
+    async fn write(&self, calls: Calls<Self::Module>, key: &str, number: u64) -> Ended {
+        calls.at(key).by_majority().run(Write::<true>(number)).await.into()
+    }
+
+    async fn remove(&self, _: Calls<Self::Module>, _: &str) -> Ended {
+        Ended::Refused
+    }
+
+    async fn read(&self, calls: Calls<Self::Module>, key: &str) -> Option<Observed> {
+        let sample =
+            calls.at(key).get(ID).await.ok()?.unwrap_or_else(|| Sample::with_key(key.to_owned(), ID));
+        Some(Observed::default().count(sample.edits.total()).all(sample.all))
     }
 }
 

@@ -8,6 +8,7 @@
 //! $ scripts/sim.sh --seeds 300         # that many, from 0 on, on all processors
 //! $ scripts/sim.sh --seeds 300 --from 5000
 //! $ scripts/sim.sh --seeds 300 --history kv   # the history check: see histories.rs
+//! $ scripts/sim.sh --seeds 300 --history busy # the same with many clients on a key
 //! ```
 //!
 //! The simulator is the crate `ringwork-sim`. This test adds our services (`services`, one file each), the choice of
@@ -18,6 +19,7 @@
 #![allow(unreachable_pub)] // a test binary exports nothing
 #![allow(clippy::print_stdout, clippy::print_stderr)] // a command line of its own
 
+mod actors;
 mod histories;
 mod ids_keep_up;
 mod library;

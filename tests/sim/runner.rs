@@ -1,6 +1,6 @@
 //! The command line: runs one seed, many seeds on all processors, or the tests for `cargo test` and `cargo nextest`.
 
-use crate::histories::{self, MODULES};
+use crate::histories::{self, BUSY, MODULES};
 #[cfg(feature = "mutants")]
 use crate::plan::{Sought, run_for};
 use crate::plan::{plan_of, run};
@@ -57,8 +57,9 @@ fn wanted() -> Result<Option<Wanted>, String> {
             continue;
         }
         if name == "--history" {
-            let module = given.or_else(|| arguments.next()).filter(|name| MODULES.contains(&name.as_str()));
-            wanted.history = Some(module.ok_or(format!("--history wants one of {}", MODULES.join(", ")))?);
+            let all = [&MODULES[..], &BUSY, &["busy"]].concat();
+            let module = given.or_else(|| arguments.next()).filter(|name| all.contains(&name.as_str()));
+            wanted.history = Some(module.ok_or(format!("--history wants one of {}", all.join(", ")))?);
             ours = true;
             continue;
         }
@@ -208,7 +209,12 @@ fn mutants(from: u64, most: u64, only: Option<&str>, service: Option<&str>) -> E
                         continue;
                     }
                     plant(Some(mutant));
-                    let of = seeds(from, most, service.or(mutant.service()));
+                    let mut of = seeds(from, most, service.or(mutant.service()));
+                    if let Some(turn) = BUSY.iter().position(|busy| Some(*busy) == history) {
+                        // The seeds that `--history busy` runs for this module.
+                        let is_its_turn = |seed: &u64| *seed as usize % BUSY.len() == turn;
+                        of = (from..).filter(is_its_turn).take(most as usize).collect();
+                    }
                     let caught = of.iter().zip(1..).find_map(|(seed, runs)| {
                         let report = run_for(sought, *seed, false);
                         // A run that also fails without the planted fault shows nothing about it.

@@ -51,6 +51,14 @@ pub fn main() -> ExitCode {
             if report.violations.is_empty() { Ok(()) } else { Err(summary(&report).into()) }
         }));
     }
+    for (name, script) in crate::actors::SCRIPTS {
+        trials.push(Trial::test(name, move || {
+            let mut reports = (0..scaled(1, 10)).map(|seed| crate::actors::run(seed, script));
+            reports
+                .find(|report| !report.violations.is_empty())
+                .map_or(Ok(()), |report| Err(summary(&report).into()))
+        }));
+    }
     for module in histories::MODULES {
         trials.push(Trial::test(format!("later_writes_win_in_{module}"), move || later_writes_win(module)));
     }

@@ -39,12 +39,13 @@ pub mod runs;
 pub mod service;
 #[doc(hidden)]
 pub mod trace;
+mod workers;
 #[doc(hidden)]
 pub mod workload;
 #[doc(hidden)]
 pub mod world;
 
 #[doc(inline)]
-pub use order::{Ended, Observed, Operations, check_history};
+pub use order::{Ended, Observed, Operations, check_history, contention::check_contention};
 #[doc(inline)]
 pub use workload::{Client, Workload, simulate, simulate_with};

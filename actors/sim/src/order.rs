@@ -3,7 +3,9 @@
 //! with the history of its key (`ledger`). Meanwhile nodes pause and links lag briefly, and one node at a time has a
 //! larger fault, so that a majority of the replicas is always reachable.
 
+pub mod contention;
 mod ledger;
+mod overlapping;
 
 pub use ledger::{Ended, Observed};
 
@@ -40,6 +42,11 @@ const SKEW_MS_MAX: i64 = 200;
 pub trait Operations: Sized + 'static {
     /// The module.
     type Module: Vnode<Config: Default>;
+    /// Whether all requests need a majority of the key's own replicas. Under contention, reads must then have all
+    /// earlier writes even while the network is split.
+    const BY_MAJORITY: bool = false;
+    /// Whether writing a number again does nothing. Under contention, clients then repeat writes at other nodes.
+    const IS_IDEMPOTENT: bool = false;
 
     /// The settings of the module.
     fn config(&self) -> <Self::Module as Vnode>::Config {
@@ -59,13 +66,29 @@ pub trait Operations: Sized + 'static {
 
     /// Reads the key; `None` if the read fails.
     fn read(&self, calls: Calls<Self::Module>, key: &str) -> impl Future<Output = Option<Observed>>;
+
+    /// Under contention: a write, with what its answer says about the key.
+    fn write_and_read(
+        &self,
+        calls: Calls<Self::Module>,
+        key: &str,
+        number: u64,
+    ) -> impl Future<Output = (Ended, Observed)> {
+        async move { (self.write(calls, key, number).await, Observed::default()) }
+    }
+
+    /// Under contention: removes one number whose write was acknowledged.
+    fn take_back(&self, calls: Calls<Self::Module>, key: &str, number: u64) -> impl Future<Output = Ended> {
+        let _ = (calls, key, number);
+        async { Ended::Refused }
+    }
 }
 
 impl<T> From<Result<T, CallError>> for Ended {
     fn from(result: Result<T, CallError>) -> Self {
         match result {
             Ok(_) => Self::Done,
-            Err(CallError::Unknown) => Self::Unknown,
+            Err(CallError::Unknown | CallError::Aborted(_)) => Self::Unknown,
             Err(CallError::Wrong(why)) => panic!("the call can never work: {why}"),
             Err(_) => Self::Refused,
         }
@@ -79,32 +102,34 @@ pub fn check_history<O: Operations>(seeds: impl IntoIterator<Item = u64>, operat
 
 /// Runs the history check with one seed on the calling thread. With `readable`, the report has the trace.
 pub fn run<O: Operations>(seed: u64, operations: O, readable: bool) -> Report {
-    let check = Rc::new(Check { operations, ledgers: RefCell::default(), numbers: Cell::new(0) });
-    let service = Simulated::<O::Module> {
-        config: check.operations.config(),
-        keys: &[],
-        clients: Rc::new(check.clone()),
-        host: Box::new(|builder| builder),
-        started: Box::new(move |node| check.operations.started(node)),
-    };
+    let check = Rc::new(Check {
+        operations: Rc::new(operations),
+        ledgers: RefCell::default(),
+        numbers: Cell::new(0),
+    });
+    crate::world::run(plan_of::<O>(seed), service_of(check.operations.clone(), Rc::new(check)), readable)
+}
 
+fn service_of<O: Operations>(operations: Rc<O>, clients: Rc<dyn Clients>) -> Rc<Simulated<O::Module>> {
+    Rc::new(Simulated {
+        config: operations.config(),
+        keys: &[],
+        clients,
+        host: Box::new(|builder| builder),
+        started: Box::new(move |node| operations.started(node)),
+    })
+}
+
+fn plan_of<O: Operations>(seed: u64) -> Plan {
     let mut plan = Plan::of(seed, |_| O::Module::SERVICE);
     let skew_ms_max = if seed.is_multiple_of(3) { 1 } else { SKEW_MS_MAX };
     plan.skews_ms.iter_mut().for_each(|skew_ms| *skew_ms %= skew_ms_max);
     // The check injects faults itself, and has keys of its own.
-    let plan = Plan {
-        faults: Vec::new(),
-        keys: 0,
-        spares: 0,
-        transfer_bytes_per_second: None,
-        ring_size: 15,
-        ..plan
-    };
-    crate::world::run(plan, Rc::new(service), readable)
+    Plan { faults: Vec::new(), keys: 0, spares: 0, transfer_bytes_per_second: None, ring_size: 15, ..plan }
 }
 
 struct Check<O> {
-    operations: O,
+    operations: Rc<O>,
     ledgers: RefCell<BTreeMap<String, Ledger>>,
     numbers: Cell<u64>,
 }
@@ -179,7 +204,7 @@ impl<O: Operations> Clients for Rc<Check<O>> {
         let client = |number| spawn_local(self.clone().client(Client::new(world, number, stopped.clone())));
         let pauses = spawn_local(pause_nodes(world.clone(), world.draw()));
         let lags = spawn_local(slow_links(world.clone(), world.draw()));
-        let faults = spawn_local(inject_faults(world.clone(), world.draw()));
+        let faults = spawn_local(inject_faults(world.clone(), world.draw(), &FAULTS));
         (0..CLIENTS).map(client).chain([pauses, lags, faults]).collect()
     }
 
@@ -231,9 +256,9 @@ async fn slow_links(world: Rc<World>, mut draw: Draw) {
 }
 
 /// Injects one larger fault at a time, each after the cluster has recovered from the last.
-async fn inject_faults(world: Rc<World>, mut draw: Draw) {
+async fn inject_faults(world: Rc<World>, mut draw: Draw, names: &[&str]) {
     let mut kinds = faults::all();
-    kinds.retain(|kind| FAULTS.contains(&kind.name()));
+    kinds.retain(|kind| names.contains(&kind.name()));
 
     while world.faults_on() {
         world.while_faults(between(&mut draw, 500, 3000)).await;

@@ -215,6 +215,15 @@ impl<V: Vnode> Client<V> {
             sleep(Duration::from_millis(100)).await;
             return None;
         };
+        self.ask_at(node, what).await
+    }
+
+    /// The same at this node.
+    pub(crate) async fn ask_at<T: Debug + 'static, F: Future<Output = T> + 'static>(
+        &self,
+        node: u8,
+        what: impl FnOnce(Calls<V>) -> F,
+    ) -> Option<T> {
         let calls = self.world.machine(node).calls()?.downcast::<Calls<V>>().ok()?;
         self.world.asked(false);
         let asked_at = self.now();

@@ -83,6 +83,7 @@ pub struct Report {
 
 /// Runs one plan on the calling thread. Time is virtual, so waiting takes no real time.
 pub fn run(plan: Plan, service: Rc<dyn Service>, readable: bool) -> Report {
+    ringwork_core::knobs::set_simulated(true);
     let runtime =
         tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build().unwrap();
     let tasks = tokio::task::LocalSet::new();
@@ -92,6 +93,7 @@ pub fn run(plan: Plan, service: Rc<dyn Service>, readable: bool) -> Report {
         world.run().await
     });
     drop(tasks);
+    ringwork_core::knobs::set_simulated(false);
     report
 }
 

@@ -14,7 +14,11 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-fn object(calls: Calls<Kv>, key: &str, datatype: Option<Datatype>) -> (KvStore, ObjectName, BucketProps) {
+pub(super) fn object(
+    calls: Calls<Kv>,
+    key: &str,
+    datatype: Option<Datatype>,
+) -> (KvStore, ObjectName, BucketProps) {
     let store = KvStore::new(calls);
     let props = BucketProps { datatype, ..store.bucket_props("default", b"b").unwrap() };
     (store, ObjectName::new("default", b"b", key.as_bytes()).unwrap(), props)
@@ -32,7 +36,7 @@ fn datatype_of(key: &str) -> Datatype {
     }
 }
 
-fn update(datatype: Datatype, json: Value) -> UpdateRequest {
+pub(super) fn update(datatype: Datatype, json: Value) -> UpdateRequest {
     UpdateRequest::of(Update::from_json(datatype, json).unwrap().0)
 }
 

@@ -18,14 +18,16 @@ pub enum Ended {
 /// What a read says about the writes since the last removal. Report what the module stores, and leave out the rest:
 /// `Observed::default().last(value).count(edits)`.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct Observed(Vec<Fact>);
+pub struct Observed(pub(super) Vec<Fact>);
 
 #[derive(Clone, PartialEq, Eq, Debug)]
-enum Fact {
+pub(super) enum Fact {
     First(Option<u64>),
     Last(Option<u64>),
     All(BTreeSet<u64>),
     Count(u64),
+    /// A condition that does not hold yet.
+    Pending(&'static str),
 }
 
 impl Observed {
@@ -52,6 +54,12 @@ impl Observed {
     /// How many writes there were.
     pub fn count(self, writes: u64) -> Self {
         self.with(Fact::Count(writes))
+    }
+
+    /// A condition that must hold in the end, such as that every message has arrived. The check of contention waits
+    /// for it when the faults are over.
+    pub fn finally(self, holds: bool, what: &'static str) -> Self {
+        if holds { self } else { self.with(Fact::Pending(what)) }
     }
 }
 
@@ -99,6 +107,7 @@ impl Ledger {
         let least = if self.may_be_removed { 0 } else { self.done.len() };
 
         observed.0.iter().all(|fact| match fact {
+            Fact::Pending(_) => true,
             Fact::First(found) => is(found, self.done.first()),
             Fact::Last(found) => is(found, self.done.last()),
             Fact::All(found) => found.iter().all(possible) && (least == 0 || found.is_superset(&self.done)),

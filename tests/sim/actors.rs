@@ -1,0 +1,266 @@
+//! What actors promise right after a start, beside handlers that await, and when their own code is wrong. Each script
+//! runs on three simulated nodes.
+
+mod bank;
+
+use bank::{Bank, Do, IS_UPGRADED, Read, Write};
+use futures_util::future::{join, join_all};
+use ringwork::prelude::*;
+use ringwork_sim::host::Pace;
+use ringwork_sim::service::Later;
+use ringwork_sim::workload::run_script;
+use ringwork_sim::world::{Report, World};
+use std::rc::Rc;
+use std::time::Duration;
+
+type Calls = Service<OfActor<Bank>>;
+type Script = fn(Rc<World>) -> Later<()>;
+
+macro_rules! scripts {
+    ($($script:ident),*) => { [$((stringify!($script), |world| Box::pin(async move { $script(&world).await }))),*] };
+}
+
+/// The scripts with their names.
+pub const SCRIPTS: [(&str, Script); 12] = scripts![
+    a_tell_after_a_start_has_earlier_writes,
+    tells_keep_their_order,
+    an_unreadable_entry_fails_its_key,
+    a_call_is_stored_whole_or_not_at_all,
+    a_call_without_changes_holds_nothing,
+    a_degraded_read_is_refused,
+    a_read_changes_nothing,
+    an_unnamed_change_is_stored_or_refused,
+    a_large_entry_fails_one_call,
+    a_panic_is_named,
+    a_pause_delays_timers_by_little,
+    short_pauses_lose_no_addition
+];
+
+/// Runs a script with one seed.
+pub fn run(seed: u64, script: Script) -> Report {
+    run_script::<OfActor<Bank>>(seed, |builder| builder, script)
+}
+
+async fn pass(ms: u64) {
+    tokio::time::sleep(Duration::from_millis(ms)).await;
+}
+
+fn calls(world: &World, node: u8) -> Calls {
+    (*world.machine(node).calls().unwrap().downcast::<Calls>().ok().unwrap()).clone()
+}
+
+async fn at<T: 'static>(world: &World, node: u8, call: impl AsyncFnOnce(Calls) -> T + 'static) -> T {
+    let calls = calls(world, node);
+    world.machine(node).inside(async move { call(calls).await }).await.unwrap()
+}
+
+async fn write<const N: usize>(world: &World, node: u8, key: &str, steps: [Do; N]) -> Result<i64, CallError> {
+    let key = key.to_owned();
+    at(world, node, async move |calls| calls.at(key).send(Write(steps.into())).await).await
+}
+
+async fn read(world: &World, node: u8, key: &str) -> Result<i64, CallError> {
+    let key = key.to_owned();
+    at(world, node, async move |calls| calls.at(key).send(Read(Vec::new())).await).await
+}
+
+/// A key whose first replica is on this node.
+fn first_at(world: &World, node: u8) -> String {
+    let calls = calls(world, node);
+    let is_first = |key: &String| calls.preflist(key.as_bytes(), 3)[0].node == calls.core().node.id;
+    (0..100).map(|number| format!("k{number}")).find(is_first).unwrap()
+}
+
+async fn start(world: &World, node: u8) {
+    world.start(node);
+    while !world.machine(node).serves() {
+        pass(1).await;
+    }
+}
+
+async fn restart_all(world: &World) {
+    pass(1000).await;
+    join_all((1..=3).map(|node| world.machine(node).kill(&world.around))).await;
+    join_all((1..=3).map(|node| start(world, node))).await;
+    pass(10_000).await;
+}
+
+async fn pause(world: &World, node: u8, ms: u64) {
+    world.machine(node).set_pace(Pace::Stopped);
+    pass(ms).await;
+    world.machine(node).set_pace(Pace::Running);
+}
+
+fn says<T: std::fmt::Debug>(result: Result<T, CallError>, words: &str) {
+    let error = result.unwrap_err().to_string();
+    assert!(error.contains(words), "{error}");
+}
+
+async fn a_tell_after_a_start_has_earlier_writes(world: &World) {
+    let key = first_at(world, 3);
+    world.machine(3).kill(&world.around).await;
+    pass(10_000).await;
+    for _ in 0..10 {
+        write(world, 1, &key, [Do::Add(0, 1)]).await.unwrap();
+    }
+
+    // The hints must not arrive before the message.
+    let hold_hints = |holds| [1, 2].map(|node| world.machine(node).core().unwrap().handoff.set_paused(holds));
+    hold_hints(true);
+    start(world, 3).await;
+    let told = key.clone();
+    at(world, 3, async |calls| calls.at(told).tell(Write(vec![Do::Add(0, 1)]))).await.unwrap();
+
+    pass(1000).await;
+    hold_hints(false);
+    pass(10_000).await;
+    assert_eq!(read(world, 1, &key).await, Ok(11));
+}
+
+async fn tells_keep_their_order(world: &World) {
+    let tell_and_read = async |calls: Calls| {
+        (1..=50).for_each(|value| calls.at("ann").tell(Write(vec![Do::Follow(value)])).unwrap());
+        calls.at("ann").send(Read(Vec::new())).await
+    };
+    assert_eq!(at(world, 1, tell_and_read).await, Ok(50));
+}
+
+async fn an_unreadable_entry_fails_its_key(world: &World) {
+    write(world, 1, "ann", [Do::Add(0, 7)]).await.unwrap();
+    IS_UPGRADED.set(true);
+    restart_all(world).await;
+
+    says(read(world, 1, "ann").await, "missing field `currency`");
+    says(write(world, 2, "ann", [Do::Add(0, 1)]).await, "missing field `currency`");
+    says(at(world, 3, async |calls| calls.ask_all(Read(Vec::new()), (), |(), _| ()).await).await, "currency");
+    assert_eq!(read(world, 1, "bob").await, Ok(0));
+    assert_eq!(world.machine(1).core().unwrap().entries_unreadable(), 1);
+
+    IS_UPGRADED.set(false);
+    restart_all(world).await;
+    assert_eq!(read(world, 1, "ann").await, Ok(7));
+}
+
+async fn a_call_is_stored_whole_or_not_at_all(world: &World) {
+    // The other call begins after the debit or before it, and would end while the first one awaits.
+    for (end, other_from_ms) in
+        [(Do::Panic, 400), (Do::Panic, 0), (Do::Await(70_000), 400), (Do::Await(1), 0)]
+    {
+        let transfer = [Do::Await(200), Do::Add(0, -10), Do::Credit("bob".into(), 10), Do::Await(1000), end];
+        let other = async {
+            pass(other_from_ms).await;
+            write(world, 2, "ann", [Do::Await(400), Do::Add(1, 0)]).await
+        };
+        let _ = join(write(world, 1, "ann", transfer), other).await;
+
+        pass(65_000).await;
+        assert_eq!(read(world, 1, "ann").await.unwrap(), -read(world, 1, "bob").await.unwrap());
+    }
+    assert_eq!(read(world, 1, "bob").await, Ok(10));
+}
+
+async fn a_call_without_changes_holds_nothing(world: &World) {
+    let other = async {
+        pass(200).await;
+        write(world, 2, "ann", [Do::Add(0, 1)]).await
+    };
+    assert_eq!(join(write(world, 1, "ann", [Do::Await(1000), Do::Add(0, 10)]), other).await, (Ok(11), Ok(1)));
+}
+
+async fn a_degraded_read_is_refused(world: &World) {
+    [(1, 3), (3, 1), (2, 3), (3, 2)].into_iter().for_each(|(from, to)| world.around.network.cut(from, to));
+    pass(30_000).await;
+    write(world, 1, "ann", [Do::Add(0, 1)]).await.unwrap();
+
+    assert!(matches!(read(world, 3, "ann").await, Err(CallError::Refused(_))));
+    assert_eq!(
+        at(world, 3, async |calls| calls.at("ann").allow_degraded().send(Read(vec![])).await).await,
+        Ok(0)
+    );
+    assert_eq!(write(world, 3, "bob", [Do::Add(0, 1)]).await, Ok(1), "writes need no majority");
+    world.around.network.mend_all();
+}
+
+async fn a_read_changes_nothing(world: &World) {
+    write(world, 1, "ann", [Do::Add(0, 1)]).await.unwrap();
+    for steps in [vec![Do::Add(0, 5)], vec![Do::Await(10), Do::Add(1, 5)]] {
+        says(at(world, 1, async |calls| calls.at("ann").send(Read(steps)).await).await, "a read has changed");
+        assert_eq!(read(world, 1, "ann").await, Ok(1));
+    }
+}
+
+async fn an_unnamed_change_is_stored_or_refused(world: &World) {
+    let names_one = || [Do::Name(0), Do::Add(0, 1), Do::Add(1, 1)];
+    assert_eq!(write(world, 1, "small", names_one()).await, Ok(2));
+    write::<40>(world, 1, "large", std::array::from_fn(|id| Do::Add(id as u8, 1))).await.unwrap();
+    let refused = write(world, 1, "large", names_one()).await;
+    let shown = write(world, 1, "large", []).await;
+
+    restart_all(world).await;
+    assert_eq!(
+        [read(world, 2, "small").await, read(world, 2, "large").await, shown],
+        [Ok(2), Ok(40), Ok(40)]
+    );
+    says(refused, "not named");
+}
+
+async fn a_large_entry_fails_one_call(world: &World) {
+    let partition = |key: &str| calls(world, 1).preflist(key.as_bytes(), 3)[0].partition;
+    let neighbour =
+        (0..1000).map(|number| format!("k{number}")).find(|key| partition(key) == partition("ann"));
+    write(world, 1, "ann", [Do::Add(0, 1)]).await.unwrap();
+
+    let large = write(world, 1, "ann", [Do::Await(200), Do::Add(0, 1), Do::Pad(9 << 20)]);
+    let (large, open) =
+        join(large, write(world, 2, &neighbour.unwrap(), [Do::Await(1000), Do::Add(0, 5)])).await;
+    says(large, "up to 8388608");
+    assert_eq!([open, write(world, 1, "ann", []).await], [Ok(5), Ok(1)]);
+}
+
+async fn a_panic_is_named(world: &World) {
+    use ringwork_runtime::outbox::failing::{Order, order};
+    says(write(world, 1, &first_at(world, 2), [Do::Panic]).await, "panicked: the bank is broke");
+
+    write(world, 1, "bob", [Do::Timer(10, vec![Do::Panic])]).await.unwrap();
+    pass(5000).await;
+    let failing = at(world, 1, async |calls| order(&calls.core().node, Order::List).await).await;
+    assert!(failing.jobs[0].error.contains("panicked: the bank is broke"), "{}", failing.jobs[0].error);
+}
+
+async fn a_pause_delays_timers_by_little(world: &World) {
+    // Each pause begins while timers are being claimed.
+    let mut keys = Vec::new();
+    for pause_ms in [3000, 300, 2200, 2800] {
+        let set = async |number: u64| {
+            pass(number * 2).await;
+            let key = format!("k{pause_ms}-{number}");
+            write(world, 1, &key, [Do::Timer(1000, vec![Do::NoteAge])]).await.map(|_| key)
+        };
+        keys.extend(join(join_all((0..150).map(set)), pass(1150)).await.0);
+        pause(world, 3, pause_ms).await;
+        pass(2000).await;
+    }
+
+    pass(30_000).await;
+    let ages_ms = join_all(keys.iter().flatten().map(async |key| read(world, 1, key).await.unwrap())).await;
+    let (earliest_ms, latest_ms) = (*ages_ms.iter().min().unwrap(), *ages_ms.iter().max().unwrap());
+    assert!(ages_ms.len() == 600 && earliest_ms > 0 && latest_ms < 7000, "{earliest_ms} to {latest_ms} ms");
+}
+
+async fn short_pauses_lose_no_addition(world: &World) {
+    let key = &first_at(world, 3);
+    let pauses = async {
+        for ms in [60, 150, 300] {
+            pass(100).await;
+            pause(world, 3, ms).await;
+        }
+    };
+    let client = async |number: u8| {
+        for _ in 0..5 {
+            pass(u64::from(number) * 2).await;
+            write(world, number % 3 + 1, key, [Do::Add(0, 1)]).await.unwrap();
+        }
+    };
+    join(join_all((0..100).map(client)), pauses).await;
+    assert_eq!(read(world, 1, key).await, Ok(500));
+}
