@@ -273,7 +273,7 @@ impl Kv {
         if let (Some(operation), Ok(counter)) = (&operation, &counter)
             && has_counted(&object, counter, operation)
         {
-            if operation.again && existed && !counter.has(operation.entry()) {
+            if operation.again && existed && object.has_done(operation) && !counter.has(operation.entry()) {
                 self.settle_count(&mut object, counter.clone(), (amount, operation.entry()), modified, turn);
             }
             let shows = (Conflicts::Siblings, true, existed);
@@ -288,9 +288,7 @@ impl Kv {
             let mut remembered = object.remembered(&object.context(), modified);
             match &operation {
                 // Another vnode may have counted the addition already. It can then be found there by its name.
-                Some(operation)
-                    if operation.again && self.repeats_updates && !planted(Mutant::CountTwice) =>
-                {
+                Some(operation) if operation.again && !planted(Mutant::CountTwice) => {
                     counter.add_once(amount, operation.entry());
                 }
                 _ => counter.add(amount, dot)?,
@@ -298,7 +296,7 @@ impl Kv {
             if let Some(operation) = &operation {
                 remembered.extend((!operation.again).then(|| Remembered::request(operation)));
                 remembered.extend(operation.key.map(Remembered::counted));
-                operation.key.into_iter().for_each(|key| keyed.add(key, amount, dot));
+                keyed.add(operation, amount);
             }
             let mut content = Content { modified, ..counter.to_content() };
             content.remember(remembered);

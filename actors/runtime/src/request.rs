@@ -17,7 +17,8 @@ mod write;
 
 #[doc(hidden)]
 pub use batch::in_key_order;
-pub(crate) use complete::Degraded;
+#[doc(hidden)]
+pub use complete::Degraded;
 pub use coverage::{Covering, Listing};
 pub use following::Following;
 pub use following_all::FollowingAll;

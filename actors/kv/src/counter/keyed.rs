@@ -3,9 +3,8 @@
 //! stays, and each of the others gets an entry that takes it back.
 
 use crate::content::Content;
-use crate::operation::OperationKey;
+use crate::operation::Operation;
 use ringwork_core::ids::{ActorId, Dot};
-use siphasher::sip::SipHasher13;
 use std::collections::BTreeSet;
 
 /// The metadata entry with the list. Each addition has its key, id and amount, in 16 hexadecimal digits each.
@@ -35,10 +34,11 @@ impl KeyedAdditions {
         Self(lists.flat_map(|list| list.as_bytes().chunks(48)).filter_map(parse).collect())
     }
 
-    /// Adds the addition of the write with this dot.
-    pub(crate) fn add(&mut self, key: OperationKey, amount: i64, dot: Dot) {
-        let id = SipHasher13::new_with_keys(dot.actor.0, dot.counter).hash(&[]);
-        self.0.insert(Addition { key: key.bits(), id, amount });
+    /// Adds the addition of a request, if that has a key. The id differs from the name of the request, which can be
+    /// that of an entry.
+    pub(crate) fn add(&mut self, operation: &Operation, amount: i64) {
+        let id = operation.name.rotate_left(1);
+        self.0.extend(operation.key.map(|key| Addition { key: key.bits(), id, amount }));
     }
 
     /// The entries that take back repeated additions, each with its sums. No vnode has their actor ids.

@@ -274,6 +274,19 @@ fn an_addition_that_was_settled_counts_once_however_late_another_vnode_does_it()
 }
 
 proptest! {
+    /// Nodes of an earlier release have received one key twice, and each asks all vnodes.
+    #[test]
+    fn a_key_counts_once_during_an_upgrade(steps in vec((0usize..3, 0usize..5), 0..12)) {
+        let mut all = [1, 2, 3].map(|actor| Harness::with(KvConfig::default(), actor));
+        for (at, what) in steps.into_iter().chain([(0, 3), (0, 1), (0, 2)]) {
+            match what {
+                0..3 => all[what].fold().into_iter().for_each(|item| _ = all[at].merge(item)),
+                _ => add(&mut all[at], 5, Operation { again: at > 0, ..keyed(0, what as u64) }),
+            }
+        }
+        prop_assert_eq!(sum(&mut all[0]), 5);
+    }
+
     /// Vnodes do additions in any order, some of them for requests that another vnode was also asked to do, and
     /// exchange states. Every request is counted once.
     #[test]

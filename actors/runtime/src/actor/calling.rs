@@ -187,7 +187,11 @@ impl<A: ActorModule> ActorAt<'_, A> {
                 let _ = earlier.await;
             }
             let at = ActorAt { service: &service, key, options, within, degraded };
-            if let Err(error) = at.call(head, at.deadline()).await {
+            let told = match head.mode {
+                Mode::All => at.request(at.deadline()).tell(&command(head), usize::MAX),
+                _ => at.call(head, at.deadline()).await.map(drop),
+            };
+            if let Err(error) = told {
                 tracing::warn!(service = A::SERVICE, key = at.key, %error, "a message from `tell` may be lost");
             }
             drop(ticket);

@@ -225,6 +225,11 @@ impl<A: ActorModule> Handling<A> {
         if let Some(why) = self.why_unreadable(&head.key, head.mode) {
             return awaited.refuse(Refusal::Unavailable(why));
         }
+        if let Mode::Group(group) = head.mode
+            && let Some(key) = self.held_in(group, actor)
+        {
+            return self.put_off_for(&key, Work::Call(head, awaited));
+        }
         if head.mode != Mode::Digest && !self.may_run(&head.key, None, actor) {
             return self.put_off_for(&head.key.clone(), Work::Call(head, awaited));
         }

@@ -40,7 +40,7 @@ where
         return Ok(Started::Waiting(Box::pin(future.map(|reply, _, _| encode::<M>(reply)))));
     }
     if let Some(future) = any.downcast_mut::<Option<ResponseFuture<M::Result>>>().and_then(Option::take) {
-        return Ok(Started::Waiting(Box::pin(actix::fut::wrap_future(in_task::<M>(future)))));
+        return Ok(Started::Waiting(Box::pin(actix::fut::wrap_future(async { encode::<M>(future.await) }))));
     }
     let lacks_actor = any.is::<Option<Response<M::Result>>>();
 
@@ -54,18 +54,6 @@ where
     let reply =
         Box::pin(actix::fut::wrap_future(async { receiver.await.map_or(Handled::Unknown, encode::<M>) }));
     Ok(if lacks_actor { Started::Waiting(reply) } else { Started::Spawned(reply) })
-}
-
-/// Runs a future that cannot reach the actor as actix does, in a task of its own. Its panic is passed on to the actor,
-/// so that the caller learns of it.
-async fn in_task<M: Message<Result: Serialize + DeserializeOwned>>(
-    future: ResponseFuture<M::Result>,
-) -> Handled {
-    match actix_rt::spawn(future).await.map_err(|error| error.try_into_panic()) {
-        Ok(reply) => encode::<M>(reply),
-        Err(Ok(panic)) => std::panic::resume_unwind(panic),
-        Err(Err(_)) => Handled::Unknown,
-    }
 }
 
 fn encode<M: Message<Result: Serialize + DeserializeOwned>>(reply: M::Result) -> Handled {

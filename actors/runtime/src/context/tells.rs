@@ -10,8 +10,10 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tokio::sync::oneshot;
 
 /// The messages that may wait on a node, and their size.
-const TELLS_MAX: usize = 16_384;
+const TELLS_MAX: usize = 32_768;
 const TELLS_BYTES_MAX: usize = 64 * 1024 * 1024;
+/// One slow key must leave room for the others.
+const TELLS_PER_KEY_MAX: usize = 4096;
 
 /// Becomes ready when a message has been delivered or lost.
 pub(crate) type Ended = Shared<oneshot::Receiver<()>>;
@@ -44,7 +46,11 @@ impl Tells {
     /// Adds a message, and returns the end of the one before it. `None` if too many wait.
     pub(crate) fn add(&self, key: KeyHash, bytes: usize) -> Option<(Ticket, Option<Ended>)> {
         let mut waiting = self.waiting();
-        if waiting.count >= knobs::bound("waiting tells", TELLS_MAX) || waiting.bytes >= TELLS_BYTES_MAX {
+        let is_key_full = waiting.keys.get(&key).is_some_and(|(count, _)| *count >= TELLS_PER_KEY_MAX);
+        if is_key_full
+            || waiting.count >= knobs::bound("waiting tells", TELLS_MAX)
+            || waiting.bytes >= TELLS_BYTES_MAX
+        {
             return None;
         }
         (waiting.count, waiting.bytes) = (waiting.count + 1, waiting.bytes + bytes);
@@ -78,11 +84,14 @@ mod tests {
 
     #[test]
     fn too_many_or_too_large_are_refused() {
-        let (tells, key) = (Tells::default(), KeyHash::of("log", b"ann"));
-        for (bytes, most) in [(1, TELLS_MAX), (TELLS_BYTES_MAX / 2, 2)] {
-            let tickets: Vec<_> = (0..=most).filter_map(|_| tells.add(key, bytes)).collect();
+        let (tells, key) = (Tells::default(), |number: usize| KeyHash::of("log", &number.to_be_bytes()));
+        for (keys, bytes, most) in
+            [(100, 1, TELLS_MAX), (1, 1, TELLS_PER_KEY_MAX), (1, TELLS_BYTES_MAX / 2, 2)]
+        {
+            let tickets: Vec<_> =
+                (0..=most).filter_map(|number| tells.add(key(number % keys), bytes)).collect();
             assert_eq!(tickets.len(), most);
         }
-        assert!(tells.last(|| key).is_none());
+        assert!(tells.last(|| key(0)).is_none());
     }
 }

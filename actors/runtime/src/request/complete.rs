@@ -20,7 +20,8 @@ const MEMBERS_HEARD_WITHIN: Duration = Duration::from_secs(3);
 
 /// What becomes of a degraded read.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Degraded {
+#[non_exhaustive]
+pub enum Degraded {
     /// It is repeated, and refused in the end.
     Refused,
     /// The same while all members are up. For the read before a write, which is also accepted without a majority.
@@ -49,7 +50,8 @@ impl<V: Vnode> Keyed<'_, V> {
     }
 
     /// As [`Self::read`], with a rule for a degraded result.
-    pub(crate) async fn read_unless(
+    #[doc(hidden)]
+    pub async fn read_unless(
         mut self,
         degraded: Degraded,
         command: V::Command,

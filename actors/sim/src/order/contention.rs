@@ -4,7 +4,9 @@
 
 use super::ledger::Fact;
 use super::overlapping::{Overlapping, Request};
-use super::{Ended, Observed, Operations, inject_faults, pause_nodes, plan_of, service_of, slow_links};
+use super::{Ended, Observed, Operations, inject_faults, plan_of, service_of, slow_links};
+use crate::faults::between;
+use crate::host::Pace;
 use crate::plan::{Plan, hash_of};
 use crate::service::{Clients, Later};
 use crate::workers;
@@ -189,7 +191,7 @@ impl<O: Operations> Clients for Rc<Check<O>> {
 
         let others = [
             spawn_local(self.clone().first_caller(client(count), world.clone())),
-            spawn_local(pause_nodes(world.clone(), world.draw())),
+            spawn_local(interrupt_waves(world.clone(), world.draw(), self.has_splits)),
             spawn_local(slow_links(world.clone(), world.draw())),
             spawn_local(inject_faults(world.clone(), world.draw(), faults)),
         ];
@@ -207,5 +209,31 @@ impl<O: Operations> Clients for Rc<Check<O>> {
             let has_written = check.histories.borrow().values().any(|history| history.now > 0);
             client.require(has_written, "no write was acknowledged");
         })
+    }
+}
+
+/// Pauses a node, or drops what it sends, just when the requests of a wave reach it. The pauses are too short for the
+/// failure detector.
+async fn interrupt_waves(world: Rc<World>, mut draw: Draw, has_splits: bool) {
+    let (network, wave_ms) = (&world.around.network, world.plan().clients * WAVE_MS_PER_CLIENT);
+    while world.faults_on() {
+        sleep(Duration::from_millis(wave_ms - world.now().as_millis() as u64 % wave_ms + draw.below(6)))
+            .await;
+        let Some(node) = draw.pick(&world.healthy()).copied().filter(|_| world.faults_on()) else { continue };
+
+        if has_splits && draw.one_in(3) {
+            let others = || (1..=world.plan().nodes()).filter(|other| *other != node);
+            world.note(&format!("nobody hears n{node}"));
+            others().for_each(|other| network.cut(node, other));
+            world.while_faults(between(&mut draw, 1000, 5000)).await;
+            others().for_each(|other| network.mend(node, other));
+        } else {
+            world.note(&format!("n{node} pauses"));
+            world.machine(node).set_pace(Pace::Stopped);
+            sleep(between(&mut draw, 10, 600)).await;
+            world.machine(node).set_pace(Pace::Running);
+        }
+        world.note(&format!("n{node} is back"));
+        sleep(between(&mut draw, 100, 800)).await;
     }
 }

@@ -12,6 +12,7 @@ use ringwork_core::clock::hybrid::HybridTime;
 use ringwork_core::routing::preflist::Role;
 use ringwork_core::routing::quorum::{Count, QuorumOptions};
 use ringwork_runtime::platform::time::Moment;
+use ringwork_runtime::request::Degraded;
 
 /// The result of reading a data type.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -135,7 +136,7 @@ impl KvStore {
         // An assignment must be later than those that were acknowledged before, whichever clock they came from.
         let latest = match &read {
             Some(read) => read.latest(),
-            None if change.has_assignments() => once.outline_before(name).await?.latest(),
+            None if change.has_assignments() => once.outline_before(name, Degraded::Allowed).await?.latest(),
             None => HybridTime::default(),
         };
         let stamp = self.calls.core().node.stamp_above(latest);

@@ -15,7 +15,7 @@ use ringwork_core::mutant::{Mutant, planted};
 use ringwork_core::routing::preflist::{PreflistEntry, Role};
 use ringwork_core::routing::quorum::{Count, QuorumOptions, Refusal, Verdict};
 use ringwork_runtime::platform::time::Moment;
-use ringwork_runtime::request::{Keyed, Objections, Runner, Written, is_supported};
+use ringwork_runtime::request::{Degraded, Keyed, Objections, Runner, Written, is_supported};
 use std::time::Duration;
 
 /// How often a request claims its key. After each conflict it pauses for up to twice as long as before.
@@ -91,8 +91,12 @@ impl Once<'_> {
     }
 
     /// The same without the values, for the object or one of its receipts.
-    pub(super) async fn outline_before(&self, name: &ObjectName) -> Result<Outline, KvFailure> {
-        match self.calls().before_write()?.read(KvCommand::Head(name.clone())).await??.reply {
+    pub(super) async fn outline_before(
+        &self,
+        name: &ObjectName,
+        degraded: Degraded,
+    ) -> Result<Outline, KvFailure> {
+        match self.calls().before_write()?.read_unless(degraded, KvCommand::Head(name.clone())).await?? {
             KvReply::Outline(outline) => Ok(outline.unwrap_or_default()),
             _ => Err(unexpected_reply()),
         }
@@ -239,7 +243,11 @@ impl Once<'_> {
     }
 
     async fn read_receipt(&self, name: &ObjectName) -> Result<Receipt, KvFailure> {
-        Ok(Receipt::of(&self.outline_before(name).await?.context()))
+        // A client that asks for primaries prefers a refusal to a doubt.
+        let needs_primaries =
+            self.request.quorums.write(self.request.props)?.pw.is_some_and(|pw| pw.of(1) > 0);
+        let degraded = if needs_primaries { Degraded::Refused } else { Degraded::AllowedWhileDown };
+        Ok(Receipt::of(&self.outline_before(name, degraded).await?.context()))
     }
 
     /// Acknowledges a write that an earlier attempt has done. That attempt may have left too few copies.

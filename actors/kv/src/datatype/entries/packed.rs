@@ -1,21 +1,27 @@
-//! The stored form of recent increments. An update of many counters adds an entry to each of them. Only the first of
-//! these is stored as it is. The others join one *packed* entry for each counter and vnode.
+//! The stored form of the counters in a map. All entries that one vnode has added to a counter become one *packed*
+//! entry with the dot of the last. Earlier releases read and join it as a sum, because its data begins with the number
+//! of increments and ends with their sum.
 //!
-//! A packed entry has the dot of its last increment. Between the number of increments and their sum, its data has runs
-//! of three numbers: how many increments follow, the distance of each dot to the one before, and the amount of each.
-//! Earlier releases pass over the runs, and read it as a sum. The request of an increment is that of the entry with the
-//! same dot that is stored as it is.
+//! Between these are runs. Each has its kind, the distance of a dot to the one before, and:
+//!
+//! | kind | stands for | then |
+//! |---|---|---|
+//! | 0 | a sum | the data of its entry |
+//! | 1 | an increment | its amount, and its request (8 bytes) |
+//! | 2 and more | one less than that many equal increments, whose requests another counter has | the amount |
 
-use super::{Entry, SUMMED, counted, take_number};
+use super::{Entry, SUMMED, counted, take_fixed, take_number};
 use crate::context::write_number;
 use crate::datatype::FieldType;
 use ringwork_core::ids::Dot;
 use std::borrow::Cow;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 const COUNT_BYTES: usize = 8;
 const SUM_BYTES: usize = 16;
-/// The most increments in a packed entry. It bounds the memory for reading one.
+const SUM: u64 = 0;
+const NAMED: u64 = 1;
+/// More entries than this are stored as they are. It bounds the memory for reading a packed one.
 const PACKED_MAX: usize = 128;
 
 impl Entry<'_> {
@@ -38,48 +44,50 @@ pub(super) fn pack<'s, 'a>(entries: &'s [Entry<'a>]) -> Cow<'s, [Entry<'a>]> {
         return Cow::Borrowed(entries);
     }
 
-    let (mut stored, mut requests) = (Vec::new(), BTreeMap::new());
+    let (mut stored, mut named) = (Vec::new(), BTreeSet::new());
     for field in entries.chunk_by(|one, next| one.path == next.path) {
         // Earlier releases need the name of a request that two vnodes have done.
         let mut writes: Vec<u64> = field.iter().filter(|of| of.is_increment()).map(|of| of.write).collect();
         writes.sort_unstable();
-        let is_single =
-            |write| writes.get(writes.partition_point(|other| *other < write) + 1) != Some(&write);
+        let is_packable = field[0].is_counter() && writes.is_sorted_by(|one, next| one < next);
 
-        let (packable, plain): (Vec<_>, Vec<_>) = field.iter().partition(|entry| {
-            entry.is_increment()
-                && requests.insert(entry.dot, entry.write).is_some()
-                && is_single(entry.write)
-        });
-        let (first, of_vnodes) =
-            (stored.len(), packable.chunk_by(|one, next| one.dot.actor == next.dot.actor));
-        stored.extend(plain.into_iter().cloned());
-        stored.extend(of_vnodes.flat_map(|increments| increments.chunks(PACKED_MAX)).map(packed));
-        stored[first..].sort();
+        for of_vnode in field.chunk_by(|one, next| one.dot.actor == next.dot.actor) {
+            if is_packable && (2..=PACKED_MAX).contains(&of_vnode.len()) {
+                stored.push(packed(of_vnode, &mut named));
+            } else {
+                stored.extend_from_slice(of_vnode);
+            }
+        }
     }
     Cow::Owned(stored)
 }
 
-fn packed<'a>(increments: &[&Entry<'a>]) -> Entry<'a> {
-    if let [only] = increments {
-        return (*only).clone();
+/// `named` has the dots whose requests are in an earlier packed entry.
+fn packed<'a>(entries: &[Entry<'a>], named: &mut BTreeSet<Dot>) -> Entry<'a> {
+    // Each entry with the distance of its dot, and with whether its request is known.
+    let (mut steps, mut before) = (Vec::new(), 0);
+    for entry in entries {
+        steps.push((entry, entry.dot.counter - before, entry.is_increment() && !named.insert(entry.dot)));
+        before = entry.dot.counter;
     }
 
-    let mut before = 0;
-    let step = |entry: &&Entry<'_>| {
-        (entry.dot.counter - std::mem::replace(&mut before, entry.dot.counter), entry.amount() as i64)
-    };
-    let steps: Vec<(u64, i64)> = increments.iter().map(step).collect();
-
-    let mut data = (increments.len() as u64).to_be_bytes().to_vec();
-    for run in steps.chunk_by(PartialEq::eq) {
+    let mut data = entries.iter().map(Entry::number).fold(0, u64::saturating_add).to_be_bytes().to_vec();
+    for run in steps.chunk_by(|one, next| one.2 && next.2 && (one.1, &one.0.data) == (next.1, &next.0.data)) {
+        let (entry, distance, is_known) = run[0];
         // The sign goes into the lowest bit, so that small negative amounts are short, too.
-        let (distance, amount) = run[0];
-        let numbers = [run.len() as u64, distance, (amount << 1 ^ amount >> 63).cast_unsigned()];
-        numbers.into_iter().for_each(|number| write_number(number, &mut data));
+        let amount = entry.amount() as i64;
+        let amount = (amount << 1 ^ amount >> 63).cast_unsigned();
+
+        let (numbers, bytes): (&[u64], &[u8]) = match () {
+            () if is_known => (&[NAMED + run.len() as u64, distance, amount], &[]),
+            () if entry.is_increment() => (&[NAMED, distance, amount], &entry.write.to_be_bytes()),
+            () => (&[SUM, distance], &entry.data),
+        };
+        numbers.iter().for_each(|number| write_number(*number, &mut data));
+        data.extend(bytes);
     }
-    data.extend(increments.iter().map(|entry| entry.amount()).sum::<i128>().to_be_bytes());
-    Entry { write: SUMMED, data: data.into(), ..*increments[increments.len() - 1] }
+    data.extend(entries.iter().map(Entry::amount).fold(0, i128::saturating_add).to_be_bytes());
+    Entry { write: SUMMED, data: data.into(), ..entries[entries.len() - 1] }
 }
 
 /// The reverse of [`pack`]; `None` if a packed entry is damaged.
@@ -88,27 +96,40 @@ pub(super) fn unpack(stored: Vec<Entry<'_>>) -> Option<Vec<Entry<'_>>> {
         return Some(stored);
     }
 
-    let requests: BTreeMap<Dot, u64> =
-        stored.iter().filter(|of| of.is_increment()).map(|of| (of.dot, of.write)).collect();
-    let (packed, mut entries): (Vec<_>, Vec<_>) = stored.into_iter().partition(Entry::is_packed);
-    for Entry { path, dot, data, .. } in packed {
-        let (mut runs, mut dot) = (&data[COUNT_BYTES..data.len() - SUM_BYTES], Dot { counter: 0, ..dot });
-        let mut room = PACKED_MAX as u64;
-        while !runs.is_empty() {
-            let (count, distance, amount) =
-                (take_number(&mut runs)?, take_number(&mut runs)?, take_number(&mut runs)?);
-            let amount = (amount >> 1).cast_signed() ^ -(amount & 1).cast_signed();
-            room = room.checked_sub(count)?;
-
-            for _ in 0..count {
-                dot.counter = dot.counter.checked_add(distance)?;
-                // An earlier release may have dropped the entry that named the request.
-                let write = requests.get(&dot).copied().unwrap_or(SUMMED);
-                entries.push(Entry { path, dot, write, data: counted(1, amount.into()) });
-            }
+    let (mut entries, mut requests) = (Vec::new(), BTreeMap::new());
+    for entry in stored {
+        if entry.is_packed() {
+            entries.append(&mut unpacked(&entry, &mut requests)?);
+        } else {
+            entries.push(entry);
         }
     }
     entries.sort();
+    Some(entries)
+}
+
+fn unpacked<'a>(packed: &Entry<'a>, requests: &mut BTreeMap<Dot, u64>) -> Option<Vec<Entry<'a>>> {
+    let mut runs = &packed.data[COUNT_BYTES..packed.data.len() - SUM_BYTES];
+    let (mut entries, mut dot) = (Vec::new(), Dot { counter: 0, ..packed.dot });
+    while !runs.is_empty() {
+        let (kind, distance) = (take_number(&mut runs)?, take_number(&mut runs)?);
+        let data = if kind == SUM {
+            runs.split_off(..COUNT_BYTES + SUM_BYTES)?.to_vec().into()
+        } else {
+            let amount = take_number(&mut runs)?;
+            counted(1, ((amount >> 1).cast_signed() ^ -(amount & 1).cast_signed()).into())
+        };
+
+        for _ in 0..kind.saturating_sub(NAMED).max(1) {
+            dot.counter = dot.counter.checked_add(distance).filter(|_| entries.len() < PACKED_MAX)?;
+            if kind == NAMED {
+                requests.insert(dot, take_fixed(&mut runs)?);
+            }
+            // An earlier release may have dropped the entry that had the request.
+            let write = requests.get(&dot).copied().filter(|_| kind != SUM).unwrap_or(SUMMED);
+            entries.push(Entry { path: packed.path, dot, write, data: data.clone() });
+        }
+    }
     Some(entries)
 }
 
@@ -122,7 +143,7 @@ mod tests {
 
     fn increment(((path, actor, counter), amount): ((usize, u64, u64), i64)) -> Entry<'static> {
         let dot = Dot { actor: ActorId(actor), counter };
-        Entry { path: PATHS[path], dot, write: actor * 15 + counter, data: counted(1, amount.into()) }
+        Entry { path: PATHS[path], dot, write: (actor * 18 + counter) % 37, data: counted(1, amount.into()) }
     }
 
     proptest! {
@@ -137,17 +158,46 @@ mod tests {
         }
     }
 
+    /// Two counters after this many increments each, of which the last 32 are not summed up.
+    fn counters(last: u64) -> Vec<Entry<'static>> {
+        let of = |path| {
+            let entry = move |counter| Entry { write: counter, ..increment(((path, 0, counter), 1)) };
+            let sum =
+                Entry { write: SUMMED, data: counted(last - 32, (last - 32).into()), ..entry(last - 32) };
+            [sum].into_iter().chain((last - 31..=last).map(entry))
+        };
+        (0..2).flat_map(of).collect()
+    }
+
     #[test]
-    fn many_increments_take_several_entries() {
-        let entries: Vec<_> =
-            (0..600).map(|number| increment(((number / 300, 0, number as u64 % 300 + 1), 1))).collect();
-        let stored = pack(&entries).into_owned();
-        assert_eq!(stored.len(), 303);
-        assert_eq!(
-            stored[302].data[COUNT_BYTES..][..7],
-            [1, 0x81, 2, 2, 43, 1, 2],
-            "the bytes must not change"
-        );
-        assert_eq!(unpack(stored), Some(entries));
+    fn earlier_releases_join_packed_entries() {
+        // They do not unpack.
+        let state = |(last, is_packed)| super::super::Entries {
+            entries: if is_packed { pack(&counters(last)).into_owned() } else { counters(last) },
+            context: [Dot { actor: ActorId(0), counter: last }].into_iter().collect(),
+            writes: Vec::new(),
+        };
+        for other in
+            [(60, false), (131, false), (132, false), (133, false), (200, false), (131, true), (133, true)]
+        {
+            let sum: i128 = state((132, true)).join(&state(other)).entries.iter().map(Entry::amount).sum();
+            assert_eq!(sum, 2 * i128::from(other.0.max(132)), "{other:?}");
+        }
+    }
+
+    #[test]
+    fn the_bytes_do_not_change() {
+        let (sum, all) = (counted(8, 8), counted(40, 40));
+        let stored = pack(&counters(40)).into_owned();
+        assert_eq!(stored[0].data[34..45], [1, 1, 2, 0, 0, 0, 0, 0, 0, 0, 9]);
+        assert_eq!(stored[1].data, [&all[..8], &[0, 8], &sum, &[33, 1, 2], &all[8..]].concat());
+    }
+
+    #[test]
+    fn too_many_entries_stay_as_they_are() {
+        let entry = |counter| Entry { write: counter, ..increment(((0, 0, counter), 1)) };
+        let entries: Vec<_> = (1..=PACKED_MAX as u64 + 1).map(entry).collect();
+        assert_eq!(pack(&entries), entries);
+        assert_eq!(unpack(pack(&entries[1..]).into_owned()).unwrap(), entries[1..]);
     }
 }

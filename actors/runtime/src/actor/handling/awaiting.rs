@@ -6,8 +6,10 @@ use super::{Handling, REPLY_WITHIN, Timers, timers_of};
 use crate::actor::ActorModule;
 use crate::actor::supervision::{Inbox, Work};
 use actix::{ActorFutureExt, AsyncContext, Context, ResponseActFuture};
+use ringwork_core::ids::Partition;
 use ringwork_core::module::entries::{Handled, Mode, News};
 use ringwork_core::mutant::{Mutant, planted};
+use ringwork_core::ring::KeyHash;
 use ringwork_core::wire::blob::Blob;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
@@ -104,6 +106,11 @@ impl<A: ActorModule> Handling<A> {
             return;
         };
 
+        // Such a handler cannot be dropped, and would go on after its changes were undone.
+        if suspended.is_spawned && handled == Handled::Unknown {
+            std::panic::resume_unwind(Box::new("a handler has not replied in time"));
+        }
+
         self.end(number, handled, actor);
         self.release(&key, actor);
         if !suspended.timers.is_empty() {
@@ -128,7 +135,9 @@ impl<A: ActorModule> Handling<A> {
         let mut holds = self.holds.borrow_mut();
         let Some(hold) = holds.get_mut(key) else { return false };
 
-        hold.is_confirmed = hold.is_confirmed || self.has_changes(key, actor);
+        let named = |number| Some(self.open.borrow().get(&number)?.shared.changes().as_ref()?.ids.clone());
+        hold.is_confirmed =
+            hold.is_confirmed || self.has_changes(key, named(hold.number).unwrap_or_default(), actor);
         let is_confirmed = hold.is_confirmed;
         if !is_confirmed {
             debug_assert!(hold.work.is_empty() && hold.news.is_empty());
@@ -149,6 +158,14 @@ impl<A: ActorModule> Handling<A> {
             self.commit_unasked(&text, actor);
         }
         !self.is_held(key, actor) && self.restoring.get() == 0
+    }
+
+    /// A held key that a message to all partitions would read.
+    pub(super) fn held_in(&self, group: Partition, actor: &mut A) -> Option<Blob> {
+        let (size, keys) =
+            (self.node().ring.load().size(), Vec::from_iter(self.holds.borrow().keys().cloned()));
+        keys.into_iter()
+            .find(|key| size.partition_of(&KeyHash::of(A::SERVICE, key)) == group && self.is_held(key, actor))
     }
 
     /// Keeps work that may not run now.

@@ -105,8 +105,10 @@ impl<A: ActorModule> Handling<A> {
     }
 
     /// Whether the actor has changes of this key that are not stored.
-    pub(super) fn has_changes(&self, key: &[u8], actor: &mut A) -> bool {
-        !self.find_changes(key, Vec::new(), actor).0.is_empty()
+    pub(super) fn has_changes(&self, key: &[u8], named: Vec<Vec<u8>>, actor: &mut A) -> bool {
+        let (found, wrong) = self.find_changes(key, named, actor);
+        wrong.is_some()
+            || found.iter().any(|(id, value)| self.versions.borrow().differs(key, id, value.as_deref()))
     }
 
     /// The entries with the `named` ids, and the others of the key that have changed. Of a large key the others are
