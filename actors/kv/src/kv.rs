@@ -477,15 +477,13 @@ impl Vnode for Kv {
             KvCommand::Write(write) => {
                 let Write { mut put, operation } = *write;
                 operation.check_age(turn.now_ms(), put.content.value.len())?;
-                let reply = match Change::in_content(&put.content) {
-                    Some(change) => {
-                        let (receipt, name) = (put.name.take_receipt(), put.name.clone());
-                        self.unless_done((&name, receipt), turn, |kv, turn| {
-                            kv.update(put, &change?, operation, turn)
-                        })
+                let (receipt, name) = (put.name.take_receipt(), put.name.clone());
+                let reply = self.unless_done((&name, receipt), turn, |kv, turn| {
+                    match Change::in_content(&put.content) {
+                        Some(change) => kv.update(put, &change?, operation, turn),
+                        None => kv.put(put, Some(operation), turn),
                     }
-                    None => self.put(put, Some(operation), turn),
-                };
+                });
                 Ok(Outcome::Reply(KvReply::Put(reply?)))
             }
             KvCommand::Count(name, amount) => {

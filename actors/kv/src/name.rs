@@ -18,7 +18,8 @@ pub const DEFAULT_TYPE: &str = "default";
 const END: u8 = 0;
 const ESCAPED: u8 = 0xff;
 /// The first byte of the name of a [receipt](crate::receipt). No type has control characters.
-const RECEIPT: u8 = 1;
+#[doc(hidden)]
+pub const RECEIPT: u8 = 1;
 
 /// The name of an object, in its encoded form.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]

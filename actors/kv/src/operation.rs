@@ -1,6 +1,6 @@
 //! The identity of a write: the time of the request, and the name under which objects remember it. It is the same for
-//! every vnode that is asked to do the write. With it, clients can repeat requests, and a delayed write does not replace
-//! a newer one.
+//! every vnode that is asked to do the write. With it, clients can repeat requests, and a delayed write does not
+//! replace a newer one.
 //!
 //! An object remembers its last writes: those with a client's key for good, others for a minute. That cannot tell
 //! whether two vnodes of a busy object have done the same write. So only one vnode is asked, unless the bucket keeps a

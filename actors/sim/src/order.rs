@@ -77,6 +77,12 @@ pub trait Operations: Sized + 'static {
         async move { (self.write(calls, key, number).await, Observed::default()) }
     }
 
+    /// The routing key of a key, so that faults can aim at its first replica.
+    #[doc(hidden)]
+    fn routing_key(&self, key: &str) -> Vec<u8> {
+        key.into()
+    }
+
     /// Under contention: removes one number whose write was acknowledged.
     fn take_back(&self, calls: Calls<Self::Module>, key: &str, number: u64) -> impl Future<Output = Ended> {
         let _ = (calls, key, number);

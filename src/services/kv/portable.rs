@@ -25,13 +25,16 @@ pub(super) const DESCRIBED_TYPE: &str = "x-ringwork-content-type";
 /// The header that says that the texts of an update are percent-encoded.
 pub(super) const PERCENT_ENCODED: &str = "x-ringwork-percent-encoded";
 
-declare!(Restorable::new("bucket", "kv", |name, _| {
-    let (bucket_type, bucket) = name.split_once('/').unwrap_or((DEFAULT_TYPE, name));
-    let some_object =
-        ObjectName::new(bucket_type, bucket.as_bytes(), b"k").map_err(|error| error.to_string())?;
-    let prefix = some_object.bytes().strip_suffix(b"k").unwrap_or_default().to_vec();
-    Ok((prefix, directory::entries_of_bucket(bucket_type, bucket.as_bytes())))
-}));
+declare!(
+    Restorable::new("bucket", "kv", |name, _| {
+        let (bucket_type, bucket) = name.split_once('/').unwrap_or((DEFAULT_TYPE, name));
+        let some_object =
+            ObjectName::new(bucket_type, bucket.as_bytes(), b"k").map_err(|error| error.to_string())?;
+        let prefix = some_object.bytes().strip_suffix(b"k").unwrap_or_default().to_vec();
+        Ok((prefix, directory::entries_of_bucket(bucket_type, bucket.as_bytes())))
+    })
+    .also_under(&[ringwork_kv::name::RECEIPT])
+);
 declare!(Portable::new("kv", exporter, request));
 
 /// Bytes, as a text where they are one.

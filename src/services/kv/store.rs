@@ -457,6 +457,12 @@ impl KvStore {
             None
         };
         let mut put = Put { name: name.clone(), content, seen, read, conditions, rules, return_object };
+        if let Some(key) = key.filter(|key| deletes_updates(request, &put, *key)) {
+            let command =
+                |name| KvCommand::Write(Box::new(Write { put: Put { name, ..put.clone() }, operation }));
+            return Box::pin(once.run_keyed(KeyedUpdate { key, counts: false, command })).await;
+        }
+
         let (requested_at, mut has_new_time, mut may_be_stored) = (operation.at, false, false);
         loop {
             let had_read = put.read.is_some();
@@ -617,6 +623,13 @@ impl KvStore {
         self.wait_searchable(request.props, ends).await;
         Ok(Deleted::Done { alone: done.alone })
     }
+}
+
+/// Whether a write deletes a counter or data type that does not know its key. Such a delete gets a receipt.
+fn deletes_updates(request: &Request<'_>, put: &Put, key: OperationKey) -> bool {
+    let is_updated =
+        |read: &Object| request.props.datatype.is_some() || matches!(Counter::of(read), Ok(Some(_)));
+    put.content.deleted && put.read.as_ref().is_some_and(|read| is_updated(read) && !read.has_key(key))
 }
 
 /// The outcome of a coordinated write.

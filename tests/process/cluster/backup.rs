@@ -2,7 +2,7 @@
 
 use super::harness::Cluster;
 use super::load::{Load, check_all_there};
-use crate::node::{RunningNode, program, wait_until};
+use crate::node::{RunningNode, ask, program, wait_until};
 use serde_json::{Value, json};
 use std::fs;
 use std::path::Path;
@@ -103,6 +103,35 @@ fn a_backup_under_load_is_restored_into_another_ring() {
         "{\"n_counter\":2,\"s_set\":[\"b\"]}\n"
     );
     assert_eq!(run(node, &["kv", "query", "fruit", "kind_bin", "pome"]), "apple\n");
+}
+
+#[test]
+fn many_idempotency_keys_outlast_a_restore() {
+    let directory = tempfile::tempdir().unwrap();
+    let (backups, counter) = (directory.path().join("backups"), "/types/counters/buckets/b/datatypes/n");
+    let count_to_forty = |node: &RunningNode| {
+        for key in 0..42 {
+            let (method, path, body) = if key == 1 {
+                ("DELETE", "/types/counters/buckets/b/keys/n", "")
+            } else {
+                ("POST", counter, "1")
+            };
+            let answer =
+                ask(node.address, method, path, &[("idempotency-key", &key.to_string())], body).unwrap();
+            assert_eq!(answer.status, 204, "{}", answer.body);
+        }
+        assert_eq!(node.ask("GET", counter, "").json()["value"], 40);
+    };
+
+    let (one, other) = (single(directory.path(), "one"), single(directory.path(), "other"));
+    run(&one, &["bucket-type", "create", "counters", "datatype=counter", "--activate"]);
+    count_to_forty(&one);
+    run(&one, &["backup", backups.to_str().unwrap()]);
+    run(&other, &["restore", backups.to_str().unwrap(), "--only", "bucket:counters/b"]);
+
+    let restored = run(&other, &["export"]);
+    count_to_forty(&other);
+    assert_eq!(run(&other, &["export"]), restored, "the repeats have changed nothing");
 }
 
 #[test]

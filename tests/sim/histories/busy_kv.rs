@@ -60,6 +60,10 @@ impl<const KEYED: bool> Operations for Updates<KEYED> {
     const BY_MAJORITY: bool = KEYED;
     const IS_IDEMPOTENT: bool = KEYED;
 
+    fn routing_key(&self, key: &str) -> Vec<u8> {
+        ObjectName::new("default", b"b", key.as_bytes()).unwrap().bytes().to_vec()
+    }
+
     async fn write(&self, calls: Calls<Kv>, key: &str, number: u64) -> Ended {
         self.write_and_read(calls, key, number).await.0
     }

@@ -102,6 +102,8 @@ pub struct Restorable {
     kind: &'static str,
     service: &'static str,
     select: fn(&str, Lookup<'_>) -> Result<Selection, String>,
+    /// See [`Self::also_under`].
+    also_under: &'static [u8],
 }
 
 /// How the keys of the selected items begin, and the namespace and key of each entry of the metadata that they need.
@@ -116,7 +118,13 @@ impl Restorable {
         service: &'static str,
         select: fn(&str, Lookup<'_>) -> Result<Selection, String>,
     ) -> Self {
-        Self { kind, service, select }
+        Self { kind, service, select, also_under: &[] }
+    }
+
+    /// Also selects the items whose keys have these bytes before the selected prefix.
+    #[doc(hidden)]
+    pub const fn also_under(self, also_under: &'static [u8]) -> Self {
+        Self { also_under, ..self }
     }
 }
 

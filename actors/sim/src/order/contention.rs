@@ -14,6 +14,7 @@ use crate::workload::{Client, run_seeds};
 use crate::world::{Report, World};
 use ringwork_core::knobs;
 use ringwork_core::module::testing::Draw;
+use ringwork_core::ring::KeyHash;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -78,7 +79,21 @@ impl<O: Operations> Check<O> {
     fn next(&self, client: &Client<O::Module>) -> (u64, String) {
         let number = self.numbers.get() + 1;
         self.numbers.set(number);
-        (number, format!("key{}", number / WRITES_PER_KEYS * self.keys + client.below(self.keys)))
+        (number, self.key(client.below(self.keys)))
+    }
+
+    fn key(&self, which: u64) -> String {
+        format!("key{}", self.numbers.get() / WRITES_PER_KEYS * self.keys + which)
+    }
+
+    /// The node with the first replica of a key that is in use, as the node `at` sees it.
+    fn first_replica(&self, world: &World, at: u8) -> Option<u8> {
+        let hash = KeyHash::of(world.plan().service, &self.operations.routing_key(&self.key(0)));
+        let first = world.machine(at).core()?.ring.load().primary_preflist(&hash, 1).first()?.node;
+        world
+            .healthy()
+            .into_iter()
+            .find(|node| world.machine(*node).core().is_some_and(|core| core.id == first))
     }
 
     /// Until when a read that begins now must have the acknowledged requests. Both sides of a split take writes.
@@ -191,7 +206,7 @@ impl<O: Operations> Clients for Rc<Check<O>> {
 
         let others = [
             spawn_local(self.clone().first_caller(client(count), world.clone())),
-            spawn_local(interrupt_waves(world.clone(), world.draw(), self.has_splits)),
+            spawn_local(interrupt_waves(world.clone(), world.draw(), self.clone())),
             spawn_local(slow_links(world.clone(), world.draw())),
             spawn_local(inject_faults(world.clone(), world.draw(), faults)),
         ];
@@ -214,14 +229,15 @@ impl<O: Operations> Clients for Rc<Check<O>> {
 
 /// Pauses a node, or drops what it sends, just when the requests of a wave reach it. The pauses are too short for the
 /// failure detector.
-async fn interrupt_waves(world: Rc<World>, mut draw: Draw, has_splits: bool) {
+async fn interrupt_waves<O: Operations>(world: Rc<World>, mut draw: Draw, check: Rc<Check<O>>) {
     let (network, wave_ms) = (&world.around.network, world.plan().clients * WAVE_MS_PER_CLIENT);
     while world.faults_on() {
         sleep(Duration::from_millis(wave_ms - world.now().as_millis() as u64 % wave_ms + draw.below(6)))
             .await;
         let Some(node) = draw.pick(&world.healthy()).copied().filter(|_| world.faults_on()) else { continue };
+        let node = check.first_replica(&world, node).filter(|_| !draw.one_in(3)).unwrap_or(node);
 
-        if has_splits && draw.one_in(3) {
+        if check.has_splits && draw.one_in(3) {
             let others = || (1..=world.plan().nodes()).filter(|other| *other != node);
             world.note(&format!("nobody hears n{node}"));
             others().for_each(|other| network.cut(node, other));

@@ -118,3 +118,20 @@ fn a_message_is_shown_with_its_texts_and_a_time_of_four_digits_of_a_year() {
     let mark = ChatItem::Mark { user: "anna".into(), through: early };
     assert!(!push_message(&mut Vec::new(), &mark, &mut Calendar::new()));
 }
+
+#[test]
+fn a_key_that_the_first_replica_missed_is_known() {
+    before_a_node_is_ready(async |state| {
+        let (calls, within) = (chat(&state).unwrap(), Duration::from_secs(10));
+        let content = |text: &str| Content { text: text.into(), from: None };
+        let earlier = ChatCommand::send_exactly("anna".into(), "k".into(), content("first"), id(1000));
+        for replica in &calls.preflist(b"anna", 3)[1..] {
+            calls.sync_command(replica, &earlier, within).await.unwrap();
+        }
+
+        let bounds = Bounds::new(&state, (Default::default(), within));
+        let send = |text| super::keyed::send(&state, "anna", "k".into(), content(text), bounds);
+        assert_eq!(send("other").await.err().map(|problem| problem.response().status().as_u16()), Some(409));
+        assert_eq!(send("first").await.ok().map(|stored| stored.id), Some(id(1000)));
+    });
+}

@@ -136,6 +136,7 @@ fn unpacked<'a>(packed: &Entry<'a>, requests: &mut BTreeMap<Dot, u64>) -> Option
 #[cfg(test)]
 mod tests {
     use super::*;
+    use proptest::collection::btree_map;
     use proptest::prelude::*;
     use ringwork_core::ids::ActorId;
 
@@ -149,10 +150,11 @@ mod tests {
     proptest! {
         #[test]
         fn packing_loses_nothing(
-            all in prop::collection::btree_map((0..3usize, 0..2u64, 1..20u64), prop_oneof![-1..2i64, any::<i64>()], 0..90),
+            all in btree_map((0..3usize, 0..2u64, 1..20u64), prop_oneof![-1..2i64, any::<i64>()], 0..90),
         ) {
             let entries: Vec<_> = all.into_iter().map(increment).collect();
-            let (stored, sum) = (pack(&entries).into_owned(), |of: &[Entry<'_>]| of.iter().map(Entry::amount).sum::<i128>());
+            let sum = |of: &[Entry<'_>]| of.iter().map(Entry::amount).sum::<i128>();
+            let stored = pack(&entries).into_owned();
             prop_assert_eq!(sum(&stored), sum(&entries), "what earlier releases read");
             prop_assert_eq!(unpack(stored), Some(entries));
         }

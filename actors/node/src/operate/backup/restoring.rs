@@ -77,6 +77,7 @@ pub(super) fn wanted<'a>(
             Some(known) => {
                 let (prefix, needed) = (known.select)(name, &lookup).map_err(wrong)?;
                 entries.extend(needed.into_iter().map(|(namespace, key)| (namespace.to_owned(), key)));
+                wanted.prefixes.insert((known.service, [known.also_under, &prefix].concat()));
                 (known.service, prefix)
             }
             None if kind == "module" => {
