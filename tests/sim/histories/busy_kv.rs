@@ -29,9 +29,10 @@ impl<const KEYED: bool> Updates<KEYED> {
     }
 }
 
-/// Long enough for sets to be kept in parts.
-fn member(number: u64) -> String {
-    format!("{number:100}")
+/// Every third set has members that are long enough for it to be kept in parts.
+fn member(key: &str, number: u64) -> String {
+    let width = if key.ends_with(['2', '5', '8']) { 100 } else { 0 };
+    format!("{number:width$}")
 }
 
 fn observed(datatype: Datatype, fetched: Fetched) -> Option<Observed> {
@@ -83,8 +84,8 @@ impl<const KEYED: bool> Operations for Updates<KEYED> {
         let mut update = match datatype {
             Datatype::Counter => update(datatype, json!(1)),
             Datatype::Map => update(datatype, json!({ "update": fields })),
-            Datatype::HyperLogLog => update(datatype, json!({ "add": member(number % HLL_MEMBERS) })),
-            _ => update(datatype, json!({ "add": member(number) })),
+            Datatype::HyperLogLog => update(datatype, json!({ "add": member(key, number % HLL_MEMBERS) })),
+            _ => update(datatype, json!({ "add": member(key, number) })),
         };
         (update.key, update.return_value) =
             (KEYED.then(|| OperationKey::of(&text)), number.is_multiple_of(3));
@@ -98,7 +99,7 @@ impl<const KEYED: bool> Operations for Updates<KEYED> {
         let (store, name, props) = object(calls, key, self.datatype(key));
         let fields = json!({ "all_set": { "remove": number.to_string() }, "a_counter": -1, "b_counter": -1 });
         let update = match props.datatype {
-            Some(Datatype::Set) => update(Datatype::Set, json!({ "remove": member(number) })),
+            Some(Datatype::Set) => update(Datatype::Set, json!({ "remove": member(key, number) })),
             Some(Datatype::Map) => update(Datatype::Map, json!({ "update": fields })),
             _ => return Ended::Refused,
         };
