@@ -166,6 +166,7 @@ impl Module {
     }
 
     /// Adds routes that are built from the started node.
+    #[doc(hidden)]
     pub fn routes_over(
         mut self,
         make: impl FnOnce(&Node, &web::Data<AppState>) -> Option<Routes> + 'static,

@@ -425,6 +425,7 @@ impl Served {
 
     /// Completes, with the reason, when the node must stop by itself: its store has failed permanently, or it is no
     /// longer a cluster member.
+    #[doc(hidden)]
     pub async fn ending(&self) -> Ending {
         let core = self.node.core();
         tokio::select! {

@@ -212,11 +212,13 @@ impl Problem {
     }
 
     /// 413: too large.
+    #[doc(hidden)]
     pub fn too_large(detail: impl Into<String>) -> Self {
         Self::new(StatusCode::PAYLOAD_TOO_LARGE, "too-large", "Too large", detail)
     }
 
     /// 415: not JSON.
+    #[doc(hidden)]
     pub fn media_type() -> Self {
         let detail = "send the body as JSON, with the header 'Content-Type: application/json'";
         Self::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, "not-json", "Unsupported media type", detail)
