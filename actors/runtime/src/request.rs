@@ -33,6 +33,7 @@ pub use run::Runner;
 use crate::context::awaited::LOOK_INTERVAL;
 use crate::partition::messages::{Lost, ReplyTo};
 use crate::partition::remote::Ask;
+use crate::partition::sealed_read::HINTS_MOVED;
 use crate::partition::service_core::ServiceCore;
 use crate::partition::watch::Watch;
 use crate::platform::time::Moment;
@@ -301,7 +302,7 @@ impl<V: Vnode> Keyed<'_, V> {
         if let Some(refusal) = self.service.not_serving() {
             return Ok(Err(ReadFailure::Refused(refusal)));
         }
-        let mut preflist = self.preflist(&rules);
+        let (mut preflist, mut moves) = (self.preflist(&rules), 0);
         loop {
             let quorum = match ReadQuorum::new(rules, &preflist, self.service.0.node.id) {
                 Ok(quorum) => quorum,
@@ -312,8 +313,10 @@ impl<V: Vnode> Keyed<'_, V> {
                 Err(ReadFailure::Refused(refusal)) => refusal,
                 answered => return Ok(answered),
             };
+            let has_moved = matches!(&refusal, Refusal::Unavailable(why) if why == HINTS_MOVED);
             match self.replaced(&rules, &preflist, deadline, gather.has_lost()).await {
                 Some(next) => preflist = next,
+                None if has_moved && moves < MOVES_FOLLOWED_MAX => moves += 1,
                 None => return Ok(Err(ReadFailure::Refused(refusal))),
             }
             command = gather.command().clone();

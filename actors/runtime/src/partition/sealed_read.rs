@@ -14,6 +14,9 @@ use ringwork_core::routing::quorum::Refusal;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Arc, Mutex, PoisonError};
 
+/// The refusal after which a coordinator repeats its read.
+pub(crate) const HINTS_MOVED: &str = "hints have just been moved";
+
 /// Collects the reply of the serving vnode, then reads the sealed generations, and joins all replies.
 struct Joined<V: Vnode> {
     service: Arc<ServiceCore<V>>,
@@ -87,7 +90,7 @@ fn read_all<V: Vnode>(
             if !still.contains(generation) {
                 // The generation was sent to its holder or merged here after the vnode had replied. Its data may be
                 // missing in all replies, so the read has to be repeated.
-                return Err("hints have just been moved".to_owned());
+                return Err(HINTS_MOVED.to_owned());
             }
             if let Some(reply) = read_one(service, partition, *generation, command.clone())? {
                 replies.push(reply);
