@@ -96,6 +96,7 @@ fn with_port(kv: &KvSettings, port: Option<Port>) -> Module {
         .routes_over(move |node, app| {
             let riak = service(node, app)?;
             riak.store.answer_batches();
+            riak.store.help_old_coordinators();
             Some(Arc::new(move |config: &mut web::ServiceConfig| {
                 config.app_data(riak.clone());
                 let riak = riak.clone();

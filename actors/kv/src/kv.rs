@@ -262,6 +262,7 @@ impl Kv {
         name: ObjectName,
         amount: i64,
         operation: Option<Operation>,
+        has_receipt: bool,
         turn: &mut Turn<'_, Self>,
     ) -> Result<PutReply, KvError> {
         let before = self.load(&name)?;
@@ -286,7 +287,11 @@ impl Kv {
         let counted = counter.and_then(|counter| {
             let mut counter = if existed { counter } else { counter.cleared() };
             let mut remembered = object.remembered(&object.context(), modified);
+            // A key has no receipt while a member runs an earlier release.
+            let is_under_key = !has_receipt
+                && operation.is_some_and(|operation| keyed.count_under_key(&mut counter, &operation, amount));
             match &operation {
+                _ if is_under_key => {}
                 // Another vnode may have counted the addition already. It can then be found there by its name.
                 Some(operation) if operation.again && !planted(Mutant::CountTwice) => {
                     counter.add_once(amount, operation.entry());
@@ -294,7 +299,8 @@ impl Kv {
                 _ => counter.add(amount, dot)?,
             }
             if let Some(operation) = &operation {
-                remembered.extend((!operation.again).then(|| Remembered::request(operation)));
+                remembered
+                    .extend((!operation.again && !is_under_key).then(|| Remembered::request(operation)));
                 remembered.extend(operation.key.map(Remembered::counted));
                 keyed.add(operation, amount);
             }
@@ -487,14 +493,15 @@ impl Vnode for Kv {
                 Ok(Outcome::Reply(KvReply::Put(reply?)))
             }
             KvCommand::Count(name, amount) => {
-                Ok(Outcome::Reply(KvReply::Put(self.count(name, amount, None, turn)?)))
+                Ok(Outcome::Reply(KvReply::Put(self.count(name, amount, None, false, turn)?)))
             }
             KvCommand::Add(add) => {
                 let Add { mut name, amount, operation } = *add;
                 operation.check_age(turn.now_ms(), 0)?;
                 let receipt = name.take_receipt();
+                let has_receipt = receipt.is_some();
                 let reply = self.unless_done((&name, receipt), turn, |kv, turn| {
-                    kv.count(name.clone(), amount, Some(operation), turn)
+                    kv.count(name.clone(), amount, Some(operation), has_receipt, turn)
                 });
                 Ok(Outcome::Reply(KvReply::Put(reply?)))
             }

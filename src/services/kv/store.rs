@@ -30,6 +30,7 @@ mod indexes;
 mod jobs;
 mod lists;
 mod mapping;
+mod old_coordinators;
 mod once;
 pub(super) mod statistics;
 

@@ -32,9 +32,15 @@ pub const FEATURE_RENEWAL: u64 = 1 << 5;
 pub const FEATURE_RELAY: u64 = 1 << 6;
 /// Requests to vnodes can carry the id of the client's request, for the log.
 pub const FEATURE_REQUEST_IDS: u64 = 1 << 7;
+/// A feature bit: as a coordinator, the node runs an update at one replica, and reads before it returns the value.
+pub const FEATURE_SINGLE_UPDATES: u64 = 1 << 8;
 /// The features of this release, one bit each.
-pub const FEATURES: u64 =
-    FEATURE_PARTS | FEATURE_REPEATED_COMMANDS | FEATURE_ANY_RING_SIZE | FEATURE_RELAY | FEATURE_REQUEST_IDS;
+pub const FEATURES: u64 = FEATURE_PARTS
+    | FEATURE_REPEATED_COMMANDS
+    | FEATURE_ANY_RING_SIZE
+    | FEATURE_RELAY
+    | FEATURE_REQUEST_IDS
+    | FEATURE_SINGLE_UPDATES;
 /// The format version of `Hello` and `Welcome`.
 const LAYOUT: u16 = 1;
 

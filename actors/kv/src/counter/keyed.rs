@@ -2,6 +2,7 @@
 //! same one. So a value lists those whose keys it remembers. When such values meet, the addition with the smallest id
 //! stays, and each of the others gets an entry that takes it back.
 
+use super::Counter;
 use crate::content::Content;
 use crate::operation::Operation;
 use ringwork_core::ids::{ActorId, Dot};
@@ -9,6 +10,9 @@ use std::collections::BTreeSet;
 
 /// The metadata entry with the list. Each addition has its key, id and amount, in 16 hexadecimal digits each.
 pub(crate) const ADDITIONS: &str = "\0c";
+
+/// A counter with this many entries gets no more for single keys, because entries stay for good.
+const ENTRIES_MAX: usize = 256;
 
 /// Sorts by key, then by id.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -18,9 +22,14 @@ struct Addition {
     amount: i64,
 }
 
-/// See the module's head.
+/// The additions with a key that one or several values list.
 #[derive(Default)]
 pub(crate) struct KeyedAdditions(BTreeSet<Addition>);
+
+/// The id of an addition. It differs from the name of the request, which can be that of an entry.
+fn id_of(operation: &Operation) -> u64 {
+    operation.name.rotate_left(1)
+}
 
 impl KeyedAdditions {
     /// Joins the lists of these values.
@@ -34,11 +43,30 @@ impl KeyedAdditions {
         Self(lists.flat_map(|list| list.as_bytes().chunks(48)).filter_map(parse).collect())
     }
 
-    /// Adds the addition of a request, if that has a key. The id differs from the name of the request, which can be
-    /// that of an entry.
+    /// Adds the addition of a request, if that has a key.
     pub(crate) fn add(&mut self, operation: &Operation, amount: i64) {
-        let id = operation.name.rotate_left(1);
+        let id = id_of(operation);
         self.0.extend(operation.key.map(|key| Addition { key: key.bits(), id, amount }));
+    }
+
+    /// Counts an addition in an entry that is named after its key. Every vnode writes the same one, so that earlier
+    /// releases, which do not know this list, also read it once. Returns false if it has done nothing.
+    pub(crate) fn count_under_key(
+        &mut self,
+        counter: &mut Counter,
+        operation: &Operation,
+        amount: i64,
+    ) -> bool {
+        let Some(key) = operation.key.filter(|_| counter.0.len() < ENTRIES_MAX) else { return false };
+        counter.add_once(amount, Dot { actor: ActorId(key.bits()), counter: 1 });
+        self.0.insert(Addition { key: key.bits(), id: 0, amount });
+
+        // A vnode of an earlier release may count the same request, and then cancels the request's entry. So that
+        // entry is written, too, together with its correction.
+        counter.add_once(amount, operation.entry());
+        self.add(operation, amount);
+        counter.join(&Counter(self.corrections().collect()));
+        true
     }
 
     /// The entries that take back repeated additions, each with its sums. No vnode has their actor ids.

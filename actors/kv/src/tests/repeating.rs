@@ -233,6 +233,29 @@ fn a_key_counts_once_at_several_vnodes() {
 }
 
 #[test]
+fn earlier_releases_read_a_key_once() {
+    let mut joined = Counter::default();
+    for actor in 1..=3 {
+        let mut harness = Harness::with(KvConfig::default(), actor);
+        add(&mut harness, 5, Operation { again: actor == 3, ..keyed(0, actor.into()) });
+        joined.join(&Counter::of(&harness.fold()[0].object).unwrap().unwrap());
+    }
+    assert_eq!(joined.value(), 5);
+}
+
+#[test]
+fn keys_without_receipts_leave_a_counter_small() {
+    let [mut full, mut empty] = [1, 2].map(|actor| Harness::with(KvConfig::default(), actor));
+    (0..1000).for_each(|key| add(&mut full, 1, keyed(key, key)));
+    add(&mut empty, 1, Operation { again: true, ..keyed(998, 998) });
+    add(&mut empty, 1, keyed(999, 2000));
+
+    empty.fold().into_iter().for_each(|item| _ = full.merge(item));
+    assert_eq!(sum(&mut full), 1000);
+    assert!(full.fold()[0].object.bytes() < 10_000);
+}
+
+#[test]
 fn a_receipt_outlasts_the_keys_of_its_object() {
     let mut harness = Harness::new();
     for at_ms in 0..200 {

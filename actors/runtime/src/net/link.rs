@@ -452,6 +452,11 @@ impl Responder {
         Self { link: Some(link), request, family, deadline }
     }
 
+    /// Whether the node that has sent the request has this feature.
+    pub(crate) fn has_feature(&self, feature: u64) -> bool {
+        self.link.as_ref().is_some_and(|link| link.features & feature != 0)
+    }
+
     /// Queues the reply. After an error nothing is queued, and if the connection is still open, the other node is told
     /// that no reply will come. `encode` appends the body and must not use the network.
     pub fn reply(

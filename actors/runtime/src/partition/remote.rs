@@ -16,6 +16,7 @@ use ringwork_core::repair::exchange::{Answer, Question};
 use ringwork_core::repair::root_comparison::{TreeOf, TreeTold, is_lawful};
 use ringwork_core::routing::preflist::Role;
 use ringwork_core::routing::quorum::Refusal;
+use ringwork_core::wire::handshake::FEATURE_SINGLE_UPDATES;
 use ringwork_core::wire::{Wire, WireError, codec};
 use serde::{Deserialize, Serialize};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -201,9 +202,26 @@ impl<V: Vnode> ServiceCore<V> {
             }
         };
         let RequestHead { partition, role, ownership, complete_only, sync, .. } = head;
-        let reply = ReplyTo::new(Arc::new(RemoteSink(Mutex::new(Some(respond)))), 0);
+        let is_amended = !respond.has_feature(FEATURE_SINGLE_UPDATES) && self.amend_answer.get().is_some();
+        let sink = RemoteSink(Mutex::new(Some(respond)));
+        let reply = match &task {
+            Task::Run(command) if is_amended => self.amended(command.clone(), sink),
+            _ => ReplyTo::new(Arc::new(sink), 0),
+        };
         let asked = Asked { role, possession: ownership, complete_only };
         self.post(partition, Request { asked, task, reply, deadline, sync });
+    }
+
+    /// A handle whose answer passes through [`Self::amend_answer`].
+    fn amended(self: &Arc<Self>, command: V::Command, sink: RemoteSink) -> ReplyTo<V> {
+        let (reply, answer) = ReplyTo::channel();
+        let service = self.clone();
+        actix_rt::spawn(async move {
+            if let (Ok(Ok(answer)), Some(amend)) = (answer.await, service.amend_answer.get()) {
+                sink.answer(0, amend(service.clone(), command, answer).await);
+            }
+        });
+        reply
     }
 
     /// Answers a question of an exchange. If the question is out of bounds, no reply is sent.

@@ -20,6 +20,7 @@ use crate::partition::watch::Watchers;
 use crate::platform::post::{Full, Permit, Permits, Postbox};
 use crate::platform::time::Moment;
 use arc_swap::ArcSwap;
+use futures_util::future::LocalBoxFuture;
 use ringwork_core::cluster::metadata::Family;
 use ringwork_core::ids::{NodeId, Partition};
 use ringwork_core::limits::FRAME_BYTES_MAX;
@@ -61,8 +62,21 @@ pub struct ServiceCore<V: Vnode> {
     pub(crate) due_jobs: DueJobs,
     /// Set for an actor module.
     pub(crate) actors: Option<Box<dyn Actors<V>>>,
+    /// Set by a module whose coordinators in earlier releases need help.
+    pub(crate) amend_answer: OnceLock<AmendAnswer<V>>,
     pub(crate) master: OnceLock<Postbox<VnodeMaster<V>>>,
 }
+
+/// Changes the answer to a command before it is sent to a coordinator of an earlier release.
+pub(crate) type AmendAnswer<V> = Box<
+    dyn Fn(
+            Arc<ServiceCore<V>>,
+            <V as Vnode>::Command,
+            VnodeAnswer<V>,
+        ) -> LocalBoxFuture<'static, VnodeAnswer<V>>
+        + Send
+        + Sync,
+>;
 
 /// Parses a default quorum: a count that `n` replicas can reach.
 fn count(text: &str, n: usize) -> Result<Count, String> {
@@ -123,6 +137,7 @@ impl<V: Vnode> ServiceCore<V> {
             trees: TreeTable::new(),
             catching_up: ArcSwap::default(),
             late_copies: LateCopies::default(),
+            amend_answer: OnceLock::new(),
             master: OnceLock::new(),
             node,
         }

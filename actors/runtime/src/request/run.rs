@@ -74,6 +74,19 @@ struct Coordinated<V: Vnode> {
 }
 
 impl<V: Vnode> Service<V> {
+    /// Has `amend` change the answers that this node's vnodes give to commands from coordinators of earlier releases.
+    /// Only the first call has an effect.
+    #[doc(hidden)]
+    pub fn amend_for_old_coordinators<F: Future<Output = VnodeAnswer<V>> + 'static>(
+        &self,
+        amend: fn(Self, V::Command, VnodeAnswer<V>) -> F,
+    ) {
+        let _ = self
+            .0
+            .amend_answer
+            .set(Box::new(move |core, command, answer| Box::pin(amend(Self(core), command, answer))));
+    }
+
     /// Whether a node supports the commands of this release.
     fn knows_commands(&self, node: NodeId) -> bool {
         let core = &self.0.node;
