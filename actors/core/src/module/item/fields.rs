@@ -42,6 +42,10 @@ impl Fields {
         self.insert(Encoded { name, rule: Rule::LARGEST.number(), value });
     }
 
+    pub(super) fn has(&self, name: &str) -> bool {
+        self.0.iter().any(|field| *field.name == *name.as_bytes())
+    }
+
     pub(super) fn take_bytes(&mut self, name: &str) -> Option<Blob> {
         self.take_encoded(name).map(|field| field.value)
     }

@@ -221,7 +221,8 @@ impl<'a, 'b, M: ItemModule> SavedItems<'a, 'b, M> {
                 if refuses_conflict && before.conflicts(&record) {
                     return Err(ItemsError::Conflict);
                 }
-                before.join(record)
+                let due_ms = before.due_ms();
+                before.join(record).following(due_ms)
             }
             None => Record::new(item, HybridTime::default()),
         };
@@ -234,10 +235,16 @@ impl<'a, 'b, M: ItemModule> SavedItems<'a, 'b, M> {
     /// counts.
     pub fn replace(&mut self, item: M::Item) -> Result<(), ItemsError> {
         let key = self.check(&item)?;
-        match self.time_of_removal(&key)? {
-            Some(removed_at) => self.write(key, Record::new(item, removed_at)),
-            None => Ok(()),
+        let Some(removed_at) = self.time_of_removal(&key)? else { return Ok(()) };
+
+        let mut record = Record::new(item, removed_at);
+        if record.due_ms().is_some()
+            && let Some(before) = self.record(&key).transpose()
+        {
+            // An item that cannot be read may have no end.
+            record = record.following(before.ok().and_then(|before| before.due_ms()));
         }
+        self.write(key, record)
     }
 
     /// Removes the item with this id. A change that another replica makes at the same time is removed, too.

@@ -183,6 +183,26 @@ fn what_has_ended_is_hidden_at_once_and_deleted_when_all_replicas_agree_that_it_
 }
 
 #[test]
+fn an_item_that_got_an_end_does_not_come_back() {
+    for is_removed_first in [false, true] {
+        let mut vnode = Vnode::new((), 1);
+        vnode.start();
+        vnode.run(save(session("ann", 1, "x", 0)));
+        let endless = vnode.replicated.remove(0);
+        if is_removed_first {
+            vnode.run(call::<Sessions, _>("ann", Close(1)));
+        }
+        vnode.run(save(session("ann", 1, "x", vnode.host.now_ms + 1000)));
+
+        vnode.pass(3_600_000);
+        vnode.merge(endless);
+        assert_eq!(list(&mut vnode, "ann", 10), [0; 0]);
+        (0..11).for_each(|_| vnode.pass(24 * 3_600_000));
+        assert!(vnode.fold().is_empty());
+    }
+}
+
+#[test]
 fn a_read_joins_what_replicas_have_and_repairs_them() {
     let (mut one, mut two) = (Vnode::new((), 1), Vnode::new((), 2));
     for device in 1..=4 {
