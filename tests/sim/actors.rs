@@ -192,6 +192,8 @@ async fn a_read_changes_nothing(world: &World) {
 async fn an_unnamed_change_is_stored_or_refused(world: &World) {
     let names_one = || [Do::Name(0), Do::Add(0, 1), Do::Add(1, 1)];
     assert_eq!(write(world, 1, "small", names_one()).await, Ok(2));
+    write(world, 1, "long", [Do::Add(0, 0), Do::Pad(100_000)]).await.unwrap();
+    assert_eq!(write(world, 1, "long", names_one()).await, Ok(2));
     write::<40>(world, 1, "large", std::array::from_fn(|id| Do::Add(id as u8, 1))).await.unwrap();
     let refused = write(world, 1, "large", names_one()).await;
     let shown = write(world, 1, "large", []).await;

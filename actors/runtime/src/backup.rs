@@ -244,9 +244,6 @@ fn fold<V: Vnode>(
 
 /// The partition in which the preference list of each item begins.
 pub(crate) fn first_partitions<V: Vnode>(items: &[Bytes], size: RingSize) -> Result<Vec<Partition>, String> {
-    let (items, unreadable) = decode_items::<V>(items)?;
-    if unreadable > 0 {
-        return Err(format!("{unreadable} items cannot be read as items of {}", V::SERVICE));
-    }
+    let items = decode_items::<V>(items)?;
     Ok(items.iter().map(|item| size.partition_of(&KeyHash::of(V::SERVICE, item.routing_key()))).collect())
 }

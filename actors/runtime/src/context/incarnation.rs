@@ -19,8 +19,9 @@ const BOOT_KEY: &[u8] = b"boot";
 
 /// The last boot number in the store; 0 before the first start.
 pub(crate) fn kept_boot(store: &dyn Store) -> Result<Boot, StoreError> {
-    let kept = store.open(&KeyspaceId::Node)?.tree.get(BOOT_KEY)?;
-    Ok(Boot(kept.and_then(|bytes| <[u8; 4]>::try_from(bytes.as_ref()).ok()).map_or(0, u32::from_be_bytes)))
+    let Some(kept) = store.open(&KeyspaceId::Node)?.tree.get(BOOT_KEY)? else { return Ok(Boot(0)) };
+    let damaged = |_| StoreError::Damaged(format!("the stored boot number has {} bytes, not 4", kept.len()));
+    Ok(Boot(u32::from_be_bytes(kept.as_ref().try_into().map_err(damaged)?)))
 }
 
 /// The write that stores the boot number.

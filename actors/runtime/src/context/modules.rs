@@ -41,13 +41,13 @@ pub(crate) trait Reachable: Any + Send + Sync {
     fn read_items(&self, partition: Partition, from: &[u8], size: (usize, bool)) -> Result<Page, String>;
     /// The partition in which the preference list of each encoded item begins.
     fn first_partitions(&self, items: &[Bytes], size: RingSize) -> Result<Vec<Partition>, String>;
-    /// Merges encoded items into a replica on this node. Returns how many could not be read.
+    /// Merges encoded items into a replica on this node.
     fn merge_items(
         self: Arc<Self>,
         to: Partition,
         held: Ownership,
         items: Vec<Bytes>,
-    ) -> Later<Result<u64, String>>;
+    ) -> Later<Result<(), String>>;
     /// Begins to carry out jobs, on the calling thread.
     fn start_jobs(self: Arc<Self>);
 }

@@ -163,7 +163,7 @@ impl HandoffReceiver {
                 ctx.spawn(merge.into_actor(self).map(move |merged, actor, ctx| {
                     actor.busy = false;
                     match merged {
-                        Ok(unreadable) => actor.sync(sequence, unreadable, ctx),
+                        Ok(()) => actor.sync(sequence, ctx),
                         Err(why) => actor.happened(ReceivingEvent::Failed(why), ctx),
                     }
                 }));
@@ -183,11 +183,11 @@ impl HandoffReceiver {
     }
 
     /// Syncs what was merged. The next batch is merged meanwhile.
-    fn sync(&mut self, sequence: u64, unreadable: u64, ctx: &mut Context<Self>) {
+    fn sync(&mut self, sequence: u64, ctx: &mut Context<Self>) {
         let node = self.context.node.clone();
         let synced = async move { node.storage.barrier(true).await };
         ctx.spawn(synced.into_actor(self).map(move |synced, actor, ctx| match synced {
-            Ok(()) => actor.happened(ReceivingEvent::Stored { sequence, unreadable }, ctx),
+            Ok(()) => actor.happened(ReceivingEvent::Stored { sequence, unreadable: 0 }, ctx),
             Err(error) => actor.happened(ReceivingEvent::Failed(error.to_string()), ctx),
         }));
         self.go_on(ctx);
@@ -269,12 +269,11 @@ async fn store(
     batch: Batch,
     record: Option<Inbound>,
     open: &Open,
-) -> Result<u64, String> {
+) -> Result<(), String> {
     let gone = || Err("the generation is gone".to_owned());
     let node = &context.node;
     let Some(held) = node.generations.held(partition) else { return gone() };
 
-    let mut unreadable = 0;
     // The last batches are sent while the holder holds requests back, so there are no pauses then.
     let rests = !matches!(batch.position, None | Some(Position::End));
     let items: Vec<_> = batch.each().collect();
@@ -295,7 +294,7 @@ async fn store(
             if let Some(name) = name.filter(|_| !items.is_empty()) {
                 let service = service(name)?;
                 let merge = |items| service.merge(partition, ownership, items);
-                unreadable = by_turns(node, items, rests, stands, merge).await?;
+                by_turns(node, items, rests, stands, merge).await?;
             }
         }
         Into::Inbound | Into::NewInbound => {
@@ -315,7 +314,7 @@ async fn store(
                     None => Rc::new(service(name)?.collect(partition, mine.generation.number).await?),
                 };
                 open.borrow_mut().insert(batch.stream, collecting.clone());
-                unreadable = by_turns(node, items, rests, stands, |items| collecting.merge(items)).await?;
+                by_turns(node, items, rests, stands, |items| collecting.merge(items)).await?;
             }
             if !stands() {
                 return gone();
@@ -326,27 +325,26 @@ async fn store(
     if let Some(record) = record {
         node.generations.keep_inbound(partition, record);
     }
-    Ok(unreadable)
+    Ok(())
 }
 
 /// Merges items. While this node serves requests, it does so in short turns with pauses before them, so that requests
-/// have priority. `stands` checks before each turn whether the items still belong there. Returns the number of items
-/// that could not be read. What was merged before a failure is kept, and is sent again.
+/// have priority. `stands` checks before each turn whether the items still belong there. What was merged before a
+/// failure is kept, and is sent again.
 async fn by_turns<I, M>(
     node: &NodeCore,
     mut items: Vec<I>,
     rests: bool,
     stands: impl Fn() -> bool,
     merge: impl Fn(Vec<I>) -> M,
-) -> Result<u64, String>
+) -> Result<(), String>
 where
-    M: Future<Output = Result<u64, String>>,
+    M: Future<Output = Result<(), String>>,
 {
     let messages = || {
         let of_transfers = node.telemetry.transfer_frames_received.value();
         node.telemetry.frames_received.value().saturating_sub(of_transfers)
     };
-    let mut unreadable = 0;
     while !items.is_empty() {
         let rest = if rests { node.handoff.rest_due() } else { Duration::ZERO };
         if !rest.is_zero() {
@@ -357,10 +355,10 @@ where
         }
         let later = items.split_off(node.handoff.turn_items(messages()).min(items.len()));
         let begun = node.clock.moment();
-        unreadable += merge(std::mem::replace(&mut items, later)).await?;
+        merge(std::mem::replace(&mut items, later)).await?;
         node.handoff.worked(begun, messages());
     }
-    Ok(unreadable)
+    Ok(())
 }
 
 /// Waits for the cluster state in which this node holds the partition, and makes sure that the collected generation is

@@ -65,8 +65,8 @@ pub(crate) struct ScanRange {
 }
 
 /// The result of merging: the number of items that were skipped because they could not be read, or the reason why
-/// nothing was merged.
-pub(crate) type MergedItems = Result<u64, String>;
+/// The result of merging items.
+pub(crate) type MergedItems = Result<(), String>;
 
 /// A generation that is being filled and is not served.
 pub(crate) trait Collecting: Send {
@@ -81,20 +81,17 @@ pub(crate) async fn merge<V: Vnode>(
     ownership: Ownership,
     items: Vec<Bytes>,
 ) -> MergedItems {
-    let (deadline, mut unreadable) = (service.node.clock.moment() + MERGE_WITHIN, 0);
+    let deadline = service.node.clock.moment() + MERGE_WITHIN;
     for encoded in items.chunks(MERGED_AT_A_TIME) {
         loop {
             // A vnode rarely refuses them, so decoding them again then is cheaper than keeping a copy.
-            let (some, skipped) = decode_items::<V>(encoded)?;
+            let some = decode_items::<V>(encoded)?;
             let asked = Asked { role: Role::Primary, possession: ownership, complete_only: false };
             let (sink, answer) = Answer::pair();
             let (reply, task) = (ReplyTo::new(sink, 0), Task::MergeMany(some));
             service.post(partition, Request { asked, task, reply, deadline, sync: false });
             match answer.await {
-                Ok(VnodeAnswer::Merged { .. }) => {
-                    unreadable += skipped;
-                    break;
-                }
+                Ok(VnodeAnswer::Merged { .. }) => break,
                 Ok(VnodeAnswer::Refused(Refusal::Overloaded)) if service.node.clock.moment() < deadline => {
                     tokio::time::sleep(OVERLOADED_PAUSE).await;
                 }
@@ -109,7 +106,7 @@ pub(crate) async fn merge<V: Vnode>(
             }
         }
     }
-    Ok(unreadable)
+    Ok(())
 }
 
 /// Opens a generation that is not served, in order to merge items into it.
@@ -169,28 +166,16 @@ impl<V: Vnode> Sink<V> for Answer<V> {
     }
 }
 
-/// Decodes items. Also returns how many could not be read.
-pub(crate) fn decode_items<V: Vnode>(items: &[Bytes]) -> Result<(Vec<V::Item>, u64), String> {
-    let (mut read, mut unreadable) = (Vec::with_capacity(items.len()), 0);
-    for bytes in items {
-        let version = bytes.first_chunk::<2>().map(|version| u16::from_be_bytes(*version));
-        match version {
-            // The items are in the format of another release, so none of them may be skipped.
-            Some(version) if version != V::Item::VERSION => {
-                let known = V::Item::VERSION;
-                return Err(format!("items of {} come in version {version}, not {known}", V::SERVICE));
-            }
-            _ => {}
+/// Decodes items from another node. None may be skipped, because the sender deletes what it has handed over.
+pub(crate) fn decode_items<V: Vnode>(items: &[Bytes]) -> Result<Vec<V::Item>, String> {
+    let decode = |bytes: &Bytes| match bytes.first_chunk().map(|version| u16::from_be_bytes(*version)) {
+        Some(version) if version != V::Item::VERSION => {
+            Err(format!("items of {} come in version {version}, not {}", V::SERVICE, V::Item::VERSION))
         }
-        match codec::decode::<V::Item>(bytes.get(2..).unwrap_or_default()) {
-            Ok(item) => read.push(item),
-            Err(error) => {
-                unreadable += 1;
-                tracing::warn!(service = V::SERVICE, %error, "skipped an item from another node that cannot be read");
-            }
-        }
-    }
-    Ok((read, unreadable))
+        _ => codec::decode(bytes.get(2..).unwrap_or_default())
+            .map_err(|error| format!("some items cannot be read as items of {}: {error}", V::SERVICE)),
+    };
+    items.iter().map(decode).collect()
 }
 
 fn fold<V: Vnode>(snapshot: &Snapshot, range: &ScanRange) -> Result<Scanned, String> {
@@ -282,7 +267,7 @@ impl<V: Vnode> Collecting for Collected<V> {
         Box::pin(async move {
             let merged = spawner
                 .on_pool_in_turn(move || {
-                    let (items, unreadable) = decode_items::<V>(&items)?;
+                    let items = decode_items::<V>(&items)?;
                     let mut open = open.lock().unwrap_or_else(PoisonError::into_inner);
                     let committed = open.committed.load(std::sync::atomic::Ordering::Acquire);
                     open.host.committed(Sequence(committed));
@@ -301,7 +286,7 @@ impl<V: Vnode> Collecting for Collected<V> {
                             mark.store(written, std::sync::atomic::Ordering::Release);
                         }
                     });
-                    Ok(unreadable)
+                    Ok(())
                 })
                 .await;
             merged.map_err(|_| "the worker pool is full, or a merge panicked".to_owned())?

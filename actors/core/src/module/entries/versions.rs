@@ -17,16 +17,14 @@ use std::ops::Bound;
 
 /// A key with more entries than this gets a stored [`Summary`].
 const SUMMED_UP_ABOVE: usize = 32;
-/// A key is small with up to this many entries, none of which has more than this size.
+/// A key is small with up to this many entries.
 const SMALL_ENTRIES_MAX: usize = 16;
-const SMALL_ENTRY_BYTES_MAX: usize = 64 * 1024;
 
 #[derive(Clone, Copy)]
 struct Version {
     replaced: CallId,
     written: CallId,
     is_removed: bool,
-    is_large: bool,
     /// The hash of the encoded value that the actor has; 0 if it has none.
     hash: u64,
 }
@@ -108,10 +106,6 @@ fn hash_of(value: Option<&[u8]>) -> u64 {
     value.map_or(0, |value| SipHasher13::new().hash(value).max(1))
 }
 
-fn is_large(value: Option<&[u8]>) -> bool {
-    value.is_some_and(|value| value.len() > SMALL_ENTRY_BYTES_MAX)
-}
-
 /// Keys that share a slot only cause some needless writes.
 fn slot_of(key: &[u8]) -> u8 {
     SipHasher13::new().hash(key) as u8
@@ -143,7 +137,7 @@ impl<M: EntryModule> Versions<M> {
     /// Whether it is cheap to compare all entries of a key. Removals that are remembered count as entries.
     pub fn is_small(&self, key: &[u8]) -> bool {
         let (prefix, most) = (prefix_of(key), knobs::bound("entries of a small key", SMALL_ENTRIES_MAX));
-        self.of_key(&prefix).enumerate().all(|(number, (_, version))| number < most && !version.is_large)
+        self.of_key(&prefix).nth(most).is_none()
     }
 
     /// The digest of the entries of a key, and the time of its last change.
@@ -187,8 +181,8 @@ impl<M: EntryModule> Versions<M> {
         writer: Writer,
     ) -> Option<Change> {
         let Writer { call, is_alone, names_entries } = writer;
-        let (hash, is_removed, is_large) =
-            (hash_of(value.as_deref()), value.is_none(), is_large(value.as_deref()));
+        let hash = hash_of(value.as_deref());
+        let is_removed = value.is_none();
         let place = self.entries.entry(InlineKey::from_slice(&prefixed(key, id)));
         let before = match &place {
             std::collections::btree_map::Entry::Occupied(before) => Some(*before.get()),
@@ -211,7 +205,7 @@ impl<M: EntryModule> Versions<M> {
         let hides = |before: &Version| before.written > call && (before.is_removed || !is_joined);
         let (version, change) = match before.filter(|before| !is_alone && hides(before)) {
             Some(before) => (Version { hash, ..before }, Change::Overtaken(entry)),
-            None => (Version { replaced, written, is_removed, is_large, hash }, Change::Written(entry)),
+            None => (Version { replaced, written, is_removed, hash }, Change::Written(entry)),
         };
         *place.or_insert(version) = version;
         self.sum_up((key, id), before, &version);
@@ -235,8 +229,7 @@ impl<M: EntryModule> Versions<M> {
     /// Records that the actor has got `entry`, and encodes it as `value`.
     pub fn got(&mut self, entry: &Entry, value: Option<&[u8]>) {
         let (replaced, written, is_removed) = (entry.replaced, entry.written(), entry.value.is_none());
-        let version =
-            Version { replaced, written, is_removed, is_large: is_large(value), hash: hash_of(value) };
+        let version = Version { replaced, written, is_removed, hash: hash_of(value) };
         let before = self.entries.insert(InlineKey::from_slice(&entry.stored_key()), version);
         self.sum_up((&entry.key, &entry.id), before, &version);
     }

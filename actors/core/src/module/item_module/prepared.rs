@@ -217,13 +217,18 @@ impl<I: ItemFields> Prepared<I> {
 impl<I: ItemFields> Tried<I> {
     /// The reply of one replica.
     fn new(found: impl ExactSizeIterator<Item = Record<I>>) -> Self {
-        let (count, mut bytes) = (found.len(), 0);
+        // If not all fit, old removals are left out first. They are what the other replicas most likely have.
+        let mut found: Vec<_> = found.collect();
+        found.sort_by_key(|record| (record.is_removed, std::cmp::Reverse(record.removed_at)));
+
+        let count = found.len();
+        let mut bytes = 0;
         let fits = |record: &Record<I>| {
             let has_room = bytes < TRIAL_BYTES_MAX;
             bytes += record.bytes_about();
             has_room
         };
-        let news: Vec<_> = found.take(TRIAL_RECORDS_MAX).take_while(fits).collect();
+        let news: Vec<_> = found.into_iter().take(TRIAL_RECORDS_MAX).take_while(fits).collect();
         Self { is_cut: news.len() < count, news, is_unanimous: true }
     }
 

@@ -215,6 +215,11 @@ impl DiskStore {
         let slots = self.slots.read().unwrap();
         let slot = slots.iter().flatten().find(|slot| slot.id == *keyspace).unwrap();
         slot.keyspace.rotate_memtable_and_wait().unwrap();
+
+        // That does not wait if the pacer has just begun the flush.
+        while slot.keyspace.tree.sealed_memtable_count() > 0 {
+            std::thread::yield_now();
+        }
     }
 
     fn progress(&self) -> MutexGuard<'_, Progress> {
