@@ -97,7 +97,7 @@ impl Counts {
     }
 }
 
-/// See the module documentation.
+/// The whole modelled cluster: nodes, network, requests, and the record of confirmed writes.
 struct World {
     scenario: Scenario,
     nodes: Vec<Node>,
@@ -155,6 +155,7 @@ impl World {
         for n in 1..scenario.members {
             state.merge_member(id(n), &member(n));
         }
+
         let owners: Vec<NodeId> = (0..size.count()).map(|place| id(place % scenario.members)).collect();
         for (partition, owner) in size.partitions().zip(&owners) {
             if *owner != id(0) {
@@ -162,12 +163,14 @@ impl World {
             }
         }
         state.target = Target::new(1, id(0), owners);
+
         let all = scenario.members + scenario.others;
         let mut nodes: Vec<Node> =
             (0..all).map(|n| Node::new(id(n), state.clone(), random.random())).collect();
         for outside in &mut nodes[scenario.members..] {
             (outside.up, outside.outside) = (false, true);
         }
+
         let mut world = Self {
             scenario,
             nodes,
@@ -193,7 +196,7 @@ impl World {
         world
     }
 
-    /// All members have met, and have said that they have no hinted data.
+    /// Introduces all members to each other, and lets each report that it has no hinted data.
     fn assemble(&mut self) {
         self.introduce();
         for a in 0..self.scenario.members {
@@ -254,6 +257,7 @@ impl World {
         if a == b || !self.reach(a, b) {
             return;
         }
+
         let known = self.nodes[a].seen.get(&id(b)).copied();
         if let Some((life, Availability::Down)) = known
             && life >= self.nodes[b].life
@@ -265,11 +269,13 @@ impl World {
             self.unaware.retain(|unaware| unaware.who != b);
             self.settle(b);
         }
+
         let life = self.nodes[b].life;
         self.nodes[a].seen.insert(id(b), (life, Availability::Up));
         if known.is_some_and(|(before, _)| before > 0 && life > before) {
             self.nodes[a].completeness.returned(id(b));
         }
+
         // Hinted data that `b` took for `a` in an earlier life, or before they had met in this one, is covered because
         // `a` asks again.
         let boot = self.nodes[b].boot;
@@ -277,6 +283,7 @@ impl World {
             let settled = unaware.boot < boot || unaware.unmet;
             !(unaware.who == a && unaware.by == b && settled)
         });
+
         self.nodes[a].schedule.peer_ready(id(b));
         self.settle(a);
     }
@@ -446,13 +453,14 @@ impl World {
         let (n, m) = (usize::from(a) % self.nodes.len(), usize::from(b) % self.nodes.len());
         let key = (usize::from(b) % FIRST.len()) as u8;
         self.now_ms += u64::from(c % 8);
+
         match what {
             What::Deliver => self.deliver(usize::from(a)),
             What::Carry => self.carry(usize::from(a), b.is_multiple_of(2)),
             What::Work => drop(self.work(n)),
-            What::Look => {
+            What::Reconcile => {
                 self.tick(n);
-                self.look(n);
+                self.reconcile(n);
             }
             What::Gossip => self.gossip(n, m),
             What::Meet => self.meet(n, m),
@@ -482,6 +490,7 @@ impl World {
             What::Wait => self.now_ms += 500,
             What::Kill | What::Sync => {}
         }
+
         self.confirm_synced();
         self.check();
     }
@@ -490,7 +499,7 @@ impl World {
     fn round(&mut self, random: &mut Xoshiro256PlusPlus) {
         for n in 0..self.nodes.len() {
             self.tick(n);
-            self.look(n);
+            self.reconcile(n);
             let other = random.random_range(0..self.nodes.len());
             self.meet(n, other);
             self.gossip(n, other);
@@ -520,12 +529,12 @@ impl World {
                 self.start(n, from);
             }
             self.round(&mut random);
-            if self.broken.is_some() || (round % 16 == 0 && self.unrest().is_none()) {
+            if self.broken.is_some() || (round % 16 == 0 && self.pending_work().is_none()) {
                 break;
             }
         }
-        if let Some(unrest) = self.unrest() {
-            self.complain(format!("it does not end: {unrest}"));
+        if let Some(pending_work) = self.pending_work() {
+            self.complain(format!("it does not end: {pending_work}"));
         }
         self.read_everything();
     }

@@ -133,11 +133,13 @@ pub fn claim(request: &ClaimRequest<'_>) -> Result<Claim, ClaimError> {
     let problem = Problem::new(request)?;
     let moves_bound = bounds::bound(&problem);
     let solution = search_state::solve(&problem, moves_bound, request.steps_max);
+
     let score = &solution.found.score;
     let moves_bound = match located::moves_for_locations(&problem, score) {
         Some(located) if score.moved > moves_bound => moves_bound.max(located),
         _ => moves_bound,
     };
+
     let owners: Vec<NodeId> =
         solution.found.owners.iter().map(|node| problem.ids[usize::from(*node)]).collect();
     let violations = check(request.size, &owners, request.nodes, request.target_n, request.location_n);

@@ -33,7 +33,8 @@ impl KeyHash {
     /// a hasher, whose copied state costs more than the hash itself.
     fn of_one_block(parts: [&[u8]; 3]) -> Option<Self> {
         const START: [u32; 5] = [0x6745_2301, 0xefcd_ab89, 0x98ba_dcfe, 0x1032_5476, 0xc3d2_e1f0];
-        let (mut block, mut filled) = ([0; 64], 0);
+        let mut block = [0; 64];
+        let mut filled = 0;
         for part in parts {
             block.get_mut(filled..filled + part.len())?.copy_from_slice(part);
             filled += part.len();

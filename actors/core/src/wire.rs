@@ -22,7 +22,7 @@ pub trait Wire: Serialize + DeserializeOwned + Send + Sync + 'static {
 
 macro_rules! plain {
     ($($value:ty),+) => {$(
-        /// A plain value as a reply; it has one layout for good.
+        /// A plain value as a reply. Its format never changes.
         impl Wire for $value {}
     )+};
 }
@@ -99,11 +99,13 @@ pub fn seal_in_pieces<T: Serialize>(
     value: &T,
     take: &mut dyn FnMut(&[u8]),
 ) -> Result<(), WireError> {
-    let (mut body, mut body_bytes) = (crc32fast::Hasher::new(), 0usize);
+    let mut body = crc32fast::Hasher::new();
+    let mut body_bytes = 0usize;
     codec::encode_in_pieces(value, &mut |piece| {
         body.update(piece);
         body_bytes += piece.len();
     })?;
+
     let mut header = [0; HEADER_BYTES];
     header[..2].copy_from_slice(&MAGIC);
     header[2..4].copy_from_slice(&(kind as u16).to_be_bytes());
@@ -111,6 +113,7 @@ pub fn seal_in_pieces<T: Serialize>(
     header[6..CHECKSUM_AT].copy_from_slice(&(body_bytes as u32).to_be_bytes());
     let checksum = checksum(&header[..CHECKSUM_AT], &body);
     header[CHECKSUM_AT..].copy_from_slice(&checksum.to_be_bytes());
+
     take(&header);
     codec::encode_in_pieces(value, take)
 }

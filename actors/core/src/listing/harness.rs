@@ -32,7 +32,7 @@ pub(super) fn id(n: usize) -> NodeId {
     NodeId([n as u8 + 1; 16])
 }
 
-/// See the module documentation.
+/// A simulated cluster with rows, a clock and injected failures.
 pub(super) struct Harness {
     pub(super) size: RingSize,
     pub(super) n: usize,
@@ -57,7 +57,9 @@ impl Harness {
         let mut draw = Draw::from_seed(seed);
         let size = RingSize::try_from(q).unwrap();
         let names = (0..names).map(|_| Name(format!("user{}", draw.below(1_000_000)))).collect();
-        let (dies, trouble, now) = (BTreeMap::new(), None, Duration::from_secs(100));
+        let dies = BTreeMap::new();
+        let trouble = None;
+        let now = Duration::from_secs(100);
         let replicas = n;
         Self {
             size,
@@ -120,7 +122,8 @@ impl Harness {
 
     pub(super) fn options(&mut self) -> ListingOptions {
         let deadline = self.now + Duration::from_secs(600);
-        let (n, rotation) = (self.n, self.draw.bits());
+        let n = self.n;
+        let rotation = self.draw.bits();
         ListingOptions { n, held: n, rotation, after: None, rows_max: None, deadline }
     }
 
@@ -129,6 +132,7 @@ impl Harness {
         let mut state = ListingState::begin(self.size, options, self.now);
         let mut coming: BTreeMap<(Duration, u64), (PageRequest, bool)> = BTreeMap::new();
         let mut shown = Vec::new();
+
         loop {
             self.most_waiting = self.most_waiting.max(state.waiting_bytes());
             match state.step(self.now, &|| self.holders()) {
@@ -136,6 +140,7 @@ impl Harness {
                     self.pages += 1;
                     let busy = coming.values().filter(|(other, _)| other.node == request.node).count();
                     self.most_busy = self.most_busy.max(busy + 1);
+
                     let lost = self.trouble.is_some_and(|times| self.draw.one_in(times));
                     let takes = Duration::from_millis(1 + self.draw.below(20));
                     let late = lost && self.draw.one_in(3);
@@ -149,6 +154,7 @@ impl Harness {
                         Some(at) => {
                             let Some(((_, ask), (request, refused))) = coming.pop_first() else { continue };
                             self.now = at;
+
                             let node = self.holder(request.partition);
                             let answer = if !self.lives(node, at) {
                                 continue;

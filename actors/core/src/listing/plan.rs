@@ -83,9 +83,11 @@ pub fn plan(
     eligible: &dyn Fn(Partition) -> Option<NodeId>,
     rotation: u64,
 ) -> Plan {
-    let (count, n) = (size.count(), n.clamp(1, N_VAL_MAX).min(size.count()));
+    let count = size.count();
+    let n = n.clamp(1, N_VAL_MAX).min(size.count());
     let start = (rotation % count as u64) as usize;
     let at = |place: usize| size.clockwise(Partition(0), start + place);
+
     let mut wants = vec![false; count];
     for partition in wanted {
         if let Some(wants) = wants.get_mut((count + usize::from(partition.0) - start) % count) {
@@ -94,6 +96,7 @@ pub fn plan(
     }
     let nodes: Vec<Option<NodeId>> = (0..count).map(|place| eligible(at(place))).collect();
     let node = |place: usize| nodes.get(place % count).copied().flatten();
+
     let mut uncovered = Vec::new();
     // The cost from a position to the end: the number of vnodes in the upper bits, their weights in the lower.
     let mut cost = vec![0u64; count + 1];
@@ -115,6 +118,8 @@ pub fn plan(
         cost.iter_mut().skip(place).take(1).for_each(|cost| *cost = least);
     }
     uncovered.sort_unstable();
+
+    // Follow the cheapest path from the start.
     let mut taken: BTreeMap<Partition, (NodeId, KeyPartitions)> = BTreeMap::new();
     let mut place = 0;
     while place < count {
@@ -122,12 +127,14 @@ pub fn plan(
             place += 1;
             continue;
         }
+
         let least = cost.get(place).copied().unwrap_or_default();
         let leads_on = |step: &usize| {
             let rest = cost.get((place + step + 1).min(count)).copied().unwrap_or_default();
             node(place + step).is_some() && costs(place + step) + rest == least
         };
         let step = (0..n).find(leads_on).unwrap_or_default();
+
         if let Some(node) = node(place + step) {
             let (_, keys) = taken.entry(at(place + step)).or_insert((node, KeyPartitions::default()));
             let covered = (0..=step).filter(|back| {
@@ -138,6 +145,7 @@ pub fn plan(
         }
         place += step + 1;
     }
+
     let parts = taken.into_iter().map(|(partition, (node, keys))| Part { partition, node, keys }).collect();
     Plan { parts, uncovered }
 }

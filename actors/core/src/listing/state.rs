@@ -26,7 +26,7 @@ use std::time::Duration;
 /// The time limit for one page.
 pub const PAGE_WITHIN: Duration = Duration::from_secs(4);
 /// How often to check whether the vnodes that were asked are still available.
-const LOOK_EVERY: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// How long a vnode is avoided after a failure.
 const PASSED_OVER: Duration = Duration::from_secs(1);
 /// How often in a row a part may fail. With the pauses that takes more than ten seconds, which is longer than a
@@ -168,7 +168,7 @@ struct PendingPage {
     bounds: PageBounds,
 }
 
-/// See the module documentation.
+/// The state machine of one listing: it requests pages from vnodes and merges their rows in key order.
 pub struct ListingState<R> {
     size: RingSize,
     options: ListingOptions,
@@ -184,7 +184,7 @@ pub struct ListingState<R> {
     asks: BTreeMap<u64, (StretchId, Duration)>,
     busy: BTreeMap<NodeId, usize>,
     passed_over: BTreeMap<(NodeId, Partition), Duration>,
-    looked_at: Duration,
+    polled_at: Duration,
     page_bytes: u32,
     page_rows: u32,
     /// The key of the last row that was returned.
@@ -213,7 +213,7 @@ impl<R: Row> ListingState<R> {
             asks: BTreeMap::new(),
             busy: BTreeMap::new(),
             passed_over: BTreeMap::new(),
-            looked_at: now,
+            polled_at: now,
             page_bytes: LISTING_PAGE_BYTES_MAX,
             page_rows: LISTING_PAGE_ROWS_MAX,
             last: None,
@@ -259,8 +259,8 @@ impl<R: Row> ListingState<R> {
         });
     }
 
-    /// Processes the answer that a vnode will soon be able to list. Others are tried, but that does not count as a
-    /// failure: only the seconds in which none can list do.
+    /// Processes the reply that a vnode is not ready to list yet. Other vnodes are tried. The reply does not count
+    /// toward the failure limit; each second in which no vnode can list does.
     pub fn postponed(&mut self, now: Duration, ask: u64, why: String) {
         let Some((id, _)) = self.asks.get(&ask).copied() else { return };
         self.forget_ask(id);
@@ -269,7 +269,7 @@ impl<R: Row> ListingState<R> {
 
     /// The next step. `holders` is called when a vnode must be found.
     pub fn step(&mut self, now: Duration, holders: &dyn Fn() -> Holders) -> Step<R> {
-        self.look(now, holders);
+        self.expire_requests(now, holders);
         if self.end.is_none() && now >= self.options.deadline {
             self.end = Some(Err(CoverageFailure::Deadline));
         }
@@ -297,17 +297,18 @@ impl<R: Row> ListingState<R> {
     }
 
     /// Ends requests whose deadline has passed, or whose vnode is no longer available.
-    fn look(&mut self, now: Duration, holders: &dyn Fn() -> Holders) {
+    fn expire_requests(&mut self, now: Duration, holders: &dyn Fn() -> Holders) {
         let late: Vec<StretchId> =
             self.asks.values().filter(|(_, until)| *until <= now).map(|(id, _)| *id).collect();
         for id in late {
             self.forget_ask(id);
             self.fail(now, id, "it did not answer in time".to_owned());
         }
-        if self.asks.is_empty() || now < self.looked_at + LOOK_EVERY {
+
+        if self.asks.is_empty() || now < self.polled_at + POLL_INTERVAL {
             return;
         }
-        self.looked_at = now;
+        self.polled_at = now;
         let holders = holders();
         let gone = |(id, _): &(StretchId, Duration)| {
             let place = self.stretches.get(id).and_then(|stretch| stretch.place);
@@ -327,18 +328,23 @@ impl<R: Row> ListingState<R> {
         if due.is_empty() {
             return;
         }
+
         let holders = holders();
         self.passed_over.retain(|_, until| *until > now);
         for id in due {
             let Some(stretch) = self.stretches.get_mut(&id) else { continue };
             let keys = std::mem::take(&mut stretch.keys);
-            let (floor, failures) = (stretch.floor.clone(), stretch.failures);
+            let floor = stretch.floor.clone();
+            let failures = stretch.failures;
+
             let passed_over = &self.passed_over;
             let eligible = |partition| {
                 holders.complete_node(partition).filter(|node| !passed_over.contains_key(&(*node, partition)))
             };
             let rotation = self.options.rotation.wrapping_add(id);
             let planned = plan(self.size, self.options.n, &keys, &eligible, rotation);
+
+            // Retry only if a holder is up: it may be incomplete or avoided just for now.
             let hopeless: Vec<Partition> = planned
                 .uncovered
                 .iter()
@@ -351,6 +357,7 @@ impl<R: Row> ListingState<R> {
             if !hopeless.is_empty() {
                 return self.uncovered(hopeless);
             }
+
             for part in planned.parts {
                 self.counts.parts += 1;
                 self.add(Stretch {
@@ -358,6 +365,7 @@ impl<R: Row> ListingState<R> {
                     ..Stretch::unplaced(Vec::new(), floor.clone(), failures, now)
                 });
             }
+
             if planned.uncovered.is_empty() {
                 self.unplaced.remove(&id);
                 // Its buffered rows are still returned. The rest comes from the new parts.
@@ -370,6 +378,8 @@ impl<R: Row> ListingState<R> {
                 stretch.rests_until = now + PASSED_OVER;
             }
         }
+
+        // Divide the buffer limit among the parts.
         let parts = self.stretches.len().max(1);
         let bytes = LISTING_BYTES_MAX / 2 / parts;
         self.page_bytes = u32::try_from(bytes)
@@ -394,6 +404,7 @@ impl<R: Row> ListingState<R> {
         };
         let mut candidates = self.dry.iter().map(|(_, id)| id).chain(&self.low);
         let (id, part) = candidates.find_map(ready)?;
+
         let stretch = self.stretches.get_mut(&id)?;
         let bounds = PageBounds {
             filter: part.filter(self.options.held),
@@ -401,12 +412,14 @@ impl<R: Row> ListingState<R> {
             rows_max: self.page_rows,
             bytes_max: self.page_bytes,
         };
-        let (ask, until) = (self.next_ask, (now + PAGE_WITHIN).min(self.options.deadline));
+
+        let ask = self.next_ask;
+        let until = (now + PAGE_WITHIN).min(self.options.deadline);
         self.next_ask += 1;
         stretch.asked = Some(PendingPage { ask, bounds: bounds.clone() });
         self.low.remove(&id);
         if self.asks.is_empty() {
-            self.looked_at = now;
+            self.polled_at = now;
         }
         self.asks.insert(ask, (id, until));
         *self.busy.entry(part.node).or_default() += 1;
@@ -441,9 +454,9 @@ impl<R: Row> ListingState<R> {
     fn wakes_at(&self, now: Duration) -> Duration {
         let resting = self.stretches.values().filter(|stretch| !stretch.ended && stretch.asked.is_none());
         let rested = resting.map(|stretch| stretch.rests_until).filter(|until| *until > now);
-        let look = (!self.asks.is_empty()).then_some(self.looked_at + LOOK_EVERY);
+        let next_poll = (!self.asks.is_empty()).then_some(self.polled_at + POLL_INTERVAL);
         let answers = self.asks.values().map(|(_, until)| *until);
-        rested.chain(look).chain(answers).fold(self.options.deadline, Duration::min)
+        rested.chain(next_poll).chain(answers).fold(self.options.deadline, Duration::min)
     }
 
     fn overloaded(&mut self, now: Duration, id: StretchId) {

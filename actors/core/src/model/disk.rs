@@ -29,7 +29,7 @@ pub(super) struct Vault {
     next: u32,
 }
 
-/// See the module documentation.
+/// The vaults of one node, with an undo log of the writes since the last sync.
 #[derive(Debug)]
 pub(super) struct Disk {
     vaults: Vec<Vault>,
@@ -136,7 +136,8 @@ impl Disk {
 
     /// Seals the live generation and returns it.
     pub(super) fn seal_live(&mut self, partition: Partition) -> GenerationId {
-        let (old, fresh) = (self.at(partition).live, self.fresh(partition));
+        let old = self.at(partition).live;
+        let fresh = self.fresh(partition);
         self.write(partition, |vault| {
             vault.sealed.insert(old);
             vault.generations.insert(fresh, Items::new());

@@ -13,13 +13,13 @@ use std::collections::BTreeSet;
 
 impl World {
     /// The vault to check: if replicas confirm only synced writes, only synced data counts.
-    fn lasting(&self, n: usize, partition: Partition) -> &Vault {
+    fn vault_to_check(&self, n: usize, partition: Partition) -> &Vault {
         let disk = &self.nodes[n].disk;
         if self.scenario.durable { disk.certain(partition) } else { disk.at(partition) }
     }
 
     fn lasts(&self, n: usize, token: Token) -> bool {
-        self.lasting(n, token.partition).anywhere(token.key) >> token.bit & 1 == 1
+        self.vault_to_check(n, token.partition).anywhere(token.key) >> token.bit & 1 == 1
     }
 
     fn is_somewhere(&self, token: Token) -> bool {
@@ -42,7 +42,7 @@ impl World {
     }
 
     /// Reports a complete read that did not return writes which were acknowledged before it began.
-    pub(super) fn look_at_read(&mut self, key: u8, missing: u64, description: &str) {
+    pub(super) fn check_read(&mut self, key: u8, missing: u64, description: &str) {
         let missing = missing & !self.hurt[usize::from(key)];
         if missing != 0 {
             self.complain(format!("a complete read of key {key} does not show {missing:b}: {description}"));
@@ -153,12 +153,13 @@ impl World {
     }
 
     /// What is not yet in its final state, after all failures have ended.
-    pub(super) fn unrest(&self) -> Option<String> {
+    pub(super) fn pending_work(&self) -> Option<String> {
         let members = || {
             let inside = self.nodes.iter().filter(|node| !node.outside && node.is_member());
             inside.map(|node| (number(node.id), node))
         };
         let (_, first) = members().next()?;
+
         for (n, node) in members() {
             if node.state.ownership() != first.state.ownership() || node.state.stamp() != first.state.stamp()
             {
@@ -174,6 +175,7 @@ impl World {
             {
                 return Some(format!("n{n} has not met n{other}"));
             }
+
             // A target that was marked as down while it waited to join needs another commit.
             let can = |partition: &Partition| {
                 let owner = node.state.target().owners()[usize::from(partition.0)];
@@ -182,6 +184,7 @@ impl World {
             if let Some(partition) = node.state.pending().find(can) {
                 return Some(format!("{partition:?} is not where it is to be"));
             }
+
             if !node.sending.is_empty() || !node.receiving.is_empty() || !node.frozen.is_empty() {
                 return Some(format!("n{n} has transfers that run"));
             }
@@ -189,6 +192,7 @@ impl World {
                 return Some(format!("n{n} is incomplete: {:?}", node.incomplete()));
             }
         }
+
         let hinted =
             self.nodes.iter().flat_map(|node| node.disk.vaults().map(move |at| (number(node.id), at)));
         for (n, (partition, vault)) in hinted {
@@ -200,6 +204,7 @@ impl World {
                 return Some(format!("n{n} has marks of a transfer of {partition:?}"));
             }
         }
+
         None
     }
 
@@ -229,7 +234,7 @@ impl World {
                 });
                 let without = entry.partition;
                 let description = format!("in the end, by n{n}, of {holders:?} without {without:?}");
-                self.look_at_read(key, due & !seen, &description);
+                self.check_read(key, due & !seen, &description);
             }
         }
     }

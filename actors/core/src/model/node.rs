@@ -24,14 +24,14 @@ use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
-pub(super) struct Outward {
+pub(super) struct OutgoingTransfer {
     pub(super) machine: Sending,
     pub(super) connection: u64,
     /// The items to send in order, read when they are first needed.
     snapshot: Option<Vec<(u8, u64)>>,
 }
 
-pub(super) struct Incoming {
+pub(super) struct IncomingTransfer {
     pub(super) machine: Receiving,
     pub(super) connection: u64,
     pub(super) partition: Partition,
@@ -68,8 +68,8 @@ pub(super) struct Node {
     pub(super) disk: Disk,
     dirty: BTreeMap<Partition, DirtyKeys>,
     pub(super) frozen: BTreeSet<Partition>,
-    pub(super) sending: BTreeMap<SessionId, Outward>,
-    pub(super) receiving: Vec<Incoming>,
+    pub(super) sending: BTreeMap<SessionId, OutgoingTransfer>,
+    pub(super) receiving: Vec<IncomingTransfer>,
     pub(super) schedule: Schedule,
     pub(super) jobs: VecDeque<Job>,
     pub(super) held_jobs: Vec<(Partition, Job)>,
@@ -114,6 +114,7 @@ impl Node {
             to_confirm: Vec::new(),
             synced: Vec::new(),
         };
+
         node.report();
         node
     }
@@ -158,7 +159,8 @@ impl Node {
 
     /// Treats only the two adjacent partitions as sources.
     pub(super) fn ask_neighbours_only(&mut self) {
-        let (size, awaited): (_, Vec<_>) = (self.state.size(), self.repairs.awaited().collect());
+        let size = self.state.size();
+        let awaited: Vec<_> = self.repairs.awaited().collect();
         for Awaited { partition, sources, .. } in awaited {
             let next = [size.clockwise(partition, 1), size.clockwise(partition, size.count() - 1)];
             for source in sources.into_iter().filter(|source| !next.contains(source)) {
@@ -325,6 +327,7 @@ impl Node {
     /// Applies a change of the cluster state to the inbound generation. Returns whether that was sealed.
     pub(super) fn settle(&mut self, partition: Partition) -> bool {
         let Some((ownership, generation)) = self.disk.at(partition).inbound else { return false };
+
         match fate_of(ownership, self.id, partition, &self.state) {
             Fate::Keep => false,
             Fate::Inherit => {
@@ -386,6 +389,7 @@ impl Node {
         record: Option<Inbound>,
     ) -> bool {
         let items: Vec<(u8, u64)> = batch.each().map(|item| decode(&item)).collect();
+
         match into {
             Into::Live => {
                 if self.disk.at(partition).live != generation || !self.holds(partition) {
@@ -407,6 +411,7 @@ impl Node {
                 });
             }
         }
+
         if let Some(record) = record {
             self.keep(partition, record);
         }
@@ -434,11 +439,13 @@ impl Node {
         effect: SendingEffect,
     ) -> Option<SendingEvent> {
         let partition = self.sending.get(&session)?.machine.plan().partition;
+
         match effect {
             SendingEffect::Seal => {
                 if self.holds(partition) {
                     return Some(SendingEvent::Failed("held here now".into()));
                 }
+
                 let generation = self.disk.seal_live(partition);
                 self.sync();
                 let services = vec![SERVICE.to_owned()];
@@ -448,6 +455,7 @@ impl Node {
                 if self.disk.at(partition).live != outbound.source {
                     return Some(SendingEvent::Failed("another generation lives".into()));
                 }
+
                 if anew {
                     self.forget(partition);
                 }
@@ -461,6 +469,7 @@ impl Node {
                 let dirty = self.dirty.entry(partition).or_default();
                 let keys = dirty.fetch(BATCH_ITEMS);
                 let waiting = dirty.unfetched();
+
                 let vault = self.disk.at(partition);
                 let live = vault.generations.get(&vault.live);
                 let found = keys.iter().filter_map(|(key, _)| Some((key[0], *live?.get(&key[0])?)));
@@ -531,8 +540,8 @@ impl Node {
         Some(SendingEvent::Scanned { stream: 0, items, position, unreadable: 0 })
     }
 
-    pub(super) fn outward(machine: Sending, connection: u64) -> Outward {
-        Outward { machine, connection, snapshot: None }
+    pub(super) fn outward(machine: Sending, connection: u64) -> OutgoingTransfer {
+        OutgoingTransfer { machine, connection, snapshot: None }
     }
 }
 

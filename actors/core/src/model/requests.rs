@@ -28,11 +28,11 @@ const READS_MAX: usize = 8;
 pub(super) struct Message {
     pub(super) from: usize,
     pub(super) to: usize,
-    pub(super) says: Says,
+    pub(super) says: MessageBody,
 }
 
 #[derive(Clone, Debug)]
-pub(super) enum Says {
+pub(super) enum MessageBody {
     Write {
         write: usize,
         replica: usize,
@@ -115,7 +115,7 @@ fn rules(durable: bool) -> Rules {
 }
 
 impl World {
-    pub(super) fn send(&mut self, from: usize, to: usize, says: Says) {
+    pub(super) fn send(&mut self, from: usize, to: usize, says: MessageBody) {
         if from == to || self.reach(from, to) {
             self.messages.push(Message { from, to, says });
         }
@@ -149,7 +149,7 @@ impl World {
         });
         for (replica, entry) in list.into_iter().enumerate() {
             let PreflistEntry { partition, node, role, possession: ownership } = entry;
-            self.send(via, number(node), Says::Write { write, replica, partition, role, ownership });
+            self.send(via, number(node), MessageBody::Write { write, replica, partition, role, ownership });
         }
     }
 
@@ -169,18 +169,20 @@ impl World {
         let begun =
             Read { key, via, quorum, entries: list, relocations, seen: 0, due, ended: false, description };
         self.reads.insert(read, begun);
-        self.go_on(read);
+        self.advance_read(read);
     }
 
     /// Takes the next steps of a read.
-    fn go_on(&mut self, at: usize) {
+    fn advance_read(&mut self, at: usize) {
         while let Some(read) = self.reads.get_mut(&at).filter(|read| !read.ended) {
             let via = read.via;
+
             match read.quorum.step() {
                 ReadStep::Ask(replica) => {
                     let PreflistEntry { partition, node, role, possession: ownership } =
                         read.entries[replica];
-                    let says = Says::Read { read: at, replica: Some(replica), partition, role, ownership };
+                    let says =
+                        MessageBody::Read { read: at, replica: Some(replica), partition, role, ownership };
                     self.send(via, number(node), says);
                 }
                 ReadStep::AskHinted => {
@@ -189,7 +191,7 @@ impl World {
                     let hinted = self.nodes[via].view().hinted_of(SERVICE, &partitions);
                     read.quorum.hinted_asked(hinted.len());
                     for PreflistEntry { partition, node, role, possession: ownership } in hinted {
-                        let says = Says::Read { read: at, replica: None, partition, role, ownership };
+                        let says = MessageBody::Read { read: at, replica: None, partition, role, ownership };
                         self.send(via, number(node), says);
                     }
                 }
@@ -198,11 +200,12 @@ impl World {
                     read.ended = true;
                     let (key, seen, due) = (read.key, read.seen, read.due);
                     let description = std::mem::take(&mut read.description);
+
                     if degraded {
                         self.counts.degraded += 1;
                     } else {
                         self.counts.complete += 1;
-                        self.look_at_read(key, due & !seen, &description);
+                        self.check_read(key, due & !seen, &description);
                     }
                 }
                 ReadStep::Ended(_) => read.ended = true,
@@ -219,13 +222,13 @@ impl World {
         if let Some(replica) = read.quorum.hedge() {
             let via = read.via;
             let PreflistEntry { partition, node, role, possession: ownership } = read.entries[replica];
-            let says = Says::Read { read: at, replica: Some(replica), partition, role, ownership };
+            let says = MessageBody::Read { read: at, replica: Some(replica), partition, role, ownership };
             self.send(via, number(node), says);
         } else if read.quorum.give_up_on_the_rest() {
             read.ended = true;
             self.counts.degraded += 1;
         }
-        self.go_on(at);
+        self.advance_read(at);
     }
 
     /// Delivers a message.
@@ -233,38 +236,40 @@ impl World {
         if self.messages.is_empty() {
             return;
         }
+
         let at = chosen % self.messages.len();
         let Message { from, to, says } = self.messages.swap_remove(at);
         if !self.nodes[to].up || (from != to && !self.reach(from, to)) {
             return;
         }
+
         match says {
-            Says::Write { write, replica, partition, role, ownership } => {
+            MessageBody::Write { write, replica, partition, role, ownership } => {
                 let frozen = self.nodes[to].frozen.contains(&partition);
                 match self.nodes[to].view().judge(SERVICE, partition, role, ownership) {
                     Judgement::Moved(ownership) => {
-                        self.send(to, from, Says::Wrote { write, replica, moved: Some(ownership) });
+                        self.send(to, from, MessageBody::Wrote { write, replica, moved: Some(ownership) });
                     }
                     Judgement::Serve { .. } if frozen => {
-                        let says = Says::Write { write, replica, partition, role, ownership };
+                        let says = MessageBody::Write { write, replica, partition, role, ownership };
                         self.messages.push(Message { from, to, says });
                     }
                     Judgement::Serve { .. } => self.take_in(to, write, replica, partition),
                 }
             }
-            Says::Wrote { write, replica, moved } => self.wrote(write, replica, moved),
-            Says::Read { read, replica, partition, role, ownership } => {
+            MessageBody::Wrote { write, replica, moved } => self.on_write_reply(write, replica, moved),
+            MessageBody::Read { read, replica, partition, role, ownership } => {
                 let Some(key) = self.reads.get(&read).map(|read| read.key) else { return };
                 let says = match self.nodes[to].view().judge(SERVICE, partition, role, ownership) {
-                    Judgement::Moved(ownership) => Says::ReadMoved { read, replica, ownership },
+                    Judgement::Moved(ownership) => MessageBody::ReadMoved { read, replica, ownership },
                     Judgement::Serve { complete } => {
                         let bits = self.nodes[to].disk.at(partition).served(key);
-                        Says::Showed { read, replica, bits, complete }
+                        MessageBody::Showed { read, replica, bits, complete }
                     }
                 };
                 self.send(to, from, says);
             }
-            Says::Showed { read: at, replica, bits, complete } => {
+            MessageBody::Showed { read: at, replica, bits, complete } => {
                 let Some(read) = self.reads.get_mut(&at).filter(|read| !read.ended) else { return };
                 read.seen |= bits;
                 let what = if complete { "complete" } else { "incomplete" };
@@ -274,17 +279,19 @@ impl World {
                     Some(replica) => read.quorum.answer(replica, ReadAnswer::Incomplete),
                     None => read.quorum.hinted_answered(),
                 }
-                self.go_on(at);
+                self.advance_read(at);
             }
-            Says::ReadMoved { read: at, replica, ownership } => self.read_moved(at, replica, ownership),
-            Says::AskHinted { round, life } => self.tell_hinted(to, from, round, life),
-            Says::Hinted { round, part } => {
+            MessageBody::ReadMoved { read: at, replica, ownership } => {
+                self.read_moved(at, replica, ownership)
+            }
+            MessageBody::AskHinted { round, life } => self.tell_hinted(to, from, round, life),
+            MessageBody::Hinted { round, part } => {
                 let node = &mut self.nodes[to];
                 node.state.merge_part(&part).unwrap();
                 node.completeness.answered(id(from), round);
                 self.settle(to);
             }
-            Says::OwnershipNotice { life, partition, ownership } => {
+            MessageBody::OwnershipNotice { life, partition, ownership } => {
                 let node = &mut self.nodes[to];
                 let before = node.ownership(partition);
                 let known = before.holder == id(from) || before == ownership;
@@ -293,17 +300,18 @@ impl World {
                     self.settle(to);
                 }
             }
-            Says::AskRepairs(repairs) => {
+            MessageBody::AskRepairs(repairs) => {
                 let refuses = self.without(Omission::LostSource);
                 let node = &mut self.nodes[to];
                 let answers =
                     repairs.into_iter().map(|repair| (repair, answer_repair(node, repair, refuses)));
                 let answers = answers.collect();
-                self.send(to, from, Says::RepairAnswers(answers));
+                self.send(to, from, MessageBody::RepairAnswers(answers));
             }
-            Says::RepairAnswers(answers) => {
+            MessageBody::RepairAnswers(answers) => {
                 for (repair, answer) in answers {
-                    let (now_ms, repairs) = (self.now_ms, &mut self.nodes[to].repairs);
+                    let now_ms = self.now_ms;
+                    let repairs = &mut self.nodes[to].repairs;
                     match answer {
                         Some(answer) => repairs.answered(now_ms, repair.partition, repair.source, answer),
                         None => repairs.received(repair.partition, repair.source),
@@ -334,7 +342,7 @@ impl World {
         write.confirmed_at.insert(n);
         let (via, key, bit) = (write.via, write.key, write.bit);
         self.confirmed.insert(Token { partition, key, bit });
-        self.send(n, via, Says::Wrote { write: at, replica, moved: None });
+        self.send(n, via, MessageBody::Wrote { write: at, replica, moved: None });
     }
 
     /// Confirms the writes that are synced.
@@ -346,7 +354,7 @@ impl World {
         }
     }
 
-    fn wrote(&mut self, at: usize, replica: usize, moved: Option<Ownership>) {
+    fn on_write_reply(&mut self, at: usize, replica: usize, moved: Option<Ownership>) {
         let durable = self.scenario.durable;
         let write = &mut self.writes[at];
         if write.ended {
@@ -365,7 +373,8 @@ impl World {
                 write.relocations[replica] += 1;
                 write.quorum.relocate(replica, ownership.holder, true);
                 let partition = write.partitions[replica];
-                let says = Says::Write { write: at, replica, partition, role: Role::Primary, ownership };
+                let says =
+                    MessageBody::Write { write: at, replica, partition, role: Role::Primary, ownership };
                 self.send(via, number(ownership.holder), says);
             }
             Some(_) => {
@@ -380,12 +389,14 @@ impl World {
         let Some(replica) = replica else { return };
         if read.relocations[replica] >= RELOCATIONS_MAX {
             read.quorum.answer(replica, ReadAnswer::Refused(Refusal::Unavailable("it moves".to_owned())));
-            return self.go_on(at);
+            return self.advance_read(at);
         }
         read.relocations[replica] += 1;
         read.quorum.relocate(replica, ownership.holder, true);
-        let (via, partition) = (read.via, read.entries[replica].partition);
-        let says = Says::Read { read: at, replica: Some(replica), partition, role: Role::Primary, ownership };
+        let via = read.via;
+        let partition = read.entries[replica].partition;
+        let says =
+            MessageBody::Read { read: at, replica: Some(replica), partition, role: Role::Primary, ownership };
         self.send(via, number(ownership.holder), says);
     }
 
@@ -399,7 +410,7 @@ impl World {
         }
         let reports = Section::all().filter(|section| matches!(section, Section::Reports(_)));
         let part = node.state.part(reports);
-        self.send(n, asker, Says::Hinted { round, part });
+        self.send(n, asker, MessageBody::Hinted { round, part });
     }
 
     /// Sends the questions and requests that are due: about the hinted data of members, and for repairs.
@@ -408,29 +419,32 @@ impl World {
         let up = node.up();
         let asks: Vec<NodeId> =
             node.completeness.to_ask(&node.state).into_iter().filter(|member| up.contains(member)).collect();
-        let (round, life) = (node.completeness.round(), node.life);
+        let round = node.completeness.round();
+        let life = node.life;
+
         let lacking = node.lacking();
         node.repairs.observe(&node.state, node.id, &lacking, N_VAL_DEFAULT);
         if self.scenario.without == Some(Omission::AllSources) {
             node.ask_neighbours_only();
         }
-        let (maybe_hinted, at_once) =
-            (node.maybe_hinted(), self.scenario.without == Some(Omission::WordsFirst));
+        let maybe_hinted = node.maybe_hinted();
+        let at_once = self.scenario.without == Some(Omission::WordsFirst);
         let may = |repair| at_once || may_be_asked(&node.state, &maybe_hinted, repair);
         let wanted = node.repairs.to_ask(self.now_ms, &node.state, node.id, &up, may);
+
         for member in asks {
-            let says = Says::AskHinted { round, life };
+            let says = MessageBody::AskHinted { round, life };
             let asked = |message: &Message| {
                 message.from == n
                     && message.to == number(member)
-                    && matches!(message.says, Says::AskHinted { round: r, .. } if r == round)
+                    && matches!(message.says, MessageBody::AskHinted { round: r, .. } if r == round)
             };
             if !self.messages.iter().any(asked) {
                 self.send(n, number(member), says);
             }
         }
         for (holder, repairs) in wanted {
-            self.send(n, number(holder), Says::AskRepairs(repairs));
+            self.send(n, number(holder), MessageBody::AskRepairs(repairs));
         }
     }
 

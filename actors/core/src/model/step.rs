@@ -15,7 +15,7 @@ pub(super) enum What {
     /// A node runs its next queued job.
     Work,
     /// A node checks what is due.
-    Look,
+    Reconcile,
     /// A node sends its cluster state to another.
     Gossip,
     /// A node learns that another one is up.
@@ -120,7 +120,7 @@ fn weights(scenario: &Scenario) -> Vec<(What, u32)> {
         (What::Deliver, 300),
         (What::Carry, 200),
         (What::Work, 220),
-        (What::Look, 90),
+        (What::Reconcile, 90),
         (What::Gossip, 40),
         (What::Meet, 60),
         (What::Miss, when(scenario.cuts || scenario.crashes || scenario.wipes || scenario.alarms, 16)),

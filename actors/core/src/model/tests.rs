@@ -115,7 +115,8 @@ fn quiet(durable: bool, without: Option<Omission>) -> World {
 /// Continues all work in progress step by step until a condition holds. No node learns about others in the meantime.
 #[track_caller]
 fn until(world: &mut World, is_so: impl Fn(&World) -> bool) {
-    let goes_on = |what| matches!(what, What::Deliver | What::Carry | What::Work | What::Look | What::Sync);
+    let goes_on =
+        |what| matches!(what, What::Deliver | What::Carry | What::Work | What::Reconcile | What::Sync);
     let steps = draw(1, &Scenario { steps: 20_000, ..world.scenario });
     for step in steps.into_iter().filter(|step| goes_on(step.what)) {
         if is_so(world) {
@@ -162,7 +163,7 @@ fn a_repair_waits_until_all_have_said_what_they_hold() {
 fn a_repair_that_is_resumed(without: Option<Omission>) -> Option<String> {
     let mut world = quiet(false, without);
     write_but_for(&mut world, 3);
-    until(&mut world, |world| world.unrest().is_none());
+    until(&mut world, |world| world.pending_work().is_none());
     world.stop(0, 0);
     world.start(0, 1);
     world.introduce();
@@ -193,7 +194,7 @@ fn a_read_from_an_empty_disk() -> World {
     world.start(0, 1);
     world.introduce();
     let words = draw(1, &Scenario { steps: 20_000, ..world.scenario });
-    for step in words.into_iter().filter(|step| matches!(step.what, What::Deliver | What::Look)) {
+    for step in words.into_iter().filter(|step| matches!(step.what, What::Deliver | What::Reconcile)) {
         world.apply(step);
     }
     assert_eq!((world.nodes[0].maybe_hinted().len(), world.counts.repaired), (0, 0), "{:#?}", world.log);

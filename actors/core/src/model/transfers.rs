@@ -1,8 +1,8 @@
 //! The transfers of a simulated node: it decides which of them run, judges offers, carries out effects, and runs jobs
 //! in order. Each job is one turn of one thread, and anything may happen between two jobs.
 
-use super::node::{Incoming, Job, Node, belongs_to};
-use super::requests::Says;
+use super::node::{IncomingTransfer, Job, Node, belongs_to};
+use super::requests::MessageBody;
 use super::step::Omission;
 use super::{Connection, SERVICE, WINDOW, World, id, number};
 use crate::cluster::membership::Status;
@@ -22,7 +22,7 @@ const LIMIT: u32 = 4;
 
 impl World {
     /// A node checks what is due: its duties as a member, questions, empty partitions and transfers.
-    pub(super) fn look(&mut self, n: usize) {
+    pub(super) fn reconcile(&mut self, n: usize) {
         if !self.nodes[n].up || self.nodes[n].outside {
             return;
         }
@@ -30,10 +30,12 @@ impl World {
         if !self.nodes[n].up {
             return;
         }
+
         self.ask(n);
         self.repair_from_own(n);
         self.pass_on_what_is_empty(n);
         self.end_repairs(n);
+
         let now_ms = self.now_ms;
         let lacking = self.stays(n);
         let node = &mut self.nodes[n];
@@ -44,6 +46,7 @@ impl World {
             .vaults()
             .filter_map(|(partition, vault)| Some((partition, vault.outbound.as_ref()?.heir)))
             .collect();
+
         let has_something = |partition: &Partition| {
             let vault = node.disk.at(*partition);
             vault.is_filled(vault.live) || vault.outbound.is_some()
@@ -51,18 +54,21 @@ impl World {
         // A partition whose data is lost is rebuilt before it moves.
         let moves = |partition: &Partition| has_something(partition) && !lacking.contains(partition);
         let filled: BTreeSet<Partition> = node.state.held_by(node.id).filter(moves).collect();
+
         // A source that was lost still sends the data that it has.
         let useless = if self.scenario.without == Some(Omission::LostSource) {
             node.incomplete()
         } else {
             node.maybe_hinted()
         };
-        let (me, state) = (node.id, &node.state);
+        let me = node.id;
+        let state = &node.state;
         node.asked.retain(|repair| {
             state.holder(repair.partition) == Some(repair.to) && state.holder(repair.source) == Some(me)
         });
         let repairs: BTreeSet<Repair> =
             node.asked.iter().filter(|repair| !useless.contains(&repair.source)).copied().collect();
+
         let running = node.running();
         let around = Surroundings {
             me,
@@ -77,6 +83,7 @@ impl World {
             paused: false,
         };
         let decisions = node.schedule.decide(now_ms, &around);
+
         for (session, reason) in decisions.cancel {
             self.dispatch(n, session, SendingEvent::Cancel(reason));
         }
@@ -129,8 +136,10 @@ impl World {
 
     /// Passes empty partitions directly to their new owners.
     fn pass_on_what_is_empty(&mut self, n: usize) {
-        let (node, lacking) = (&self.nodes[n], self.stays(n));
-        let (up, incomplete) = (node.up(), node.incomplete());
+        let node = &self.nodes[n];
+        let lacking = self.stays(n);
+        let up = node.up();
+        let incomplete = node.incomplete();
         let ownership_notices: Vec<(Partition, NodeId)> = node.state.ownership_notices(node.id).collect();
         for (partition, new_owner) in ownership_notices {
             let node = &mut self.nodes[n];
@@ -154,17 +163,19 @@ impl World {
 
     fn tell_new_owner(&mut self, n: usize, partition: Partition, new_owner: NodeId) {
         let node = &self.nodes[n];
-        let (ownership, life) =
-            (node.ownership(partition), node.seen.get(&new_owner).map_or(0, |(life, _)| *life));
-        self.send(n, number(new_owner), Says::OwnershipNotice { life, partition, ownership });
+        let ownership = node.ownership(partition);
+        let life = node.seen.get(&new_owner).map_or(0, |(life, _)| *life);
+        self.send(n, number(new_owner), MessageBody::OwnershipNotice { life, partition, ownership });
     }
 
     /// Merges the data of sources on the same node without a transfer.
     fn repair_from_own(&mut self, n: usize) {
-        let (no_source, at_once) = (self.without(Omission::OwnSource), self.without(Omission::WordsFirst));
+        let no_source = self.without(Omission::OwnSource);
+        let at_once = self.without(Omission::WordsFirst);
         let refuses_lost = self.without(Omission::LostSource);
         let node = &mut self.nodes[n];
-        let (maybe_hinted, lacking) = (node.maybe_hinted(), node.lacking());
+        let maybe_hinted = node.maybe_hinted();
+        let lacking = node.lacking();
         for repair in node.repairs.own(&node.state, node.id) {
             let Repair { partition, source, .. } = repair;
             // A source that was lost has the data that it got since then, including hinted data.
@@ -213,7 +224,7 @@ impl World {
         for partition in partitions {
             let sealed = self.nodes[n].settle(partition);
             let holds = self.nodes[n].holds(partition);
-            let misdirected = |incoming: &&Incoming| {
+            let misdirected = |incoming: &&IncomingTransfer| {
                 let live = incoming.into == Into::Live;
                 incoming.partition == partition && if live { !holds } else { sealed }
             };
@@ -235,10 +246,12 @@ impl World {
         if !self.reach(n, number(to)) {
             return;
         }
+
         let now_ms = self.now_ms;
         let node = &mut self.nodes[n];
         node.sessions += 1;
         let session = SessionId { node: node.id, boot: Boot(node.boot), number: node.sessions };
+
         let vault = node.disk.at(partition);
         let eldest = vault.sealed.first().copied().filter(|_| kind == Kind::Hinted);
         let from = if let Kind::Repair { source } = kind { node.disk.at(source) } else { vault };
@@ -257,6 +270,7 @@ impl World {
             bequeathed: eldest.and_then(|generation| node.passed_on(partition, generation)),
             bytes_per_second: None,
         };
+
         self.note(|| format!("n{n} begins {} {kind:?} of {partition:?} to n{}", session.number, number(to)));
         let (machine, effects) = Sending::begin(plan, now_ms);
         let connection = self.next_connection;
@@ -265,18 +279,18 @@ impl World {
         let opened = Connection { sender: n, receiver: number(to), session, forth, back };
         self.connections.insert(connection, opened);
         self.nodes[n].sending.insert(session, Node::outward(machine, connection));
-        self.sent(n, session, effects);
+        self.route_sending_effects(n, session, effects);
     }
 
     pub(super) fn dispatch(&mut self, n: usize, session: SessionId, event: SendingEvent) {
         let now_ms = self.now_ms;
         let Some(outward) = self.nodes[n].sending.get_mut(&session) else { return };
         let effects = outward.machine.on(now_ms, event);
-        self.sent(n, session, effects);
+        self.route_sending_effects(n, session, effects);
     }
 
     /// Messages are sent at once. Other effects are queued in order.
-    fn sent(&mut self, n: usize, session: SessionId, effects: Vec<SendingEffect>) {
+    fn route_sending_effects(&mut self, n: usize, session: SessionId, effects: Vec<SendingEffect>) {
         for effect in effects {
             match effect {
                 SendingEffect::Send(says) => {
@@ -294,7 +308,7 @@ impl World {
 
     pub(super) fn receive(&mut self, n: usize, session: SessionId, event: ReceivingEvent) {
         let now_ms = self.now_ms;
-        let of_session = |incoming: &&mut Incoming| incoming.machine.session() == session;
+        let of_session = |incoming: &&mut IncomingTransfer| incoming.machine.session() == session;
         let Some(incoming) = self.nodes[n].receiving.iter_mut().find(of_session) else { return };
         let connection = incoming.connection;
         let effects = incoming.machine.on(now_ms, event);
@@ -389,6 +403,7 @@ impl World {
         let node = &mut self.nodes[n];
         let fresh = node.disk.fresh(partition);
         let vault = node.disk.at(partition);
+
         let ours = node.sending.values().find(|outward| {
             let plan = outward.machine.plan();
             plan.partition == partition && plan.to == from && !of_repair(plan.kind)
@@ -398,13 +413,15 @@ impl World {
             Some(ours) if ours.machine.is_revocable() => Outgoing::Revocable,
             Some(_) => Outgoing::Bound,
         };
-        let same = |incoming: &&Incoming| {
+
+        let same = |incoming: &&IncomingTransfer| {
             let record = incoming.machine.record();
             let alike = of_repair(record.kind) == of_repair(offer.kind);
             incoming.partition == partition && record.sender == from && alike
         };
         let old: Vec<SessionId> =
             node.receiving.iter().filter(same).map(|incoming| incoming.machine.session()).collect();
+
         let situation = Situation {
             me: node.id,
             from,
@@ -423,6 +440,7 @@ impl World {
         };
         let judgement = receiving::judge(&offer, &situation);
         let ours = ours.map(|ours| ours.machine.plan().session);
+
         match judgement {
             Judgement::Refuse(refusal) => {
                 if refusal == Refusal::Behind {
@@ -447,7 +465,7 @@ impl World {
                 }
                 let (machine, effects) =
                     Receiving::begin(session, record, WINDOW, offer.estimate, self.now_ms);
-                self.nodes[n].receiving.push(Incoming { machine, connection, partition, into });
+                self.nodes[n].receiving.push(IncomingTransfer { machine, connection, partition, into });
                 self.received(n, session, connection, effects);
             }
         }
@@ -548,6 +566,7 @@ impl World {
         let Some(incoming) = found else { return };
         let (partition, into) = (incoming.partition, incoming.into);
         let generation = incoming.machine.record().generation;
+
         match effect {
             ReceivingEffect::Send(_) | ReceivingEffect::Close(_) => {}
             ReceivingEffect::Keep(record) => self.nodes[n].keep(partition, record),
@@ -572,6 +591,7 @@ impl World {
                         return self.nodes[n].jobs.push_back(Job::Receive(session, again));
                     }
                 }
+
                 let taken = self.nodes[n].has_inherited(partition, &record);
                 self.nodes[n].sync();
                 self.settle(n);

@@ -98,7 +98,7 @@ impl Weights {
     }
 }
 
-/// See the module documentation.
+/// The owner of each partition, with counts of repeats and moves that are updated at every change.
 #[derive(Clone, Debug)]
 pub(super) struct Assignment<'a> {
     pub problem: &'a Problem,
@@ -135,6 +135,7 @@ impl<'a> Assignment<'a> {
         };
         assignment.node_counts[problem.node_window] = q;
         assignment.location_counts[problem.location_window] = q;
+
         for partition in 0..q {
             let owner = usize::from(assignment.owners[partition]);
             assignment.place[partition] = assignment.owned[owner].len() as u32;
@@ -143,6 +144,7 @@ impl<'a> Assignment<'a> {
             assignment.moved_count += usize::from(assignment.owners[partition] != present);
             assignment.moved.set(partition, present != NOBODY && assignment.owners[partition] != present);
         }
+
         for last in (0..q).step_by(problem.node_window.min(problem.location_window).max(1)) {
             assignment.measure(last);
         }
@@ -184,9 +186,11 @@ impl<'a> Assignment<'a> {
     /// Gives `partition` to `node`. Returns the increase in cost.
     pub(super) fn give(&mut self, partition: usize, node: u16) -> i32 {
         let before = self.owners[partition];
+        debug_assert!(node != NOBODY, "a partition must be given to a node");
         if before == node {
             return 0;
         }
+
         let at = self.place[partition] as usize;
         let list = &mut self.owned[usize::from(before)];
         list.swap_remove(at);
@@ -196,6 +200,7 @@ impl<'a> Assignment<'a> {
         self.place[partition] = self.owned[usize::from(node)].len() as u32;
         self.owned[usize::from(node)].push(partition as u32);
         self.owners[partition] = node;
+
         let present = self.problem.present[partition];
         let mut cost = 0;
         if present != NOBODY {
@@ -216,6 +221,7 @@ impl<'a> Assignment<'a> {
     fn measure(&mut self, partition: usize) -> i32 {
         let partitions = self.problem.partitions;
         let mut cost = 0;
+
         let window = self.problem.node_window;
         if window > 1 {
             let mut names = [0u16; 2 * REACH_MAX];
@@ -227,6 +233,7 @@ impl<'a> Assignment<'a> {
             }
             let mut reaches = [0u8; REACH_MAX];
             reach(&names, window, &mut reaches);
+
             for (step, reach) in reaches[..window].iter().enumerate() {
                 let start = clockwise(first, step, partitions);
                 let old = self.node_reach[start];
@@ -239,6 +246,7 @@ impl<'a> Assignment<'a> {
                 }
             }
         }
+
         let window = self.problem.location_window;
         if window > 1 {
             let mut names = [0u16; 2 * REACH_MAX];
@@ -250,6 +258,7 @@ impl<'a> Assignment<'a> {
             }
             let mut reaches = [0u8; REACH_MAX];
             reach(&names, window, &mut reaches);
+
             for (step, reach) in reaches[..window].iter().enumerate() {
                 let start = clockwise(first, step, partitions);
                 let old = self.location_reach[start];
@@ -263,6 +272,7 @@ impl<'a> Assignment<'a> {
                 }
             }
         }
+
         cost
     }
 
@@ -277,6 +287,7 @@ impl<'a> Assignment<'a> {
 /// repeat, at most `window`.
 #[inline]
 fn reach(names: &[u16; 2 * REACH_MAX], window: usize, reaches: &mut [u8; REACH_MAX]) {
+    debug_assert!((1..=REACH_MAX).contains(&window), "window length out of range");
     let mut end = 2 * window - 1;
     for start in (0..2 * window - 2).rev() {
         let name = names[start];

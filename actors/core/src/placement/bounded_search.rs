@@ -18,7 +18,7 @@ const TRANSITIONS_PER_STEP: u64 = 64;
 const NEVER: u64 = u64::MAX >> 1;
 
 /// A transition to a state: the previous state, the member that is no longer remembered, and the cost.
-struct Way {
+struct Transition {
     from: usize,
     first: u8,
     cost: u64,
@@ -47,13 +47,13 @@ pub(super) struct BoundedSearch {
     numbers: Vec<Option<usize>>,
     memories: Vec<usize>,
     /// The transitions by kind and state.
-    ways: Vec<Vec<Vec<Way>>>,
+    ways: Vec<Vec<Vec<Transition>>>,
     way_count: usize,
 }
 
 /// The parameters of a search.
 #[derive(Clone, Copy)]
-pub(super) struct Manner {
+pub(super) struct RefineOptions {
     /// Whether the result may begin differently from the given sequence.
     pub anywhere: bool,
     /// The maximum number of transitions in a pass.
@@ -65,7 +65,7 @@ pub(super) struct Manner {
 }
 
 /// A sequence with its cost.
-pub(super) type Priced = (u64, Vec<u16>);
+pub(super) type PricedSequence = (u64, Vec<u16>);
 
 impl BoundedSearch {
     /// `cost` returns the cost of a window by its kind and its members, the last one first, or `None` if it is not
@@ -76,6 +76,8 @@ impl BoundedSearch {
         let kinds = form.kind.iter().copied().max().map_or(1, |kind| usize::from(kind) + 1);
         let mut bounded_search =
             Self { numbers: vec![None; states], memories: Vec::new(), ways: Vec::new(), way_count: 0, form };
+
+        // Cost every window, and number the states that an allowed window leads to.
         let mut costs = vec![vec![None; states * count]; kinds];
         let mut latest = vec![0; bounded_search.form.remembered + 1];
         for window in 0..states * count {
@@ -92,14 +94,16 @@ impl BoundedSearch {
                 }
             }
         }
+
         for costs in &costs {
             let mut of_kind = Vec::with_capacity(bounded_search.memories.len());
             for memory in &bounded_search.memories {
-                let ways: Vec<Way> = (0..count)
+                let ways: Vec<Transition> = (0..count)
                     .filter_map(|first| {
                         let window = first * states + memory;
-                        let (from, cost) = (bounded_search.numbers[window / count]?, costs[window]?);
-                        Some(Way { from, first: first as u8, cost })
+                        let from = bounded_search.numbers[window / count]?;
+                        let cost = costs[window]?;
+                        Some(Transition { from, first: first as u8, cost })
                     })
                     .collect();
                 of_kind.push(ways);
@@ -107,6 +111,7 @@ impl BoundedSearch {
             bounded_search.way_count = bounded_search.way_count.max(of_kind.iter().map(Vec::len).sum());
             bounded_search.ways.push(of_kind);
         }
+
         bounded_search
     }
 
@@ -114,34 +119,37 @@ impl BoundedSearch {
     pub(super) fn refined(
         &self,
         followed: &[u16],
-        manner: Manner,
+        options: RefineOptions,
         steps_max: u64,
         spent: &mut u64,
-    ) -> Option<Priced> {
+    ) -> Option<PricedSequence> {
         let places = followed.len();
         let dimensions = self.form.members as u32 - 1;
         let cells = |radius: usize| (2 * radius + 1).saturating_pow(dimensions);
         let radius = (1..=RADIUS_MAX).rev().find(|radius| {
-            let work_max = if *radius == 1 { manner.narrowest_work_max } else { manner.work_max };
+            let work_max = if *radius == 1 { options.narrowest_work_max } else { options.work_max };
             cells(*radius).saturating_mul(places * self.way_count) <= work_max
                 && cells(*radius).saturating_mul(places * self.memories.len()) <= MEMORY_MAX
         })?;
         let work = (cells(radius) * places * self.way_count) as u64 / TRANSITIONS_PER_STEP;
-        let mut best: Option<Priced> = None;
-        let mut take = |found: Option<Priced>| match found {
+
+        let mut best: Option<PricedSequence> = None;
+        let mut take = |found: Option<PricedSequence>| match found {
             Some(found) if best.as_ref().is_none_or(|best| found.0 < best.0) => best.insert(found).1.clone(),
             _ => Vec::new(),
         };
         let mut followed = followed.to_vec();
-        if manner.anywhere {
+
+        if options.anywhere {
             for beginning in 0..self.memories.len() {
                 *spent += work;
-                let found = take(self.pass(&followed, 0, beginning, radius, manner.even));
+                let found = take(self.pass(&followed, 0, beginning, radius, options.even));
                 if !found.is_empty() && beginning + 1 == self.memories.len() {
                     followed = found;
                 }
             }
         }
+
         let mut idle = 0;
         for pass in 0..PASSES {
             if *spent >= steps_max || idle >= IDLE_PASSES {
@@ -151,17 +159,19 @@ impl BoundedSearch {
             idle += 1;
             let origin = pass * places * 3 / 8 % places;
             let Some(beginning) = self.numbers[self.memory_before(&followed, origin)] else { continue };
-            let found = take(self.pass(&followed, origin, beginning, radius, manner.even));
+            let found = take(self.pass(&followed, origin, beginning, radius, options.even));
             if !found.is_empty() {
                 followed = found;
                 idle = 0;
             }
         }
+
         best
     }
 
     fn memory_before(&self, sequence: &[u16], place: usize) -> usize {
-        let (places, remembered) = (sequence.len(), self.form.remembered);
+        let places = sequence.len();
+        let remembered = self.form.remembered;
         (0..remembered).fold(0, |memory, step| {
             let at = (place + places * remembered - remembered + step) % places;
             memory * self.form.members + usize::from(sequence[at])
@@ -182,10 +192,12 @@ impl BoundedSearch {
         beginning: usize,
         radius: usize,
         even: bool,
-    ) -> Option<Priced> {
-        let (places, count) = (followed.len(), self.form.members);
+    ) -> Option<PricedSequence> {
+        let places = followed.len();
+        let count = self.form.members;
         let cells = (2 * radius + 1).pow(count as u32 - 1);
         let schedule = self.schedule(followed, origin);
+
         let states = self.memories.len();
         let width = cells + 1; // the last cell stands for states that cannot be reached
         let mut costs = vec![NEVER; states * width];
@@ -194,6 +206,7 @@ impl BoundedSearch {
         let mut back = vec![0u8; places * states * cells];
         let mut sources = vec![vec![cells; cells]; count];
         let at = |step: usize| (origin + step) % places;
+
         for step in 0..places {
             sources_of(&schedule, step, radius, &mut sources);
             let ways = &self.ways[usize::from(self.form.kind[at(step)])];
@@ -220,6 +233,8 @@ impl BoundedSearch {
             }
             std::mem::swap(&mut costs, &mut next);
         }
+
+        // The sequence is a circle, so it must end in the state where it began.
         let (_, cost, mut cell) = (0..cells)
             .filter(|cell| costs[beginning * width + cell] < NEVER)
             .filter_map(|cell| {
@@ -227,6 +242,8 @@ impl BoundedSearch {
                 Some((if even { self.odd(&shares) } else { 0 }, costs[beginning * width + cell], cell))
             })
             .min()?;
+
+        // Trace the chosen path backwards.
         let mut sequence = vec![0u16; places];
         let mut state = beginning;
         let leading = self.numbers.len() / count;
@@ -305,7 +322,8 @@ fn sources_of(schedule: &[Vec<i64>], step: usize, radius: usize, sources: &mut [
     for (member, sources) in sources.iter_mut().enumerate() {
         for (cell, source) in sources.iter_mut().enumerate() {
             let mut rest = cell as i64;
-            let (mut from, mut place) = (0, 1);
+            let mut from = 0;
+            let mut place = 1;
             for (other, due) in schedule.iter().enumerate() {
                 let before = rest % side - i64::from(other == member) + due[step + 1] - due[step];
                 if !(0..side).contains(&before) {

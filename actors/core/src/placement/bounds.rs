@@ -1,7 +1,7 @@
 //! Lower bounds for all assignments: the fewest windows with repeats, and the fewest moves. The proofs are in the
 //! comments. Whether an assignment reaches these bounds is not known here.
 
-use super::closed::Closing;
+use super::closed::ClosureProblem;
 use super::problem::Problem;
 use super::{ClaimError, ClaimNode, ClaimRequest, pattern, turns};
 use crate::ring::RingSize;
@@ -46,9 +46,11 @@ pub fn least_violations(
     let q = size.count();
     let count = nodes.len().max(1);
     let (floor, extra) = (q / count, q % count);
+
     let alone = vec![1; count];
     let mut least =
         LeastViolations { nodes: least_of(q, floor, extra, &alone, target_n), locations: Vec::new() };
+
     let mut named: BTreeMap<&str, usize> = BTreeMap::new();
     for name in nodes.iter().filter_map(|node| node.location.as_deref()) {
         *named.entry(name).or_default() += 1;
@@ -63,7 +65,8 @@ pub fn least_violations(
             && at + 2 <= sizes.len()
             && least.nodes.iter().take(node_window - 1).all(|fewest| *fewest == 0)
         {
-            let closing = Closing { partitions: q, floor, extra, sizes: &sizes, node_window, k: at + 2 };
+            let closing =
+                ClosureProblem { partitions: q, floor, extra, sizes: &sizes, node_window, k: at + 2 };
             least.locations[at] = closing.fewest().unwrap_or(0).max(least.locations[at]);
             if let (1, &[a, b, c]) = (at, &sizes[..]) {
                 let found = turns::fewest(q, floor, extra, [a, b, c], node_window);
@@ -71,6 +74,7 @@ pub fn least_violations(
             }
         }
     }
+
     least
 }
 
@@ -83,6 +87,7 @@ fn least_of(q: usize, floor: usize, extra: usize, sizes: &[usize], n: usize) -> 
             least.push(q);
             continue;
         }
+
         let too_often = |group: usize, larger: usize| ((sizes[group] * floor + larger) * k).saturating_sub(q);
         // The larger quotas can be distributed freely. Each goes where it adds least, which is exact because the sums
         // are convex.
@@ -97,6 +102,7 @@ fn least_of(q: usize, floor: usize, extra: usize, sizes: &[usize], n: usize) -> 
                 costs.insert((next - now, group));
             }
         }
+
         let each = (0..sizes.len()).map(|group| too_often(group, larger[group]));
         let fewest = if shorter_can_be_distinct {
             let sum: usize = each.sum();
@@ -112,6 +118,7 @@ fn least_of(q: usize, floor: usize, extra: usize, sizes: &[usize], n: usize) -> 
                 most.div_ceil(k - 1)
             }
         };
+
         shorter_can_be_distinct &= fewest == 0;
         least.push(fewest);
     }

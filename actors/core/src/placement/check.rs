@@ -57,6 +57,7 @@ pub fn check(
             None => strangers += 1,
         }
     }
+
     let named: BTreeSet<&str> = nodes.iter().filter_map(|node| node.location.as_deref()).collect();
     let places: BTreeMap<NodeId, NodeLocation<'_>> = nodes
         .iter()
@@ -68,6 +69,7 @@ pub fn check(
         .iter()
         .map(|owner| places.get(owner).copied().unwrap_or(NodeLocation::Alone(*owner)))
         .collect();
+
     let windows = |n: usize, of: &dyn Fn(usize) -> usize| (2..=n).map(of).collect::<Vec<usize>>();
     Violations {
         nodes: windows(target_n, &|k| repeating(owners, k)),

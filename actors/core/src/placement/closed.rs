@@ -21,7 +21,7 @@ const WORK_MAX: usize = 150_000_000;
 const WINDOWS_MAX: usize = 4096;
 
 /// Locations, windows and quotas.
-pub(super) struct Closing<'a> {
+pub(super) struct ClosureProblem<'a> {
     /// The number of partitions, Q.
     pub partitions: usize,
     /// ⌊Q/S⌋.
@@ -39,10 +39,11 @@ pub(super) struct Closing<'a> {
 /// From, to, whether the member is one of the most frequent locations, waste.
 type Step = (usize, usize, bool, usize);
 
-impl Closing<'_> {
+impl ClosureProblem<'_> {
     /// A lower bound of the windows of k with a repeated location; `None` if it would take too long to compute.
     pub(super) fn fewest(&self) -> Option<usize> {
-        let (q, k) = (self.partitions, self.k);
+        let q = self.partitions;
+        let k = self.k;
         let count: usize = self.sizes.iter().sum();
         let fewest_of = |size: usize| size * self.floor + (self.extra + size).saturating_sub(count);
         // The bound holds whichever locations are treated as frequent. Two choices are tried: those that always are,
@@ -54,7 +55,8 @@ impl Closing<'_> {
     }
 
     fn fewest_with(&self, frequent: &[bool]) -> Option<usize> {
-        let (q, k) = (self.partitions, self.k);
+        let q = self.partitions;
+        let k = self.k;
         let of_frequent = |wanted: bool| {
             let sizes = self.sizes.iter().zip(frequent).filter(|(_, frequent)| **frequent == wanted);
             sizes.map(|(size, _)| *size).sum::<usize>()
@@ -63,17 +65,20 @@ impl Closing<'_> {
         let least = nodes * self.floor + self.extra.saturating_sub(others);
         let most = nodes * self.floor + self.extra.min(nodes);
         let s = frequent.iter().filter(|frequent| **frequent).count();
+
         let (memories, steps) = self.steps(frequent)?;
         let words = most / 64 + 1;
         let starts = self.starts(&memories, frequent);
         if starts.len() * steps.len() * q * words * (WASTE_MAX + 1) > WORK_MAX {
             return None;
         }
+
         // Without waste no gap is longer than k. If k is within the window of nodes, two nodes of a location must then
         // alternate.
         let turns = s == 1
             && k < self.node_window
             && frequent.iter().zip(self.sizes).any(|(f, size)| *f && *size == 2);
+
         let mut fewest = k * least + WASTE_MAX + 1;
         for start in starts {
             let closed = closings(start, memories.len(), &steps, q, words);
@@ -86,6 +91,7 @@ impl Closing<'_> {
                 }
             }
         }
+
         Some(fewest.saturating_sub(s * q))
     }
 
@@ -94,6 +100,7 @@ impl Closing<'_> {
         let count = self.sizes.len();
         let remembered = self.k.max(self.node_window) - 1;
         let states = count.checked_pow(remembered as u32).filter(|states| states * count <= WINDOWS_MAX)?;
+
         let spelt = |mut number: usize| {
             let mut names = vec![0; remembered];
             for name in names.iter_mut().rev() {
@@ -109,6 +116,7 @@ impl Closing<'_> {
             distinct && names.windows(self.node_window.min(names.len())).all(fits)
         };
         let memories: Vec<Vec<usize>> = (0..states).map(spelt).filter(|names| allowed(names)).collect();
+
         let mut steps = Vec::new();
         for (from, memory) in memories.iter().enumerate() {
             let latest = &memory[remembered + 1 - self.k..];
@@ -127,6 +135,7 @@ impl Closing<'_> {
                 }
             }
         }
+
         Some((memories, steps))
     }
 

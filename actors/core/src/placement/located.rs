@@ -25,7 +25,7 @@ const WINDOWS_MAX: usize = 4096;
 /// The cost of a move. It is higher than 1, so that prices below it can be distinguished.
 const MOVED: i64 = 4096;
 /// The number of passes without a better bound after which prices change in smaller steps.
-const PATIENCE: usize = 6;
+const IDLE_PASSES_MAX: usize = 6;
 
 /// The cost of a state that cannot be reached. It is far higher than that of any path.
 const FAR: i64 = i64::MAX >> 2;
@@ -75,6 +75,7 @@ pub(super) fn moves_for_locations(problem: &Problem, score: &Score) -> Option<us
     if problem.location_window < 2 || !score.has_distinct_nodes() {
         return None;
     }
+
     let mut relaxation = Relaxation::new(problem, score)?;
     let transitions = relaxation.steps.iter().map(Vec::len).sum::<usize>() * problem.partitions;
     let closed = transitions * relaxation.steps.len();
@@ -85,9 +86,11 @@ pub(super) fn moves_for_locations(problem: &Problem, score: &Score) -> Option<us
     if passes < PASSES_MIN {
         return None;
     }
+
     let goal = score.moved as i64 * MOVED;
     let mut best = (0, relaxation.prices.clone());
-    let (mut eagerness, mut idle) = (256, 0);
+    let mut eagerness = 256;
+    let mut idle = 0;
     for _ in 0..passes {
         let walk = relaxation.walk()?;
         if walk.bound > best.0 {
@@ -96,20 +99,22 @@ pub(super) fn moves_for_locations(problem: &Problem, score: &Score) -> Option<us
         } else {
             idle += 1;
         }
+
         if best.0 > goal - MOVED || !relaxation.adjust(&walk, (goal - walk.bound).max(1), eagerness) {
             break;
         }
-        if idle > PATIENCE {
+        if idle > IDLE_PASSES_MAX {
             (eagerness, idle) = ((eagerness * 2 / 3).max(1), 0);
             relaxation.prices = best.1.clone();
         }
     }
+
     usize::try_from(best.0).ok().map(|bound| bound.div_ceil(MOVED as usize))
 }
 
 /// The highest sum of prices if `extra` units are distributed, at most `often` to each, in addition to `floor` times
 /// `often`. Also returns the amounts.
-fn dearest(prices: &[i64], often: &[usize], floor: usize, extra: usize) -> (i64, Vec<i64>) {
+fn highest_total(prices: &[i64], often: &[usize], floor: usize, extra: usize) -> (i64, Vec<i64>) {
     let mut order: Vec<usize> = (0..prices.len()).collect();
     order.sort_by_key(|at| (std::cmp::Reverse(prices[*at]), *at));
     let mut amounts: Vec<i64> = often.iter().map(|often| (often * floor) as i64).collect();
@@ -128,6 +133,7 @@ impl<'a> Relaxation<'a> {
         let length = problem.node_window.max(problem.location_window);
         let windows = count.checked_pow(length as u32).filter(|windows| *windows <= WINDOWS_MAX)?;
         let sizes = problem.nodes_by_location();
+
         // Windows of k have a repeat where the reach is below k.
         let mut so_far = 0;
         let repeating: Vec<(usize, usize)> = (2..)
@@ -141,6 +147,8 @@ impl<'a> Relaxation<'a> {
         if priced.len() > 8 {
             return None;
         }
+
+        // Each allowed window is a transition from one state to the next.
         let states = windows / count;
         let mut numbers = vec![None; states];
         let mut found = Vec::new();
@@ -164,6 +172,7 @@ impl<'a> Relaxation<'a> {
             found.push((window / count, window % states, latest[0] as u16, bits.sum()));
             numbers[window % states] = Some(0);
         }
+
         for (number, known) in numbers.iter_mut().flatten().enumerate() {
             *known = number;
         }
@@ -173,6 +182,7 @@ impl<'a> Relaxation<'a> {
                 steps[to].push(Step { from, member, repeats });
             }
         }
+
         let mut owned = vec![0; problem.nodes()];
         for owner in problem.present.iter().filter(|owner| **owner != NOBODY) {
             owned[usize::from(*owner)] += 1;
@@ -185,13 +195,15 @@ impl<'a> Relaxation<'a> {
 
     /// The cheapest path at the present prices, and the bound that it gives.
     fn walk(&self) -> Option<Walk> {
-        let (problem, prices) = (self.problem, &self.prices);
+        let problem = self.problem;
+        let prices = &self.prices;
         let states = self.steps.len();
         let of_windows: Vec<i64> = (0..1usize << prices.windows.len())
             .map(|bits| {
                 prices.windows.iter().enumerate().map(|(bit, price)| price * (bits >> bit & 1) as i64).sum()
             })
             .collect();
+
         // The path may begin in any state. It may also end in any state, unless there is time to try each start
         // separately.
         let (begins, cheapest) = match self.closed {
@@ -208,6 +220,8 @@ impl<'a> Relaxation<'a> {
         let costs = self.pass(&of_windows, 1, &from, Some(&mut back));
         let mut state = if self.closed { begins } else { (0..states).min_by_key(|state| costs[*state])? };
         let cheapest = if self.closed { cheapest } else { costs[state] };
+
+        // Trace the path backwards, and count what it uses of each limit.
         let mut shares = vec![0i64; self.sizes.len()];
         let mut windows = vec![0i64; prices.windows.len()];
         let mut kept = vec![0i64; problem.nodes()];
@@ -223,14 +237,16 @@ impl<'a> Relaxation<'a> {
             }
             state = step.from;
         }
-        let (for_shares, most) = dearest(&prices.shares, &self.sizes, problem.floor, problem.extra);
+
+        let (for_shares, most) = highest_total(&prices.shares, &self.sizes, problem.floor, problem.extra);
         shares.iter_mut().zip(most).for_each(|(share, most)| *share -= most);
         let once = vec![1; problem.nodes()];
-        let (for_keeping, most) = dearest(&prices.kept, &once, problem.floor, problem.extra);
+        let (for_keeping, most) = highest_total(&prices.kept, &once, problem.floor, problem.extra);
         kept.iter_mut().zip(most).for_each(|(kept, most)| *kept -= most);
         let for_windows: i64 =
             prices.windows.iter().zip(&self.limits).map(|(price, limit)| price * limit).sum();
         windows.iter_mut().zip(&self.limits).for_each(|(count, limit)| *count -= limit);
+
         let owned: i64 = prices.kept.iter().zip(&self.owned).map(|(price, owned)| price * owned).sum();
         let unowned = problem.partitions as i64 - self.owned.iter().sum::<i64>();
         let bound = cheapest + unowned * MOVED + owned - for_shares - for_keeping - for_windows;
@@ -246,13 +262,16 @@ impl<'a> Relaxation<'a> {
         begins: &dyn Fn(usize, usize) -> bool,
         mut back: Option<&mut [u16]>,
     ) -> Vec<i64> {
-        let (problem, prices, states) = (self.problem, &self.prices, self.steps.len());
+        let problem = self.problem;
+        let prices = &self.prices;
+        let states = self.steps.len();
         let mut costs = vec![FAR; states * columns];
         for (at, cost) in costs.iter_mut().enumerate() {
             if begins(at / columns, at % columns) {
                 *cost = 0;
             }
         }
+
         let mut next = costs.clone();
         let mut of_members = prices.shares.clone();
         for partition in 0..problem.partitions {
@@ -264,6 +283,7 @@ impl<'a> Relaxation<'a> {
                 let others = of_members.iter_mut().zip(0u16..).filter(|(_, member)| *member != location);
                 others.for_each(|(price, _)| *price += leaving);
             }
+
             for (state, (steps, target)) in self.steps.iter().zip(next.chunks_exact_mut(columns)).enumerate()
             {
                 target.fill(FAR);
@@ -286,6 +306,7 @@ impl<'a> Relaxation<'a> {
             }
             std::mem::swap(&mut costs, &mut next);
         }
+
         costs
     }
 
@@ -307,10 +328,12 @@ impl<'a> Relaxation<'a> {
             .zip(&prices.windows)
             .map(|(excess, price)| if *price == 0 && *excess < 0 { 0 } else { *excess })
             .collect();
+
         let norm: i64 = walk.shares.iter().chain(&windows).chain(&kept).map(|excess| excess * excess).sum();
         if norm == 0 {
             return false;
         }
+
         let change = |excess: i64| excess * gap / 256 * eagerness / norm;
         prices.shares.iter_mut().zip(&walk.shares).for_each(|(price, excess)| *price += change(*excess));
         for (price, excess) in prices.windows.iter_mut().zip(windows) {

@@ -121,6 +121,7 @@ fn two_turns(problem: &Problem) -> Vec<Vec<u16>> {
             let value_up = |i: usize| names[i % 3];
             let value_down = |i: usize| names[(down + 3 * q - i) % 3];
             let keeps = |i: usize, node: u16| i64::from(problem.present[i] == node);
+
             let (mut before_x, mut before_y) = (0i64, 0i64);
             let mut best_x: Option<(i64, usize)> = None;
             let mut best: Option<(i64, usize, usize)> = None;
@@ -128,8 +129,9 @@ fn two_turns(problem: &Problem) -> Vec<Vec<u16>> {
                 if i % 3 == x_remainder && best_x.is_none_or(|(gain, _)| before_x > gain) {
                     best_x = Some((before_x, i));
                 }
-                let (up, down_first, down_last) =
-                    (keeps(i, value_up(i)), keeps(i, value_down(i + q)), keeps(i, value_down(i)));
+                let up = keeps(i, value_up(i));
+                let down_first = keeps(i, value_down(i + q));
+                let down_last = keeps(i, value_down(i));
                 before_x += down_first - up;
                 before_y += up - down_last;
                 if (i + 1) % 3 == y_remainder
@@ -139,6 +141,7 @@ fn two_turns(problem: &Problem) -> Vec<Vec<u16>> {
                     best = Some((gain + before_y, x, i + 1));
                 }
             }
+
             if let Some((_, x, y)) = best {
                 found.push(
                     (0..q)

@@ -55,6 +55,7 @@ impl Problem {
         if !(1..=LOCATION_N_MAX).contains(&request.location_n) {
             return Err(ClaimError::LocationN(request.location_n));
         }
+
         let by_id: BTreeMap<NodeId, Option<&str>> =
             request.nodes.iter().map(|node| (node.node, node.location.as_deref())).collect();
         if by_id.len() != request.nodes.len() {
@@ -62,6 +63,7 @@ impl Problem {
             let twice = request.nodes.iter().find(|node| !seen.insert(node.node));
             return Err(twice.map_or(ClaimError::NoNodes, |node| ClaimError::Twice(node.node)));
         }
+
         let ids: Vec<NodeId> = by_id.keys().copied().collect();
         let named: BTreeSet<&str> = by_id.values().copied().flatten().collect();
         let numbers: BTreeMap<&str, u16> = named.iter().copied().zip(0..).collect();
@@ -76,6 +78,7 @@ impl Problem {
                 }
             })
             .collect();
+
         let present = request
             .owners
             .iter()
@@ -83,6 +86,7 @@ impl Problem {
                 owner.and_then(|owner| ids.binary_search(&owner).ok()).map_or(NOBODY, |index| index as u16)
             })
             .collect();
+
         let (floor, extra) = (partitions / ids.len(), partitions % ids.len());
         let node_window = request.target_n.min(ids.len()).min(partitions);
         let location_window =

@@ -25,6 +25,7 @@ impl Proposals {
 
     /// A number below `end`, which must not be 0.
     pub(super) fn below(&mut self, end: usize) -> usize {
+        debug_assert!(end > 0, "cannot draw from an empty range");
         ((u64::from(self.next()) * end as u64) >> 32) as usize
     }
 
@@ -35,7 +36,7 @@ impl Proposals {
 
 /// The parameters of a search.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Manner {
+pub(super) struct AnnealingOptions {
     /// The maximum number of proposals.
     pub steps: u64,
     /// The probability, in 1/65 536, of accepting an increase of the cost by one, at the beginning and at the end.
@@ -46,7 +47,7 @@ pub(super) struct Manner {
 
 /// The result of a search.
 #[derive(Clone, Debug)]
-pub(super) struct Found {
+pub(super) struct ScoredOwners {
     pub score: Score,
     pub owners: Vec<u16>,
 }
@@ -58,35 +59,40 @@ const RISE_MAX: usize = 128;
 /// best result has no repeats and at most `moves_bound` moves.
 pub(super) fn search(
     mut assignment: Assignment<'_>,
-    manner: Manner,
+    options: AnnealingOptions,
     proposals: &mut Proposals,
     moves_bound: usize,
     spent: &mut u64,
-) -> Found {
+) -> ScoredOwners {
     let mut best = assignment.score();
     let mut owners = assignment.owners().to_vec();
     let mut cost = 0i64;
     let mut best_cost = 0i64;
     let mut changes: Vec<(usize, u16)> = Vec::with_capacity(8);
+
     for cooling in 0..COOLINGS {
-        let (from, to) = (u64::from(manner.warmth.0), u64::from(manner.warmth.1));
+        let (from, to) = (u64::from(options.warmth.0), u64::from(options.warmth.1));
         let warmth = (from * (COOLINGS - 1 - cooling) + to * cooling) / (COOLINGS - 1);
+        // The probability of accepting each increase of the cost, scaled to 32 bits.
         let mut taken = [0u32; RISE_MAX];
         let mut chance = 1u64 << 32;
         for entry in &mut taken {
             *entry = chance.min(u64::from(u32::MAX)) as u32;
             chance = (chance * warmth) >> 16;
         }
-        for _ in 0..manner.steps / COOLINGS {
+
+        for _ in 0..options.steps / COOLINGS {
             if best.is_clean() && best.moved <= moves_bound {
-                return Found { score: best, owners };
+                return ScoredOwners { score: best, owners };
             }
+
             *spent += 1;
             changes.clear();
-            let rise = propose(&mut assignment, manner.within_locations, proposals, &mut changes);
+            let rise = propose(&mut assignment, options.within_locations, proposals, &mut changes);
             if changes.is_empty() {
                 continue;
             }
+
             let take = rise <= 0
                 || taken.get(rise as usize).is_some_and(|chance| *chance > 0 && proposals.next() < *chance);
             if take {
@@ -106,7 +112,8 @@ pub(super) fn search(
             }
         }
     }
-    Found { score: best, owners }
+
+    ScoredOwners { score: best, owners }
 }
 
 /// Makes one change, adds what is needed to undo it to `changes`, and returns the increase in cost.
@@ -118,6 +125,7 @@ fn propose(
 ) -> i32 {
     let problem = assignment.problem;
     let q = problem.partitions;
+    // Prefer a partition in a window with a repeat, then one that has moved.
     let kind = proposals.below(16);
     let partition = if kind < 8
         && let Some(start) = proposals.of(assignment.short())
@@ -130,6 +138,7 @@ fn propose(
     } else {
         proposals.below(q)
     };
+
     let owner = assignment.owner(partition);
     let home = problem.present[partition];
     // The new owner: usually the present one, otherwise the owner of some other partition.
@@ -151,6 +160,7 @@ fn propose(
     if apart(owner, taker) {
         return 0;
     }
+
     let mut rise = give(assignment, partition, taker, changes);
     if assignment.owned(taker).len() <= problem.floor
         || (assignment.owned(taker).len() == problem.floor + 1
@@ -159,6 +169,7 @@ fn propose(
         // The larger quota has moved with the partition.
         return rise;
     }
+
     // The new owner has one too many, or the former one has one too few, so a partition must be given back.
     if assignment.owned(taker).len() == problem.floor + 1 && proposals.below(4) == 0 {
         // The new owner gets the larger quota. Another node that has it gives a partition to the former owner.
@@ -173,6 +184,7 @@ fn propose(
     if proposals.below(3) != 0 {
         return rise + give_back(assignment, taker, owner, partition, proposals, changes);
     }
+
     // An exchange between three nodes: the new owner gives a partition to a third node, and that one gives another to
     // the former owner.
     let Some(second) = proposals.of(assignment.owned(taker)) else { return rise };
@@ -222,6 +234,7 @@ fn give_back(
             break;
         }
     }
+
     match chosen {
         Some(partition) => give(assignment, partition, taker, changes),
         None => {

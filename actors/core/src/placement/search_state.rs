@@ -2,9 +2,9 @@
 //! are used; [`super::assignment::Score`] decides which assignment is better.
 
 use super::assignment::{Assignment, Weights};
-use super::bounded_search::Manner;
+use super::bounded_search::RefineOptions;
 use super::problem::{NOBODY, Problem};
-use super::search::{Found, Proposals, search};
+use super::search::{Proposals, ScoredOwners, search};
 use super::sequence;
 use super::skeleton::{Members, Skeleton, Steering, is_affordable, skeletons};
 use super::{bounds, pattern, start};
@@ -18,13 +18,13 @@ const SEARCHES: u64 = 12;
 /// search.
 const WARM: (u32, u32) = (46_000, 20_000);
 const COOL: (u32, u32) = (30_000, 10_000);
-/// The kinds of skeletons to try, with the number of each. `CLAD_MAX` of the results get a full search.
+/// The kinds of skeletons to try, with the number of each. `STARTS_MAX` of the results get a full search.
 const SKELETONS: [(Members, Steering, usize); 3] = [
     (Members::Locations, Steering::Ramp, 8),
     (Members::Locations, Steering::Pull, 4),
     (Members::Nodes, Steering::Pull, 12),
 ];
-const CLAD_MAX: usize = 3;
+const STARTS_MAX: usize = 3;
 /// How many skeletons of locations are refined to sequences with exact shares, and the transitions of one pass for
 /// each.
 const REFINED_MAX: usize = 2;
@@ -40,7 +40,7 @@ const MANY_MOVES: usize = 2;
 
 /// The result of a claim.
 pub(super) struct Solution {
-    pub found: Found,
+    pub found: ScoredOwners,
     pub spent: u64,
     /// Whether it ended at the limit of steps.
     pub exhausted: bool,
@@ -65,10 +65,12 @@ pub(super) fn solve(problem: &Problem, moves_bound: usize, steps_max: u64) -> So
         steps_max,
         spent: 0,
     };
+
     let known = pattern::candidates(problem).into_iter().map(|owners| search_state.scored(owners));
     if let Some(found) = known.min_by(|a, b| a.score.cmp(&b.score)) {
         return Solution { found, spent: 0, exhausted: false };
     }
+
     let mut found = search_state.scored(start::balanced(problem, problem.present.clone(), None));
     if problem.location_window > 1 && !found.score.has_distinct_nodes() {
         // Windows of nodes have priority: a result that is possible without locations must not be lost because of them.
@@ -77,6 +79,7 @@ pub(super) fn solve(problem: &Problem, moves_bound: usize, steps_max: u64) -> So
         search_state.spent += solution.spent;
         found.replace_if_better(search_state.scored(solution.found.owners));
     }
+
     for (attempt, warmth) in [COOL, WARM, COOL, COOL].into_iter().enumerate() {
         // If repeats remain after two attempts, a better start is needed.
         if !search_state.is_perfect(&found) && (attempt < 2 || found.score.is_clean()) {
@@ -84,6 +87,7 @@ pub(super) fn solve(problem: &Problem, moves_bound: usize, steps_max: u64) -> So
             found.replace_if_better(better);
         }
     }
+
     // Skeletons are worth their time if there are repeats, or if avoiding them took many moves.
     let many = problem.location_window > 1 && found.score.moved > MANY_MOVES * moves_bound;
     if !found.score.is_clean() || many {
@@ -102,7 +106,7 @@ pub(super) fn solve(problem: &Problem, moves_bound: usize, steps_max: u64) -> So
             if refined && only_longest && members == Members::Locations {
                 continue;
             }
-            let starts = search_state.clad(members, steering, most, &mut refined);
+            let starts = search_state.starts_from_skeletons(members, steering, most, &mut refined);
             for start in starts {
                 if located && members == Members::Locations {
                     let within = search_state.improve(&start, WARM, true, 1);
@@ -116,15 +120,17 @@ pub(super) fn solve(problem: &Problem, moves_bound: usize, steps_max: u64) -> So
             }
         }
     }
+
     if problem.location_window > 1 && found.score.moved > moves_bound {
         let mut owners = found.owners.clone();
-        sequence::dress(problem, &mut owners, steps_max, &mut search_state.spent);
+        sequence::assign_nodes(problem, &mut owners, steps_max, &mut search_state.spent);
         found.replace_if_better(search_state.scored(owners));
     }
+
     Solution { exhausted: search_state.spent >= steps_max, spent: search_state.spent, found }
 }
 
-impl Found {
+impl ScoredOwners {
     fn replace_if_better(&mut self, other: Self) {
         if other.score < self.score {
             *self = other;
@@ -133,22 +139,28 @@ impl Found {
 }
 
 impl SearchState<'_> {
-    fn is_perfect(&self, found: &Found) -> bool {
+    fn is_perfect(&self, found: &ScoredOwners) -> bool {
         found.score.is_clean() && found.score.moved <= self.moves_bound
     }
 
-    fn scored(&self, owners: Vec<u16>) -> Found {
+    fn scored(&self, owners: Vec<u16>) -> ScoredOwners {
         let assignment = Assignment::new(self.problem, self.weights.clone(), owners);
-        Found { score: assignment.score(), owners: assignment.owners().to_vec() }
+        ScoredOwners { score: assignment.score(), owners: assignment.owners().to_vec() }
     }
 
-    fn improve(&mut self, from: &Found, warmth: (u32, u32), within_locations: bool, share: u64) -> Found {
+    fn improve(
+        &mut self,
+        from: &ScoredOwners,
+        warmth: (u32, u32),
+        within_locations: bool,
+        share: u64,
+    ) -> ScoredOwners {
         let whole = (STEPS_PER_PARTITION * self.problem.partitions as u64).max(STEPS_MIN);
         let whole = whole.min(self.steps_max / SEARCHES);
         let steps = (whole / share).min(self.steps_max.saturating_sub(self.spent));
         let assignment = Assignment::new(self.problem, self.weights.clone(), from.owners.clone());
-        let manner = super::search::Manner { steps, warmth, within_locations };
-        search(assignment, manner, &mut self.proposals, self.moves_bound, &mut self.spent)
+        let options = super::search::AnnealingOptions { steps, warmth, within_locations };
+        search(assignment, options, &mut self.proposals, self.moves_bound, &mut self.spent)
     }
 
     /// Replaces skeletons of locations by sequences with exact shares.
@@ -157,12 +169,13 @@ impl SearchState<'_> {
         let Some(bounded_search) = sequence::of_locations(problem, &bounds::least_locations(problem)) else {
             return false;
         };
+
         let mut refined: Vec<(u64, Vec<u16>)> = Vec::new();
         let most = if problem.partitions > LARGE { 1 } else { REFINED_MAX };
         for skeleton in skeletons.iter().take(most) {
             for even in [false, true] {
                 if even <= bounded_search.may_be_odd() {
-                    let manner = Manner {
+                    let options = RefineOptions {
                         anywhere: false,
                         work_max: REFINING_WORK_MAX,
                         narrowest_work_max: NARROWEST_WORK_MAX,
@@ -170,16 +183,18 @@ impl SearchState<'_> {
                     };
                     refined.extend(bounded_search.refined(
                         &skeleton.members,
-                        manner,
+                        options,
                         self.steps_max,
                         &mut self.spent,
                     ));
                 }
             }
         }
+
         refined.sort();
         refined.dedup();
-        refined.truncate(CLAD_MAX);
+        refined.truncate(STARTS_MAX);
+
         let any = !refined.is_empty();
         if any {
             *skeletons = refined
@@ -191,13 +206,20 @@ impl SearchState<'_> {
     }
 
     /// Complete assignments made from skeletons, the best first.
-    fn clad(&mut self, members: Members, steering: Steering, most: usize, refined: &mut bool) -> Vec<Found> {
+    fn starts_from_skeletons(
+        &mut self,
+        members: Members,
+        steering: Steering,
+        most: usize,
+        refined: &mut bool,
+    ) -> Vec<ScoredOwners> {
         let problem = self.problem;
-        let mut starts: Vec<Found> = Vec::new();
+        let mut starts: Vec<ScoredOwners> = Vec::new();
         let mut found = skeletons(problem, members, steering, most, self.steps_max, &mut self.spent);
         if members == Members::Locations {
             *refined = self.refine(&mut found);
         }
+
         for skeleton in found {
             match members {
                 Members::Nodes => {
@@ -207,16 +229,17 @@ impl SearchState<'_> {
                     let nobody = vec![NOBODY; problem.partitions];
                     for owners in [problem.present.clone(), nobody] {
                         let mut owners = start::balanced(problem, owners, Some(&skeleton.members));
-                        sequence::dress(problem, &mut owners, self.steps_max, &mut self.spent);
+                        sequence::assign_nodes(problem, &mut owners, self.steps_max, &mut self.spent);
                         let start = self.scored(owners);
                         starts.push(self.improve(&start, WARM, true, 4));
                     }
                 }
             }
         }
+
         starts.sort_by(|a, b| a.score.cmp(&b.score));
         starts.dedup_by(|a, b| a.owners == b.owners);
-        starts.truncate(CLAD_MAX);
+        starts.truncate(STARTS_MAX);
         starts
     }
 }

@@ -1,7 +1,7 @@
 //! Which location gets which partition, and then which of its nodes, by dynamic programming with exact shares
 //! (`bounded_search`). This module defines the members of the sequences and what is not allowed.
 
-use super::bounded_search::{BoundedSearch, Form, Manner, Priced};
+use super::bounded_search::{BoundedSearch, Form, PricedSequence, RefineOptions};
 use super::problem::{NOBODY, Problem};
 
 /// Limit for the number of different windows.
@@ -23,6 +23,7 @@ pub(super) fn of_locations(problem: &Problem, least: &[usize]) -> Option<Bounded
     if bits * (least.iter().filter(|least| **least > 0).count() + 1) > 62 {
         return None;
     }
+
     let nodes = problem.nodes_by_location();
     // The share from which on two nodes of a location must alternate all around the ring.
     let dense = problem.partitions.div_ceil(problem.node_window.max(2) - 1);
@@ -41,12 +42,15 @@ pub(super) fn of_locations(problem: &Problem, least: &[usize]) -> Option<Bounded
         even_from: nodes.iter().map(|nodes| if *nodes == 2 { dense } else { usize::MAX }).collect(),
         kind: vec![0; problem.partitions],
     };
+
     Some(BoundedSearch::new(form, &|_, latest| {
         let within = &latest[..problem.node_window];
         if within.iter().any(|name| within.iter().filter(|other| *other == name).count() > nodes[*name]) {
             return None;
         }
-        let (mut cost, mut shift) = (0, bits);
+
+        let mut cost = 0;
+        let mut shift = bits;
         for (before, fewest) in least.iter().enumerate().rev() {
             let length = before + 2;
             let repeats = (0..length).any(|later| latest[..later].contains(&latest[later]));
@@ -64,7 +68,7 @@ pub(super) fn of_locations(problem: &Problem, least: &[usize]) -> Option<Bounded
 
 /// Distributes the partitions of every location with few nodes over these nodes again, with as few short windows of
 /// nodes as possible, and then as few moves as possible.
-pub(super) fn dress(problem: &Problem, owners: &mut [u16], steps_max: u64, spent: &mut u64) {
+pub(super) fn assign_nodes(problem: &Problem, owners: &mut [u16], steps_max: u64, spent: &mut u64) {
     for location in 0..problem.locations as u16 {
         let nodes: Vec<u16> = (0..problem.nodes() as u16)
             .filter(|node| problem.location[usize::from(*node)] == location)
@@ -75,7 +79,8 @@ pub(super) fn dress(problem: &Problem, owners: &mut [u16], steps_max: u64, spent
         let places: Vec<usize> = (0..owners.len()).filter(|place| nodes.contains(&owners[*place])).collect();
         let number = |node: u16| nodes.iter().position(|other| *other == node).map(|number| number as u16);
         let followed: Vec<u16> = places.iter().filter_map(|place| number(owners[*place])).collect();
-        if let Some((_, sequence)) = dressed(problem, &nodes, &places, &followed, steps_max, spent) {
+        if let Some((_, sequence)) = best_node_sequence(problem, &nodes, &places, &followed, steps_max, spent)
+        {
             for (place, member) in places.iter().zip(sequence) {
                 owners[*place] = nodes[usize::from(member)];
             }
@@ -83,14 +88,14 @@ pub(super) fn dress(problem: &Problem, owners: &mut [u16], steps_max: u64, spent
     }
 }
 
-fn dressed(
+fn best_node_sequence(
     problem: &Problem,
     nodes: &[u16],
     places: &[usize],
     followed: &[u16],
     steps_max: u64,
     spent: &mut u64,
-) -> Option<Priced> {
+) -> Option<PricedSequence> {
     // The number of earlier positions that are so close that they must have other nodes.
     let near = |at: usize| {
         (1..problem.node_window.min(places.len()))
@@ -103,6 +108,7 @@ fn dressed(
     let kind: Vec<u8> = (0..places.len()).map(near).collect();
     let remembered = usize::from(kind.iter().copied().max()?).max(1);
     nodes.len().checked_pow(remembered as u32 + 1).filter(|windows| *windows <= WINDOWS_MAX)?;
+
     let form = Form {
         members: nodes.len(),
         remembered,
@@ -119,6 +125,7 @@ fn dressed(
         even_from: vec![usize::MAX; nodes.len()],
         kind,
     };
+
     let price = problem.partitions as u64 + 1;
     let bounded_search = BoundedSearch::new(form, &|near, latest| {
         let repeated = (1..=near).filter(|back| latest[*back] == latest[0]).count();
@@ -126,7 +133,12 @@ fn dressed(
     });
     bounded_search.refined(
         followed,
-        Manner { anywhere: nodes.len() == 2, work_max: WORK_MAX, narrowest_work_max: WORK_MAX, even: false },
+        RefineOptions {
+            anywhere: nodes.len() == 2,
+            work_max: WORK_MAX,
+            narrowest_work_max: WORK_MAX,
+            even: false,
+        },
         steps_max,
         spent,
     )

@@ -55,7 +55,7 @@ pub(super) enum Steering {
     Pull,
 }
 
-struct Pricing<'a> {
+struct PricingState<'a> {
     problem: &'a Problem,
     remembered: usize,
     states: usize,
@@ -84,15 +84,15 @@ pub(super) fn is_affordable(problem: &Problem, members: Members) -> bool {
 }
 
 /// The cheapest path to each state.
-struct Pasts {
+struct CheapestPaths {
     costs: Vec<i64>,
     /// For each state, the number of partitions of each member.
     owned: Vec<u16>,
 }
 
-impl Pasts {
+impl CheapestPaths {
     /// Paths from one state, or from any.
-    fn new(pricing: &Pricing<'_>, beginning: Option<usize>) -> Self {
+    fn new(pricing: &PricingState<'_>, beginning: Option<usize>) -> Self {
         let mut costs = vec![if beginning.is_none() { 0 } else { i64::MAX }; pricing.states];
         if let Some(beginning) = beginning {
             costs[beginning] = 0;
@@ -125,10 +125,11 @@ pub(super) fn skeletons(
         .iter()
         .map(|nodes| (nodes * problem.floor, nodes * problem.floor + (*nodes).min(problem.extra)))
         .collect();
+
     let remembered = problem.node_window.max(problem.location_window) - 1;
     let windows = count.pow(remembered as u32 + 1);
     let full = 8 * MOVED * problem.partitions as i64;
-    let mut pricing = Pricing {
+    let mut pricing = PricingState {
         problem,
         remembered,
         states: windows / count,
@@ -145,6 +146,8 @@ pub(super) fn skeletons(
             .map(|owner| member.get(usize::from(*owner)).map(|member| usize::from(*member)))
             .collect(),
     };
+
+    // Adjust the prices until the cheapest sequence gives each member an allowed share.
     let work = problem.partitions * windows;
     let mut found: Vec<Skeleton> = Vec::new();
     let mut steps = vec![-full; count]; // halved, with the opposite sign, at the first excess
@@ -154,6 +157,7 @@ pub(super) fn skeletons(
         if *spent >= steps_max {
             break;
         }
+
         if number % BEGINNING_EVERY == 0 {
             *spent += 2 * work as u64 / TRANSITIONS_PER_STEP;
             beginning = pricing.natural_beginning();
@@ -161,6 +165,7 @@ pub(super) fn skeletons(
         *spent += work as u64 / TRANSITIONS_PER_STEP;
         let Some(sequence) = pricing.cheapest(beginning) else { break };
         let skeleton = pricing.skeleton(sequence);
+
         let mut owned = vec![0usize; count];
         for member in &skeleton.members {
             owned[usize::from(*member)] += 1;
@@ -170,6 +175,7 @@ pub(super) fn skeletons(
             best = Some((key.0, key.1, pricing.pull, pricing.prices.clone()));
         }
         found.push(skeleton);
+
         let mut settled = true;
         for (member, price) in pricing.prices.iter_mut().enumerate() {
             let (least, most) = pricing.ranges[member];
@@ -191,6 +197,7 @@ pub(super) fn skeletons(
                 }
             };
         }
+
         if settled {
             break;
         }
@@ -198,6 +205,8 @@ pub(super) fn skeletons(
             pricing.pull = (pricing.pull * 3 / 2).min(full / 4);
         }
     }
+
+    // Try other start states with the best prices.
     if let Some((_, _, pull, prices)) = best {
         (pricing.pull, pricing.prices) = (pull, prices);
         let beginnings = (BEGINNINGS_WORK / work).clamp(1, pricing.states);
@@ -211,6 +220,7 @@ pub(super) fn skeletons(
             }
         }
     }
+
     found.sort();
     found.dedup();
     found.truncate(most);
@@ -234,9 +244,11 @@ fn window_cost(
         *name = rest % count;
         rest /= count;
     }
+
     let repeats = |end: usize| names[..end].iter().any(|name| location[*name] == location[names[end]]);
     let crowded =
         |end: usize| names[..end].iter().filter(|name| **name == names[end]).count() >= nodes[names[end]];
+
     let mut cost = 0;
     let reach = (1..problem.location_window).find(|end| repeats(*end)).unwrap_or(problem.location_window);
     let mut of_length = full;
@@ -244,6 +256,7 @@ fn window_cost(
         cost += of_length;
         of_length *= 16;
     }
+
     let reach = (1..problem.node_window).find(|end| crowded(*end)).unwrap_or(problem.node_window);
     let mut of_length = full * 65_536;
     for _ in reach..problem.node_window {
@@ -258,7 +271,7 @@ fn divided(value: i64, by: usize) -> i64 {
     if by.is_power_of_two() { value >> by.trailing_zeros() } else { value.div_euclid(by as i64) }
 }
 
-impl Pricing<'_> {
+impl PricingState<'_> {
     /// The cost of giving the partition at `place` to `member`, which has `owned` of the partitions before. In a second
     /// round `place` continues to increase.
     fn price(&self, place: usize, member: usize, owned: usize) -> i64 {
@@ -282,12 +295,13 @@ impl Pricing<'_> {
     /// One pass around the ring. For each state after each partition, `back` gets the member that is no longer
     /// remembered. Only the cheapest path to each state is kept, with its shares, so with [`Steering::Pull`] the result
     /// is close to the optimum but not always optimal.
-    fn pass(&self, round: usize, pasts: &mut Pasts, mut back: Option<&mut Vec<u8>>) {
+    fn pass(&self, round: usize, pasts: &mut CheapestPaths, mut back: Option<&mut Vec<u8>>) {
         let count = self.prices.len();
         let leading = self.states / count;
         let pulled = self.steering == Steering::Pull;
         let mut prices = vec![0; count];
-        let mut next = Pasts { costs: pasts.costs.clone(), owned: pasts.owned.clone() };
+        let mut next = CheapestPaths { costs: pasts.costs.clone(), owned: pasts.owned.clone() };
+
         for step in 0..self.problem.partitions {
             let place = round * self.problem.partitions + step;
             if !pulled {
@@ -295,6 +309,7 @@ impl Pricing<'_> {
                     *price = self.price(place, member, 0);
                 }
             }
+
             for state in 0..self.states {
                 let (kept, member) = (state / count, state % count);
                 let mut best = (i64::MAX, 0usize);
@@ -311,6 +326,7 @@ impl Pricing<'_> {
                         best = (cost, first);
                     }
                 }
+
                 next.costs[state] = best.0;
                 if best.0 < i64::MAX {
                     let before = best.1 * leading + kept;
@@ -344,7 +360,7 @@ impl Pricing<'_> {
 
     /// The state that the cheapest endless sequence has at partition 0.
     fn natural_beginning(&self) -> usize {
-        let mut pasts = Pasts::new(self, None);
+        let mut pasts = CheapestPaths::new(self, None);
         self.pass(0, &mut pasts, None);
         let mut back = Vec::with_capacity(self.states * self.problem.partitions);
         self.pass(1, &mut pasts, Some(&mut back));
@@ -353,7 +369,7 @@ impl Pricing<'_> {
 
     /// The cheapest sequence that was found which ends in the state `beginning` where it began.
     fn cheapest(&self, beginning: usize) -> Option<Vec<u16>> {
-        let mut pasts = Pasts::new(self, Some(beginning));
+        let mut pasts = CheapestPaths::new(self, Some(beginning));
         let mut back = Vec::with_capacity(self.states * self.problem.partitions);
         self.pass(0, &mut pasts, Some(&mut back));
         if pasts.costs[beginning] == i64::MAX {

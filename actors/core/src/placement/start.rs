@@ -30,6 +30,8 @@ fn quotas(problem: &Problem, owners: &[u16], locations: Option<&[u16]>) -> Vec<u
     for owner in owners.iter().filter(|owner| **owner != NOBODY) {
         owned[usize::from(*owner)] += 1;
     }
+
+    // How many of the larger quotas each location can use.
     let mut room = vec![usize::MAX; problem.locations];
     if let Some(locations) = locations {
         room.fill(0);
@@ -41,6 +43,7 @@ fn quotas(problem: &Problem, owners: &[u16], locations: Option<&[u16]>) -> Vec<u
             *room = room.saturating_sub(problem.floor);
         }
     }
+
     let mut by_owned: Vec<usize> = (0..problem.nodes()).collect();
     by_owned.sort_by_key(|node| (Reverse(owned[*node]), *node));
     let mut quotas = vec![problem.floor; problem.nodes()];
@@ -70,13 +73,14 @@ fn release(problem: &Problem, quotas: &[usize], owners: &mut [u16]) {
     if total == 0 {
         return;
     }
-    let look = (q / total / 2).max(1);
+
+    let lookahead = (q / total / 2).max(1);
     let mut due = 0;
     for partition in 0..q {
         due += total;
         if due >= q {
             // The most urgent partition within reach, by the owner's surplus in relation to its remaining partitions.
-            let chosen = (partition..(partition + look).min(q))
+            let chosen = (partition..(partition + lookahead).min(q))
                 .filter(|at| owners[*at] != NOBODY && surplus[usize::from(owners[*at])] > 0)
                 .max_by(|a, b| {
                     let (x, y) = (usize::from(owners[*a]), usize::from(owners[*b]));
@@ -97,6 +101,8 @@ fn release(problem: &Problem, quotas: &[usize], owners: &mut [u16]) {
             ahead[owner] = ahead[owner].saturating_sub(1);
         }
     }
+
+    // Release any surplus that the evenly spaced pass has left.
     for partition in (0..q).rev() {
         let owner = owners[partition];
         if owner != NOBODY && surplus[usize::from(owner)] > 0 {
@@ -112,6 +118,7 @@ fn fill(problem: &Problem, quotas: &[usize], owners: &mut [u16], locations: Opti
     for owner in owners.iter().filter(|owner| **owner != NOBODY) {
         missing[usize::from(*owner)] -= 1;
     }
+
     // In order of preference if none causes a repeat, so that the first such node can be chosen.
     let mut takers: BTreeSet<(Reverse<usize>, usize, u16)> = (0..problem.nodes() as u16)
         .filter(|node| missing[usize::from(*node)] > 0)
@@ -121,6 +128,7 @@ fn fill(problem: &Problem, quotas: &[usize], owners: &mut [u16], locations: Opti
         if owners[partition] != NOBODY {
             continue;
         }
+
         let mut chosen = None;
         for taker in &takers {
             let disturbs = disturbance(problem, owners, locations, partition, taker.2);
@@ -131,6 +139,7 @@ fn fill(problem: &Problem, quotas: &[usize], owners: &mut [u16], locations: Opti
                 break;
             }
         }
+
         let Some((_, taker)) = chosen else { return };
         takers.remove(&taker);
         let (Reverse(missing), _, node) = taker;

@@ -27,6 +27,7 @@ pub(super) fn fewest(
     if (most[0] + 1) * (most[1] + 1) > SHARES_MAX {
         return None;
     }
+
     let mut fewest: Option<i64> = None;
     for first in 0..=most[0] {
         for second in 0..=most[1] {
@@ -38,6 +39,7 @@ pub(super) fn fewest(
             // The locations that must have three others in a row somewhere.
             let stuck: [bool; 3] =
                 std::array::from_fn(|at| nodes[at] == 2 && node_window >= 4 && shares[at] % 2 == 1);
+
             let least = shares.iter().max()? - shares.iter().min()?;
             let end = fewest.unwrap_or(CHANGES_MAX as i64 + 1);
             fewest = (least..end)
@@ -45,6 +47,7 @@ pub(super) fn fewest(
                 .or(fewest);
         }
     }
+
     fewest.map(|changes| 2 * changes as usize)
 }
 

@@ -237,7 +237,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_is_late_elsewhere_is_asked_after_those_that_would_do_as_well() {
+    fn late_node_is_asked_last_among_equal_replicas() {
         let late = NodeId([1; 16]);
         let roles = [Role::Primary, Role::Primary, Role::Fallback];
         let mut coordination = Coordination::new(&preflist(&roles), |node| node == late);

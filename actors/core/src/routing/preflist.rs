@@ -116,9 +116,11 @@ impl RingView {
                 name: Arc::from(state.name_of(node)),
             })
             .collect();
+
         let place = |id: NodeId| nodes.binary_search_by_key(&id, |n| n.node).unwrap_or_default();
         // A cluster has at most 8192 members, so an index fits into 16 bits.
         let holders = state.ownership().iter().map(|p| place(p.holder) as u16).collect();
+
         let names: BTreeSet<&String> = state.reports().values().flat_map(|report| &report.services).collect();
         let services = names
             .into_iter()
@@ -130,6 +132,7 @@ impl RingView {
                 (name.clone(), nodes.iter().map(can).collect())
             })
             .collect();
+
         Self { me, state, nodes, holders, services, incomplete, completeness_epoch: 0 }
     }
 

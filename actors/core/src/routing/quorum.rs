@@ -458,8 +458,8 @@ impl ReadQuorum {
         }
         let mut order: SmallVec<[usize; 5]> = (0..places.len()).collect();
         order.sort_by_key(|place| places.get(*place).map(|p| (!p.primary, p.node != me)));
-        let (asked, answers) =
-            (places.iter().map(|_| false).collect(), places.iter().map(|_| None).collect());
+        let asked = places.iter().map(|_| false).collect();
+        let answers = places.iter().map(|_| None).collect();
         Ok(Self {
             rules,
             places,
@@ -491,6 +491,7 @@ impl ReadQuorum {
         if complete >= self.rules.r && primaries >= self.rules.pr && self.confirmed_by_nodes(answered) {
             return ReadStep::Done { degraded: false };
         }
+
         let (waiting, _) = self.count(|asked, answer| asked && answer.is_none());
         let (_, hopeful_primaries) =
             self.count(|asked, answer| asked && (answer.is_none() || answered(answer)));
@@ -501,9 +502,12 @@ impl ReadQuorum {
         if enough && wanted_anywhere && (!self.nobody_left || self.hinted.is_some()) {
             return ReadStep::Wait;
         }
+
         if let Some(replica) = self.ask_another(enough && nodes) {
             return ReadStep::Ask(replica);
         }
+
+        // No suitable replica is left to ask: the read fails, or goes on as a degraded read.
         if !nodes {
             let needed = self.rules.node_confirms.unwrap_or(0);
             let up = self.nodes_of(|answer| answer.is_none() || answered(answer));
@@ -514,6 +518,7 @@ impl ReadQuorum {
             let too_few = Refusal::Replicas { needed, up: replied + waiting };
             return ReadStep::Ended(self.last_refusal.clone().unwrap_or(too_few));
         }
+
         match self.hinted {
             None => ReadStep::AskHinted,
             Some(hinted) if waiting > 0 || self.hinted_answered < hinted => ReadStep::Wait,

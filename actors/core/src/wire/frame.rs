@@ -134,13 +134,13 @@ pub enum FrameError {
 }
 
 /// Truncates the buffer to its former length unless the frame is complete, even if the encoder panics.
-struct Unfinished<'a> {
+struct TruncateGuard<'a> {
     out: &'a mut Vec<u8>,
     start: usize,
     complete: bool,
 }
 
-impl Drop for Unfinished<'_> {
+impl Drop for TruncateGuard<'_> {
     fn drop(&mut self) {
         if !self.complete {
             self.out.truncate(self.start);
@@ -176,7 +176,7 @@ pub fn begin_into(
     head[7..9].copy_from_slice(&header.version.to_be_bytes());
     head[9..17].copy_from_slice(&header.request.to_be_bytes());
     head[17..21].copy_from_slice(&header.remaining_ms.to_be_bytes());
-    let mut unfinished = Unfinished { out, start, complete: false };
+    let mut unfinished = TruncateGuard { out, start, complete: false };
     unfinished.out.extend_from_slice(&head);
     body(unfinished.out)?;
     let Some(body_bytes) = unfinished.out.len().checked_sub(start + HEADER_BYTES) else {
@@ -217,11 +217,13 @@ impl FrameDecoder {
         if buffer.len() < frame_bytes {
             return Ok(None);
         }
+
         let mut frame = buffer.split_to(frame_bytes).freeze();
         let (checked, trailer) = frame.split_at(frame_bytes - TRAILER_BYTES);
         if crc32c::crc32c(checked).to_be_bytes() != *trailer {
             return Err(FrameError::Checksum);
         }
+
         let kind = FrameKind::from_number(checked[4]).ok_or(FrameError::Kind(checked[4]))?;
         let mut rest = &checked[5..HEADER_BYTES];
         let header = FrameHeader {
@@ -231,6 +233,7 @@ impl FrameDecoder {
             request: rest.get_u64(),
             remaining_ms: rest.get_u32(),
         };
+
         frame.truncate(frame_bytes - TRAILER_BYTES);
         frame.advance(HEADER_BYTES);
         Ok(Some(Frame { header, body: frame }))

@@ -26,7 +26,7 @@ pub const FEATURE_PARTS: u64 = 1;
 pub const FEATURE_REPEATED_COMMANDS: u64 = 1 << 1;
 /// A feature bit: the size of a ring need not be a power of two.
 pub const FEATURE_ANY_RING_SIZE: u64 = 1 << 4;
-/// A bit in the greeting alone: the connection replaces one that still works, which is to be used up.
+/// A bit used only in the handshake: this connection replaces a working one, which is to be drained.
 pub const FEATURE_RENEWAL: u64 = 1 << 5;
 /// A feature bit: the node passes on requests to other nodes.
 pub const FEATURE_RELAY: u64 = 1 << 6;
@@ -334,7 +334,9 @@ impl HandshakeRefusal {
 /// Decides whether `local` accepts a connection from the node that sent `hello`. A guest need not be a member and may
 /// belong to any cluster; its requests are checked where they are served.
 pub fn judge(local: &Local, hello: &Hello, member: MemberCheck) -> Result<Agreed, HandshakeRefusal> {
-    let (name, theirs) = (|| local.name.clone(), || hello.name.clone());
+    let name = || local.name.clone();
+    let theirs = || hello.name.clone();
+
     let protocol = local.protocol_max.min(hello.protocol_max);
     if protocol < local.protocol_min.max(hello.protocol_min) {
         return Err(HandshakeRefusal::Protocol {
@@ -343,6 +345,7 @@ pub fn judge(local: &Local, hello: &Hello, member: MemberCheck) -> Result<Agreed
             theirs: (hello.protocol_min, hello.protocol_max),
         });
     }
+
     if hello.node == local.node {
         return Err(HandshakeRefusal::Ourselves { name: name() });
     }
@@ -351,6 +354,7 @@ pub fn judge(local: &Local, hello: &Hello, member: MemberCheck) -> Result<Agreed
     {
         return Err(HandshakeRefusal::OtherNode { name: name(), node: local.node, meant });
     }
+
     let agreed = Agreed { protocol, features: local.features & hello.features };
     // That node could not decode the `Welcome`.
     if hello.features & FEATURE_ANY_RING_SIZE == 0 && !u32::from(local.ring_size).is_power_of_two() {
@@ -360,9 +364,11 @@ pub fn judge(local: &Local, hello: &Hello, member: MemberCheck) -> Result<Agreed
             theirs: theirs(),
         });
     }
+
     if hello.purpose == Purpose::Guest {
         return Ok(agreed);
     }
+
     if member == MemberCheck::Removed {
         return Err(HandshakeRefusal::Removed { theirs: theirs() });
     }
@@ -383,6 +389,7 @@ pub fn judge(local: &Local, hello: &Hello, member: MemberCheck) -> Result<Agreed
     if member == MemberCheck::Unknown {
         return Err(HandshakeRefusal::NotMember { name: name(), theirs: theirs() });
     }
+
     if hello.node > local.node && hello.purpose != Purpose::Transfer {
         return Err(HandshakeRefusal::Direction { name: name(), theirs: theirs() });
     }

@@ -28,7 +28,7 @@ fn travels_in_parts(kind: FrameKind) -> bool {
 
 /// An outgoing message in parts.
 #[derive(Clone, Debug)]
-struct Parted {
+struct OutgoingMessage {
     header: FrameHeader,
     number: u64,
     body: Bytes,
@@ -38,7 +38,7 @@ struct Parted {
     deadline: Option<Duration>,
 }
 
-impl Parted {
+impl OutgoingMessage {
     fn left(&self) -> usize {
         self.body.len() - self.at
     }
@@ -91,11 +91,11 @@ fn milliseconds(time: Duration) -> u32 {
 #[derive(Clone, Debug, Default)]
 pub struct PartedOut {
     /// The messages in progress, of which each sends one part in turn.
-    under_way: VecDeque<Parted>,
+    under_way: VecDeque<OutgoingMessage>,
     /// The total length of the messages in progress.
     announced_bytes: usize,
     /// The other messages in order of arrival.
-    waiting: VecDeque<Parted>,
+    waiting: VecDeque<OutgoingMessage>,
     /// The total length of all messages. A message counts until its last part is sent.
     bytes: usize,
     last_number: u64,
@@ -118,13 +118,14 @@ impl PartedOut {
         self.last_number += 1;
         self.bytes += body.len();
         let number = self.last_number;
-        self.waiting.push_back(Parted { header, number, body, at: 0, announced: false, deadline });
+        self.waiting.push_back(OutgoingMessage { header, number, body, at: 0, announced: false, deadline });
     }
 
     /// Appends frames until they take `bytes_max` or more, or nothing is left to send. Returns the number of frames.
     /// Messages whose deadline has passed are abandoned first.
     pub fn fill(&mut self, out: &mut Vec<u8>, bytes_max: usize, now: Duration) -> u64 {
-        let (mut frames, start) = (self.give_up(out, now), out.len());
+        let mut frames = self.give_up(out, now);
+        let start = out.len();
         while out.len() - start < bytes_max {
             self.begin();
             let Some(mut parted) = self.under_way.pop_front() else { break };
@@ -227,7 +228,7 @@ pub enum PartsError {
 }
 
 #[derive(Clone, Debug)]
-struct Unfinished {
+struct IncomingMessage {
     header: FrameHeader,
     length: usize,
     body: Vec<u8>,
@@ -237,7 +238,7 @@ struct Unfinished {
 /// The incoming messages in parts in one direction of a connection.
 #[derive(Clone, Debug, Default)]
 pub struct PartedIn {
-    unfinished: BTreeMap<u64, Unfinished>,
+    unfinished: BTreeMap<u64, IncomingMessage>,
     announced_bytes: usize,
 }
 
@@ -262,7 +263,7 @@ impl PartedIn {
     pub fn take(&mut self, frame: Frame, now: Duration) -> Result<Option<Frame>, PartsError> {
         let number = frame.header.request;
         match frame.header.kind {
-            FrameKind::Large => self.announced(frame, now).map(|()| None),
+            FrameKind::Large => self.on_announcement(frame, now).map(|()| None),
             FrameKind::Part => self.part(number, &frame.body, now),
             FrameKind::Abandoned => match self.unfinished.remove(&number) {
                 Some(message) => {
@@ -275,7 +276,7 @@ impl PartedIn {
         }
     }
 
-    fn announced(&mut self, frame: Frame, now: Duration) -> Result<(), PartsError> {
+    fn on_announcement(&mut self, frame: Frame, now: Duration) -> Result<(), PartsError> {
         let Frame { mut header, mut body } = frame;
         if body.len() != ANNOUNCEMENT_BYTES {
             return Err(PartsError::Announcement);
@@ -283,19 +284,23 @@ impl PartedIn {
         header.kind = FrameKind::from_number(body.get_u8())
             .filter(|kind| travels_in_parts(*kind))
             .ok_or(PartsError::Announcement)?;
-        let (number, length) = (body.get_u64(), body.get_u32() as usize);
+        let number = body.get_u64();
+        let length = body.get_u32() as usize;
+
         if length == 0 || length > MESSAGE_BYTES_MAX {
             return Err(PartsError::TooLarge { limit: MESSAGE_BYTES_MAX, found: length });
         }
         if self.unfinished.contains_key(&number) {
             return Err(PartsError::Twice(number));
         }
-        let (unfinished, bytes) = (self.unfinished.len(), self.announced_bytes);
+        let unfinished = self.unfinished.len();
+        let bytes = self.announced_bytes;
         if unfinished >= PARTED_MESSAGES_MAX || bytes + length > PARTED_BYTES_MAX {
             return Err(PartsError::TooMany { unfinished, bytes });
         }
+
         self.announced_bytes += length;
-        self.unfinished.insert(number, Unfinished { header, length, body: Vec::new(), announced: now });
+        self.unfinished.insert(number, IncomingMessage { header, length, body: Vec::new(), announced: now });
         Ok(())
     }
 
@@ -308,6 +313,7 @@ impl PartedIn {
         if found > message.length {
             return Err(PartsError::TooMuch { number, announced: message.length, found });
         }
+
         if message.body.capacity() < found {
             // Memory grows with the received bytes, not with the announcement, and never beyond the announced length.
             let room = (2 * message.body.capacity()).clamp(found, message.length.max(found));
@@ -317,9 +323,12 @@ impl PartedIn {
         if found < message.length {
             return Ok(None);
         }
-        let Some(Unfinished { mut header, length, body, announced }) = self.unfinished.remove(&number) else {
+
+        let Some(IncomingMessage { mut header, length, body, announced }) = self.unfinished.remove(&number)
+        else {
             return Ok(None);
         };
+        debug_assert!(body.len() == length, "a reassembled message must have its announced length");
         self.announced_bytes -= length;
         if header.remaining_ms > 0 {
             let remaining = Duration::from_millis(u64::from(header.remaining_ms));

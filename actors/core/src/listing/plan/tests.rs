@@ -46,7 +46,7 @@ fn cluster(exponents: std::ops::RangeInclusive<u32>) -> impl Strategy<Value = Cl
 
 proptest! {
     #[test]
-    fn each_partition_is_answered_for_once_by_a_vnode_that_has_it_and_can_be_asked(
+    fn each_partition_is_covered_once_by_an_eligible_vnode(
         cluster in cluster(3..=12), rotation: u64,
     ) {
         let plan = cluster.plan(rotation);
@@ -81,7 +81,7 @@ proptest! {
     }
 
     #[test]
-    fn where_a_plan_begins_changes_its_size_by_one_at_most_and_never_what_it_covers(cluster in cluster(3..=7)) {
+    fn rotation_keeps_coverage_and_changes_size_by_at_most_one(cluster in cluster(3..=7)) {
         let plans: Vec<Plan> = (0..cluster.size.count() as u64).map(|offset| cluster.plan(offset)).collect();
         let sizes: Vec<usize> = plans.iter().map(|plan| plan.parts.len()).collect();
         let (least, most) = (sizes.iter().min().unwrap(), sizes.iter().max().unwrap());

@@ -48,7 +48,7 @@ fn with_everybody_up_the_list_is_the_primaries_in_ring_order() {
 }
 
 #[test]
-fn a_node_that_is_down_is_stood_in_for_by_the_next_that_has_no_replica() {
+fn fallback_is_the_next_node_without_a_replica() {
     let list = view(0, &STRIPES, &[0, 1, 3]).preflist(CHAT, &hash_at(1), 3);
     assert_eq!(shown(&list), [(1, 1, Role::Primary), (2, 0, Role::Fallback), (3, 3, Role::Primary)]);
     assert_eq!(list[1].possession.holder, id(2), "with the owner's partition");
@@ -120,7 +120,7 @@ fn with_too_few_nodes_one_is_used_twice_and_alone_it_takes_all() {
 }
 
 #[test]
-fn a_node_that_does_not_run_the_service_is_as_good_as_down_for_it() {
+fn node_without_the_service_counts_as_down() {
     let list = view(0, &STRIPES, &[0, 1, 2, 3]).preflist("kv", &hash_at(1), 3);
     assert!(list.is_empty(), "nobody runs it: nobody can be asked");
 }

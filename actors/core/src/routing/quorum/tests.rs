@@ -82,7 +82,7 @@ fn two_acknowledgements_of_one_machine_are_not_two_copies() {
 }
 
 #[test]
-fn a_replica_that_moved_to_a_node_that_has_one_already_is_no_second_copy() {
+fn replicas_relocated_to_one_node_count_as_one_copy() {
     let mut write = WriteQuorum::new(rules(QuorumOptions::default()), &three()).unwrap();
     assert_eq!(write.answer(0, DONE), None);
     write.relocate(1, NodeId([1; 16]), true);
@@ -96,7 +96,7 @@ fn a_replica_that_moved_to_a_node_that_has_one_already_is_no_second_copy() {
 }
 
 #[test]
-fn if_all_replicas_end_up_on_one_node_that_is_enough_unless_nodes_were_asked_for() {
+fn one_remaining_node_is_enough_unless_node_confirms_is_set() {
     let strict = QuorumOptions { node_confirms: Some(2), ..Default::default() };
     for (options, verdict) in [(QuorumOptions::default(), Verdict::Done), (strict, Verdict::Unknown)] {
         let mut write = WriteQuorum::new(rules(options), &three()).unwrap();
