@@ -82,7 +82,7 @@ pub struct NodeBuilder {
 }
 
 impl NodeBuilder {
-    /// As [`Self::service`], for a module that many clusters do not use: until somebody does, it takes no room.
+    /// As [`Self::service`], for a module that many clusters do not use: its keyspaces are created on first use.
     #[doc(hidden)]
     pub fn rare_service<V: Vnode>(self, config: V::Config) -> Self {
         let mut builder = self.service::<V>(config);
@@ -248,6 +248,7 @@ impl Node {
             agent.post_control(AgentMessage::Leave(done));
             let _ = tokio::time::timeout(patience, left).await;
         }
+
         let all = async {
             for hosted in self.hosted.iter() {
                 hosted.stop().await;
@@ -256,6 +257,7 @@ impl Node {
         if tokio::time::timeout(patience, all).await.is_err() {
             tracing::warn!("some vnodes did not stop in {patience:?}");
         }
+
         if let Some(network) = self.core.network() {
             network.close().await;
         }
@@ -265,6 +267,8 @@ impl Node {
             self.identity.stopped_in_peace = true;
             self.identity.keep(directory)?;
         }
+
+        // Drop the references that the parts hold to the node, so that it can be freed.
         self.core.started.store(None);
         self.core.calls.end();
         self.core.handoff_manager.store(None);

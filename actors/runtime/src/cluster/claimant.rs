@@ -28,7 +28,7 @@ const CLAIMANT_WITHIN: Duration = Duration::from_secs(20);
 const CHANGE_WITHIN: Duration = Duration::from_secs(15);
 /// How long a plan waits until joining nodes are seen as up. They may have asked another member a moment ago.
 const JOINER_HEARD_WITHIN: Duration = Duration::from_secs(3);
-const JOINER_LOOK_PAUSE: Duration = Duration::from_millis(20);
+const JOINER_POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// How many times a plan is computed again because the state has changed meanwhile.
 const PLAN_ATTEMPTS_MAX: usize = 5;
 
@@ -86,7 +86,8 @@ pub(crate) fn refuse_if_up(
     if other != node.id && view.availability(other) == Availability::Down {
         return Ok(());
     }
-    let (name, me) = (view.name(other), &node.name);
+    let name = view.name(other);
+    let me = &node.name;
     let detail = format!("{name} is not down as node {me} sees it: stop it first, or {instead}");
     Err(AdministrationRefusal::new("node-is-up", detail))
 }
@@ -128,9 +129,11 @@ pub(crate) async fn administer(
             "no member is valid and not marked down, so none can act for the cluster: start one that was marked down",
         ));
     };
+
     if claimant == node.id {
         return carry_out(node, ring_manager, command).await;
     }
+
     let name = state.name_of(claimant);
     let unreachable = |why: String| {
         AdministrationRefusal::new(
@@ -144,6 +147,7 @@ pub(crate) async fn administer(
     let Some(network) = node.network() else {
         return Err(unreachable("this node has no cluster address".to_owned()));
     };
+
     let asked = ClaimantRequest { state: ClusterState::clone(&state), command };
     let encode = |out: &mut Vec<u8>| codec::encode_into(&asked, out);
     let (channel, family) = (Channel::Control, families::ADMINISTRATION);
@@ -162,6 +166,7 @@ pub(crate) async fn administer(
         Err(error) => return Err(unreachable(error.to_string())),
     };
     let response: ClaimantReply = codec::decode(&body).map_err(|error| unreachable(error.to_string()))?;
+
     // Merge the claimant's state, so that the result of the request is visible at this node.
     let theirs = response.state;
     let _ = change(ring_manager, move |ours| {
@@ -212,6 +217,7 @@ pub(crate) async fn serve(
             }
         }
     };
+
     let state = ClusterState::clone(node.ring.load().state());
     let response = ClaimantReply { state, outcome };
     let _ = respond.reply(families::VERSION, |out| codec::encode_into(&response, out));
@@ -255,18 +261,25 @@ async fn carry_out(node: &Arc<NodeCore>, ring_manager: &Postbox<RingManager>, co
             .await
         }
         Command::Plan | Command::ShownPlan | Command::Commit => {
-            return plan_and(node, ring_manager, &command).await;
+            return run_plan_command(node, ring_manager, &command).await;
         }
     };
+
     staged.map(|_| None)
 }
 
 /// Computes the plan on the pool, and carries out the request with it unless the state has changed meanwhile.
-async fn plan_and(node: &Arc<NodeCore>, ring_manager: &Postbox<RingManager>, command: &Command) -> Outcome {
+async fn run_plan_command(
+    node: &Arc<NodeCore>,
+    ring_manager: &Postbox<RingManager>,
+    command: &Command,
+) -> Outcome {
     let me = node.id;
     for _ in 0..PLAN_ATTEMPTS_MAX {
         let state = change(ring_manager, |_| Ok(())).await?;
-        let (planner, stamp) = (state.clone(), state.stamp());
+        let planner = state.clone();
+        let stamp = state.stamp();
+
         // A member may have come back since its forced removal was staged, with the data that it would lose.
         for (lost, kind) in state.staging().changes.keys().filter(|(_, kind)| kind.is_forced()) {
             let staged = format!(
@@ -276,6 +289,7 @@ async fn plan_and(node: &Arc<NodeCore>, ring_manager: &Postbox<RingManager>, com
             );
             refuse_if_up(node, *lost, &staged)?;
         }
+
         let plan = node
             .spawner
             .on_pool_for(move || planner.plan())
@@ -285,10 +299,11 @@ async fn plan_and(node: &Arc<NodeCore>, ring_manager: &Postbox<RingManager>, com
         if *command != Command::ShownPlan {
             wait_for_joiners(node, &state, &plan).await;
         }
+
         let view = node.ring.load_full();
         let is_down = |member| view.availability(member) == Availability::Down;
         let mut status = plan_status(&state, &plan, node.quorum.n_val);
-        status.warnings.extend(given_to_the_absent(&state, &plan, &is_down));
+        status.warnings.extend(down_target_warnings(&state, &plan, &is_down));
         if *command == Command::ShownPlan {
             return match state.staging().shown() {
                 Some(shown) if shown == plan.digest => Ok(Some(status)),
@@ -298,16 +313,20 @@ async fn plan_and(node: &Arc<NodeCore>, ring_manager: &Postbox<RingManager>, com
                 )),
             };
         }
+
         let commits = *command == Command::Commit;
         let absent = admitted(&state, &plan).find(|joiner| is_down(*joiner));
         if let Some(joiner) = absent.filter(|_| commits) {
-            let (name, me) = (state.name_of(joiner), &node.name);
+            let name = state.name_of(joiner);
+            let me = &node.name;
             let detail = format!(
                 "{name} is to join and is down as node {me} sees it. Nothing was done: start it and commit again, or \
                  leave it out with 'ringwork cluster leave {name}' and plan again"
             );
             return Err(AdministrationRefusal::new("joiner-is-down", detail));
         }
+
+        // The plan applies only to the state that it was computed from. If that has changed, plan again.
         let (sender, receiver) = oneshot::channel();
         let changed = change(ring_manager, move |state| {
             let same = state.stamp() == stamp;
@@ -328,6 +347,7 @@ async fn plan_and(node: &Arc<NodeCore>, ring_manager: &Postbox<RingManager>, com
             return Ok(Some(status));
         }
     }
+
     Err(AdministrationRefusal::new(
         "plan-changed",
         "the cluster changes faster than a plan is made; try again",
@@ -345,7 +365,7 @@ fn admitted<'a>(state: &'a ClusterState, plan: &'a Plan) -> impl Iterator<Item =
 async fn wait_for_joiners(node: &NodeCore, state: &ClusterState, plan: &Plan) {
     let heard = async {
         while !admitted(state, plan).all(|joiner| node.ring.load().availability(joiner) == Availability::Up) {
-            tokio::time::sleep(JOINER_LOOK_PAUSE).await;
+            tokio::time::sleep(JOINER_POLL_INTERVAL).await;
         }
     };
     // Joining nodes that are not up by then cause a warning and are not admitted.
@@ -353,7 +373,7 @@ async fn wait_for_joiners(node: &NodeCore, state: &ClusterState, plan: &Plan) {
 }
 
 /// Warnings about partitions that a plan gives to members that are down.
-fn given_to_the_absent(state: &ClusterState, plan: &Plan, is_down: &dyn Fn(NodeId) -> bool) -> Vec<String> {
+fn down_target_warnings(state: &ClusterState, plan: &Plan, is_down: &dyn Fn(NodeId) -> bool) -> Vec<String> {
     let mut given: BTreeMap<NodeId, usize> = BTreeMap::new();
     for (_, _, to) in plan.moves.iter().filter(|(_, _, to)| is_down(*to)) {
         *given.entry(*to).or_default() += 1;
@@ -386,6 +406,7 @@ pub(crate) async fn claim_anew(
         .await
         .map_err(|_| AdministrationRefusal::new("overloaded", "the worker pool is full"))?
         .map_err(refusal)?;
+
     let commit = move |state: &mut ClusterState| {
         if !state.wishes_to_removed(me) {
             return Err(ChangeRefusal {
@@ -432,6 +453,7 @@ fn plan_status(state: &ClusterState, plan: &Plan, n_val: usize) -> PlanStatus {
         counts
     };
     let (before, after) = (count(state.target().owners()), count(&plan.claim.owners));
+
     let shares = plan
         .statuses
         .iter()
@@ -442,6 +464,7 @@ fn plan_status(state: &ClusterState, plan: &Plan, n_val: usize) -> PlanStatus {
             after: after.get(node).copied().unwrap_or(0),
         })
         .collect();
+
     let violations = &plan.claim.violations;
     PlanStatus {
         digest: plan.digest.iter().map(|byte| format!("{byte:02x}")).collect(),
@@ -486,6 +509,7 @@ fn warnings(state: &ClusterState, plan: &Plan) -> Vec<String> {
             if claiming == 1 { "" } else { "s" }
         ));
     }
+
     let partitions = state.size().count();
     if claiming > partitions {
         warnings.push(format!(
@@ -493,6 +517,7 @@ fn warnings(state: &ClusterState, plan: &Plan) -> Vec<String> {
             claiming - partitions
         ));
     }
+
     let places: Vec<&Option<String>> = plan
         .statuses
         .iter()
@@ -503,11 +528,13 @@ fn warnings(state: &ClusterState, plan: &Plan) -> Vec<String> {
     if unnamed > 0 && unnamed < places.len() {
         warnings.push(format!("{unnamed} nodes have no location; each counts as one of its own"));
     }
+
     for (node, status) in &plan.statuses {
         if matches!(status, Status::Down(_)) {
             warnings.push(format!("{} is marked down and keeps its share", state.name_of(*node)));
         }
     }
+
     if plan.claim.exhausted {
         warnings
             .push("the ring is large: this is the best that was found in time, not the best there is".into());
@@ -531,6 +558,7 @@ fn losses(state: &ClusterState, plan: &Plan, n_val: usize) -> Vec<String> {
             lost.join(", ")
         ));
     }
+
     if !plan.forced.is_empty() {
         losses.push(format!(
             "{} partitions are taken from nodes that will not return: their new holders begin without data, and get \
@@ -538,6 +566,7 @@ fn losses(state: &ClusterState, plan: &Plan, n_val: usize) -> Vec<String> {
             plan.forced.len()
         ));
     }
+
     let windows = state.windows_lost(&plan.forced, n_val);
     if windows > 0 && !plan.forced.is_empty() {
         let size = state.size();
@@ -594,7 +623,7 @@ mod tests {
         joined(&mut state, 3);
         let warnings = |state: &ClusterState, down: &[u8]| {
             let down: Vec<NodeId> = down.iter().map(|n| id(*n)).collect();
-            given_to_the_absent(state, &state.plan().unwrap(), &|node| down.contains(&node))
+            down_target_warnings(state, &state.plan().unwrap(), &|node| down.contains(&node))
         };
         assert_eq!(warnings(&state, &[]), [""; 0]);
         state.stage_replace(id(2), id(3), id(1)).unwrap();

@@ -74,7 +74,7 @@ fn holders(state: &ClusterState) -> u32 {
 
 /// Whether a cluster with this number of `holders` joins the other one: the smaller one joins the larger one, and of
 /// two equal ones that with the lower id, unless the other one does not look for clusters itself.
-fn goes_over(ours: (u32, ClusterId), theirs: (u32, ClusterId), they_seek: bool) -> bool {
+fn should_join(ours: (u32, ClusterId), theirs: (u32, ClusterId), they_seek: bool) -> bool {
     if they_seek { ours < theirs } else { ours.0 <= theirs.0 }
 }
 
@@ -111,6 +111,7 @@ pub(crate) async fn find_cluster(
 ) {
     let Some(network) = node.network() else { return };
     let begun = node.clock.moment();
+
     let holds_data = refuse_if_it_holds_data(&node).await.is_err_and(|why| why.code == "node-holds-data");
     if founds && holds_data && leads(&node, &network, &seeds).await {
         // The node has created the cluster before an earlier stop, and no other node has been admitted since.
@@ -118,14 +119,17 @@ pub(crate) async fn find_cluster(
             "this node is the first of its seeds, and goes on with the cluster that it has founded"
         );
         node.outside.store(false, Ordering::Relaxed);
-        return reunite(node, ring_manager, seeds).await;
+        return watch_for_other_clusters(node, ring_manager, seeds).await;
     }
-    let (mut pause, mut said) = (RETRY_MIN, Said::default());
+
+    let mut pause = RETRY_MIN;
+    let mut logged = RefusalLog::default();
     loop {
-        let Some(round) = ask_all(&node, &ring_manager, &network, &seeds, &mut said).await else { return };
+        let Some(round) = ask_all(&node, &ring_manager, &network, &seeds, &mut logged).await else { return };
         if round.joined {
-            return be_known(&node, &ring_manager, seeds.named).await;
+            return announce_until_admitted(&node, &ring_manager, seeds.named).await;
         }
+
         let waited = node.clock.moment().saturating_sub(begun);
         if founds && round.leads && !round.later && (round.silent.is_empty() || waited >= SILENCE_MAX) {
             if round.silent.is_empty() {
@@ -140,8 +144,9 @@ pub(crate) async fn find_cluster(
                 );
             }
             node.outside.store(false, Ordering::Relaxed);
-            return reunite(node, ring_manager, seeds).await;
+            return watch_for_other_clusters(node, ring_manager, seeds).await;
         }
+
         // Before that time is over, the first seed may still create the cluster.
         let left = SILENCE_MAX.saturating_sub(waited);
         tokio::time::sleep(if left.is_zero() { pause } else { pause.min(left) }).await;
@@ -151,15 +156,15 @@ pub(crate) async fn find_cluster(
 
 /// What has been logged about seeds that do not accept this node.
 #[derive(Default)]
-struct Said {
-    whys: BTreeMap<String, String>,
+struct RefusalLog {
+    reasons: BTreeMap<String, String>,
     trouble: Lasting,
 }
 
-impl Said {
+impl RefusalLog {
     /// Nodes that are started together do not all serve at once, so a refusal is only a warning if it lasts.
-    fn say(&mut self, node: &NodeCore, seed: &String, why: &String, waits_too: bool) {
-        let is_new = self.whys.get(seed) != Some(why);
+    fn record(&mut self, node: &NodeCore, seed: &String, why: &String, waits_too: bool) {
+        let is_new = self.reasons.get(seed) != Some(why);
         if waits_too {
             if is_new {
                 tracing::info!(seed, "the seed is in no cluster yet either");
@@ -170,7 +175,7 @@ impl Said {
             tracing::info!(seed, why, "the seed does not accept this node yet; retrying");
         }
         if is_new {
-            self.whys.insert(seed.clone(), why.clone());
+            self.reasons.insert(seed.clone(), why.clone());
         }
     }
 }
@@ -181,22 +186,26 @@ async fn ask_all(
     ring_manager: &Postbox<RingManager>,
     network: &Network,
     seeds: &Seeds,
-    said: &mut Said,
+    logged: &mut RefusalLog,
 ) -> Option<Round> {
     let mut round = Round::default();
     let mut waits_for = Vec::new();
     for (number, seed) in seeds.named.iter().enumerate() {
         // Whether any address has answered, and the reasons from addresses of other nodes.
-        let (mut heard, mut why, mut silence) = (false, None, String::new());
+        let mut heard = false;
+        let mut why = None;
+        let mut silence = String::new();
         let mut waits_too = false;
         let addresses = network.resolve(seed, ANSWER_WITHIN).await.unwrap_or_else(|error| {
             silence = format!("{seed} cannot be resolved: {error}");
             Vec::new()
         });
+
         for address in addresses {
             if node.is_stopping() {
                 return None;
             }
+
             // At its own address a node reaches itself, unless another node uses the address.
             if address == seeds.own
                 && matches!(network.who_answers(&address, ANSWER_WITHIN).await, Ok(Answering::Itself))
@@ -205,6 +214,7 @@ async fn ask_all(
                 heard = true;
                 continue;
             }
+
             let Err(NotJoined { why: kind, refusal }) =
                 enter(node, ring_manager, &address, Brings::Nothing).await
             else {
@@ -239,6 +249,7 @@ async fn ask_all(
             heard = true;
             why = Some(refusal.detail);
         }
+
         if !heard {
             // A node may be unable to reach itself at the address that other nodes use.
             if *seed == seeds.own {
@@ -248,11 +259,13 @@ async fn ask_all(
             round.silent.push(seed.clone());
             why = Some(silence);
         }
+
         if let Some(why) = why {
-            said.say(node, seed, &why, waits_too);
+            logged.record(node, seed, &why, waits_too);
             waits_for.push(why);
         }
     }
+
     node.founding.set_waits_for(waits_for.join("; "));
     Some(round)
 }
@@ -279,17 +292,19 @@ pub(crate) async fn go_on(node: Arc<NodeCore>, ring_manager: Postbox<RingManager
     let Some(network) = node.network() else { return };
     let alone = holds_everything(node.ring.load().state(), node.id);
     if alone && !seeds.named.is_empty() && leads(&node, &network, &seeds).await {
-        reunite(node, ring_manager, seeds).await;
+        watch_for_other_clusters(node, ring_manager, seeds).await;
     }
 }
 
 /// Looks for seeds of this node, which has created its cluster, that are in another cluster.
-async fn reunite(node: Arc<NodeCore>, ring_manager: Postbox<RingManager>, seeds: Seeds) {
+async fn watch_for_other_clusters(node: Arc<NodeCore>, ring_manager: Postbox<RingManager>, seeds: Seeds) {
     let Some(network) = node.network() else { return };
     node.founding.set_seeks(true);
-    let mut said = BTreeMap::new();
+
+    let mut logged = BTreeMap::new();
     loop {
         tokio::time::sleep(REUNION_INTERVAL).await;
+
         let mut all_here = true;
         for seed in seeds.named.iter().cloned().chain(node.founding.invited()) {
             for address in network.resolve(&seed, ANSWER_WITHIN).await.unwrap_or_default() {
@@ -304,13 +319,22 @@ async fn reunite(node: Arc<NodeCore>, ring_manager: Postbox<RingManager>, seeds:
                     Err(_) => all_here = false,
                     Ok(Answering::Other(there)) => {
                         all_here = false;
-                        match go_over(&node, &ring_manager, &network, &address, there.cluster, &seeds).await {
+                        match join_other_cluster(
+                            &node,
+                            &ring_manager,
+                            &network,
+                            &address,
+                            there.cluster,
+                            &seeds,
+                        )
+                        .await
+                        {
                             Ok(true) => {
                                 node.founding.set_seeks(false);
-                                return be_known(&node, &ring_manager, seeds.named).await;
+                                return announce_until_admitted(&node, &ring_manager, seeds.named).await;
                             }
                             Ok(false) => {}
-                            Err(why) if said.get(&address) == Some(&why) => {}
+                            Err(why) if logged.get(&address) == Some(&why) => {}
                             Err(why) => {
                                 tracing::error!(
                                     seed,
@@ -318,13 +342,14 @@ async fn reunite(node: Arc<NodeCore>, ring_manager: Postbox<RingManager>, seeds:
                                     why,
                                     "a seed is a member of another cluster, which this node cannot join"
                                 );
-                                said.insert(address, why);
+                                logged.insert(address, why);
                             }
                         }
                     }
                 }
             }
         }
+
         if all_here {
             return node.founding.set_seeks(false);
         }
@@ -333,7 +358,7 @@ async fn reunite(node: Arc<NodeCore>, ring_manager: Postbox<RingManager>, seeds:
 
 /// Joins the cluster of the node at `address`, with all data of this node, if it is this cluster that has to join the
 /// other. Returns whether it has joined.
-async fn go_over(
+async fn join_other_cluster(
     node: &Arc<NodeCore>,
     ring_manager: &Postbox<RingManager>,
     network: &Network,
@@ -347,17 +372,19 @@ async fn go_over(
     // An earlier release does not answer this question. In that case this node asks to join, and is told if the other
     // node is in no cluster.
     let standing = asked.ok().and_then(|(_, answer)| codec::decode::<Standing>(&answer.body).ok());
+
     let state = node.ring.load().state().clone();
     if let Some(Standing { outside, seeks, holders: their_holders }) = standing {
         if outside {
             return Ok(false);
         }
-        if !goes_over((holders(&state), state.cluster()), (their_holders, theirs), seeks) {
+        if !should_join((holders(&state), state.cluster()), (their_holders, theirs), seeks) {
             let why = "it is the smaller one: stop its nodes and start them with empty data directories";
             return if seeks { Ok(false) } else { Err(why.to_owned()) };
         }
     }
-    bring_along(node, network, &state, theirs, address).await?;
+
+    move_other_holders(node, network, &state, theirs, address).await?;
     match enter(node, ring_manager, address, Brings::ItsShare).await {
         Ok(()) => {
             tracing::warn!(
@@ -373,7 +400,7 @@ async fn go_over(
 }
 
 /// Makes the other holders of this cluster join first. Afterwards no node could tell them.
-async fn bring_along(
+async fn move_other_holders(
     node: &NodeCore,
     network: &Network,
     state: &ClusterState,
@@ -383,11 +410,13 @@ async fn bring_along(
     let holds = |(other, status): (NodeId, Status)| {
         other != node.id && status != Status::Joining && status.is_waited_for()
     };
+
     for (other, member) in state.members().filter(|(other, member)| holds((*other, member.status()))) {
         let answers = network.who_answers(member.address.value(), ANSWER_WITHIN).await;
         if matches!(answers, Ok(Answering::Other(there)) if there.node == other && there.cluster == theirs) {
             continue;
         }
+
         let encode = |out: &mut Vec<u8>| codec::encode_into(address, out);
         let (channel, family, version) = (Channel::Control, families::GOING_OVER, families::VERSION);
         let response = network.call(other, channel, family, version, GOING_OVER_WITHIN, encode).await;
@@ -395,6 +424,7 @@ async fn bring_along(
             codec::decode::<Result<(), AdministrationRefusal>>(&answer.body)
                 .map_err(|error| error.to_string())
         });
+
         let name = member.name.value();
         match response {
             Ok(Ok(())) => {
@@ -426,7 +456,11 @@ pub(crate) async fn serve_going_over(
 
 /// Makes sure that other members know this node while it waits to be admitted: the seed that accepted it may have
 /// ended, or left the cluster, before it told any other member. Asks all members that this node knows, like seeds.
-async fn be_known(node: &Arc<NodeCore>, ring_manager: &Postbox<RingManager>, seeds: Vec<String>) {
+async fn announce_until_admitted(
+    node: &Arc<NodeCore>,
+    ring_manager: &Postbox<RingManager>,
+    seeds: Vec<String>,
+) {
     loop {
         tokio::time::sleep(UNKNOWN_FOR).await;
         let view = node.ring.load_full();
@@ -434,10 +468,12 @@ async fn be_known(node: &Arc<NodeCore>, ring_manager: &Postbox<RingManager>, see
         if node.is_stopping() || state.status(node.id) != Some(Status::Joining) {
             return;
         }
+
         let others = || state.members().filter(|(other, _)| *other != node.id);
         if others().any(|(other, _)| view.availability(other) != Availability::Down) {
             continue;
         }
+
         let known = others().map(|(_, member)| member.address.value().clone());
         for address in known.chain(seeds.iter().cloned()) {
             match enter(node, ring_manager, &address, Brings::Everything).await {
@@ -460,8 +496,8 @@ mod tests {
         for ours in [(1, id(1)), (1, id(2)), (3, id(1)), (3, id(9))] {
             for theirs in [(1, id(3)), (2, id(0)), (3, id(4))] {
                 assert_ne!(
-                    goes_over(ours, theirs, true),
-                    goes_over(theirs, ours, true),
+                    should_join(ours, theirs, true),
+                    should_join(theirs, ours, true),
                     "{ours:?} {theirs:?}"
                 );
             }
@@ -469,10 +505,10 @@ mod tests {
     }
 
     #[test]
-    fn a_larger_cluster_does_not_go_over_to_a_smaller_one_that_does_not_look_for_it() {
+    fn larger_cluster_does_not_join_smaller_passive_one() {
         let id = |n: u8| ClusterId([n; 16]);
-        assert!(goes_over((1, id(9)), (1, id(1)), false), "nobody else would come");
-        assert!(goes_over((1, id(9)), (5, id(1)), false));
-        assert!(!goes_over((2, id(1)), (1, id(9)), false));
+        assert!(should_join((1, id(9)), (1, id(1)), false), "nobody else would come");
+        assert!(should_join((1, id(9)), (5, id(1)), false));
+        assert!(!should_join((2, id(1)), (1, id(9)), false));
     }
 }

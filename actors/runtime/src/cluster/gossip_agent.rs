@@ -61,15 +61,15 @@ pub(crate) enum AgentMessage {
 }
 
 /// The cluster state with its digests, for gossip.
-struct Spreading(Arc<ClusterState>, Vec<u64>);
+struct GossipState(Arc<ClusterState>, Vec<u64>);
 
-impl Spreading {
+impl GossipState {
     fn of(state: &Arc<ClusterState>) -> Self {
         Self(state.clone(), state.digests())
     }
 }
 
-impl Shared for Spreading {
+impl Shared for GossipState {
     type Digest = Vec<u64>;
     type Section = Section;
     type Part = StatePart;
@@ -110,22 +110,22 @@ pub(crate) struct HealthCheck {
     pub(crate) check: Box<dyn Fn() -> bool + Send>,
 }
 
-struct Checked {
+struct ScheduledCheck {
     check: HealthCheck,
     health: Health,
     due_ms: Option<u64>,
 }
 
-/// See the module's head.
+/// The actor that runs the failure detector, the gossip of the cluster state and the health checks.
 pub(crate) struct GossipAgent {
     node: Arc<NodeCore>,
     network: Network,
     ring_manager: Postbox<RingManager>,
     detector: FailureDetector,
-    spread: Spread<Spreading>,
-    shared: Spreading,
+    spread: Spread<GossipState>,
+    shared: GossipState,
     members: Vec<NodeId>,
-    health: Vec<Checked>,
+    health: Vec<ScheduledCheck>,
     services_up: BTreeSet<String>,
     me: Option<Postbox<Self>>,
     /// When each node was last asked for its state outside the regular gossip.
@@ -150,16 +150,18 @@ impl GossipAgent {
         let generation = first_generation(node.boot);
         let detector = FailureDetector::new(node.id, generation, seed()?, now_ms, DetectorConfig::default());
         node.completeness.generation.store(generation, Ordering::SeqCst);
-        let shared = Spreading::of(node.ring.load().state());
+
+        let shared = GossipState::of(node.ring.load().state());
         let spread = Spread::new(now_ms, seed()?, SpreadConfig::default(), &shared);
         let health = checks
             .into_iter()
-            .map(|check| Checked {
+            .map(|check| ScheduledCheck {
                 check,
                 health: Health::new(HealthConfig::default()),
                 due_ms: Some(now_ms),
             })
             .collect();
+
         let agent = Self {
             node,
             network,
@@ -232,7 +234,7 @@ impl GossipAgent {
         tracing::warn!("other nodes had seen this node as down; it is up again");
     }
 
-    fn send_gossip(&mut self, effects: Effects<Spreading>) {
+    fn send_gossip(&mut self, effects: Effects<GossipState>) {
         for effect in effects {
             match effect {
                 SpreadEffect::Send { to, message } => {
@@ -251,7 +253,7 @@ impl GossipAgent {
                     }
                     actix_rt::spawn(async move {
                         if kept.await.is_ok() {
-                            me.post_control(Merged { from, versions });
+                            me.post_control(MergeNotice { from, versions });
                         }
                     });
                 }
@@ -279,16 +281,18 @@ impl GossipAgent {
             return;
         }
         self.introduced.insert(to, now_ms);
-        let (node, network, ring_manager) =
-            (self.node.clone(), self.network.clone(), self.ring_manager.clone());
+        let node = self.node.clone();
+        let network = self.network.clone();
+        let ring_manager = self.ring_manager.clone();
         actix_rt::spawn(introduce(node, network, ring_manager, to));
     }
 
     fn state_changed(&mut self) {
         let view = self.node.ring.load_full();
         if !Arc::ptr_eq(&self.shared.0, view.state()) {
-            self.shared = Spreading::of(view.state());
+            self.shared = GossipState::of(view.state());
         }
+
         let me = self.node.id;
         let members: Vec<NodeId> =
             view.state().members().map(|(node, _)| node).filter(|node| *node != me).collect();
@@ -301,12 +305,14 @@ impl GossipAgent {
             let effects = self.detector.set_members(&self.members);
             self.carry_out(effects);
         }
+
         self.spread.changed(now_ms(&self.node), &self.shared);
     }
 
     fn tick(&mut self) {
         self.node.pulse.tick(self.node.clock.moment(), self.node.cluster_clock.machine_ms());
         let now_ms = now_ms(&self.node);
+
         for node in self.node.peers.awaited.take() {
             // A node that is only slow still sends something: replies to other requests, for instance.
             let heard = self.network.last_heard(node);
@@ -317,17 +323,19 @@ impl GossipAgent {
             let effects = self.detector.awaited(node);
             self.carry_out(effects);
         }
+
         let effects = self.detector.tick(now_ms);
         self.carry_out(effects);
-        self.look_for_detours();
+        self.update_relayed_nodes();
+
         if self.spread.next_wakeup_ms() <= now_ms {
             self.spread_state(now_ms);
         }
         self.check_health(now_ms);
-        self.node.cluster_clock.look(&self.network, &self.node.hybrid);
+        self.node.cluster_clock.poll(&self.network, &self.node.hybrid);
     }
 
-    fn look_for_detours(&mut self) {
+    fn update_relayed_nodes(&mut self) {
         let nodes: BTreeSet<NodeId> = self.detector.heard_by_others().collect();
         let names: Vec<String> = nodes.iter().map(|node| self.node.name_of(*node).to_string()).collect();
         if self.node.peers.detours.set(nodes) {
@@ -342,7 +350,7 @@ impl GossipAgent {
     }
 
     /// Advances this node's clock at least to the time in a message.
-    fn see_time(&mut self, from: NodeId, time: HybridTime) {
+    fn observe_time(&mut self, from: NodeId, time: HybridTime) {
         match self.node.hybrid.observe(time) {
             Ok(()) => drop(self.disbelieved.remove(&from)),
             Err(error) => {
@@ -389,6 +397,7 @@ impl GossipAgent {
                 None => {}
             }
         }
+
         if changed {
             self.ring_manager.post_control(RingMessage::Services(self.services_up.clone()));
         }
@@ -396,17 +405,17 @@ impl GossipAgent {
 }
 
 /// The ring manager has merged, stored and published what another node sent.
-struct Merged {
+struct MergeNotice {
     from: NodeId,
     versions: Option<Vec<u64>>,
 }
 
-impl Handler<Posted<Merged>> for GossipAgent {
+impl Handler<Posted<MergeNotice>> for GossipAgent {
     type Result = ();
 
-    fn handle(&mut self, posted: Posted<Merged>, _: &mut Self::Context) {
+    fn handle(&mut self, posted: Posted<MergeNotice>, _: &mut Self::Context) {
         self.state_changed();
-        let Merged { from, versions } = posted.message;
+        let MergeNotice { from, versions } = posted.message;
         let now_ms = now_ms(&self.node);
         let effects = self.spread.merged(now_ms, from, versions, &self.shared);
         self.send_gossip(effects);
@@ -440,7 +449,7 @@ impl Handler<Posted<AgentMessage>> for GossipAgent {
             },
             AgentMessage::Gossip(from, bytes) => match codec::decode::<Envelope>(&bytes) {
                 Ok(Envelope { time, message }) => {
-                    self.see_time(from, HybridTime(time));
+                    self.observe_time(from, HybridTime(time));
                     let now_ms = now_ms(&self.node);
                     let effects = self.spread.message(now_ms, from, message, &self.shared);
                     self.send_gossip(effects);

@@ -35,7 +35,9 @@ pub(crate) async fn introduce(
     let state = node.ring.load().state().clone();
     let admitted = !matches!(state.status(node.id), None | Some(Status::Joining | Status::Removed));
     let Some(member) = state.member(to).filter(|member| admitted && member.is_member()) else { return };
-    let (name, address) = (member.name.value(), member.address.value());
+    let name = member.name.value();
+    let address = member.address.value();
+
     let Ok(body) = codec::encode(&*state).map(Bytes::from) else { return };
     let (family, version) = (families::INTRODUCTION, families::VERSION);
     let response = match network.call_address(address, family, version, WITHIN, body).await {
@@ -44,6 +46,7 @@ pub(crate) async fn introduce(
         }
         Err(error) => Err(error.to_string()),
     };
+
     match response {
         Ok(Ok(theirs)) => {
             tracing::info!(peer = name, "introduced this node to a member that did not know it");
@@ -65,7 +68,8 @@ pub(crate) async fn serve(
     let response: IntroductionReply = match codec::decode::<ClusterState>(body) {
         Err(error) => Err(AdministrationRefusal::new("bad-request", error.to_string())),
         Ok(theirs) => {
-            let (me, name) = (node.id, theirs.name_of(by));
+            let me = node.id;
+            let name = theirs.name_of(by);
             let taken = change(&ring_manager, move |state| state.take_introduction(me, by, &theirs)).await;
             taken.map(|state| {
                 tracing::info!(peer = name, "an unknown member has introduced itself");

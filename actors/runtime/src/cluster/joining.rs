@@ -111,6 +111,7 @@ pub(crate) async fn enter(
         let detail = "this node has no cluster address; set cluster.address";
         return Err(AdministrationRefusal::new("not-a-cluster-port", detail).into());
     };
+
     let state = node.ring.load().state().clone();
     let waits = state.status(node.id) == Some(Status::Joining);
     let may_leave = match brings {
@@ -126,6 +127,7 @@ pub(crate) async fn enter(
         );
         return Err(AdministrationRefusal::new("already-a-member", detail).into());
     }
+
     let mut filled = BTreeSet::new();
     if !waits {
         if brings == Brings::Nothing {
@@ -135,7 +137,8 @@ pub(crate) async fn enter(
             filled = hold_back_what_is_empty(ring_manager).await;
         }
     }
-    let joined = ask_and_take_over(node, ring_manager, &network, seed, (&state, brings, filled)).await;
+
+    let joined = ask_and_take_over(node, ring_manager, &network, seed, &state, brings, filled).await;
     if joined.is_err() && !waits {
         ring_manager.post_control(RingMessage::ThawAll);
     }
@@ -177,7 +180,9 @@ async fn ask_and_take_over(
     ring_manager: &Postbox<RingManager>,
     network: &Network,
     seed: &str,
-    (state, brings, filled): (&ClusterState, Brings, BTreeSet<Partition>),
+    state: &ClusterState,
+    brings: Brings,
+    filled: BTreeSet<Partition>,
 ) -> Result<(), NotJoined> {
     let is_empty = brings == Brings::Nothing || (filled.is_empty() && state.members().count() == 1);
     let me = state.member(node.id);
@@ -237,7 +242,8 @@ async fn ask_and_take_over(
         }
     };
 
-    let (by, cluster) = (welcome.name, welcome.cluster);
+    let by = welcome.name;
+    let cluster = welcome.cluster;
     if theirs.cluster() != cluster || theirs.size() != joiner.ring_size || theirs.status(node.id).is_none() {
         let detail = format!("{seed} answered with a state that does not know this node; try again");
         let refusal = AdministrationRefusal::new("seed-unreachable", detail);
@@ -306,19 +312,20 @@ fn refused_by(seed: &str, error: &CallError) -> NotJoined {
 /// Refuses to join if this node has data. Data of a single node would be lost in the cluster, because no member would
 /// look for it here.
 pub(crate) async fn refuse_if_it_holds_data(node: &Arc<NodeCore>) -> Result<(), AdministrationRefusal> {
-    let looked = node.clone();
+    let for_pool = node.clone();
     let full = node
         .spawner
         .on_pool_for(move || {
             let written = |keyspace: &KeyspaceId| match keyspace {
-                KeyspaceId::Vnode { .. } => !has_no_rows(&looked, keyspace),
+                KeyspaceId::Vnode { .. } => !has_no_rows(&for_pool, keyspace),
                 KeyspaceId::Node => false,
             };
-            looked.store.keyspaces().map(|keyspaces| keyspaces.iter().filter(|k| written(k)).count())
+            for_pool.store.keyspaces().map(|keyspaces| keyspaces.iter().filter(|k| written(k)).count())
         })
         .await
         .map_err(|_| AdministrationRefusal::new("overloaded", "the worker pool is full; try again"))?
         .map_err(|error| AdministrationRefusal::new("store-failed", error.to_string()))?;
+
     if full == 0 {
         return Ok(());
     }
@@ -379,6 +386,7 @@ pub(crate) async fn announce_address(
     if !moved {
         tokio::time::sleep(ALONE_FOR).await;
     }
+
     let mut pause = RETRY_MIN;
     for _ in 0..ANNOUNCEMENTS_MAX {
         let view = node.ring.load_full();
@@ -389,6 +397,7 @@ pub(crate) async fn announce_address(
         if node.is_stopping() || (!moved && !alone) {
             return;
         }
+
         let joiner = Joiner {
             node: node.id,
             name: me.name.value().clone(),
@@ -399,6 +408,7 @@ pub(crate) async fn announce_address(
             rebuilds: false,
         };
         let Ok(body) = codec::encode(&joiner).map(Bytes::from) else { return };
+
         let known = others().map(|(_, member)| member.address.value().clone());
         for address in seeds.iter().cloned().chain(known) {
             let (family, version) = (families::JOIN, families::VERSION);
@@ -410,8 +420,10 @@ pub(crate) async fn announce_address(
                 return;
             }
         }
+
         tokio::time::sleep(pause).await;
         pause = (pause * 2).min(RETRY_MAX);
     }
+
     tracing::warn!("cannot announce the address of this node to any member; name a member as a seed");
 }

@@ -37,7 +37,7 @@ use std::time::Duration;
 const IN_FLIGHT_MAX: usize = 1024;
 /// How often the manager checks its timers, and whether the members have changed.
 const TICK: Duration = Duration::from_millis(100);
-/// What a node says that it has seen while its metadata is in doubt, so that it confirms nobody else's.
+/// The stamp that a node reports while its metadata is in doubt, so that it confirms no other node's metadata.
 const SEEN_IN_DOUBT: u64 = 0;
 
 /// A gossip message about metadata from another node.
@@ -50,7 +50,7 @@ struct Envelope {
 }
 
 /// A callback for the next metadata that is stored.
-type Waiting = Box<dyn FnOnce(&mut MetadataManager, Result<(), &FileError>)>;
+type StoreCallback = Box<dyn FnOnce(&mut MetadataManager, Result<(), &FileError>)>;
 
 /// The members that are waited for, and so must have a feature before it is used.
 pub(crate) fn waited_for(state: &ClusterState) -> Vec<NodeId> {
@@ -58,7 +58,7 @@ pub(crate) fn waited_for(state: &ClusterState) -> Vec<NodeId> {
     waited_for.map(|(node, _)| node).collect()
 }
 
-/// See the module's head.
+/// The actor that changes, stores, publishes and gossips this node's metadata.
 pub(crate) struct MetadataManager {
     node: Arc<NodeCore>,
     file: MetadataFile,
@@ -71,7 +71,7 @@ pub(crate) struct MetadataManager {
     /// Stamp of the metadata in the file.
     kept: u64,
     keeping: bool,
-    waiting: Vec<Waiting>,
+    waiting: Vec<StoreCallback>,
     /// The cluster state that was processed last.
     state: Arc<ClusterState>,
     certificates: Option<Arc<Certificates>>,
@@ -92,10 +92,12 @@ impl MetadataManager {
         let shared = SharedMetadata::of(Arc::new(metadata.clone()));
         let spread = Spread::new(now_ms(&node), seed, SpreadConfig::default(), &shared);
         let life = metadata.begin_life(node.id, node.hybrid.next_above(HybridTime::default()));
+
         // Entries that came from the copy in the store must be written to a new file.
         let lacks_file =
             file.as_ref().is_some_and(|file| !file.exists()) && metadata.namespaces().next().is_some();
         let kept = if lacks_file { !metadata.stamp() } else { metadata.stamp() };
+
         let state = node.ring.load().state().clone();
         let waiting = Vec::new();
         let mut manager = Self {
@@ -112,6 +114,7 @@ impl MetadataManager {
             certificates,
             is_asking: false,
         };
+
         manager.publish();
         manager.copy_to_store();
         exchange::serve(&manager.node);
@@ -138,7 +141,7 @@ impl MetadataManager {
             self.node.metadata.set_confirmed(false);
             if self.node.founding.brings() {
                 let was_secured = self.certificates.as_ref().is_some_and(|own| own.is_required());
-                let left_out = self.metadata.take_over(&brought(before, was_secured), self.life);
+                let left_out = self.metadata.take_over(&carry_over(before, was_secured), self.life);
                 if left_out > 0 {
                     tracing::warn!(
                         left_out,
@@ -176,7 +179,7 @@ impl MetadataManager {
         }
     }
 
-    /// Whether another member has the same metadata, or none of them knows better than this node.
+    /// Whether another member has the same metadata, or the metadata of all other members is in doubt.
     fn is_confirmed(&self) -> bool {
         if self.node.is_outside() || self.node.ring.load().state().cluster() != self.metadata.cluster() {
             return false;
@@ -206,21 +209,26 @@ impl MetadataManager {
         if self.keeping {
             return;
         }
+
         self.duties();
         let stamp = self.metadata.stamp();
         if stamp == self.kept && self.metadata.cluster() == self.shared.metadata().cluster() {
             self.publish();
             let waiting = std::mem::take(&mut self.waiting);
-            return self.tell(waiting, Ok(()));
+            return self.run_callbacks(waiting, Ok(()));
         }
+
         self.keeping = true;
-        let (file, metadata, node) = (self.file.clone(), self.metadata.clone(), self.node.clone());
+        let file = self.file.clone();
+        let metadata = self.metadata.clone();
+        let node = self.node.clone();
         let kept_metadata = metadata.clone();
         // Changes that are requested while this one is written wait for the next write.
         let served = std::mem::take(&mut self.waiting);
         let write = async move {
             loop {
-                let (file, metadata) = (file.clone(), metadata.clone());
+                let file = file.clone();
+                let metadata = metadata.clone();
                 match node.spawner.on_pool_for(move || file::keep(&file, &metadata)).await {
                     Ok(result) => return result,
                     // The pool is full of longer work, but the metadata has to be written.
@@ -228,7 +236,9 @@ impl MetadataManager {
                 }
             }
         };
+
         ctx.spawn(write.into_actor(self).map(move |result, manager, ctx| {
+            debug_assert!(manager.keeping, "metadata writes must not overlap");
             manager.keeping = false;
             match result {
                 Ok(()) => {
@@ -236,7 +246,8 @@ impl MetadataManager {
                     let newest = std::mem::replace(&mut manager.metadata, kept_metadata);
                     manager.copy_to_store();
                     manager.publish();
-                    manager.tell(served, Ok(()));
+                    manager.run_callbacks(served, Ok(()));
+
                     // The newest metadata includes all of this, and knows what was removed meanwhile.
                     if manager.metadata.join(&newest, |_| true).is_err() {
                         manager.metadata = newest;
@@ -245,14 +256,14 @@ impl MetadataManager {
                 }
                 Err(error) => {
                     tracing::error!(%error, "cannot write the metadata; stopping the node");
-                    manager.tell(served, Err(&error));
+                    manager.run_callbacks(served, Err(&error));
                     manager.node.end(Ending::Failed(format!("the metadata cannot be kept: {error}")));
                 }
             }
         }));
     }
 
-    fn tell(&mut self, waiting: Vec<Waiting>, kept: Result<(), &FileError>) {
+    fn run_callbacks(&mut self, waiting: Vec<StoreCallback>, kept: Result<(), &FileError>) {
         for waiting in waiting {
             waiting(self, kept);
         }
@@ -288,7 +299,7 @@ impl MetadataManager {
         if is_confirmed && self.node.metadata.is_in_doubt() {
             file::forget_origin(&self.file);
         }
-        // Only now, when the settings are in force.
+        // Confirm only after the settings are in force.
         self.node.metadata.set_confirmed(is_confirmed);
         if let Some(certificates) = &self.certificates {
             certificates.distrust_plain(is_in_doubt);
@@ -352,6 +363,7 @@ impl MetadataManager {
             self.settle(ctx);
         }
         self.ask_for_confirmation(ctx);
+
         let now_ms = now_ms(&self.node);
         // The available members are only determined when a message is due.
         if now_ms < self.spread.next_wakeup_ms() {
@@ -365,6 +377,7 @@ impl MetadataManager {
                 if up { &mut available } else { &mut down }.push(node);
             }
         }
+
         let peers = Peers { available: &available, down: &down };
         let effects = self.spread.tick(now_ms, &self.shared, peers);
         self.carry_out(effects, ctx);
@@ -379,6 +392,7 @@ impl MetadataManager {
             // `follow` may have found another cluster state, which has to be processed in any case.
             return self.settle(ctx);
         }
+
         self.metadata = changed;
         let cluster = self.metadata.cluster();
         self.waiting.push(Box::new(move |manager, kept| {
@@ -399,24 +413,24 @@ impl MetadataManager {
 
 /// What a node brings along when its cluster joins another one. Anybody could have changed a cluster that was not
 /// secured, so its users and security settings stay behind.
-fn brought(metadata: Metadata, was_secured: bool) -> Metadata {
+fn carry_over(metadata: Metadata, was_secured: bool) -> Metadata {
     if was_secured {
         return metadata;
     }
 
-    let mut brought = metadata.only(|name| name == "settings" || !file::SECURING.contains(&name));
+    let mut retained = metadata.only(|name| name == "settings" || !file::SECURING.contains(&name));
     for (name, entries) in metadata.namespaces().filter(|(name, _)| name.as_str() == "settings") {
         entries
             .keys()
             .filter(|key| key.starts_with("security."))
-            .for_each(|key| _ = brought.remove(name, key));
+            .for_each(|key| _ = retained.remove(name, key));
     }
-    if brought.stamp() != metadata.stamp() {
+    if retained.stamp() != metadata.stamp() {
         tracing::warn!(
             "users and security settings of the previous cluster are not taken over: it was not secured"
         );
     }
-    brought
+    retained
 }
 
 fn now_ms(node: &NodeCore) -> u64 {

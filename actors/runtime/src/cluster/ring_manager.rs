@@ -42,7 +42,7 @@ use tokio::sync::oneshot;
 /// Maximum number of messages that wait for the ring manager.
 const IN_FLIGHT_MAX: usize = 4096;
 /// How often it checks for work that no message announces.
-const LOOK_INTERVAL: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// A change, as a function that either changes the state completely or refuses.
 pub(crate) type Change = Box<dyn FnOnce(&mut ClusterState) -> Result<(), ChangeRefusal> + Send>;
@@ -106,7 +106,7 @@ pub struct OwnershipNotice {
     passed: Vec<(Partition, Ownership)>,
 }
 
-/// See the module's head.
+/// The actor that changes, stores and publishes this node's cluster state.
 pub struct RingManager {
     node: Arc<NodeCore>,
     file: RingFile,
@@ -119,7 +119,7 @@ pub struct RingManager {
     kept: u64,
     keeping: bool,
     /// Callbacks for the next state that is stored.
-    waiting: Vec<Waiting>,
+    waiting: Vec<StoreCallback>,
     /// Life and availability of each member, from the failure detector.
     availability: BTreeMap<NodeId, (u64, Availability)>,
     completeness: Completeness,
@@ -149,14 +149,15 @@ pub struct RingManager {
     claiming: Rc<Cell<bool>>,
 }
 
-type Waiting = Box<dyn FnOnce(Result<Arc<ClusterState>, &FileError>)>;
+type StoreCallback = Box<dyn FnOnce(Result<Arc<ClusterState>, &FileError>)>;
 
 impl RingManager {
     /// Starts the manager on the calling thread, and publishes the state. `kept` is the stamp of the state in the file.
     pub(crate) fn start(
         node: Arc<NodeCore>,
         file: RingFile,
-        (state, kept): (ClusterState, u64),
+        state: ClusterState,
+        kept: u64,
         services: Services,
     ) -> Postbox<Self> {
         let life = own::mark_of_life(&node.randomness);
@@ -210,21 +211,24 @@ impl RingManager {
         let stamp = self.state.stamp();
         if stamp == self.kept {
             self.publish();
-            self.tell_waiting(Ok(()));
+            self.notify_waiting(Ok(()));
             return;
         }
 
         self.keeping = true;
-        let (file, state) = (self.file.clone(), self.state.clone());
+        let file = self.file.clone();
+        let state = self.state.clone();
         let kept_state = state.clone();
         // Changes that are requested while this one is written wait for the next write.
         let served = std::mem::take(&mut self.waiting);
         let come = self.to_take_over();
         let write = {
-            let (node, services) = (self.node.clone(), self.services.clone());
+            let node = self.node.clone();
+            let services = self.services.clone();
             async move {
                 loop {
-                    let (file, state) = (file.clone(), state.clone());
+                    let file = file.clone();
+                    let state = state.clone();
                     match node.spawner.on_pool_for(move || file::keep(&file, &state)).await {
                         Ok(Ok(())) => {
                             // This must come before the new state takes effect, in which this node holds these
@@ -243,6 +247,7 @@ impl RingManager {
         };
 
         ctx.spawn(write.into_actor(self).map(move |result, manager, ctx| {
+            debug_assert!(manager.keeping, "writes of the cluster state must not overlap");
             manager.keeping = false;
             match result {
                 Ok(()) => {
@@ -250,7 +255,7 @@ impl RingManager {
                     let newest = std::mem::replace(&mut manager.state, kept_state);
                     // Publish each stored state, even if further changes arrive faster than they can be written.
                     manager.publish();
-                    tell(served, Ok(manager.node.ring.load().state().clone()));
+                    run_callbacks(served, Ok(manager.node.ring.load().state().clone()));
                     // Either both states are of the same cluster, or the newer one is of a cluster that this node has
                     // joined meanwhile.
                     if newest.cluster() != manager.state.cluster() || manager.state.merge(&newest).is_err() {
@@ -260,8 +265,8 @@ impl RingManager {
                 }
                 Err(error) => {
                     tracing::error!(%error, "cannot write the cluster state; stopping the node");
-                    tell(served, Err(&error));
-                    manager.tell_waiting(Err(&error));
+                    run_callbacks(served, Err(&error));
+                    manager.notify_waiting(Err(&error));
                     manager.node.end(Ending::Failed(format!("the cluster state cannot be kept: {error}")));
                 }
             }
@@ -270,13 +275,14 @@ impl RingManager {
 
     /// Partitions that this node has become the holder of, and for which it has collected data.
     fn to_take_over(&self) -> Vec<Partition> {
-        let (me, collected) = (self.node.id, self.node.generations.with_inbound());
+        let me = self.node.id;
+        let collected = self.node.generations.with_inbound();
         collected.into_iter().filter(|partition| self.state.holder(*partition) == Some(me)).collect()
     }
 
-    fn tell_waiting(&mut self, kept: Result<(), &FileError>) {
+    fn notify_waiting(&mut self, kept: Result<(), &FileError>) {
         let state = self.node.ring.load().state().clone();
-        tell(std::mem::take(&mut self.waiting), kept.map(|()| state));
+        run_callbacks(std::mem::take(&mut self.waiting), kept.map(|()| state));
     }
 
     /// Changes of this node that follow from the state. Called whenever the state has changed.
@@ -286,6 +292,7 @@ impl RingManager {
             tracing::info!("this node was marked down and is back");
             self.begin_completeness_epoch();
         }
+
         let sealed = !self.node.generations.with_sealed().is_empty();
         // A partition that was passed on counts as hinted until the new owner has confirmed it.
         let hinted = sealed
@@ -295,9 +302,11 @@ impl RingManager {
         if self.state.exit_when_empty(me, hinted) {
             tracing::info!("this node has given away all it held, and leaves the cluster");
         }
+
         if self.state.stage_own_join(me) {
             tracing::info!("the cluster has committed without this node; its join is staged again");
         }
+
         if self.state.remove_exited(me) {
             tracing::info!("members that had left were removed");
         }
@@ -305,6 +314,7 @@ impl RingManager {
         if self.state.repair_alone(me) {
             tracing::warn!("this node now holds all partitions; data that only lost nodes had is lost");
         }
+
         if self.state.status(me) == Some(Status::Removed) && !self.departed {
             self.departed = true;
             self.node.end(Ending::removed(&format!(
@@ -347,7 +357,7 @@ impl RingManager {
     fn publish(&mut self) {
         let me = self.node.id;
         let before = self.node.ring.load_full();
-        self.look_at_itself();
+        self.check_own_entry();
         self.update_completeness();
         self.mark_what_was_taken(before.state());
         let incomplete = self.update_report();
@@ -359,6 +369,7 @@ impl RingManager {
             RingView::new(me, state.clone(), &availability, incomplete).after_doubts(self.completeness_epoch);
         self.node.ring.store(Arc::new(view));
         self.release_requests(&before);
+
         let had = |partition: &Partition| before.state().holder(*partition) == Some(me);
         let came: Vec<Partition> = state.held_by(me).filter(|partition| !had(partition)).collect();
         if !came.is_empty() {
@@ -366,6 +377,7 @@ impl RingManager {
                 service.came(came.clone());
             }
         }
+
         self.update_peers(&state);
         if let Some(agent) = &self.agent {
             agent.post_control(AgentMessage::StateChanged);
@@ -376,7 +388,7 @@ impl RingManager {
         self.ask_for_hinted();
     }
 
-    /// Tells the rule of completeness which partitions here are lost, and which have arrived complete.
+    /// Records in `completeness` which partitions here are lost, and which have arrived complete.
     fn update_completeness(&mut self) {
         let me = self.node.id;
         self.completeness.observe(&self.state);
@@ -483,7 +495,7 @@ impl RingManager {
     }
 }
 
-fn tell(waiting: Vec<Waiting>, kept: Result<Arc<ClusterState>, &FileError>) {
+fn run_callbacks(waiting: Vec<StoreCallback>, kept: Result<Arc<ClusterState>, &FileError>) {
     for waiting in waiting {
         waiting(kept.clone());
     }
@@ -564,7 +576,7 @@ impl Actor for RingManager {
 
     fn started(&mut self, ctx: &mut Self::Context) {
         self.settle(ctx);
-        self.node.ticker.clone().each(LOOK_INTERVAL, ctx, |manager, ctx| {
+        self.node.ticker.clone().each(POLL_INTERVAL, ctx, |manager, ctx| {
             let hinted_changed = manager.report.strays != manager.node.strays.marked();
             if hinted_changed {
                 manager.settle(ctx);
@@ -638,7 +650,7 @@ impl Handler<Posted<RingMessage>> for RingManager {
             }
             RingMessage::Change(change, done) => self.change(change, done, ctx),
             RingMessage::JoinCluster(state, filled, leaves_others, done) => {
-                self.join_cluster(*state, (filled, leaves_others), done, ctx);
+                self.join_cluster(*state, filled, leaves_others, done, ctx);
             }
             RingMessage::Availability(availability) => self.set_availability(availability, ctx),
             RingMessage::Doubt => {

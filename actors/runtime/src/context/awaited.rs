@@ -6,10 +6,10 @@ use std::collections::BTreeSet;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
-/// A request looks this often whether it still waits, and for which nodes.
+/// How often a request checks which nodes it still waits for.
 pub(crate) const LOOK_INTERVAL: Duration = Duration::from_millis(50);
 
-/// See the module's head.
+/// The nodes that requests have waited for since the gossip agent's last tick.
 #[derive(Default)]
 pub(crate) struct AwaitedNodes(Mutex<BTreeSet<NodeId>>);
 

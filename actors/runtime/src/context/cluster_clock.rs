@@ -25,7 +25,7 @@ const NO_LEAST: i64 = i64::MIN;
 const NO_MOST: i64 = i64::MAX;
 
 #[derive(Default)]
-struct Heard {
+struct PeerClocks {
     readings: ClockReadings,
     /// Members that have answered since this node's start, with or without a time. Earlier releases cannot answer the
     /// question.
@@ -37,12 +37,12 @@ struct Heard {
     is_wrong: bool,
 }
 
-/// See the module's head.
+/// The machine's clock, corrected to stay within the bounds that a majority of the other members agrees on.
 pub(crate) struct ClusterClock {
     machine: Clock,
     least_ms: AtomicI64,
     most_ms: AtomicI64,
-    heard: Mutex<Heard>,
+    heard: Mutex<PeerClocks>,
 }
 
 impl TimeSource for ClusterClock {
@@ -83,7 +83,7 @@ impl ClusterClock {
         })
     }
 
-    fn heard(&self) -> MutexGuard<'_, Heard> {
+    fn heard(&self) -> MutexGuard<'_, PeerClocks> {
         self.heard.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -114,11 +114,11 @@ impl ClusterClock {
         let mut heard = self.heard();
         heard.others = others.to_vec();
         heard.answered.retain(|node| others.contains(node));
-        self.judge(&mut heard);
+        self.update_bounds(&mut heard);
     }
 
     /// Asks the members that are due.
-    pub(crate) fn look(self: &Arc<Self>, network: &Network, hybrid: &Arc<HybridClock>) {
+    pub(crate) fn poll(self: &Arc<Self>, network: &Network, hybrid: &Arc<HybridClock>) {
         let now_ms = moment_ms(&self.machine);
         let due = |asked_ms: Option<u64>, every_ms| asked_ms.is_none_or(|asked| now_ms >= asked + every_ms);
         let others = {
@@ -138,10 +138,12 @@ impl ClusterClock {
         }
     }
 
-    /// Asks one member. If there is no connection, the next call of `look` asks again. `hybrid` is the hybrid clock
+    /// Asks one member. If there is no connection, the next call of `poll` asks again. `hybrid` is the hybrid clock
     /// that uses this clock.
     pub(crate) fn ask(self: &Arc<Self>, network: &Network, node: NodeId, hybrid: &Arc<HybridClock>) {
-        let (clock, hybrid, asked_ms) = (self.clone(), hybrid.clone(), moment_ms(&self.machine));
+        let clock = self.clone();
+        let hybrid = hybrid.clone();
+        let asked_ms = moment_ms(&self.machine);
         let (family, version) = (families::CLOCK, families::VERSION);
         let on_reply = move |reply: Result<Incoming, LinkError>| {
             let wall_ms = reply.ok().and_then(|reply| codec::decode::<u64>(&reply.body).ok());
@@ -158,7 +160,7 @@ impl ClusterClock {
         if let Some(wall_ms) = wall_ms {
             heard.readings.heard(node, wall_ms, asked_ms, moment_ms(&self.machine));
         }
-        self.judge(&mut heard);
+        self.update_bounds(&mut heard);
         if self.wall_ms() < self.machine.wall_ms() {
             hybrid.go_back();
         }
@@ -166,13 +168,15 @@ impl ClusterClock {
         heard.answered.insert(node);
     }
 
-    fn judge(&self, heard: &mut Heard) {
-        let (wall_ms, now_ms) = (self.machine.wall_ms(), moment_ms(&self.machine));
-        let Heard { readings, others, .. } = heard;
+    fn update_bounds(&self, heard: &mut PeerClocks) {
+        let wall_ms = self.machine.wall_ms();
+        let now_ms = moment_ms(&self.machine);
+        let PeerClocks { readings, others, .. } = heard;
         readings.retain(others, now_ms);
         let bounds = readings.bounds(others.len());
         self.least_ms.store(bounds.least_ms.unwrap_or(NO_LEAST), Ordering::Relaxed);
         self.most_ms.store(bounds.most_ms.unwrap_or(NO_MOST), Ordering::Relaxed);
+
         let offset_ms = readings.offset_ms(others.len(), wall_ms, now_ms).unwrap_or(0);
         let corrected = bounds.correct(wall_ms, now_ms) != wall_ms;
         if !heard.is_wrong && (corrected || offset_ms.unsigned_abs() > 2 * CLOCK_DIFFERENCE_MS_MAX) {

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
-/// See the module's head.
+/// The nodes that this node reaches only through a relay.
 #[derive(Default)]
 pub(crate) struct Detours {
     /// Whether there are any. Requests read this alone as long as there are none.

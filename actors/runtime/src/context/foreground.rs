@@ -17,7 +17,7 @@ const MESSAGES_PER_PROCESSOR: f64 = 20_000.0;
 /// At this share of the machine's capacity, transfers pause as long as they work.
 const LOAD_OF_EQUAL_REST: f64 = 0.12;
 /// How often the load is measured.
-const LOOK_EVERY: Duration = Duration::from_millis(250);
+const MEASURE_EVERY: Duration = Duration::from_millis(250);
 /// The lower limit for incoming transfers: they keep one part in this many of the capacity of all processors, with two
 /// processors a twentieth of one. Sending takes about as much at the other end.
 const SHARE: usize = 40;
@@ -66,7 +66,7 @@ impl FromStr for TransferPriority {
     }
 }
 
-/// See the module's head. Times may be of any clock that does not go back.
+/// Estimates the request load and computes the pauses of transfers. Times may be of any monotonic clock.
 #[derive(Debug)]
 pub(crate) struct Foreground {
     priority: TransferPriority,
@@ -74,7 +74,7 @@ pub(crate) struct Foreground {
     messages_per_second_max: f64,
     /// Upper limit for the length of a pause, as a multiple of the work before it.
     rests_max: f64,
-    looked: Duration,
+    measured_at: Duration,
     messages: u64,
     /// The current length of a pause, as such a multiple; `None` while the node serves no requests.
     rests: Option<f64>,
@@ -96,7 +96,7 @@ impl Foreground {
             priority: TransferPriority::default(),
             messages_per_second_max: processors as f64 * MESSAGES_PER_PROCESSOR,
             rests_max: ((SHARE / processors).max(2) - 1) as f64,
-            looked: Duration::ZERO,
+            measured_at: Duration::ZERO,
             messages: 0,
             rests: None,
             rests_until: Duration::ZERO,
@@ -110,12 +110,12 @@ impl Foreground {
     pub(crate) fn set_priority(&mut self, priority: TransferPriority) {
         self.priority = priority;
         // The new priority takes effect with the next measurement, which is due at once.
-        (self.looked, self.rests) = (Duration::ZERO, None);
+        (self.measured_at, self.rests) = (Duration::ZERO, None);
     }
 
     /// Maximum number of items for the next turn.
     pub(crate) fn turn_items(&mut self, now: Duration, messages: u64) -> usize {
-        self.look(now, messages);
+        self.measure_load(now, messages);
         if self.rests.is_some() { TURN_ITEMS_MAX } else { usize::MAX }
     }
 
@@ -123,7 +123,7 @@ impl Foreground {
     /// the node's start. Work of other transfers counts as well: the share is that of the node, however many transfers
     /// run.
     pub(crate) fn worked(&mut self, now: Duration, messages: u64, took: Duration) -> Duration {
-        self.look(now, messages);
+        self.measure_load(now, messages);
         let Some(rests) = self.rests else {
             self.rests_until = now;
             return Duration::ZERO;
@@ -138,9 +138,9 @@ impl Foreground {
         if self.rests.is_some() { self.rests_until.saturating_sub(now) } else { Duration::ZERO }
     }
 
-    fn look(&mut self, now: Duration, messages: u64) {
-        let since = now.saturating_sub(self.looked);
-        if since < LOOK_EVERY {
+    fn measure_load(&mut self, now: Duration, messages: u64) {
+        let since = now.saturating_sub(self.measured_at);
+        if since < MEASURE_EVERY {
             return;
         }
         // After a long time without a measurement only the average is known, which is sufficient.
@@ -155,7 +155,7 @@ impl Foreground {
                 Some((load / LOAD_OF_EQUAL_REST).powi(2).min(self.rests_max))
             }
         };
-        (self.looked, self.messages) = (now, messages);
+        (self.measured_at, self.messages) = (now, messages);
     }
 }
 

@@ -92,7 +92,7 @@ struct Table {
     inbound: BTreeMap<(Partition, NodeId), Inbound>,
 }
 
-/// See the module's head.
+/// The table of the data generations of all partitions on this node, backed by the store.
 pub struct Generations {
     store: Arc<dyn Store>,
     storage: Storage,
@@ -513,7 +513,8 @@ impl Generations {
     /// The marks that a vnode has on disk: keys that have changed since they were sent.
     pub(crate) fn marks(&self, service: &str, partition: Partition) -> Result<Vec<Vec<u8>>, StoreError> {
         let prefix = mark_prefix(service, partition);
-        let (mut keys, mut checked) = (Vec::new(), Ok(()));
+        let mut keys = Vec::new();
+        let mut checked = Ok(());
         let range = KeyRange::prefix(prefix.as_bytes());
         self.own.tree.scan(&range, Direction::Ascending, &mut |key, value| {
             keys.push(key.get(prefix.len()..).unwrap_or_default().to_vec());

@@ -217,7 +217,7 @@ pub enum SettingRefusal {
     Rate(u64),
 }
 
-type Changed = Arc<dyn Fn() + Send + Sync>;
+type ChangeCallback = Arc<dyn Fn() + Send + Sync>;
 
 #[derive(Default)]
 struct State {
@@ -230,11 +230,11 @@ struct State {
     repairing: Vec<RepairLine>,
     requested_repairs: BTreeSet<Partition>,
     totals: BTreeMap<(Direction, &'static str), Totals>,
-    changed: Option<Changed>,
+    changed: Option<ChangeCallback>,
     foreground: Foreground,
 }
 
-/// See the module's head.
+/// The status and settings of this node's transfers, shared by all threads.
 pub struct HandoffMonitor {
     clock: Clock,
     state: Mutex<State>,
@@ -321,6 +321,7 @@ impl HandoffMonitor {
         {
             return Err(SettingRefusal::Rate(rate));
         }
+
         self.change(|state| {
             let before = state.settings;
             state.settings = HandoffSettings {
@@ -386,9 +387,11 @@ impl HandoffMonitor {
         let ended_ms = self.now_ms();
         let mut state = self.state();
         let Some(line) = state.running.remove(&(direction, session)) else { return };
+
         // An end may be reported without the progress of the transfer. The last known progress is kept, so that totals
         // never decrease.
-        let (shown, amount) = (line.progress.done, end.amount);
+        let shown = line.progress.done;
+        let amount = end.amount;
         end.amount = Amount { items: amount.items.max(shown.items), bytes: amount.bytes.max(shown.bytes) };
         end.unreadable = end.unreadable.max(line.progress.unreadable);
         let totals = state.totals.entry((direction, kind_word(line.kind))).or_default();
@@ -397,6 +400,7 @@ impl HandoffMonitor {
             true => totals.completed += 1,
             false => totals.ended += 1,
         }
+
         let TransferLine { kind, partition, peer, .. } = line;
         let new = (direction, kind, partition, peer);
         state
@@ -406,6 +410,7 @@ impl HandoffMonitor {
             state.ended.pop_front();
         }
         state.ended.push_back(EndedLine { direction, kind, partition, peer, end, ended_ms });
+        debug_assert!(state.ended.len() <= ENDED_MAX, "the list of ended transfers exceeds its limit");
     }
 
     /// Replaces the list of transfers that are due but do not run.
@@ -528,7 +533,8 @@ mod tests {
     fn a_change_listener_may_query_the_monitor() {
         let (progress, _) = progress();
         let progress = Arc::new(progress);
-        let (weak, seen) = (Arc::downgrade(&progress), Arc::new(AtomicUsize::new(0)));
+        let weak = Arc::downgrade(&progress);
+        let seen = Arc::new(AtomicUsize::new(0));
         let heard = seen.clone();
         progress.on_change(Box::new(move || {
             let limit = weak.upgrade().map_or(0, |progress| progress.limit() as usize);

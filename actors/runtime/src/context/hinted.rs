@@ -7,7 +7,7 @@ use ringwork_core::ids::Partition;
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// See the module's head.
+/// An atomic bit set of the partitions of which this node has data without holding them.
 pub struct HintedPartitions(Vec<AtomicU64>);
 
 impl HintedPartitions {

@@ -11,17 +11,17 @@ use std::time::Duration;
 /// The estimate before anything was measured.
 const FIRST: Duration = Duration::from_millis(20);
 /// A read never hedges earlier than this: a shorter delay may only be a thread that woke up late.
-const PATIENCE_MIN: Duration = Duration::from_millis(3);
+const HEDGE_DELAY_MIN: Duration = Duration::from_millis(3);
 /// A read never waits longer than this before it hedges.
-const PATIENCE_MAX: Duration = Duration::from_millis(100);
+const HEDGE_DELAY_MAX: Duration = Duration::from_millis(100);
 /// A command that writes goes to a second replica later than a read does: there it costs more, and leaves more behind.
-const COMMAND_PATIENCE_MIN: Duration = Duration::from_millis(50);
+const COMMAND_HEDGE_DELAY_MIN: Duration = Duration::from_millis(50);
 /// The upper limit. If disks are slow on all nodes, a second replica does not help.
-const COMMAND_PATIENCE_MAX: Duration = Duration::from_secs(1);
+const COMMAND_HEDGE_DELAY_MAX: Duration = Duration::from_secs(1);
 /// Bytes of a command that a slow disk processes in a microsecond, with three copies under way.
 const COMMAND_BYTES_PER_MICROSECOND: u64 = 8;
 /// A command may take this many times its usual time before a second replica is asked.
-const COMMAND_PATIENCE_FACTOR: u32 = 3;
+const COMMAND_HEDGE_DELAY_FACTOR: u32 = 3;
 
 /// The estimate for one node, shared by all requests to it.
 pub(crate) struct PeerLatency {
@@ -50,12 +50,13 @@ impl PeerLatency {
     }
 
     fn patience(&self) -> Duration {
-        self.usual().clamp(PATIENCE_MIN, PATIENCE_MAX)
+        self.usual().clamp(HEDGE_DELAY_MIN, HEDGE_DELAY_MAX)
     }
 }
 
-fn command_patience_after(usual: Option<Duration>) -> Duration {
-    (usual.unwrap_or(FIRST) * COMMAND_PATIENCE_FACTOR).clamp(COMMAND_PATIENCE_MIN, COMMAND_PATIENCE_MAX)
+fn command_hedge_delay_for(usual: Option<Duration>) -> Duration {
+    (usual.unwrap_or(FIRST) * COMMAND_HEDGE_DELAY_FACTOR)
+        .clamp(COMMAND_HEDGE_DELAY_MIN, COMMAND_HEDGE_DELAY_MAX)
 }
 
 /// How much longer a command of this size may take: its bytes go to the replica, to its disk, and back with the changed
@@ -64,7 +65,7 @@ pub(crate) fn time_of_bytes(bytes: usize) -> Duration {
     Duration::from_micros(bytes as u64 / COMMAND_BYTES_PER_MICROSECOND)
 }
 
-/// See the module's head.
+/// The estimated response time of each node.
 #[derive(Default)]
 pub(crate) struct PeerLatencies(RwLock<BTreeMap<NodeId, Arc<PeerLatency>>>);
 
@@ -91,13 +92,13 @@ impl PeerLatencies {
     /// is added to that: see [`time_of_bytes`].
     pub(crate) fn command_patience(&self, node: NodeId) -> Duration {
         let all = self.0.read().unwrap_or_else(PoisonError::into_inner);
-        command_patience_after(all.get(&node).map(|latency| latency.usual()))
+        command_hedge_delay_for(all.get(&node).map(|latency| latency.usual()))
     }
 
     /// The same for the slowest node.
     pub(crate) fn longest_command_patience(&self) -> Duration {
         let all = self.0.read().unwrap_or_else(PoisonError::into_inner);
-        command_patience_after(all.values().map(|latency| latency.usual()).max())
+        command_hedge_delay_for(all.values().map(|latency| latency.usual()).max())
     }
 
     /// Records that an answer of this node is late.

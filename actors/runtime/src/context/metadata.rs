@@ -40,7 +40,7 @@ pub(crate) enum Origin {
     Rebuild,
 }
 
-/// See the module's head.
+/// The latest stored metadata and the active features, readable from any thread.
 pub struct PublishedMetadata {
     published: watch::Sender<Arc<Metadata>>,
     active: ArcSwap<BTreeSet<String>>,
@@ -154,7 +154,8 @@ pub async fn change(
     let lease = Lease::take(node).await?;
     catch_up(node).await;
 
-    let (usable_until, clock) = (lease.usable_until, node.clock.clone());
+    let usable_until = lease.usable_until;
+    let clock = node.clock.clone();
     let changed = change_here(node, move |metadata, at| {
         if usable_until.is_some_and(|until| clock.moment() > until) {
             let why = "this node was paused or too busy, and has changed nothing; try again";

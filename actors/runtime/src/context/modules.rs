@@ -52,7 +52,7 @@ pub(crate) trait Reachable: Any + Send + Sync {
     fn start_jobs(self: Arc<Self>);
 }
 
-/// See the module's head.
+/// The services and effects of a node by name, with the counters of their jobs.
 #[derive(Default)]
 pub(crate) struct Modules {
     pub(crate) services: OnceLock<BTreeMap<&'static str, Weak<dyn Reachable>>>,

@@ -15,11 +15,11 @@ use tokio::sync::oneshot;
 /// Receives the answer. If it is dropped, there is none.
 pub type Answer = Box<dyn FnOnce(Vec<u8>) + Send>;
 
-type Answering = Arc<dyn Fn(Bytes, Answer) + Send + Sync>;
+type CallHandler = Arc<dyn Fn(Bytes, Answer) + Send + Sync>;
 
-/// Who answers on this node.
+/// The handlers of node calls on this node, by service.
 #[derive(Default)]
-pub struct NodeCalls(RwLock<BTreeMap<String, Answering>>);
+pub struct NodeCalls(RwLock<BTreeMap<String, CallHandler>>);
 
 /// Why a node has not answered.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
@@ -38,12 +38,12 @@ impl NodeCalls {
         all.insert(service.to_owned(), Arc::new(answering));
     }
 
-    /// Nobody answers any more.
+    /// Removes all handlers.
     pub(crate) fn end(&self) {
         self.0.write().unwrap_or_else(PoisonError::into_inner).clear();
     }
 
-    /// Passes a question on. Without somebody who answers, the answer is dropped.
+    /// Passes a question to the service's handler. If there is none, `answer` is dropped.
     pub(crate) fn ask(&self, service: &str, question: Bytes, answer: Answer) {
         let answering = self.0.read().unwrap_or_else(PoisonError::into_inner).get(service).cloned();
         if let Some(answering) = answering {

@@ -122,7 +122,7 @@ pub(crate) struct Started {
     pub(crate) _holds: Box<dyn Any + Send + Sync>,
 }
 
-/// See the module's head.
+/// The state that all parts of a node share.
 pub struct NodeCore {
     /// The id of this node.
     pub id: NodeId,
@@ -164,7 +164,7 @@ pub struct NodeCore {
     pub repair: Arc<RepairMonitor>,
     /// Hinted partitions: those of which this node has data without holding them.
     pub strays: HintedPartitions,
-    /// Who answers questions to this whole node.
+    /// The handlers of questions to this whole node.
     pub calls: NodeCalls,
     /// Vnodes that do not run after a panic or a failed start.
     pub resting: Resting,

@@ -11,7 +11,7 @@ const STOOD_STILL: Duration = Duration::from_secs(2);
 /// How long after a stop the process may still read old requests from its sockets.
 const CATCHES_UP: Duration = Duration::from_millis(500);
 
-/// See the module's head.
+/// Detects pauses of this process from gaps between ticks.
 #[derive(Default)]
 pub(crate) struct Pulse {
     /// The last call of `tick`, in microseconds of the clock; 0 before the first.

@@ -7,7 +7,7 @@ use ringwork_core::cluster::membership::{ClusterState, Ownership};
 use ringwork_core::ids::{NodeId, Partition};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// See the module's head.
+/// Tracks which partitions of the services in memory have been refilled from other replicas.
 pub(crate) struct Refills {
     /// For each service in memory, the ownership under which each partition was refilled.
     done: BTreeMap<&'static str, ArcSwap<BTreeMap<Partition, Ownership>>>,

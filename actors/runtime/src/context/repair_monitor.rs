@@ -80,7 +80,7 @@ pub struct RepairLine {
     pub last_problem: Option<String>,
 }
 
-/// See the module's head.
+/// The settings of anti-entropy on this node, and its status for each service.
 #[derive(Debug)]
 pub struct RepairMonitor {
     settings: Mutex<RepairSettings>,
@@ -147,6 +147,7 @@ impl RepairMonitor {
     pub(crate) fn ended(&self, service: &'static str, ending: &Ending, describe: impl Fn(&str) -> String) {
         let mut lines = self.lines();
         let line = lines.entry(service).or_default();
+
         let (repaired, problem) = match ending {
             Ending::Equal => {
                 line.equal += 1;
@@ -174,6 +175,7 @@ impl RepairMonitor {
                 (*repaired, Some(why.clone()))
             }
         };
+
         line.items_sent += repaired.sent;
         line.items_fetched += repaired.fetched;
         if let Some(problem) = problem {
@@ -199,6 +201,7 @@ impl RepairMonitor {
             let mut series = metrics.add(format!("ringwork_repair_{name}"), help, kind);
             lines.iter().for_each(|(service, line)| series.with(&[("service", service)], of(line)));
         };
+
         write("pairs", GAUGE, "Pairs of replicas that this node compares.", &|line| line.pairs as u64);
         write("pairs_never_equal", GAUGE, "Pairs not found equal since the start.", &|line| {
             line.never_equal as u64
@@ -216,6 +219,7 @@ impl RepairMonitor {
         write("trees_in_doubt", GAUGE, "Partitions whose trees are to be built.", &|line| {
             (line.trees_in_doubt + line.trees_building) as u64
         });
+
         write("builds_total", COUNTER, "Times that trees were built from items.", &|line| line.builds);
         write("corrected_total", COUNTER, "Builds that found the trees there were wrong.", &|line| {
             line.corrected

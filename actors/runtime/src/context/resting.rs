@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-/// See the module's head.
+/// The vnodes that wait for a restart after a failure, each with the time of that restart.
 #[derive(Default)]
 pub struct Resting(Mutex<BTreeMap<(&'static str, Partition), Duration>>);
 

@@ -48,7 +48,7 @@ pub(crate) struct InForce {
     pub(crate) set_for: Option<SetFor>,
 }
 
-/// See the module's head.
+/// The registered run-time settings, with the values that are in force on this node.
 pub(crate) struct RunTimeSettings {
     known: Vec<RunTimeSetting>,
     in_force: Mutex<BTreeMap<String, InForce>>,
@@ -94,7 +94,8 @@ impl RunTimeSettings {
     /// use a value, the configured value stays in force, and a warning is logged.
     pub(crate) fn apply(&self, metadata: &Metadata, node: NodeId) {
         for setting in &self.known {
-            let (key, configured) = (&setting.key, &setting.configured);
+            let key = &setting.key;
+            let configured = &setting.configured;
             let set = metadata.setting_for(setting.family, key, node);
             let before = self.in_force(setting);
             let usable = set.filter(|(text, _)| self.is_usable(setting, text));
@@ -181,9 +182,11 @@ fn span(span_ms: u64) -> String {
 }
 
 /// A setting whose value is read by `read` and applied to `progress` by `set`.
-fn of_progress<B: Send + Sync + 'static, T: 'static>(
+fn monitor_setting<B: Send + Sync + 'static, T: 'static>(
     progress: &Arc<B>,
-    (key, takes, configured): (&str, String, String),
+    key: &str,
+    takes: String,
+    configured: String,
     read: fn(&str) -> Result<T, String>,
     set: fn(&B, T) -> Result<(), String>,
 ) -> RunTimeSetting {
@@ -202,34 +205,29 @@ fn of_progress<B: Send + Sync + 'static, T: 'static>(
 pub(crate) fn of_node(node: &Arc<NodeCore>) -> Vec<RunTimeSetting> {
     let progress = &node.handoff;
     let configured_rate = progress.bytes_per_second().map_or(NONE.to_owned(), |rate| rate.to_string());
+
     let mut settings = vec![
-        of_progress(
+        monitor_setting(
             progress,
-            (
-                "handoff.limit",
-                format!("1 to {HANDOFF_LIMIT_MAX} transfers at a time"),
-                progress.limit().to_string(),
-            ),
+            "handoff.limit",
+            format!("1 to {HANDOFF_LIMIT_MAX} transfers at a time"),
+            progress.limit().to_string(),
             limit,
             |progress, limit| progress.set(Some(limit), None).map_err(|refusal| refusal.to_string()),
         ),
-        of_progress(
+        monitor_setting(
             progress,
-            (
-                "handoff.bytes_per_second",
-                "bytes a second for each transfer, such as 64MiB, or none".to_owned(),
-                configured_rate,
-            ),
+            "handoff.bytes_per_second",
+            "bytes a second for each transfer, such as 64MiB, or none".to_owned(),
+            configured_rate,
             rate,
             |progress, rate| progress.set(None, Some(rate)).map_err(|refusal| refusal.to_string()),
         ),
-        of_progress(
+        monitor_setting(
             progress,
-            (
-                "handoff.priority",
-                "balanced, requests or transfers".to_owned(),
-                progress.priority().to_string(),
-            ),
+            "handoff.priority",
+            "balanced, requests or transfers".to_owned(),
+            progress.priority().to_string(),
             |text| text.parse::<TransferPriority>(),
             |progress, priority| {
                 progress.set_priority(priority);
@@ -237,6 +235,7 @@ pub(crate) fn of_node(node: &Arc<NodeCore>) -> Vec<RunTimeSetting> {
             },
         ),
     ];
+
     settings.extend(of_repair(&node.repair));
     settings
 }
@@ -245,15 +244,12 @@ pub(crate) fn of_node(node: &Arc<NodeCore>) -> Vec<RunTimeSetting> {
 fn of_repair(progress: &Arc<RepairMonitor>) -> Vec<RunTimeSetting> {
     let configured = progress.settings();
     let interval_ms = u64::try_from(configured.interval.as_millis()).unwrap_or(u64::MAX);
-    let mut of_exchanges = of_progress(
+
+    let mut of_exchanges = monitor_setting(
         progress,
-        (
-            "repair.exchanges",
-            format!(
-                "0 to {REPAIR_EXCHANGES_MAX} comparisons at a time, for each service; 0 compares nothing"
-            ),
-            if configured.enabled { configured.exchanges.to_string() } else { "0".to_owned() },
-        ),
+        "repair.exchanges",
+        format!("0 to {REPAIR_EXCHANGES_MAX} comparisons at a time, for each service; 0 compares nothing"),
+        if configured.enabled { configured.exchanges.to_string() } else { "0".to_owned() },
         exchanges,
         |progress, exchanges| {
             progress.change(|settings| settings.exchanges = exchanges);
@@ -270,32 +266,25 @@ fn of_repair(progress: &Arc<RepairMonitor>) -> Vec<RunTimeSetting> {
             ),
         });
     }
+
     vec![
         of_exchanges,
-        of_progress(
+        monitor_setting(
             progress,
-            (
-                "repair.items_per_second",
-                format!("1 to {REPAIRS_EXCHANGE_MAX} items a second, for each comparison"),
-                configured.items_per_second.to_string(),
-            ),
+            "repair.items_per_second",
+            format!("1 to {REPAIRS_EXCHANGE_MAX} items a second, for each comparison"),
+            configured.items_per_second.to_string(),
             items_per_second,
             |progress, items| {
                 progress.change(|settings| settings.items_per_second = items);
                 Ok(())
             },
         ),
-        of_progress(
+        monitor_setting(
             progress,
-            (
-                "repair.interval",
-                format!(
-                    "a duration from {} to {}",
-                    span(REPAIR_INTERVAL_MS_MIN),
-                    span(REPAIR_INTERVAL_MS_MAX)
-                ),
-                span(interval_ms),
-            ),
+            "repair.interval",
+            format!("a duration from {} to {}", span(REPAIR_INTERVAL_MS_MIN), span(REPAIR_INTERVAL_MS_MAX)),
+            span(interval_ms),
             interval,
             |progress, interval| {
                 progress.change(|settings| settings.interval = interval);
@@ -318,8 +307,7 @@ mod tests {
     }
 
     #[test]
-    fn the_nodes_value_counts_before_the_clusters_before_the_configurations_and_each_change_is_applied_once()
-    {
+    fn node_value_overrides_cluster_and_configuration_and_applies_once() {
         let applied = Arc::new(Mutex::new(Vec::new()));
         let heard = applied.clone();
         let settings = RunTimeSettings::new(vec![RunTimeSetting {

@@ -18,12 +18,12 @@ const TELLS_PER_KEY_MAX: usize = 4096;
 /// Becomes ready when a message has been delivered or lost.
 pub(crate) type Ended = Shared<oneshot::Receiver<()>>;
 
-/// See the module's head.
+/// Orders and bounds the one-way messages that this node still has to deliver.
 #[derive(Default)]
-pub(crate) struct Tells(Arc<Mutex<Waiting>>);
+pub(crate) struct Tells(Arc<Mutex<Backlog>>);
 
 #[derive(Default)]
-struct Waiting {
+struct Backlog {
     /// The number of messages of each key, and the end of the last one.
     keys: BTreeMap<KeyHash, (usize, Ended)>,
     count: usize,
@@ -39,7 +39,7 @@ pub(crate) struct Ticket {
 }
 
 impl Tells {
-    fn waiting(&self) -> MutexGuard<'_, Waiting> {
+    fn waiting(&self) -> MutexGuard<'_, Backlog> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -53,9 +53,11 @@ impl Tells {
         {
             return None;
         }
-        (waiting.count, waiting.bytes) = (waiting.count + 1, waiting.bytes + bytes);
+        waiting.count += 1;
+        waiting.bytes += bytes;
 
-        let ((_end, ended), (count, before)) = (oneshot::channel(), waiting.keys.remove(&key).unzip());
+        let (_end, ended) = oneshot::channel();
+        let (count, before) = waiting.keys.remove(&key).unzip();
         waiting.keys.insert(key, (count.unwrap_or(0) + 1, ended.shared()));
         Some((Ticket { tells: Self(self.0.clone()), key, bytes, _end }, before))
     }
@@ -70,7 +72,9 @@ impl Tells {
 impl Drop for Ticket {
     fn drop(&mut self) {
         let mut waiting = self.tells.waiting();
-        (waiting.count, waiting.bytes) = (waiting.count - 1, waiting.bytes - self.bytes);
+        debug_assert!(waiting.count > 0 && waiting.bytes >= self.bytes, "a ticket was not counted");
+        waiting.count -= 1;
+        waiting.bytes -= self.bytes;
         match waiting.keys.get_mut(&self.key) {
             Some((count @ 2.., _)) => *count -= 1,
             _ => _ = waiting.keys.remove(&self.key),

@@ -14,7 +14,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 const KEY: &[u8] = b"unverified";
 const VERSION: u8 = 1;
 
-/// See the module's head.
+/// The partitions that may lack acknowledged writes, with the services that still have to compare them.
 #[derive(Default)]
 pub(crate) struct Unverified {
     /// For each unverified partition, the services that have not compared it yet.
@@ -143,7 +143,7 @@ mod tests {
     use ringwork_core::module::store::memory::MemoryStore;
 
     #[test]
-    fn what_lost_power_is_verified_when_every_service_has_compared_it_and_a_restart_does_not_forget() {
+    fn power_loss_stays_unverified_across_restarts_until_all_services_compare() {
         let store = MemoryStore::without_crashes();
         let held: BTreeSet<Partition> = (0..3).map(Partition).collect();
         assert!(Unverified::begin(&store, false, held.clone()).unwrap().partitions().is_empty());
@@ -163,7 +163,8 @@ mod tests {
 
     #[test]
     fn a_missed_write_needs_a_later_comparison() {
-        let (unverified, one) = (Unverified::default(), BTreeSet::from([Partition(1)]));
+        let unverified = Unverified::default();
+        let one = BTreeSet::from([Partition(1)]);
         assert!(unverified.missed("kv", Partition(1)) && !unverified.missed("kv", Partition(1)));
         assert!(!unverified.compared("kv", &one));
 

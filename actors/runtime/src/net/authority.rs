@@ -80,13 +80,16 @@ fn parameters(
             parameters.subject_alt_names.push(name);
         }
     }
+
     let uri = Ia5String::try_from(holder.to_string())?;
     parameters.subject_alt_names.push(SanType::URI(uri));
+
     parameters.distinguished_name = DistinguishedName::new();
     parameters
         .distinguished_name
         .push(DnType::OrganizationName, format!("ringwork cluster {}", holder.cluster));
     parameters.distinguished_name.push(DnType::CommonName, holder.name.clone());
+
     parameters.not_before = date(now.saturating_sub(CLOCKS_DIFFER));
     parameters.not_after = date(now + DAY * days);
     parameters.use_authority_key_identifier_extension = true;
@@ -159,12 +162,12 @@ impl Authority {
         let hosts: Vec<String> =
             hosts.iter().cloned().chain(OWN_HOSTS.map(str::to_owned)).chain([NODE_HOST.to_owned()]).collect();
         let usages = [ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
-        self.issue(Role::Node, name, &hosts, (now, days), &usages)
+        self.issue(Role::Node, name, &hosts, now, days, &usages)
     }
 
     /// A certificate for an operator, who may do everything on the nodes of the cluster.
     pub fn for_operator(&self, name: &str, now: Duration, days: u32) -> Result<Issued, AuthorityError> {
-        self.issue(Role::Operator, name, &[], (now, days), &[ExtendedKeyUsagePurpose::ClientAuth])
+        self.issue(Role::Operator, name, &[], now, days, &[ExtendedKeyUsagePurpose::ClientAuth])
     }
 
     fn issue(
@@ -172,7 +175,8 @@ impl Authority {
         role: Role,
         name: &str,
         hosts: &[String],
-        (now, days): (Duration, u32),
+        now: Duration,
+        days: u32,
         usages: &[ExtendedKeyUsagePurpose],
     ) -> Result<Issued, AuthorityError> {
         let holder = Holder { cluster: self.cluster.clone(), role, name: name.to_owned() };

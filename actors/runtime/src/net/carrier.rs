@@ -60,7 +60,7 @@ pub(super) struct Carriage {
     pub(super) limits: NetworkLimits,
 }
 
-/// See the module's head. This future runs as long as the connection exists.
+/// The task that reads and writes one connection. This future runs as long as the connection exists.
 pub(super) struct Carrier {
     carriage: Arc<Carriage>,
     link: Arc<Link>,
@@ -95,7 +95,7 @@ pub(super) struct Carrier {
 
 /// The result of writing.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Wrote {
+enum WriteOutcome {
     /// Everything in the queue was written.
     All,
     /// The limit for one round was reached.
@@ -152,7 +152,7 @@ impl Carrier {
 
     fn round(&mut self, cx: &mut Context<'_>) -> Result<Round, LinkEnd> {
         let wrote = self.write(cx)?;
-        let blocked = wrote == Wrote::Blocked;
+        let blocked = wrote == WriteOutcome::Blocked;
         // If the socket accepts no more bytes, that must not delay the end of a connection.
         if blocked && let Some(end) = self.link.take_wanted_end() {
             return Err(end);
@@ -161,22 +161,23 @@ impl Carrier {
             self.serve_all()?;
             return Ok(Round::Again);
         }
-        if wrote == Wrote::Some {
+        if wrote == WriteOutcome::Some {
             return Ok(Round::Again);
         }
-        if self.keep_time(blocked, cx)? || !self.link.sleep(cx.waker(), blocked) {
+        if self.check_timers(blocked, cx)? || !self.link.sleep(cx.waker(), blocked) {
             return Ok(Round::Again);
         }
         Ok(Round::Rest)
     }
 
     /// Writes queued frames, up to a limit.
-    fn write(&mut self, cx: &mut Context<'_>) -> Result<Wrote, LinkEnd> {
+    fn write(&mut self, cx: &mut Context<'_>) -> Result<WriteOutcome, LinkEnd> {
         let mut bytes = 0;
         loop {
             if bytes >= WRITTEN_PER_ROUND_MAX {
-                return Ok(Wrote::Some);
+                return Ok(WriteOutcome::Some);
             }
+
             if self.written == self.writing.len() {
                 self.written = 0;
                 self.writing.clear();
@@ -188,7 +189,7 @@ impl Carrier {
                     Work::Nothing => return self.flush(cx),
                     Work::Finished => {
                         self.shut(cx);
-                        return Ok(Wrote::All);
+                        return Ok(WriteOutcome::All);
                     }
                     Work::End(end) => return Err(end),
                 }
@@ -196,6 +197,8 @@ impl Carrier {
                     continue; // all messages were dropped before they were sent
                 }
             }
+
+            debug_assert!(self.written < self.writing.len(), "no bytes are left to write");
             let end = self.writing.len().min(self.written + WRITE_BYTES_MAX);
             let part = &self.writing[self.written..end];
             match Pin::new(&mut self.socket).poll_write(cx, part) {
@@ -211,24 +214,24 @@ impl Carrier {
                 Poll::Ready(Err(error)) => return Err(LinkEnd::reset(format!("writing failed: {error}"))),
                 Poll::Pending => {
                     self.link.still_carried(self.writing.len() - self.written);
-                    return Ok(Wrote::Blocked);
+                    return Ok(WriteOutcome::Blocked);
                 }
             }
         }
     }
 
     /// Nothing is queued. Writes what is in the socket's own buffer.
-    fn flush(&mut self, cx: &mut Context<'_>) -> Result<Wrote, LinkEnd> {
+    fn flush(&mut self, cx: &mut Context<'_>) -> Result<WriteOutcome, LinkEnd> {
         if !self.unflushed {
-            return Ok(Wrote::All);
+            return Ok(WriteOutcome::All);
         }
         match Pin::new(&mut self.socket).poll_flush(cx) {
             Poll::Ready(Ok(())) => {
                 self.unflushed = false;
-                Ok(Wrote::All)
+                Ok(WriteOutcome::All)
             }
             Poll::Ready(Err(error)) => Err(LinkEnd::reset(format!("writing failed: {error}"))),
-            Poll::Pending => Ok(Wrote::Blocked),
+            Poll::Pending => Ok(WriteOutcome::Blocked),
         }
     }
 
@@ -268,7 +271,9 @@ impl Carrier {
 
     /// Processes every complete frame that was read.
     fn serve_all(&mut self) -> Result<(), LinkEnd> {
-        let (mut frames, mut large, mut now) = (0, false, None);
+        let mut frames = 0;
+        let mut large = false;
+        let mut now = None;
         let result = loop {
             match self.decoder.decode(&mut self.read) {
                 Ok(Some(frame)) => {
@@ -286,6 +291,7 @@ impl Carrier {
                 }
             }
         };
+
         if large {
             // Otherwise the buffer would stay as large as that frame until the connection ends.
             self.read = BytesMut::from(&self.read[..]);
@@ -312,13 +318,14 @@ impl Carrier {
             ms => Some(Duration::from_millis(u64::from(ms))),
         };
         let incoming = Incoming { family: header.family, version: header.version, body, remaining };
+
         match header.kind {
             FrameKind::Request => {
                 let deadline = remaining.map(|remaining| now.saturating_add(remaining));
                 let responder = Responder::new(self.link.clone(), header.request, header.family, deadline);
-                self.hand_over(incoming, Some(responder));
+                self.dispatch(incoming, Some(responder));
             }
-            FrameKind::OneWay if !self.link.from.guest => self.hand_over(incoming, None),
+            FrameKind::OneWay if !self.link.from.guest => self.dispatch(incoming, None),
             FrameKind::Reply => {
                 if let Some(callback) = self.link.take_pending(header.request) {
                     let Incoming { family, version, .. } = incoming;
@@ -349,7 +356,7 @@ impl Carrier {
         Ok(())
     }
 
-    fn hand_over(&self, incoming: Incoming, respond: Option<Responder>) {
+    fn dispatch(&self, incoming: Incoming, respond: Option<Responder>) {
         if self.finished.is_some() {
             return; // the goodbye has been sent, so no reply can be sent either
         }
@@ -362,10 +369,11 @@ impl Carrier {
 
     /// Sends pings, checks for silence and expired requests, and sets the timer. Returns true if there is more to do
     /// now.
-    fn keep_time(&mut self, blocked: bool, cx: &mut Context<'_>) -> Result<bool, LinkEnd> {
+    fn check_timers(&mut self, blocked: bool, cx: &mut Context<'_>) -> Result<bool, LinkEnd> {
         let limits = self.carriage.limits;
         let now = self.carriage.clock.moment();
         let silence_noticed = limits.silence_noticed();
+
         if std::mem::take(&mut self.heard) {
             if let Some(peer) = &self.peer {
                 peer.heard(now);
@@ -379,11 +387,13 @@ impl Carrier {
         if std::mem::take(&mut self.wrote) {
             self.last_wrote = now;
         }
+
         if let Some(finished) = self.finished
             && now >= finished + GOODBYE_WITHIN
         {
             return Err(LinkEnd::because("closed by this node"));
         }
+
         let silent_until = self.last_heard + limits.silence_max;
         // Both connections were silent, and the other one is heard again. So the node is up, and only this connection
         // is broken.
@@ -400,10 +410,12 @@ impl Carrier {
                 }));
             }
         }
+
         if now >= self.next_sweep {
             self.next_sweep = now + SWEEP_EVERY;
             self.link.sweep(now);
         }
+
         if !blocked && self.finished.is_none() {
             if now >= self.last_wrote + limits.ping_after {
                 self.link.send_own(&FrameHeader::bare(FrameKind::Ping), &[]);
@@ -411,12 +423,14 @@ impl Carrier {
             }
             wake_at = wake_at.min(self.last_wrote + limits.ping_after);
         }
+
         if self.link.has_pending() {
             wake_at = wake_at.min(self.next_sweep);
         }
         if let Some(finished) = self.finished {
             wake_at = wake_at.min(finished + GOODBYE_WITHIN);
         }
+
         // If the timer fires too early, it is only set again.
         if wake_at < self.armed || self.armed <= now {
             self.armed = wake_at;
@@ -453,6 +467,7 @@ impl Future for Carrier {
             this.finish(end);
             return Poll::Ready(());
         }
+
         for _ in 0..ROUNDS_PER_TURN {
             match this.round(cx) {
                 Ok(Round::Again) => {}
@@ -463,9 +478,10 @@ impl Future for Carrier {
                 }
             }
         }
+
         // Other tasks can run now. Timeouts are checked here as well, because a busy connection would otherwise never
         // check them.
-        if let Err(end) = this.keep_time(true, cx) {
+        if let Err(end) = this.check_timers(true, cx) {
             this.finish(end);
             return Poll::Ready(());
         }

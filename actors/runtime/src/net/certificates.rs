@@ -96,7 +96,9 @@ impl FromStr for Holder {
             let decoded = percent_decode_str(parts.next()?).decode_utf8().ok()?;
             (!decoded.is_empty() && !decoded.contains(char::is_control)).then(|| decoded.into_owned())
         };
-        let (cluster, role, name) = (next().ok_or(())?, next().ok_or(())?, next().ok_or(())?);
+        let cluster = next().ok_or(())?;
+        let role = next().ok_or(())?;
+        let name = next().ok_or(())?;
         let (role, _) = Role::ALL.into_iter().find(|(_, word)| *word == role).ok_or(())?;
         if parts.next().is_some() {
             return Err(());
@@ -172,7 +174,8 @@ impl Summary {
         let expires =
             Duration::from_secs(u64::try_from(parsed.validity().not_after.timestamp()).unwrap_or_default());
 
-        let (mut holder, mut hosts) = (None, Vec::new());
+        let mut holder = None;
+        let mut hosts = Vec::new();
         for name in parsed
             .subject_alternative_name()
             .ok()
@@ -268,7 +271,8 @@ impl Material {
     fn read(directory: &Path) -> Result<Self, CertificateError> {
         let file = |name| directory.join(name);
         let pair = |certificate, key_file| {
-            let (chain, key) = (read_certificates(&file(certificate))?, read_key(&file(key_file))?);
+            let chain = read_certificates(&file(certificate))?;
+            let key = read_key(&file(key_file))?;
             Summary::all_in(&file(certificate))?;
             match CertifiedKey::from_der(chain.clone(), key.clone_key(), &provider()) {
                 Ok(_) => Ok((chain, key)),
@@ -286,7 +290,7 @@ impl Material {
             .transpose()?;
         let authorities = read_authorities(&file(AUTHORITY_FILE))?;
 
-        // The first certificate of each file is in use. Further authorities are on their way out.
+        // The first certificate of each file is in use. Further authorities are being phased out.
         let expiry = |name| Some((Summary::all_in(&file(name)).ok()?.first()?.expires, name));
         let others = [HTTPS_CERTIFICATE_FILE, AUTHORITY_FILE].into_iter().filter_map(expiry);
         let first_expiry = others.fold((details.expires, CERTIFICATE_FILE), Ord::min);
@@ -294,8 +298,7 @@ impl Material {
     }
 }
 
-/// The cryptography. The other provider needs a C compiler; of this one, rustls regrets that it has no post-quantum key
-/// exchange.
+/// The cryptography provider. The other one needs a C compiler; this one has no post-quantum key exchange.
 #[allow(deprecated)]
 fn provider() -> Arc<rustls::crypto::CryptoProvider> {
     Arc::new(rustls::crypto::ring::default_provider())
@@ -363,7 +366,7 @@ impl OwnCertificate {
 /// What shows whether a file or its permissions have changed.
 type Stamp = (u64, u64, i64, i64);
 
-/// See the module's head.
+/// A node's current certificate and the cluster's revocations; the files are read again when they change.
 pub struct Certificates {
     directory: PathBuf,
     /// The node that they have to be for.
@@ -422,10 +425,12 @@ impl Certificates {
         if files.stamps == Some(stamps) {
             return Ok(false);
         }
+
         // Without a certificate the node goes on with the one that it has: the files may be replaced just now.
         if !self.directory.join(CERTIFICATE_FILE).exists() {
             return Ok(false);
         }
+
         let material = Material::read(&self.directory)?;
         let certificate = self.directory.join(CERTIFICATE_FILE);
         if material.details.holder.role != Role::Node {
@@ -436,6 +441,7 @@ impl Certificates {
         if let Some(node) = self.node.as_ref().filter(|node| *node != name) {
             return Err(wrong(&certificate, format!("it is for node {name}, and this one is called {node}")));
         }
+
         let version = files.version + 1;
         let own = OwnCertificate::new(material, version).map_err(|error| wrong(&certificate, error))?;
         *files = Files { stamps: Some(stamps), version };

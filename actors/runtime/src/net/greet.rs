@@ -84,6 +84,7 @@ async fn greet(socket: &mut Socket, address: &str, hello: &Hello) -> Result<(Byt
     hello
         .append_to(&mut out)
         .map_err(|error| not_understood(format!("this node's own greeting: {error}")))?;
+
     let is_secured = socket.peer().is_some();
     let broken = |error: io::Error| match error.kind() {
         // Only now is it known that the other side did not accept this node's certificate.
@@ -97,6 +98,7 @@ async fn greet(socket: &mut Socket, address: &str, hello: &Hello) -> Result<(Byt
         _ => DialError::Unreachable { address: address.to_owned(), source: error },
     };
     write_all(socket, &out).await.map_err(broken)?;
+
     let mut buffer = BytesMut::with_capacity(1024);
     loop {
         match greeting(&buffer) {
@@ -111,6 +113,7 @@ async fn greet(socket: &mut Socket, address: &str, hello: &Hello) -> Result<(Byt
         }
     }
     let _ = buffer.split_to(MAGIC.len());
+
     let decoder = FrameDecoder::new(HANDSHAKE_BYTES_MAX);
     let frame = read_frame(socket, &mut buffer, decoder).await.map_err(broken)?;
     match frame.header.kind {
@@ -148,6 +151,7 @@ pub(super) async fn read_hello(socket: &mut Socket) -> Result<(BytesMut, Hello),
         io::ErrorKind::InvalidData => Stranger::Unclear(HandshakeRefusal::Malformed(error.to_string())),
         _ => Stranger::Unknown(format!("it broke off in its greeting: {error}")),
     };
+
     let mut buffer = BytesMut::with_capacity(1024);
     loop {
         match greeting(&buffer) {
@@ -161,6 +165,7 @@ pub(super) async fn read_hello(socket: &mut Socket) -> Result<(BytesMut, Hello),
         }
     }
     let _ = buffer.split_to(MAGIC.len());
+
     let frame =
         read_frame(socket, &mut buffer, FrameDecoder::new(HANDSHAKE_BYTES_MAX)).await.map_err(broken)?;
     if frame.header.kind != FrameKind::Hello {

@@ -31,6 +31,7 @@ pub(super) async fn ask(
     });
     encoded.map_err(super::error::SendError::from)?;
     write_all(&mut socket, &out).await.map_err(|_| LinkError::Lost)?;
+
     let decoder = FrameDecoder::new(FRAME_BYTES_MAX);
     loop {
         let Frame { header, body } =

@@ -90,7 +90,7 @@ pub(super) enum Work {
     End(LinkEnd),
 }
 
-/// See the module's head.
+/// The send queue and the pending requests of one connection, usable from any thread.
 pub(super) struct Link {
     pub(super) from: Sender,
     pub(super) serial: u64,
@@ -120,6 +120,7 @@ impl Link {
             Channel::Control => (limits.control_outbox_bytes_max, limits.control_parted_bytes_max),
             Channel::Request => (limits.request_outbox_bytes_max, limits.request_parted_bytes_max),
         };
+
         let state = State {
             queue: Vec::new(),
             queued_frames: 0,
@@ -133,6 +134,7 @@ impl Link {
             pending: Pending::new(limits.pending_max),
             is_down: false,
         };
+
         let state = Mutex::new(state);
         Arc::new(Self {
             from,
@@ -188,6 +190,7 @@ impl Link {
             tell(callback, Err(LinkError::Unsent));
             return Ok(());
         }
+
         let Some(request) = state.pending.next_id() else {
             self.telemetry.sends_refused.increment();
             return Err(SendError::Full);
@@ -209,15 +212,18 @@ impl Link {
         if state.phase != Phase::Open {
             return Err(SendError::NotConnected);
         }
+
         let before = state.queue.len();
         let waiting = before + state.carried_bytes;
         if waiting >= self.outbox_bytes_max {
             return Err(self.full());
         }
+
         let body_bytes = frame::begin_into(&mut state.queue, header, MESSAGE_BYTES_MAX, encode)?;
         if self.takes_parts && body_bytes > PART_BYTES {
             return self.queue_parted(state, before, header, deadline);
         }
+
         // A single message may be larger than the bound, because otherwise it could never be sent.
         let full = waiting > 0 && state.queue.len() + state.carried_bytes > self.outbox_bytes_max;
         if full || body_bytes > FRAME_BYTES_MAX {
@@ -229,6 +235,7 @@ impl Link {
                 self.full()
             });
         }
+
         frame::seal(&mut state.queue, before);
         state.queued_frames += 1;
         Ok(())
@@ -247,7 +254,8 @@ impl Link {
         header: &FrameHeader,
         deadline: Option<Moment>,
     ) -> Result<(), SendError> {
-        let (waiting, bytes) = (state.parted.bytes(), state.queue.len() - before);
+        let waiting = state.parted.bytes();
+        let bytes = state.queue.len() - before;
         if waiting > 0 && waiting + bytes > self.parted_bytes_max {
             state.queue.truncate(before);
             return Err(self.full());
@@ -341,6 +349,7 @@ impl Link {
 
     /// For the carrier: swaps the queue with `empty`, the carrier's empty buffer, and adds some parts.
     pub(super) fn take_work(&self, empty: &mut Vec<u8>) -> Work {
+        debug_assert!(empty.is_empty(), "the carrier's buffer still has bytes");
         let mut state = self.locked();
         state.sleeper = None;
         state.carried_bytes = 0;
@@ -348,6 +357,7 @@ impl Link {
         if let Some(end) = state.wanted_end.take() {
             return Work::End(end);
         }
+
         if state.parted.is_empty()
             && let Some(why) = state.goodbye.take()
         {
@@ -356,6 +366,7 @@ impl Link {
         if state.queue.is_empty() && state.parted.is_empty() {
             return if state.phase == Phase::Open { Work::Nothing } else { Work::Finished };
         }
+
         std::mem::swap(&mut state.queue, empty);
         let mut frames = std::mem::take(&mut state.queued_frames);
         state.carried_bytes = empty.len();

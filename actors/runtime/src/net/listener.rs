@@ -7,7 +7,7 @@ use super::greet::{self, Stranger};
 use super::handler::{Channel, Sender};
 use super::link::Link;
 use super::network::Inner;
-use super::peer::{Joined, PeerMessage};
+use super::peer::{Connection, PeerMessage};
 use super::socket::{Acceptor, Socket, secure_inbound};
 use super::transfer::TransferStream;
 use crate::platform::post::{Permit, Permits, Postbox, Posted};
@@ -29,7 +29,7 @@ const GUEST_STAYS: Duration = Duration::from_secs(60);
 /// Time limit for refusing a connection without a handshake. This is one small write into an empty socket.
 const BUSY_WITHIN: Duration = Duration::from_millis(10);
 
-/// See the module's head.
+/// The actor that accepts connections on the cluster port.
 pub(super) struct Listener {
     inner: Arc<Inner>,
     acceptor: Option<Acceptor>,
@@ -73,11 +73,14 @@ impl Handler<Posted<StopListening>> for Listener {
 
 async fn accept(inner: Arc<Inner>, mut acceptor: Acceptor) {
     let limits = inner.carriage.limits;
-    let (handshakes, connections) =
-        (Permits::new(limits.handshakes_max), Permits::new(limits.connections_max));
-    let guests =
-        Few { guests: Permits::new(limits.guests_max), transfers: Permits::new(limits.transfers_max) };
+    let handshakes = Permits::new(limits.handshakes_max);
+    let connections = Permits::new(limits.connections_max);
+    let guests = PurposePermits {
+        guests: Permits::new(limits.guests_max),
+        transfers: Permits::new(limits.transfers_max),
+    };
     let guests = Arc::new(guests);
+
     loop {
         let (mut socket, from) = match acceptor.accept().await {
             Ok(accepted) => accepted,
@@ -87,11 +90,13 @@ async fn accept(inner: Arc<Inner>, mut acceptor: Acceptor) {
                 continue;
             }
         };
+
         match (handshakes.take(), connections.take()) {
             (Some(handshake), Some(place)) => {
-                let (inner, guests) = (inner.clone(), guests.clone());
+                let inner = inner.clone();
+                let guests = guests.clone();
                 actix_rt::spawn(async move {
-                    take_in(&inner, socket, from, place, &guests, handshake).await;
+                    handle_connection(&inner, socket, from, place, &guests, handshake).await;
                 });
             }
             _ => {
@@ -107,8 +112,8 @@ fn busy(inner: &Inner, why: &'static str) -> Refused {
     HandshakeRefusal::Busy { name: inner.options.name.clone(), why }.refused()
 }
 
-/// Permits for kinds of connections with a lower bound of their own.
-struct Few {
+/// Permits for the kinds of connections that have a smaller limit of their own.
+struct PurposePermits {
     guests: Arc<Permits>,
     transfers: Arc<Permits>,
 }
@@ -123,12 +128,12 @@ enum Verdict {
     TooSoon(Refused),
 }
 
-async fn take_in(
+async fn handle_connection(
     inner: &Arc<Inner>,
     socket: Socket,
     from: SocketAddr,
     place: Permit,
-    guests: &Arc<Few>,
+    guests: &Arc<PurposePermits>,
     handshake: Permit,
 ) {
     let within = inner.carriage.limits.handshake_within;
@@ -180,10 +185,12 @@ async fn take_in(
         Verdict::Member(agreed, peer, channel) => {
             if welcome(inner, &mut socket, agreed).await {
                 drop(handshake);
-                let (name, features) = (hello.name, agreed.features);
+                let name = hello.name;
+                let features = agreed.features;
                 let is_renewal = hello.features & FEATURE_RENEWAL != 0;
-                let joined = Joined { socket, buffer, name, features, is_renewal, place: Some(place) };
-                peer.post_control(PeerMessage::Accepted(channel, joined));
+                let connection =
+                    Connection { socket, buffer, name, features, is_renewal, place: Some(place) };
+                peer.post_control(PeerMessage::Accepted(channel, connection));
             }
         }
         Verdict::Transfer(agreed, transfer) => {
@@ -229,7 +236,7 @@ async fn take_in(
     }
 }
 
-/// Whether the certificate, or the lack of one, speaks against this greeting.
+/// Refuses a greeting if a required certificate is missing, or the certificate names another node.
 fn check_certificate(inner: &Inner, socket: &Socket, hello: &Hello) -> Result<(), HandshakeRefusal> {
     match socket.peer() {
         None if inner.options.transport.requires_certificates() => Err(HandshakeRefusal::Unencrypted),
@@ -241,20 +248,22 @@ fn check_certificate(inner: &Inner, socket: &Socket, hello: &Hello) -> Result<()
     }
 }
 
-fn verdict(inner: &Inner, socket: &mut Socket, hello: &Hello, few: &Few) -> Verdict {
+fn verdict(inner: &Inner, socket: &mut Socket, hello: &Hello, permits: &PurposePermits) -> Verdict {
     if let Err(refusal) = check_certificate(inner, socket, hello) {
         return Verdict::Refused(refusal.refused());
     }
-    let said = inner.carriage.handler.local();
+
+    let own = inner.carriage.handler.local();
     let local = Local {
         protocol_min: PROTOCOL_MIN,
         protocol_max: PROTOCOL_MAX,
-        cluster: said.cluster,
-        ring_size: said.ring_size,
+        cluster: own.cluster,
+        ring_size: own.ring_size,
         node: inner.options.node,
         name: inner.options.name.clone(),
         features: FEATURES,
     };
+
     let member = inner.carriage.handler.is_member(hello.node);
     // A removed node is told that it was removed, so that it ends. Others are told of the revocation.
     let hears_of_removal = member == MemberCheck::Removed && judge(&local, hello, member).is_err();
@@ -263,27 +272,31 @@ fn verdict(inner: &Inner, socket: &mut Socket, hello: &Hello, few: &Few) -> Verd
     {
         return Verdict::Refused(Refused { reason: RefusalReason::Certificate, text: revoked.to_string() });
     }
+
     let agreed = match judge(&local, hello, member) {
         Ok(agreed) => agreed,
         Err(refusal) => return Verdict::Refused(refusal.refused()),
     };
+
     if hello.purpose == Purpose::Transfer {
-        return match few.transfers.take() {
+        return match permits.transfers.take() {
             Some(transfer) if !inner.is_closing() => Verdict::Transfer(agreed, transfer),
             Some(_) => Verdict::Refused(busy(inner, "it is stopping")),
             None => Verdict::Refused(busy(inner, "too many transfers")),
         };
     }
+
     let channel = match hello.purpose {
         Purpose::Control => Channel::Control,
         Purpose::Request | Purpose::Transfer => Channel::Request,
         Purpose::Guest => {
-            return match few.guests.take() {
+            return match permits.guests.take() {
                 Some(guest) => Verdict::Guest(agreed, guest),
                 None => Verdict::Refused(busy(inner, "too many guests")),
             };
         }
     };
+
     if inner.is_closing() {
         return Verdict::Refused(busy(inner, "it is stopping"));
     }
@@ -295,11 +308,11 @@ fn verdict(inner: &Inner, socket: &mut Socket, hello: &Hello, few: &Few) -> Verd
 }
 
 async fn welcome(inner: &Inner, socket: &mut Socket, agreed: Agreed) -> bool {
-    let said = inner.carriage.handler.local();
+    let own = inner.carriage.handler.local();
     let welcome = Welcome {
         protocol: agreed.protocol,
-        cluster: said.cluster,
-        ring_size: said.ring_size,
+        cluster: own.cluster,
+        ring_size: own.ring_size,
         node: inner.options.node,
         name: inner.options.name.clone(),
         boot: inner.options.boot,

@@ -134,8 +134,8 @@ pub struct NetworkOptions {
     pub transport: Transport,
 }
 
-/// See the module's head. Cheap to clone. The network runs until [`Network::close`], not until the last clone is
-/// dropped.
+/// A node's connections to other nodes. Cheap to clone. The network runs until [`Network::close`], not until the last
+/// clone is dropped.
 #[derive(Clone)]
 pub struct Network(Arc<Inner>);
 
@@ -159,29 +159,29 @@ pub(super) struct Inner {
     serials: AtomicU64,
     shards: AtomicUsize,
     closing: AtomicBool,
-    refusals_logged: Mutex<RefusalsLogged>,
+    refusals_logged: Mutex<RefusalLog>,
     pub(super) own_greetings: OwnGreetings,
 }
 
 /// The times at which refused connections were logged.
 #[derive(Default)]
-struct RefusalsLogged {
+struct RefusalLog {
     last: Option<Moment>,
-    said: BTreeMap<String, Moment>,
+    by_reason: BTreeMap<String, Moment>,
 }
 
-impl RefusalsLogged {
+impl RefusalLog {
     /// Whether to log this reason now. If so, it counts as logged.
     fn is_due(&mut self, now: Moment, why: &str) -> bool {
         let any = self.last.is_some_and(|before| now < before + REFUSAL_LOG_EVERY);
-        let same = self.said.get(why).is_some_and(|before| now < *before + SAME_REFUSAL_LOG_EVERY);
+        let same = self.by_reason.get(why).is_some_and(|before| now < *before + SAME_REFUSAL_LOG_EVERY);
         if any || same {
             return false;
         }
-        if self.said.len() >= REFUSALS_KEPT {
-            self.said.clear();
+        if self.by_reason.len() >= REFUSALS_KEPT {
+            self.by_reason.clear();
         }
-        self.said.insert(why.to_owned(), now);
+        self.by_reason.insert(why.to_owned(), now);
         self.last = Some(now);
         true
     }
@@ -253,22 +253,26 @@ impl Inner {
         specs.sort_by_key(|spec| spec.node);
         specs.dedup_by_key(|spec| spec.node);
         specs.retain(|spec| spec.node != self.options.node);
+
         let before = self.peers.load_full();
         let mut after = Vec::with_capacity(specs.len());
         for spec in specs {
-            let (node, address) = (spec.node, spec.address.clone());
+            let node = spec.node;
+            let address = spec.address.clone();
             after.push(match find(&before, node) {
                 Some(entry) => {
                     entry.peer.post_control(PeerMessage::Spec(spec));
                     Entry { node, slot: entry.slot.clone(), peer: entry.peer.clone(), address }
                 }
                 None => {
-                    let (slot, shard) = (PeerSlot::new(), self.shards.fetch_add(1, Ordering::Relaxed));
+                    let slot = PeerSlot::new();
+                    let shard = self.shards.fetch_add(1, Ordering::Relaxed);
                     let peer = Peer::start(self.clone(), spec, slot.clone(), shard);
                     Entry { node, slot, peer, address }
                 }
             });
         }
+
         for entry in before.iter().filter(|entry| find(&after, entry.node).is_none()) {
             let (done, _) = oneshot::channel();
             entry.peer.post_control(PeerMessage::Stop("no longer a peer of this node", done));
@@ -284,14 +288,14 @@ impl Inner {
 
     /// The greeting to a node.
     pub(super) fn hello(&self, purpose: Purpose, whom: Option<NodeId>) -> Hello {
-        let said = self.carriage.handler.local();
+        let local = self.carriage.handler.local();
         Hello {
             protocol_min: PROTOCOL_MIN,
             protocol_max: PROTOCOL_MAX,
-            cluster: said.cluster,
+            cluster: local.cluster,
             // The ring size of a guest is not checked, and this value can be read by releases that only support powers
             // of two.
-            ring_size: if purpose == Purpose::Guest { RingSize::LEAST } else { said.ring_size },
+            ring_size: if purpose == Purpose::Guest { RingSize::LEAST } else { local.ring_size },
             node: self.options.node,
             name: self.options.name.clone(),
             boot: self.options.boot,
@@ -322,9 +326,11 @@ impl Network {
         if options.name.is_empty() || options.name.len() > NODE_NAME_BYTES_MAX {
             return Err(NetworkError::Name { bytes: options.name.len(), max: NODE_NAME_BYTES_MAX });
         }
+
         let address = options.listen;
         let unable = |source| NetworkError::Listen { address, source };
         let (bound, local_address) = socket::bind(&options.transport, address).map_err(unable)?;
+
         let carriage = Carriage { handler, clock, telemetry, limits: options.limits };
         let inner = Arc::new(Inner {
             options,
@@ -341,6 +347,7 @@ impl Network {
             refusals_logged: Mutex::default(),
             own_greetings: OwnGreetings::default(),
         });
+
         let shared = inner.clone();
         let started = spawner.on_control(move || match bound.adopt() {
             Ok(acceptor) => {
@@ -559,6 +566,7 @@ impl Network {
         if inner.closing.swap(true, Ordering::AcqRel) {
             return;
         }
+
         let (all_done, all) = oneshot::channel();
         let shared = inner.clone();
         inner.spawner.on_control(move || {
@@ -573,9 +581,11 @@ impl Network {
             }
             let _ = all_done.send(ends);
         });
+
         for link in locked(&inner.guests).values() {
             link.close("the node stops");
         }
+
         let goodbyes = async {
             for end in all.await.unwrap_or_default() {
                 let _ = end.await; // an error means that the peer actor has already ended
@@ -592,7 +602,8 @@ mod tests {
 
     #[test]
     fn a_refusal_is_logged_once_in_a_while_and_another_one_soon() {
-        let (mut logged, at) = (RefusalsLogged::default(), Moment::from_secs);
+        let mut logged = RefusalLog::default();
+        let at = Moment::from_secs;
         assert!(logged.is_due(at(1), "a"));
         assert!(!logged.is_due(at(2), "a") && logged.is_due(at(2), "b"));
         assert!(!logged.is_due(at(2), "c"), "not many in one second");

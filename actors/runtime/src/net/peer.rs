@@ -95,9 +95,9 @@ impl PeerSlot {
     /// Stores the last failure. Returns whether it differs from the previous one.
     fn note(&self, channel: Channel, failure: Option<String>) -> bool {
         let mut failures = self.failures.lock().unwrap_or_else(PoisonError::into_inner);
-        let news = failures[channel as usize] != failure;
+        let is_new = failures[channel as usize] != failure;
         failures[channel as usize] = failure;
-        news
+        is_new
     }
 }
 
@@ -110,7 +110,7 @@ fn moment(microseconds: u64) -> Option<Moment> {
 }
 
 /// A connection after its handshake.
-pub(super) struct Joined {
+pub(super) struct Connection {
     /// The socket.
     pub(super) socket: Socket,
     /// Bytes that were received after the greeting.
@@ -130,7 +130,7 @@ pub(super) enum PeerMessage {
     /// An attempt to connect has ended.
     Dialled(Channel, Result<(Socket, BytesMut, Welcome), DialError>),
     /// The other node has connected, and was accepted.
-    Accepted(Channel, Joined),
+    Accepted(Channel, Connection),
     /// The connection with this serial number has ended.
     Ended(Channel, u64, LinkEnd),
     /// Connect now.
@@ -182,7 +182,7 @@ struct Line {
     unknown: Lasting,
 }
 
-/// See the module's head.
+/// The actor that opens, replaces and restores the two connections to one other member.
 pub(super) struct Peer {
     inner: Arc<Inner>,
     spec: PeerSpec,
@@ -248,7 +248,8 @@ impl Peer {
 
     /// Replaces a connection, if this side opens it. It is used until the new one works.
     fn renew(&mut self, channel: Channel) {
-        let (dials, stops) = (self.dials(), self.stopping.is_some());
+        let dials = self.dials();
+        let stops = self.stopping.is_some();
         let line = self.line(channel);
         if dials && !stops && line.up.is_some() && line.dialling.is_none() {
             self.begin_dialling(channel, true);
@@ -256,14 +257,15 @@ impl Peer {
     }
 
     fn begin_dialling(&mut self, channel: Channel, is_renewal: bool) {
+        debug_assert!(self.lines[channel as usize].dialling.is_none(), "already connecting on this channel");
         let Some(me) = self.me.clone() else { return };
-        let said = self.inner.carriage.handler.local();
+        let local = self.inner.carriage.handler.local();
         let options = &self.inner.options;
         let hello = Hello {
             protocol_min: PROTOCOL_MIN,
             protocol_max: PROTOCOL_MAX,
-            cluster: said.cluster,
-            ring_size: said.ring_size,
+            cluster: local.cluster,
+            ring_size: local.ring_size,
             node: options.node,
             name: options.name.clone(),
             boot: options.boot,
@@ -274,7 +276,9 @@ impl Peer {
             },
             features: if is_renewal { FEATURES | FEATURE_RENEWAL } else { FEATURES },
         };
-        let (address, within) = (self.spec.address.clone(), self.inner.carriage.limits.handshake_within);
+
+        let address = self.spec.address.clone();
+        let within = self.inner.carriage.limits.handshake_within;
         let transport = &self.inner.options.transport;
         let transport = if is_renewal { transport.only_secured() } else { transport.clone() };
         self.line(channel).dialling = Some(actix_rt::spawn(async move {
@@ -301,7 +305,7 @@ impl Peer {
         }
     }
 
-    fn dialled(
+    fn on_dial_result(
         &mut self,
         channel: Channel,
         result: Result<(Socket, BytesMut, Welcome), DialError>,
@@ -310,21 +314,24 @@ impl Peer {
         self.line(channel).dialling = None;
         match result {
             Ok((socket, buffer, welcome)) => {
-                let (name, features) = (welcome.name, welcome.features & FEATURES);
+                let name = welcome.name;
+                let features = welcome.features & FEATURES;
                 let is_renewal = self.line(channel).up.is_some();
-                let joined = Joined { socket, buffer, name, features, is_renewal, place: None };
-                self.stands(channel, joined, ctx);
+                let connection = Connection { socket, buffer, name, features, is_renewal, place: None };
+                self.install_connection(channel, connection, ctx);
             }
             Err(error) if self.line(channel).up.is_some() => {
                 tracing::debug!(peer = self.spec.name, channel = channel.name(), %error, "a connection is not renewed");
             }
             Err(error) => {
-                let (peer, channel_name) = (&self.spec.name, channel.name());
+                let peer = &self.spec.name;
+                let channel_name = channel.name();
                 let text = error.to_string();
                 let refused = match &error {
                     DialError::Refused { refused, .. } => Some(refused.reason),
                     _ => None,
                 };
+
                 if refused == Some(RefusalReason::Removed) {
                     self.inner.carriage.handler.told_removed(self.spec.node);
                 }
@@ -334,30 +341,34 @@ impl Peer {
                 if error.nobody_listens() {
                     self.inner.carriage.handler.nobody_listens(self.spec.node);
                 }
+
+                // This refusal is expected if the other node is the one that connects, so it is not logged.
                 if refused == Some(RefusalReason::Direction) {
                     return self.dial_later(channel, ctx);
                 }
+
                 let now = self.inner.carriage.clock.moment();
                 // A lasting failure is logged only once.
-                let news = self.slot.note(channel, Some(text.clone()));
+                let is_new = self.slot.note(channel, Some(text.clone()));
                 let unknown = &mut self.lines[channel as usize].unknown;
                 let warns = match refused {
                     Some(RefusalReason::NotMember | RefusalReason::OtherCluster) => unknown.warns(now),
                     Some(RefusalReason::Busy) => false,
-                    _ => news,
+                    _ => is_new,
                 };
                 if warns {
                     tracing::warn!(peer, channel = channel_name, error = text, "cannot connect; retrying");
-                } else if news {
+                } else if is_new {
                     tracing::debug!(peer, channel = channel_name, error = text, "not connected yet");
                 }
+
                 self.dial_later(channel, ctx);
             }
         }
     }
 
     /// A connection was opened. It replaces an existing one.
-    fn stands(&mut self, channel: Channel, joined: Joined, ctx: &mut Context<Self>) {
+    fn install_connection(&mut self, channel: Channel, connection: Connection, ctx: &mut Context<Self>) {
         let Some(me) = self.me.clone() else { return };
         if self.stopping.is_some() {
             return;
@@ -365,8 +376,9 @@ impl Peer {
         if let Some(waiting) = self.line(channel).waiting.take() {
             ctx.cancel_future(waiting);
         }
+
         let carriage = self.inner.carriage.clone();
-        let is_renewal = joined.is_renewal && self.line(channel).up.is_some();
+        let is_renewal = connection.is_renewal && self.line(channel).up.is_some();
         if is_renewal {
             self.retire(channel, ctx);
         } else if let Some((serial, _)) = self.line(channel).up.take() {
@@ -374,27 +386,34 @@ impl Peer {
             if let Some(before) = self.slot.link(channel).load_full() {
                 before.abort(LinkEnd::because(why));
             }
-            self.gone(channel, serial, &LinkEnd::because(why));
+            self.record_end(channel, serial, &LinkEnd::because(why));
         }
+
         let serial = self.inner.next_serial();
-        let sender = Sender { node: self.spec.node, name: joined.name.into(), guest: false, channel };
-        let (clock, telemetry) = (carriage.clock.clone(), carriage.telemetry.clone());
-        let link = Link::new(sender, serial, joined.features, &carriage.limits, clock, telemetry);
+        let sender = Sender { node: self.spec.node, name: connection.name.into(), guest: false, channel };
+        let clock = carriage.clock.clone();
+        let telemetry = carriage.telemetry.clone();
+        let link = Link::new(sender, serial, connection.features, &carriage.limits, clock, telemetry);
         let line = self.line(channel);
         line.up = Some((serial, carriage.clock.moment()));
         line.unknown.over();
         self.slot.note(channel, None);
         self.slot.link(channel).store(Some(link.clone()));
-        let version = joined.socket.certificate_version();
+        let version = connection.socket.certificate_version();
         self.slot.certificates[channel as usize].store(version, Ordering::Release);
+
         carriage.telemetry.links_opened.increment();
         let is_encrypted = version > 0;
         tracing::info!(peer = self.spec.name, channel = channel.name(), is_encrypted, "connected");
         if !is_renewal {
             carriage.handler.connected(self.spec.node, channel);
         }
+
         let notice = EndNotice { peer: me, channel, serial, notified: false };
-        let (socket, buffer, place, slot) = (joined.socket, joined.buffer, joined.place, self.slot.clone());
+        let socket = connection.socket;
+        let buffer = connection.buffer;
+        let place = connection.place;
+        let slot = self.slot.clone();
         match channel {
             Channel::Control => {
                 actix_rt::spawn(Carrier::new(carriage, link, socket, buffer, Some((slot, notice)), place));
@@ -431,7 +450,7 @@ impl Peer {
     }
 
     /// Records that a connection has ended.
-    fn gone(&mut self, channel: Channel, serial: u64, end: &LinkEnd) {
+    fn record_end(&mut self, channel: Channel, serial: u64, end: &LinkEnd) {
         let slot = self.slot.link(channel);
         if let Some(link) = slot.load_full()
             && link.serial == serial
@@ -445,7 +464,7 @@ impl Peer {
         self.inner.carriage.handler.lost(self.spec.node, channel, &end.why, end.reset);
     }
 
-    fn ended(&mut self, channel: Channel, serial: u64, end: LinkEnd, ctx: &mut Context<Self>) {
+    fn on_link_end(&mut self, channel: Channel, serial: u64, end: LinkEnd, ctx: &mut Context<Self>) {
         let now = self.inner.carriage.clock.moment();
         let line = self.line(channel);
         match line.up {
@@ -457,7 +476,7 @@ impl Peer {
             }
             _ => return,
         }
-        self.gone(channel, serial, &end);
+        self.record_end(channel, serial, &end);
         if self.stopping.is_some() {
             self.stop_if_alone(ctx);
         } else {
@@ -479,13 +498,14 @@ impl Peer {
             }
         }
         self.stop_if_alone(ctx);
+
         ctx.run_later(STOP_WITHIN, |peer, ctx| {
             for channel in Channel::ALL {
                 if let Some(link) = peer.slot.link(channel).load_full() {
                     link.abort(LinkEnd::because("closed by this node"));
                 }
                 if let Some((serial, _)) = peer.line(channel).up.take() {
-                    peer.gone(channel, serial, &LinkEnd::because("closed by this node"));
+                    peer.record_end(channel, serial, &LinkEnd::because("closed by this node"));
                 }
             }
             peer.stop_if_alone(ctx);
@@ -534,9 +554,9 @@ impl Handler<Posted<PeerMessage>> for Peer {
 
     fn handle(&mut self, posted: Posted<PeerMessage>, ctx: &mut Self::Context) {
         match posted.message {
-            PeerMessage::Dialled(channel, result) => self.dialled(channel, result, ctx),
-            PeerMessage::Accepted(channel, joined) => self.stands(channel, joined, ctx),
-            PeerMessage::Ended(channel, serial, end) => self.ended(channel, serial, end, ctx),
+            PeerMessage::Dialled(channel, result) => self.on_dial_result(channel, result, ctx),
+            PeerMessage::Accepted(channel, connection) => self.install_connection(channel, connection, ctx),
+            PeerMessage::Ended(channel, serial, end) => self.on_link_end(channel, serial, end, ctx),
             PeerMessage::Nudge => {
                 for channel in Channel::ALL {
                     self.line(channel).failed = 0;

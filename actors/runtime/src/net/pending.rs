@@ -8,7 +8,7 @@ use crate::platform::time::Moment;
 /// Called with the result of a request.
 pub(super) type Callback = Box<dyn FnOnce(Result<Incoming, LinkError>) + Send>;
 
-struct Waiting {
+struct PendingRequest {
     id: u64,
     deadline: Moment,
     callback: Callback,
@@ -17,7 +17,7 @@ struct Waiting {
 /// A table in which an id consists of an index (low half) and a count (high half). So a request is found without a
 /// search, and is never confused with an earlier one at the same index.
 pub(super) struct Pending {
-    places: Vec<Option<Waiting>>,
+    places: Vec<Option<PendingRequest>>,
     free: Vec<u32>,
     count: u32,
     /// No deadline is earlier than this.
@@ -49,12 +49,14 @@ impl Pending {
 
     /// Adds a request under the id that [`Self::next_id`] has just returned.
     pub(super) fn insert(&mut self, id: u64, deadline: Moment, callback: Callback) {
+        debug_assert!(self.next_id() == Some(id), "the id is not the next one");
         self.count = (id >> 32) as u32;
         self.earliest = self.earliest.min(deadline);
-        let waiting = Some(Waiting { id, deadline, callback });
+        let waiting = Some(PendingRequest { id, deadline, callback });
         match self.free.pop() {
             Some(place) => {
                 if let Some(at) = self.places.get_mut(place as usize) {
+                    debug_assert!(at.is_none(), "a free slot holds a request");
                     *at = waiting;
                 }
             }
@@ -140,7 +142,8 @@ mod tests {
             let mut pending = Pending::new(16);
             let mut model: BTreeMap<u64, Duration> = BTreeMap::new();
             let notified = Arc::new(Mutex::new(Vec::new()));
-            let (mut now, mut expected) = (Duration::ZERO, Vec::new());
+            let mut now = Duration::ZERO;
+            let mut expected = Vec::new();
             for (step, number) in steps {
                 match step {
                     0 | 1 => match pending.next_id() {

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 
 pub(crate) const NAMESPACE: &str = "revocations";
 
-/// What tells a certificate from others.
+/// The fields that identify a certificate.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct Shown {
@@ -117,7 +117,8 @@ impl Revocations {
 pub(crate) fn revoke_removed(metadata: &mut Metadata, state: &ClusterState, at: At) {
     let Ok(namespace) = NamespaceName::try_from(NAMESPACE) else { return };
     for node in state.everybody().keys().filter(|node| state.status(**node) == Some(Status::Removed)) {
-        let (key, name) = (format!("removed {node}"), state.name_of(*node));
+        let key = format!("removed {node}");
+        let name = state.name_of(*node);
         let is_noted = metadata.namespace(&namespace).is_some_and(|entries| entries.value(&key).is_some());
         // The name may have been given to another node before this release.
         if is_noted || state.members().any(|(member, _)| state.name_of(member) == name) {

@@ -18,27 +18,27 @@ use tokio_rustls::{TlsAcceptor, TlsConnector, TlsStream};
 pub(super) const FIRST_BYTE: u8 = 0x16;
 /// How long a refused party is listened to, so that it can read the reason.
 const DRAIN_WITHIN: Duration = Duration::from_millis(500);
-/// All that is seen of a party that does not accept this node's certificate.
+/// The error text for a party that closes the connection during the TLS handshake.
 const BROKEN_OFF: &str = "it broke off the encrypted greeting: perhaps this node's certificate is not of its \
     cluster, or has expired";
 const DRAINED_BYTES_MAX: u64 = 64 * 1024;
 
 /// TCP below TLS. It is taken out while the connection moves to another thread.
-struct Carried(Option<TcpStream>);
+struct DetachableTcp(Option<TcpStream>);
 
-impl Carried {
+impl DetachableTcp {
     fn stream(&mut self) -> io::Result<Pin<&mut TcpStream>> {
         self.0.as_mut().map(Pin::new).ok_or_else(|| io::ErrorKind::NotConnected.into())
     }
 }
 
-impl AsyncRead for Carried {
+impl AsyncRead for DetachableTcp {
     fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, into: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         self.get_mut().stream()?.poll_read(cx, into)
     }
 }
 
-impl AsyncWrite for Carried {
+impl AsyncWrite for DetachableTcp {
     fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         self.get_mut().stream()?.poll_write(cx, bytes)
     }
@@ -54,12 +54,12 @@ impl AsyncWrite for Carried {
 
 /// An encrypted connection to another node.
 pub(super) struct Secured {
-    stream: TlsStream<Carried>,
+    stream: TlsStream<DetachableTcp>,
     /// The other node, as its certificate says.
     pub(super) peer: Shown,
     /// The version of this node's certificate that was shown.
     pub(super) version: u64,
-    /// Where revocations are looked up, and their version at the last look.
+    /// The source of revocations, and their version at the last check.
     watched: Option<(Arc<Certificates>, u64)>,
 }
 
@@ -68,7 +68,7 @@ fn refused(why: String) -> io::Error {
 }
 
 /// The other side, if it is a node of the same cluster.
-fn peer_of(stream: &TlsStream<Carried>, own: &OwnCertificate) -> io::Result<Shown> {
+fn peer_of(stream: &TlsStream<DetachableTcp>, own: &OwnCertificate) -> io::Result<Shown> {
     let (_, session) = stream.get_ref();
     let shown = session.peer_certificates().and_then(<[_]>::first);
     let shown = Shown::of(shown.map_or(&[][..], |shown| shown)).map_err(refused)?;
@@ -124,7 +124,7 @@ impl Secured {
     pub(super) async fn connect(stream: TcpStream, own: &OwnCertificate) -> io::Result<Self> {
         let host = ServerName::try_from(NODE_HOST).map_err(io::Error::other)?;
         let connector = TlsConnector::from(own.to_nodes.clone());
-        let stream = TlsStream::from(connector.connect(host, Carried(Some(stream))).await?);
+        let stream = TlsStream::from(connector.connect(host, DetachableTcp(Some(stream))).await?);
         let peer = peer_of(&stream, own)?;
         Ok(Self { stream, peer, version: own.version, watched: None })
     }
@@ -132,12 +132,12 @@ impl Secured {
     /// The handshake on an accepted connection.
     pub(super) async fn accept(stream: TcpStream, own: &OwnCertificate) -> io::Result<Self> {
         let acceptor = TlsAcceptor::from(own.from_nodes.clone());
-        let accepted = acceptor.accept(Carried(Some(stream))).into_fallible().await;
+        let accepted = acceptor.accept(DetachableTcp(Some(stream))).into_fallible().await;
         let stream = match accepted {
             Ok(stream) => TlsStream::from(stream),
-            Err((error, carried)) => {
+            Err((error, tcp)) => {
                 // If it were closed with unread bytes, the other side could not read why.
-                let mut rest = carried.take(DRAINED_BYTES_MAX);
+                let mut rest = tcp.take(DRAINED_BYTES_MAX);
                 let drain = async { tokio::io::copy(&mut rest, &mut tokio::io::sink()).await };
                 let _ = tokio::time::timeout(DRAIN_WITHIN, drain).await;
                 let has_broken_off = error.kind() == io::ErrorKind::UnexpectedEof;
@@ -163,14 +163,14 @@ impl Secured {
 
     /// Detaches the connection from this thread.
     pub(super) fn detach(&mut self) -> io::Result<std::net::TcpStream> {
-        let (carried, _) = self.stream.get_mut();
-        carried.0.take().ok_or(io::ErrorKind::NotConnected)?.into_std()
+        let (tcp, _) = self.stream.get_mut();
+        tcp.0.take().ok_or(io::ErrorKind::NotConnected)?.into_std()
     }
 
     /// Attaches it to the calling thread.
     pub(super) fn attach(&mut self, stream: std::net::TcpStream) -> io::Result<()> {
-        let (carried, _) = self.stream.get_mut();
-        carried.0 = Some(TcpStream::from_std(stream)?);
+        let (tcp, _) = self.stream.get_mut();
+        tcp.0 = Some(TcpStream::from_std(stream)?);
         Ok(())
     }
 }
@@ -178,7 +178,8 @@ impl Secured {
 impl AsyncRead for Secured {
     /// Reads as much as has arrived. TLS returns it in records of 16 KiB.
     fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, into: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        let (this, before) = (self.get_mut(), into.filled().len());
+        let this = self.get_mut();
+        let before = into.filled().len();
         if let Some((certificates, version)) = &this.watched
             && certificates.revocations_version() != *version
         {

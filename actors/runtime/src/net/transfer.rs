@@ -28,7 +28,7 @@ const READ_BYTES: usize = 64 * 1024;
 /// A buffer larger than this is freed after use.
 const KEPT_BYTES_MAX: usize = 2 * 1024 * 1024;
 
-/// See the module's head. Not yet bound to a thread, so it can be moved to another one.
+/// The connection of one transfer. Not yet bound to a thread, so it can be moved to another one.
 pub struct TransferStream {
     peer: NodeId,
     portable: Portable,
@@ -71,7 +71,8 @@ impl TransferStream {
         buffer: BytesMut,
         place: Option<(Permit, Permit)>,
     ) -> io::Result<Self> {
-        let (portable, takes_parts) = (socket.into_portable()?, features & FEATURE_PARTS != 0);
+        let portable = socket.into_portable()?;
+        let takes_parts = features & FEATURE_PARTS != 0;
         Ok(Self { peer, portable, buffer, takes_parts, shared: Arc::new(Shared { inner, _place: place }) })
     }
 
@@ -117,7 +118,7 @@ impl TransferReader {
             if let Some(frame) = frame {
                 telemetry.frames_received.increment();
                 telemetry.transfer_frames_received.increment();
-                match self.taken(frame) {
+                match self.assemble(frame) {
                     Ok(Some(body)) => return Ok(Some(body)),
                     Ok(None) => moved(),
                     Err(error) => {
@@ -127,6 +128,7 @@ impl TransferReader {
                 }
                 continue;
             }
+
             if self.buffer.capacity() - self.buffer.len() < READ_BYTES / 8 {
                 // The buffer grows as bytes arrive, not when their number is announced.
                 self.buffer.reserve(self.buffer.len().clamp(READ_BYTES, FRAME_BYTES_MAX));
@@ -142,7 +144,7 @@ impl TransferReader {
     }
 
     /// The message that a frame contains or completes.
-    fn taken(&mut self, mut frame: frame::Frame) -> io::Result<Option<Bytes>> {
+    fn assemble(&mut self, mut frame: frame::Frame) -> io::Result<Option<Bytes>> {
         if let Some(parted) = &mut self.parted {
             if frame.header.kind == FrameKind::Ping {
                 return Ok(None);
@@ -181,14 +183,17 @@ impl TransferWriter {
             request: 0,
             remaining_ms: 0,
         };
+
         self.out.clear();
         let bytes_max = if self.parted.is_some() { MESSAGE_BYTES_MAX } else { FRAME_BYTES_MAX };
         let body_bytes = frame::begin_into(&mut self.out, &header, bytes_max, encode)
             .map_err(|error| refused(error.to_string()))?;
+
         let Some(mut parted) = self.parted.take_if(|_| body_bytes > PART_BYTES) else {
             frame::seal(&mut self.out, 0);
             return self.write_out(within, 1).await;
         };
+
         parted.push(header, Bytes::from(std::mem::take(&mut self.out)).slice(HEADER_BYTES..), None);
         while !parted.is_empty() {
             self.out.clear();

@@ -37,9 +37,9 @@ impl OwnGreetings {
 }
 
 /// Registers a name, and removes it when dropped.
-struct Sought<'a>(&'a OwnGreetings, String);
+struct ProbeGuard<'a>(&'a OwnGreetings, String);
 
-impl<'a> Sought<'a> {
+impl<'a> ProbeGuard<'a> {
     fn begin(greetings: &'a OwnGreetings, name: String) -> Self {
         locked(&greetings.0).insert(name.clone(), false);
         Self(greetings, name)
@@ -50,7 +50,7 @@ impl<'a> Sought<'a> {
     }
 }
 
-impl Drop for Sought<'_> {
+impl Drop for ProbeGuard<'_> {
     fn drop(&mut self) {
         locked(&self.0.0).remove(&self.1);
     }
@@ -63,12 +63,12 @@ impl Network {
         let unreachable = |source| DialError::Unreachable { address: address.to_owned(), source };
         let random = inner.randomness.bytes::<16>().map_err(unreachable)?;
         let name = format!("looking-for-itself-{:032x}", u128::from_be_bytes(random));
-        let sought = Sought::begin(&inner.own_greetings, name.clone());
+        let probe = ProbeGuard::begin(&inner.own_greetings, name.clone());
         let hello = Hello { name, ..inner.hello(Purpose::Guest, None) };
         match greet::dial(&inner.options.transport, address, &hello, within).await {
             Ok((_, _, welcome)) => Ok(Answering::Other(Box::new(welcome))),
             Err(DialError::Refused { refused, .. }) if refused.reason == RefusalReason::Ourselves => {
-                Ok(if sought.was_met() { Answering::Itself } else { Answering::Twin })
+                Ok(if probe.was_met() { Answering::Itself } else { Answering::Twin })
             }
             Err(error) => Err(error),
         }

@@ -1,4 +1,4 @@
-//! Looks after the certificates of a running node: reads them again when the files change, replaces connections that do
+//! Maintains the certificates of a running node: reads them again when the files change, replaces connections that do
 //! not use them yet, and warns before they expire. This module only decides when.
 
 use crate::context::node_core::NodeCore;
@@ -8,7 +8,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 /// How often the files and connections are checked.
-const LOOK_EVERY: Duration = Duration::from_secs(5);
+const CHECK_EVERY: Duration = Duration::from_secs(5);
 const DAY: Duration = Duration::from_secs(86_400);
 /// From this long before the end of a certificate, there is a warning each day.
 const WARN_BEFORE: Duration = DAY.saturating_mul(30);
@@ -16,13 +16,14 @@ const WARN_BEFORE: Duration = DAY.saturating_mul(30);
 /// Starts the checks, if the node can have certificates. They end with the node.
 pub(super) fn start(core: &Arc<NodeCore>, network: Network) {
     let Some(certificates) = network.certificates().cloned() else { return };
-    let (weak, ticker) = (Arc::downgrade(core), core.ticker.clone());
+    let weak = Arc::downgrade(core);
+    let ticker = core.ticker.clone();
     core.spawner.on_control(move || {
         actix_rt::spawn(async move {
-            let mut care = Care { certificates, network, trouble: None, warned: None };
+            let mut monitor = CertificateMonitor { certificates, network, trouble: None, warned: None };
             loop {
-                tokio::time::sleep(ticker.until_next(LOOK_EVERY)).await;
-                if !care.look(&weak) {
+                tokio::time::sleep(ticker.until_next(CHECK_EVERY)).await;
+                if !monitor.check(&weak) {
                     return;
                 }
             }
@@ -30,7 +31,7 @@ pub(super) fn start(core: &Arc<NodeCore>, network: Network) {
     });
 }
 
-struct Care {
+struct CertificateMonitor {
     certificates: Arc<Certificates>,
     network: Network,
     /// The last error, and whether it was logged. Files that are just being copied are wrong for a moment.
@@ -39,9 +40,9 @@ struct Care {
     warned: Option<Duration>,
 }
 
-impl Care {
+impl CertificateMonitor {
     /// Returns false when the node has ended.
-    fn look(&mut self, node: &Weak<NodeCore>) -> bool {
+    fn check(&mut self, node: &Weak<NodeCore>) -> bool {
         let Some(node) = node.upgrade().filter(|node| !node.is_stopping()) else { return false };
         match self.certificates.read_again() {
             Ok(changed) => {
@@ -63,18 +64,20 @@ impl Care {
                 self.trouble = Some((text, is_old));
             }
         }
-        self.warn_of_the_end(Duration::from_millis(node.clock.wall_ms()));
+
+        self.warn_of_expiry(Duration::from_millis(node.clock.wall_ms()));
         self.network.renew_connections();
         true
     }
 
-    fn warn_of_the_end(&mut self, now: Duration) {
+    fn warn_of_expiry(&mut self, now: Duration) {
         let Some(own) = self.certificates.current() else { return };
         let (expires, file) = own.first_expiry;
         let left = expires.saturating_sub(now);
         if left > WARN_BEFORE || self.warned.is_some_and(|warned| now < warned + DAY) {
             return;
         }
+
         self.warned = Some(now);
         let days = left.as_secs() / DAY.as_secs();
         let directory = self.certificates.directory().display();

@@ -11,7 +11,7 @@ use std::time::UNIX_EPOCH;
 /// The file that contains its own inode number and creation time.
 const PLACE: &str = "place";
 
-/// See the module's head.
+/// The recorded and the actual identity of a data directory's `place` file, which differ in a copy.
 pub(crate) struct DirectoryIdentity {
     file: NumberFile,
     is: u64,
@@ -46,7 +46,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_copy_is_one_until_it_has_settled_and_a_directory_that_was_renamed_is_none() {
+    fn copy_is_detected_until_settled_and_rename_is_not() {
         let directory = tempfile::tempdir().unwrap();
         let (first, copy) = (directory.path().join("first"), directory.path().join("copy"));
         fs::create_dir(&first).unwrap();

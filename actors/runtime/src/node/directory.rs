@@ -31,7 +31,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_directory_of_a_later_release_is_refused_and_one_without_a_word_is_of_the_first() {
+    fn newer_layout_is_refused_and_missing_file_means_version_one() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path();
         assert!(!check(path).unwrap());

@@ -72,6 +72,7 @@ pub(crate) fn identify(
         Some(d) => files::read_whole(&d.join("identity"), Kind::Identity, IDENTITY_FILE_VERSION)?,
         None => None,
     };
+
     let before = match (before, directory) {
         (None, Some(directory)) => {
             if ["ring", "store", "commit-mark"].iter().any(|name| directory.join(name).exists()) {
@@ -86,6 +87,7 @@ pub(crate) fn identify(
         }
         (before, _) => before,
     };
+
     let node = match &before {
         Some(before) => before.node,
         None => NodeId::from_random(randomness.bytes().map_err(StartError::Randomness)?),

@@ -24,8 +24,8 @@ use std::time::Duration;
 const FILE_VERSION: u16 = 1;
 /// How often a node that commits tells the others. A rollback by less is left to the comparison of replicas.
 const TELL_EVERY: Duration = Duration::from_secs(1);
-/// For a node whose modules never forget a deletion. It still passes on what the others know.
-const KEEP_UNLESS_SAID: Duration = Duration::from_secs(10 * 86_400);
+/// The retention on a node whose modules never forget a deletion. It still forwards the uptime of other members.
+const DEFAULT_RETENTION: Duration = Duration::from_secs(10 * 86_400);
 
 /// A run of a node, and the number of its last commit.
 pub(super) type Position = (Boot, u64);
@@ -39,19 +39,19 @@ struct Progress {
     yours: [Option<Position>; 2],
 }
 
-struct Known {
+struct ClusterProgress {
     uptime: Uptime,
     heard: BTreeMap<NodeId, [Option<Position>; 2]>,
 }
 
-/// See the module's head.
+/// Exchanges progress with the other members to detect a rollback, or an absence that was too long.
 pub(super) struct OldDataCheck {
     file: Option<PathBuf>,
     /// The shortest time for which a module remembers deletions.
     keep: Option<Duration>,
     /// Where the last run ended; `None` if it is known already that writes may be missing.
     last_run: Option<Position>,
-    known: Mutex<Known>,
+    known: Mutex<ClusterProgress>,
     is_outdated: AtomicBool,
 }
 
@@ -77,16 +77,16 @@ impl OldDataCheck {
         let cluster = node.ring.load().state().cluster();
         let uptime = stored.flatten().map(|stored: Uptime| stored.at_start_in(cluster));
         let uptime = uptime.unwrap_or_else(|| Uptime::new(cluster, node.clock.wall_ms()));
-        let known = Mutex::new(Known { uptime, heard: BTreeMap::new() });
+        let known = Mutex::new(ClusterProgress { uptime, heard: BTreeMap::new() });
         Ok(Arc::new(Self { file, keep, last_run, known, is_outdated: AtomicBool::new(false) }))
     }
 
-    fn known(&self) -> MutexGuard<'_, Known> {
+    fn known(&self) -> MutexGuard<'_, ClusterProgress> {
         self.known.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn retention(&self) -> Retention {
-        Retention::of(u64::try_from(self.keep.unwrap_or(KEEP_UNLESS_SAID).as_millis()).unwrap_or(u64::MAX))
+        Retention::of(u64::try_from(self.keep.unwrap_or(DEFAULT_RETENTION).as_millis()).unwrap_or(u64::MAX))
     }
 
     /// Whether the node is ending because it was away for too long. It must not talk to others any more.
@@ -96,10 +96,13 @@ impl OldDataCheck {
 
     /// Records and spreads the node's progress until it stops.
     pub(super) async fn run(self: Arc<Self>, node: Weak<NodeCore>) {
-        let (mut told, mut stored, mut stored_ms) = (0, None, 0);
+        let mut told = 0;
+        let mut stored = None;
+        let mut stored_ms = 0;
         while let Some(node) = node.upgrade().filter(|node| !node.is_stopping()) {
-            let (cluster, now_ms, sees_majority) =
-                (node.ring.load().state().cluster(), node.clock.wall_ms(), sees_majority(&node));
+            let cluster = node.ring.load().state().cluster();
+            let now_ms = node.clock.wall_ms();
+            let sees_majority = sees_majority(&node);
             let has_written = node.old_data.has_written.fetch_and(!sees_majority, Ordering::Relaxed);
             self.known().uptime.note_running(cluster, now_ms, (sees_majority, has_written), self.retention());
 

@@ -61,7 +61,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_rebuild_needs_an_identity_and_no_store_and_is_one_until_it_is_prepared() {
+    fn rebuild_needs_identity_and_no_store_and_lasts_until_prepared() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path();
         assert!(!prepare(path, false).unwrap());

@@ -69,7 +69,7 @@ use tokio::sync::{oneshot, watch};
 /// Time limit for the first write of the ring file at a start.
 const PUBLISH_WITHIN: Duration = Duration::from_secs(30);
 
-/// Message ids have room for so much of a stamp's boot number.
+/// The bits of a stamp's boot number that fit into a message id.
 const STAMP_LIFE_MASK: u32 = 0x00ff_ffff;
 
 impl NodeBuilder {
@@ -89,13 +89,20 @@ impl NodeBuilder {
         let spawner =
             Spawner::start(options.placement, options.limits.pool_threads, options.limits.pool_queue_max)
                 .map_err(StartError::Thread)?;
-        let begun = directory.begin_life(&options, opened, &cluster.state)?;
+        let new_run = directory.begin_life(&options, opened, &cluster.state)?;
         let KeptCluster { ring_file, metadata_file, mut state, mut metadata, outside } = cluster;
-        metadata_manager::file::join_copy(&mut metadata, &*begun.store)?;
-        let last_run = begun.last_run;
+        metadata_manager::file::join_copy(&mut metadata, &*new_run.store)?;
+        let last_run = new_run.last_run;
 
-        let shared = (cluster_clock, spawner.clone(), self.takes_any_ring_size, Refills::of(&in_memory));
-        let core = share(&options, &directory.identity, begun, (&state, metadata, outside), shared);
+        let parts = CoreParts {
+            metadata,
+            outside,
+            cluster_clock,
+            spawner: spawner.clone(),
+            takes_any_ring_size: self.takes_any_ring_size,
+            refills: Refills::of(&in_memory),
+        };
+        let core = build_core(&options, &directory.identity, new_run, &state, parts);
         let _ = core.checked_services.set(self.checks.iter().map(|check| check.service).collect());
         let _ = core.modules.effects.set(effects);
         let forgets_after = self.services.iter().filter_map(|service| service.forgets_after).min();
@@ -109,10 +116,16 @@ impl NodeBuilder {
         let wiring = Arc::new(Wiring::new(core.clone(), old_data.clone()));
         let stamp = state.stamp();
         let (network, moved) = open_network(&options, &core, &wiring, directory.born, &mut state).await?;
-        let files = (ring_file, metadata_file);
-        let ring_manager =
-            start_cluster_state(&wiring, network.clone(), files, (state, stamp), services.hosted.clone())
-                .await?;
+        let ring_manager = start_cluster_state(
+            &wiring,
+            network.clone(),
+            ring_file,
+            metadata_file,
+            state,
+            stamp,
+            services.hosted.clone(),
+        )
+        .await?;
         wait_for_ring(&core).await?;
 
         let mut agent = None;
@@ -293,12 +306,19 @@ impl KeptCluster {
                 (true, true) => {}
             }
         }
+
         let identity = &directory.identity;
         let member = own_member(options, identity)?;
         let random = || options.randomness.bytes().map(ClusterId::from_random);
         let (ring_file, metadata_file) = (directory.file("ring"), directory.file("metadata"));
-        let size = (options.ring_size, takes_any_ring_size);
-        let state = load_or_create(&ring_file, size, identity.node, member, random)?;
+        let state = load_or_create(
+            &ring_file,
+            options.ring_size,
+            takes_any_ring_size,
+            identity.node,
+            member,
+            random,
+        )?;
         let metadata = metadata_manager::file::load(&metadata_file, state.cluster())?;
         // A node that had other members beside it is a member, even if it is the last one.
         let outside = seeded && state.everybody().len() == 1;
@@ -307,7 +327,7 @@ impl KeptCluster {
 }
 
 /// Phase 4: the new boot number is written, and it is known what the last run may have lost.
-struct Begun {
+struct NewRun {
     store: Arc<dyn Store>,
     storage: Storage,
     hybrid: Arc<HybridClock>,
@@ -342,7 +362,7 @@ impl DataDirectory {
         options: &NodeOptions,
         opened: OpenedStore,
         state: &ClusterState,
-    ) -> Result<Begun, StartError> {
+    ) -> Result<NewRun, StartError> {
         let OpenedStore { store, rescue, may_have_lost } = opened;
         let telemetry = Arc::new(Telemetry::default());
         let mark = match self.file("commit-mark") {
@@ -414,7 +434,8 @@ impl DataDirectory {
         // missing.
         let has_failed = self.before.is_some() && !self.stopped_in_peace() && is_shared;
         let torn = copied && has_failed;
-        let (node, random) = (self.identity.node, options.randomness.clone());
+        let node = self.identity.node;
+        let random = options.randomness.clone();
         let lost = self.rebuild || torn;
         let generations = Generations::load(store.clone(), storage.clone(), random, state, node, lost)?;
         if let Some(path) = self.path.as_deref().filter(|_| self.rebuild) {
@@ -425,7 +446,7 @@ impl DataDirectory {
         let unverified = Unverified::begin(&*store, may_have_lost && is_shared, state.held_set(node))?;
         let random = options.randomness.bytes().map_err(StartError::Randomness)?;
         let stamp_life = Boot(u32::from_be_bytes(random) & STAMP_LIFE_MASK);
-        Ok(Begun {
+        Ok(NewRun {
             store,
             storage,
             hybrid,
@@ -440,24 +461,36 @@ impl DataDirectory {
     }
 }
 
+/// The fields of [`NodeCore`] that come neither from the options nor from phase 4.
+struct CoreParts {
+    metadata: Metadata,
+    outside: bool,
+    cluster_clock: Arc<ClusterClock>,
+    spawner: Spawner,
+    takes_any_ring_size: bool,
+    refills: Refills,
+}
+
 /// Phase 5: the state that all parts of the node share.
-fn share(
+fn build_core(
     options: &NodeOptions,
     identity: &Identity,
-    begun: Begun,
-    (state, metadata, outside): (&ClusterState, Metadata, bool),
-    (cluster_clock, spawner, takes_any_ring_size, refills): (Arc<ClusterClock>, Spawner, bool, Refills),
+    new_run: NewRun,
+    state: &ClusterState,
+    parts: CoreParts,
 ) -> Arc<NodeCore> {
+    let CoreParts { metadata, outside, cluster_clock, spawner, takes_any_ring_size, refills } = parts;
     let view = RingView::new(identity.node, Arc::new(state.clone()), &BTreeMap::new(), BTreeSet::new());
     let repair =
         RepairSettings { enabled: options.repair.enabled && options.cluster.is_some(), ..options.repair };
+
     Arc::new(NodeCore {
         calls: NodeCalls::default(),
         id: identity.node,
         name: options.name.clone(),
         boot: identity.boot,
-        stamp_life: begun.stamp_life,
-        hybrid: begun.hybrid,
+        stamp_life: new_run.stamp_life,
+        hybrid: new_run.hybrid,
         ticker: Ticker::new(options.clock.clone()),
         clock: options.clock.clone(),
         cluster_clock,
@@ -465,13 +498,13 @@ fn share(
         strays: HintedPartitions::new(RING_SIZE_MAX as usize),
         resting: Default::default(),
         ring: Arc::new(ArcSwap::from_pointee(view)),
-        storage: begun.storage,
-        store: begun.store,
+        storage: new_run.storage,
+        store: new_run.store,
         spawner,
-        telemetry: begun.telemetry,
+        telemetry: new_run.telemetry,
         limits: options.limits,
         quorum: options.quorum,
-        unverified: begun.unverified,
+        unverified: new_run.unverified,
         refills,
         modules: Default::default(),
         pulse: Default::default(),
@@ -480,16 +513,16 @@ fn share(
         checked_services: Default::default(),
         // Any partition may have hints elsewhere, until all members have answered.
         completeness: CompletenessState {
-            failures: AtomicU64::new(begun.has_failed.into()),
+            failures: AtomicU64::new(new_run.has_failed.into()),
             maybe_hinted: ArcSwap::from_pointee(state.held_set(identity.node)),
             ..Default::default()
         },
         started: Default::default(),
-        generations: begun.generations,
+        generations: new_run.generations,
         handoff: Arc::new(HandoffMonitor::new(options.handoff, options.clock.clone())),
         repair: Arc::new(RepairMonitor::new(repair)),
         handoff_manager: Default::default(),
-        metadata: PublishedMetadata::new(metadata, begun.origin, options.features.clone()),
+        metadata: PublishedMetadata::new(metadata, new_run.origin, options.features.clone()),
         requests: AtomicU64::new(1),
         stopping: AtomicBool::new(false),
         takes_any_ring_size,
@@ -523,7 +556,9 @@ async fn start_services(
         core.unverified.expect(name);
     }
     mark_hinted(core)?;
-    let (mut hosted, mut handles, mut repairing) = (Vec::new(), BTreeMap::new(), Vec::new());
+    let mut hosted = Vec::new();
+    let mut handles = BTreeMap::new();
+    let mut repairing = Vec::new();
     let services =
         services.into_iter().map(|service| (service.name, service.module, (service.start)(core.clone())));
     let services: Vec<(_, _, StartedService)> = services.collect();
@@ -534,7 +569,7 @@ async fn start_services(
         .set(services.iter().map(|(name, _, it)| (*name, Arc::downgrade(&it.reachable))).collect());
 
     for (_, module, service) in services {
-        start_there(&core.spawner, service.start_master).await;
+        run_on_control(&core.spawner, service.start_master).await;
         hosted.push(service.hosted);
         handles.insert(module, service.handle);
         repairing.push(service.start_repair);
@@ -557,6 +592,7 @@ async fn open_network(
         // The metadata manager lifts this when it knows that the cluster is not secured.
         certificates.distrust_plain(core.metadata.is_in_doubt());
     }
+
     let network = Network::start(
         NetworkOptions {
             listen: cluster.listen,
@@ -572,6 +608,7 @@ async fn open_network(
         core.randomness.clone(),
         core.telemetry.clone(),
     )?;
+
     let address = cluster.advertise.clone().unwrap_or_else(|| network.local_address().to_string());
     let known = state.member(core.id).map(|member| member.address.value().clone());
     // Check this before the cluster learns the new address: this directory may be a copy, and the original may still
@@ -582,6 +619,7 @@ async fn open_network(
         network.close().await;
         return Err(StartError::Twin(twin_text(&known)));
     }
+
     let _ = core.address.set(address.clone());
     let moved = state.introduce(core.id, &core.name, &address) && state.members().count() > 1;
     if state.members().count() == 1 {
@@ -594,19 +632,23 @@ async fn open_network(
 async fn start_cluster_state(
     wiring: &Arc<Wiring>,
     network: Option<Network>,
-    (ring_file, metadata_file): (RingFile, metadata_manager::file::MetadataFile),
-    state: (ClusterState, u64),
+    ring_file: RingFile,
+    metadata_file: metadata_manager::file::MetadataFile,
+    state: ClusterState,
+    stored_stamp: u64,
     services: Services,
 ) -> Result<Postbox<RingManager>, StartError> {
     let (sender, receiver) = oneshot::channel();
     let wiring = wiring.clone();
     let core = wiring.node().clone();
     let spawner = core.spawner.clone();
+
     let start = move || {
-        let ring_manager = RingManager::start(core.clone(), ring_file, state, services.clone());
+        let ring_manager = RingManager::start(core.clone(), ring_file, state, stored_stamp, services.clone());
         let certificates = network.as_ref().and_then(|network| network.certificates().cloned());
         let started = MetadataManager::start(core.clone(), metadata_file, certificates).map(|metadata| {
-            let (ring, changes) = (ring_manager.port(), metadata.port());
+            let ring = ring_manager.port();
+            let changes = metadata.port();
             let names = services.iter().map(|service| service.name()).collect();
             let parts = Parts { ring_manager: ring_manager.clone(), metadata, services };
             let holds = wiring.connect(parts);
@@ -616,7 +658,8 @@ async fn start_cluster_state(
         });
         drop(sender.send(started));
     };
-    start_there(&spawner, Box::new(start)).await;
+
+    run_on_control(&spawner, Box::new(start)).await;
     let started = receiver.await.unwrap_or_else(|_| Err(io::Error::other("the control thread has ended")));
     started.map_err(StartError::Thread)
 }
@@ -625,9 +668,9 @@ async fn start_cluster_state(
 /// could be served.
 async fn wait_for_ring(core: &NodeCore) -> Result<(), StartError> {
     let published = async {
-        let said =
+        let has_own_report =
             |view: &RingView| view.state().reports().get(&core.id).is_some_and(|r| r.boot >= core.boot);
-        while !said(&core.ring.load()) {
+        while !has_own_report(&core.ring.load()) {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
     };
@@ -643,7 +686,8 @@ async fn start_gossip(
     checks: Vec<HealthCheck>,
 ) -> Result<Postbox<GossipAgent>, StartError> {
     let (sender, receiver) = oneshot::channel();
-    let (wiring, manager) = (wiring.clone(), ring_manager.clone());
+    let wiring = wiring.clone();
+    let manager = ring_manager.clone();
     let core = wiring.node().clone();
     let spawner = core.spawner.clone();
     let start = move || {
@@ -655,7 +699,7 @@ async fn start_gossip(
         }
         drop(sender.send(started));
     };
-    start_there(&spawner, Box::new(start)).await;
+    run_on_control(&spawner, Box::new(start)).await;
     let started = receiver.await.unwrap_or_else(|_| Err(io::Error::other("the thread has ended")));
     started.map_err(StartError::Randomness)
 }
@@ -692,7 +736,8 @@ fn look_for_cluster(
     outside: bool,
     moved: bool,
 ) {
-    let (core, manager) = (core.clone(), ring_manager.clone());
+    let core = core.clone();
+    let manager = ring_manager.clone();
     let spawner = core.spawner.clone();
     let member = core.ring.load().state().members().count() > 1;
     let own = core.address.get().cloned().unwrap_or_default();
@@ -728,7 +773,7 @@ fn start_jobs(core: &Arc<NodeCore>) {
     core.spawner.on_control(move || drop(actix_rt::spawn(start)));
 }
 
-async fn start_there(spawner: &Spawner, start: Box<dyn FnOnce() + Send>) {
+async fn run_on_control(spawner: &Spawner, start: Box<dyn FnOnce() + Send>) {
     let (sender, receiver) = oneshot::channel();
     spawner.on_control(move || {
         start();

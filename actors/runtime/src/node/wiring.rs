@@ -32,7 +32,7 @@ use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
 use std::time::Duration;
 
 /// Time limit for a request that carries no deadline.
-const WITHIN_UNLESS_SAID: Duration = Duration::from_secs(10);
+const DEFAULT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How many messages of unknown versions are logged, each once. The bound is needed because guests can send any number
 /// of versions.
@@ -53,9 +53,9 @@ impl Parts {
 
 /// Removes the parts from the wiring when dropped. They hold references to the node, which would otherwise never be
 /// freed.
-struct Connected(Weak<Wiring>);
+struct PartsGuard(Weak<Wiring>);
 
-impl Drop for Connected {
+impl Drop for PartsGuard {
     fn drop(&mut self) {
         if let Some(wiring) = self.0.upgrade() {
             wiring.parts.store(None);
@@ -63,7 +63,7 @@ impl Drop for Connected {
     }
 }
 
-/// See the module's head.
+/// The network handler of a node: it routes each incoming message to the part that handles it.
 pub(crate) struct Wiring {
     node: Arc<NodeCore>,
     old_data: Arc<OldDataCheck>,
@@ -92,7 +92,7 @@ impl Wiring {
     /// Delivers messages to these parts until the returned value is dropped.
     pub(super) fn connect(self: &Arc<Self>, parts: Parts) -> Box<dyn Any + Send + Sync> {
         self.parts.store(Some(Arc::new(parts)));
-        Box::new(Connected(Arc::downgrade(self)))
+        Box::new(PartsGuard(Arc::downgrade(self)))
     }
 
     /// Names of the services that this node runs.
@@ -114,8 +114,9 @@ impl Wiring {
     }
 
     fn is_connected(&self, node: NodeId) -> bool {
-        let stands = |channel| self.node.network().is_some_and(|network| network.is_connected(node, channel));
-        Channel::ALL.into_iter().any(stands)
+        let is_open =
+            |channel| self.node.network().is_some_and(|network| network.is_connected(node, channel));
+        Channel::ALL.into_iter().any(is_open)
     }
 
     fn traced_vnode_request(&self, incoming: &Incoming, respond: Responder) {
@@ -136,7 +137,7 @@ impl Wiring {
         let Some(service) = parts.as_ref().and_then(|parts| parts.service(&head.service)) else {
             return refuse(respond, format!("this node does not run the service {:?}", head.service));
         };
-        let deadline = self.node.clock.moment() + incoming.remaining.unwrap_or(WITHIN_UNLESS_SAID);
+        let deadline = self.node.clock.moment() + incoming.remaining.unwrap_or(DEFAULT_TIMEOUT);
         service.serve(head, payload, deadline, respond);
     }
 
@@ -152,7 +153,7 @@ impl Wiring {
         let Some(service) = parts.as_ref().and_then(|parts| parts.service(&head.service)) else {
             return refuse_page(respond, format!("this node does not run the service {:?}", head.service));
         };
-        let deadline = self.node.clock.moment() + incoming.remaining.unwrap_or(WITHIN_UNLESS_SAID);
+        let deadline = self.node.clock.moment() + incoming.remaining.unwrap_or(DEFAULT_TIMEOUT);
         service.serve_page(head, payload, deadline, respond);
     }
 
@@ -180,7 +181,7 @@ impl Wiring {
         }
     }
 
-    /// A question to this whole node. Not answered if it cannot be read or nobody knows it.
+    /// A question to this whole node. Not answered if it cannot be read or the service has no handler.
     fn node_call(&self, incoming: &Incoming, respond: Responder) {
         let Ok((service, question)) = codec::decode::<Sent>(&incoming.body) else {
             self.node.telemetry.requests_unreadable.increment();
@@ -199,6 +200,7 @@ impl Wiring {
     fn refuse_version(&self, from: &Sender, incoming: &Incoming, respond: Option<Responder>) {
         let Incoming { family, version, .. } = *incoming;
         self.node.telemetry.requests_unreadable.increment();
+
         let mut logged = self.unknown_versions.lock().unwrap_or_else(PoisonError::into_inner);
         if logged.len() < UNKNOWN_VERSIONS_LOGGED_MAX && logged.insert((from.node, family, version)) {
             tracing::warn!(
@@ -207,6 +209,7 @@ impl Wiring {
             );
         }
         drop(logged);
+
         let why = format!(
             "node {} does not know version {version} of this message: a later release wrote it. Upgrade that \
                  node first",
@@ -229,8 +232,10 @@ impl Wiring {
 
     fn control_request(&self, from: &Sender, incoming: &Incoming, respond: Responder) {
         let Some(parts) = self.parts.load_full() else { return };
-        let (node, manager) = (self.node.clone(), parts.ring_manager.clone());
+        let node = self.node.clone();
+        let manager = parts.ring_manager.clone();
         let body: Bytes = incoming.body.clone();
+
         match incoming.family {
             families::JOIN => {
                 actix_rt::spawn(async move { joining::serve(node, manager, &body, respond).await });
@@ -279,6 +284,7 @@ impl NetworkHandler for Wiring {
         if !families::reads(incoming.family, incoming.version) {
             return self.refuse_version(from, &incoming, respond);
         }
+
         match (incoming.family, respond) {
             (families::VNODE, Some(respond)) if !from.guest => {
                 self.vnode_request(&incoming, &incoming.body, respond)
@@ -287,7 +293,7 @@ impl NetworkHandler for Wiring {
                 self.traced_vnode_request(&incoming, respond)
             }
             (families::RELAY, Some(respond)) if !from.guest => {
-                let remaining = incoming.remaining.unwrap_or(WITHIN_UNLESS_SAID);
+                let remaining = incoming.remaining.unwrap_or(DEFAULT_TIMEOUT);
                 relay::serve(&self.node, &incoming.body, remaining, respond);
             }
             (families::COVERAGE, Some(respond)) if !from.guest => self.page_request(&incoming, respond),

@@ -23,7 +23,7 @@ use ringwork_core::routing::preflist::{RingView, Role};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-/// See the module's head. Cheap to clone.
+/// Implements [`Administration`] for a running node. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct ClusterAdministration {
     node: Arc<NodeCore>,
@@ -55,6 +55,7 @@ fn partitions_to_rebuild(
             "no partition is named; name one or more, or all",
         ));
     }
+
     let requested: BTreeSet<Partition> = named.into_iter().map(Partition).collect();
     for partition in &requested {
         let number = partition.0;
@@ -124,7 +125,7 @@ impl ClusterAdministration {
         })
     }
 
-    fn planned(&self, command: Command) -> Answering<PlanStatus> {
+    fn request_plan(&self, command: Command) -> Answering<PlanStatus> {
         self.answer(Ok(command), |_, outcome| {
             let none = || AdministrationRefusal::new("unreadable", "the claimant answered without a plan");
             outcome?.ok_or_else(none)
@@ -133,7 +134,8 @@ impl ClusterAdministration {
 
     fn partition_status(state: &ClusterState, partition: Partition) -> Option<PartitionStatus> {
         let place = usize::from(partition.0);
-        let (ownership, target) = (state.ownership().get(place)?, state.target().owners().get(place)?);
+        let ownership = state.ownership().get(place)?;
+        let target = state.target().owners().get(place)?;
         Some(PartitionStatus {
             partition: partition.0,
             index: state.size().index_of(partition).to_string(),
@@ -150,6 +152,7 @@ impl Administration for ClusterAdministration {
         let view = self.view();
         let state = view.state();
         let waiting_for = Self::waiting_for(state);
+
         let total = state.size().count() as f64;
         let metadata = self.node.metadata.current();
         let said = |node| metadata.said(node);
@@ -181,6 +184,7 @@ impl Administration for ClusterAdministration {
             .collect::<Vec<_>>();
         let mut members = members;
         members.sort_by(|a, b| (&a.name, &a.id).cmp(&(&b.name, &b.id)));
+
         ClusterStatus {
             cluster: state.cluster().to_string(),
             node: self.node.name.clone(),
@@ -200,6 +204,7 @@ impl Administration for ClusterAdministration {
         let view = self.view();
         let state = view.state();
         let waiting_for = Self::waiting_for(state);
+
         let nodes: Vec<ClaimNode> = state
             .members()
             .filter(|(_, member)| member.status().claims())
@@ -208,6 +213,7 @@ impl Administration for ClusterAdministration {
         let holders: Vec<NodeId> = state.ownership().iter().map(|ownership| ownership.holder).collect();
         let location_n = TARGET_N.min(state.locations().len()).max(1);
         let violations = check(state.size(), &holders, &nodes, TARGET_N, location_n);
+
         RingStatus {
             ring_size: state.size().count(),
             epoch: state.target().key().epoch,
@@ -256,6 +262,7 @@ impl Administration for ClusterAdministration {
                 format!("this node does not run a service {service:?}; it runs {}", known.join(", ")),
             ));
         }
+
         let n = n.unwrap_or(self.node.quorum.n_val);
         if !(1..=N_VAL_MAX).contains(&n) {
             return Err(AdministrationRefusal::new(
@@ -263,6 +270,7 @@ impl Administration for ClusterAdministration {
                 format!("n must be from 1 to {N_VAL_MAX}"),
             ));
         }
+
         let view = self.view();
         let state = view.state();
         let places = view
@@ -284,6 +292,7 @@ impl Administration for ClusterAdministration {
                 available: availability(&view, entry.node),
             })
             .collect();
+
         Ok(PreflistStatus {
             service: service.to_owned(),
             key: String::from_utf8_lossy(key).into_owned(),
@@ -296,6 +305,7 @@ impl Administration for ClusterAdministration {
             outcome?;
             Ok(staged_changes(this.view().state()))
         };
+
         match change {
             Change::Join { seed } => {
                 let this = self.clone();
@@ -325,7 +335,8 @@ impl Administration for ClusterAdministration {
     }
 
     fn mark_down(&self, node: &str) -> Answering<()> {
-        let (this, found) = (self.clone(), self.member(Some(node)));
+        let this = self.clone();
+        let found = self.member(Some(node));
         Box::pin(async move {
             let node = found?;
             let name = this.view().name(node);
@@ -336,15 +347,15 @@ impl Administration for ClusterAdministration {
     }
 
     fn plan(&self) -> Answering<PlanStatus> {
-        self.planned(Command::Plan)
+        self.request_plan(Command::Plan)
     }
 
     fn shown_plan(&self) -> Answering<PlanStatus> {
-        self.planned(Command::ShownPlan)
+        self.request_plan(Command::ShownPlan)
     }
 
     fn commit(&self) -> Answering<PlanStatus> {
-        self.planned(Command::Commit)
+        self.request_plan(Command::Commit)
     }
 
     fn clear(&self) -> Answering<()> {
@@ -365,7 +376,9 @@ impl Administration for ClusterAdministration {
 
     fn change_setting(&self, key: &str, value: Option<&str>, of: Option<&str>) -> Answering<ClusterSetting> {
         let of = of.map(|text| self.member(Some(text))).transpose();
-        let (node, key, value) = (self.node.clone(), key.to_owned(), value.map(str::to_owned));
+        let node = self.node.clone();
+        let key = key.to_owned();
+        let value = value.map(str::to_owned);
         Box::pin(async move { setting_administration::change_setting(node, key, value, of?).await })
     }
 

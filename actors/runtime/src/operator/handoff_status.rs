@@ -11,6 +11,7 @@ use ringwork_core::routing::preflist::RingView;
 /// The status of the node with the name `node`. `view` contains the names of the others.
 pub(crate) fn handoff_status(node: &str, progress: &HandoffSnapshot, view: &RingView) -> HandoffStatus {
     let name = |node: NodeId| view.name(node).to_string();
+
     let begun = progress.repairing.iter().map(|line| RepairStatus {
         partition: line.partition.0,
         from: line
@@ -25,6 +26,7 @@ pub(crate) fn handoff_status(node: &str, progress: &HandoffSnapshot, view: &Ring
         from: Vec::new(),
         text: "it was requested and has not begun".to_owned(),
     });
+
     HandoffStatus {
         node: node.to_owned(),
         limit: progress.settings.limit,
@@ -82,7 +84,8 @@ pub(crate) fn handoff_status(node: &str, progress: &HandoffSnapshot, view: &Ring
 
 fn running(line: &TransferLine, now_ms: u64, peer: String) -> TransferStatus {
     let progress = &line.progress;
-    let (rate, whole) = (progress.rate(now_ms), progress.whole());
+    let rate = progress.rate(now_ms);
+    let whole = progress.whole();
     TransferStatus {
         direction: line.direction.word().to_owned(),
         kind: kind_word(line.kind).to_owned(),
@@ -135,7 +138,8 @@ mod tests {
         }
         let stranger = NodeId([9; 16]);
         let session = SessionId { node: N1, boot: Boot(1), number: 1 };
-        let (kind, partition) = (Kind::Repair { source: Partition(2) }, Partition(3));
+        let kind = Kind::Repair { source: Partition(2) };
+        let partition = Partition(3);
         snapshot.now_ms = 4000;
         snapshot.running = vec![
             TransferLine { session, direction: Direction::In, kind, partition, peer: N1, progress },
@@ -178,7 +182,9 @@ mod tests {
         let mut progress = Progress::new(0, Amount { items: 1, bytes: 10 });
         progress.moved(10, Amount { items: 7, bytes: 70 });
         let session = SessionId { node: N1, boot: Boot(1), number: 1 };
-        let (direction, kind, partition) = (Direction::In, Kind::Hinted, Partition(0));
+        let direction = Direction::In;
+        let kind = Kind::Hinted;
+        let partition = Partition(0);
         let line = TransferLine { session, direction, kind, partition, peer: N1, progress };
         let shown = running(&line, 20, String::new());
         assert_eq!((shown.items_estimate, shown.bytes_estimate, shown.share), (7, 70, 0.999));

@@ -18,7 +18,8 @@ const UNKNOWN: &str = "not known to the asked node's release";
 
 fn status(
     node: &NodeCore,
-    (metadata, state): (&Metadata, &ClusterState),
+    metadata: &Metadata,
+    state: &ClusterState,
     setting: &RunTimeSetting,
 ) -> Option<ClusterSetting> {
     let in_force = node.metadata.settings()?.in_force(setting);
@@ -45,9 +46,10 @@ fn nodes(metadata: &Metadata, state: &ClusterState, family: Family, key: &str) -
 
 /// All settings, by name, including those that only a later release knows.
 pub(crate) fn settings(node: &NodeCore) -> Vec<ClusterSetting> {
-    let (metadata, view) = (node.metadata.current(), node.ring.load_full());
+    let metadata = node.metadata.current();
+    let view = node.ring.load_full();
     let Some(known) = node.metadata.settings() else { return Vec::new() };
-    let shown = known.known().iter().filter_map(|setting| status(node, (&metadata, view.state()), setting));
+    let shown = known.known().iter().filter_map(|setting| status(node, &metadata, view.state(), setting));
     let mut all: BTreeMap<String, ClusterSetting> = shown.map(|s| (s.key.clone(), s)).collect();
     for family in Family::ALL {
         for (key, _) in metadata.settings(family) {
@@ -123,6 +125,7 @@ pub(crate) async fn change_setting(
     let known = node.metadata.settings().and_then(|settings| settings.find(&key));
     // A value that a later release has set can be removed. It may be in either family.
     let families = known.map_or(Family::ALL.to_vec(), |setting| vec![setting.family]);
+
     if known.is_none() && (value.is_some() || setting(&node, &key).is_err()) {
         return Err(unknown(&node, &key));
     }
@@ -136,7 +139,9 @@ pub(crate) async fn change_setting(
             |why| AdministrationRefusal::new("bad-setting", format!("{key} cannot be {value:?}: {why}"));
         (setting.check)(value).map_err(wrong)?;
     }
-    let (for_check, name) = (node.clone(), key.clone());
+
+    let for_check = node.clone();
+    let name = key.clone();
     change(&node, move |metadata, at| {
         check_members(&for_check, metadata, of)?;
         for family in families {
@@ -150,6 +155,8 @@ pub(crate) async fn change_setting(
         Ok(())
     })
     .await?;
+
+    // A setting that only a later release knows is no longer listed once its last value is removed.
     let gone = |_| ClusterSetting { key: key.clone(), ..ClusterSetting::default() };
     setting(&node, &key).or_else(|refusal| Ok(gone(refusal)))
 }

@@ -68,6 +68,7 @@ pub fn write_whole<T: Serialize>(path: &Path, kind: Kind, version: u16, value: &
         .map_err(|reason| FileError::Damaged { path: path.to_owned(), reason })?;
     let synced = written.and_then(|()| file.into_inner().map_err(IntoInnerError::into_error)?.sync_all());
     synced.map_err(io_error(&next))?;
+
     if path.exists() {
         // With a hard link, there is always a file under the real name.
         let _ = fs::remove_file(&previous);
@@ -100,11 +101,13 @@ pub fn read_versions<T>(
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         Err(error) => return Err(io_error(path)(error)),
     };
+
     let damaged = |reason| FileError::Damaged { path: path.to_owned(), reason };
     let length = file.metadata().map_err(io_error(path))?.len();
     if length > FILE_BYTES_MAX {
         return Err(damaged(WireError::TooLarge { limit: FILE_BYTES_MAX as usize, found: length as usize }));
     }
+
     let mut bytes = Vec::with_capacity(length as usize);
     Read::by_ref(&mut file).take(FILE_BYTES_MAX).read_to_end(&mut bytes).map_err(io_error(path))?;
     let (found, body) = wire::open(kind, &bytes).map_err(damaged)?;
@@ -136,7 +139,8 @@ impl NumberFile {
         let mut options = OpenOptions::new();
         let file =
             options.read(true).write(true).create(true).truncate(false).open(path).map_err(io_error(path))?;
-        let (mut bytes, mut version) = ([0u8; 16], [0u8; 2]);
+        let mut bytes = [0u8; 16];
+        let mut version = [0u8; 2];
         if file.read_exact_at(&mut version, bytes.len() as u64).is_ok() {
             return Err(FileError::Newer { path: path.to_owned(), version: u16::from_be_bytes(version) });
         }

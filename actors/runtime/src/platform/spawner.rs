@@ -31,7 +31,7 @@ pub enum Placement {
     Adopted(usize),
 }
 
-/// See the module's head. Cheap to clone.
+/// Owns a node's threads and worker pools, and starts work on them. Cheap to clone.
 #[derive(Clone)]
 pub struct Spawner(Arc<Inner>);
 
@@ -81,18 +81,25 @@ impl Spawner {
     pub fn start(placement: Placement, pool_threads: usize, pool_queue_max: usize) -> std::io::Result<Self> {
         let mut own = Vec::new();
         let mut shards = Vec::new();
-        let (mut control, mut handoff, mut pool, mut background) = (None, None, None, None);
+        let mut control = None;
+        let mut handoff = None;
+        let mut pool = None;
+        let mut background = None;
+
         if placement != Placement::Here {
             let arbiter = Arbiter::new();
             control = Some(arbiter.handle());
             own.push(arbiter);
+
             let arbiter = Arbiter::new();
-            arbiter.spawn_fn(|| step_back(HANDOFF_NICENESS));
+            arbiter.spawn_fn(|| lower_priority(HANDOFF_NICENESS));
             handoff = Some(arbiter.handle());
             own.push(arbiter);
+
             pool = Some(start_pool("pool", pool_threads, pool_queue_max, 0)?);
             background = Some(start_pool("background", pool_threads, pool_queue_max, BACKGROUND_NICENESS)?);
         }
+
         if let Placement::Own(count) = placement {
             for _ in 0..count.max(1) {
                 let arbiter = Arbiter::new();
@@ -101,6 +108,7 @@ impl Spawner {
                 own.push(arbiter);
             }
         }
+
         Ok(Self(Arc::new(Inner {
             placement,
             shards: Mutex::new(shards),
@@ -139,6 +147,7 @@ impl Spawner {
             start();
             return true;
         }
+
         let mut start: Option<Job> = Some(Box::new(start));
         loop {
             let (place, handle) = {
@@ -192,7 +201,7 @@ impl Spawner {
             return start();
         }
         let arbiter = Arbiter::new();
-        arbiter.spawn_fn(|| step_back(HANDOFF_NICENESS));
+        arbiter.spawn_fn(|| lower_priority(HANDOFF_NICENESS));
         arbiter.spawn_fn(start);
         locked(&self.0.own).push(arbiter);
     }
@@ -303,7 +312,7 @@ fn start_pool(name: &str, threads: usize, queue_max: usize, niceness: i32) -> st
         let jobs = receiver.clone();
         start_thread(&format!("{name}-{number}"), move || {
             if niceness > 0 {
-                step_back(niceness);
+                lower_priority(niceness);
             }
             for job in jobs.iter() {
                 // If a job panics, its reply handle is dropped, which reports the failure. The thread continues.
@@ -316,7 +325,7 @@ fn start_pool(name: &str, threads: usize, queue_max: usize, niceness: i32) -> st
 
 /// Lowers the priority of the calling thread. If the system does not support or allow that, all threads have the same
 /// priority, which only costs speed.
-fn step_back(niceness: i32) {
+fn lower_priority(niceness: i32) {
     #[cfg(target_os = "linux")]
     if let Err(error) = rustix::process::setpriority_process(Some(rustix::thread::gettid()), niceness) {
         tracing::debug!(%error, "a thread keeps its priority");

@@ -29,16 +29,16 @@ impl Ticker {
         period - Duration::from_nanos(u64::try_from(past).unwrap_or(0))
     }
 
-    /// Calls `look` at each multiple of `period`, as long as the actor is alive.
+    /// Calls `on_tick` at each multiple of `period`, as long as the actor is alive.
     pub(crate) fn each<A: Actor<Context = Context<A>>>(
         self,
         period: Duration,
         ctx: &mut Context<A>,
-        mut look: impl FnMut(&mut A, &mut Context<A>) + 'static,
+        mut on_tick: impl FnMut(&mut A, &mut Context<A>) + 'static,
     ) {
         ctx.run_later(self.until_next(period), move |actor, ctx| {
-            look(actor, ctx);
-            self.each(period, ctx, look);
+            on_tick(actor, ctx);
+            self.each(period, ctx, on_tick);
         });
     }
 }

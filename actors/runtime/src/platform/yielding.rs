@@ -7,7 +7,7 @@ use std::time::Duration;
 /// How long the work runs before it offers the processor to others.
 const RUNS_FOR: Duration = Duration::from_micros(200);
 
-/// See the module's head. One for each piece of work.
+/// Yields the processor at intervals during long work. One for each piece of work.
 pub struct Yielding {
     clock: Clock,
     next: Moment,
@@ -24,10 +24,10 @@ impl Yielding {
 
     /// Yields if that is due, and returns the time. To be called several times a millisecond.
     pub fn look(&mut self) -> Moment {
-        self.look_with(std::thread::yield_now)
+        self.yield_with(std::thread::yield_now)
     }
 
-    fn look_with(&mut self, let_others_run: impl FnOnce()) -> Moment {
+    fn yield_with(&mut self, let_others_run: impl FnOnce()) -> Moment {
         let before = self.clock.moment();
         if before < self.next || self.left.is_zero() {
             return before;
@@ -67,7 +67,7 @@ mod tests {
         let mut yielded_at_us = Vec::new();
         for _ in 0..100 {
             time.0.fetch_add(50, Ordering::Relaxed);
-            yielding.look_with(|| yielded_at_us.push(time.0.fetch_add(1000, Ordering::Relaxed)));
+            yielding.yield_with(|| yielded_at_us.push(time.0.fetch_add(1000, Ordering::Relaxed)));
         }
         assert_eq!(yielded_at_us, [200, 1400, 2600]);
     }

@@ -50,7 +50,7 @@ pub(crate) fn keep(file: &MetadataFile, metadata: &Metadata) -> Result<(), FileE
     }
 }
 
-/// Returns the more doubtful of what this start and earlier ones have found, and keeps it for the next start.
+/// Returns the less trusted of `found` and the origin stored by earlier starts, and stores it for the next start.
 pub(crate) fn keep_origin(file: &MetadataFile, found: Origin) -> Result<Origin, FileError> {
     let Some(path) = file.as_ref().map(|file| file.with_file_name(UNCONFIRMED_FILE)) else {
         return Ok(found);
@@ -104,7 +104,7 @@ mod tests {
     use ringwork_core::ids::NodeId;
 
     #[test]
-    fn what_was_kept_is_found_again_and_a_damaged_file_is_named_with_the_way_out() {
+    fn metadata_round_trips_and_damage_error_names_file_and_remedy() {
         let directory = tempfile::tempdir().unwrap();
         let file = Some(directory.path().join("metadata"));
         let (cluster, other) = (ClusterId([1; 16]), ClusterId([2; 16]));

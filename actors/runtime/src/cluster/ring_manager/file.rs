@@ -29,7 +29,8 @@ struct RingV1 {
 /// size of a ring is fixed.
 pub(crate) fn load_or_create(
     file: &RingFile,
-    (size, any_will_do): (RingSize, bool),
+    size: RingSize,
+    any_will_do: bool,
     node: NodeId,
     member: Member,
     cluster: impl FnOnce() -> std::io::Result<ClusterId>,
@@ -47,12 +48,14 @@ pub(crate) fn load_or_create(
         }
         None => None,
     };
+
     if let Some(state) = kept {
         if state.size() != size && !any_will_do {
             return Err(StartError::RingSize { configured: size, kept: state.size(), file: file.clone() });
         }
         return Ok(state);
     }
+
     let cluster = cluster().map_err(StartError::Randomness)?;
     let state = ClusterState::born(cluster, size, node, member);
     keep(file, &state)?;
@@ -83,8 +86,7 @@ mod tests {
         files::write_whole(&path, Kind::Ring, 1, &old).unwrap();
         let member = Member::new("n1", "127.0.0.1:1", None, Status::Valid, me).unwrap();
         let state =
-            load_or_create(&Some(path), (size, false), me, member, || unreachable!("there is a ring"))
-                .unwrap();
+            load_or_create(&Some(path), size, false, me, member, || unreachable!("there is a ring")).unwrap();
         assert_eq!((state.cluster(), state.held_by(me).count()), (cluster, 8));
     }
 }

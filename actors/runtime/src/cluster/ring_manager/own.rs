@@ -45,7 +45,8 @@ impl RingManager {
     pub(super) fn join_cluster(
         &mut self,
         state: ClusterState,
-        (filled, leaves_others): (BTreeSet<Partition>, bool),
+        filled: BTreeSet<Partition>,
+        leaves_others: bool,
         done: oneshot::Sender<Changed>,
         ctx: &mut Context<Self>,
     ) {
@@ -55,6 +56,7 @@ impl RingManager {
         let others_hold =
             self.state.members().any(|(node, member)| node != me && member.status() != Status::Joining);
         let thawed = self.all_partitions(); // of the previous ring, which may be larger
+
         if self.state.cluster() == state.cluster() {
             // This cannot fail: the handshake has compared the clusters, and the ring sizes were compared, too.
             let _ = self.state.merge(&state);
@@ -69,9 +71,12 @@ impl RingManager {
             }
             self.state = state;
         }
+
         self.node.generations.fit(self.state.size().count());
         self.mark_all_incomplete();
         self.when_kept(done);
+
+        // Release the requests that were held back once the new state is stored.
         let services = self.services.clone();
         self.waiting.push(Box::new(move |_| {
             for service in services.iter() {
@@ -82,7 +87,7 @@ impl RingManager {
     }
 
     /// Compares what the cluster state says about this node with what the node knows.
-    pub(super) fn look_at_itself(&mut self) {
+    pub(super) fn check_own_entry(&mut self) {
         let me = self.node.id;
         if let Some(known) = self.state.reports().get(&me)
             && known.boot >= self.report.boot
@@ -96,16 +101,22 @@ impl RingManager {
             let later = known.boot;
             self.was_set_back(Some(later));
         }
+
+        // If the state has another address for this node, a second process may run there. If none does, correct the
+        // address.
         let (Some(own), Some(member)) = (self.node.address.get(), self.state.member(me)) else { return };
         if member.address.value() != own
             && member.is_member()
             && !self.node.old_data.looks_for_twin.swap(true, Ordering::Relaxed)
             && let Some(me) = self.me.clone()
         {
-            let (node, known, own) = (self.node.clone(), member.address.value().clone(), own.clone());
+            let node = self.node.clone();
+            let known = member.address.value().clone();
+            let own = own.clone();
             actix_rt::spawn(async move {
                 if !end_if_twin(&node, &known).await {
-                    let (id, name) = (node.id, node.name.clone());
+                    let id = node.id;
+                    let name = node.name.clone();
                     let (done, _) = oneshot::channel();
                     let introduce = move |state: &mut ClusterState| {
                         state.introduce(id, &name, &own);

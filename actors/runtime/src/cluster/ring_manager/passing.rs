@@ -114,16 +114,16 @@ impl RingManager {
     }
 
     /// Those of these replicas that are complete at this moment.
-    fn complete_among(&self, partitions: impl IntoIterator<Item = Partition>) -> Complete {
+    fn complete_among(&self, partitions: impl IntoIterator<Item = Partition>) -> CompleteReplicas {
         let completeness_epoch = CompletenessEpoch::of(&self.node);
         // A new completeness epoch counts from the moment when the node has raised it, even if this actor has not
         // processed it yet.
         if completeness_epoch.own != self.node.ring.load().completeness_epoch() {
-            return Complete { completeness_epoch, partitions: BTreeSet::new() };
+            return CompleteReplicas { completeness_epoch, partitions: BTreeSet::new() };
         }
         let incomplete = self.incomplete();
         let partitions = partitions.into_iter().filter(|partition| !incomplete.contains(partition)).collect();
-        Complete { completeness_epoch, partitions }
+        CompleteReplicas { completeness_epoch, partitions }
     }
 
     /// Passes on a partition that has been transferred.
@@ -142,12 +142,15 @@ impl RingManager {
             let _ = done.send(None);
             return;
         }
+
         let judged = self.complete_among([partition]);
         let Some(passed) = self.state.pass_on(me, partition) else {
             let _ = done.send(None);
             return;
         };
         self.passed_on.insert(partition);
+
+        // The new owner and the caller are notified only after the new ownership is stored.
         let generation = self.availability.get(&new_owner).map_or(0, |(generation, _)| *generation);
         let node = self.node.clone();
         self.waiting.push(Box::new(move |kept| {
@@ -193,7 +196,9 @@ impl RingManager {
             .into_iter()
             .map(|(new_owner, passed)| (new_owner, (generation_of(&new_owner), passed)))
             .collect();
-        let (services, node, me) = (self.services.clone(), self.node.clone(), self.me.clone());
+        let services = self.services.clone();
+        let node = self.node.clone();
+        let me = self.me.clone();
         let thawed: Vec<Partition> = asked.into_iter().collect();
 
         // Requests are released when this node knows the new holders, so that they are sent there.
@@ -260,13 +265,14 @@ impl RingManager {
     /// Asks the members whose hints this node's replicas wait for.
     pub(super) fn ask_for_hinted(&mut self) {
         let (Some(network), Some(me)) = (self.node.network(), self.me.clone()) else { return };
-        let (round, generation) =
-            (self.completeness.round(), self.node.completeness.generation.load(Ordering::SeqCst));
+        let round = self.completeness.round();
+        let generation = self.node.completeness.generation.load(Ordering::SeqCst);
         for node in self.completeness.to_ask(&self.state) {
             if !self.is_up(node) || !self.asking_hinted.insert(node) {
                 continue;
             }
-            let (network, me) = (network.clone(), me.clone());
+            let network = network.clone();
+            let me = me.clone();
             actix_rt::spawn(async move {
                 let channel = Channel::Control;
                 let encode = |out: &mut Vec<u8>| codec::encode_into(&generation, out);
@@ -327,13 +333,13 @@ impl CompletenessEpoch {
 }
 
 /// Replicas that were complete at some moment.
-struct Complete {
+struct CompleteReplicas {
     /// The completeness epoch at that moment.
     completeness_epoch: CompletenessEpoch,
     partitions: BTreeSet<Partition>,
 }
 
-impl Complete {
+impl CompleteReplicas {
     /// Whether the replica was complete, and no new epoch has begun since. Between the check and the notice the state
     /// is written to disk. Meanwhile other nodes may have seen this node as down, and fallbacks may have taken in
     /// writes.
@@ -359,7 +365,8 @@ mod tests {
     #[test]
     fn completeness_ends_when_the_epoch_changes_for_either_cause() {
         let then = CompletenessEpoch { own: 3, returns: 5 };
-        let judged = Complete { completeness_epoch: then, partitions: BTreeSet::from([Partition(1)]) };
+        let judged =
+            CompleteReplicas { completeness_epoch: then, partitions: BTreeSet::from([Partition(1)]) };
         assert!(judged.still_has(Partition(1), then));
         assert!(!judged.still_has(Partition(2), then), "it was not");
         for now in [CompletenessEpoch { own: 4, ..then }, CompletenessEpoch { returns: 6, ..then }] {

@@ -21,12 +21,15 @@ impl RingManager {
                 "a partition was held by a removed member; its new holder fetches the data from other replicas"
             );
         }
+
         let Some(postbox) =
             self.me.clone().filter(|_| !self.claiming.get() && self.state.wishes_to_removed(me))
         else {
             return;
         };
-        let (node, claiming) = (self.node.clone(), self.claiming.clone());
+
+        let node = self.node.clone();
+        let claiming = self.claiming.clone();
         claiming.set(true);
         actix_rt::spawn(async move {
             let claimed = claimant::claim_anew(&node, &postbox).await;
@@ -42,6 +45,7 @@ impl RingManager {
                     tokio::time::sleep(AGAIN_AFTER).await;
                 }
             }
+
             claiming.set(false);
             if claimed.is_err() {
                 // Makes the ring manager check again, even if the state does not change.

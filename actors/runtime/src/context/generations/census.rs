@@ -4,7 +4,7 @@
 use super::Held;
 use super::places::Places;
 
-/// See the module's head.
+/// The number of partitions in each of the rare states.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(super) struct Census {
     pub(super) inbound: usize,

@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 
 /// What the store contains about partitions when a node starts.
 #[derive(Default)]
-pub(super) struct Found {
+pub(super) struct StoreInventory {
     pub(super) birth: Option<BirthMark>,
     pub(super) held: BTreeMap<Partition, Held>,
     pub(super) inbound: BTreeMap<(Partition, NodeId), Inbound>,
@@ -20,16 +20,18 @@ pub(super) struct Found {
     pub(super) keyspaces: BTreeMap<Partition, BTreeMap<Generation, bool>>,
 }
 
-/// Reads all of it.
-pub(super) fn find(store: &dyn Store, own: &OpenTree) -> Result<Found, StoreError> {
-    let mut found = Found::default();
+/// Reads the birth mark, the records of partitions and transfers, and the list of keyspaces.
+pub(super) fn find(store: &dyn Store, own: &OpenTree) -> Result<StoreInventory, StoreError> {
+    let mut found = StoreInventory::default();
     let damaged =
         |what: &str| StoreError::Damaged(format!("the store's own record of {what} cannot be read"));
+
     if let Some(value) = own.tree.get(BIRTH_KEY)? {
         let KeptBirth(mark) =
             read_stored("the store's birth mark", &value)?.ok_or_else(|| damaged("its birth"))?;
         found.birth = Some(BirthMark(mark));
     }
+
     let mut failed = None;
     own.tree.scan(&KeyRange::prefix(HELD_PREFIX.as_bytes()), Direction::Ascending, &mut |key, value| {
         let number = std::str::from_utf8(&key[HELD_PREFIX.len()..]).ok().and_then(|text| text.parse().ok());
@@ -44,6 +46,7 @@ pub(super) fn find(store: &dyn Store, own: &OpenTree) -> Result<Found, StoreErro
             }
         }
     })?;
+
     own.tree.scan(
         &KeyRange::prefix(INBOUND_PREFIX.as_bytes()),
         Direction::Ascending,
@@ -67,6 +70,7 @@ pub(super) fn find(store: &dyn Store, own: &OpenTree) -> Result<Found, StoreErro
     if let Some(error) = failed {
         return Err(error);
     }
+
     for keyspace in store.keyspaces()? {
         if let KeyspaceId::Vnode { partition, generation, .. } = keyspace.clone() {
             let filled = found.keyspaces.entry(partition).or_default().entry(generation).or_default();

@@ -51,7 +51,8 @@ impl Generations {
     pub(crate) fn fit(&self, partitions: usize) {
         let (before, lost) = {
             let mut table = self.table();
-            let (before, lost) = (table.held.partitions(), table.census.lost > 0);
+            let before = table.held.partitions();
+            let lost = table.census.lost > 0;
             if before == partitions {
                 return;
             }

@@ -24,7 +24,7 @@ impl BirthMark {
     }
 }
 
-/// See the module's head.
+/// The records of all partitions, of which only the modified ones take memory.
 pub(super) struct Places {
     birth: BirthMark,
     partitions: usize,

@@ -24,7 +24,8 @@ fn life(store: &Arc<MemoryStore>, seed: u64, lost: bool) -> Arc<Generations> {
     let placement = Placement::Own(1);
     let storage =
         Storage::start(store.clone(), Durability::Os, limits, placement, clocks, Arc::default(), None);
-    let (storage, random) = (storage.unwrap(), Randomness::seeded(seed));
+    let storage = storage.unwrap();
+    let random = Randomness::seeded(seed);
     Generations::load(store.clone(), storage, random, &state(), ME, lost).unwrap()
 }
 
@@ -95,7 +96,7 @@ fn the_generations_of_an_old_copy_are_others_than_before() {
 }
 
 #[test]
-fn a_new_store_has_no_record_of_any_partition_and_the_next_life_has_the_same_generations() {
+fn new_store_has_no_records_and_keeps_generations_across_restart() {
     let store = Arc::new(MemoryStore::new());
     let first = life(&store, 1, false);
     assert_eq!(records(&store), 0);
@@ -117,7 +118,8 @@ fn a_new_store_has_no_record_of_any_partition_and_the_next_life_has_the_same_gen
 fn what_has_happened_to_a_partition_is_recorded_and_nothing_else() {
     let store = Arc::new(MemoryStore::new());
     let first = life(&store, 1, false);
-    let (modified, others) = (Partition(5), first.live(Partition(6)));
+    let modified = Partition(5);
+    let others = first.live(Partition(6));
     write_row(&store, modified, Generation(0));
     let sealed = first.seal_live(modified).unwrap().unwrap();
     write_row(&store, modified, first.live(modified).unwrap().number);
@@ -132,7 +134,7 @@ fn what_has_happened_to_a_partition_is_recorded_and_nothing_else() {
 }
 
 #[test]
-fn a_keyspace_that_no_record_names_is_taken_for_hints_unless_it_is_the_latest() {
+fn unrecorded_keyspace_counts_as_hints_unless_it_is_the_latest() {
     let store = Arc::new(MemoryStore::new());
     drop(life(&store, 1, false));
     // This is the state after a power failure in which the record of a partition was lost.
@@ -148,7 +150,7 @@ fn a_keyspace_that_no_record_names_is_taken_for_hints_unless_it_is_the_latest() 
 }
 
 #[test]
-fn of_a_store_in_place_of_a_lost_one_everything_that_is_held_is_lacking_until_it_is_repaired() {
+fn replaced_store_marks_partitions_lost_until_rebuilt() {
     let store = Arc::new(MemoryStore::new());
     let rebuilt = life(&store, 1, true);
     assert_eq!(rebuilt.lacking(&state(), ME).len(), 64);

@@ -90,7 +90,8 @@ pub(crate) async fn with_members(node: &NodeCore, awaited: Awaited) {
     let mut pending: FuturesUnordered<_> =
         others.map(|id| async move { with_member(node, id).await.is_some() && counts(id) }).collect();
 
-    let (began, mut done) = (node.clock.moment(), usize::from(counts(node.id)));
+    let began = node.clock.moment();
+    let mut done = usize::from(counts(node.id));
     while done < majority || awaited == Awaited::All {
         let ends = began + if done < majority { MAJORITY_WITHIN } else { ALL_WITHIN };
         match tokio::time::timeout(ends.saturating_sub(node.clock.moment()), pending.next()).await {
@@ -115,7 +116,8 @@ async fn with_member(node: &NodeCore, member: NodeId) -> Option<()> {
 
 /// Asks a member, and waits for a new connection if it is up but has none.
 async fn ask(node: &NodeCore, member: NodeId, offer: &Offer) -> Option<Offer> {
-    let (network, ends) = (node.network()?, node.clock.moment() + MAJORITY_WITHIN);
+    let network = node.network()?;
+    let ends = node.clock.moment() + MAJORITY_WITHIN;
     loop {
         let answer = node.ask_node(member, SERVICE, offer, MAJORITY_WITHIN).await;
         let is_connecting = !network.is_connected(member, Channel::Request)

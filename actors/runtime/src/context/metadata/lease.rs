@@ -87,7 +87,8 @@ impl Grants {
 
 /// Answers the members from now on.
 pub(crate) fn serve(node: &NodeCore) {
-    let (grants, clock) = (Mutex::new(Grants::default()), node.clock.clone());
+    let grants = Mutex::new(Grants::default());
+    let clock = node.clock.clone();
     node.calls.answer(SERVICE, move |question, answer| {
         let mut grants = grants.lock().unwrap_or_else(PoisonError::into_inner);
         let is_held = match codec::decode(&question) {
@@ -105,7 +106,7 @@ pub(crate) fn serve(node: &NodeCore) {
 /// The lease of one change. If it is dropped, it ends after [`LASTS`].
 pub(super) struct Lease {
     ticket: Ticket,
-    /// Also those that have not answered: they may still grant it.
+    /// The members that were asked, including those that have not answered: they may still grant the lease.
     asked: BTreeSet<NodeId>,
     granted: Vec<NodeId>,
     /// `None` if no majority has answered.
@@ -180,7 +181,8 @@ mod tests {
 
     #[test]
     fn nodes_take_turns() {
-        let (mut grants, now) = (Grants::default(), Moment::ZERO);
+        let mut grants = Grants::default();
+        let now = Moment::ZERO;
         assert!(grants.take(ticket(1, 1), now) && grants.take(ticket(1, 2), now));
         assert!(!grants.take(ticket(2, 1), now));
         assert!(!grants.take(ticket(1, 3), now), "the other node is next");
