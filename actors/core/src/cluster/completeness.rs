@@ -12,7 +12,7 @@ use crate::cluster::membership::{ClusterState, Status};
 use crate::ids::{NodeId, Partition};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// See the module documentation.
+/// Tracks which of this node's partitions may lack acknowledged writes.
 #[derive(Clone, Debug)]
 pub struct Completeness {
     me: NodeId,
@@ -27,7 +27,7 @@ pub struct Completeness {
     held: BTreeSet<Partition>,
     /// For members that returned in a new life: the first round whose answer counts.
     counts_from: BTreeMap<NodeId, u64>,
-    /// Members that were joining at the last look. They cannot be fallbacks.
+    /// Members that were joining in the last observed state. They cannot be fallbacks.
     joining: BTreeSet<NodeId>,
     /// Partitions whose data is lost and not rebuilt yet.
     lost: BTreeSet<Partition>,
@@ -157,16 +157,17 @@ impl Completeness {
         if state.status(self.me) == Some(Status::Joining) {
             return self.held.clone();
         }
-        let said = self.waited_for(state).map(|node| self.answered.get(&node).copied().unwrap_or(0)).min();
+        let answered_round =
+            self.waited_for(state).map(|node| self.answered.get(&node).copied().unwrap_or(0)).min();
         // No other member is waited for, so no other node can have data that this one lacks.
-        let said = said.unwrap_or(u64::MAX);
+        let answered_round = answered_round.unwrap_or(u64::MAX);
         let hinted_elsewhere: BTreeSet<Partition> =
             state.hinted().filter(|(node, _)| *node != self.me).map(|(_, partition)| partition).collect();
         self.held
             .iter()
             .filter(|partition| {
                 let need = self.needs.get(partition).copied().unwrap_or(self.base);
-                need > said || hinted_elsewhere.contains(partition)
+                need > answered_round || hinted_elsewhere.contains(partition)
             })
             .copied()
             .collect()

@@ -64,14 +64,15 @@ impl Periods {
         let ends = self.periods.iter().map(|(begin_ms, _)| *begin_ms).chain([u64::MAX]);
         begins.zip(ends).find_map(|gap| {
             theirs.periods.iter().take(PERIODS_MAX).find_map(|period| {
-                let (begin_ms, end_ms) = (period.0.max(gap.0).max(self.since_ms), period.1.min(gap.1));
+                let begin_ms = period.0.max(gap.0).max(self.since_ms);
+                let end_ms = period.1.min(gap.1);
                 (end_ms.saturating_sub(begin_ms) > retention.gap_ms_max()).then_some(begin_ms)
             })
         })
     }
 }
 
-/// See the module's head.
+/// The periods in which the cluster was running, as far as this node knows.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Uptime {
     cluster: ClusterId,

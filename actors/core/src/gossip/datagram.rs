@@ -267,11 +267,13 @@ fn write_header(header: &Header<Identity>, remark: u64, out: &mut impl BufMut) {
         Message::Gossip | Message::Broadcast => (GOSSIP, None, None),
         Message::TurnUndead => (DOWN, None, None),
     };
+
     out.put_u8(VERSION);
     out.put_u8(tag);
     write_generation(header.src.generation, out);
     out.put_u16(header.src_incarnation);
     write_generation(header.dst.generation, out);
+
     if let Some(about) = about {
         out.put_slice(&about.node.0);
         write_generation(about.generation, out);
@@ -296,10 +298,12 @@ fn read_header(
     if version != VERSION {
         return Err(DatagramError::Version(version));
     }
+
     let tag = bytes.get_u8();
     let src = Identity { node: from, generation: read_generation(bytes)? };
     let src_incarnation: Incarnation = bytes.get_u16();
     let dst = Identity { node: to, generation: read_generation(bytes)? };
+
     let mut remark = 0;
     let message = match tag {
         PING | ACK => {
@@ -333,6 +337,7 @@ fn read_header(
         }
         other => return Err(DatagramError::Message(other)),
     };
+
     Ok((Header { src, src_incarnation, dst, message }, remark))
 }
 
@@ -363,7 +368,8 @@ impl foca::Codec<Identity> for Codec {
 
     fn decode_header(&mut self, mut bytes: impl Buf) -> Result<Header<Identity>, DatagramError> {
         need(&bytes, ENDS_BYTES)?;
-        let (from, to) = (read_node(&mut bytes), read_node(&mut bytes));
+        let from = read_node(&mut bytes);
+        let to = read_node(&mut bytes);
         Ok(read_header(from, to, &mut bytes)?.0)
     }
 

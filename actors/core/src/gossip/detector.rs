@@ -18,7 +18,7 @@ mod suspicions;
 
 pub use config::DetectorConfig;
 
-use awaited::{Awaited, Suggestion};
+use awaited::{AwaitedMembers, Suggestion};
 
 use super::datagram::{self, Codec, Datagram, DatagramError, Identity};
 use crate::ids::NodeId;
@@ -88,11 +88,11 @@ pub enum DetectorError {
 const FEED_MEMBERS_MIN: usize = 8;
 /// The number of announcements when members are first set, so that a starting node need not wait for the next round.
 const FIRST_ANNOUNCES_MAX: usize = 8;
-/// The number of members that are asked for a sign if one for which requests wait is late.
+/// The number of other members that are probed if one for which requests wait is late.
 const OTHERS_ASKED_MAX: usize = 8;
 
 #[derive(Clone, Copy)]
-struct Known {
+struct MemberView {
     generation: u64,
     availability: Availability,
 }
@@ -103,7 +103,7 @@ pub struct FailureDetector {
     config: DetectorConfig,
     random: Xoshiro256PlusPlus,
     /// All members except this node.
-    members: BTreeMap<NodeId, Known>,
+    members: BTreeMap<NodeId, MemberView>,
     /// How many of them are down.
     lacking: usize,
     /// By the detector's time, then by the order in which they were set.
@@ -119,7 +119,7 @@ pub struct FailureDetector {
     probed: Option<NodeId>,
     /// Members for which requests wait, and the time for them. It advances by half of `clock_step_ms_max` in a tick at
     /// most, because these members have only a short time to answer.
-    awaited: Awaited,
+    awaited: AwaitedMembers,
     awaited_ms: u64,
     /// For each suspect the member that reported it, until the suspect objects.
     suspected_by: BTreeMap<NodeId, NodeId>,
@@ -172,7 +172,7 @@ impl FailureDetector {
             announce_at_ms: config.announce_interval_ms,
             epoch: TimerToken::default(),
             probed: None,
-            awaited: Awaited::default(),
+            awaited: AwaitedMembers::default(),
             awaited_ms: 0,
             suspected_by: BTreeMap::new(),
             left: false,
@@ -207,19 +207,21 @@ impl FailureDetector {
     /// announcement. Members that are missing are forgotten, and reported as `Down` if they were not.
     pub fn set_members(&mut self, members: &[NodeId]) -> Vec<DetectorEffect> {
         let me = self.foca.identity().node;
-        let mut named: BTreeMap<NodeId, Known> = BTreeMap::new();
+        let mut named: BTreeMap<NodeId, MemberView> = BTreeMap::new();
         let mut new = Vec::new();
         for node in members.iter().filter(|node| **node != me) {
             let known = self.members.remove(node).unwrap_or_else(|| {
                 new.push(*node);
-                Known { generation: 0, availability: Availability::Down }
+                MemberView { generation: 0, availability: Availability::Down }
             });
             named.insert(*node, known);
         }
+
         let gone = std::mem::replace(&mut self.members, named);
         self.awaited.retain(|node| self.members.contains_key(&node));
         self.suspected_by.retain(|node, _| self.members.contains_key(node));
         self.lacking = self.members.values().filter(|known| known.availability == Availability::Down).count();
+
         let mut outbox = Outbox::default();
         let mut effects = self.forget(&gone, &mut outbox);
         if self.foca.set_config(config::of_foca(&self.config, self.members.len() + 1)).is_err() {
@@ -231,7 +233,7 @@ impl FailureDetector {
         effects
     }
 
-    fn forget(&mut self, gone: &BTreeMap<NodeId, Known>, outbox: &mut Outbox) -> Vec<DetectorEffect> {
+    fn forget(&mut self, gone: &BTreeMap<NodeId, MemberView>, outbox: &mut Outbox) -> Vec<DetectorEffect> {
         let mut effects = Vec::new();
         for (node, known) in gone {
             let identity = Identity { node: *node, generation: known.generation };
@@ -260,6 +262,7 @@ impl FailureDetector {
         if self.left {
             return Ok(Vec::new());
         }
+
         self.awaited.heard(from);
         let mut overtaken_by = 0;
         match &datagram.header.message {
@@ -274,6 +277,7 @@ impl FailureDetector {
             Message::TurnUndead => overtaken_by = datagram.remark,
             _ => {}
         }
+
         // Nodes that are not members are hidden from foca, which would probe them and find them down. Of the entries
         // about this node, foca gets only those about its present life. If others know a later life (because the data
         // directory was reset to an old copy), this node has to continue above it.
@@ -284,10 +288,12 @@ impl FailureDetector {
             }
             self.members.contains_key(&member.id().node)
         });
+
         let mut outbox = Outbox::default();
         if overtaken_by > me.generation {
             self.renew_above(overtaken_by, &mut outbox);
         }
+
         let mut affected = vec![from];
         affected.extend(datagram.members.iter().map(|member| member.id().node));
         affected.sort_unstable();
@@ -297,6 +303,7 @@ impl FailureDetector {
         };
         let of_another_life = datagram.header.dst.generation != self.foca.identity().generation
             && datagram.header.message != Message::Announce;
+
         if self.foca.handle_data(&datagram.for_foca(), &mut outbox).is_err() {
             self.irregularities += 1;
         }
@@ -307,6 +314,7 @@ impl FailureDetector {
             // The sender does not know this generation yet, and would find this node silent and then down.
             self.announce(vec![from], &mut outbox);
         }
+
         let mut effects = self.absorb_with(outbox, &affected, feed_members_max);
         self.pass_on(from, &mut effects);
         Ok(effects)
@@ -348,10 +356,10 @@ impl FailureDetector {
         {
             return Vec::new();
         }
-        self.ask_for_sign(node)
+        self.probe_now(node)
     }
 
-    fn ask_for_sign(&mut self, node: NodeId) -> Vec<DetectorEffect> {
+    fn probe_now(&mut self, node: NodeId) -> Vec<DetectorEffect> {
         // Any member replies to an announcement.
         let mut outbox = Outbox::default();
         self.announce(vec![node], &mut outbox);
@@ -368,7 +376,7 @@ impl FailureDetector {
         self.awaited.silent().filter(|node| self.availability(*node) == Availability::Up)
     }
 
-    fn look_after_awaited(&mut self, effects: &mut Vec<DetectorEffect>) {
+    fn check_awaited(&mut self, effects: &mut Vec<DetectorEffect>) {
         let members = &self.members;
         let availability = |node| members.get(&node).map_or(Availability::Down, |known| known.availability);
         for (node, suggestion) in self.awaited.due(self.awaited_ms, availability) {
@@ -378,7 +386,7 @@ impl FailureDetector {
                     let some = up.map(|(node, _)| *node).sample(&mut self.random, OTHERS_ASKED_MAX);
                     some.into_iter().flat_map(|other| self.awaited(other)).collect()
                 }
-                Suggestion::AskAgain => self.ask_for_sign(node),
+                Suggestion::AskAgain => self.probe_now(node),
                 Suggestion::Suspect => self.connection_lost(node),
                 Suggestion::Down => self.process_ended(node),
             });
@@ -430,6 +438,7 @@ impl FailureDetector {
         if self.left {
             return effects;
         }
+
         while let Some(first) = self.timers.first_entry().filter(|timer| timer.key().0 <= until_ms) {
             let ((due_ms, _), timer) = first.remove_entry();
             // Timers that this one sets count from the time when it was due, not from a late tick.
@@ -437,11 +446,13 @@ impl FailureDetector {
             effects.extend(self.fire(timer));
         }
         self.time_ms = until_ms;
+
         self.awaited_ms += step_ms.min(self.config.clock_step_ms_max / 2);
         if step_ms >= self.config.clock_step_ms_max {
-            self.awaited.stood_still(self.awaited_ms);
+            self.awaited.note_pause(self.awaited_ms);
         }
-        self.look_after_awaited(&mut effects);
+        self.check_awaited(&mut effects);
+
         if self.announce_at_ms <= until_ms {
             self.announce_at_ms = until_ms + self.config.announce_interval_ms.max(1);
             let lacking = self.members.iter().filter(|(_, known)| known.availability == Availability::Down);
@@ -527,12 +538,14 @@ impl FailureDetector {
             }
             self.set_timer(timer, after_ms);
         }
+
         let mut effects = Vec::new();
         if outbox.renewed {
             effects.push(DetectorEffect::Renewed { generation: self.generation() });
             self.suspect_anew(&mut effects);
         }
         self.report(affected, &mut effects);
+
         for (to, packet) in outbox.packets {
             if let Some(known) = self.members.get(&to.node) {
                 let suspect = (known.availability == Availability::Suspect).then(|| self.suspicion(to.node));
@@ -553,7 +566,8 @@ impl FailureDetector {
             return;
         }
         for member in self.foca.iter_membership_state() {
-            let (node, generation) = (member.id().node, member.id().generation);
+            let node = member.id().node;
+            let generation = member.id().generation;
             if nodes.binary_search(&node).is_err() {
                 continue;
             }
@@ -566,7 +580,7 @@ impl FailureDetector {
             if known.generation != generation || known.availability != availability {
                 self.lacking -= usize::from(known.availability == Availability::Down);
                 self.lacking += usize::from(availability == Availability::Down);
-                *known = Known { generation, availability };
+                *known = MemberView { generation, availability };
                 effects.push(DetectorEffect::Changed { node, generation, availability });
             }
         }

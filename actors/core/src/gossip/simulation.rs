@@ -42,7 +42,8 @@ pub struct SimulationConfig {
 impl SimulationConfig {
     /// `nodes` that see each other as up, over a network that takes up to 5 ms and loses nothing.
     pub fn of(nodes: usize, seed: u64) -> Self {
-        let (detector, spread) = (DetectorConfig::default(), SpreadConfig::default());
+        let detector = DetectorConfig::default();
+        let spread = SpreadConfig::default();
         Self { nodes, seed, latency_ms_max: 5, loss_per_mille: 0, joined: true, detector, spread }
     }
 }
@@ -170,11 +171,13 @@ impl Simulation {
             renewals: vec![0; config.nodes],
             random: Xoshiro256PlusPlus::seed_from_u64(random.random()),
         };
+
         for number in 0..config.nodes {
             let start_ms = random.random_range(0..config.detector.probe_interval_ms.max(1));
             let mut detector =
                 FailureDetector::new(id_of(number), 1, random.random(), start_ms, config.detector);
             let first = detector.set_members(&ids);
+
             let counters = Counters([0; SECTIONS]);
             let spread = Spread::new(start_ms, random.random(), config.spread, &counters);
             let mut views = vec![Availability::Down; config.nodes];
@@ -183,6 +186,7 @@ impl Simulation {
                 detector.assume_up();
                 views.fill(Availability::Up);
             }
+
             simulation.nodes.push(Node {
                 detector,
                 spread,
@@ -199,6 +203,7 @@ impl Simulation {
                 simulation.detector_effects(number, first);
             }
         }
+
         if config.joined {
             simulation.seen_down.fill(0);
             simulation.seen_up.fill(config.nodes.saturating_sub(1));
@@ -363,6 +368,7 @@ impl Simulation {
             }
             return;
         }
+
         match event {
             Event::Wake if now_ms >= node.wake_at_ms => {
                 node.wake_at_ms = u64::MAX;
@@ -382,6 +388,7 @@ impl Simulation {
                 self.spread_effects(number, effects);
             }
         }
+
         let node = &self.nodes[number];
         let wake_at_ms = node.detector.next_wakeup_ms().min(node.spread.next_wakeup_ms());
         self.wake(number, wake_at_ms);

@@ -173,6 +173,7 @@ impl<S: Shared> Spread<S> {
         state: &S,
     ) -> Effects<S> {
         let send = |message| vec![SpreadEffect::Send { to: from, message }];
+
         match message {
             GossipMessage::Part { part, versions } => vec![SpreadEffect::Merge { from, part, versions }],
             GossipMessage::Digest(theirs) | GossipMessage::Ask(theirs) => match differing(state, &theirs) {
@@ -192,6 +193,7 @@ impl<S: Shared> Spread<S> {
                 if asking || mine == theirs {
                     return Vec::new();
                 }
+
                 self.asked = Some((theirs, now_ms + self.config.push_interval_ms));
                 send(GossipMessage::Ask(mine))
             }
@@ -226,6 +228,7 @@ impl<S: Shared> Spread<S> {
                 SpreadEffect::Send { to, message }
             }));
         }
+
         if self.exchange_at_ms <= now_ms {
             let interval_ms = self.config.exchange_interval_ms.max(1);
             // Keeps the phase, unless the exchange is late by a whole interval. Missed exchanges are not repeated.

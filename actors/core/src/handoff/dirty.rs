@@ -31,7 +31,7 @@ pub enum Marked {
     TooMany,
 }
 
-/// See the module documentation.
+/// The keys of a vnode whose latest change the new owner has not acknowledged.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct DirtyKeys {
     keys: BTreeMap<Vec<u8>, Mark>,
@@ -87,6 +87,8 @@ impl DirtyKeys {
 
     /// Returns up to `keys_max` dirty keys, which must be read and sent in this turn. From now on they count as read.
     pub fn fetch(&mut self, keys_max: usize) -> Vec<(Vec<u8>, Change)> {
+        debug_assert!(self.unfetched <= self.keys.len(), "every unfetched key is dirty");
+
         let mut fetched = Vec::new();
         for (key, mark) in &mut self.keys {
             if fetched.len() >= keys_max || self.unfetched == 0 {
@@ -150,7 +152,7 @@ mod tests {
     }
 
     #[test]
-    fn a_key_is_clean_only_by_an_acknowledgement_of_what_was_read_after_its_last_change() {
+    fn key_is_clean_only_when_its_last_change_is_acknowledged() {
         let mut dirty = DirtyKeys::default();
         assert_eq!(dirty.mark(key(1)), Marked::New);
         let first = dirty.fetch(10);

@@ -23,7 +23,7 @@ impl Amount {
 /// hangs.
 const RATE_MS: u64 = 2000;
 
-/// See the module documentation. Times are in milliseconds of a monotonic clock.
+/// The amounts and the rate of one transfer. Times are in milliseconds of a monotonic clock.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Progress {
     /// When the transfer began or was resumed.

@@ -135,9 +135,11 @@ fn refusal(offer: &Offer, at: &Situation<'_>) -> Option<Refusal> {
     if at.stopping {
         return Some(Refusal::Stopping);
     }
+
     match offer.kind {
         Kind::Ownership => {
-            let (here, target) = (at.state.target().key(), at.state.target().owners().get(place));
+            let here = at.state.target().key();
+            let target = at.state.target().owners().get(place);
             if offer.possession > ours || offer.target > here {
                 return Some(Refusal::Behind);
             }
@@ -171,6 +173,7 @@ fn refusal(offer: &Offer, at: &Situation<'_>) -> Option<Refusal> {
             }
         }
     }
+
     if let Some(missing) = offer.services.iter().find(|service| !at.services.contains(*service)) {
         return Some(Refusal::NoService(missing.clone()));
     }
@@ -187,6 +190,7 @@ fn accept(offer: &Offer, at: &Situation<'_>) -> Judgement {
         (Kind::Ownership, None, _) => (Into::NewInbound, at.fresh),
         (_, _, live) => (Into::Live, live.unwrap_or(at.fresh)),
     };
+
     let same = at.record.filter(|record| {
         record.kind == offer.kind
             && record.source == offer.generation
@@ -202,6 +206,7 @@ fn accept(offer: &Offer, at: &Situation<'_>) -> Judgement {
         Some(record) => record.position.clone(),
         None => Position::Start,
     };
+
     let record = Inbound {
         sender: at.from,
         kind: offer.kind,
@@ -330,7 +335,7 @@ enum Phase {
     Ended,
 }
 
-/// See the module documentation.
+/// The state machine of the receiver in one session of a transfer.
 #[derive(Clone, Debug)]
 pub struct Receiving {
     session: SessionId,
@@ -383,7 +388,8 @@ impl Receiving {
     fn accept(&mut self) -> ReceivingEffect {
         self.phase = Phase::Taking;
         let Inbound { generation, position, .. } = &self.record;
-        let (generation, resume) = (*generation, position.clone());
+        let generation = *generation;
+        let resume = position.clone();
         ReceivingEffect::Send(ReceiverSays::Accept { generation, resume, window: self.window })
     }
 
@@ -417,10 +423,11 @@ impl Receiving {
         if self.phase == Phase::Ended {
             return Vec::new();
         }
+
         match event {
             ReceivingEvent::Said(says) => {
                 self.heard_ms = now_ms;
-                self.said(says)
+                self.on_message(says)
             }
             ReceivingEvent::Moving => {
                 self.heard_ms = now_ms;
@@ -430,7 +437,7 @@ impl Receiving {
                 self.heard_ms = now_ms;
                 vec![self.accept()]
             }
-            ReceivingEvent::Stored { sequence, unreadable } => self.stored(now_ms, sequence, unreadable),
+            ReceivingEvent::Stored { sequence, unreadable } => self.on_stored(now_ms, sequence, unreadable),
             ReceivingEvent::Inherited(taken) if self.phase == Phase::Inheriting => {
                 let generation = self.record.generation;
                 let (says, outcome) = if taken {
@@ -458,7 +465,7 @@ impl Receiving {
         }
     }
 
-    fn said(&mut self, says: SenderSays) -> Vec<ReceivingEffect> {
+    fn on_message(&mut self, says: SenderSays) -> Vec<ReceivingEffect> {
         match (says, self.phase) {
             (SenderSays::Batch(batch), Phase::Taking) => self.take(batch),
             (SenderSays::Done { batches }, Phase::Taking) if self.record.kind != Kind::Ownership => {
@@ -492,6 +499,7 @@ impl Receiving {
         if beyond || (usize::from(batch.stream) >= streams && !batch.lengths.is_empty()) {
             return self.cancel(CancelReason::failed("a service that was not offered"));
         }
+
         self.received += 1;
         self.pending.push_back(Amount { items: batch.lengths.len() as u64, bytes: batch.items.len() as u64 });
         let record = batch.position.clone().map(|position| {
@@ -502,10 +510,15 @@ impl Receiving {
         vec![ReceivingEffect::Store { batch, record }]
     }
 
-    fn stored(&mut self, now_ms: u64, sequence: u64, unreadable: u64) -> Vec<ReceivingEffect> {
+    fn on_stored(&mut self, now_ms: u64, sequence: u64, unreadable: u64) -> Vec<ReceivingEffect> {
         self.heard_ms = now_ms;
         self.unreadable += unreadable;
         self.progress.unreadable = self.unreadable;
+
+        debug_assert!(
+            self.stored + self.pending.len() as u64 == self.received,
+            "a batch is stored or pending"
+        );
         let mut amount = Amount::default();
         while self.stored < sequence.min(self.received) {
             self.stored += 1;
@@ -513,6 +526,7 @@ impl Receiving {
         }
         self.progress.sent.add(amount);
         self.progress.moved(now_ms, amount);
+
         let ack = ReceiverSays::Ack { sequence: self.stored, unreadable: self.unreadable };
         let mut effects = vec![ReceivingEffect::Send(ack)];
         effects.extend(self.conclude());

@@ -46,7 +46,7 @@ pub struct Awaited {
     pub sources: BTreeSet<Partition>,
 }
 
-/// See the module documentation.
+/// The partitions that this node is rebuilding, with the state of each source.
 #[derive(Clone, Default, Debug)]
 pub struct Repairs {
     wanted: BTreeMap<Partition, BTreeMap<Partition, Source>>,
@@ -64,7 +64,8 @@ pub fn may_be_asked(state: &ClusterState, maybe_hinted: &BTreeSet<Partition>, re
 
 /// The partitions with replicas of items that `partition` has, for n replicas of each item.
 pub fn sources_of(size: RingSize, partition: Partition, n: usize) -> BTreeSet<Partition> {
-    let (count, n) = (size.count(), n.min(size.count()));
+    let count = size.count();
+    let n = n.min(size.count());
     let mut sources: BTreeSet<Partition> = (1..n)
         .flat_map(|steps| [size.clockwise(partition, steps), size.clockwise(partition, count - steps)])
         .collect();
@@ -260,7 +261,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_asked_for_before_all_have_spoken_and_nobody_has_hints_of_the_source() {
+    fn repair_waits_for_all_answers_and_for_hints_of_the_source() {
         let mut state = state();
         let repair = |source| Repair { to: id(1), partition: Partition(3), source: Partition(source) };
         let none = BTreeSet::new();
@@ -296,7 +297,7 @@ mod tests {
     }
 
     #[test]
-    fn what_the_same_node_holds_is_not_asked_for_and_what_goes_elsewhere_is_not_repaired() {
+    fn local_sources_and_moved_partitions_are_not_requested() {
         let mut state = state();
         let mut repairs = Repairs::default();
         // With n = 3, items of 0 have a replica in 6, which n1 holds like 0.

@@ -103,7 +103,7 @@ struct Pause {
     failures: u32,
     until_ms: u64,
     /// Whether one of the nodes had an old cluster state. The pause then ends with the next change of the state.
-    ignorance: bool,
+    is_state_stale: bool,
 }
 
 /// Recent failures, which delay the next attempts.
@@ -114,11 +114,11 @@ pub struct Schedule {
     busy: BTreeMap<NodeId, Pause>,
 }
 
-fn longer(before: Option<Pause>, now_ms: u64, spread: u64, ignorance: bool) -> Pause {
+fn next_pause(before: Option<Pause>, now_ms: u64, spread: u64, is_state_stale: bool) -> Pause {
     let failures = before.map_or(0, |pause| pause.failures);
     let pause = PAUSE_MS.saturating_mul(1 << failures.min(16)).min(PAUSE_MS_MAX);
     let until_ms = now_ms.saturating_add(pause + pause * (spread % SPREAD) / SPREAD / 2);
-    Pause { failures: failures.saturating_add(1), until_ms, ignorance }
+    Pause { failures: failures.saturating_add(1), until_ms, is_state_stale }
 }
 
 impl Schedule {
@@ -126,6 +126,7 @@ impl Schedule {
     pub fn ended(&mut self, now_ms: u64, partition: Partition, to: NodeId, outcome: &Outcome) {
         let key = (partition, to);
         let spread = u64::from(partition.0);
+
         match outcome {
             Outcome::Completed => {
                 self.pauses.remove(&key);
@@ -134,21 +135,21 @@ impl Schedule {
             // The receiver's slots are taken, and may be free when any of its transfers ends. The pause does not grow:
             // an offer costs only one connection, and with a long pause the receiver could be idle.
             Outcome::Refused(Refusal::Busy { .. }) => {
-                self.busy.insert(to, longer(None, now_ms, 0, false));
+                self.busy.insert(to, next_pause(None, now_ms, 0, false));
             }
             Outcome::Refused(Refusal::Paused | Refusal::Stopping) => {
-                let pause = longer(self.busy.get(&to).copied(), now_ms, 0, false);
+                let pause = next_pause(self.busy.get(&to).copied(), now_ms, 0, false);
                 self.busy.insert(to, pause);
             }
             // The other node's transfer goes first, or this one begins anew. That is not a failure.
             Outcome::Cancelled(CancelReason::Anew | CancelReason::Paused) => {}
             Outcome::Refused(refusal) => {
                 let known = matches!(refusal, Refusal::NotHolder(_) | Refusal::NotHeir(_) | Refusal::Behind);
-                let pause = longer(self.pauses.get(&key).copied(), now_ms, spread, known);
+                let pause = next_pause(self.pauses.get(&key).copied(), now_ms, spread, known);
                 self.pauses.insert(key, pause);
             }
             Outcome::Cancelled(_) | Outcome::CutOff | Outcome::Untold => {
-                let pause = longer(self.pauses.get(&key).copied(), now_ms, spread, false);
+                let pause = next_pause(self.pauses.get(&key).copied(), now_ms, spread, false);
                 self.pauses.insert(key, pause);
             }
         }
@@ -156,7 +157,7 @@ impl Schedule {
 
     /// The cluster state has changed, so offers that were refused because of an old state can be repeated.
     pub fn state_changed(&mut self) {
-        self.pauses.retain(|_, pause| !pause.ignorance);
+        self.pauses.retain(|_, pause| !pause.is_state_stale);
     }
 
     /// A node is up again, or accepts transfers again.
@@ -167,16 +168,19 @@ impl Schedule {
 
     /// Decides what to do now. Also removes pauses of transfers that are no longer needed.
     pub fn decide(&mut self, now_ms: u64, around: &Surroundings<'_>) -> Decisions {
-        let (me, state) = (around.me, around.state);
+        let me = around.me;
+        let state = around.state;
         let candidates = candidates(around);
         self.pauses.retain(|(partition, to), _| {
             candidates.iter().any(|candidate| candidate.partition == *partition && candidate.to == *to)
         });
         self.busy.retain(|_, pause| pause.until_ms.saturating_add(PAUSE_MS_MAX) > now_ms);
+
         let mut decisions = Decisions {
             absorb: around.hints.iter().filter(|p| state.holder(**p) == Some(me)).copied().collect(),
             ..Decisions::default()
         };
+
         let mut running: Vec<Running> = Vec::new();
         for transfer in around.running {
             let is_candidate = candidates.contains(&Start {
@@ -197,6 +201,7 @@ impl Schedule {
                 None => running.push(*transfer),
             }
         }
+
         let of_running = |partition: &Partition| {
             around.running.iter().any(|t| t.partition == *partition && t.kind == Kind::Ownership)
         };
@@ -208,6 +213,7 @@ impl Schedule {
             })
             .map(|(partition, _)| *partition)
             .collect();
+
         if !around.paused {
             self.start(now_ms, around, candidates, running, &mut decisions);
         }
@@ -234,10 +240,12 @@ impl Schedule {
                 _ => transfer.partition == candidate.partition,
             })
         };
+
         let mut load: BTreeMap<NodeId, usize> = BTreeMap::new();
         for transfer in &running {
             *load.entry(transfer.to).or_default() += 1;
         }
+
         let mut ready: Vec<Start> = Vec::new();
         for candidate in candidates {
             if taken(&candidate)
@@ -255,6 +263,7 @@ impl Schedule {
                 _ => ready.push(candidate),
             }
         }
+
         let room = (around.limit as usize).saturating_sub(running.len());
         while decisions.start.len() < room {
             let rank = |candidate: &Start| {
@@ -266,6 +275,7 @@ impl Schedule {
                 )
             };
             let Some(next) = ready.iter().copied().min_by_key(rank) else { break };
+
             // The next repair of the same partition has to wait for this one, because its offer would end it.
             let follows = |candidate: &Start| {
                 let repairs =
@@ -289,7 +299,8 @@ fn rank(kind: Kind) -> u8 {
 
 /// All transfers that are needed, whether or not they are possible at present.
 fn candidates(around: &Surroundings<'_>) -> Vec<Start> {
-    let (me, state) = (around.me, around.state);
+    let me = around.me;
+    let state = around.state;
     let mut candidates = Vec::new();
     for partition in around.hints {
         match state.holder(*partition) {
@@ -297,6 +308,7 @@ fn candidates(around: &Surroundings<'_>) -> Vec<Start> {
             _ => {}
         }
     }
+
     for repair in around.repairs {
         let holds =
             state.holder(repair.partition) == Some(repair.to) && state.holder(repair.source) == Some(me);
@@ -305,6 +317,7 @@ fn candidates(around: &Surroundings<'_>) -> Vec<Start> {
             candidates.push(Start { kind, partition: repair.partition, to: repair.to });
         }
     }
+
     let hinted: BTreeSet<(Partition, NodeId)> =
         state.hinted().map(|(node, partition)| (partition, node)).collect();
     // Iterates over partitions with data, not over all that must be passed on: a large ring has many, and this runs

@@ -59,7 +59,7 @@ enum Phase {
     Ended,
 }
 
-/// See the module documentation.
+/// The state machine of the sender in one session of a transfer.
 #[derive(Clone, Debug)]
 pub struct Sending {
     plan: SendingPlan,
@@ -187,7 +187,7 @@ impl Sending {
             source: self.plan.generation,
             receiver: self.receiver?,
             services: self.plan.services.clone(),
-            begun: self.begun(),
+            begun: self.first_session(),
         })
     }
 
@@ -202,14 +202,14 @@ impl Sending {
         })
     }
 
-    fn begun(&self) -> SessionId {
+    fn first_session(&self) -> SessionId {
         self.earlier().map_or(self.plan.session, |outbound| outbound.begun)
     }
 
     fn offer(&mut self, now_ms: u64) -> Vec<SendingEffect> {
         self.phase = Phase::Offered;
         self.heard_ms = now_ms;
-        let begun = (self.plan.kind == Kind::Ownership).then(|| self.begun());
+        let begun = (self.plan.kind == Kind::Ownership).then(|| self.first_session());
         let plan = &self.plan;
         vec![SendingEffect::Send(SenderSays::Offer(Offer {
             kind: plan.kind,
@@ -229,10 +229,11 @@ impl Sending {
         if self.phase == Phase::Ended {
             return Vec::new();
         }
+
         match event {
             SendingEvent::Said(says) => {
                 self.heard_ms = now_ms;
-                self.said(now_ms, says)
+                self.on_message(now_ms, says)
             }
             SendingEvent::Moving => {
                 self.heard_ms = now_ms;
@@ -251,7 +252,7 @@ impl Sending {
                     self.waiting.clear();
                 }
                 self.phase = Phase::Streaming;
-                self.go_on(now_ms)
+                self.advance(now_ms)
             }
             SendingEvent::Scanned { stream, items, position, unreadable } => {
                 self.reading = false;
@@ -266,16 +267,16 @@ impl Sending {
             }
             SendingEvent::Dirty { stream, waiting } => {
                 self.waiting.insert(stream, waiting);
-                self.go_on(now_ms)
+                self.advance(now_ms)
             }
             SendingEvent::MarksLost => self.end(Outcome::Cancelled(CancelReason::Anew)),
             SendingEvent::Frozen { waiting } if self.phase == Phase::Freezing => {
                 self.waiting = waiting;
                 self.phase = Phase::Frozen { since_ms: now_ms };
-                self.go_on(now_ms)
+                self.advance(now_ms)
             }
-            SendingEvent::NotFrozen if self.phase == Phase::Freezing => self.unfrozen(now_ms),
-            SendingEvent::Flipped(flip) if self.phase == Phase::Flipping => self.flipped(now_ms, flip),
+            SendingEvent::NotFrozen if self.phase == Phase::Freezing => self.postpone_freeze(now_ms),
+            SendingEvent::Flipped(flip) if self.phase == Phase::Flipping => self.on_flipped(now_ms, flip),
             SendingEvent::Dropped if self.phase == Phase::Dropping => self.close(Outcome::Completed),
             SendingEvent::OfferFromReceiver(generation) => {
                 let mut effects = Vec::new();
@@ -294,7 +295,7 @@ impl Sending {
                 effects.extend(self.end(Outcome::Cancelled(reason)));
                 effects
             }
-            SendingEvent::Failed(text) => self.failed(text),
+            SendingEvent::Failed(text) => self.on_failure(text),
             SendingEvent::CutOff => self.end(Outcome::CutOff),
             SendingEvent::Tick => self.tick(now_ms),
             // The answer to an operation that is no longer needed.
@@ -308,24 +309,24 @@ impl Sending {
             && (self.receiver == Some(generation) || earlier == Some(generation))
     }
 
-    fn said(&mut self, now_ms: u64, says: ReceiverSays) -> Vec<SendingEffect> {
+    fn on_message(&mut self, now_ms: u64, says: ReceiverSays) -> Vec<SendingEffect> {
         match says {
             ReceiverSays::Accept { generation, resume, window } if self.phase == Phase::Offered => {
-                self.accepted(now_ms, generation, resume, window)
+                self.on_accept(now_ms, generation, resume, window)
             }
             ReceiverSays::Refuse(refusal) if self.phase == Phase::Offered => {
                 self.close(Outcome::Refused(refusal))
             }
-            ReceiverSays::Ack { sequence, unreadable } => self.acked(now_ms, sequence, unreadable),
+            ReceiverSays::Ack { sequence, unreadable } => self.on_ack(now_ms, sequence, unreadable),
             ReceiverSays::Confirmed { generation } if self.phase == Phase::Finishing => {
                 if self.receiver != Some(generation) {
-                    return self.nonsense("a confirmation of another generation than was accepted");
+                    return self.protocol_error("a confirmation of another generation than was accepted");
                 }
-                self.confirmed()
+                self.on_confirmed()
             }
             ReceiverSays::Taken { generation } if self.phase == Phase::Telling => {
                 if self.receiver != Some(generation) {
-                    return self.nonsense("a generation was taken that nothing was sent to");
+                    return self.protocol_error("a generation was taken that nothing was sent to");
                 }
                 self.phase = Phase::Dropping;
                 vec![SendingEffect::Drop(self.plan.generation)]
@@ -336,11 +337,11 @@ impl Sending {
                 Phase::Telling => self.close(Outcome::Untold),
                 _ => self.end_quietly(Outcome::Cancelled(reason)),
             },
-            _ => self.nonsense("an answer that nothing asked for"),
+            _ => self.protocol_error("an answer that nothing asked for"),
         }
     }
 
-    fn accepted(
+    fn on_accept(
         &mut self,
         now_ms: u64,
         generation: GenerationId,
@@ -351,15 +352,17 @@ impl Sending {
         let beyond =
             matches!(&resume, Position::After(p) if usize::from(p.stream) >= self.plan.services.len());
         if beyond {
-            return self.nonsense("a position in a service that was not offered");
+            return self.protocol_error("a position in a service that was not offered");
         }
+
         self.receiver = Some(generation);
         self.read = resume.clone();
         self.acknowledged = resume.clone();
         if self.plan.kind != Kind::Ownership {
             self.phase = Phase::Streaming;
-            return self.go_on(now_ms);
+            return self.advance(now_ms);
         }
+
         let anew = match self.earlier().map(|outbound| outbound.receiver) {
             // Neither the marks nor the receiver's position belong to these two generations. The next session gets a
             // new id, so that the two cannot be confused.
@@ -370,10 +373,11 @@ impl Sending {
             }
             Some(_) => false,
             None if resume != Position::Start => {
-                return self.nonsense("a position in a transfer that has just begun");
+                return self.protocol_error("a position in a transfer that has just begun");
             }
             None => true,
         };
+
         let Some(outbound) = self.record() else { return Vec::new() };
         self.phase = Phase::Marking;
         vec![SendingEffect::Mark { outbound, anew: anew || planted(Mutant::ForgetDirty) }]
@@ -400,14 +404,15 @@ impl Sending {
         }
         self.in_flight.push_back(InFlight { sequence: self.sequence, amount, stream, keys, position });
         let mut effects = vec![SendingEffect::Send(SenderSays::Batch(batch))];
-        effects.extend(self.go_on(now_ms));
+        effects.extend(self.advance(now_ms));
         effects
     }
 
-    fn acked(&mut self, now_ms: u64, sequence: u64, unreadable: u64) -> Vec<SendingEffect> {
+    fn on_ack(&mut self, now_ms: u64, sequence: u64, unreadable: u64) -> Vec<SendingEffect> {
         if sequence > self.sequence {
-            return self.nonsense("an acknowledgement of what was not sent");
+            return self.protocol_error("an acknowledgement of what was not sent");
         }
+
         let mut clean: BTreeMap<u8, Vec<(Vec<u8>, Change)>> = BTreeMap::new();
         let mut amount = Amount::default();
         while let Some(front) = self.in_flight.front()
@@ -422,16 +427,17 @@ impl Sending {
                 self.acknowledged = position;
             }
         }
+
         self.progress.moved(now_ms, amount);
         self.progress.unreadable = self.progress.unreadable.max(unreadable);
         let mut effects: Vec<SendingEffect> =
             clean.into_iter().map(|(stream, keys)| SendingEffect::Clean { stream, keys }).collect();
-        effects.extend(self.go_on(now_ms));
+        effects.extend(self.advance(now_ms));
         effects
     }
 
     /// Decides the next step, if the window has room for it.
-    fn go_on(&mut self, now_ms: u64) -> Vec<SendingEffect> {
+    fn advance(&mut self, now_ms: u64) -> Vec<SendingEffect> {
         let frozen = matches!(self.phase, Phase::Frozen { .. });
         if self.reading || !(frozen || self.phase == Phase::Streaming) {
             return Vec::new();
@@ -440,6 +446,7 @@ impl Sending {
         if !self.room() || (!frozen && now_ms < self.free_ms) {
             return Vec::new();
         }
+
         let dirty = self.waiting.iter().find(|(_, waiting)| **waiting > 0).map(|(stream, _)| *stream);
         let little = self.dirty() <= BATCH_ITEMS_MAX;
         let read_all = self.read == Position::End;
@@ -447,6 +454,7 @@ impl Sending {
             self.phase = Phase::Freezing;
             return vec![SendingEffect::Freeze];
         }
+
         if let Some(stream) = dirty
             && (frozen || !little || (read_all && self.in_flight.is_empty()))
         {
@@ -457,14 +465,22 @@ impl Sending {
                 bytes_max: BATCH_BYTES_MAX,
             }];
         }
+
         if !read_all {
             self.reading = true;
-            let (items_max, bytes_max) = (BATCH_ITEMS_MAX, BATCH_BYTES_MAX);
-            return vec![SendingEffect::Scan { after: self.read.clone(), items_max, bytes_max }];
+            let after = self.read.clone();
+            return vec![SendingEffect::Scan {
+                after,
+                items_max: BATCH_ITEMS_MAX,
+                bytes_max: BATCH_BYTES_MAX,
+            }];
         }
+
         if dirty.is_some() || (!self.in_flight.is_empty() && !planted(Mutant::DropBeforeConfirmed)) {
             return Vec::new();
         }
+
+        // Everything that was read is acknowledged.
         match self.plan.kind {
             Kind::Ownership if frozen => {
                 let Some(outbound) = self.record() else { return Vec::new() };
@@ -472,7 +488,7 @@ impl Sending {
                 vec![SendingEffect::Flip(outbound)]
             }
             Kind::Ownership => Vec::new(),
-            Kind::Hinted if planted(Mutant::DropBeforeConfirmed) => self.confirmed(),
+            Kind::Hinted if planted(Mutant::DropBeforeConfirmed) => self.on_confirmed(),
             Kind::Hinted | Kind::Repair { .. } => {
                 self.phase = Phase::Finishing;
                 self.heard_ms = now_ms;
@@ -481,7 +497,7 @@ impl Sending {
         }
     }
 
-    fn confirmed(&mut self) -> Vec<SendingEffect> {
+    fn on_confirmed(&mut self) -> Vec<SendingEffect> {
         if self.plan.kind != Kind::Hinted {
             return self.close(Outcome::Completed);
         }
@@ -489,7 +505,7 @@ impl Sending {
         vec![SendingEffect::Drop(self.plan.generation)]
     }
 
-    fn flipped(&mut self, now_ms: u64, flip: Option<Flip>) -> Vec<SendingEffect> {
+    fn on_flipped(&mut self, now_ms: u64, flip: Option<Flip>) -> Vec<SendingEffect> {
         let mut effects = vec![SendingEffect::Thaw];
         let Some((flip, generation)) = flip.zip(self.receiver) else {
             let late = self.late.take();
@@ -516,12 +532,12 @@ impl Sending {
         effects
     }
 
-    fn unfrozen(&mut self, now_ms: u64) -> Vec<SendingEffect> {
+    fn postpone_freeze(&mut self, now_ms: u64) -> Vec<SendingEffect> {
         let pause = FREEZE_PAUSE_MS.saturating_mul(1 << self.freezes.min(16)).min(FREEZE_PAUSE_MS_MAX);
         self.freezes = self.freezes.saturating_add(1);
         self.freeze_after_ms = now_ms.saturating_add(pause);
         self.phase = Phase::Streaming;
-        self.go_on(now_ms)
+        self.advance(now_ms)
     }
 
     fn tick(&mut self, now_ms: u64) -> Vec<SendingEffect> {
@@ -537,14 +553,14 @@ impl Sending {
             }
             Phase::Frozen { since_ms } if now_ms >= since_ms.saturating_add(HELD_BACK_MS_MAX) => {
                 let mut effects = vec![SendingEffect::Thaw];
-                effects.extend(self.unfrozen(now_ms));
+                effects.extend(self.postpone_freeze(now_ms));
                 effects
             }
-            _ => self.go_on(now_ms),
+            _ => self.advance(now_ms),
         }
     }
 
-    fn failed(&mut self, text: String) -> Vec<SendingEffect> {
+    fn on_failure(&mut self, text: String) -> Vec<SendingEffect> {
         match self.phase {
             // The transfer is not complete, but the new owner has all data. The next session will drop the generation.
             Phase::Dropping => self.close(Outcome::Cancelled(CancelReason::failed(text))),
@@ -558,7 +574,7 @@ impl Sending {
         }
     }
 
-    fn nonsense(&mut self, what: &str) -> Vec<SendingEffect> {
+    fn protocol_error(&mut self, what: &str) -> Vec<SendingEffect> {
         self.end(Outcome::Cancelled(CancelReason::failed(what)))
     }
 

@@ -60,7 +60,7 @@ pub trait EntryModule: Sized + Send + Sync + Unpin + 'static {
     fn actors(config: &Self::Config) -> Box<dyn Any + Send + Sync>;
 }
 
-/// What the actor has to learn.
+/// An update that the vnode passes to its actor.
 #[derive(Clone, PartialEq, Debug)]
 #[non_exhaustive]
 pub enum News {
@@ -70,7 +70,7 @@ pub enum News {
     Forgotten(Entry),
 }
 
-/// See the module's head.
+/// The vnode of an actor module, which stores the actor's entries and jobs.
 pub struct OfEntries<M: EntryModule> {
     partition: Partition,
     items: Items<Stored<M>>,
@@ -118,7 +118,8 @@ impl<M: EntryModule> OfEntries<M> {
             None => (item, Merged::Changed, true),
             Some(before) => {
                 let after = before.clone().join(item.clone());
-                let (merged, is_unmixed) = (before.judge(&item, &after), after == item);
+                let merged = before.judge(&item, &after);
+                let is_unmixed = after == item;
                 (after, merged, is_unmixed)
             }
         };
@@ -138,8 +139,11 @@ impl<M: EntryModule> OfEntries<M> {
     /// Stores what the actor has changed in a call.
     fn commit(
         &mut self,
-        (items, restore): (Vec<Stored<M>>, Vec<Blob>),
-        (mode, is_forwarded, answer): (Mode, bool, &mut Answer<M>),
+        items: Vec<Stored<M>>,
+        restore: Vec<Blob>,
+        mode: Mode,
+        is_forwarded: bool,
+        answer: &mut Answer<M>,
         turn: &mut Turn<'_, Self>,
     ) -> Result<(), ItemsError> {
         self.items.keyspace().observe(self.written);
@@ -221,14 +225,17 @@ impl<M: EntryModule> OfEntries<M> {
 
         let start = after.map_or(Bound::Unbounded, |after| Bound::Excluded(after.0));
         Outcome::Offload(Box::new(move |snapshot| {
-            let (mut keys, mut after, mut next_ms, mut looked_at) = (Vec::new(), None, u64::MAX, 0);
+            let mut keys = Vec::new();
+            let mut after = None;
+            let mut next_ms = u64::MAX;
+            let mut visited = 0;
             Items::fold(snapshot, &KeyRange { start, end: Bound::Unbounded }, &mut |item: Stored<M>| {
                 match item.due_ms() {
                     Some(due_ms) if due_ms <= now_ms => keys.push(item.key().into()),
                     due_ms => next_ms = next_ms.min(due_ms.unwrap_or(u64::MAX)),
                 }
-                looked_at += 1;
-                after = (looked_at == SCAN_STEP_ITEMS_MAX).then(|| item.key().into());
+                visited += 1;
+                after = (visited == SCAN_STEP_ITEMS_MAX).then(|| item.key().into());
                 if after.is_none() { Flow::Continue(()) } else { Flow::Break(()) }
             })?;
             Ok(After::Command(EntriesCommand::Forget { keys, after, next_ms }))
@@ -293,6 +300,7 @@ impl<M: EntryModule> Vnode for OfEntries<M> {
         turn: &mut Turn<'_, Self>,
     ) -> Result<Outcome<Self>, ItemsError> {
         self.now_ms = turn.now_ms();
+
         Ok(match command {
             // Calls get here only in a sealed generation, which has no actor. If it has entries of the key, the
             // replicas have to be compared.
@@ -302,6 +310,7 @@ impl<M: EntryModule> Vnode for OfEntries<M> {
                 } else {
                     KeyRange::prefix(&prefix_of(&call.key))
                 };
+
                 let mut outcome = Outcome::Nothing;
                 self.items.scan(&range, &mut |_| {
                     outcome =
@@ -311,7 +320,7 @@ impl<M: EntryModule> Vnode for OfEntries<M> {
                 outcome
             }
             EntriesCommand::Commit { items, restore, mode, is_forwarded, mut answer } => {
-                self.commit((items, restore), (mode, is_forwarded, &mut answer), turn)?;
+                self.commit(items, restore, mode, is_forwarded, &mut answer, turn)?;
                 Outcome::Reply(EntriesReply::Answer(answer))
             }
             EntriesCommand::List { key, after } => self.list(&key, after),

@@ -93,7 +93,8 @@ pub(crate) fn prefixed(key: &[u8], id: &[u8]) -> Vec<u8> {
 /// The name of a type without the modules that it is in. For the derived implementations.
 #[doc(hidden)]
 pub fn type_name<T: ?Sized>() -> String {
-    let (mut short, mut word) = (String::new(), String::new());
+    let mut short = String::new();
+    let mut word = String::new();
     for letter in std::any::type_name::<T>().chars() {
         if letter.is_alphanumeric() || letter == '_' {
             word.push(letter);

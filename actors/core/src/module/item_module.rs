@@ -184,7 +184,7 @@ pub enum ItemsCommand<I: ItemFields> {
     Run {
         /// The routing key.
         key: Blob,
-        /// Which.
+        /// The name of the command.
         name: String,
         /// The encoded command.
         body: Blob,
@@ -203,12 +203,12 @@ pub enum ItemsCommand<I: ItemFields> {
         key: Blob,
         /// Only those after this stored key.
         after: Option<Blob>,
-        /// So many at most.
+        /// The maximum number of items.
         most: u32,
         /// Without those that are removed or expired, or that somebody has a lease on.
         only_free: bool,
     },
-    /// Work of the vnode's own.
+    /// A step of the periodic deletion of expired items and old removals.
     Sweep(Sweep),
 }
 
@@ -351,6 +351,7 @@ impl<M: ItemModule> Vnode for OfItems<M> {
         turn: &mut Turn<'_, Self>,
     ) -> Result<Outcome<Self>, ItemsError> {
         self.now_ms = turn.now_ms();
+
         let reply = match command {
             ItemsCommand::Run { name, body, .. } if name == jobs::CLAIM => self.claim(&body, turn)?,
             ItemsCommand::Run { name, body, .. } if name == ranked::TOP => {
@@ -358,7 +359,7 @@ impl<M: ItemModule> Vnode for OfItems<M> {
             }
             ItemsCommand::Run { key, name, body, .. } if name == listed::LAST => {
                 let (before, most) = codec::decode(&body).map_err(ItemsError::Command)?;
-                return Ok(listed::list(key, (before, Direction::Descending), most, false, self.now_ms));
+                return Ok(listed::list(key, before, Direction::Descending, most, false, self.now_ms));
             }
             ItemsCommand::Run { key, name, body, asked_at, is_again } => {
                 match Runs::<M>::command_named(&name) {
@@ -368,13 +369,14 @@ impl<M: ItemModule> Vnode for OfItems<M> {
                         } else {
                             Stamps::Above(HybridTime::default())
                         };
+
                         let mut items = SavedItems::of(self, turn, &key, stamps)?;
                         items.begin_call(CallId::of(asked_at));
                         let reply = run(&body, &mut items)?;
                         items.commit()?;
                         ItemsReply::Ran(reply.into())
                     }
-                    None => self.run_prepared(&key, &name, &body, (asked_at, is_again), turn)?,
+                    None => self.run_prepared(&key, &name, &body, asked_at, is_again, turn)?,
                 }
             }
             ItemsCommand::Save(item) => {
@@ -387,10 +389,11 @@ impl<M: ItemModule> Vnode for OfItems<M> {
             }
             ItemsCommand::Get(key) => ItemsReply::Records(self.get(&key)?.into_iter().collect()),
             ItemsCommand::List { key, after, most, only_free } => {
-                return Ok(listed::list(key, (after, Direction::Ascending), most, only_free, self.now_ms));
+                return Ok(listed::list(key, after, Direction::Ascending, most, only_free, self.now_ms));
             }
             ItemsCommand::Sweep(sweep) => return self.sweep(sweep, turn),
         };
+
         Ok(Outcome::Reply(reply))
     }
 
@@ -453,7 +456,7 @@ impl<M: ItemModule> Vnode for OfItems<M> {
         };
         let mut resolution = listed::resolve(most, Direction::Ascending, replies)?;
         if only_free {
-            // What a replica has left out it does not lack.
+            // Skip read repair: the replies are filtered, so an absent item may still be stored.
             resolution.repairs.clear();
         }
         Some(resolution)

@@ -53,7 +53,7 @@ struct Shared {
 
 #[derive(Default)]
 struct State {
-    overlay: BTreeMap<Bytes, Pending>,
+    overlay: BTreeMap<Bytes, PendingWrite>,
     /// What the current turn has written, in the order in which each key was first written.
     staged: Vec<(Bytes, Option<Bytes>)>,
     /// Keys in `staged` for which a write of an earlier turn is still pending.
@@ -68,14 +68,14 @@ struct State {
     recorder: Option<ChangeRecorder>,
 }
 
-struct Pending {
+struct PendingWrite {
     /// The sequence number of its turn; higher than `State::last` while the write is staged.
     sequence: Sequence,
     value: Option<Bytes>,
     /// Its index in `State::staged` while it is staged.
     place: usize,
     /// The pending write that it replaced, restored if the turn is discarded.
-    before: Option<Box<Pending>>,
+    before: Option<Box<PendingWrite>>,
 }
 
 impl Shared {
@@ -93,7 +93,7 @@ impl State {
     }
 
     /// The turn that made the write; `None` if that turn is still running.
-    fn sealed_in(&self, pending: &Pending) -> Option<Sequence> {
+    fn sealed_in(&self, pending: &PendingWrite) -> Option<Sequence> {
         (pending.sequence <= self.last).then_some(pending.sequence)
     }
 
@@ -101,7 +101,7 @@ impl State {
     /// transfer writes thousands of rows, and as many are pending at a time.
     fn stage(&mut self, key: Bytes, value: Option<Bytes>) {
         let sequence = self.last.next();
-        let newer = Pending { sequence, value: value.clone(), place: self.staged.len(), before: None };
+        let newer = PendingWrite { sequence, value: value.clone(), place: self.staged.len(), before: None };
         match self.overlay.entry(key.clone()) {
             Entry::Vacant(place) => {
                 place.insert(newer);
@@ -412,7 +412,7 @@ fn now(state: &State, tree: &dyn Tree) -> Snapshot {
 
 /// The keyspace without the staged writes of the current turn.
 fn before_turn(state: &State, tree: &dyn Tree) -> Snapshot {
-    let before = |(key, pending): (&Bytes, &Pending)| match (state.sealed_in(pending), &pending.before) {
+    let before = |(key, pending): (&Bytes, &PendingWrite)| match (state.sealed_in(pending), &pending.before) {
         (Some(_), _) => Some((key.clone(), pending.value.clone())),
         (None, Some(before)) => Some((key.clone(), before.value.clone())),
         (None, None) => None,
@@ -457,11 +457,13 @@ fn scan_merged(
     if range.is_empty() {
         return Ok(());
     }
+
     let mut over = over.into_iter().peekable();
     let before = |a: &[u8], b: &[u8]| match direction {
         Direction::Ascending => a < b,
         Direction::Descending => a > b,
     };
+
     let mut stopped = false;
     tree.scan(range, direction, &mut |key, value| {
         while let Some((over_key, over_value)) = over.next_if(|(k, _)| before(k, key)) {
@@ -472,6 +474,7 @@ fn scan_merged(
                 return Flow::Break(());
             }
         }
+
         let flow = match over.next_if(|(k, _)| k.as_ref() == key) {
             Some((_, Some(newer))) => visit(key, &newer),
             Some((_, None)) => Flow::Continue(()),
@@ -480,6 +483,8 @@ fn scan_merged(
         stopped = flow.is_break();
         flow
     })?;
+
+    // The rest of the overlay lies beyond the last stored key.
     if !stopped {
         for (key, value) in over {
             if let Some(value) = value

@@ -134,7 +134,7 @@ impl JobName {
     }
 }
 
-/// See the module's head. Of two copies the greater one counts, so the order of the fields matters.
+/// A stored timer, message or effect. Of two copies the greater one wins, so the order of the fields matters.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub struct Job {
     name: JobName,
@@ -212,7 +212,8 @@ impl Job {
         }
 
         let lasts_ms = if planted(Mutant::LoseClaimedJob) { u64::MAX } else { CLAIM_LASTS_MS };
-        let (step, attempts) = (self.step.saturating_add(1), self.attempts + 1);
+        let step = self.step.saturating_add(1);
+        let attempts = self.attempts + 1;
         Some(Self { step, attempts, due_ms: now_ms.saturating_add(lasts_ms), ..self.clone() })
     }
 
@@ -223,7 +224,8 @@ impl Job {
         let claimed = self.claimed(claimed_ms).unwrap_or_else(|| self.clone());
         let is_ours = claimed.attempts > 0 && claimed.due_ms()? == claimed_ms.saturating_add(CLAIM_LASTS_MS);
 
-        let (step, due_ms) = (claimed.step.saturating_add(1), now_ms.saturating_add(RELEASED_PAUSE_MS));
+        let step = claimed.step.saturating_add(1);
+        let due_ms = now_ms.saturating_add(RELEASED_PAUSE_MS);
         is_ours.then(|| Self { step, due_ms, attempts: claimed.attempts - 1, ..claimed })
     }
 
@@ -252,8 +254,8 @@ impl Job {
         Self { step: self.step.saturating_add(1), due_ms: now_ms, attempts: 0, ..self }
     }
 
-    /// What it means for `self`, which is stored, that `other` arrives. A claim counts only if it is a plain change at
-    /// all replicas that confirm it.
+    /// Classifies the merge of `other` into the stored `self`. A claim counts only if it is a plain change at all
+    /// replicas that confirm it.
     pub(crate) fn judge(&self, other: &Self) -> Merged {
         let is_rival = self.version == other.version
             && self.step > 0

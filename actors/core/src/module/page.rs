@@ -114,10 +114,11 @@ impl PageBounds {
         if after > STORE_KEY_BYTES_MAX {
             return Err(PageError::After(after));
         }
-        let (rows, bytes) = (self.rows_max, self.bytes_max);
-        let lawful =
+        let rows = self.rows_max;
+        let bytes = self.bytes_max;
+        let is_valid =
             (1..=LISTING_PAGE_ROWS_MAX).contains(&rows) && (1..=LISTING_PAGE_BYTES_MAX).contains(&bytes);
-        if lawful { Ok(()) } else { Err(PageError::Size { rows, bytes }) }
+        if is_valid { Ok(()) } else { Err(PageError::Size { rows, bytes }) }
     }
 }
 
@@ -159,21 +160,25 @@ pub fn read_page<V: Vnode>(
     size: RingSize,
 ) -> Result<Page<<V::Question as Question<V>>::Row>, V::Error> {
     let mut page = Page { rows: Vec::new(), through: None };
-    let (mut bytes, mut looks, mut more) = (0, 0, false);
+    let mut bytes = 0;
+    let mut visited = 0;
+    let mut more = false;
     let shown = |routing_key: &[u8]| {
         bounds.filter.is_none_or(|filter| {
             filter.contains(size, partition, size.partition_of(&KeyHash::of(V::SERVICE, routing_key)))
         })
     };
+
     question.cover(snapshot, bounds.after.as_deref(), &mut |seen| {
         // Checked here and not after the last row, so that a page that ends with the last row is known to be the last
         // page.
         let full = page.rows.len() >= bounds.rows_max as usize || bytes >= bounds.bytes_max as usize;
-        if full || looks >= LISTING_PAGE_LOOKS_MAX {
+        if full || visited >= LISTING_PAGE_LOOKS_MAX {
             more = true;
             return Flow::Break(());
         }
-        looks += 1;
+
+        visited += 1;
         match seen {
             Seen::Row { routing_key, row } => {
                 page.through = Some(row.key().to_vec());
@@ -191,6 +196,7 @@ pub fn read_page<V: Vnode>(
         }
         Flow::Continue(())
     })?;
+
     page.through.take_if(|_| !more);
     Ok(page)
 }

@@ -49,7 +49,9 @@ impl KeyspaceId {
             return Some(Self::Node);
         }
         let mut parts = name.strip_prefix("v.")?.split('.');
-        let (service, partition, generation) = (parts.next()?, parts.next()?, parts.next()?);
+        let service = parts.next()?;
+        let partition = parts.next()?;
+        let generation = parts.next()?;
         if parts.next().is_some() {
             return None;
         }

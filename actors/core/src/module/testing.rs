@@ -115,10 +115,10 @@ struct Case<'a, V: Vnode> {
     seed: u64,
 }
 
-type Checked = Result<(), Violation>;
+type CheckResult = Result<(), Violation>;
 
 impl<V: Vnode> Case<'_, V> {
-    fn check(&self, draw: &mut Draw) -> Checked {
+    fn check(&self, draw: &mut Draw) -> CheckResult {
         self.items_encode_and_join()?;
         let reference = self.merged(&self.items)?;
         let folded = self.fold(&reference, &KeyRange::all())?;
@@ -135,7 +135,7 @@ impl<V: Vnode> Case<'_, V> {
         Violation { law, seed: self.seed, seen: format!("{seen:?}") }
     }
 
-    fn require(&self, holds: bool, law: &'static str, seen: impl fmt::Debug) -> Checked {
+    fn require(&self, holds: bool, law: &'static str, seen: impl fmt::Debug) -> CheckResult {
         if holds { Ok(()) } else { Err(self.violated(law, seen)) }
     }
 
@@ -143,7 +143,7 @@ impl<V: Vnode> Case<'_, V> {
         result.map_err(|e| self.violated(law, e.to_string()))
     }
 
-    fn items_encode_and_join(&self) -> Checked {
+    fn items_encode_and_join(&self) -> CheckResult {
         for a in &self.items {
             let bytes = self.ok(codec::encode(a), "an item can be encoded")?;
             let back: V::Item = self.ok(codec::decode(&bytes), "an encoded item decodes")?;
@@ -170,7 +170,7 @@ impl<V: Vnode> Case<'_, V> {
         Ok(())
     }
 
-    fn order_does_not_matter(&self, draw: &mut Draw, folded: &[V::Item]) -> Checked {
+    fn order_does_not_matter(&self, draw: &mut Draw, folded: &[V::Item]) -> CheckResult {
         for _ in 0..3 {
             let mut shuffled = self.items.clone();
             shuffled.extend((0..draw.below(8)).filter_map(|_| draw.pick(&self.items).cloned()));
@@ -188,7 +188,7 @@ impl<V: Vnode> Case<'_, V> {
         Ok(())
     }
 
-    fn merging_again_changes_nothing(&self, folded: &[V::Item]) -> Checked {
+    fn merging_again_changes_nothing(&self, folded: &[V::Item]) -> CheckResult {
         let mut harness = self.merged(&self.items)?;
         for item in folded {
             let merged = harness.merge(self, item)?;
@@ -210,16 +210,18 @@ impl<V: Vnode> Case<'_, V> {
         self.require(found == folded, "merging what is there changes nothing", (folded, &found))
     }
 
-    fn folds_are_whole(&self, draw: &mut Draw, harness: &Harness<V>, folded: &[V::Item]) -> Checked {
+    fn folds_are_whole(&self, draw: &mut Draw, harness: &Harness<V>, folded: &[V::Item]) -> CheckResult {
         let keys: Vec<_> = folded.iter().map(Item::key).collect();
         self.require(keys.is_sorted(), "a fold runs in the order of the keys", &keys)?;
         self.require(keys.windows(2).all(|k| k[0] != k[1]), "a fold shows a key once", &keys)?;
+
         let empty = self.ok(harness.vnode.is_empty(), "is_empty works")?;
         self.require(
             empty == folded.is_empty(),
             "is_empty says whether a fold would find something",
             folded,
         )?;
+
         if let Some(key) = draw.pick(&keys).cloned() {
             let at = Bytes::from(key);
             let lower = KeyRange { start: Bound::Unbounded, end: Bound::Excluded(at.clone()) };
@@ -232,6 +234,7 @@ impl<V: Vnode> Case<'_, V> {
                 (folded, &both),
             )?;
         }
+
         let mut first = Vec::new();
         let result = V::fold(&harness.snapshot(), &KeyRange::all(), &mut |item| {
             first.push(item);
@@ -241,7 +244,7 @@ impl<V: Vnode> Case<'_, V> {
         self.require(first.len() == folded.len().min(1), "a fold stops when it is told to", first)
     }
 
-    fn a_fold_carries_everything(&self, draw: &mut Draw, folded: &[V::Item]) -> Checked {
+    fn a_fold_carries_everything(&self, draw: &mut Draw, folded: &[V::Item]) -> CheckResult {
         let cut = draw.below(folded.len() as u64 + 1) as usize;
         let (early, late) = folded.split_at(cut);
         let new_owner = self.merged(&[late, early, late].concat())?;
@@ -253,19 +256,23 @@ impl<V: Vnode> Case<'_, V> {
         )
     }
 
-    fn two_halves_make_the_whole(&self, draw: &mut Draw, folded: &[V::Item]) -> Checked {
+    fn two_halves_make_the_whole(&self, draw: &mut Draw, folded: &[V::Item]) -> CheckResult {
         let (mut left, mut right) = (Vec::new(), Vec::new());
         for item in &self.items {
             if draw.one_in(2) { left.push(item.clone()) } else { right.push(item.clone()) }
         }
-        let (mut one, mut two) = (self.merged(&left)?, self.merged(&right)?);
-        let (from_one, from_two) = (self.fold(&one, &KeyRange::all())?, self.fold(&two, &KeyRange::all())?);
+
+        let mut one = self.merged(&left)?;
+        let mut two = self.merged(&right)?;
+        let from_one = self.fold(&one, &KeyRange::all())?;
+        let from_two = self.fold(&two, &KeyRange::all())?;
         for item in from_two {
             one.merge(self, &item)?;
         }
         for item in from_one {
             two.merge(self, &item)?;
         }
+
         for harness in [&one, &two] {
             let found = self.fold(harness, &KeyRange::all())?;
             self.require(
@@ -277,7 +284,7 @@ impl<V: Vnode> Case<'_, V> {
         Ok(())
     }
 
-    fn the_store_is_the_state(&self, harness: &Harness<V>, folded: &[V::Item]) -> Checked {
+    fn the_store_is_the_state(&self, harness: &Harness<V>, folded: &[V::Item]) -> CheckResult {
         let mut again = Harness::open(self, harness.store.clone())?;
         let found = self.fold(&again, &KeyRange::all())?;
         self.require(found == folded, "a vnode opened over its store is what it was", (folded, &found))?;
@@ -288,13 +295,14 @@ impl<V: Vnode> Case<'_, V> {
         Ok(())
     }
 
-    fn delete_leaves_nothing(&self, mut harness: Harness<V>) -> Checked {
+    fn delete_leaves_nothing(&self, mut harness: Harness<V>) -> CheckResult {
         self.ok(harness.vnode.delete(), "delete works")?;
         harness.end_turn(self)?;
         let empty = self.ok(harness.vnode.is_empty(), "is_empty works")?;
         self.require(empty, "a deleted vnode is empty", ())?;
         let found = self.fold(&harness, &KeyRange::all())?;
         self.require(found.is_empty(), "a deleted vnode folds to nothing", &found)?;
+
         let mut left = BTreeMap::new();
         let scanned = harness.snapshot().scan(
             &KeyRange::all(),
@@ -306,6 +314,7 @@ impl<V: Vnode> Case<'_, V> {
         );
         self.ok(scanned, "a scan works")?;
         self.require(left.is_empty(), "delete leaves nothing in the store", &left)?;
+
         for item in &self.items {
             harness.merge(self, item)?;
         }
@@ -369,7 +378,7 @@ impl<V: Vnode> Harness<V> {
         Ok(merged)
     }
 
-    fn end_turn(&mut self, case: &Case<'_, V>) -> Checked {
+    fn end_turn(&mut self, case: &Case<'_, V>) -> CheckResult {
         let mut sealed = self.host.seal();
         let added = self.reported.add::<V>(sealed.changes, &self.host.snapshot());
         case.ok(added, "a fold works")?;

@@ -2,8 +2,8 @@
 //! began. This module decides what is asked next of which side, and when and why the exchange ends. It does not know
 //! how questions are sent. Both sides are asked in the same way, including the vnode on the same node.
 //!
-//! The roots are compared first, and if they differ the levels below, down to the leaves. That ends the first look. The
-//! second look, a moment later, compares only the leaves that differed, because a write may have reached only one
+//! The roots are compared first, and if they differ the levels below, down to the leaves. That ends the first pass. The
+//! second pass, a moment later, compares only the leaves that differed, because a write may have reached only one
 //! replica at the time. The items of leaves that differ again are listed on both sides, page by page in key order, and
 //! the two lists are compared. What a side lacks, or has in another state, is sent to it and merged. Items that are
 //! sent twice, late, or after a newer write do no harm.
@@ -26,7 +26,7 @@ const ANSWER_MS: u64 = 15_000;
 const ATTEMPTS_MAX: u32 = 3;
 /// The pause between two attempts.
 const PAUSE_MS: u64 = 500;
-/// The time between the two looks at leaves that differ. It is longer than a write takes to reach all replicas.
+/// The time between the two passes over leaves that differ. It is longer than a write takes to reach all replicas.
 pub const SETTLE_MS: u64 = 1000;
 
 /// The side that is asked.
@@ -167,7 +167,7 @@ impl Repaired {
 pub enum Ending {
     /// Both replicas have the same items.
     Equal,
-    /// The first look found that these leaves differ. They must be compared again after [`SETTLE_MS`].
+    /// The first pass found that these leaves differ. They must be compared again after [`SETTLE_MS`].
     Unsettled(Vec<u16>),
     /// The replicas differed, and the differences were sent.
     Repaired {
@@ -232,7 +232,7 @@ pub enum Event {
 
 /// A question that waits for its answer or for another attempt.
 #[derive(Clone, Debug)]
-struct Open {
+struct OpenQuestion {
     side: Side,
     question: Question,
     number: u64,
@@ -286,16 +286,16 @@ enum Phase {
     Ended,
 }
 
-/// See the module documentation.
+/// The state machine that compares two replicas of a group and repairs their differences.
 #[derive(Clone, Debug)]
 pub struct Exchange {
     group: Partition,
     prints: Fingerprints,
     items_per_second: u64,
-    /// For the second look: the leaves that differed at the first.
+    /// For the second pass: the leaves that differed at the first.
     before: Option<Vec<u16>>,
     phase: Phase,
-    open: Vec<Open>,
+    open: Vec<OpenQuestion>,
     numbers: u64,
     leaves: Vec<u16>,
     mine: Listing,
@@ -312,7 +312,7 @@ pub struct Exchange {
 
 impl Exchange {
     /// An exchange of one group that sends at most `items_per_second`. If `before` has the leaves that differed at the
-    /// first look, this is the second one. An [`Event::Tick`] begins the exchange.
+    /// first pass, this is the second one. An [`Event::Tick`] begins the exchange.
     pub fn new(
         group: Partition,
         prints: Fingerprints,
@@ -358,7 +358,8 @@ impl Exchange {
                     return effects;
                 };
                 if !answer.fits(&open.question, &self.prints) {
-                    let (side, why) = (open.side, "it answered what it was not asked".to_owned());
+                    let side = open.side;
+                    let why = "it answered what it was not asked".to_owned();
                     return self.end(Ending::GaveUp { side, why, repaired: self.repaired });
                 }
                 if let Answer::NotNow(why) = answer {
@@ -377,18 +378,21 @@ impl Exchange {
                 }
             }
         }
+
         if matches!(self.phase, Phase::Ended) {
             return effects;
         }
         if let Some(ending) = self.ask_again(now_ms, &mut effects) {
             return self.end(ending);
         }
+
         if self.open.iter().all(|open| open.answer.is_some())
             && now_ms >= self.resume_ms
-            && let Some(ending) = self.go_on(now_ms, &mut effects)
+            && let Some(ending) = self.advance(now_ms, &mut effects)
         {
             return self.end(ending);
         }
+
         let waits = self.open.iter().filter(|open| open.answer.is_none()).map(|open| open.due_ms).min();
         effects.push(Effect::WakeAt(waits.unwrap_or(self.resume_ms).max(now_ms)));
         effects
@@ -414,18 +418,29 @@ impl Exchange {
             open.attempts += 1;
             open.failed = None;
             open.due_ms = now_ms.saturating_add(ANSWER_MS);
-            let (side, question) = (open.side, open.question.clone());
+            let side = open.side;
+            let question = open.question.clone();
             effects.push(Effect::Ask { side, number: open.number, question });
         }
         None
     }
 
     fn ask(&mut self, now_ms: u64, side: Side, question: Question, effects: &mut Vec<Effect>) {
+        debug_assert!(self.open.len() < 2, "each side has at most one open question");
+
         self.numbers += 1;
         let number = self.numbers;
         let due_ms = now_ms.saturating_add(ANSWER_MS);
         effects.push(Effect::Ask { side, number, question: question.clone() });
-        self.open.push(Open { side, question, number, attempts: 1, due_ms, failed: None, answer: None });
+        self.open.push(OpenQuestion {
+            side,
+            question,
+            number,
+            attempts: 1,
+            due_ms,
+            failed: None,
+            answer: None,
+        });
     }
 
     fn ask_both(&mut self, now_ms: u64, question: &Question, effects: &mut Vec<Effect>) {
@@ -435,9 +450,10 @@ impl Exchange {
     }
 
     /// Continues after all questions were answered.
-    fn go_on(&mut self, now_ms: u64, effects: &mut Vec<Effect>) -> Option<Ending> {
+    fn advance(&mut self, now_ms: u64, effects: &mut Vec<Effect>) -> Option<Ending> {
         let answers = std::mem::take(&mut self.open);
         let of = |side| answers.iter().find(|open| open.side == side).and_then(|open| open.answer.as_ref());
+
         match std::mem::replace(&mut self.phase, Phase::Ended) {
             Phase::Ended => None,
             Phase::Roots => match (of(Side::Mine), of(Side::Theirs)) {
@@ -446,9 +462,9 @@ impl Exchange {
                     if let Some(before) = &self.before {
                         let mut parents: Vec<u16> = before.iter().map(|leaf| leaf / FAN_OUT).collect();
                         parents.dedup();
-                        self.look(now_ms, LEAF_LEVEL - 1, parents, effects);
+                        self.ask_children(now_ms, LEAF_LEVEL - 1, parents, effects);
                     } else {
-                        self.look(now_ms, 0, vec![0], effects);
+                        self.ask_children(now_ms, 0, vec![0], effects);
                     }
                     None
                 }
@@ -464,16 +480,17 @@ impl Exchange {
                 else {
                     return Some(Ending::Equal);
                 };
+
                 let places = nodes.iter().flat_map(|node| children_of(*node));
                 let differing: Vec<u16> = places
                     .zip(mine.iter().zip(theirs))
                     .filter(|(_, (mine, theirs))| mine != theirs)
                     .map(|(place, _)| place)
                     .collect();
-                self.looked(now_ms, level + 1, differing, effects)
+                self.on_level_compared(now_ms, level + 1, differing, effects)
             }
             Phase::Listing => {
-                for Open { side, answer, .. } in answers {
+                for OpenQuestion { side, answer, .. } in answers {
                     let Some(Answer::Page(page)) = answer else { continue };
                     let listing = self.listing(side);
                     listing.entries.extend(page.entries);
@@ -484,10 +501,11 @@ impl Exchange {
             }
             Phase::Picking { from } => {
                 let Some(Answer::Picked(picked)) = of(from) else { return Some(Ending::Equal) };
-                let (looked_at, items) = (picked.looked_at, picked.items.len() as u64);
+                let looked_at = picked.looked_at;
+                let items = picked.items.len() as u64;
                 self.phase = Phase::Taking { from, looked_at, items };
                 if items == 0 {
-                    return self.go_on(now_ms, effects);
+                    return self.advance(now_ms, effects);
                 }
                 self.ask(now_ms, other(from), Question::Take(picked.items.clone()), effects);
                 None
@@ -499,6 +517,7 @@ impl Exchange {
                 };
                 keys.drain(..looked_at.min(keys.len()));
                 *count = count.saturating_add(items);
+
                 let takes_ms = items.saturating_mul(1000).div_ceil(self.items_per_second);
                 self.resume_ms = now_ms.saturating_add(takes_ms);
                 if items == 0 {
@@ -510,12 +529,12 @@ impl Exchange {
         }
     }
 
-    fn look(&mut self, now_ms: u64, level: u8, nodes: Vec<u16>, effects: &mut Vec<Effect>) {
+    fn ask_children(&mut self, now_ms: u64, level: u8, nodes: Vec<u16>, effects: &mut Vec<Effect>) {
         self.ask_both(now_ms, &Question::Children { level, nodes: nodes.clone() }, effects);
         self.phase = Phase::Levels { level, nodes };
     }
 
-    fn looked(
+    fn on_level_compared(
         &mut self,
         now_ms: u64,
         level: u8,
@@ -529,7 +548,7 @@ impl Exchange {
             return Some(Ending::Equal);
         }
         if level < LEAF_LEVEL {
-            self.look(now_ms, level, differing, effects);
+            self.ask_children(now_ms, level, differing, effects);
         } else if self.before.is_none() {
             return Some(Ending::Unsettled(differing));
         } else {
@@ -575,6 +594,7 @@ impl Exchange {
         if self.repaired.items() >= REPAIRS_EXCHANGE_MAX {
             return Some(Ending::Repaired { repaired: self.repaired, more: true });
         }
+
         let over = self.mine.is_over() && self.theirs.is_over();
         let whole = if over { 1 } else { REPAIR_BATCH_ITEMS_MAX };
         for from in [Side::Mine, Side::Theirs] {
@@ -586,6 +606,7 @@ impl Exchange {
                 return None;
             }
         }
+
         if over {
             let repaired = self.repaired;
             return Some(match self.differed {
@@ -593,6 +614,7 @@ impl Exchange {
                 false => Ending::TreesDiffer,
             });
         }
+
         self.phase = Phase::Listing;
         for side in [Side::Mine, Side::Theirs] {
             let listing = self.listing(side);

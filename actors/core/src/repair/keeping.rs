@@ -58,21 +58,21 @@ pub struct Owed {
 
 /// A change that is not yet added to a tree.
 #[derive(Clone, Copy, Debug)]
-struct Late {
+struct BufferedChange {
     group: Partition,
     leaf: u16,
     was: Option<Fingerprint>,
     is: Option<Fingerprint>,
 }
 
-/// See the module documentation.
+/// The hash trees of one vnode, and whether they match its items.
 #[derive(Debug)]
 pub struct Keeper {
     groups: GroupOf,
     trees: BTreeMap<Partition, Tree>,
     /// Reported changes that are not in the trees yet. They are added together, because the processor can then load
     /// many sums from memory in parallel, while a single change would make the turn wait for its sum.
-    late: Vec<Late>,
+    late: Vec<BufferedChange>,
     /// The trees that are being replaced. Changes are added to both, and in the end both must be equal.
     former: Option<BTreeMap<Partition, Tree>>,
     standing: Standing,
@@ -170,7 +170,7 @@ impl Keeper {
         }
         for Change { group, leaf, was, is, .. } in items {
             if let Some(group) = group {
-                self.late.push(Late { group, leaf, was, is });
+                self.late.push(BufferedChange { group, leaf, was, is });
             }
         }
         if self.late.len() >= CHANGES_LATE_MAX {
@@ -188,7 +188,7 @@ impl Keeper {
     fn catch_up(&mut self) {
         let mut late = std::mem::take(&mut self.late);
         self.each(|trees| {
-            for Late { group, leaf, was, is } in &late {
+            for BufferedChange { group, leaf, was, is } in &late {
                 trees.entry(*group).or_default().change(*leaf, *was, *is);
             }
         });
@@ -292,7 +292,12 @@ mod tests {
     #[test]
     fn trees_of_another_cluster_or_release_are_not_taken_for_this_one_s() {
         let mut keeper = Keeper::empty(groups(1));
-        keeper.late.push(Late { group: Partition(0), leaf: 7, was: None, is: Some(Fingerprint(9)) });
+        keeper.late.push(BufferedChange {
+            group: Partition(0),
+            leaf: 7,
+            was: None,
+            is: Some(Fingerprint(9)),
+        });
         let kept = keeper.keep(7).unwrap();
         let mut bytes = stored(&kept).unwrap();
         let found = |cluster, layout| {

@@ -24,13 +24,13 @@ use std::ops::Bound;
 
 /// Like [`GroupOf`], but caches the last result, because in key order most items have the same routing key as the one
 /// before.
-struct Following {
+struct GroupCache {
     groups: GroupOf,
     last: Option<(Vec<u8>, Option<Partition>)>,
     scratch: Vec<u8>,
 }
 
-impl Following {
+impl GroupCache {
     fn new(groups: GroupOf) -> Self {
         Self { groups, last: None, scratch: Vec::new() }
     }
@@ -63,15 +63,15 @@ pub struct Sums {
 pub struct Summing {
     snapshot: Snapshot,
     left: KeyRange,
-    following: Following,
+    group_cache: GroupCache,
     sums: Sums,
 }
 
 impl Summing {
     /// Begins to sum up all items in `range`.
     pub fn new(snapshot: Snapshot, range: KeyRange, groups: GroupOf) -> Self {
-        let following = Following::new(groups);
-        Self { snapshot, left: range, following, sums: Sums::default() }
+        let group_cache = GroupCache::new(groups);
+        Self { snapshot, left: range, group_cache, sums: Sums::default() }
     }
 
     /// Processes up to `items_max` items, but at least one. Returns whether there may be more.
@@ -79,14 +79,18 @@ impl Summing {
         if self.left.is_empty() {
             return Ok(false);
         }
-        let (mut visited, mut visited_bytes, mut last) = (0usize, 0usize, None);
-        let (following, sums) = (&mut self.following, &mut self.sums);
+        let mut visited = 0usize;
+        let mut visited_bytes = 0usize;
+        let mut last = None;
+        let group_cache = &mut self.group_cache;
+        let sums = &mut self.sums;
+
         V::fold(&self.snapshot, &self.left, &mut |item| {
             let key = item.key();
-            if let Some(group) = following.of(item.routing_key())
-                && let Some(print) = following.print(&item)
+            if let Some(group) = group_cache.of(item.routing_key())
+                && let Some(print) = group_cache.print(&item)
             {
-                let leaf = following.groups.prints().leaf_of(&key);
+                let leaf = group_cache.groups.prints().leaf_of(&key);
                 sums.trees.entry(group).or_default().change(leaf, None, Some(print));
             }
             visited += 1;
@@ -97,6 +101,7 @@ impl Summing {
             }
             Flow::Continue(())
         })?;
+
         let more = last.is_some();
         if let Some(last) = last {
             self.left.start = Bound::Excluded(last.into());
@@ -113,14 +118,14 @@ impl Summing {
 /// Sums up several ranges of a snapshot in one step.
 pub fn sum_up<V: Vnode>(snapshot: &Snapshot, ranges: &[KeyRange], groups: GroupOf) -> Result<Sums, V::Error> {
     let mut sums = Sums::default();
-    let mut following = Following::new(groups);
+    let mut group_cache = GroupCache::new(groups);
     for range in ranges {
         V::fold(snapshot, range, &mut |item: V::Item| {
             let key = item.key();
-            if let Some(group) = following.of(item.routing_key())
-                && let Some(print) = following.print(&item)
+            if let Some(group) = group_cache.of(item.routing_key())
+                && let Some(print) = group_cache.print(&item)
             {
-                let leaf = following.groups.prints().leaf_of(&key);
+                let leaf = group_cache.groups.prints().leaf_of(&key);
                 sums.trees.entry(group).or_default().change(leaf, None, Some(print));
             }
             Flow::Continue(())
@@ -216,17 +221,21 @@ pub fn list<V: Vnode>(snapshot: &Snapshot, groups: GroupOf, wanted: &Wanted) -> 
     };
     let range = KeyRange { start, end: Bound::Unbounded };
     let mut page = Page { entries: Vec::new(), through: Through::End };
-    let (mut visited, mut visited_bytes, mut bytes) = (0usize, 0usize, 0usize);
-    let mut following = Following::new(groups);
+    let mut visited = 0usize;
+    let mut visited_bytes = 0usize;
+    let mut bytes = 0usize;
+    let mut group_cache = GroupCache::new(groups);
+
     V::fold(snapshot, &range, &mut |item: V::Item| {
         let key = item.key();
         if wanted.leaves.binary_search(&groups.prints().leaf_of(&key)).is_ok()
-            && following.of(item.routing_key()) == Some(wanted.group)
-            && let Some(print) = following.print(&item)
+            && group_cache.of(item.routing_key()) == Some(wanted.group)
+            && let Some(print) = group_cache.print(&item)
         {
             bytes += key.len() + size_of::<Fingerprint>();
             page.entries.push(Entry { key: key.clone(), print });
         }
+
         visited += 1;
         visited_bytes += item.bytes_about();
         let full = page.entries.len() >= ENTRIES_PAGE_MAX || bytes >= ENTRIES_PAGE_BYTES_MAX;
@@ -257,7 +266,8 @@ pub fn pick<V: Vnode>(
     keys: &[Vec<u8>],
     bytes_max: usize,
 ) -> Result<Picked, V::Error> {
-    let (mut picked, mut bytes) = (Picked::default(), 0usize);
+    let mut picked = Picked::default();
+    let mut bytes = 0usize;
     for key in keys.iter().take(REPAIR_BATCH_ITEMS_MAX) {
         let point = Bytes::copy_from_slice(key);
         let range = KeyRange { start: Bound::Included(point.clone()), end: Bound::Included(point) };
@@ -269,6 +279,7 @@ pub fn pick<V: Vnode>(
             }
             Flow::Break(())
         })?;
+
         if let Some(item) = found {
             if bytes + item.len() > bytes_max && !picked.items.is_empty() {
                 break;

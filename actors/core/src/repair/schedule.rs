@@ -20,7 +20,7 @@ const PAUSE_MS: u64 = 1000;
 const PAUSE_MS_MAX: u64 = 60_000;
 /// After a repair the pair is compared again soon, to verify that it is equal.
 const AGAIN_MS: u64 = 2000;
-/// The time until the second look. It is still at least [`SETTLE_MS`] after up to an eighth is subtracted.
+/// The time until the second pass. It is still at least [`SETTLE_MS`] after up to an eighth is subtracted.
 const SETTLE_MS_SPREAD: u64 = SETTLE_MS + SETTLE_MS / 7 + 1;
 /// If the fullest queue is filled to this percentage, only one exchange runs; from `PRESSURE_STOP` on none is started.
 const PRESSURE_SLOW: u8 = 25;
@@ -69,7 +69,7 @@ pub struct Start {
     pub pair: Pair,
     /// The node that holds the other replica.
     pub partner: NodeId,
-    /// The leaves that differed at the first look, if this is the second.
+    /// The leaves that differed at the first pass, if this is the second.
     pub before: Option<Vec<u16>>,
 }
 
@@ -114,7 +114,7 @@ struct PairState {
     refusals: u8,
     /// How often in a row the trees differed but the items did not.
     trees_differed: u32,
-    /// The leaves that differed, if the last comparison was a first look.
+    /// The leaves that differed, if the last comparison was a first pass.
     before: Option<Vec<u16>>,
 }
 
@@ -124,7 +124,7 @@ enum Next {
     /// A root comparison together with other pairs, when it is due.
     #[default]
     RootComparison,
-    /// An exchange when it is due. Used for a second look, and for another attempt after a failure: a replica that does
+    /// An exchange when it is due. Used for a second pass, and for another attempt after a failure: a replica that does
     /// not answer would otherwise delay all others in a root comparison.
     Exchange,
     /// An exchange at once, because the roots were compared and were not found equal.
@@ -148,10 +148,13 @@ impl PairState {
         !self.running && !self.in_root_comparison
     }
 
-    /// Forgets all results. A second look would only see the differences of the first.
+    /// Forgets all results. A second pass would only see the differences of the first.
     fn begin_anew(&mut self) {
-        (self.was_compared, self.refusals, self.before) = (false, 0, None);
-        (self.next, self.rest) = (Next::RootComparison, Rest::Of(PAUSE_MS));
+        self.was_compared = false;
+        self.refusals = 0;
+        self.before = None;
+        self.next = Next::RootComparison;
+        self.rest = Rest::Of(PAUSE_MS);
     }
 
     /// When the pair is due. The times are spread over an eighth of the pause, constant for each pair, so that not all
@@ -180,13 +183,13 @@ pub enum Consequence {
 
 /// Pairs with one node that can be compared.
 #[derive(Default)]
-struct Soon {
+struct UpcomingPairs {
     one_is_due: bool,
     /// Each pair with the time when it was found equal, and when it is due.
     pairs: Vec<(Option<u64>, u64, Pair)>,
 }
 
-/// See the module documentation. Times are in milliseconds of a monotonic clock.
+/// Decides when this node compares each pair of replicas. Times are in milliseconds of a monotonic clock.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Schedule {
     states: BTreeMap<Pair, PairState>,
@@ -228,6 +231,7 @@ impl Schedule {
             )
             .filter_map(|pair| Some((pair, (around.holder)(pair.theirs)?)))
             .collect();
+
         self.states.retain(|pair, state| !state.is_at_rest() || wanted.contains_key(pair));
         for pair in wanted.keys() {
             let state = self.states.entry(*pair).or_default();
@@ -236,6 +240,7 @@ impl Schedule {
                 state.failures = 0;
             }
         }
+
         let limit = match around.pressure {
             PRESSURE_STOP.. => 0,
             PRESSURE_SLOW.. => around.limit.min(1),
@@ -248,6 +253,7 @@ impl Schedule {
         };
         let root_comparisons =
             self.root_comparisons(now_ms, around.interval_ms, &wanted, root_comparisons_max);
+
         let mut due: Vec<(Option<u64>, u64, Pair, NodeId)> = wanted
             .iter()
             .filter_map(|(pair, partner)| Some((pair, partner, self.states.get(pair)?)))
@@ -258,6 +264,7 @@ impl Schedule {
             .filter(|(_, due_ms, ..)| *due_ms <= now_ms)
             .collect();
         due.sort();
+
         let mut starts = Vec::new();
         for (_, _, pair, partner) in due.into_iter().take(limit.saturating_sub(self.running())) {
             let Some(state) = self.states.get_mut(&pair) else { continue };
@@ -275,7 +282,7 @@ impl Schedule {
         wanted: &BTreeMap<Pair, NodeId>,
         root_comparisons_max: usize,
     ) -> Vec<RootComparison> {
-        let mut soon: BTreeMap<NodeId, Soon> = BTreeMap::new();
+        let mut soon: BTreeMap<NodeId, UpcomingPairs> = BTreeMap::new();
         for (pair, partner) in wanted {
             let Some(state) = self.states.get(pair) else { continue };
             if !state.is_at_rest()
@@ -284,6 +291,7 @@ impl Schedule {
             {
                 continue;
             }
+
             let due_ms = state.due_ms(pair, interval_ms);
             // Includes pairs that are due within the range of the spread. A pair with a pause for another reason is
             // never early.
@@ -294,9 +302,10 @@ impl Schedule {
                 soon.pairs.push((state.compared_ms, due_ms, *pair));
             }
         }
+
         let mut root_comparisons = Vec::new();
         let due = soon.into_iter().filter(|(_, soon)| soon.one_is_due).take(root_comparisons_max);
-        for (partner, Soon { mut pairs, .. }) in due {
+        for (partner, UpcomingPairs { mut pairs, .. }) in due {
             pairs.sort();
             let pairs: Vec<Pair> =
                 pairs.into_iter().map(|(.., pair)| pair).take(ROOT_COMPARISON_TREES_MAX).collect();
@@ -335,7 +344,8 @@ impl Schedule {
                 // The exchange will report the reason if there is a problem.
                 Some(Sight::Unequal) | None => {
                     if let Some(state) = self.states.get_mut(pair) {
-                        (state.in_root_comparison, state.next) = (false, Next::ExchangeNow);
+                        state.in_root_comparison = false;
+                        state.next = Next::ExchangeNow;
                     }
                     continue;
                 }
@@ -349,7 +359,9 @@ impl Schedule {
     /// Records the end of a comparison, by an exchange or a root comparison.
     pub fn ended(&mut self, now_ms: u64, pair: Pair, ending: &Ending) -> Consequence {
         let Some(state) = self.states.get_mut(&pair) else { return Consequence::Nothing };
-        (state.running, state.in_root_comparison) = (false, false);
+        state.running = false;
+        state.in_root_comparison = false;
+
         let is_outdated = std::mem::take(&mut state.is_outdated);
         state.was_compared |= !is_outdated
             && matches!(ending, Ending::Equal | Ending::Repaired { more: false, .. } | Ending::TreesDiffer);
@@ -357,14 +369,16 @@ impl Schedule {
             Ending::NotNow(Side::Theirs, why, _) if *why != NotNow::Busy => state.refusals.saturating_add(1),
             _ => 0,
         };
+
         state.next = match ending {
             Ending::Unsettled(_) | Ending::GaveUp { .. } => Next::Exchange,
             _ => Next::RootComparison,
         };
-        // A first look has no consequences yet.
+        // A first pass has no consequences yet.
         if !matches!(ending, Ending::TreesDiffer | Ending::Unsettled(_)) {
             state.trees_differed = 0;
         }
+
         let mut consequence = Consequence::Nothing;
         state.rest = match ending {
             Ending::Equal => {
@@ -372,7 +386,7 @@ impl Schedule {
                 state.failures = 0;
                 Rest::Interval
             }
-            // Other pairs are compared in the meantime. Under constant writes every first look ends like this.
+            // Other pairs are compared in the meantime. Under constant writes every first pass ends like this.
             Ending::Unsettled(leaves) => {
                 state.before = Some(leaves.clone());
                 Rest::Of(SETTLE_MS_SPREAD)
@@ -399,6 +413,7 @@ impl Schedule {
                 Rest::Of(PAUSE_MS.saturating_mul(1 << state.failures.min(16)).min(PAUSE_MS_MAX))
             }
         };
+
         state.ended_ms = Some(now_ms);
         if is_outdated {
             state.begin_anew();

@@ -285,18 +285,18 @@ impl World {
         self.loses > 0 && self.draw.one_in(self.loses)
     }
 
-    /// A first look, followed by the second one if necessary.
+    /// A first pass, followed by the second one if necessary.
     fn exchange(&mut self, group: Partition) -> Ending {
-        match self.look(group, None) {
+        match self.run_pass(group, None) {
             Ending::Unsettled(leaves) => {
                 self.advance(self.now_ms + SETTLE_MS);
-                self.look(group, Some(leaves))
+                self.run_pass(group, Some(leaves))
             }
             ending => ending,
         }
     }
 
-    fn look(&mut self, group: Partition, before: Option<Vec<u16>>) -> Ending {
+    fn run_pass(&mut self, group: Partition, before: Option<Vec<u16>>) -> Ending {
         let mut exchange = Exchange::new(group, prints(), 1_000_000, before);
         let mut due: BTreeMap<(u64, u64), Event> = BTreeMap::new();
         let mut event = Event::Tick;
@@ -460,7 +460,7 @@ fn over_a_wire_that_loses_and_under_writes_the_two_become_equal() {
 }
 
 #[test]
-fn a_write_that_has_reached_one_of_the_two_is_no_difference_a_second_later() {
+fn write_in_flight_is_no_difference_in_the_second_pass() {
     let mut world = World::new(1, 0);
     let (group, within, _) = names(50);
     world.mine.merge(&within[0], 1);

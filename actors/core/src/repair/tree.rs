@@ -34,7 +34,7 @@ pub struct Root {
     pub items: u64,
 }
 
-/// See the module documentation.
+/// A hash tree over the fingerprints of one group's items.
 ///
 /// Leaves are stored in blocks, which are allocated for their first item. So a change needs two lookups, and allocates
 /// only for the first item of a block. A full tree takes 32.5 KiB, and most trees of a large ring take less.
@@ -237,7 +237,7 @@ mod tests {
     }
 
     #[test]
-    fn a_root_that_was_asked_for_is_asked_for_anew_after_every_kind_of_change() {
+    fn every_kind_of_change_invalidates_the_cached_root() {
         let fresh = |tree: &Tree| Tree::from(KeptTree::from(tree)).root();
         let part = tree_of(&Model::from([(vec![9], 90), (vec![200], 7)]));
         let mut tree = tree_of(&Model::from([(vec![1], 10), (vec![2], 20)]));
@@ -265,7 +265,7 @@ mod tests {
     const ROOT_OF_VECTOR: u64 = 8_855_649_657_031_567_658;
 
     #[test]
-    fn a_tree_takes_memory_for_the_blocks_that_have_something_and_no_leaf_beyond_the_last() {
+    fn tree_allocates_only_used_blocks_and_ignores_invalid_leaves() {
         let mut tree = Tree::default();
         assert_eq!((tree.places.capacity(), tree.blocks.capacity()), (0, 0));
         for leaf in [5, 6, 5, LEAVES - 1, LEAVES, u16::MAX] {

@@ -115,6 +115,7 @@ impl ClusterState {
                 ),
             ));
         }
+
         match self.status(joiner.node) {
             Some(Status::Removed) => {
                 return Err(ChangeRefusal::new(
@@ -152,6 +153,7 @@ impl ClusterState {
                 ));
             }
         }
+
         self.refuse_name_taken(joiner)?;
         let joining = self.members().filter(|(_, member)| member.status() == Status::Joining).count();
         if joining >= JOINING_MAX {
@@ -166,6 +168,7 @@ impl ClusterState {
                 format!("a cluster can have had {MEMBERS_MAX} members in all"),
             ));
         }
+
         let member =
             Member::new(&joiner.name, &joiner.address, joiner.location.as_deref(), Status::Joining, writer)
                 .map_err(|error| ChangeRefusal::new("bad-request", error.to_string()))?;
@@ -316,9 +319,9 @@ impl ClusterState {
     /// changed.
     pub fn relocate_alone(&mut self, me: NodeId, location: Option<String>) -> bool {
         let alone = self.members().count() == 1;
-        let lawful = location.as_deref().is_none_or(|text| check_location(text).is_ok());
+        let is_valid = location.as_deref().is_none_or(|text| check_location(text).is_ok());
         match self.members.get_mut(&me) {
-            Some(member) if alone && lawful && *member.location.value() != location => {
+            Some(member) if alone && is_valid && *member.location.value() != location => {
                 member.location.set(location, me)
             }
             _ => false,

@@ -65,7 +65,7 @@ impl Status {
     }
 }
 
-/// See the module documentation.
+/// A node's entry in the cluster state.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Member {
     /// The name for display. It is unique among members, because joins with a name that is taken are refused.
@@ -87,7 +87,7 @@ pub struct MemberTextError {
     expected: String,
 }
 
-fn lawful(what: &'static str, text: &str, bytes_max: usize) -> Result<(), MemberTextError> {
+fn check_text(what: &'static str, text: &str, bytes_max: usize) -> Result<(), MemberTextError> {
     let good = !text.is_empty() && text.len() <= bytes_max && text.chars().all(|c| !c.is_control());
     if good && text.trim() == text {
         return Ok(());
@@ -98,7 +98,7 @@ fn lawful(what: &'static str, text: &str, bytes_max: usize) -> Result<(), Member
 
 /// Checks that the text can be a location.
 pub fn check_location(text: &str) -> Result<(), MemberTextError> {
-    lawful("location", text, LOCATION_BYTES_MAX)
+    check_text("location", text, LOCATION_BYTES_MAX)
 }
 
 impl Member {
@@ -122,8 +122,8 @@ impl Member {
 
     /// Checks that its texts are within their limits.
     pub fn check(&self) -> Result<(), MemberTextError> {
-        lawful("name", self.name.value(), NODE_NAME_BYTES_MAX)?;
-        lawful("address", self.address.value(), ADDRESS_BYTES_MAX)?;
+        check_text("name", self.name.value(), NODE_NAME_BYTES_MAX)?;
+        check_text("address", self.address.value(), ADDRESS_BYTES_MAX)?;
         self.location.value().as_deref().map_or(Ok(()), check_location)
     }
 

@@ -48,6 +48,7 @@ impl ClusterState {
                  'rebalance')",
             ));
         }
+
         let replacements = self.staged_replacements()?;
         let statuses = self.statuses_afterwards(&replacements);
         let mut locations: BTreeMap<NodeId, Option<String>> =
@@ -60,6 +61,7 @@ impl ClusterState {
             }
             changes.push((*node, *kind, register.value().clone()));
         }
+
         self.refuse_same_names(&statuses)?;
         let claim = self.claim_afterwards(&replacements, &statuses, &locations)?;
         let moves = self
@@ -69,6 +71,7 @@ impl ClusterState {
             .filter(|(_, (before, after))| before != after)
             .map(|(partition, (before, after))| (partition, *before, *after))
             .collect();
+
         let forced = self.forced_by(&statuses, &claim.owners);
         let digest = self.plan_digest(&statuses, &locations, &replacements, &claim.owners, &forced);
         let epoch = self.target.key().epoch.saturating_add(1);
@@ -119,6 +122,7 @@ impl ClusterState {
             .collect();
         let places: BTreeSet<&str> = nodes.iter().filter_map(|node| node.location.as_deref()).collect();
         let location_n = TARGET_N.min(places.len()).max(1);
+
         let before = self.target.owners();
         let owners: Vec<NodeId> =
             before.iter().map(|owner| replacements.get(owner).copied().unwrap_or(*owner)).collect();
@@ -130,6 +134,7 @@ impl ClusterState {
             let balance = (violations.owned_min, violations.owned_max);
             return Ok(Claim { owners, moved, moves_bound: moved, violations, balance, exhausted: false });
         }
+
         let refused = |error: ClaimError| ChangeRefusal::new("no-claim", error.to_string());
         let present: Vec<Option<NodeId>> = owners.into_iter().map(Some).collect();
         let request = ClaimRequest {
@@ -141,6 +146,7 @@ impl ClusterState {
             steps_max: STEPS_DEFAULT,
         };
         let mut claim = claim(&request).map_err(refused)?;
+
         if !replacements.is_empty() {
             // Counted from the current target, not from the target with replacements applied.
             let present: Vec<Option<NodeId>> = before.iter().copied().map(Some).collect();
@@ -190,9 +196,11 @@ impl ClusterState {
     ) -> PlanDigest {
         let mut hasher = Sha1::new();
         let mut text = |part: &[u8]| {
+            // The length prefix keeps the boundaries between parts unambiguous.
             hasher.update((part.len() as u64).to_be_bytes());
             hasher.update(part);
         };
+
         text(&self.target.key().digest);
         for (node, status) in statuses {
             text(&node.0);
@@ -207,6 +215,7 @@ impl ClusterState {
             text(&old.0);
             text(&new.0);
         }
+
         for owner in owners {
             text(&owner.0);
         }
@@ -217,6 +226,7 @@ impl ClusterState {
             text(&ownership.fence.to_be_bytes());
             text(&ownership.holder.0);
         }
+
         hasher.finalize().into()
     }
 
@@ -244,6 +254,7 @@ impl ClusterState {
                  changed meanwhile. Nothing was done; run 'ringwork cluster plan' and look again",
             ));
         }
+
         for (node, member) in &mut self.members {
             set_status_and_location(*node, member, plan, me);
         }
@@ -253,6 +264,7 @@ impl ClusterState {
                 self.raise(place, *ownership);
             }
         }
+
         self.target = Target::new(plan.epoch, me, plan.claim.owners.clone());
         self.staging = Staging::after_commit(plan.epoch);
         Ok(())

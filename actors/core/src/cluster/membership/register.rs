@@ -21,7 +21,7 @@ impl RegisterValue for String {}
 impl RegisterValue for bool {}
 impl<T: Clone + Ord> RegisterValue for Option<T> {}
 
-/// See the module documentation.
+/// A last-writer-wins register.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Register<T> {
     counter: u64,

@@ -71,7 +71,8 @@ impl ClusterState {
     }
 
     fn check_replacement(&self, old: NodeId, new: NodeId, kind: ChangeKind) -> Result<(), ChangeRefusal> {
-        let (name, other) = (self.name_of(old), self.name_of(new));
+        let name = self.name_of(old);
+        let other = self.name_of(new);
         if old == new {
             return Err(ChangeRefusal::new(
                 "bad-request",
@@ -80,6 +81,7 @@ impl ClusterState {
                 ),
             ));
         }
+
         self.refuse_no_member(old)?;
         self.refuse_no_member(new)?;
         match self.status(old) {
@@ -103,12 +105,14 @@ impl ClusterState {
             }
             _ => {}
         }
-        let (held, assigned) =
-            (self.held_by(new).count(), self.target.owners().iter().filter(|owner| **owner == new).count());
+
+        let held = self.held_by(new).count();
+        let assigned = self.target.owners().iter().filter(|owner| **owner == new).count();
         let stands = matches!(self.status(new), Some(Status::Joining | Status::Valid));
         if stands && held == 0 && assigned == 0 {
             return Ok(());
         }
+
         let why = if stands {
             format!("it holds {held} partitions and is to hold {assigned}")
         } else {
@@ -167,7 +171,8 @@ impl ClusterState {
     }
 
     fn as_typed(&self, node: NodeId, kind: ChangeKind, detail: &ChangeDetail) -> String {
-        let (word, name) = (kind.word(), self.name_of(node));
+        let word = kind.word();
+        let name = self.name_of(node);
         match detail {
             ChangeDetail::By(other) => format!("{word} {name} {}", self.name_of(*other)),
             ChangeDetail::Location(_) | ChangeDetail::Nothing => format!("{word} {name}"),

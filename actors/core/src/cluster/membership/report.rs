@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 /// Limit for the services in one report.
 pub const SERVICES_MAX: usize = 64;
 
-/// See the module documentation.
+/// What a node publishes about its own state.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub struct Report {
     /// The boot number of the node when it wrote the report.

@@ -81,7 +81,7 @@ pub enum SectionContent {
 
 /// Like [`SectionContent`], but borrowed. It encodes to the same bytes, so a digest can be computed without a copy.
 #[derive(Serialize)]
-enum Borrowed<'a> {
+enum SectionRef<'a> {
     Target(&'a Target),
     Staging(&'a Staging),
     Members(Vec<(&'a NodeId, &'a Member)>),
@@ -117,43 +117,43 @@ pub fn digest_of<T: Serialize>(value: &T) -> u64 {
 impl ClusterState {
     /// The content of a section.
     pub fn section(&self, section: Section) -> SectionContent {
-        match self.borrowed(section) {
-            Borrowed::Target(target) => SectionContent::Target(target.clone()),
-            Borrowed::Staging(staging) => SectionContent::Staging(staging.clone()),
-            Borrowed::Members(members) => SectionContent::Members(
+        match self.section_ref(section) {
+            SectionRef::Target(target) => SectionContent::Target(target.clone()),
+            SectionRef::Staging(staging) => SectionContent::Staging(staging.clone()),
+            SectionRef::Members(members) => SectionContent::Members(
                 members.into_iter().map(|(node, member)| (*node, member.clone())).collect(),
             ),
-            Borrowed::Possession(first, ownership) => SectionContent::Possession(first, ownership.to_vec()),
-            Borrowed::Reports(reports) => SectionContent::Reports(
+            SectionRef::Possession(first, ownership) => SectionContent::Possession(first, ownership.to_vec()),
+            SectionRef::Reports(reports) => SectionContent::Reports(
                 reports.into_iter().map(|(node, report)| (*node, report.clone())).collect(),
             ),
         }
     }
 
-    fn borrowed(&self, section: Section) -> Borrowed<'_> {
+    fn section_ref(&self, section: Section) -> SectionRef<'_> {
         match section {
-            Section::Target => Borrowed::Target(&self.target),
-            Section::Staging => Borrowed::Staging(&self.staging),
-            Section::Members(piece) => {
-                Borrowed::Members(self.members.iter().filter(|(node, _)| piece_of(**node) == piece).collect())
-            }
-            Section::Reports(piece) => {
-                Borrowed::Reports(self.reports.iter().filter(|(node, _)| piece_of(**node) == piece).collect())
-            }
+            Section::Target => SectionRef::Target(&self.target),
+            Section::Staging => SectionRef::Staging(&self.staging),
+            Section::Members(piece) => SectionRef::Members(
+                self.members.iter().filter(|(node, _)| piece_of(**node) == piece).collect(),
+            ),
+            Section::Reports(piece) => SectionRef::Reports(
+                self.reports.iter().filter(|(node, _)| piece_of(**node) == piece).collect(),
+            ),
             Section::Possession(piece) => {
                 let length = self.size.count().div_ceil(PIECES);
                 let first = (piece * length).min(self.size.count());
                 let end = (first + length).min(self.size.count());
                 // A ring has up to 65 536 partitions, so the start of an empty last piece may not fit into 16 bits.
                 let from = u16::try_from(first).unwrap_or(u16::MAX);
-                Borrowed::Possession(from, self.ownership.get(first..end).unwrap_or_default())
+                SectionRef::Possession(from, self.ownership.get(first..end).unwrap_or_default())
             }
         }
     }
 
     /// The digest of a section, equal if the contents are equal.
     pub fn section_digest(&self, section: Section) -> u64 {
-        digest_of(&self.borrowed(section))
+        digest_of(&self.section_ref(section))
     }
 
     /// The digests of all sections, by number.
@@ -176,9 +176,12 @@ impl ClusterState {
         if part.size != self.size {
             return Err(StateError::Partitions { expected: self.size.count(), found: part.size.count() });
         }
+
+        // Validate all sections first, so that an error leaves the state unchanged.
         for content in &part.sections {
             self.check_content(content)?;
         }
+
         let mut grew = false;
         for content in &part.sections {
             match content {

@@ -93,7 +93,7 @@ pub struct Round {
 /// The digest of a plan, which a commit must match.
 pub type PlanDigest = [u8; 20];
 
-/// See the module documentation.
+/// The changes that wait for a commit, and the plan that was shown for them.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Staging {
     /// The round.
@@ -112,10 +112,10 @@ impl Staging {
 
     /// Whether the number of changes and all parameters are valid.
     pub fn is_sound(&self) -> bool {
-        let lawful = |((node, kind), register): (&(NodeId, ChangeKind), &Register<ChangeDetail>)| {
+        let is_valid = |((node, kind), register): (&(NodeId, ChangeKind), &Register<ChangeDetail>)| {
             kind.is_sound_with(*node, register.value())
         };
-        self.changes.len() <= CHANGES_MAX && self.changes.iter().all(lawful)
+        self.changes.len() <= CHANGES_MAX && self.changes.iter().all(is_valid)
     }
 
     /// Stages a change.
@@ -160,6 +160,7 @@ impl Staging {
             }
             return grows;
         }
+
         let mut grew = false;
         for (key, theirs) in &other.changes {
             let room = self.changes.len() < CHANGES_MAX;
@@ -172,6 +173,7 @@ impl Staging {
                 None => {}
             }
         }
+
         match (&mut self.plan, &other.plan) {
             (Some(ours), Some(theirs)) => grew |= ours.merge(theirs),
             (None, Some(theirs)) => {

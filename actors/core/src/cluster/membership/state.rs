@@ -17,7 +17,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::iter::repeat_n;
 use std::sync::Arc;
 
-/// See the module documentation. The fields are encoded in this order, which `Parts` must match.
+/// The state that all members gossip. The fields are encoded in this order, which `Parts` must match.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(try_from = "Parts")]
 pub struct ClusterState {
@@ -298,6 +298,7 @@ impl ClusterState {
         if self.members.len() + unknown > MEMBERS_MAX {
             return Err(StateError::Members(self.members.len() + unknown));
         }
+
         let mut grew = self.target.merge(&other.target) | self.staging.merge(&other.staging);
         for (node, member) in &other.members {
             grew |= self.merge_member(*node, member);

@@ -68,18 +68,18 @@ impl Metadata {
             return Vec::new();
         };
         let mark = mark(name, key, dot);
-        members.iter().copied().filter(|member| !self.has_said(*member, mark)).collect()
+        members.iter().copied().filter(|member| !self.has_published(*member, mark)).collect()
     }
 
-    fn has_said(&self, member: NodeId, mark: u64) -> bool {
+    fn has_published(&self, member: NodeId, mark: u64) -> bool {
         self.said(member).is_some_and(|said| said.having.contains(&mark))
     }
 
     /// Marks entries as ready that all of `members` have. Returns whether anything changed.
     pub fn note_ready(&mut self, members: &[NodeId]) -> bool {
-        let saids: Vec<_> = members.iter().map(|member| self.said(*member)).collect();
+        let statements: Vec<_> = members.iter().map(|member| self.said(*member)).collect();
         let have_all = |mark: u64| {
-            saids.iter().all(|said| said.as_ref().is_some_and(|said| said.having.contains(&mark)))
+            statements.iter().all(|said| said.as_ref().is_some_and(|said| said.having.contains(&mark)))
         };
         let ready: Vec<_> = self
             .created()

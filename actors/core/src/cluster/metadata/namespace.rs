@@ -52,8 +52,8 @@ impl TryFrom<String> for NamespaceName {
     type Error = EntryRefusal;
 
     fn try_from(text: String) -> Result<Self, EntryRefusal> {
-        let lawful = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'-';
-        if (1..=METADATA_NAME_BYTES_MAX).contains(&text.len()) && text.bytes().all(lawful) {
+        let is_valid = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'-';
+        if (1..=METADATA_NAME_BYTES_MAX).contains(&text.len()) && text.bytes().all(is_valid) {
             return Ok(Self(text));
         }
         Err(EntryRefusal::Name(text.chars().take(80).collect()))
@@ -139,7 +139,7 @@ pub struct Version {
     pub stage: Stage,
 }
 
-/// See the module documentation. Two namespaces are always joined as a whole.
+/// An observed-remove map of metadata entries. Two namespaces are always joined as a whole.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(try_from = "UncheckedNamespace")]
 pub struct Namespace {
@@ -239,13 +239,16 @@ impl Namespace {
         &mut self,
         name: &NamespaceName,
         key: &str,
-        (value, stage): (Vec<u8>, Stage),
-        (life, now): (Life, HybridTime),
+        value: Vec<u8>,
+        stage: Stage,
+        life: Life,
+        now: HybridTime,
     ) -> Result<(), EntryRefusal> {
         check_key(key)?;
         if value.len() > METADATA_VALUE_BYTES_MAX {
             return Err(EntryRefusal::Value(value.len()));
         }
+
         let replaced: usize = self.siblings(key).map(|version| version_bytes(key, version.value.len())).sum();
         let added = version_bytes(key, value.len());
         let bytes = (self.bytes() + added).saturating_sub(replaced);
@@ -253,6 +256,7 @@ impl Namespace {
         if bytes > METADATA_NAMESPACE_BYTES_MAX && added > replaced {
             return Err(EntryRefusal::Namespace { name: name.clone(), bytes });
         }
+
         let before = self.latest(key).map(|(_, version)| version.written);
         let dot = self.seen.write(life).ok_or(EntryRefusal::LifeOver)?;
         let after = before.map_or(HybridTime(0), |before| HybridTime(before.0.saturating_add(1)));
@@ -287,6 +291,7 @@ impl Namespace {
             });
             changed |= versions.len() != had;
         }
+
         for (key, theirs) in &other.entries {
             for (dot, version) in theirs {
                 let ours = self.entries.get_mut(key).and_then(|versions| versions.get_mut(dot));
@@ -299,6 +304,7 @@ impl Namespace {
                 }
             }
         }
+
         self.entries.retain(|_, versions| !versions.is_empty());
         self.seen.merge(&other.seen);
         changed || self.seen != before

@@ -68,6 +68,8 @@ impl Metadata {
         if part.namespaces.len() > METADATA_NAMESPACES_MAX {
             return Err(MetadataError::Namespaces(part.namespaces.len()));
         }
+
+        // Join into a copy, so that an error leaves the metadata unchanged.
         let mut joined = self.clone();
         let mut changed = false;
         for (name, theirs) in &part.namespaces {
@@ -145,6 +147,7 @@ impl Shared for SharedMetadata {
             MetadataPart { cluster: self.metadata.cluster(), namespaces: Vec::new(), statements: Vec::new() };
         let mut namespaces = Vec::new();
         let mut bytes = 0;
+
         for section in sections {
             match section {
                 MetadataSection::Namespace(name) => {
@@ -160,6 +163,7 @@ impl Shared for SharedMetadata {
                 MetadataSection::Statements(_) => {}
             }
         }
+
         // Small namespaces first, so that a large one does not delay them.
         namespaces.sort_by_key(|(name, namespace)| (namespace.bytes(), *name));
         bytes = 0;

@@ -110,7 +110,7 @@ mod tests {
     use crate::ids::ClusterId;
 
     #[test]
-    fn a_nodes_own_value_counts_before_that_of_the_cluster_and_goes_with_the_node() {
+    fn node_value_overrides_cluster_value_until_node_is_removed() {
         let (one, other) = (NodeId([1; 16]), NodeId([2; 16]));
         let mut metadata = Metadata::new(ClusterId([7; 16]));
         let now = HybridTime::at_ms(1);

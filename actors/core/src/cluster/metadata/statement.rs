@@ -55,10 +55,10 @@ impl Statement {
     /// The content; `None` if a later release wrote it in another format, or if it is invalid.
     pub fn said(&self) -> Option<Said> {
         let said: Said = (self.layout == LAYOUT).then(|| codec::decode(&self.body).ok()).flatten()?;
-        let lawful = said.features.len() <= FEATURES_MAX
+        let is_valid = said.features.len() <= FEATURES_MAX
             && said.features.iter().all(|name| name.len() <= FEATURE_NAME_BYTES_MAX)
             && said.having.len() <= HAVING_MAX;
-        lawful.then_some(said)
+        is_valid.then_some(said)
     }
 
     /// The approximate size.

@@ -27,7 +27,7 @@ pub struct At {
     pub now: HybridTime,
 }
 
-/// See the module documentation. Statements are not stored on disk, because nodes publish them again.
+/// All namespaces and statements of a cluster. Statements are not stored on disk, because nodes publish them again.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(try_from = "UncheckedMetadata")]
 pub struct Metadata {
@@ -150,7 +150,7 @@ impl Metadata {
         }
         let mut namespace = self.namespaces.get(name).cloned().unwrap_or_default();
         let before = namespace.bytes();
-        namespace.put(name, key, (value, stage), (at.life, at.now))?;
+        namespace.put(name, key, value, stage, at.life, at.now)?;
         let after = namespace.bytes();
         let whole = self.bytes().saturating_sub(before) + after;
         if whole > METADATA_BYTES_MAX && after > before {

@@ -2,8 +2,8 @@
 //! the regular probes. This module decides when. It does not know how a member is asked, or what others say about it.
 //!
 //! If a member that is silent here objects through others, only the path to it is broken. It is then left alone for a
-//! while. If requests still wait for it after that, it is suspected again: its objection may have been its last word,
-//! from a moment before the others were cut off, too.
+//! while. If requests still wait for it after that, it is suspected again: it may have sent its objection just before
+//! the others lost contact with it, too.
 
 use super::Availability;
 use crate::ids::NodeId;
@@ -17,16 +17,16 @@ const SUSPICION_MS: u64 = 300;
 const FORGOTTEN_AFTER_MS: u64 = 1000;
 /// How long a member that has objected is left alone.
 const LEFT_ALONE_MS: u64 = 500;
-/// A member that is silent here and answers others is asked for a sign this often, to notice when the path is whole.
+/// How often a member that answers only others is probed, to notice when the path works again.
 const ASKED_AGAIN_AFTER_MS: u64 = 1000;
 
 /// What the detector should do about a member.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Suggestion {
-    /// It is late with its sign. Ask other members, too: if the network is split, several are silent, and those that
-    /// would replace the first one must not be waited for in turn.
+    /// Its reply is late. Probe other members, too: if the network is split, several are silent, and those that would
+    /// replace the first one must not be waited for in turn.
     AskOthers,
-    /// Others hear it, and this node has not heard it for a while. Ask it for a sign again.
+    /// Others hear it, and this node has not heard it for a while. Probe it again.
     AskAgain,
     /// See it as suspect.
     Suspect,
@@ -36,7 +36,7 @@ pub(super) enum Suggestion {
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Stage {
-    /// It was asked for a sign.
+    /// It was probed.
     Asked { since_ms: u64 },
     /// It was late, and others were asked.
     Late { since_ms: u64 },
@@ -54,12 +54,12 @@ struct Wait {
     is_silent: bool,
 }
 
-/// See the module's head.
+/// The members for which requests wait, and how long each has been silent.
 #[derive(Default)]
-pub(super) struct Awaited(BTreeMap<NodeId, Wait>);
+pub(super) struct AwaitedMembers(BTreeMap<NodeId, Wait>);
 
-impl Awaited {
-    /// Requests wait for `node`. Returns whether it has to be asked for a sign.
+impl AwaitedMembers {
+    /// Requests wait for `node`. Returns whether it has to be probed.
     pub(super) fn note(&mut self, node: NodeId, now_ms: u64) -> bool {
         let mut is_new = false;
         let stage = Stage::Asked { since_ms: now_ms };
@@ -69,7 +69,8 @@ impl Awaited {
         });
         wait.noted_ms = now_ms;
         if matches!(wait.stage, Stage::LeftAlone { since_ms } if now_ms >= since_ms + LEFT_ALONE_MS) {
-            (wait.stage, is_new) = (stage, true);
+            wait.stage = stage;
+            is_new = true;
         }
         is_new
     }
@@ -84,8 +85,8 @@ impl Awaited {
         self.0.iter().filter(|(_, wait)| wait.is_silent).map(|(node, _)| *node)
     }
 
-    /// This node stood still, so answers may wait unread. Suspects get their whole time to object again.
-    pub(super) fn stood_still(&mut self, now_ms: u64) {
+    /// This process was paused, so answers may wait unread. Suspects get their whole time to object again.
+    pub(super) fn note_pause(&mut self, now_ms: u64) {
         for wait in self.0.values_mut() {
             if let Stage::Suspected { since_ms } = &mut wait.stage {
                 *since_ms = now_ms;
@@ -106,6 +107,7 @@ impl Awaited {
     ) -> Vec<(NodeId, Suggestion)> {
         let mut due = Vec::new();
         self.0.retain(|_, wait| wait.is_silent || now_ms < wait.noted_ms + FORGOTTEN_AFTER_MS);
+
         let alone = Stage::LeftAlone { since_ms: now_ms };
         for (node, wait) in &mut self.0 {
             wait.stage = match (wait.stage, availability(*node)) {

@@ -68,7 +68,8 @@ impl FailureDetector {
             self.foca.iter_members().filter(|member| member.state() == State::Suspect).cloned().collect();
         for suspect in suspects {
             effects.extend(self.accusation(suspect.id().node));
-            let (member_id, incarnation) = (*suspect.id(), suspect.incarnation());
+            let member_id = *suspect.id();
+            let incarnation = suspect.incarnation();
             let timer = Timer::ChangeSuspectToDown { member_id, incarnation, token: self.epoch };
             self.set_timer(timer, self.config.suspicion_ms);
         }

@@ -243,7 +243,7 @@ fn a_path_that_is_whole_again_is_noticed_within_seconds_without_a_request() {
 }
 
 #[test]
-fn a_process_that_has_ended_is_down_at_once_and_the_others_hear_of_it() {
+fn ended_process_is_marked_down_at_once_and_gossiped() {
     let mut cluster = Cluster::new(3);
     assert_eq!(cluster.detectors[0].process_ended(node(2)), [], "its connection stands");
     cluster.cut_off = vec![2];

@@ -124,7 +124,7 @@ impl At {
 }
 
 #[test]
-fn an_offer_that_is_not_for_this_node_is_refused_with_what_is_known_better() {
+fn misdirected_offer_is_refused_with_the_newer_state() {
     let own = offer(Kind::Ownership);
     assert_eq!(At::new(2, 1).refusal(&own), None);
     assert!(matches!(At::new(3, 1).refusal(&own), Some(Refusal::NotHeir(_))), "another's");
@@ -234,7 +234,7 @@ fn fails(effects: &[ReceivingEffect]) -> bool {
 }
 
 #[test]
-fn what_an_earlier_session_has_brought_is_synced_before_it_is_said_to_be_here() {
+fn resumed_session_syncs_before_accepting() {
     let resumed = Inbound { position: Position::End, ..record(Kind::Hinted) };
     let (mut one, effects) = Receiving::begin(session(2), resumed.clone(), 2, Amount::default(), 0);
     let nothing = Batch::of(0, 0, &[], None);
@@ -377,7 +377,7 @@ fn the_source_drops_a_generation_only_after_the_new_owner_confirms_it() {
 }
 
 #[test]
-fn requests_are_not_held_back_for_longer_than_a_second_and_it_is_tried_again_later() {
+fn freeze_ends_after_a_second_and_is_retried() {
     let mut sending = frozen();
     sending.on(1, fetched());
     let at = sending.wake_at_ms().unwrap();
@@ -426,7 +426,7 @@ fn the_window_and_the_rate_bound_what_is_read() {
 }
 
 #[test]
-fn a_large_item_is_alone_on_its_way_and_while_it_moves_nobody_gives_up() {
+fn large_item_is_sent_alone_without_timing_out() {
     let (mut sending, _) = Sending::begin(plan(Kind::Hinted), 0);
     sending.on(0, accept());
     let large = vec![Bytes::from(vec![0; WINDOW_BYTES_MAX])];

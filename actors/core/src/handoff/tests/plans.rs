@@ -174,7 +174,7 @@ fn a_lower_limit_and_a_pause_end_what_is_too_much_youngest_first() {
 }
 
 #[test]
-fn pauses_grow_end_by_time_and_by_news_and_a_busy_peer_holds_up_nobody_else() {
+fn pauses_grow_and_end_and_busy_peer_blocks_no_other() {
     let table = Table::new().target([2, 2, 3, 1, 1, 1, 1, 1]);
     let mut schedule = Schedule::default();
     schedule.ended(0, Partition(0), id(2), &Outcome::CutOff);

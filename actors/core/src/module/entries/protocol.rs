@@ -17,7 +17,7 @@ use crate::wire::blob::Blob;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// As long as a call is under way by default.
+/// The most that entries are dated back: the default time limit of a call.
 const DATED_BACK_MS_MAX: u64 = 10_000;
 
 /// Which replicas handle a message.
@@ -219,7 +219,9 @@ impl<M> Clone for EntriesCommand<M> {
         match self {
             Self::Call(call) => Self::Call(call.clone()),
             Self::Commit { items, restore, mode, is_forwarded, answer } => {
-                let (items, restore, answer) = (items.clone(), restore.clone(), answer.clone());
+                let items = items.clone();
+                let restore = restore.clone();
+                let answer = answer.clone();
                 Self::Commit { items, restore, mode: *mode, is_forwarded: *is_forwarded, answer }
             }
             Self::List { key, after } => Self::List { key: key.clone(), after: after.clone() },
@@ -263,7 +265,9 @@ pub(super) fn resolve<M: EntryModule>(
     command: &EntriesCommand<M>,
     replies: &[EntriesReply<M>],
 ) -> Option<Resolution<OfEntries<M>>> {
-    let (mut answers, mut pages, mut jobs) = (Vec::new(), Vec::new(), Vec::new());
+    let mut answers = Vec::new();
+    let mut pages = Vec::new();
+    let mut jobs = Vec::new();
     for reply in replies {
         match reply {
             EntriesReply::Answer(answer) => answers.push(answer),

@@ -56,7 +56,7 @@ impl Entry {
         Self { replaced: self.replaced.above(other), ..self }
     }
 
-    /// A value counts more than the removal that it follows.
+    /// Orders versions of an entry. A value ranks above the removal that it follows.
     pub(super) fn rank(&self) -> (CallId, bool) {
         (self.replaced, self.value.is_some())
     }
@@ -124,7 +124,7 @@ impl<M: EntryModule> Stored<M> {
         self.due_ms().is_some_and(|due_ms| due_ms <= now_ms.saturating_add(ENDED_KEPT.as_millis() as u64 / 2))
     }
 
-    /// What it means for `self`, which is stored, that `other` arrives.
+    /// Classifies the merge of `other` into the stored `self`, whose result is `joined`.
     pub(super) fn judge(&self, other: &Self, joined: &Self) -> Merged {
         match self.job().zip(other.job()) {
             Some((stored, other)) => stored.judge(other),

@@ -76,14 +76,14 @@ pub struct Writer {
 }
 
 impl Writer {
-    /// A call that `is_alone` runs at no other replica, so it cannot be late, and follows whatever is here. A call that
-    /// `names_entries` has said which ones it writes.
+    /// `is_alone`: the call runs only at this replica, so its writes are ordered after all versions here.
+    /// `names_entries`: the call has declared which entries it writes.
     pub fn new(call: CallId, is_alone: bool, names_entries: bool) -> Self {
         Self { call, is_alone, names_entries }
     }
 }
 
-/// See the module's head.
+/// The version and the hash of each entry that an actor has.
 pub struct Versions<M> {
     entries: BTreeMap<InlineKey, Version>,
     /// For the large keys that were read, so that the next read does not visit all their entries.
@@ -142,14 +142,16 @@ impl<M: EntryModule> Versions<M> {
 
     /// Whether it is cheap to compare all entries of a key. Removals that are remembered count as entries.
     pub fn is_small(&self, key: &[u8]) -> bool {
-        let (prefix, most) = (prefix_of(key), knobs::bound("entries of a small key", SMALL_ENTRIES_MAX));
+        let prefix = prefix_of(key);
+        let most = knobs::bound("entries of a small key", SMALL_ENTRIES_MAX);
         self.of_key(&prefix).enumerate().all(|(number, (_, version))| number < most && !version.is_large)
     }
 
     /// The digest of the entries of a key, and the time of its last change.
     pub fn digest(&mut self, key: &[u8]) -> (u64, HybridTime) {
         let summary = self.summaries.get(key).copied().unwrap_or_else(|| {
-            let (mut summary, prefix) = (Summary::default(), prefix_of(key));
+            let mut summary = Summary::default();
+            let prefix = prefix_of(key);
             let count = self.of_key(&prefix).map(|(id, version)| summary.replace(id, None, version)).count();
             if count > knobs::bound("entries without a summary", SUMMED_UP_ABOVE) {
                 self.summaries.insert(InlineKey::from_slice(key), summary);
@@ -161,7 +163,7 @@ impl<M: EntryModule> Versions<M> {
         (summary.digest, summary.latest.max(unnamed.time()))
     }
 
-    fn sum_up(&mut self, (key, id): (&[u8], &[u8]), before: Option<Version>, after: &Version) {
+    fn sum_up(&mut self, key: &[u8], id: &[u8], before: Option<Version>, after: &Version) {
         if let Some(summary) = self.summaries.get_mut(key) {
             summary.replace(id, before, after);
         }
@@ -187,8 +189,9 @@ impl<M: EntryModule> Versions<M> {
         writer: Writer,
     ) -> Option<Change> {
         let Writer { call, is_alone, names_entries } = writer;
-        let (hash, is_removed, is_large) =
-            (hash_of(value.as_deref()), value.is_none(), is_large(value.as_deref()));
+        let hash = hash_of(value.as_deref());
+        let is_removed = value.is_none();
+        let is_large = is_large(value.as_deref());
         let place = self.entries.entry(InlineKey::from_slice(&prefixed(key, id)));
         let before = match &place {
             std::collections::btree_map::Entry::Occupied(before) => Some(*before.get()),
@@ -214,7 +217,7 @@ impl<M: EntryModule> Versions<M> {
             None => (Version { replaced, written, is_removed, is_large, hash }, Change::Written(entry)),
         };
         *place.or_insert(version) = version;
-        self.sum_up((key, id), before, &version);
+        self.sum_up(key, id, before, &version);
         Some(change)
     }
 
@@ -234,11 +237,13 @@ impl<M: EntryModule> Versions<M> {
 
     /// Records that the actor has got `entry`, and encodes it as `value`.
     pub fn got(&mut self, entry: &Entry, value: Option<&[u8]>) {
-        let (replaced, written, is_removed) = (entry.replaced, entry.written(), entry.value.is_none());
+        let replaced = entry.replaced;
+        let written = entry.written();
+        let is_removed = entry.value.is_none();
         let version =
             Version { replaced, written, is_removed, is_large: is_large(value), hash: hash_of(value) };
         let before = self.entries.insert(InlineKey::from_slice(&entry.stored_key()), version);
-        self.sum_up((&entry.key, &entry.id), before, &version);
+        self.sum_up(&entry.key, &entry.id, before, &version);
     }
 
     /// Drops a removal that the vnode has forgotten.

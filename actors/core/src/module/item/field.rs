@@ -24,7 +24,7 @@ use std::sync::Arc;
 /// How two encoded values are joined.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Rule {
-    /// So many maps are around the value.
+    /// The number of nested maps around the value.
     maps: u8,
     keeps_smallest: bool,
 }

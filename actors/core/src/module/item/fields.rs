@@ -8,12 +8,12 @@ use crate::wire::WireError;
 use crate::wire::blob::Blob;
 use serde::{Deserialize, Serialize};
 
-/// See the module's head. In the order of the names.
+/// The encoded fields of an item, sorted by name.
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
-pub struct Fields(Vec<Encoded>);
+pub struct Fields(Vec<EncodedField>);
 
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
-struct Encoded {
+struct EncodedField {
     name: Blob,
     rule: u8,
     value: Blob,
@@ -23,7 +23,7 @@ impl Fields {
     /// Adds a field, unless it has its default value.
     pub fn put<F: Field>(&mut self, name: &'static str, field: &F) -> Result<(), WireError> {
         if *field != F::default() {
-            self.insert(Encoded {
+            self.insert(EncodedField {
                 name: Blob(bytes::Bytes::from_static(name.as_bytes())),
                 rule: F::RULE.number(),
                 value: field.encode()?.into(),
@@ -39,19 +39,19 @@ impl Fields {
 
     pub(super) fn put_bytes(&mut self, name: &'static str, value: Blob) {
         let name = Blob(bytes::Bytes::from_static(name.as_bytes()));
-        self.insert(Encoded { name, rule: Rule::LARGEST.number(), value });
+        self.insert(EncodedField { name, rule: Rule::LARGEST.number(), value });
     }
 
     pub(super) fn take_bytes(&mut self, name: &str) -> Option<Blob> {
         self.take_encoded(name).map(|field| field.value)
     }
 
-    fn insert(&mut self, field: Encoded) {
+    fn insert(&mut self, field: EncodedField) {
         let place = self.0.partition_point(|other| other.name < field.name);
         self.0.insert(place, field);
     }
 
-    fn take_encoded(&mut self, name: &str) -> Option<Encoded> {
+    fn take_encoded(&mut self, name: &str) -> Option<EncodedField> {
         let place = self.0.iter().position(|field| *field.name == *name.as_bytes())?;
         Some(self.0.remove(place))
     }

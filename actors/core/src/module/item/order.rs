@@ -81,12 +81,14 @@ macro_rules! float {
         impl Ordered for $number {
             fn put(&self, out: &mut Vec<u8>) {
                 // Adding zero turns -0.0 into 0.0, to which it is equal.
-                let (bits, sign) = ((self + 0.0).to_bits(), 1 << (<$bits>::BITS - 1));
+                let bits = (self + 0.0).to_bits();
+                let sign = 1 << (<$bits>::BITS - 1);
                 out.extend_from_slice(&(if bits & sign == 0 { bits ^ sign } else { !bits }).to_be_bytes());
             }
 
             fn take(from: &mut &[u8]) -> Option<Self> {
-                let (bits, sign) = (<$bits>::from_be_bytes(take_bytes(from)?), 1 << (<$bits>::BITS - 1));
+                let bits = <$bits>::from_be_bytes(take_bytes(from)?);
+                let sign = 1 << (<$bits>::BITS - 1);
                 Some(Self::from_bits(if bits & sign == 0 { !bits } else { bits ^ sign })).filter(|read| !read.is_nan())
             }
         }

@@ -26,7 +26,7 @@ enum Content<I> {
     Job(Box<Job>),
 }
 
-/// See the module's head.
+/// An item or a job as a replica stores it, with the time of its last removal.
 #[derive(Clone, Debug)]
 pub struct Record<I> {
     /// When an item of this name was last removed; 0 if never. What was written before does not count.
@@ -61,7 +61,8 @@ impl<I: ItemFields> Record<I> {
     }
 
     pub(crate) fn of_job(job: Job) -> Self {
-        let (removed_at, bytes) = (job.version().time(), job.action().map_or(0, |action| action.body.len()));
+        let removed_at = job.version().time();
+        let bytes = job.action().map_or(0, |action| action.body.len());
         Self {
             removed_at,
             is_removed: false,
@@ -115,7 +116,7 @@ impl<I: ItemFields> Record<I> {
         self.is_there(now_ms) && self.item().is_some_and(|item| !item.is_taken(now_ms))
     }
 
-    /// When the last name was removed.
+    /// When an item with this name was last removed.
     pub fn removed_at(&self) -> HybridTime {
         self.removed_at
     }
@@ -147,7 +148,7 @@ impl<I: ItemFields> Record<I> {
         self.due_ms().is_some_and(|due_ms| due_ms <= now_ms.saturating_add(ENDED_KEPT.as_millis() as u64 / 2))
     }
 
-    /// What it means for `self`, which is stored, that `other` arrives.
+    /// Classifies the merge of `other` into the stored `self`, whose result is `joined`.
     pub(crate) fn judge(&self, other: &Self, joined: &Self) -> Merged {
         if let Some((stored, other)) = self.job().zip(other.job()) {
             return stored.judge(other);

@@ -62,7 +62,7 @@ impl<M: ItemModule> OfItems<M> {
 }
 
 /// A command that a job sends. It is prepared like any other write.
-struct Delivered<I: ItemFields> {
+struct CommandDelivery<I: ItemFields> {
     key: Blob,
     prepared: Prepared<I>,
 }
@@ -73,10 +73,10 @@ fn deliver<M: ItemModule>(
     are_writes_ordered: bool,
 ) -> Box<dyn Delivering<OfItems<M>>> {
     let key = delivery.action.key.clone();
-    Box::new(Delivered { key, prepared: Prepared::of_delivery(delivery, now_ms, are_writes_ordered) })
+    Box::new(CommandDelivery { key, prepared: Prepared::of_delivery(delivery, now_ms, are_writes_ordered) })
 }
 
-impl<M: ItemModule> Delivering<OfItems<M>> for Delivered<M::Item> {
+impl<M: ItemModule> Delivering<OfItems<M>> for CommandDelivery<M::Item> {
     fn begin_reads(&mut self, fresh: Freshness) {
         self.prepared.begin_reads(fresh);
     }

@@ -43,7 +43,8 @@ impl<M: ItemModule> Question<OfItems<M>> for LiveItems {
         let start = after.map_or(Bound::Unbounded, |after| Bound::Excluded(Bytes::copy_from_slice(after)));
         let range = KeyRange { start, end: Bound::Unbounded };
         Items::fold(snapshot, &range, &mut |record: Record<M::Item>| {
-            let (key, routing_key) = (record.key(), record.routing_key().to_vec());
+            let key = record.key();
+            let routing_key = record.routing_key().to_vec();
             match record.at(self.now_ms) {
                 Some(item) => visit(Seen::Row { routing_key: &routing_key, row: ItemRow::of(item) }),
                 None => visit(Seen::Nothing { key: &key }),
@@ -69,7 +70,8 @@ pub(super) fn range_of<I: ItemFields>(key: &[u8], after: Option<Blob>) -> KeyRan
 /// The items of a routing key that follow the stored key `from` in a direction, read on the worker pool.
 pub(super) fn list<M: ItemModule>(
     key: Blob,
-    (from, direction): (Option<Blob>, Direction),
+    from: Option<Blob>,
+    direction: Direction,
     most: u32,
     only_free: bool,
     now_ms: u64,
@@ -83,7 +85,8 @@ pub(super) fn list<M: ItemModule>(
     };
 
     Outcome::Offload(Box::new(move |snapshot| {
-        let (mut records, mut bytes) = (Vec::new(), 0);
+        let mut records = Vec::new();
+        let mut bytes = 0;
         Items::fold_in(snapshot, &range, direction, &mut |record: Record<M::Item>| {
             let is_listed = if only_free { record.is_free(now_ms) } else { !record.is_over(now_ms) };
             if is_listed {
@@ -97,8 +100,8 @@ pub(super) fn list<M: ItemModule>(
     }))
 }
 
-/// Joins what the replicas have, and names what each of them lacks. Where a replica's answer was full, others may have
-/// more behind its last item than it could tell, so the result ends there.
+/// Joins the replicas' pages, and lists the records that each replica lacks. The result ends where the first full page
+/// ends, because that replica's later records are unknown.
 pub(super) fn resolve<M: ItemModule>(
     most: usize,
     direction: Direction,
@@ -111,6 +114,7 @@ pub(super) fn resolve<M: ItemModule>(
         };
         pages.push(records.iter().map(|record| (record.key(), record)).collect::<BTreeMap<_, _>>());
     }
+
     let is_full = |page: &&BTreeMap<Vec<u8>, &Record<M::Item>>| {
         let bytes: usize = page.values().map(|record| record.bytes_about()).sum();
         page.len() >= most.min(LISTED_MAX as usize) || bytes > LISTED_BYTES_MAX
@@ -120,6 +124,7 @@ pub(super) fn resolve<M: ItemModule>(
         Direction::Ascending => full.filter_map(|page| page.keys().next_back()).min(),
         Direction::Descending => full.filter_map(|page| page.keys().next()).max(),
     };
+
     let mut joined: BTreeMap<Vec<u8>, Record<M::Item>> = BTreeMap::new();
     for (key, record) in pages.iter().flatten() {
         if end.is_some_and(|end| if direction == Direction::Ascending { key > end } else { key < end }) {
@@ -132,6 +137,7 @@ pub(super) fn resolve<M: ItemModule>(
         };
         joined.insert(key.clone(), record);
     }
+
     let mut repairs = Vec::new();
     for (replica, page) in pages.iter().enumerate() {
         let lacks = |(key, record): &(&Vec<u8>, &Record<M::Item>)| page.get(*key) != Some(record);

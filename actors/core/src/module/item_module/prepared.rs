@@ -83,7 +83,7 @@ pub enum Applied {
 /// The reply to a trial.
 #[derive(Serialize, Deserialize)]
 #[serde(bound = "")]
-struct Tried<I: ItemFields> {
+struct TrialReply<I: ItemFields> {
     /// The records that were used and not known.
     news: Vec<Record<I>>,
     /// All replicas had the same ones, so the command will use no others.
@@ -171,8 +171,8 @@ impl<I: ItemFields> Prepared<I> {
     /// Takes in the reply to a read.
     pub fn learn(&mut self, reply: ItemsReply<I>) -> Knowledge {
         let tried = match reply {
-            ItemsReply::Records(news) => Some(Tried { news, is_unanimous: true, is_cut: false }),
-            other => Tried::of(&other),
+            ItemsReply::Records(news) => Some(TrialReply { news, is_unanimous: true, is_cut: false }),
+            other => TrialReply::of(&other),
         };
         let Some(tried) = tried.filter(|_| !planted(Mutant::WriteWithoutRead)) else {
             return Knowledge::Partial;
@@ -214,10 +214,11 @@ impl<I: ItemFields> Prepared<I> {
     }
 }
 
-impl<I: ItemFields> Tried<I> {
+impl<I: ItemFields> TrialReply<I> {
     /// The reply of one replica.
     fn new(found: impl ExactSizeIterator<Item = Record<I>>) -> Self {
-        let (count, mut bytes) = (found.len(), 0);
+        let count = found.len();
+        let mut bytes = 0;
         let fits = |record: &Record<I>| {
             let has_room = bytes < TRIAL_BYTES_MAX;
             bytes += record.bytes_about();
@@ -249,13 +250,13 @@ fn reply<I: ItemFields>(content: &impl Serialize) -> Result<ItemsReply<I>, Items
 pub(super) fn resolve_trial<M: ItemModule>(
     replies: &[ItemsReply<M::Item>],
 ) -> Option<Resolution<OfItems<M>>> {
-    let tried: Vec<Tried<M::Item>> = replies.iter().filter_map(Tried::of).collect();
+    let tried: Vec<TrialReply<M::Item>> = replies.iter().filter_map(TrialReply::of).collect();
     let is_unanimous = tried.iter().all(|one| one.is_unanimous && one.news == tried[0].news);
     let is_cut = tried.len() < replies.len() || tried.iter().any(|one| one.is_cut);
 
     let mut news = Records::new();
     tried.into_iter().for_each(|one| join_into(&mut news, one.news));
-    let joined = Tried { news: news.into_values().collect(), is_unanimous, is_cut };
+    let joined = TrialReply { news: news.into_values().collect(), is_unanimous, is_cut };
     Some(Resolution { reply: reply(&joined).ok()?, repairs: Vec::new() })
 }
 
@@ -276,7 +277,8 @@ impl<M: ItemModule> OfItems<M> {
         key: &[u8],
         name: &str,
         body: &[u8],
-        (asked_at, is_again): (Stamp, bool),
+        asked_at: Stamp,
+        is_again: bool,
         turn: &mut Turn<'_, Self>,
     ) -> Result<ItemsReply<M::Item>, ItemsError> {
         if ![TRIAL, REPEATABLE, SINGLE].contains(&name) {
@@ -293,8 +295,11 @@ impl<M: ItemModule> OfItems<M> {
         let is_stale = !is_again && fresh.is_over(turn.now_ms(), body.len());
         let stamps = if name == SINGLE { Stamps::Above(asked_at.time) } else { Stamps::Repeated(asked_at) };
         let mut items = SavedItems::of(self, turn, key, stamps)?;
-        (items.known, items.now_ms, items.is_trial) = (known, now_ms, name == TRIAL);
-        (items.ignores_store, items.are_writes_ordered) = (is_again, are_writes_ordered);
+        items.known = known;
+        items.now_ms = now_ms;
+        items.is_trial = name == TRIAL;
+        items.ignores_store = is_again;
+        items.are_writes_ordered = are_writes_ordered;
         items.begin_call(id);
 
         let result = match action {
@@ -304,7 +309,7 @@ impl<M: ItemModule> OfItems<M> {
             },
             Action::Remove(item) => {
                 let last = Record::<M::Item>::removal(item.name(), self.removed_at(&item.key())?);
-                return reply(&Tried::new([last].into_iter()));
+                return reply(&TrialReply::new([last].into_iter()));
             }
             Action::Vote(record) => return reply(&self.vote(record, turn)?),
             Action::Save(item) => {
@@ -312,7 +317,7 @@ impl<M: ItemModule> OfItems<M> {
             }
         };
         if items.is_trial {
-            return reply(&Tried::new(items.news.take().into_values()));
+            return reply(&TrialReply::new(items.news.take().into_values()));
         }
 
         let is_outdated =

@@ -36,7 +36,7 @@ pub(super) fn decode<M: ItemModule, R: Ranking<M>>(body: &[u8]) -> Result<Score<
 }
 
 #[derive(Serialize, Deserialize)]
-struct Asked {
+struct TopRequest {
     name: String,
     body: Blob,
     group: Partition,
@@ -49,8 +49,9 @@ pub fn ask<M: ItemModule, R: Ranking<M>>(
     group: Partition,
     most: usize,
 ) -> Result<ItemsCommand<M::Item>, WireError> {
-    let (body, most) = (value::encode_named(ranking)?.into(), most.min(TOP_MAX) as u32);
-    let asked = codec::encode(&Asked { name: R::NAME.to_owned(), body, group, most })?;
+    let body = value::encode_named(ranking)?.into();
+    let most = most.min(TOP_MAX) as u32;
+    let asked = codec::encode(&TopRequest { name: R::NAME.to_owned(), body, group, most })?;
     Ok(ItemsCommand::reserved(TOP, &[], asked))
 }
 
@@ -62,11 +63,12 @@ pub fn keep_best<I: ItemFields>(scored: &mut Vec<(f64, I)>, most: usize) {
 
 /// Scans the vnode, on the worker pool.
 pub(super) fn top<M: ItemModule>(body: &[u8], place: TurnPlace) -> Result<Outcome<OfItems<M>>, ItemsError> {
-    let Asked { name, body, group, most } = codec::decode(body).map_err(ItemsError::Command)?;
+    let TopRequest { name, body, group, most } = codec::decode(body).map_err(ItemsError::Command)?;
     let Some(decode) = Runs::<M>::ranking_named(&name) else {
         return Ok(Outcome::Reply(ItemsReply::NoSuchCommand));
     };
-    let (score, most) = (decode(&body)?, TOP_MAX.min(most as usize));
+    let score = decode(&body)?;
+    let most = TOP_MAX.min(most as usize);
 
     Ok(Outcome::Offload(Box::new(move |snapshot| {
         let mut best = Vec::new();

@@ -68,7 +68,8 @@ impl<'a, 'b, M: ItemModule> SavedItems<'a, 'b, M> {
     ) -> Result<Self, ItemsError> {
         let no_key = || ItemsError::Key { routing_key: key.len(), key: key.len() };
         let key = Key::<M>::from_bytes(key).ok_or_else(no_key)?;
-        let (now_ms, (known, news, written)) = (turn.now_ms(), Default::default());
+        let now_ms = turn.now_ms();
+        let (known, news, written) = Default::default();
         Ok(Self {
             vnode,
             turn,
@@ -177,7 +178,8 @@ impl<'a, 'b, M: ItemModule> SavedItems<'a, 'b, M> {
     pub fn list(&self, after: Option<Id<M>>, most: usize) -> Result<Vec<M::Item>, ItemsError> {
         let after = after.map(|id| stored_key::<M::Item>(self.key.as_ref(), &id).into());
         let range = range_of::<M::Item>(self.key.as_ref(), after);
-        let (most, mut found) = (most.min(LISTED_MAX as usize), Vec::new());
+        let most = most.min(LISTED_MAX as usize);
+        let mut found = Vec::new();
         let mut add = |key: &[u8], stored| {
             if found.len() < most {
                 found.extend(self.view(key, stored).and_then(|record| record.at(self.now_ms)));
@@ -262,7 +264,8 @@ impl<'a, 'b, M: ItemModule> SavedItems<'a, 'b, M> {
 
     /// Returns the stored key of an item that can be saved here, and read again.
     fn check(&self, item: &M::Item) -> Result<Vec<u8>, ItemsError> {
-        let (key, routing_key) = (item.key(), item.routing_key());
+        let key = item.key();
+        let routing_key = item.routing_key();
         if !(1..=ROUTING_KEY_BYTES_MAX).contains(&routing_key.len()) || key.len() > STORE_KEY_BYTES_MAX {
             return Err(ItemsError::Key { routing_key: routing_key.len(), key: key.len() });
         }

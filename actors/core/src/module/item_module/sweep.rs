@@ -1,5 +1,5 @@
-//! Deletes what has ended. A pass looks at all items of the vnode, in steps on the worker pool, and only when something
-//! can be deleted.
+//! Deletes expired items and old removals. A pass scans all items of the vnode, in steps on the worker pool, and only
+//! when something can be deleted.
 
 use super::{ItemModule, ItemsCommand, OfItems};
 use crate::limits::SCAN_STEP_ITEMS_MAX;
@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use std::ops::Bound;
 use std::time::Duration;
 
-/// How often it is asked whether something can be deleted.
+/// How often the vnode checks whether a pass is due.
 pub(super) const EVERY: Duration = Duration::from_secs(60);
 /// The pause between two steps of a pass.
 const BETWEEN_STEPS: Duration = Duration::from_millis(100);
@@ -22,7 +22,7 @@ const BETWEEN_STEPS: Duration = Duration::from_millis(100);
 pub enum Sweep {
     /// Begins a pass if something is due.
     Look,
-    /// Looks at the next items.
+    /// Scans the next items.
     Step {
         /// Those after this key.
         after: Option<Blob>,
@@ -53,7 +53,7 @@ impl<M: ItemModule> OfItems<M> {
                 return Ok(Outcome::Nothing);
             }
             Sweep::Look => {
-                // What is written from now on counts beside what the pass finds.
+                // Writes during the pass lower this again, and so does the result of the pass.
                 self.due_ms = u64::MAX;
                 (None, u64::MAX)
             }
@@ -67,10 +67,11 @@ impl<M: ItemModule> OfItems<M> {
                         self.items.forget(&record);
                     }
                 }
+
                 let (pause, next) = match after {
                     Some(after) => (BETWEEN_STEPS, Sweep::Step { after: Some(after), next_ms }),
                     None => {
-                        // Not for every single item: passes are as far apart as ended items are kept.
+                        // Keep passes some minutes apart, so that not every due item causes a scan.
                         let next_ms = next_ms.max(now_ms.saturating_add(ENDED_KEPT.as_millis() as u64 / 2));
                         self.due_ms = self.due_ms.min(next_ms);
                         (EVERY, Sweep::Look)
@@ -80,19 +81,23 @@ impl<M: ItemModule> OfItems<M> {
                 return Ok(Outcome::Nothing);
             }
         };
+
         Ok(Outcome::Offload(Box::new(move |snapshot| {
             let start = after.map_or(Bound::Unbounded, |after| Bound::Excluded(after.0));
-            let (mut due, mut last, mut looked_at, mut next_ms) = (Vec::new(), None, 0, next_ms);
+            let mut due = Vec::new();
+            let mut last = None;
+            let mut visited = 0;
+            let mut next_ms = next_ms;
             Items::fold(snapshot, &KeyRange { start, end: Bound::Unbounded }, &mut |record: Record<
                 M::Item,
             >| {
-                looked_at += 1;
+                visited += 1;
                 match record.due_ms() {
                     Some(due_ms) if due_ms <= now_ms => due.push(record.key().into()),
                     Some(due_ms) => next_ms = next_ms.min(due_ms),
                     None => {}
                 }
-                if looked_at < SCAN_STEP_ITEMS_MAX {
+                if visited < SCAN_STEP_ITEMS_MAX {
                     return Flow::Continue(());
                 }
                 last = Some(record.key().into());

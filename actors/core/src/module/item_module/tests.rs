@@ -142,7 +142,7 @@ fn items_of_one_key_are_listed_in_order_and_without_those_of_others() {
 }
 
 #[test]
-fn what_was_removed_does_not_come_back_with_a_late_replica_and_can_be_written_anew() {
+fn removal_survives_a_late_replica_and_allows_a_new_write() {
     let (mut one, mut late) = (Vnode::new((), 1), Vnode::new((), 2));
     one.run(save(session("ann", 1, "first", 0)));
     let first = one.replicated.remove(0);
@@ -160,7 +160,7 @@ fn what_was_removed_does_not_come_back_with_a_late_replica_and_can_be_written_an
 }
 
 #[test]
-fn what_has_ended_is_hidden_at_once_and_deleted_when_all_replicas_agree_that_it_has() {
+fn expired_item_is_hidden_at_once_and_deleted_later() {
     let mut vnode = Vnode::new((), 1);
     vnode.start();
     let now_ms = vnode.host.now_ms;

@@ -9,7 +9,7 @@ const ALONE_BYTES: usize = 512 * 1024;
 /// A quarter is kept for caches that begin late, because idle vnodes give nothing back.
 const RESERVED_PART: usize = 4;
 
-/// See the module's head.
+/// The memory that the caches of all vnodes of a node may use together.
 #[derive(Debug)]
 pub struct CacheBudget {
     bytes_max: usize,
@@ -58,7 +58,8 @@ impl CacheShare {
     #[must_use]
     pub fn grow(&mut self, more: usize) -> bool {
         let CacheBudget { bytes_max, bytes, caches } = &*self.budget;
-        let (total, common) = (bytes.load(Relaxed) + more, bytes_max - bytes_max / RESERVED_PART);
+        let total = bytes.load(Relaxed) + more;
+        let common = bytes_max - bytes_max / RESERVED_PART;
         let is_below_average = || self.bytes + more <= common / caches.load(Relaxed).max(1);
         if total > *bytes_max || (total > common && !is_below_average()) {
             return false;

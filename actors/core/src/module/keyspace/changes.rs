@@ -104,7 +104,8 @@ impl ChangeRecorder {
         match (print(was), print(is)) {
             (Ok(was), Ok(is)) if was == is => {}
             (Ok(was), Ok(is)) if self.turn.items.len() < TURN_CHANGES_MAX => {
-                let (group, leaf) = (self.groups.of(some.routing_key()), prints.leaf_of(&key));
+                let group = self.groups.of(some.routing_key());
+                let leaf = prints.leaf_of(&key);
                 self.turn.items.push(Change { group, leaf, key, was, is });
             }
             _ => self.turn = TurnChanges { doubtful: true, ..TurnChanges::default() },

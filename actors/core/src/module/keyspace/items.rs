@@ -133,7 +133,8 @@ impl<I: Item> Items<I> {
 
     /// Stores an item in place of a row that cannot be read.
     pub(crate) fn overwrite(&self, item: &I) -> Result<(), ItemsError> {
-        let (key, row) = (item.key(), row_of(item)?);
+        let key = item.key();
+        let row = row_of(item)?;
         let only = Bound::Included(bytes::Bytes::copy_from_slice(&key));
         self.keyspace.changed_within(&KeyRange { start: only.clone(), end: only });
         self.keyspace.put(key, row);
@@ -332,7 +333,7 @@ mod tests {
     }
 
     #[test]
-    fn a_module_that_only_keeps_items_is_lawful_and_so_is_the_list_of_them() {
+    fn plain_item_module_obeys_vnode_and_listing_laws() {
         check_laws::<Kept<false>>(&(), drawn);
         check_listing_laws::<Kept<false>>(&(), drawn, |_| EveryItem);
     }

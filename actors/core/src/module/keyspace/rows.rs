@@ -23,7 +23,7 @@ impl Row {
     }
 }
 
-/// See the module documentation.
+/// The row cache of one keyspace.
 #[derive(Default)]
 pub(super) struct Rows {
     /// Indexed by the checksum of the key, because every changed row is looked up here and integers are the fastest to

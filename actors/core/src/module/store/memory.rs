@@ -11,7 +11,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
 
 type Map = BTreeMap<Bytes, Bytes>;
 
-/// See the module documentation. Clones share the data, so a clone can outlive the simulated node whose disk it is.
+/// A store in memory. Clones share the data, so a clone can outlive the simulated node whose disk it is.
 #[derive(Clone, Default)]
 pub struct MemoryStore(Arc<Mutex<Inner>>);
 
@@ -118,7 +118,7 @@ impl Store for MemoryStore {
             Some(Some((_, cell))) => cell.clone(),
             _ => Arc::default(),
         };
-        Ok(OpenTree { slot: TreeSlot(position as u32), tree: Arc::new(Live(cell)) })
+        Ok(OpenTree { slot: TreeSlot(position as u32), tree: Arc::new(LiveTree(cell)) })
     }
 
     fn keyspaces(&self) -> Result<Vec<KeyspaceId>, StoreError> {
@@ -159,9 +159,9 @@ impl Store for MemoryStore {
     }
 }
 
-struct Live(Arc<Cell>);
+struct LiveTree(Arc<Cell>);
 
-impl Tree for Live {
+impl Tree for LiveTree {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
         Ok(self.0.read().get(key).cloned())
     }
@@ -172,13 +172,13 @@ impl Tree for Live {
     }
 
     fn snapshot(&self) -> Arc<dyn Tree> {
-        Arc::new(Frozen(self.0.read()))
+        Arc::new(SnapshotTree(self.0.read()))
     }
 }
 
-struct Frozen(Arc<Map>);
+struct SnapshotTree(Arc<Map>);
 
-impl Tree for Frozen {
+impl Tree for SnapshotTree {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
         Ok(self.0.get(key).cloned())
     }

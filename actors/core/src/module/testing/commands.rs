@@ -22,7 +22,7 @@ const CASES: u64 = 60;
 const STEPS: u64 = 40;
 /// How many commands items are watched for, twice, to see whether they grow without end.
 const GROWING_STEPS: u64 = 1000;
-/// No item of this size is called large.
+/// Items up to this size pass the check for unbounded growth.
 const SMALL_BYTES: usize = 1024;
 /// The laws of items are checked with so many records.
 const RECORDS_MAX: usize = 500;
@@ -141,11 +141,12 @@ impl<M: ItemModule> Commands<M> {
         if holds { Ok(()) } else { Err(Violation { law, seed: self.seed, seen: format!("{seen:?}") }) }
     }
 
-    /// Runs a command at some replica, and lets another one hear of it or not.
+    /// Runs a command at a random replica, and sometimes replicates its writes to another.
     fn step(&mut self, command: ItemsCommand<M::Item>) -> Result<(), Violation> {
         let place = self.draw.below(REPLICAS.into()) as usize;
         let pause_ms = self.draw.below(2000);
         let hears = self.draw.below(2 * u64::from(REPLICAS)) as usize;
+
         let replica = &mut self.replicas[place];
         let mut outcomes = Vec::new();
         for harness in replica.iter_mut() {
@@ -158,7 +159,9 @@ impl<M: ItemModule> Commands<M> {
             outcomes
                 .push((reply.map_err(|error| error.to_string()), std::mem::take(&mut harness.replicated)));
         }
-        let (one, other) = (outcomes.remove(0), outcomes.remove(0));
+
+        let one = outcomes.remove(0);
+        let other = outcomes.remove(0);
         if let Err(why) = &one.0 {
             self.require(false, "a command does not fail: what it refuses is a reply", (&command, why))?;
         }
@@ -168,6 +171,7 @@ impl<M: ItemModule> Commands<M> {
              random numbers or unordered maps of its own",
             (&command, &one, &other),
         )?;
+
         let replica = &mut self.replicas[place];
         if let Some(again) = OfItems::<M>::again(&command) {
             let before = replica[0].fold();
@@ -183,6 +187,7 @@ impl<M: ItemModule> Commands<M> {
                 (&command, &before, &after),
             )?;
         }
+
         if let Some(hearer) = self.replicas.get_mut(hears).filter(|_| hears != place) {
             for harness in hearer {
                 one.1.iter().cloned().for_each(|record| _ = harness.merge(record));

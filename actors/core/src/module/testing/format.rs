@@ -36,6 +36,7 @@ fn compare<I: ItemFields>(known: &str) -> Result<(), String> {
             line.split_once(':').map(|(name, kind)| (name.trim(), kind.trim())).unwrap_or((line.trim(), ""))
         })
         .collect();
+
     let fields = I::format();
     let is_place = |kind: &str| kind.starts_with("key ") || kind.starts_with("id ");
     let places = |fields: &[(&str, &str)]| -> Vec<String> {
@@ -46,6 +47,7 @@ fn compare<I: ItemFields>(known: &str) -> Result<(), String> {
             .collect()
     };
     let now: Vec<(&str, &str)> = fields.iter().map(|(name, kind)| (*name, kind.as_str())).collect();
+
     for (name, kind) in &now {
         match known.iter().find(|(other, _)| other == name) {
             None => return Err(format!("a new field: add the line `{name}: {kind}`")),
@@ -58,6 +60,7 @@ fn compare<I: ItemFields>(known: &str) -> Result<(), String> {
             Some(_) => {}
         }
     }
+
     if places(&known) != places(&now) {
         return Err("the key and the ids of an item can never change: make another item for that".to_owned());
     }

@@ -73,8 +73,8 @@ impl Host for TestHost {
     }
 }
 
-/// Panics with what hindered the test.
-fn sound<T>(result: Result<T, impl Display>) -> T {
+/// Returns the value, or panics with the error's message.
+fn or_panic<T>(result: Result<T, impl Display>) -> T {
     result.unwrap_or_else(|error| panic!("{error}"))
 }
 
@@ -82,10 +82,10 @@ impl<V: Vnode> TestHarness<V> {
     /// An empty vnode of partition 0. `replica` tells the vnodes of one test apart.
     pub fn new(config: V::Config, replica: u8) -> Self {
         let store = MemoryStore::new();
-        let (keyspace, host) = Keyspace::new(sound(store.open(&KeyspaceId::Node)));
+        let (keyspace, host) = Keyspace::new(or_panic(store.open(&KeyspaceId::Node)));
         host.listen(told::groups::<V>());
         Self {
-            vnode: sound(V::init(Partition(0), &config, keyspace)),
+            vnode: or_panic(V::init(Partition(0), &config, keyspace)),
             keyspace: host,
             store,
             host: TestHost {
@@ -105,14 +105,14 @@ impl<V: Vnode> TestHarness<V> {
     /// Commits what a turn has written.
     pub fn end_turn(&mut self) {
         let mut sealed = self.keyspace.seal();
-        sound(self.reported.add::<V>(sealed.changes, &self.keyspace.snapshot()));
-        sound(self.store.commit(&mut sealed.writes));
+        or_panic(self.reported.add::<V>(sealed.changes, &self.keyspace.snapshot()));
+        or_panic(self.store.commit(&mut sealed.writes));
         self.keyspace.committed(sealed.sequence);
     }
 
     /// Merges an item from another replica.
     pub fn merge(&mut self, item: V::Item) -> Merged {
-        let merged = sound(self.vnode.merge(item));
+        let merged = or_panic(self.vnode.merge(item));
         self.end_turn();
         merged
     }
@@ -158,14 +158,14 @@ impl<V: Vnode> TestHarness<V> {
 
     /// Runs a command that succeeds and replies.
     pub fn run(&mut self, command: V::Command) -> V::Reply {
-        sound(self.try_run(command)).unwrap_or_else(|| panic!("the command has no reply"))
+        or_panic(self.try_run(command)).unwrap_or_else(|| panic!("the command has no reply"))
     }
 
     /// Runs the first turn.
     pub fn start(&mut self) {
         let place = self.place();
         let mut turn = Turn::new(&mut self.host, place);
-        sound(self.vnode.started(&mut turn));
+        or_panic(self.vnode.started(&mut turn));
         let later = turn.finish().later;
         self.take_effects(later);
     }
@@ -179,7 +179,7 @@ impl<V: Vnode> TestHarness<V> {
             }
             if let Some((due, command)) = self.later.remove(at) {
                 self.host.now_ms = self.host.now_ms.max(due);
-                sound(self.try_run(command));
+                or_panic(self.try_run(command));
             }
         }
         self.host.now_ms = end;
@@ -187,20 +187,21 @@ impl<V: Vnode> TestHarness<V> {
 
     /// The items that a fold shows. Checks that the changes that the vnode has reported add up to them.
     pub fn fold(&self) -> Vec<V::Item> {
-        let expected = sound(Told::as_folded::<V>(&self.keyspace.snapshot()));
+        let expected = or_panic(Told::as_folded::<V>(&self.keyspace.snapshot()));
         assert!(
             self.reported == expected,
             "the reported changes differ from the items: {:?}, {expected:?}",
             self.reported
         );
-        let (items, unreadable) = sound(self.fold_damaged());
+        let (items, unreadable) = or_panic(self.fold_damaged());
         assert_eq!(unreadable, 0, "rows that cannot be read");
         items
     }
 
     /// The items that a fold shows where rows may be damaged, and how many rows it skipped.
     pub fn fold_damaged(&self) -> Result<(Vec<V::Item>, u64), V::Error> {
-        let (snapshot, mut items) = (self.keyspace.snapshot(), Vec::new());
+        let snapshot = self.keyspace.snapshot();
+        let mut items = Vec::new();
         V::fold(&snapshot, &KeyRange::all(), &mut |item| {
             items.push(item);
             Flow::Continue(())
@@ -211,7 +212,7 @@ impl<V: Vnode> TestHarness<V> {
     /// The keys of all rows in the store, of any kind.
     pub fn rows(&self) -> Vec<Vec<u8>> {
         let mut rows = Vec::new();
-        sound(self.keyspace.snapshot().scan(&KeyRange::all(), Direction::Ascending, &mut |key, _| {
+        or_panic(self.keyspace.snapshot().scan(&KeyRange::all(), Direction::Ascending, &mut |key, _| {
             rows.push(key.to_vec());
             Flow::Continue(())
         }));

@@ -1,7 +1,7 @@
 //! Tests of a module's listings. The rule is that a listing must not depend on how it is divided into pages or over
 //! vnodes.
 
-use super::{Case, Checked, Draw, Violation, report};
+use super::{Case, CheckResult, Draw, Violation, report};
 use crate::ids::Partition;
 use crate::limits::STORE_KEY_BYTES_MAX;
 use crate::module::keyspace::Snapshot;
@@ -44,7 +44,7 @@ pub fn find_listing_violation<V: Vnode>(
 }
 
 impl<V: Vnode> Case<'_, V> {
-    fn check_listing(&self, question: &V::Question, draw: &mut Draw) -> Checked {
+    fn check_listing(&self, question: &V::Question, draw: &mut Draw) -> CheckResult {
         let bytes = self.ok(codec::encode(question), "a question can be encoded")?;
         let back: V::Question = self.ok(codec::decode(&bytes), "an encoded question decodes")?;
         self.require(back == *question, "a question decodes to what was encoded", (question, &back))?;
@@ -78,7 +78,7 @@ impl<V: Vnode> Case<'_, V> {
         question: &V::Question,
         snapshot: &Snapshot,
         whole: &[RowOf<V>],
-    ) -> Checked {
+    ) -> CheckResult {
         let mut apart = Vec::new();
         for steps in 0..8 {
             let filter = KeyPartitions::one(steps);
@@ -98,7 +98,7 @@ impl<V: Vnode> Case<'_, V> {
         question: &V::Question,
         draw: &mut Draw,
         whole: &[RowOf<V>],
-    ) -> Checked {
+    ) -> CheckResult {
         let side = draw.below(20) as usize;
         let here = |item: &&V::Item| {
             KeyHash::of(V::SERVICE, item.routing_key()).0.get(side).is_some_and(|byte| byte % 2 == 0)

@@ -34,7 +34,8 @@ impl Told {
         range: &KeyRange,
         join: fn(u64, u64) -> u64,
     ) -> Result<(), V::Error> {
-        let (groups, mut scratch) = (groups::<V>(), Vec::new());
+        let groups = groups::<V>();
+        let mut scratch = Vec::new();
         V::fold(snapshot, range, &mut |item: V::Item| {
             let key = item.key();
             if let Ok(Fingerprint(print)) = groups.prints().of(&item, &mut scratch) {

@@ -171,10 +171,10 @@ fn trees_that_differ_over_equal_items_twice_are_invalidated() {
     assert_eq!(schedule.ended(0, pair, &Ending::TreesDiffer), Consequence::Doubt);
 }
 
-/// Under constant writes every first look ends like this. If each pair waited for its second look, it would delay all
+/// Under constant writes every first pass ends like this. If each pair waited for its second pass, it would delay all
 /// others by a second.
 #[test]
-fn between_two_looks_at_a_pair_others_have_their_turn_and_the_second_knows_the_first() {
+fn other_pairs_run_between_the_two_passes_of_a_pair() {
     let mut schedule = Schedule::default();
     let (mut now_ms, mut looked) = (0, BTreeMap::<Pair, Vec<(u64, bool)>>::new());
     while now_ms < 10_000 {
@@ -237,7 +237,7 @@ fn surroundings(q: u32, work: impl FnOnce(&Surroundings<'_>)) {
 }
 
 #[test]
-fn the_pairs_with_one_node_are_looked_at_together_and_an_exchange_follows_where_they_are_not_equal() {
+fn roots_are_compared_per_node_and_unequal_pairs_get_an_exchange() {
     surroundings(64, |around| {
         let mut schedule = Schedule::default();
         let Decisions { surveys: root_comparisons, starts } = schedule.decide(0, around);
@@ -390,7 +390,7 @@ fn a_pair_that_was_taken_along_and_is_not_equal_is_compared_at_once() {
 }
 
 #[test]
-fn a_pair_that_was_given_up_holds_up_no_root_comparison_until_an_exchange_has_ended_in_peace() {
+fn failed_pair_skips_root_comparisons_until_an_exchange_succeeds() {
     surroundings(64, |around| {
         let mut schedule = Schedule::default();
         let root_comparison = schedule.decide(0, around).surveys.remove(0);

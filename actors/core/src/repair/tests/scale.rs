@@ -25,7 +25,7 @@ fn tree_of(numbers: impl Iterator<Item = u64>) -> Tree {
     tree
 }
 
-/// The result of a first look, and the size of all messages between the nodes.
+/// The result of a first pass, and the size of all messages between the nodes.
 fn compare(mine: &Tree, theirs: &Tree) -> (Ending, usize) {
     let mut exchange = Exchange::new(Partition(1), prints(), 1000, None);
     let (mut now_ms, mut bytes, mut events) = (0, 0, vec![Event::Tick]);
@@ -58,7 +58,7 @@ fn compare(mine: &Tree, theirs: &Tree) -> (Ending, usize) {
 }
 
 #[test]
-fn two_equal_trees_of_a_million_items_are_compared_in_few_bytes_and_without_a_scan() {
+fn large_equal_trees_compare_in_few_bytes_without_a_scan() {
     let (mine, mut theirs) = (tree_of(0..ITEMS), tree_of((0..ITEMS).rev()));
     let (ended, bytes) = compare(&mine, &theirs);
     assert_eq!(ended, Ending::Equal);
@@ -77,7 +77,7 @@ fn two_equal_trees_of_a_million_items_are_compared_in_few_bytes_and_without_a_sc
 }
 
 #[test]
-fn a_page_ends_where_it_has_gone_through_enough_and_the_next_goes_on_there() {
+fn page_ends_at_the_scan_limit_and_the_next_resumes_there() {
     let mut replica = Replica::new(Partition(3));
     let (group, within, _) = names(ENTRIES_VISITED_MAX + 500);
     for name in &within {

@@ -107,7 +107,7 @@ fn a_replacement_takes_a_share_over_as_it_is_however_uneven() {
 }
 
 #[test]
-fn a_replacement_whose_join_was_cleared_is_a_member_all_the_same_and_a_valid_one_with_nothing_will_do() {
+fn replacement_may_have_a_cleared_join_or_be_an_empty_member() {
     let mut state = three_and_two();
     state.clear_staging();
     state.stage_replace(id(1), id(3), id(0)).unwrap();
@@ -165,7 +165,7 @@ fn a_location_of_one_of_the_two_asks_for_no_claim_and_anothers_does() {
 }
 
 #[test]
-fn a_forced_replacement_holds_at_once_what_the_lost_one_held_and_has_nothing_of_it() {
+fn forced_replacement_takes_partitions_at_once_without_data() {
     let mut state = three_and_two();
     let had = held(&state, 2);
     state.staging.changes.remove(&(id(4), ChangeKind::Join));
@@ -338,7 +338,7 @@ fn partitions_that_two_claimants_assigned_to_removed_members_are_reclaimed_after
 
 /// A removed member holds a partition whose target is a member.
 #[test]
-fn what_was_left_to_a_removed_member_is_its_owners_once_all_have_seen_it() {
+fn partitions_of_removed_member_move_once_all_have_seen_the_state() {
     let mut state = three_and_two();
     committed(&mut state, id(0));
     settle(&mut state);
@@ -366,7 +366,7 @@ fn what_was_left_to_a_removed_member_is_its_owners_once_all_have_seen_it() {
 
 /// Both sides replace the same node, by two different nodes. One of them will be the holder.
 #[test]
-fn one_node_that_is_replaced_by_two_ends_with_the_one_that_has_its_data() {
+fn of_two_replacements_the_one_with_data_wins() {
     let mut one = three_and_two();
     one.staging.changes.clear();
     let mut other = one.clone();
@@ -471,7 +471,7 @@ fn a_plan_refuses_what_has_become_impossible_since_it_was_staged() {
 }
 
 #[test]
-fn a_plan_is_another_when_somebody_else_takes_the_place_or_what_is_forced_has_changed() {
+fn plan_changes_with_the_replacement_or_forced_partitions() {
     let digest = |change: &dyn Fn(&mut ClusterState)| {
         let mut state = three_and_two();
         state.staging.changes.clear();

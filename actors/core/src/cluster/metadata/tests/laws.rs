@@ -285,7 +285,7 @@ fn a_removal_takes_what_it_saw_and_leaves_what_was_written_meanwhile() {
 }
 
 #[test]
-fn of_writes_at_once_the_later_is_used_and_a_write_after_both_replaces_both() {
+fn later_concurrent_write_is_used_and_next_write_replaces_both() {
     let (mut one, mut other, settings) = (fresh(), fresh(), name("settings"));
     one.put(&settings, "k", b"1".to_vec(), at(&fresh(), 0, 9)).unwrap();
     other.put(&settings, "k", b"2".to_vec(), at(&fresh(), 1, 5)).unwrap();

@@ -13,7 +13,7 @@ fn meet(all: &mut [Metadata], members: &[NodeId]) {
 }
 
 #[test]
-fn an_entry_is_ready_when_every_member_has_it_and_used_when_somebody_says_so() {
+fn entry_is_ready_once_everywhere_and_used_once_activated() {
     let (types, members) = (name("bucket-types"), [node(0), node(1), node(2)]);
     let mut all = vec![fresh(); 2];
     let life = at(&all[0], 0, 1);

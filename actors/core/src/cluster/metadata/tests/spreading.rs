@@ -82,7 +82,7 @@ impl Cluster {
         }
     }
 
-    fn look(&mut self, number: usize) {
+    fn reconcile(&mut self, number: usize) {
         let members = self.members();
         let machine = &mut self.machines[number];
         machine.metadata.note_ready(&members);
@@ -103,7 +103,7 @@ impl Cluster {
                 self.carry_out(to, effects);
             }
             for number in 0..self.machines.len() {
-                self.look(number);
+                self.reconcile(number);
                 let peers: Vec<_> = self.members().into_iter().filter(|peer| *peer != node(number)).collect();
                 let shared = self.machines[number].shared();
                 let peers = Peers { available: &peers, down: &[] };
