@@ -109,7 +109,8 @@ pub async fn read(
 
 /// Merges encoded items into all their replicas. Doing that twice does no harm.
 pub async fn restore(node: &NodeCore, service_name: &str, items: Vec<Bytes>) -> Result<(), BackupError> {
-    let (service, size) = (service(node, service_name).map_err(BackupError::Wrong)?, node.ring.load().size());
+    let service = service(node, service_name).map_err(BackupError::Wrong)?;
+    let size = node.ring.load().size();
     let replicas = node.quorum.n_val;
     let sorted = node.spawner.on_pool_in_turn(move || {
         let mut by_replica: BTreeMap<Partition, Vec<u8>> = BTreeMap::new();
@@ -164,7 +165,8 @@ pub(crate) fn answer(node: &Arc<NodeCore>) {
 }
 
 async fn carry_out(node: Arc<NodeCore>, question: Question) -> Result<Page, String> {
-    let (service, partition) = (service(&node, &question.service)?, question.partition);
+    let service = service(&node, &question.service)?;
+    let partition = question.partition;
     match question.task {
         Task::Read { from, size } => {
             let (PageSize::AtMost(bytes) | PageSize::About(bytes)) = size;
@@ -202,9 +204,12 @@ pub(crate) fn read_here<V: Vnode>(
     from: &[u8],
     size: (usize, bool),
 ) -> Result<Page, String> {
-    let (before, mut page) = (standing::<V>(node, partition)?, Page::default());
+    let (bytes_max, needs_first) = size;
+    let before = standing::<V>(node, partition)?;
+
+    let mut page = Page::default();
     read_partition(node, V::SERVICE, partition, |snapshot| {
-        let read = catch_unwind(AssertUnwindSafe(|| fold::<V>(snapshot, from, size)));
+        let read = catch_unwind(AssertUnwindSafe(|| fold::<V>(snapshot, from, bytes_max, needs_first)));
         page = read.unwrap_or_else(|_| Err("the module has panicked".to_owned())).map_err(|why| {
             format!("node {} cannot read partition {} of {}: {why}", node.name, partition.0, V::SERVICE)
         })?;
@@ -218,13 +223,17 @@ pub(crate) fn read_here<V: Vnode>(
 fn fold<V: Vnode>(
     snapshot: &Snapshot,
     from: &[u8],
-    (bytes_max, needs_first): (usize, bool),
+    bytes_max: usize,
+    needs_first: bool,
 ) -> Result<Page, String> {
     let start =
         if from.is_empty() { Bound::Unbounded } else { Bound::Included(Bytes::copy_from_slice(from)) };
-    let (mut rows, mut next, mut is_whole) = (Vec::new(), None, true);
+    let mut rows = Vec::new();
+    let mut next = None;
+    let mut is_whole = true;
     let mut add = |item: V::Item| {
-        let (key, is_forced) = (item.key(), rows.is_empty() && needs_first);
+        let key = item.key();
+        let is_forced = rows.is_empty() && needs_first;
         if !is_forced && rows.len() + item.bytes_about() >= bytes_max {
             next = Some(key.into());
             return Flow::Break(());

@@ -45,9 +45,9 @@ const WRITE_WITHIN: Duration = Duration::from_secs(2);
 /// second after it was paused.
 const WRITE_TRIES: usize = 4;
 const WRITE_PAUSE: Duration = Duration::from_millis(300);
-/// The pause before jobs that are still overdue are looked at again.
-const LOOK_AGAIN_MS: u64 = 1000;
-/// The longest wait for a job without a look at the clock, which may have been set.
+/// The pause before jobs that are still overdue are scanned again.
+const RESCAN_AFTER_MS: u64 = 1000;
+/// The longest wait for a job before the clock is read again, because it may have been set.
 const SLEEP_MAX: Duration = Duration::from_secs(10);
 /// The most reads before a command.
 const READS_MAX: usize = 4;
@@ -135,26 +135,26 @@ impl<V: Vnode> Reachable for ServiceCore<V> {
     }
 }
 
-/// Begins each look when it is due. While it waits, it does not keep the service alive.
+/// Begins each scan when it is due. While it waits, it does not keep the service alive.
 async fn run<V: Vnode>(service: Arc<ServiceCore<V>>) {
-    let (changed, attempts) =
-        (service.due_jobs.changed.clone(), Arc::new(Semaphore::new(ATTEMPTS_IN_FLIGHT_MAX)));
+    let changed = service.due_jobs.changed.clone();
+    let attempts = Arc::new(Semaphore::new(ATTEMPTS_IN_FLIGHT_MAX));
     let turns: Arc<[_]> = (0..TIMER_TURNS).map(|_| Arc::new(Semaphore::new(1))).collect();
     let weak = Arc::downgrade(&service);
     drop(service);
 
     while let Some(service) = weak.upgrade().filter(|service| !service.node.is_stopping()) {
         let now_ms = service.node.clock.wall_ms();
-        let (looks, next_ms) = service.due_jobs.begin(now_ms);
-        for (partition, duty, from_ms) in looks {
-            let look = Look {
+        let (scans, next_ms) = service.due_jobs.begin(now_ms);
+        for (partition, duty, from_ms) in scans {
+            let job_scan = JobScan {
                 service: Service::new(service.clone()),
                 attempts: attempts.clone(),
                 turns: turns.clone(),
                 partition,
                 duty,
             };
-            actix_rt::spawn(look.run(from_ms));
+            actix_rt::spawn(job_scan.run(from_ms));
         }
         drop(service);
 
@@ -165,8 +165,8 @@ async fn run<V: Vnode>(service: Arc<ServiceCore<V>>) {
     }
 }
 
-/// One look at the jobs of a partition.
-struct Look<V: Vnode> {
+/// One scan for the due jobs of a partition.
+struct JobScan<V: Vnode> {
     service: Service<V>,
     attempts: Arc<Semaphore>,
     /// The timers of a key run one after the other, because they use the same data. Some keys share a turn.
@@ -175,29 +175,32 @@ struct Look<V: Vnode> {
     duty: Duty,
 }
 
-impl<V: Vnode> Look<V> {
+impl<V: Vnode> JobScan<V> {
     async fn run(self, from_ms: u64) {
         let core = self.service.core();
         let (next_ms, pause_ms) = self.take_up(from_ms).await.unwrap_or_else(|why| {
             tracing::warn!(service = V::SERVICE, partition = self.partition.0, why, "cannot read the timers");
-            (from_ms, LOOK_AGAIN_MS)
+            (from_ms, RESCAN_AFTER_MS)
         });
         let not_before_ms = if pause_ms == 0 { 0 } else { core.node.clock.wall_ms() + pause_ms };
-        core.due_jobs.end((self.partition, self.duty), next_ms, not_before_ms);
+        core.due_jobs.end(self.partition, self.duty, next_ms, not_before_ms);
     }
 
-    /// Takes up the jobs that are due. Returns the time from which the next look has to read, and the pause before it.
+    /// Starts the jobs that are due. Returns the time from which the next scan has to read, and the pause before it.
     async fn take_up(&self, from_ms: u64) -> Result<(u64, u64), String> {
-        let (node, partition) = (&self.service.core().node, self.partition);
+        let node = &self.service.core().node;
+        let partition = self.partition;
         let until_ms = node.clock.wall_ms().saturating_sub(self.duty.delay_ms());
-        let (mut range, mut overdue_ms) = (outbox::due_from(from_ms), None);
+        let mut range = outbox::due_from(from_ms);
+        let mut overdue_ms = None;
 
         loop {
             let view = node.ring.load_full();
             if node.is_stopping() || view.state().holder(partition) != Some(node.id) {
                 return Ok((u64::MAX, 0));
             }
-            let (reader, part) = (node.clone(), range.clone());
+            let reader = node.clone();
+            let part = range.clone();
             let page = node
                 .spawner
                 .on_pool_in_turn(move || read_due(&reader, V::SERVICE, partition, &part, until_ms));
@@ -215,7 +218,9 @@ impl<V: Vnode> Look<V> {
             overdue_ms = overdue_ms.or(first_ms.filter(|_| self.duty == Duty::Standby));
             match rows.last().filter(|_| next_ms <= until_ms) {
                 Some(last) => range.start = Bound::Excluded(last.clone()),
-                None => return Ok(overdue_ms.map_or((next_ms, 0), |overdue_ms| (overdue_ms, LOOK_AGAIN_MS))),
+                None => {
+                    return Ok(overdue_ms.map_or((next_ms, 0), |overdue_ms| (overdue_ms, RESCAN_AFTER_MS)));
+                }
             }
         }
     }
@@ -230,9 +235,11 @@ impl<V: Vnode> Look<V> {
             return;
         };
         let core = self.service.core();
-        let (request, claimed_ms) = (by_majority(&self.service, &name), core.node.clock.wall_ms());
+        let request = by_majority(&self.service, &name);
+        let claimed_ms = core.node.clock.wall_ms();
 
-        let (claim, mut objections) = (JobCommand::Claim(name.clone(), claimed_ms), Objections::default());
+        let claim = JobCommand::Claim(name.clone(), claimed_ms);
+        let mut objections = Objections::default();
         let Ok(written) = request.run_checked(outbox.command(claim), &mut objections).await else { return };
         if written.verdict == Verdict::Unknown || objections.declined.is_some() {
             let release = release(self.service.clone(), name, claimed_ms);
@@ -287,7 +294,8 @@ fn read_due(
     range: &KeyRange,
     until_ms: u64,
 ) -> Result<(Vec<Bytes>, u64), String> {
-    let (mut rows, mut next_ms) = (Vec::new(), u64::MAX);
+    let mut rows = Vec::new();
+    let mut next_ms = u64::MAX;
     let mut add = |row: &[u8], _: &[u8]| {
         let due_ms = outbox::due_ms_of(row).unwrap_or(u64::MAX);
         if due_ms > until_ms || rows.len() == PAGE_ROWS_MAX {

@@ -43,7 +43,7 @@ use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
 
 /// How often the actor checks which comparisons are due.
-const LOOK_INTERVAL: Duration = Duration::from_millis(500);
+const RECONCILE_INTERVAL: Duration = Duration::from_millis(500);
 /// How long the actor skips the full check while nothing is due and none of the known conditions has changed. Slightly
 /// less than a multiple of the check interval. There must be a limit, because the end of some obstacles is not
 /// announced.
@@ -59,7 +59,7 @@ const BUILD_PAUSE: Duration = Duration::from_secs(30);
 /// Pause after a vnode could not be started, or its items could not be read.
 const FAILED_BUILD_PAUSE: Duration = Duration::from_secs(5);
 
-/// See the module's head.
+/// The actor that builds the hash trees of a service and compares its replicas.
 pub(crate) struct AntiEntropy<V: Vnode> {
     service: Arc<ServiceCore<V>>,
     schedule: Schedule,
@@ -103,17 +103,25 @@ struct Builds {
 }
 
 /// The first message to the actor, which makes it check at once.
-struct Look;
+struct Reconcile;
 
 impl<V: Vnode> AntiEntropy<V> {
     /// Starts the actor on the calling thread, which must be an actix thread.
     pub(crate) fn start(service: Arc<ServiceCore<V>>) {
         let (schedule, builds) = Default::default();
-        let (building, held, counted, resting) = (None, None, None, None);
-        let actor = Self { service, schedule, building, builds, next_soon: false, held, counted, resting };
+        let actor = Self {
+            service,
+            schedule,
+            building: None,
+            builds,
+            next_soon: false,
+            held: None,
+            counted: None,
+            resting: None,
+        };
         let permits = Permits::new(1);
         Self::create(|ctx| {
-            Postbox::new(ctx.address(), permits).post_control(Look);
+            Postbox::new(ctx.address(), permits).post_control(Reconcile);
             actor
         });
     }
@@ -133,22 +141,26 @@ impl<V: Vnode> AntiEntropy<V> {
         }
     }
 
-    fn look(&mut self, ctx: &mut Context<Self>) {
+    /// Starts the builds and comparisons that are due, and updates the status.
+    fn reconcile(&mut self, ctx: &mut Context<Self>) {
         let node = self.service.node.clone();
         if node.is_stopping() && node.started.load().is_none() {
             return ctx.stop();
         }
+
         let view = node.ring.load_full();
         // No vnode can be started before all shards run, and a vnode whose start fails loses the trees that it had
         // stored.
         let serves = node.spawner.complete() && !node.is_stopping() && !node.is_outside();
-        let (settings, trees) = (node.repair.settings(), self.service.trees.changes());
+        let settings = node.repair.settings();
+        let trees = self.service.trees.changes();
         let failures = node.completeness.failures.load(Ordering::SeqCst);
         let around = Circumstances { view: view.clone(), trees, failures, settings, serves };
         let now_ms = self.now_ms();
         if self.resting.as_ref().is_some_and(|(until_ms, as_of)| now_ms < *until_ms && *as_of == around) {
             return node.repair.grow_older(V::SERVICE, self.schedule.oldest_ms(now_ms));
         }
+
         let held = self.held(view.state());
         if self.service.catching_up.load().failures != failures {
             // All partitions, because one that is on its way here may lack a write, too.
@@ -156,6 +168,7 @@ impl<V: Vnode> AntiEntropy<V> {
             self.schedule.compare_anew(&partitions);
             self.service.catching_up.store(Arc::new(CatchingUp { failures, partitions }));
         }
+
         if serves && view.state().was_ever_shared() {
             if node.repair.settings().compares() {
                 self.build_next(&held, ctx);
@@ -165,6 +178,7 @@ impl<V: Vnode> AntiEntropy<V> {
             self.verify(&held);
             self.note_refilled(view.state());
         }
+
         self.show(&held);
         let rest_ms = self.now_ms().saturating_add(milliseconds(REST_MAX));
         let due_ms = self.schedule.due_ms(milliseconds(settings.interval)).unwrap_or(rest_ms);
@@ -214,11 +228,11 @@ impl<V: Vnode> AntiEntropy<V> {
 
         let Decisions { surveys: root_comparisons, starts } = self.schedule.decide(self.now_ms(), &around);
         for root_comparison in root_comparisons {
-            let look = comparing_roots::look(self.service.clone(), root_comparison);
-            let looked = look
-                .into_actor(self)
-                .map(|(root_comparison, sights), actor, ctx| actor.looked(&root_comparison, sights, ctx));
-            ctx.spawn(looked);
+            let comparison = comparing_roots::run(self.service.clone(), root_comparison);
+            let ended = comparison.into_actor(self).map(|(root_comparison, sights), actor, ctx| {
+                actor.on_roots_compared(&root_comparison, sights, ctx)
+            });
+            ctx.spawn(ended);
         }
         for start in starts {
             let (pair, partner) = (start.pair, start.partner);
@@ -236,7 +250,8 @@ impl<V: Vnode> AntiEntropy<V> {
         if open.is_empty() {
             return;
         }
-        let (size, n) = (node.ring.load().size(), node.quorum.n_val);
+        let size = node.ring.load().size();
+        let n = node.quorum.n_val;
         open.retain(|partition| !held.contains(partition) || self.schedule.is_verified(size, n, *partition));
         if node.unverified.compared(V::SERVICE, &open) {
             node.note_verified();
@@ -255,7 +270,7 @@ impl<V: Vnode> AntiEntropy<V> {
     }
 
     /// Processes the result of a root comparison.
-    fn looked(
+    fn on_roots_compared(
         &mut self,
         root_comparison: &RootComparison,
         sights: Option<Vec<Sight>>,
@@ -266,7 +281,7 @@ impl<V: Vnode> AntiEntropy<V> {
         {
             self.note(pair, root_comparison.partner, &ending);
         }
-        self.look_soon(ctx);
+        self.reconcile_soon(ctx);
     }
 
     /// Updates the status for operators.
@@ -277,18 +292,19 @@ impl<V: Vnode> AntiEntropy<V> {
         });
     }
 
-    fn look_soon(&mut self, ctx: &mut Context<Self>) {
+    fn reconcile_soon(&mut self, ctx: &mut Context<Self>) {
         self.resting = None;
         if !std::mem::replace(&mut self.next_soon, true) {
             ctx.run_later(NEXT_AFTER, |actor, ctx| {
                 actor.next_soon = false;
-                actor.look(ctx);
+                actor.reconcile(ctx);
             });
         }
     }
 
     fn ended(&mut self, pair: Pair, partner: NodeId, ending: &Ending, ctx: &mut Context<Self>) {
-        let (node, now_ms) = (self.service.node.clone(), self.now_ms());
+        let node = self.service.node.clone();
+        let now_ms = self.now_ms();
         let consequence = self.schedule.ended(now_ms, pair, ending);
         self.note(pair, partner, ending);
         if let Ending::Repaired { repaired: Repaired { sent, fetched }, .. } = ending {
@@ -301,7 +317,7 @@ impl<V: Vnode> AntiEntropy<V> {
                 "two replicas differed; repairing them"
             );
         }
-        self.look_soon(ctx);
+        self.reconcile_soon(ctx);
         if consequence == Consequence::Doubt {
             tracing::warn!(
                 service = V::SERVICE,
@@ -329,6 +345,7 @@ impl<V: Vnode> AntiEntropy<V> {
         if self.building.is_some() {
             return;
         }
+
         let rebuild_ms = milliseconds(self.service.node.repair.settings().rebuild_interval);
         let mut due = None;
         for partition in held {
@@ -346,15 +363,17 @@ impl<V: Vnode> AntiEntropy<V> {
             }
         }
         let Some((partition, standing)) = due else { return };
+
         self.building = Some(partition);
         let built = build(self.service.clone(), partition, standing.is_some());
+
         let ended = built.into_actor(self).map(move |outcome, actor, ctx| {
             (actor.building, actor.resting) = (None, None);
             let now_ms = actor.now_ms();
             let pause = match &outcome {
                 Ok(true) => BUILD_PAUSE,
                 // The vnode reports in a moment whether it has trees.
-                Ok(false) => LOOK_INTERVAL,
+                Ok(false) => RECONCILE_INTERVAL,
                 Err(_) => FAILED_BUILD_PAUSE,
             };
             if let Some(builds) = actor.builds.get_mut(&partition) {
@@ -363,6 +382,7 @@ impl<V: Vnode> AntiEntropy<V> {
                     builds.due_ms = old_at_ms(now_ms, rebuild_ms, partition);
                 }
             }
+
             match outcome {
                 Ok(true) => actor.service.node.repair.built(V::SERVICE),
                 Ok(false) => {}
@@ -376,7 +396,7 @@ impl<V: Vnode> AntiEntropy<V> {
                     }
                 }
             }
-            actor.look(ctx);
+            actor.reconcile(ctx);
         });
         ctx.spawn(ended);
     }
@@ -407,15 +427,15 @@ impl<V: Vnode> Actor for AntiEntropy<V> {
     type Context = Context<Self>;
 
     fn started(&mut self, ctx: &mut Self::Context) {
-        self.service.node.ticker.clone().each(LOOK_INTERVAL, ctx, Self::look);
+        self.service.node.ticker.clone().each(RECONCILE_INTERVAL, ctx, Self::reconcile);
     }
 }
 
-impl<V: Vnode> Handler<Posted<Look>> for AntiEntropy<V> {
+impl<V: Vnode> Handler<Posted<Reconcile>> for AntiEntropy<V> {
     type Result = ();
 
-    fn handle(&mut self, _: Posted<Look>, ctx: &mut Self::Context) {
-        self.look(ctx);
+    fn handle(&mut self, _: Posted<Reconcile>, ctx: &mut Self::Context) {
+        self.reconcile(ctx);
     }
 }
 
@@ -433,7 +453,8 @@ fn old_at_ms(now_ms: u64, rebuild_ms: u64, partition: Partition) -> u64 {
 /// The fill level, in percent, of the fullest of the queues that requests and repairs share.
 fn pressure<V: Vnode>(service: &ServiceCore<V>) -> u8 {
     let node = &service.node;
-    let (limits, (writes, bytes)) = (node.storage.limits(), node.storage.waiting());
+    let limits = node.storage.limits();
+    let (writes, bytes) = node.storage.waiting();
     let (_, requests) = service.routes.census();
     let parts =
         [(writes, limits.writes_max), (bytes, limits.bytes_max), (requests, node.limits.vnode_in_flight_max)];
@@ -454,6 +475,7 @@ async fn build<V: Vnode>(
             false => Err("the vnode does not start".to_owned()),
         };
     }
+
     let (done, begun) = oneshot::channel();
     let post_task = |task| {
         service.routes.find(partition, |postbox| match postbox {
@@ -463,6 +485,7 @@ async fn build<V: Vnode>(
     };
     post_task(TreeTask::Build(done));
     let (building, snapshot, groups) = begun.await.map_err(|_| "the vnode has ended".to_owned())?;
+
     let mut summing = Summing::new(snapshot, KeyRange::all(), groups);
     loop {
         let step = move || {
@@ -474,6 +497,7 @@ async fn build<V: Vnode>(
             };
             (summing, stepped)
         };
+
         let stepped = service.node.spawner.on_pool_in_turn(step).await;
         let (after, more) = stepped.map_err(|_| "the worker pool is full".to_owned())?;
         summing = after;
@@ -484,6 +508,7 @@ async fn build<V: Vnode>(
             break;
         }
     }
+
     post_task(TreeTask::Built(building, Some(summing.finish())));
     Ok(true)
 }
@@ -496,9 +521,11 @@ async fn exchange<V: Vnode>(service: Arc<ServiceCore<V>>, start: Start) -> Endin
     let begun_ms = now_ms();
     let prints = Fingerprints::new(node.ring.load().state().cluster(), V::SERVICE);
     let mut exchange = Exchange::new(pair.group, prints, node.repair.settings().items_per_second, before);
+
     // The two replicas have only a few open questions each.
     let (sender, mut answers) = mpsc::channel(16);
     let mut event = Event::Tick;
+
     loop {
         let mut wake_at_ms = None;
         // The rate may have been changed since the exchange began.
@@ -508,7 +535,8 @@ async fn exchange<V: Vnode>(service: Arc<ServiceCore<V>>, start: Start) -> Endin
                 Effect::End(ending) => return ending,
                 Effect::WakeAt(at_ms) => wake_at_ms = Some(at_ms),
                 Effect::Ask { side, number, question } => {
-                    let (service, sender) = (service.clone(), sender.clone());
+                    let service = service.clone();
+                    let sender = sender.clone();
                     let group = pair.group;
                     let (partition, at) = match side {
                         Side::Mine => (pair.mine, service.node.id),
@@ -524,10 +552,12 @@ async fn exchange<V: Vnode>(service: Arc<ServiceCore<V>>, start: Start) -> Endin
                 }
             }
         }
+
         if now_ms().saturating_sub(begun_ms) > milliseconds(EXCHANGE_WITHIN) {
             let why = format!("it has not ended within {} s", EXCHANGE_WITHIN.as_secs());
             return Ending::GaveUp { side: Side::Mine, why, repaired: exchange.repaired() };
         }
+
         let wait_ms = wake_at_ms.unwrap_or(begun_ms).saturating_sub(now_ms()).max(1);
         let waited = tokio::time::timeout(Duration::from_millis(wait_ms), answers.recv()).await;
         event = waited.ok().flatten().unwrap_or(Event::Tick);

@@ -51,7 +51,7 @@ use run::Ran;
 use smallvec::SmallVec;
 use std::sync::Arc;
 use std::time::Duration;
-use write::{Declining, Sending, WriteGather};
+use write::{Declining, SendOptions, WriteGather};
 
 /// Time limit for commands whose reply nobody waits for.
 const REPLICATE_WITHIN: Duration = Duration::from_secs(10);
@@ -169,13 +169,12 @@ impl<V: Vnode> Service<V> {
         **self.0.quorum.load()
     }
 
-    /// The preference list of a key, as this node sees the ring: `get_preflist(key, n)` of the talk.
+    /// The preference list of a key, as this node sees the ring.
     pub fn preflist(&self, key: &[u8], n: usize) -> Preflist {
         self.0.node.ring.load().preflist(V::SERVICE, &KeyHash::of(V::SERVICE, key), n)
     }
 
-    /// Sends a command to every entry of a preference list without waiting for replies: `command(preflist, command)` of
-    /// the talk.
+    /// Sends a command to every entry of a preference list without waiting for replies, like riak_core's `command`.
     pub fn command(&self, preflist: &Preflist, command: &V::Command) {
         let deadline = self.0.node.clock.moment() + REPLICATE_WITHIN;
         for entry in preflist {
@@ -183,7 +182,7 @@ impl<V: Vnode> Service<V> {
         }
     }
 
-    /// Sends a command to one entry of a preference list and waits for the reply: `sync_command` of the talk. Changed
+    /// Sends a command to one entry of a preference list and waits for the reply, as riak_core does. Changed
     /// items are not sent to other replicas. After an error, the command may have run or not.
     pub async fn sync_command(
         &self,
@@ -302,7 +301,8 @@ impl<V: Vnode> Keyed<'_, V> {
         if let Some(refusal) = self.service.not_serving() {
             return Ok(Err(ReadFailure::Refused(refusal)));
         }
-        let (mut preflist, mut moves) = (self.preflist(&rules), 0);
+        let mut preflist = self.preflist(&rules);
+        let mut moves = 0;
         loop {
             let quorum = match ReadQuorum::new(rules, &preflist, self.service.0.node.id) {
                 Ok(quorum) => quorum,
@@ -333,8 +333,10 @@ impl<V: Vnode> Keyed<'_, V> {
         deadline: Moment,
         mut has_lost: bool,
     ) -> Option<Preflist> {
-        let (core, node) = (&self.service.0, &self.service.0.node);
+        let core = &self.service.0;
+        let node = &self.service.0.node;
         let nodes = |list: &Preflist| list.iter().map(|entry| entry.node).collect::<SmallVec<[NodeId; 5]>>();
+
         while node.clock.moment() + LOOK_INTERVAL < deadline {
             let next = self.preflist(rules);
             if nodes(&next) != nodes(asked) {
@@ -345,6 +347,7 @@ impl<V: Vnode> Keyed<'_, V> {
             if lost.is_empty() && !has_lost {
                 return None;
             }
+
             let is_back = lost.is_empty();
             has_lost = true;
             node.peers.awaited.note(lost);
@@ -356,9 +359,9 @@ impl<V: Vnode> Keyed<'_, V> {
         None
     }
 
-    fn sending(&self, rules: &Rules, declining: Declining, deadline: Moment) -> Sending {
+    fn sending(&self, rules: &Rules, declining: Declining, deadline: Moment) -> SendOptions {
         let replaced_from = rules.sloppy.then_some((self.hash, rules.n));
-        Sending { declining, deadline, sync: rules.dw > 0, replaced_from }
+        SendOptions { declining, deadline, sync: rules.dw > 0, replaced_from }
     }
 
     fn begin(&self) -> Result<(Rules, Moment), ImpossibleQuorum> {

@@ -25,7 +25,7 @@ use crate::platform::spawner::{Placement, is_shard, start_thread};
 use crate::platform::telemetry::Telemetry;
 use crate::platform::time::{Clock, HybridClock, Moment};
 use bytes::Bytes;
-use committer::Committer;
+use committer::{Committer, LastCommit};
 use queue::Queue;
 use ringwork_core::module::store::{KeyspaceId, OpenTree, Store, StoreError, Write};
 use std::cell::Cell;
@@ -59,7 +59,7 @@ const SHARD_WRITES_MAX: usize = 1024;
 /// Maximum number of bytes of such writes.
 const SHARD_BYTES_MAX: usize = 256 * 1024;
 /// A commit that took longer than this was waiting: for the engine, or for a sync.
-const SHARD_PATIENCE: Duration = Duration::from_millis(10);
+const SLOW_COMMIT: Duration = Duration::from_millis(10);
 /// After such a commit the storage thread does all commits for this many times as long. So a shard waits for at most
 /// this part of its time, however slow the disk is. If only the processor was busy, the pause is short.
 const SHARD_PAUSE_TIMES: u32 = 20;
@@ -145,8 +145,8 @@ impl Shared {
 
     fn run_as_thread(&self) {
         let mut pause = Some(Duration::ZERO);
-        while let Some(patience) = pause {
-            self.queue.wait_within(patience);
+        while let Some(wait_max) = pause {
+            self.queue.wait_within(wait_max);
             pause = self.work();
         }
     }
@@ -159,9 +159,9 @@ impl Shared {
             if !delay.is_zero() && !self.queue.is_empty() {
                 tokio::time::sleep(delay).await;
             }
-            let Some(patience) = self.work() else { return };
+            let Some(wait_max) = self.work() else { return };
             if self.queue.is_empty() {
-                let _ = tokio::time::timeout(patience, wake.notified()).await;
+                let _ = tokio::time::timeout(wait_max, wake.notified()).await;
             }
         }
     }
@@ -183,7 +183,7 @@ impl Shared {
         committer.commit_all(self, entries);
         let ended = committer.now();
         let took = ended.saturating_sub(begun);
-        if took > SHARD_PATIENCE {
+        if took > SLOW_COMMIT {
             *shards_pause_until = ended + (took * SHARD_PAUSE_TIMES).min(SHARD_PAUSE_MAX);
         }
         if committer.needs_sync() && !needed_sync {
@@ -262,9 +262,8 @@ impl Storage {
             mark.check(number)?;
         }
         let as_task = placement == Placement::Here;
-        let clocks = (clock, hybrid);
-        let mut committer =
-            Committer::starting(store, (node, mark), (number, latest_ms), durability, clocks, telemetry);
+        let last = LastCommit { number, latest_ms, mark };
+        let mut committer = Committer::starting(store, node, last, durability, clock, hybrid, telemetry);
         let no_thread = |error| StoreError::Broken(format!("the storage thread cannot be started: {error}"));
         if !as_task {
             committer.sync_on_own_thread().map_err(no_thread)?;
@@ -365,7 +364,8 @@ impl Storage {
         self.0.stopping.store(true, Ordering::Relaxed);
 
         // An idle committer must not end before it has got this last entry, or the stop would count as failed.
-        let ((sender, receiver), shared) = (oneshot::channel(), self.0.clone());
+        let (sender, receiver) = oneshot::channel();
+        let shared = self.0.clone();
         self.submit(Vec::new(), true, move |result| {
             shared.may_end.store(true, Ordering::Relaxed);
             let _ = sender.send(result.map(drop));
@@ -510,7 +510,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_thread_was_going_to_commit_when_it_ended_is_committed_by_the_storage_thread() {
+    fn storage_thread_commits_the_writes_of_an_ended_thread() {
         let (storage, slot) = start(MemoryStore::new(), Durability::Os, Clock::system());
         let (sender, receiver) = std::sync::mpsc::channel();
         let system = actix_rt::System::new();
@@ -662,7 +662,7 @@ mod tests {
             assert_ne!(committed_on(&storage, slot, SHARD_BYTES_MAX + 1, false).await, here, "many bytes");
             assert!(until_here().await);
 
-            takes.store(SHARD_PATIENCE.as_millis() as u64 + 1, Ordering::SeqCst);
+            takes.store(SLOW_COMMIT.as_millis() as u64 + 1, Ordering::SeqCst);
             assert!(until_here().await, "nobody knew");
             takes.store(0, Ordering::SeqCst);
             assert_ne!(
@@ -670,7 +670,7 @@ mod tests {
                 here,
                 "the engine is slow at the moment"
             );
-            let pause = SHARD_PAUSE_TIMES as u64 * (SHARD_PATIENCE.as_millis() as u64 + 1);
+            let pause = SHARD_PAUSE_TIMES as u64 * (SLOW_COMMIT.as_millis() as u64 + 1);
             now.fetch_add(pause - 1, Ordering::SeqCst);
             assert_ne!(
                 committed_on(&storage, slot, 1, false).await,
@@ -704,7 +704,7 @@ mod tests {
     }
 
     #[test]
-    fn after_a_loss_of_power_the_mark_follows_the_store_and_a_kill_later_is_no_damage() {
+    fn mark_follows_the_store_after_power_loss() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("commit-mark");
         let mark = |boot_unchanged| CommitMark::new(NumberFile::open(&path).unwrap(), boot_unchanged);

@@ -156,7 +156,8 @@ impl<A: ActorModule> VnodeHandle<A> {
 
     /// Whether this actor is the key's first replica, for work that only one of them should do.
     pub fn is_first_for(&self, key: &str) -> bool {
-        let (node, partition) = (&self.0.place.service.node, self.0.place.partition);
+        let node = &self.0.place.service.node;
+        let partition = self.0.place.partition;
         let preflist = self.calls().preflist(key.as_bytes(), node.quorum.n_val);
         preflist.first().is_some_and(|first| (first.node, first.partition) == (node.id, partition))
     }

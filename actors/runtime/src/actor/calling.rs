@@ -178,7 +178,9 @@ impl<A: ActorModule> ActorAt<'_, A> {
     /// Makes a call in a task of its own, after the earlier ones for its key.
     fn call_later(&self, head: CallHead) -> Result<(), CallError> {
         let Self { options, within, degraded, .. } = *self;
-        let (node, service, key) = (&self.service.core().node, self.service.clone(), self.key.clone());
+        let node = &self.service.core().node;
+        let service = self.service.clone();
+        let key = self.key.clone();
         let added = node.modules.tells.add(self.hash(), head.body.len());
         let (ticket, earlier) = added.ok_or(CallError::Refused(Refusal::Overloaded))?;
 
@@ -250,7 +252,7 @@ impl<A: ActorModule> ActorAt<'_, A> {
     }
 
     async fn at_all(&self, head: CallHead, deadline: Moment) -> Result<Blob, CallError> {
-        // What not all of them have written is not on enough replicas yet.
+        // An entry that only some of the replicas have written has no quorum yet, so it is written again.
         let (replies, mut items) = self.request(deadline).run_everywhere(command(head)).await?;
         let mut answers = replies.into_iter().map(answer_of).collect::<Result<Vec<_>, _>>()?;
         answers.iter_mut().for_each(|answer| items.append(&mut answer.overtaken));
@@ -271,7 +273,8 @@ impl<A: ActorModule> ActorAt<'_, A> {
 
     async fn at_first(&self, mut head: CallHead, deadline: Moment) -> Result<Blob, CallError> {
         // The replicas that have refused the message, and the last reason.
-        let (mut refusing, mut refusal) = (Vec::new(), still_differing());
+        let mut refusing = Vec::new();
+        let mut refusal = still_differing();
         let mut round = 0;
         while round <= COMPARISONS_MAX && refusing.len() < self.request(deadline).writable()?.len() {
             head.fresh = freshness(&self.service.core().node, round);

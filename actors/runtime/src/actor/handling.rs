@@ -13,7 +13,7 @@ use super::{ActorModule, Call, Hosted, OfActor, name_of};
 use crate::context::node_core::NodeCore;
 use crate::partition::vnode::{Awaited, Notice};
 use actix::{ActorContext, ActorFuture, AsyncContext, Context};
-use awaiting::{Hold, Suspended};
+use awaiting::{Hold, SuspendedHandler};
 use ringwork_core::module::call_id::CallId;
 use ringwork_core::module::entries::{Answer, CallHead, EntriesCommand, Handled, Mode, Versions};
 use ringwork_core::module::item::order::Ordered;
@@ -45,16 +45,17 @@ pub(super) struct Handling<A: ActorModule> {
     /// The calls whose handlers have not replied, by number. They stay here while they run, to be told of a panic.
     open: RefCell<BTreeMap<u64, Open<A>>>,
     last_number: Cell<u64>,
-    /// The handlers of those that await.
-    suspended: RefCell<BTreeMap<u64, Suspended<A>>>,
+    /// The handlers of open calls that are suspended at an await.
+    suspended: RefCell<BTreeMap<u64, SuspendedHandler<A>>>,
     /// The keys that such a handler has changed.
     holds: RefCell<BTreeMap<Blob, Hold<A>>>,
     /// The entries that cannot be decoded, by key and id, with the reason.
     unreadable: RefCell<BTreeMap<(Blob, Blob), String>>,
     /// The stored keys of the entries that the actor has to get back, because their changes were undone.
     undone: RefCell<BTreeSet<Blob>>,
-    /// The commits that will give the actor entries back, and the work that must not see it before that.
+    /// The number of pending commits that restore entries of the actor.
     restoring: Cell<usize>,
+    /// Deferred work. It runs before the queue, but only while no entries are being restored.
     put_off: RefCell<VecDeque<Work<A>>>,
     /// The timers that were set or cancelled after the vnode has checked the calls in the queue.
     timers: RefCell<Timers>,
@@ -263,7 +264,8 @@ impl<A: ActorModule> Handling<A> {
             let why = format!("its release of {} has no message {:?}", A::SERVICE, head.name);
             return open.awaited.refuse(Refusal::Unavailable(why));
         };
-        let (number, shared) = (self.last_number.get() + 1, open.shared.clone());
+        let number = self.last_number.get() + 1;
+        let shared = open.shared.clone();
         self.last_number.set(number);
         self.open.borrow_mut().insert(number, open);
 
@@ -271,8 +273,8 @@ impl<A: ActorModule> Handling<A> {
         let call = Call { message: &*head.body, key, id: head.id, now_ms: head.now_ms, shared };
         match self.watched(&head.key, head.mode, actor, |actor| (handles.start)(call, actor, ctx)) {
             Ok(Ok(Started::Replied(handled))) | Err(handled) => self.end(number, handled, actor),
-            Ok(Ok(Started::Waiting(reply))) => self.suspend(number, (reply, false), actor, ctx),
-            Ok(Ok(Started::Spawned(reply))) => self.suspend(number, (reply, true), actor, ctx),
+            Ok(Ok(Started::Waiting(reply))) => self.suspend(number, reply, false, actor, ctx),
+            Ok(Ok(Started::Spawned(reply))) => self.suspend(number, reply, true, actor, ctx),
             Ok(Err(why)) => {
                 _ = self
                     .open
@@ -299,7 +301,8 @@ impl<A: ActorModule> Handling<A> {
             jobs: Default::default(),
             ids: Vec::new(),
         });
-        let (key, version) = (head.key.clone(), head.version);
+        let key = head.key.clone();
+        let version = head.version;
         Shared {
             service: A::SERVICE,
             name_of: name_of::<A>,

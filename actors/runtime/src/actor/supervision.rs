@@ -49,7 +49,7 @@ pub(super) enum Work<A: ActorModule> {
     End,
 }
 
-/// The way to one run of an actor.
+/// The work queue of one run of an actor.
 pub(super) struct Inbox<A: ActorModule> {
     pub(super) place: Place<OfActor<A>>,
     work: UnboundedSender<Work<A>>,
@@ -75,12 +75,12 @@ impl<A: ActorModule> Inbox<A> {
         }
     }
 
-    /// Takes this key if it is one of them.
+    /// Removes this key from the changed keys. Returns whether it was one of them.
     pub(super) fn take_if_changed(&self, key: &str) -> bool {
         self.changed.lock().unwrap_or_else(PoisonError::into_inner).remove(key)
     }
 
-    /// Takes the next of these keys. The others wait for another turn.
+    /// Takes the next changed key. The others wait for another turn.
     pub(super) fn take_changed(&self) -> Option<String> {
         let mut changed = self.changed.lock().unwrap_or_else(PoisonError::into_inner);
         let key = changed.pop_first();
@@ -132,17 +132,17 @@ impl<A: ActorModule> Actors<OfActor<A>> for ActorFactory<A> {
 struct Supervisor<A: ActorModule> {
     factory: ActorFactory<A>,
     place: Place<OfActor<A>>,
-    running: Option<Running<A>>,
+    running: Option<RunningActor<A>>,
     is_sending: bool,
 }
 
 /// Dropping it ends the actor.
-struct Running<A: ActorModule> {
+struct RunningActor<A: ActorModule> {
     inbox: Arc<Inbox<A>>,
     _alive: oneshot::Sender<()>,
 }
 
-impl<A: ActorModule> Drop for Running<A> {
+impl<A: ActorModule> Drop for RunningActor<A> {
     fn drop(&mut self) {
         self.inbox.is_dismissed.store(true, Ordering::Relaxed);
         self.inbox.post(Work::End);
@@ -153,20 +153,23 @@ impl<A: ActorModule> Supervisor<A> {
     /// Starts the actor if it does not run. Work waits until it has all entries.
     fn inbox(&mut self, vnode: &mut OfActor<A>, host: &KeyspaceHost) -> &Inbox<A> {
         let start = || {
-            let ((work, queue), (_alive, dismissed)) = (unbounded_channel(), oneshot::channel());
+            let (work, queue) = unbounded_channel();
+            let (_alive, dismissed) = oneshot::channel();
             let (news_waiting, changed, is_dismissed) = Default::default();
             let inbox =
                 Arc::new(Inbox { place: self.place.clone(), work, news_waiting, changed, is_dismissed });
 
             vnode.listen(true);
-            let (factory, own, snapshot) = (self.factory.clone(), inbox.clone(), host.snapshot());
-            let life = move || live(factory, own, (queue, dismissed), snapshot);
+            let factory = self.factory.clone();
+            let own = inbox.clone();
+            let snapshot = host.snapshot();
+            let life = move || live(factory, own, queue, dismissed, snapshot);
             if A::BLOCKS {
                 self.place.service.node.spawner.on_new_thread(life);
             } else {
                 actix_rt::spawn(life());
             }
-            Running { inbox, _alive }
+            RunningActor { inbox, _alive }
         };
         &self.running.get_or_insert_with(start).inbox
     }
@@ -229,7 +232,7 @@ impl<A: ActorModule> Beside<OfActor<A>> for Supervisor<A> {
     }
 
     fn is_behind(&self) -> bool {
-        let waiting = |running: &Running<A>| running.inbox.news_waiting.load(Ordering::Relaxed);
+        let waiting = |running: &RunningActor<A>| running.inbox.news_waiting.load(Ordering::Relaxed);
         self.running.as_ref().map_or(0, waiting) > knobs::bound("waiting news", NEWS_WAITING_MAX)
     }
 }
@@ -238,7 +241,8 @@ impl<A: ActorModule> Beside<OfActor<A>> for Supervisor<A> {
 async fn live<A: ActorModule>(
     factory: ActorFactory<A>,
     inbox: Arc<Inbox<A>>,
-    (queue, dismissed): (UnboundedReceiver<Work<A>>, oneshot::Receiver<()>),
+    queue: UnboundedReceiver<Work<A>>,
+    dismissed: oneshot::Receiver<()>,
     snapshot: Snapshot,
 ) {
     let handling = Rc::new(Handling::new(inbox.clone(), queue));
@@ -281,9 +285,11 @@ async fn load<A: ActorModule>(
     actor: &mut A,
     snapshot: Snapshot,
 ) -> Result<(), String> {
-    let (snapshot, mut start) = (Arc::new(snapshot), Bound::Unbounded);
+    let snapshot = Arc::new(snapshot);
+    let mut start = Bound::Unbounded;
     while !planted(Mutant::SkipHandoffData) {
-        let (snapshot, range) = (snapshot.clone(), KeyRange { start, end: Bound::Unbounded });
+        let snapshot = snapshot.clone();
+        let range = KeyRange { start, end: Bound::Unbounded };
         let read = handling.node().spawner.on_pool_in_turn(move || read_entries::<A>(&snapshot, &range));
         let (entries, last) = read.await.map_err(|error| error.to_string())??;
 
@@ -301,7 +307,9 @@ fn read_entries<A: ActorModule>(
     snapshot: &Snapshot,
     range: &KeyRange,
 ) -> Result<(Vec<Entry>, Option<Vec<u8>>), String> {
-    let (mut entries, mut bytes, mut last) = (Vec::new(), 0, None);
+    let mut entries = Vec::new();
+    let mut bytes = 0;
+    let mut last = None;
     let folded = OfActor::<A>::fold(snapshot, range, &mut |item: Stored<Hosted<A>>| {
         // Jobs come after all entries.
         let Some(entry) = item.entry() else { return Flow::Break(()) };

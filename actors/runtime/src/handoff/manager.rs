@@ -3,7 +3,7 @@
 //! nodes, and merges hints for partitions that this node holds now. Senders and receivers run the transfers. Core has
 //! the rules.
 
-use super::sender::{HandoffSender, Happened, forget};
+use super::sender::{HandoffSender, SenderInput, forget};
 use crate::cluster::ring_manager::RingManager;
 use crate::context::generations::Generations;
 use crate::context::handoff_monitor::WaitingLine;
@@ -34,7 +34,7 @@ use std::time::Duration;
 mod offers;
 mod repair;
 
-use offers::Coming;
+use offers::IncomingTransfer;
 pub(crate) use offers::Offered;
 
 /// Time limit for a read or a write on the connection of a transfer. It is longer than either end waits for the other
@@ -61,7 +61,7 @@ const IN_FLIGHT_MAX: usize = 4096;
 const ABSORB_PAUSE: Duration = Duration::from_secs(1);
 /// How often the manager checks without a message. Some changes are not announced, such as a vnode that is no longer
 /// busy.
-const LOOK_INTERVAL: Duration = Duration::from_secs(1);
+const RECONCILE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// State that all transfers of a node share.
 pub(crate) struct HandoffContext {
@@ -109,7 +109,7 @@ pub(crate) enum ManagerMessage {
     RepairAnswered(Vec<(Partition, Partition)>, Vec<RepairAnswer>),
 }
 
-struct Out {
+struct OutgoingTransfer {
     postbox: Postbox<HandoffSender>,
     kind: Kind,
     partition: Partition,
@@ -117,15 +117,15 @@ struct Out {
     revocable: Arc<AtomicBool>,
 }
 
-/// See the module's head.
+/// The actor that starts, accepts and cancels the transfers of a node.
 pub(crate) struct HandoffManager {
     context: Arc<HandoffContext>,
     me: Option<Postbox<Self>>,
     schedule: Schedule,
-    out: BTreeMap<SessionId, Out>,
+    out: BTreeMap<SessionId, OutgoingTransfer>,
     /// Sessions in the order in which they began.
     order: Vec<SessionId>,
-    coming: BTreeMap<SessionId, Coming>,
+    coming: BTreeMap<SessionId, IncomingTransfer>,
     filled: BTreeSet<Partition>,
     /// Repairs that other nodes have requested. `wanted` has those that this node requests.
     repairs: BTreeSet<Repair>,
@@ -252,7 +252,8 @@ impl HandoffManager {
 
     /// Tells the schedule what has changed in the cluster. Returns the other members that are up.
     fn observe_cluster(&mut self, view: &RingView) -> BTreeSet<NodeId> {
-        let (state, me) = (view.state(), self.context.node.id);
+        let state = view.state();
+        let me = self.context.node.id;
         let up: BTreeSet<NodeId> = state
             .members()
             .map(|(member, _)| member)
@@ -308,7 +309,7 @@ impl HandoffManager {
     ) {
         for (session, reason) in decisions.cancel {
             if let Some(out) = self.out.get(&session) {
-                out.postbox.post_control(Happened(SendingEvent::Cancel(reason)));
+                out.postbox.post_control(SenderInput(SendingEvent::Cancel(reason)));
             }
         }
         for partition in decisions.forget {
@@ -330,7 +331,7 @@ impl HandoffManager {
 
     fn set_alarm(&mut self, wake_at_ms: Option<u64>, now_ms: u64, ctx: &mut Context<Self>) {
         let in_ms = wake_at_ms.map_or(u64::MAX, |at| at.saturating_sub(now_ms).max(1));
-        let pause = Duration::from_millis(in_ms).min(self.context.node.ticker.until_next(LOOK_INTERVAL));
+        let pause = Duration::from_millis(in_ms).min(self.context.node.ticker.until_next(RECONCILE_INTERVAL));
         self.alarm = Some(ctx.run_later(pause, |manager, ctx| {
             manager.alarm = None;
             manager.reconcile(ctx);
@@ -351,10 +352,12 @@ impl HandoffManager {
         });
         let owned =
             filled.iter().filter_map(|p| Some((Kind::Ownership, *p, state.ownership_notice(node.id, *p)?)));
+
         let runs = |partition: Partition| {
             self.out.values().any(|out| out.partition == partition)
                 || starting.iter().any(|start| start.partition == partition)
         };
+
         let why = |peer: NodeId| {
             let view = node.ring.load();
             match view.availability(peer) {
@@ -364,6 +367,7 @@ impl HandoffManager {
                 Availability::Up => "its turn has not come, or it is tried again soon",
             }
         };
+
         let lines = hinted.chain(owned).filter(|(_, partition, _)| !runs(*partition));
         let lines = lines.map(|(kind, partition, peer)| WaitingLine {
             kind,
@@ -415,7 +419,7 @@ impl HandoffManager {
         };
         let revocable = Arc::new(AtomicBool::new(true));
         let postbox = HandoffSender::start(self.context.clone(), me, plan, filter, revocable.clone());
-        self.out.insert(session, Out { postbox, kind, partition, to, revocable });
+        self.out.insert(session, OutgoingTransfer { postbox, kind, partition, to, revocable });
         self.order.push(session);
     }
 
@@ -424,14 +428,17 @@ impl HandoffManager {
         self.order.retain(|other| *other != session);
         let node = self.context.node.clone();
         self.schedule.ended(self.now_ms(), out.partition, out.to, outcome);
+
         if *outcome == Outcome::Completed {
             self.emptied.insert(out.partition);
-            let (kind, to) = (out.kind, node.name_of(out.to));
+            let kind = out.kind;
+            let to = node.name_of(out.to);
             tracing::info!(partition = out.partition.0, ?kind, to = %to, "a transfer has completed");
         } else {
             let why = super::sender::text_of(outcome);
             tracing::debug!(partition = out.partition.0, to = %node.name_of(out.to), why, "a transfer has ended");
         }
+
         match (&out.kind, outcome) {
             (Kind::Repair { source }, Outcome::Completed) => {
                 self.repairs.remove(&Repair { to: out.to, partition: out.partition, source: *source });
@@ -444,6 +451,7 @@ impl HandoffManager {
             }
             _ => {}
         }
+
         self.context.ring_manager.post_control(RingNotice::HintedChanged);
         self.reconcile(ctx);
         self.judge_crossed();
@@ -500,7 +508,7 @@ impl HandoffManager {
 async fn absorb(context: &Arc<HandoffContext>, partition: Partition) -> Result<(), String> {
     let node = &context.node;
     for generation in node.generations.sealed(partition) {
-        merge_generation(context, (partition, generation), partition, None).await?;
+        merge_generation(context, partition, generation, partition, None).await?;
         node.storage.barrier(true).await.map_err(|error| error.to_string())?;
         switch::drop_generation(node, partition, generation).await?;
     }
@@ -511,16 +519,19 @@ async fn absorb(context: &Arc<HandoffContext>, partition: Partition) -> Result<(
 /// partition that this node holds. The result is not synced yet.
 async fn merge_generation(
     context: &Arc<HandoffContext>,
-    (source, generation): (Partition, GenerationId),
+    source: Partition,
+    generation: GenerationId,
     into: Partition,
     filter: Option<Filter>,
 ) -> Result<(), String> {
     let node = &context.node;
     // The last turns of the vnode that used the generation may not be committed yet.
     node.storage.barrier(false).await.map_err(|error| error.to_string())?;
+
     for service in context.services.iter() {
         let found = sealed_snapshot(&node.generations, service.name(), source, generation.number)?;
         let Some(snapshot) = found else { continue };
+
         let (items_max, bytes_max) = (BATCH_ITEMS_MAX, BATCH_BYTES_MAX);
         let mut range = ScanRange { after: None, items_max, bytes_max, filter: filter.clone() };
         loop {

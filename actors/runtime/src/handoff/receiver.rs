@@ -37,7 +37,7 @@ const LEARN_WITHIN: Duration = Duration::from_secs(20);
 const LEARN_PAUSE: Duration = Duration::from_millis(50);
 
 /// An accepted transfer.
-pub(crate) struct Accepted {
+pub(crate) struct AcceptedTransfer {
     /// The session.
     pub(crate) session: SessionId,
     /// The record at the start.
@@ -52,11 +52,11 @@ pub(crate) struct Accepted {
 
 type Open = Rc<RefCell<BTreeMap<u8, Rc<Box<dyn Collecting>>>>>;
 
-/// See the module's head.
+/// The actor that runs one incoming transfer.
 pub(crate) struct HandoffReceiver {
     context: Arc<HandoffContext>,
     manager: Postbox<HandoffManager>,
-    accepted: Accepted,
+    accepted: AcceptedTransfer,
     machine: Receiving,
     out: Option<mpsc::UnboundedSender<ForSender>>,
     effects: VecDeque<ReceivingEffect>,
@@ -67,19 +67,23 @@ pub(crate) struct HandoffReceiver {
 }
 
 /// An event for the state machine.
-pub(crate) struct Received(pub(crate) ReceivingEvent);
+pub(crate) struct ReceiverInput(pub(crate) ReceivingEvent);
 
 impl HandoffReceiver {
     /// Starts the actor on the calling thread, and accepts the offer.
     pub(crate) fn start(
         context: Arc<HandoffContext>,
         manager: Postbox<HandoffManager>,
-        accepted: Accepted,
-        (reader, writer): (TransferReader, TransferWriter),
+        accepted: AcceptedTransfer,
+        reader: TransferReader,
+        writer: TransferWriter,
     ) -> Postbox<Self> {
         let now_ms = context.node.clock.moment().as_millis() as u64;
-        let (session, record, estimate) = (accepted.session, accepted.record.clone(), accepted.estimate);
+        let session = accepted.session;
+        let record = accepted.record.clone();
+        let estimate = accepted.estimate;
         let (machine, effects) = Receiving::begin(session, record, WINDOW_BATCHES_MAX, estimate, now_ms);
+
         let (out, outgoing) = mpsc::unbounded_channel();
         Postbox::start(IN_FLIGHT_MAX, |me| {
             actix_rt::spawn(write(writer, outgoing, me.clone()));
@@ -103,7 +107,7 @@ impl HandoffReceiver {
         self.context.node.clock.moment().as_millis() as u64
     }
 
-    fn happened(&mut self, event: ReceivingEvent, ctx: &mut Context<Self>) {
+    fn on_event(&mut self, event: ReceivingEvent, ctx: &mut Context<Self>) {
         let now_ms = self.now_ms();
         let effects = self.machine.on(now_ms, event);
         if effects.iter().any(|effect| matches!(effect, ReceivingEffect::Close(_))) {
@@ -138,14 +142,17 @@ impl HandoffReceiver {
             let pause = Duration::from_millis(at_ms.saturating_sub(self.now_ms()).max(1));
             self.alarm = Some(ctx.run_later(pause, |actor, ctx| {
                 actor.alarm = None;
-                actor.happened(ReceivingEvent::Tick, ctx);
+                actor.on_event(ReceivingEvent::Tick, ctx);
             }));
         }
     }
 
     fn carry_out(&mut self, effect: ReceivingEffect, ctx: &mut Context<Self>) {
+        debug_assert!(!self.busy, "an effect began before the previous one ended");
         let context = self.context.clone();
-        let (session, partition) = (self.accepted.session, self.accepted.partition);
+        let session = self.accepted.session;
+        let partition = self.accepted.partition;
+
         match effect {
             ReceivingEffect::Send(says) => {
                 if let Some(out) = &self.out {
@@ -154,17 +161,19 @@ impl HandoffReceiver {
             }
             ReceivingEffect::Keep(record) => context.node.generations.keep_inbound(partition, record),
             ReceivingEffect::Store { batch, record } => {
-                let (open, into) = (self.open.clone(), self.accepted.into);
+                let open = self.open.clone();
+                let into = self.accepted.into;
                 let mine = self.machine.record().clone();
                 let sequence = batch.sequence;
                 self.busy = true;
+
                 let merge =
                     async move { store(&context, partition, into, &mine, batch, record, &open).await };
                 ctx.spawn(merge.into_actor(self).map(move |merged, actor, ctx| {
                     actor.busy = false;
                     match merged {
                         Ok(unreadable) => actor.sync(sequence, unreadable, ctx),
-                        Err(why) => actor.happened(ReceivingEvent::Failed(why), ctx),
+                        Err(why) => actor.on_event(ReceivingEvent::Failed(why), ctx),
                     }
                 }));
             }
@@ -175,7 +184,7 @@ impl HandoffReceiver {
                 let inherit = async move { inherit(&context, partition, ownership, &record).await };
                 ctx.spawn(inherit.into_actor(self).map(|taken, actor, ctx| {
                     actor.busy = false;
-                    actor.happened(ReceivingEvent::Inherited(taken), ctx);
+                    actor.on_event(ReceivingEvent::Inherited(taken), ctx);
                 }));
             }
             ReceivingEffect::Close(outcome) => self.close(&outcome, ctx),
@@ -187,8 +196,8 @@ impl HandoffReceiver {
         let node = self.context.node.clone();
         let synced = async move { node.storage.barrier(true).await };
         ctx.spawn(synced.into_actor(self).map(move |synced, actor, ctx| match synced {
-            Ok(()) => actor.happened(ReceivingEvent::Stored { sequence, unreadable }, ctx),
-            Err(error) => actor.happened(ReceivingEvent::Failed(error.to_string()), ctx),
+            Ok(()) => actor.on_event(ReceivingEvent::Stored { sequence, unreadable }, ctx),
+            Err(error) => actor.on_event(ReceivingEvent::Failed(error.to_string()), ctx),
         }));
         self.go_on(ctx);
     }
@@ -223,16 +232,16 @@ async fn write(
     while let Some(message) = outgoing.recv().await {
         let encode = |out: &mut Vec<u8>| codec::encode_into(&message, out);
         if writer.write(SILENT_AT_MOST, encode, || ()).await.is_err() {
-            return receiver.post_control(Received(ReceivingEvent::CutOff));
+            return receiver.post_control(ReceiverInput(ReceivingEvent::CutOff));
         }
     }
     let _ = writer.close().await;
 }
 
 /// The bytes of a message. They count against the limit as long as any part of them is in use.
-struct Counted(Bytes, #[allow(dead_code)] OwnedSemaphorePermit);
+struct CountedBytes(Bytes, #[allow(dead_code)] OwnedSemaphorePermit);
 
-impl AsRef<[u8]> for Counted {
+impl AsRef<[u8]> for CountedBytes {
     fn as_ref(&self) -> &[u8] {
         &self.0
     }
@@ -246,18 +255,18 @@ async fn read(
 ) {
     // A sender must not exceed its window. If one does, reading pauses until its messages are merged.
     let room = Arc::new(Semaphore::new(2 * WINDOW_BYTES_MAX));
-    let mut moving = now_and_then(clock, || receiver.post_control(Received(ReceivingEvent::Moving)));
+    let mut moving = now_and_then(clock, || receiver.post_control(ReceiverInput(ReceivingEvent::Moving)));
     while let Ok(Some(body)) = reader.read(SILENT_AT_MOST, &mut moving).await {
         let bytes = body.len().clamp(1, 2 * WINDOW_BYTES_MAX) as u32;
         let Ok(taken) = room.clone().acquire_many_owned(bytes).await else { break };
-        let body = Bytes::from_owner(Counted(body, taken));
-        let said = ForReceiver::decode(&body).ok().filter(|message| message.session == session);
-        let Some(message) = said else { break };
-        if receiver.post(Received(ReceivingEvent::Said(message.says))).is_err() {
+        let body = Bytes::from_owner(CountedBytes(body, taken));
+        let decoded = ForReceiver::decode(&body).ok().filter(|message| message.session == session);
+        let Some(message) = decoded else { break };
+        if receiver.post(ReceiverInput(ReceivingEvent::Said(message.says))).is_err() {
             break;
         }
     }
-    receiver.post_control(Received(ReceivingEvent::CutOff));
+    receiver.post_control(ReceiverInput(ReceivingEvent::CutOff));
 }
 
 /// Merges a batch, then submits the record. They reach the disk in this order.
@@ -346,6 +355,7 @@ where
         let of_transfers = node.telemetry.transfer_frames_received.value();
         node.telemetry.frames_received.value().saturating_sub(of_transfers)
     };
+
     let mut unreadable = 0;
     while !items.is_empty() {
         let rest = if rests { node.handoff.rest_due() } else { Duration::ZERO };
@@ -355,6 +365,7 @@ where
         if !stands() {
             return Err("the generation is gone".to_owned());
         }
+
         let later = items.split_off(node.handoff.turn_items(messages()).min(items.len()));
         let begun = node.clock.moment();
         unreadable += merge(std::mem::replace(&mut items, later)).await?;
@@ -404,10 +415,10 @@ impl Actor for HandoffReceiver {
     }
 }
 
-impl Handler<Posted<Received>> for HandoffReceiver {
+impl Handler<Posted<ReceiverInput>> for HandoffReceiver {
     type Result = ();
 
-    fn handle(&mut self, posted: Posted<Received>, ctx: &mut Self::Context) {
-        self.happened(posted.message.0, ctx);
+    fn handle(&mut self, posted: Posted<ReceiverInput>, ctx: &mut Self::Context) {
+        self.on_event(posted.message.0, ctx);
     }
 }

@@ -39,7 +39,7 @@ const PING_AFTER: Duration = Duration::from_secs(15);
 /// Maximum number of keys that a vnode reads in one turn, between requests.
 const FETCHED_AT_A_TIME: usize = 128;
 
-/// See the module's head.
+/// The actor that runs one outgoing transfer.
 pub(crate) struct HandoffSender {
     context: Arc<HandoffContext>,
     manager: Postbox<HandoffManager>,
@@ -63,10 +63,10 @@ pub(crate) struct HandoffSender {
 }
 
 /// An event for the state machine.
-pub(crate) struct Happened(pub(crate) SendingEvent);
+pub(crate) struct SenderInput(pub(crate) SendingEvent);
 
 /// The result of connecting, with the services to offer.
-struct Dialled(Result<(TransferReader, TransferWriter, Vec<String>), String>);
+struct DialResult(Result<(TransferReader, TransferWriter, Vec<String>), String>);
 
 impl HandoffSender {
     /// Starts the actor on the calling thread, and connects.
@@ -102,7 +102,7 @@ impl HandoffSender {
         self.context.node.clock.moment().as_millis() as u64
     }
 
-    fn dialled(&mut self, dialled: Dialled, ctx: &mut Context<Self>) {
+    fn dialled(&mut self, dialled: DialResult, ctx: &mut Context<Self>) {
         let Some(plan) = self.plan.take() else { return };
         let (reader, writer, services) = match dialled.0 {
             Ok(connection) => connection,
@@ -124,7 +124,7 @@ impl HandoffSender {
         self.go_on(ctx);
     }
 
-    fn happened(&mut self, event: SendingEvent, ctx: &mut Context<Self>) {
+    fn on_event(&mut self, event: SendingEvent, ctx: &mut Context<Self>) {
         let now_ms = self.now_ms();
         match &mut self.machine {
             Some(machine) => self.effects.extend(machine.on(now_ms, event)),
@@ -164,7 +164,7 @@ impl HandoffSender {
             let pause = Duration::from_millis(at_ms.saturating_sub(self.now_ms()).max(1));
             self.alarm = Some(ctx.run_later(pause, |actor, ctx| {
                 actor.alarm = None;
-                actor.happened(SendingEvent::Tick, ctx);
+                actor.on_event(SendingEvent::Tick, ctx);
             }));
         }
     }
@@ -188,11 +188,12 @@ impl HandoffSender {
         work: impl Future<Output = Option<SendingEvent>> + 'static,
         ctx: &mut Context<Self>,
     ) {
+        debug_assert!(!self.busy, "an effect began before the previous one ended");
         self.busy = true;
         ctx.spawn(work.into_actor(self).map(|event, actor, ctx| {
             actor.busy = false;
             match event {
-                Some(event) => actor.happened(event, ctx),
+                Some(event) => actor.on_event(event, ctx),
                 None => actor.go_on(ctx),
             }
         }));
@@ -200,12 +201,13 @@ impl HandoffSender {
 
     /// Runs a read in parallel to other effects.
     fn beside(&mut self, work: impl Future<Output = SendingEvent> + 'static, ctx: &mut Context<Self>) {
-        ctx.spawn(work.into_actor(self).map(|event, actor, ctx| actor.happened(event, ctx)));
+        ctx.spawn(work.into_actor(self).map(|event, actor, ctx| actor.on_event(event, ctx)));
     }
 
     fn carry_out(&mut self, effect: SendingEffect, ctx: &mut Context<Self>) {
         let Some(plan) = self.machine.as_ref().map(|machine| machine.plan().clone()) else { return };
-        let (context, partition) = (self.context.clone(), plan.partition);
+        let context = self.context.clone();
+        let partition = plan.partition;
         let most = self.context.node.limits.handoff_batch_items_max.max(1);
 
         match effect {
@@ -331,13 +333,13 @@ async fn write(
     sender: Postbox<HandoffSender>,
     clock: Clock,
 ) {
-    let mut moving = now_and_then(clock, || sender.post_control(Happened(SendingEvent::Moving)));
+    let mut moving = now_and_then(clock, || sender.post_control(SenderInput(SendingEvent::Moving)));
     loop {
         // A transfer with a rate limit may have nothing to send for longer than the receiver waits.
         let Ok(message) = timeout(PING_AFTER, outgoing.recv()).await else {
             match writer.ping(SILENT_AT_MOST).await {
                 Ok(()) => continue,
-                Err(_) => return sender.post_control(Happened(SendingEvent::CutOff)),
+                Err(_) => return sender.post_control(SenderInput(SendingEvent::CutOff)),
             }
         };
         let Some(message) = message else { break };
@@ -347,7 +349,7 @@ async fn write(
                 // A retry would fail at the same item again.
                 tracing::warn!(%error, "a message of a transfer cannot be encoded for that node");
             }
-            return sender.post_control(Happened(SendingEvent::CutOff));
+            return sender.post_control(SenderInput(SendingEvent::CutOff));
         }
     }
     let _ = writer.close().await;
@@ -355,13 +357,13 @@ async fn write(
 
 async fn read(mut reader: TransferReader, session: SessionId, sender: Postbox<HandoffSender>) {
     while let Ok(Some(body)) = reader.read(SILENT_AT_MOST, || ()).await {
-        let said = ForSender::decode(&body).ok().filter(|message| message.session == session);
-        let Some(message) = said else { break };
-        if sender.post(Happened(SendingEvent::Said(message.says))).is_err() {
+        let decoded = ForSender::decode(&body).ok().filter(|message| message.session == session);
+        let Some(message) = decoded else { break };
+        if sender.post(SenderInput(SendingEvent::Said(message.says))).is_err() {
             break;
         }
     }
-    sender.post_control(Happened(SendingEvent::CutOff));
+    sender.post_control(SenderInput(SendingEvent::CutOff));
 }
 
 async fn seal(
@@ -412,6 +414,7 @@ async fn mark(
     if context.node.generations.live(partition) != Some(outbound.source) {
         return SendingEvent::Failed("the partition lives in another generation now".to_owned());
     }
+
     let kept = context.node.generations.update(partition, |held| {
         // The marks of an earlier session may have been dropped meanwhile, because there were too many.
         let goes_on = anew || held.outbound.as_ref().is_some_and(|earlier| earlier.begun == outbound.begun);
@@ -423,6 +426,7 @@ async fn mark(
     if kept != Some(true) {
         return SendingEvent::MarksLost;
     }
+
     let mut waiting = BTreeMap::new();
     for (name, stream) in plan.services.iter().zip(0u8..) {
         let Some(service) = context.by_name(name) else { return lost_service() };
@@ -479,7 +483,8 @@ async fn scan(
         }
     }
 
-    let (mut stream, mut unreadable) = (0, 0);
+    let mut stream = 0;
+    let mut unreadable = 0;
     match after {
         Position::Start => {}
         Position::After(Place { stream: of, key }) => (stream, range.after) = (of, Some(key)),
@@ -560,9 +565,11 @@ async fn flip(
     if context.node.generations.live(partition) != Some(outbound.source) {
         return SendingEvent::Flipped(None);
     }
+
     if let Err(why) = switch::intend(&context.node, partition, outbound.clone()).await {
         return SendingEvent::Failed(why);
     }
+
     let (done, passed) = oneshot::channel();
     let message = RingMessage::PassOn(partition, outbound.possession, outbound.heir, done);
     context.ring_manager.post_control(message);
@@ -600,14 +607,15 @@ impl Actor for HandoffSender {
             peer: to,
             progress: Progress::new(self.now_ms(), plan.estimate),
         });
-        let (context, plan) = (self.context.clone(), plan.clone());
+        let context = self.context.clone();
+        let plan = plan.clone();
         let dial = async move {
             let services = offered::services(&context, &plan).await;
             let stream = context.network.dial_transfer(to).await.map_err(|error| error.to_string())?;
             let (reader, writer) = stream.split().map_err(|error| error.to_string())?;
             Ok((reader, writer, services))
         };
-        ctx.spawn(dial.into_actor(self).map(|dialled, actor, ctx| actor.dialled(Dialled(dialled), ctx)));
+        ctx.spawn(dial.into_actor(self).map(|dialled, actor, ctx| actor.dialled(DialResult(dialled), ctx)));
     }
 
     fn stopped(&mut self, _: &mut Self::Context) {
@@ -620,10 +628,10 @@ impl Actor for HandoffSender {
     }
 }
 
-impl Handler<Posted<Happened>> for HandoffSender {
+impl Handler<Posted<SenderInput>> for HandoffSender {
     type Result = ();
 
-    fn handle(&mut self, posted: Posted<Happened>, ctx: &mut Self::Context) {
-        self.happened(posted.message.0, ctx);
+    fn handle(&mut self, posted: Posted<SenderInput>, ctx: &mut Self::Context) {
+        self.on_event(posted.message.0, ctx);
     }
 }

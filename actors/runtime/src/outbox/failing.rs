@@ -108,7 +108,8 @@ pub(crate) fn answer(node: &Arc<NodeCore>) {
 async fn carry_out(node: &NodeCore, Question { order, only }: Question) -> FailingJobs {
     let mut report = FailingJobs::default();
     for (name, service) in node.modules.all() {
-        let (reader, only) = (service.clone(), only.clone());
+        let reader = service.clone();
+        let only = only.clone();
         let is_meant = move |job: &Job| only.as_ref().is_none_or(|ids| ids.contains(&job.id()));
         let read = node.spawner.on_pool_in_turn(move || reader.failing(&is_meant, JOBS_MAX));
         let mut jobs = read.await.unwrap_or_else(|full| Err(full.to_string())).unwrap_or_else(|why| {
@@ -149,7 +150,8 @@ pub async fn order(node: &NodeCore, order: Order) -> FailingJobs {
     let members: Vec<_> = node.ring.load().state().members().map(|(member, _)| member).collect();
     let list = |member| ask(member, Question { order: Order::List, only: only.clone() });
 
-    let (mut all, mut jobs) = (FailingJobs::default(), BTreeMap::new());
+    let mut all = FailingJobs::default();
+    let mut jobs = BTreeMap::new();
     for (member, report) in join_all(members.into_iter().map(list)).await {
         all.more |= report.more;
         all.problems.extend(report.problems);

@@ -74,6 +74,7 @@ pub(crate) async fn roots<V: Vnode>(service: Arc<ServiceCore<V>>, trees: Vec<Tre
             }
         });
     }
+
     let mut replies = Vec::with_capacity(asked.len());
     for asked in asked {
         let answer = match asked {
@@ -109,6 +110,7 @@ pub(crate) async fn answer<V: Vnode>(
     if let Some(why) = not_now(&node, partition, &moving(&node)) {
         return Ok(Answer::NotNow(why));
     }
+
     let give = |task| give(&service, partition, task);
     match question {
         Question::Root | Question::Children { .. } => {

@@ -15,7 +15,7 @@ use std::sync::atomic::Ordering;
 pub(crate) const CATCHING_UP: &str =
     "a node has failed, and this replica is still being compared with the others";
 
-/// See the module's head.
+/// The replicas of a service that have not been compared since the last failure of a node.
 #[derive(Default)]
 pub(crate) struct CatchingUp {
     /// The number of node failures that the comparisons have begun for.

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::sync::{Mutex, PoisonError};
 use tokio::sync::Notify;
 
-/// See the module's head.
+/// The partitions whose feeds have unread changes, and a signal that wakes the reader.
 #[derive(Default)]
 pub(crate) struct ChangedFeeds {
     partitions: Mutex<BTreeSet<Partition>>,

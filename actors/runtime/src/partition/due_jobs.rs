@@ -1,5 +1,5 @@
-//! When each partition of a service has to be looked at for jobs that are due. The jobs themselves stay in the store,
-//! so waiting ones take no memory. Vnodes report what they commit, and [`crate::outbox`] does the looking.
+//! When each partition of a service has to be scanned for jobs that are due. The jobs themselves stay in the store,
+//! so waiting ones take no memory. Vnodes report what they commit, and [`crate::outbox`] runs the scans.
 
 use ringwork_core::ids::Partition;
 use std::collections::BTreeMap;
@@ -9,7 +9,7 @@ use tokio::sync::Notify;
 /// How long a job is left to its first replica.
 const STANDBY_AFTER_MS: u64 = 2000;
 
-/// Why a replica looks for jobs.
+/// Why a replica scans for jobs.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) enum Duty {
     /// For the keys of which it is the first replica. Each job is tried once, when it is due.
@@ -28,11 +28,11 @@ impl Duty {
 struct Cursor {
     /// No job is due before this time.
     from_ms: u64,
-    /// The next look does not begin before this time. It is the largest one during a look.
+    /// The next scan does not begin before this time. It is `u64::MAX` while a scan runs.
     not_before_ms: u64,
 }
 
-/// See the module's head.
+/// The schedule of scans for due jobs, by partition and duty.
 #[derive(Default)]
 pub(crate) struct DueJobs {
     cursors: Mutex<BTreeMap<(Partition, Duty), Cursor>>,
@@ -57,23 +57,24 @@ impl DueJobs {
         }
     }
 
-    /// Begins the looks that are due, each from a time on. Also returns when the next one is.
+    /// Begins the scans that are due, and returns each with the time to read from. Also returns when the next is due.
     pub(crate) fn begin(&self, now_ms: u64) -> (Vec<(Partition, Duty, u64)>, Option<u64>) {
-        let (mut looks, mut next_ms) = (Vec::new(), u64::MAX);
+        let mut scans = Vec::new();
+        let mut next_ms = u64::MAX;
         for ((partition, duty), cursor) in self.cursors().iter_mut() {
             let due_ms = cursor.from_ms.saturating_add(duty.delay_ms()).max(cursor.not_before_ms);
             if due_ms <= now_ms {
-                looks.push((*partition, *duty, cursor.from_ms));
+                scans.push((*partition, *duty, cursor.from_ms));
                 *cursor = Cursor { from_ms: u64::MAX, not_before_ms: u64::MAX };
             } else {
                 next_ms = next_ms.min(due_ms);
             }
         }
-        (looks, Some(next_ms).filter(|next_ms| *next_ms < u64::MAX))
+        (scans, Some(next_ms).filter(|next_ms| *next_ms < u64::MAX))
     }
 
-    /// Ends a look, which has left no job before `from_ms`.
-    pub(crate) fn end(&self, (partition, duty): (Partition, Duty), from_ms: u64, not_before_ms: u64) {
+    /// Ends a scan, which has left no job before `from_ms`.
+    pub(crate) fn end(&self, partition: Partition, duty: Duty, from_ms: u64, not_before_ms: u64) {
         let mut cursors = self.cursors();
         let noted_ms = cursors.remove(&(partition, duty)).map_or(u64::MAX, |cursor| cursor.from_ms);
         let from_ms = from_ms.min(noted_ms);
@@ -89,7 +90,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_job_that_arrives_during_a_look_is_found() {
+    fn a_job_that_arrives_during_a_scan_is_found() {
         let (due, partition) = (DueJobs::default(), Partition(3));
         due.note(partition, 500);
         assert_eq!(due.begin(499), (vec![], Some(500)));
@@ -97,7 +98,7 @@ mod tests {
 
         due.note(partition, 400);
         assert_eq!(due.begin(501), (vec![], Some(2400)));
-        due.end((partition, Duty::First), 9000, 0);
+        due.end(partition, Duty::First, 9000, 0);
         assert_eq!(due.begin(502).0, [(partition, Duty::First, 400)]);
     }
 }

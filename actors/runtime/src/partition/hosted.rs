@@ -34,7 +34,7 @@ pub struct ServiceCensus {
 /// The services of a node, by name.
 pub(crate) type Services = Arc<Vec<Arc<dyn HostedService>>>;
 
-/// See the module's head. If a reply never comes, the task counts as failed.
+/// A service as a trait object, whatever its module is. If a reply never comes, the task counts as failed.
 pub(crate) trait HostedService: Send + Sync {
     /// Its name.
     fn name(&self) -> &'static str;

@@ -81,15 +81,19 @@ pub(crate) async fn merge<V: Vnode>(
     ownership: Ownership,
     items: Vec<Bytes>,
 ) -> MergedItems {
-    let (deadline, mut unreadable) = (service.node.clock.moment() + MERGE_WITHIN, 0);
+    let deadline = service.node.clock.moment() + MERGE_WITHIN;
+    let mut unreadable = 0;
+
     for encoded in items.chunks(MERGED_AT_A_TIME) {
         loop {
             // A vnode rarely refuses them, so decoding them again then is cheaper than keeping a copy.
             let (some, skipped) = decode_items::<V>(encoded)?;
             let asked = Asked { role: Role::Primary, possession: ownership, complete_only: false };
             let (sink, answer) = Answer::pair();
-            let (reply, task) = (ReplyTo::new(sink, 0), Task::MergeMany(some));
+            let reply = ReplyTo::new(sink, 0);
+            let task = Task::MergeMany(some);
             service.post(partition, Request { asked, task, reply, deadline, sync: false });
+
             match answer.await {
                 Ok(VnodeAnswer::Merged { .. }) => {
                     unreadable += skipped;
@@ -109,6 +113,7 @@ pub(crate) async fn merge<V: Vnode>(
             }
         }
     }
+
     Ok(unreadable)
 }
 
@@ -125,7 +130,7 @@ pub(crate) async fn collect<V: Vnode>(
     let opened = node.spawner.on_pool_in_turn(move || open::<V>(&for_pool, partition, generation)).await;
     let opened = opened.map_err(|_| "the worker pool is full".to_owned())??;
     let open = Arc::new(Mutex::new(opened));
-    let collecting: Box<dyn Collecting> = Box::new(Collected { service, open });
+    let collecting: Box<dyn Collecting> = Box::new(GenerationCollector { service, open });
     Ok(collecting)
 }
 
@@ -171,7 +176,8 @@ impl<V: Vnode> Sink<V> for Answer<V> {
 
 /// Decodes items. Also returns how many could not be read.
 pub(crate) fn decode_items<V: Vnode>(items: &[Bytes]) -> Result<(Vec<V::Item>, u64), String> {
-    let (mut read, mut unreadable) = (Vec::with_capacity(items.len()), 0);
+    let mut read = Vec::with_capacity(items.len());
+    let mut unreadable = 0;
     for bytes in items {
         let version = bytes.first_chunk::<2>().map(|version| u16::from_be_bytes(*version));
         match version {
@@ -201,15 +207,19 @@ fn fold<V: Vnode>(snapshot: &Snapshot, range: &ScanRange) -> Result<Scanned, Str
         },
         end: Bound::Unbounded,
     };
-    let (mut scanned, mut bytes) = (Scanned::default(), 0);
+
+    let mut scanned = Scanned::default();
+    let mut bytes = 0;
     let mut more = false;
-    let (skipped_before, mut skipped_through) = (snapshot.unreadable(), None);
+    let skipped_before = snapshot.unreadable();
+    let mut skipped_through = None;
     let folded = catch_unwind(AssertUnwindSafe(|| {
         V::fold(snapshot, &keys, &mut |item| {
             if scanned.items.len() >= range.items_max || bytes >= range.bytes_max {
                 more = true;
                 return Flow::Break(());
             }
+
             let meant = range.filter.as_ref().is_none_or(|filter| {
                 let hash = KeyHash::of(V::SERVICE, item.routing_key());
                 filter.first.contains(&filter.size.partition_of(&hash))
@@ -228,10 +238,12 @@ fn fold<V: Vnode>(snapshot: &Snapshot, range: &ScanRange) -> Result<Scanned, Str
                     None => scanned.unreadable += 1,
                 }
             }
+
             scanned.last = Some(item.key());
             Flow::Continue(())
         })
     }));
+
     // Unreadable rows behind the last item of a page are counted by the next page.
     let skipped_through = skipped_through.filter(|_| more).unwrap_or_else(|| snapshot.unreadable());
     let skipped = skipped_through.saturating_sub(skipped_before);
@@ -239,6 +251,7 @@ fn fold<V: Vnode>(snapshot: &Snapshot, range: &ScanRange) -> Result<Scanned, Str
         tracing::warn!(service = V::SERVICE, rows = skipped, "skipped unreadable rows during a transfer");
         scanned.unreadable += skipped;
     }
+
     match folded {
         Ok(Ok(())) => {
             if !more {
@@ -270,22 +283,25 @@ fn open<V: Vnode>(
     Ok(OpenGeneration { vnode, host, committed: Arc::default() })
 }
 
-struct Collected<V: Vnode> {
+struct GenerationCollector<V: Vnode> {
     service: Arc<ServiceCore<V>>,
     open: Arc<Mutex<OpenGeneration<V>>>,
 }
 
-impl<V: Vnode> Collecting for Collected<V> {
+impl<V: Vnode> Collecting for GenerationCollector<V> {
     fn merge(&self, items: Vec<Bytes>) -> Later<MergedItems> {
-        let (service, open) = (self.service.clone(), self.open.clone());
+        let service = self.service.clone();
+        let open = self.open.clone();
         let spawner = service.node.spawner.clone();
         Box::pin(async move {
             let merged = spawner
                 .on_pool_in_turn(move || {
                     let (items, unreadable) = decode_items::<V>(&items)?;
+
                     let mut open = open.lock().unwrap_or_else(PoisonError::into_inner);
                     let committed = open.committed.load(std::sync::atomic::Ordering::Acquire);
                     open.host.committed(Sequence(committed));
+
                     let merge = AssertUnwindSafe(|| {
                         items.into_iter().try_for_each(|item| open.vnode.merge(item).map(drop))
                     });
@@ -294,8 +310,10 @@ impl<V: Vnode> Collecting for Collected<V> {
                         Ok(Err(error)) => return Err(error.to_string()),
                         Err(_) => return Err(format!("the module {} panicked in a merge", V::SERVICE)),
                     }
+
                     let sealed = open.host.seal();
-                    let (mark, written) = (open.committed.clone(), sealed.sequence.0);
+                    let mark = open.committed.clone();
+                    let written = sealed.sequence.0;
                     service.node.storage.submit(sealed.writes, false, move |result| {
                         if result.is_ok() && written > 0 {
                             mark.store(written, std::sync::atomic::Ordering::Release);

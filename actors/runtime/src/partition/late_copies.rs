@@ -46,7 +46,7 @@ struct Queue<I> {
     given_up: usize,
 }
 
-/// See the module's head.
+/// The bounded queue of writes that a service has to send to a replica again.
 pub(crate) struct LateCopies<V: Vnode> {
     queue: Mutex<Queue<V::Item>>,
     added: Arc<Notify>,
@@ -77,6 +77,7 @@ impl<I> Queue<I> {
         let mut due = Vec::new();
         for _ in 0..self.copies.len() {
             let Some(copy) = self.copies.pop_front() else { break };
+            debug_assert!(self.bytes >= copy.bytes, "a queued copy was not counted");
             self.bytes -= copy.bytes;
             match copy {
                 copy if now >= copy.until => self.given_up += 1,
@@ -111,7 +112,9 @@ impl<V: Vnode> ServiceCore<V> {
         let kept_for =
             V::forgets_deletions_after(&self.config).map_or(KEPT_FOR, |time| KEPT_FOR.min(time / 2));
         let now = self.node.clock.moment();
-        let (due, until, pause) = (now + LOOK_INTERVAL, now + kept_for, LOOK_INTERVAL * 2);
+        let due = now + LOOK_INTERVAL;
+        let until = now + kept_for;
+        let pause = LOOK_INTERVAL * 2;
 
         for item in items.into_iter().map(Arc::new) {
             let mut bytes = 0;
@@ -128,7 +131,8 @@ impl<V: Vnode> ServiceCore<V> {
 
     /// Starts the task that sends the copies. It does not keep the service alive while it has nothing to do.
     pub(crate) fn start_late_copies(self: &Arc<Self>) {
-        let (service, added) = (Arc::downgrade(self), self.late_copies.added.clone());
+        let service = Arc::downgrade(self);
+        let added = self.late_copies.added.clone();
         self.node.spawner.on_handoff(move || {
             actix_rt::spawn(async move {
                 loop {
@@ -148,7 +152,8 @@ impl<V: Vnode> ServiceCore<V> {
             }
 
             let attempts = join_all(due.iter().map(|copy| self.attempt(copy))).await;
-            let (now, mut queue) = (self.node.clock.moment(), self.late_copy_queue());
+            let now = self.node.clock.moment();
+            let mut queue = self.late_copy_queue();
             for (copy, attempt) in due.into_iter().zip(attempts) {
                 match attempt {
                     Attempt::Delivered => {}

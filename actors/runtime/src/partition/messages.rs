@@ -228,12 +228,12 @@ impl<V: Vnode> Drop for ReplyTo<V> {
     }
 }
 
-type Awaited<V> = Result<VnodeAnswer<V>, Lost>;
+type AnswerOrLoss<V> = Result<VnodeAnswer<V>, Lost>;
 
-struct OneShot<V: Vnode>(Mutex<Option<oneshot::Sender<Awaited<V>>>>);
+struct OneShot<V: Vnode>(Mutex<Option<oneshot::Sender<AnswerOrLoss<V>>>>);
 
 impl<V: Vnode> OneShot<V> {
-    fn send(&self, answer: Awaited<V>) {
+    fn send(&self, answer: AnswerOrLoss<V>) {
         if let Some(sender) = self.0.lock().unwrap_or_else(PoisonError::into_inner).take() {
             let _ = sender.send(answer);
         }

@@ -21,7 +21,7 @@ const PASSED_ON_WITHIN: Duration = Duration::from_secs(600);
 
 /// What precedes the reply of the other node.
 #[derive(Serialize, Deserialize)]
-enum Passed {
+enum RelayStatus {
     /// It has replied.
     Replied,
     /// The request was not sent to it.
@@ -47,13 +47,15 @@ pub(crate) fn relay_to(node: &NodeCore, network: &Network, to: NodeId) -> Option
 /// Asks a vnode on the node `to` through `relay`.
 pub(crate) fn ask<V: Vnode>(
     network: &Network,
-    (relay, to): (NodeId, NodeId),
+    relay: NodeId,
+    to: NodeId,
     remaining: Duration,
     encode: impl FnOnce(&mut Vec<u8>) -> Result<(), WireError>,
     reply: ReplyTo<V>,
 ) {
     // If the request cannot be sent, it is dropped with its reply handle, which then gives this reason.
     let reply = reply.or_if_dropped(Refusal::Overloaded);
+
     let _ = network.request(
         relay,
         Channel::Request,
@@ -66,13 +68,14 @@ pub(crate) fn ask<V: Vnode>(
         },
         move |answer| {
             let passed = answer.map(|incoming| {
-                let passed = codec::decode_front::<Passed>(&incoming.body);
+                let passed = codec::decode_front::<RelayStatus>(&incoming.body);
                 passed.map(|(passed, length)| (passed, incoming.body.slice(length..)))
             });
+
             match passed {
-                Ok(Ok((Passed::Replied, body))) => reply.answer(decode_answer(&body)),
-                Ok(Ok((Passed::Unsent(why), _))) => reply.lost(Lost::Unsent(why)),
-                Ok(Ok((Passed::Sent(why), _))) => reply.lost(Lost::Sent(why)),
+                Ok(Ok((RelayStatus::Replied, body))) => reply.answer(decode_answer(&body)),
+                Ok(Ok((RelayStatus::Unsent(why), _))) => reply.lost(Lost::Unsent(why)),
+                Ok(Ok((RelayStatus::Sent(why), _))) => reply.lost(Lost::Sent(why)),
                 Ok(Err(error)) => reply.lost(Lost::Sent(error.to_string())),
                 Err(error @ LinkError::Unsent) => reply.lost(Lost::Unsent(error.to_string())),
                 Err(error) => reply.lost(Lost::Sent(error.to_string())),
@@ -83,13 +86,14 @@ pub(crate) fn ask<V: Vnode>(
 
 /// Passes on a request.
 pub(crate) fn serve(node: &NodeCore, body: &Bytes, remaining: Duration, respond: Responder) {
-    let tell = |respond: Responder, passed: Passed, answer: Bytes| {
+    let tell = |respond: Responder, passed: RelayStatus, answer: Bytes| {
         let _ = respond.reply(VERSION, |out| {
             codec::encode_into(&passed, out)?;
             out.extend_from_slice(&answer);
             Ok(())
         });
     };
+
     let Ok((to, length)) = codec::decode_front::<NodeId>(body) else {
         node.telemetry.requests_unreadable.increment();
         return;
@@ -97,13 +101,15 @@ pub(crate) fn serve(node: &NodeCore, body: &Bytes, remaining: Duration, respond:
     if node.pulse.has_stood_still(node.clock.moment(), node.cluster_clock.machine_ms()) {
         // The request may have waited here for longer than its sender does.
         let why = format!("node {} stood still for a while", node.name);
-        return tell(respond, Passed::Unsent(why), Bytes::new());
+        return tell(respond, RelayStatus::Unsent(why), Bytes::new());
     }
+
     let connected = |network: &Network| network.is_connected(to, Channel::Request);
     let Some(network) = node.network().filter(connected) else {
         let why = format!("node {} is not connected to it either", node.name);
-        return tell(respond, Passed::Unsent(why), Bytes::new());
+        return tell(respond, RelayStatus::Unsent(why), Bytes::new());
     };
+
     node.telemetry.requests_relayed.increment();
     let request = body.slice(length..);
     let encode = |out: &mut Vec<u8>| {
@@ -111,9 +117,9 @@ pub(crate) fn serve(node: &NodeCore, body: &Bytes, remaining: Duration, respond:
         Ok(())
     };
     let answer = move |answer: Result<_, LinkError>| match answer {
-        Ok(crate::net::Incoming { body, .. }) => tell(respond, Passed::Replied, body),
-        Err(error @ LinkError::Unsent) => tell(respond, Passed::Unsent(error.to_string()), Bytes::new()),
-        Err(error) => tell(respond, Passed::Sent(error.to_string()), Bytes::new()),
+        Ok(crate::net::Incoming { body, .. }) => tell(respond, RelayStatus::Replied, body),
+        Err(error @ LinkError::Unsent) => tell(respond, RelayStatus::Unsent(error.to_string()), Bytes::new()),
+        Err(error) => tell(respond, RelayStatus::Sent(error.to_string()), Bytes::new()),
     };
     // If it is not sent, the responder is dropped, and the other node is told that no reply will come.
     let remaining = remaining.min(PASSED_ON_WITHIN);

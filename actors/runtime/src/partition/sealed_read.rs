@@ -18,7 +18,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 pub(crate) const HINTS_MOVED: &str = "hints have just been moved";
 
 /// Collects the reply of the serving vnode, then reads the sealed generations, and joins all replies.
-struct Joined<V: Vnode> {
+struct SealedRead<V: Vnode> {
     service: Arc<ServiceCore<V>>,
     partition: Partition,
     sealed: Vec<GenerationId>,
@@ -41,21 +41,25 @@ pub(crate) fn with_sealed<V: Vnode>(
     let command = command.clone();
     let Request { asked, task, reply, deadline, sync } = request;
     let reply = Mutex::new(Some(reply));
-    let joined = Arc::new(Joined { service: service.clone(), partition, sealed, command, reply });
+    let joined = Arc::new(SealedRead { service: service.clone(), partition, sealed, command, reply });
     Request { asked, task, reply: ReplyTo::new(joined, 0), deadline, sync }
 }
 
-impl<V: Vnode> Sink<V> for Joined<V> {
+impl<V: Vnode> Sink<V> for SealedRead<V> {
     fn answer(&self, _: usize, answer: VnodeAnswer<V>) {
         let Some(reply) = self.reply.lock().unwrap_or_else(PoisonError::into_inner).take() else { return };
         let VnodeAnswer::Reply { reply: live, complete } = answer else { return reply.answer(answer) };
-        let (service, partition) = (self.service.clone(), self.partition);
-        let (sealed, command) = (self.sealed.clone(), self.command.clone());
+
+        let service = self.service.clone();
+        let partition = self.partition;
+        let sealed = self.sealed.clone();
+        let command = self.command.clone();
         let spawner = service.node.spawner.clone();
         let holder = Arc::new(Mutex::new(Some(reply)));
         let inner = holder.clone();
         let take =
             |slot: &Mutex<Option<ReplyTo<V>>>| slot.lock().unwrap_or_else(PoisonError::into_inner).take();
+
         let queued = spawner.on_pool(move || {
             let Some(reply) = take(&inner) else { return };
             let read = AssertUnwindSafe(|| read_all(&service, partition, &sealed, &command, live));

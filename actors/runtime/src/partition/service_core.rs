@@ -36,7 +36,7 @@ use std::time::Duration;
 /// Time limit for sending items to the other replicas when no request waits for it.
 pub(crate) const REPLICATE_WITHIN: Duration = Duration::from_secs(10);
 
-/// See the module's head.
+/// The state that the vnodes and coordinators of one service share on a node.
 pub struct ServiceCore<V: Vnode> {
     /// The node.
     pub node: Arc<NodeCore>,
@@ -146,6 +146,7 @@ impl<V: Vnode> ServiceCore<V> {
         type Set = fn(&mut QuorumDefaults, Count);
         let defaults = self.node.quorum;
         let n = defaults.n_val;
+
         let quorum = |property: &str, configured: Count, what: &str, set: Set| {
             let service = Arc::downgrade(self);
             RunTimeSetting {
@@ -167,12 +168,14 @@ impl<V: Vnode> ServiceCore<V> {
                 }),
             }
         };
+
         let never = move |_: &str| {
             Err(format!(
                 "the number of replicas of a service does not change while there is data: its keys would lie in other \
                  places than they are looked for; it is {n} by quorum.n_val, for a cluster's whole life"
             ))
         };
+
         vec![
             quorum("r", defaults.r, "answers that a read waits for", |all, count| all.r = count),
             quorum("w", defaults.w, "acknowledgements that a write waits for", |all, count| all.w = count),
@@ -195,6 +198,7 @@ impl<V: Vnode> ServiceCore<V> {
     /// reason.
     pub(crate) fn post(self: &Arc<Self>, partition: Partition, request: Request<V>) {
         let request = with_sealed(self, partition, request);
+
         let is_master_busy = || self.master().is_some_and(|master| master.depth() > 0);
         let refused = self.routes.find(partition, |postbox| match postbox {
             // A listing reads only this replica. So it must not overtake a write that has waited for the vnode to start
@@ -218,6 +222,7 @@ impl<V: Vnode> ServiceCore<V> {
                 Judgement::Serve { .. } => self.want(partition, request),
             },
         });
+
         if let Some(request) = refused {
             self.node.telemetry.requests_overloaded.increment();
             request.reply.answer(VnodeAnswer::Refused(Refusal::Overloaded));
@@ -270,6 +275,7 @@ impl<V: Vnode> ServiceCore<V> {
             let request = Request { asked, task: ask.to_task(), reply, deadline, sync };
             return self.post(entry.partition, request);
         }
+
         let Some(network) = self.node.network() else {
             return reply.lost(self.no_connection(entry.node));
         };
@@ -277,12 +283,13 @@ impl<V: Vnode> ServiceCore<V> {
             if let Some(relay) = relay_to(&self.node, &network, entry.node) {
                 let remaining = deadline.saturating_sub(self.node.clock.moment());
                 let encode = |out: &mut Vec<u8>| encode_request::<V>(entry.partition, asked, ask, sync, out);
-                return relay::ask(&network, (relay, entry.node), remaining, encode, reply);
+                return relay::ask(&network, relay, entry.node, remaining, encode, reply);
             }
             if !network.is_connected(entry.node, Channel::Request) {
                 return reply.lost(self.no_connection(entry.node));
             }
         }
+
         if !network.takes_parts(entry.node, Channel::Request)
             && let Some(bytes) =
                 too_large_for_one_frame(|out| encode_request::<V>(entry.partition, asked, ask, sync, out))
@@ -291,6 +298,7 @@ impl<V: Vnode> ServiceCore<V> {
             let why = SendError::OlderRelease { bytes, max: FRAME_BYTES_MAX };
             return reply.answer(VnodeAnswer::Refused(Refusal::Unavailable(format!("node {name}: {why}"))));
         }
+
         let now = self.node.clock.moment();
         let latency = self.node.peers.latencies.of(entry.node);
         let clock = self.node.clock.clone();
@@ -299,6 +307,7 @@ impl<V: Vnode> ServiceCore<V> {
         let traced = reply
             .request()
             .filter(|_| network.has_feature(entry.node, Channel::Request, FEATURE_REQUEST_IDS));
+
         let _ = network.request(
             entry.node,
             Channel::Request,

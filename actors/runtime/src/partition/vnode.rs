@@ -67,14 +67,14 @@ pub struct Opened<V: Vnode> {
 }
 
 /// What waits while a vnode is held back.
-enum Waiting<V: Vnode> {
+enum HeldMessage<V: Vnode> {
     Request(Posted<Request<V>>),
     Continue(Continue<V>),
     Own(V::Command),
     Finish(beside::Finish<V>),
 }
 
-/// See the module's head.
+/// The actor that runs the turns of one vnode, and replies when their writes are committed.
 pub struct VnodeActor<V: Vnode> {
     partition: Partition,
     service: Arc<ServiceCore<V>>,
@@ -88,7 +88,7 @@ pub struct VnodeActor<V: Vnode> {
     /// requests on their way to a vnode also bounds this queue.
     #[allow(clippy::box_collection)]
     // The box is needed because an actor has to be Unpin, and a deque of commands need not be.
-    held_back: Option<Box<VecDeque<Waiting<V>>>>,
+    held_back: Option<Box<VecDeque<HeldMessage<V>>>>,
     /// Set while the partition is being sent to its new owner.
     marks: Option<Marks>,
     /// Set while an index on this node follows the vnode.
@@ -121,7 +121,7 @@ struct Continue<V: Vnode> {
 struct Complete(bool);
 
 /// A turn whose reply is computed on the pool.
-struct Offloaded<V: Vnode> {
+struct OffloadedTurn<V: Vnode> {
     work: Work<V>,
     changed: Vec<V::Item>,
     reply: ReplyTo<V>,
@@ -164,7 +164,7 @@ impl Host for TurnHost<'_> {
 }
 
 /// The result of a turn that succeeded.
-struct Ended<T, V: Vnode> {
+struct TurnOutput<T, V: Vnode> {
     value: T,
     effects: TurnEffects<V>,
     sealed: Sealed,
@@ -210,7 +210,7 @@ impl<V: Vnode> VnodeActor<V> {
     fn turn<T>(
         &mut self,
         body: impl FnOnce(&mut V, &mut Turn<'_, V>) -> Result<T, V::Error>,
-    ) -> Result<Ended<T, V>, TurnFailure> {
+    ) -> Result<TurnOutput<T, V>, TurnFailure> {
         let node = self.service.node.clone();
         let Some(state) = &mut self.state else {
             return Err(TurnFailure::Module("the vnode has ended".into()));
@@ -245,7 +245,7 @@ impl<V: Vnode> VnodeActor<V> {
                     beside.after_turn(&mut state.vnode);
                 }
                 self.take_changes(std::mem::take(&mut sealed.changes));
-                Ok(Ended { value, effects, sealed })
+                Ok(TurnOutput { value, effects, sealed })
             }
             Ok((Err(error), _)) => {
                 state.host.discard();
@@ -294,6 +294,7 @@ impl<V: Vnode> VnodeActor<V> {
         let Request { asked, task, mut reply, deadline, sync } = request;
         reply.begin();
         let _span = reply.request().map(|id| trace::at_vnode(id, V::SERVICE, self.partition));
+
         let node = &self.service.node;
         if node.clock.moment() > deadline {
             node.telemetry.requests_expired.increment();
@@ -310,16 +311,20 @@ impl<V: Vnode> VnodeActor<V> {
             node.note_missed(V::SERVICE, self.partition);
             return reply.answer(VnodeAnswer::Refused(refusal));
         }
+
         let complete = match self.judge(asked, task.only_reads()) {
             Ok(complete) => complete,
             Err(answer) => return reply.answer(answer),
         };
+
         let reads = task.only_reads().then_some(Complete(complete));
         match task {
             Task::Read(command) | Task::Run(command)
                 if self.beside.as_ref().is_some_and(|to| to.takes(&command)) =>
             {
-                self.pass_on((command, reply), (asked, complete), (deadline, sync), reads);
+                let request =
+                    beside::ActorRequest { command, reply, asked, is_complete: complete, deadline, sync };
+                self.pass_on(request, reads);
             }
             Task::Merge(item) => self.merge(item, reply, sync, ctx),
             Task::MergeMany(items) => self.merge_many(items, reply, sync, ctx),
@@ -333,25 +338,28 @@ impl<V: Vnode> VnodeActor<V> {
     /// instead.
     fn judge(&self, asked: Asked, reads: bool) -> Result<bool, VnodeAnswer<V>> {
         let node = &self.service.node;
-        let look = || {
+        let judge_now = || {
             let view = node.ring.load();
             let judged = view.judge(V::SERVICE, self.partition, asked.role, asked.possession);
             let holder = view.ownership(self.partition).map(|ownership| ownership.holder);
             (judged, holder, view.completeness_epoch())
         };
+
         if asked.role == Role::Hinted && !reads {
             let why = "a node that only may have something of the partition is asked to read, not to write";
             return Err(VnodeAnswer::Refused(Refusal::Unavailable(why.to_owned())));
         }
+
         node.learn(self.partition, asked.possession);
-        let (mut judged, holder, completeness_epoch) = look();
+        let (mut judged, holder, completeness_epoch) = judge_now();
         if asked.role == Role::Fallback && !reads && holder != Some(node.id) {
             // The partition is marked before anything is written, and the request is judged again after that. A member
             // that asks for its hints gets an answer only once this node sees it as up. So either the answer includes
             // this partition, or this request is refused.
             node.note_hinted(self.partition);
-            judged = look().0;
+            judged = judge_now().0;
         }
+
         match judged {
             Judgement::Moved(ownership) => {
                 node.telemetry.requests_moved.increment();
@@ -375,6 +383,7 @@ impl<V: Vnode> VnodeActor<V> {
         let heard = self.service.watchers.interested_in(&item);
         let key = self.marks.is_some().then(|| item.key());
         let fed = self.fed_key(&item);
+
         match self.turn(|vnode, _| vnode.merge_or_object(item)) {
             Ok(mut ended) => {
                 let (merged, objection) = ended.value;
@@ -385,12 +394,14 @@ impl<V: Vnode> VnodeActor<V> {
                 if merged == Merged::Conflicting {
                     self.service.node.telemetry.merge_conflicts.increment();
                 }
+
                 let tell = heard.filter(|_| merged == Merged::Changed);
                 let watchers = self.service.watchers.clone();
                 if planted(Mutant::AcknowledgeBeforeCommit) {
                     reply.answer(VnodeAnswer::Merged { merged, durable: false });
                     return self.after_commit(ended.sealed, sync, |_| {});
                 }
+
                 self.after_commit(ended.sealed, sync, move |result| match result {
                     Ok(Committed { durable }) => {
                         // Earlier releases count both answers as an acknowledgement.
@@ -431,20 +442,20 @@ impl<V: Vnode> VnodeActor<V> {
     /// Runs a command that the vnode has scheduled for itself, at once or after a delay.
     fn run_own(&mut self, command: V::Command, ctx: &mut Context<Self>) {
         match &mut self.held_back {
-            Some(waiting) => waiting.push_back(Waiting::Own(command)),
+            Some(waiting) => waiting.push_back(HeldMessage::Own(command)),
             None => self.run(command, ReplyTo::nobody(), false, None, ctx),
         }
     }
 
     fn conclude(
         &mut self,
-        ended: Ended<Outcome<V>, V>,
+        ended: TurnOutput<Outcome<V>, V>,
         mut reply: ReplyTo<V>,
         sync: bool,
         reads: Option<Complete>,
         ctx: &mut Context<Self>,
     ) {
-        let Ended { value, effects, mut sealed } = ended;
+        let TurnOutput { value, effects, mut sealed } = ended;
         if let Err(why) = self.schedule(effects.later, ctx) {
             // The writes stay, because the module's state in memory has changed with them.
             tracing::error!(service = V::SERVICE, partition = self.partition.0, "{why}");
@@ -486,7 +497,9 @@ impl<V: Vnode> VnodeActor<V> {
                     drop(reply);
                 });
             }
-            Outcome::Offload(work) => self.offload(Offloaded { work, changed, reply, sync, reads }, sealed),
+            Outcome::Offload(work) => {
+                self.offload(OffloadedTurn { work, changed, reply, sync, reads }, sealed)
+            }
         }
     }
 
@@ -521,6 +534,7 @@ impl<V: Vnode> VnodeActor<V> {
             }
             self.later_commands += 1;
             ctx.run_later(delay, move |actor, ctx| {
+                debug_assert!(actor.later_commands > 0, "a scheduled command was not counted");
                 actor.later_commands -= 1;
                 actor.run_own(command, ctx);
             });
@@ -528,8 +542,8 @@ impl<V: Vnode> VnodeActor<V> {
         Ok(())
     }
 
-    fn offload(&mut self, offloaded: Offloaded<V>, sealed: Sealed) {
-        let Offloaded { work, changed, reply, sync, reads } = offloaded;
+    fn offload(&mut self, offloaded: OffloadedTurn<V>, sealed: Sealed) {
+        let OffloadedTurn { work, changed, reply, sync, reads } = offloaded;
         let (Some(state), Some(me)) = (&self.state, self.me.clone()) else { return };
         let service = self.service.clone();
         let snapshot = state.host.snapshot();
@@ -547,7 +561,7 @@ impl<V: Vnode> VnodeActor<V> {
             let queued = spawner.on_pool(move || {
                 let Some(reply) = take(&inner) else { return };
                 let result = catch_unwind(AssertUnwindSafe(|| work(&snapshot)));
-                Self::finish_offloaded(result, (reply, sync, reads), &me, &telemetry);
+                Self::finish_offloaded(result, reply, sync, reads, &me, &telemetry);
             });
             if queued.is_err()
                 && let Some(reply) = take(&holder)
@@ -560,7 +574,9 @@ impl<V: Vnode> VnodeActor<V> {
     /// Runs on the pool: answers the request, or sends the command that continues it to the vnode.
     fn finish_offloaded(
         result: std::thread::Result<Result<After<V>, V::Error>>,
-        (reply, sync, reads): (ReplyTo<V>, bool, Option<Complete>),
+        reply: ReplyTo<V>,
+        sync: bool,
+        reads: Option<Complete>,
         me: &Postbox<Self>,
         telemetry: &Telemetry,
     ) {
@@ -639,7 +655,7 @@ impl<V: Vnode> Handler<Posted<Request<V>>> for VnodeActor<V> {
 
     fn handle(&mut self, posted: Posted<Request<V>>, ctx: &mut Self::Context) {
         match &mut self.held_back {
-            Some(waiting) => waiting.push_back(Waiting::Request(posted)),
+            Some(waiting) => waiting.push_back(HeldMessage::Request(posted)),
             None => self.handle_request(posted.message, ctx),
         }
     }
@@ -649,7 +665,7 @@ impl<V: Vnode> Handler<Posted<Freeze>> for VnodeActor<V> {
     type Result = ();
 
     fn handle(&mut self, posted: Posted<Freeze>, _: &mut Self::Context) {
-        let empty = matches!(self.turn(|vnode, _| vnode.is_empty()), Ok(Ended { value: true, .. }));
+        let empty = matches!(self.turn(|vnode, _| vnode.is_empty()), Ok(TurnOutput { value: true, .. }));
         let empty = empty && self.awaited() == 0;
         if empty {
             self.held_back.get_or_insert_default();
@@ -664,10 +680,10 @@ impl<V: Vnode> Handler<Posted<Thaw>> for VnodeActor<V> {
     fn handle(&mut self, _: Posted<Thaw>, ctx: &mut Self::Context) {
         for waiting in *self.held_back.take().unwrap_or_default() {
             match waiting {
-                Waiting::Request(posted) => self.handle_request(posted.message, ctx),
-                Waiting::Continue(next) => self.go_on(next, ctx),
-                Waiting::Own(command) => self.run_own(command, ctx),
-                Waiting::Finish(finish) => self.finish(finish, ctx),
+                HeldMessage::Request(posted) => self.handle_request(posted.message, ctx),
+                HeldMessage::Continue(next) => self.go_on(next, ctx),
+                HeldMessage::Own(command) => self.run_own(command, ctx),
+                HeldMessage::Finish(finish) => self.finish(finish, ctx),
             }
         }
         self.notice_if_gone();
@@ -679,7 +695,7 @@ impl<V: Vnode> Handler<Posted<Continue<V>>> for VnodeActor<V> {
 
     fn handle(&mut self, posted: Posted<Continue<V>>, ctx: &mut Self::Context) {
         match &mut self.held_back {
-            Some(waiting) => waiting.push_back(Waiting::Continue(posted.message)),
+            Some(waiting) => waiting.push_back(HeldMessage::Continue(posted.message)),
             None => self.go_on(posted.message, ctx),
         }
     }

@@ -39,25 +39,25 @@ const EARLY_START_PAUSE: Duration = Duration::from_millis(5);
 const RECOVERED_AFTER: Duration = Duration::from_secs(60);
 
 /// Maps a partition to the address of its vnode on this node. Every request reads it without a lock.
-pub struct Routes<V: Vnode>(Vec<OnceLock<Stretch<V>>>);
+pub struct Routes<V: Vnode>(Vec<OnceLock<RouteBlock<V>>>);
 
 /// Addresses of consecutive partitions.
-type Stretch<V> = Box<[ArcSwapOption<Postbox<VnodeActor<V>>>]>;
+type RouteBlock<V> = Box<[ArcSwapOption<Postbox<VnodeActor<V>>>]>;
 /// Number of addresses in one block. It is small, so that a node in a large ring allocates little more than it needs.
-const STRETCH: usize = 256;
+const ROUTES_PER_BLOCK: usize = 256;
 
 impl<V: Vnode> Default for Routes<V> {
     /// An empty table. It covers the largest possible ring, because the node may join a cluster with another ring size.
     /// Memory is allocated when the first vnode of a block starts.
     fn default() -> Self {
-        Self((0..(RING_SIZE_MAX as usize).div_ceil(STRETCH)).map(|_| OnceLock::new()).collect())
+        Self((0..(RING_SIZE_MAX as usize).div_ceil(ROUTES_PER_BLOCK)).map(|_| OnceLock::new()).collect())
     }
 }
 
 impl<V: Vnode> Routes<V> {
     fn place(&self, partition: Partition) -> Option<&ArcSwapOption<Postbox<VnodeActor<V>>>> {
         let number = usize::from(partition.0);
-        self.0.get(number / STRETCH)?.get()?.get(number % STRETCH)
+        self.0.get(number / ROUTES_PER_BLOCK)?.get()?.get(number % ROUTES_PER_BLOCK)
     }
 
     /// Calls `with` with the address of the vnode, or with `None` if it does not run.
@@ -74,8 +74,8 @@ impl<V: Vnode> Routes<V> {
     }
 
     pub(crate) fn publish(&self, partition: Partition, postbox: Postbox<VnodeActor<V>>) {
-        if let Some(stretch) = self.0.get(usize::from(partition.0) / STRETCH) {
-            stretch.get_or_init(|| (0..STRETCH).map(|_| ArcSwapOption::empty()).collect());
+        if let Some(block) = self.0.get(usize::from(partition.0) / ROUTES_PER_BLOCK) {
+            block.get_or_init(|| (0..ROUTES_PER_BLOCK).map(|_| ArcSwapOption::empty()).collect());
         }
         if let Some(slot) = self.place(partition) {
             slot.store(Some(Arc::new(postbox)));
@@ -133,7 +133,7 @@ pub enum HeldBack {
     Marked(usize),
 }
 
-enum Life<V: Vnode> {
+enum VnodeState<V: Vnode> {
     Starting {
         waiting: Vec<Request<V>>,
     },
@@ -150,11 +150,11 @@ enum Life<V: Vnode> {
     },
 }
 
-/// See the module's head.
+/// The actor that starts, restarts and stops the vnodes of one service.
 pub struct VnodeMaster<V: Vnode> {
     service: Arc<ServiceCore<V>>,
     me: Option<Postbox<VnodeMaster<V>>>,
-    lives: BTreeMap<Partition, Life<V>>,
+    lives: BTreeMap<Partition, VnodeState<V>>,
     /// Number of panics and failed starts in a row.
     deaths: BTreeMap<Partition, u32>,
     /// Callers that wait until a vnode runs.
@@ -177,19 +177,24 @@ impl<V: Vnode> VnodeMaster<V> {
         })
     }
 
-    fn wanted(&mut self, partition: Partition, request: Request<V>, ctx: &mut Context<Self>) {
+    fn route_request(&mut self, partition: Partition, request: Request<V>, ctx: &mut Context<Self>) {
         if self.stopping {
             return request.reply.answer(VnodeAnswer::Refused(Refusal::Stopping));
         }
+
         let now = self.service.node.clock.moment();
         match self.lives.get_mut(&partition) {
-            Some(Life::Running { .. }) if self.service.routes.find(partition, |found| found.is_some()) => {
+            Some(VnodeState::Running { .. })
+                if self.service.routes.find(partition, |found| found.is_some()) =>
+            {
                 return self.pass_on(partition, request);
             }
-            Some(Life::Running { .. } | Life::Resting { .. }) if planted(Mutant::LeavePanickedVnode) => {
+            Some(VnodeState::Running { .. } | VnodeState::Resting { .. })
+                if planted(Mutant::LeavePanickedVnode) =>
+            {
                 return request.reply.answer(VnodeAnswer::Refused(Refusal::Overloaded));
             }
-            Some(Life::Running { .. }) => {
+            Some(VnodeState::Running { .. }) => {
                 tracing::error!(
                     service = V::SERVICE,
                     partition = partition.0,
@@ -197,7 +202,7 @@ impl<V: Vnode> VnodeMaster<V> {
                 );
                 self.service.node.telemetry.vnode_restarts.increment();
             }
-            Some(Life::Starting { waiting } | Life::Frozen { waiting }) => {
+            Some(VnodeState::Starting { waiting } | VnodeState::Frozen { waiting }) => {
                 if waiting.len() < WAITING_REQUESTS_MAX {
                     waiting.push(request);
                 } else {
@@ -205,21 +210,22 @@ impl<V: Vnode> VnodeMaster<V> {
                 }
                 return;
             }
-            Some(Life::Resting { until, reason }) if now < *until => {
+            Some(VnodeState::Resting { until, reason }) if now < *until => {
                 let pause = (*until - now).as_millis();
                 let why = format!("{reason}; started again in {pause} ms");
                 return request.reply.answer(VnodeAnswer::Refused(Refusal::Unavailable(why)));
             }
-            Some(Life::Resting { .. }) => self.service.node.telemetry.vnode_restarts.increment(),
+            Some(VnodeState::Resting { .. }) => self.service.node.telemetry.vnode_restarts.increment(),
             None => {}
         }
-        self.lives.insert(partition, Life::Starting { waiting: vec![request] });
+
+        self.lives.insert(partition, VnodeState::Starting { waiting: vec![request] });
         self.open(partition, ctx);
     }
 
     fn ensure(&mut self, partition: Partition, ctx: &mut Context<Self>) {
         if !self.stopping && !self.lives.contains_key(&partition) {
-            self.lives.insert(partition, Life::Starting { waiting: Vec::new() });
+            self.lives.insert(partition, VnodeState::Starting { waiting: Vec::new() });
             self.open(partition, ctx);
         }
     }
@@ -254,11 +260,11 @@ impl<V: Vnode> VnodeMaster<V> {
     fn started(&mut self, partition: Partition) {
         self.service.node.telemetry.vnode_starts.increment();
         let since = self.service.node.clock.moment();
-        let before = self.lives.insert(partition, Life::Running { since });
+        let before = self.lives.insert(partition, VnodeState::Running { since });
         tracing::debug!(service = V::SERVICE, partition = partition.0, "vnode started");
         self.service.node.resting.is_over(V::SERVICE, partition);
         self.tell_runners(partition, true);
-        if let Some(Life::Starting { waiting }) = before {
+        if let Some(VnodeState::Starting { waiting }) = before {
             for request in waiting {
                 // The data generation may have changed since the request arrived, so there may be a newly sealed one.
                 let request = with_sealed(&self.service, partition, request);
@@ -276,7 +282,7 @@ impl<V: Vnode> VnodeMaster<V> {
             "a vnode could not be started"
         );
         self.tell_runners(partition, false);
-        if let Some(Life::Starting { waiting }) = self.rest(partition, reason.clone(), ctx) {
+        if let Some(VnodeState::Starting { waiting }) = self.rest(partition, reason.clone(), ctx) {
             for request in waiting {
                 request.reply.answer(VnodeAnswer::Refused(Refusal::Unavailable(reason.clone())));
             }
@@ -285,10 +291,15 @@ impl<V: Vnode> VnodeMaster<V> {
 
     /// Records that the vnode has ended, and schedules a restart after a pause that grows with the number of failures
     /// in a row.
-    fn rest(&mut self, partition: Partition, reason: String, ctx: &mut Context<Self>) -> Option<Life<V>> {
+    fn rest(
+        &mut self,
+        partition: Partition,
+        reason: String,
+        ctx: &mut Context<Self>,
+    ) -> Option<VnodeState<V>> {
         let now = self.service.node.clock.moment();
         let deaths = self.deaths.entry(partition).or_default();
-        if let Some(Life::Running { since }) = self.lives.get(&partition)
+        if let Some(VnodeState::Running { since }) = self.lives.get(&partition)
             && now.saturating_sub(*since) >= RECOVERED_AFTER
         {
             *deaths = 0;
@@ -298,18 +309,19 @@ impl<V: Vnode> VnodeMaster<V> {
         // The restart does not wait for a request, because the vnode may have work of its own.
         ctx.run_later(pause, move |master, ctx| master.wake(partition, ctx));
         self.service.node.resting.rests(V::SERVICE, partition, now + pause);
-        self.lives.insert(partition, Life::Resting { until: now + pause, reason })
+        self.lives.insert(partition, VnodeState::Resting { until: now + pause, reason })
     }
 
     /// Restarts a vnode after its pause, if this node still holds the partition.
     fn wake(&mut self, partition: Partition, ctx: &mut Context<Self>) {
         let node = self.service.node.clone();
         let now = node.clock.moment();
-        let rested = matches!(self.lives.get(&partition), Some(Life::Resting { until, .. }) if now >= *until);
+        let rested =
+            matches!(self.lives.get(&partition), Some(VnodeState::Resting { until, .. }) if now >= *until);
         let held = node.ring.load().state().holder(partition) == Some(node.id);
         if rested && held && !self.stopping && !planted(Mutant::LeavePanickedVnode) {
             node.telemetry.vnode_restarts.increment();
-            self.lives.insert(partition, Life::Starting { waiting: Vec::new() });
+            self.lives.insert(partition, VnodeState::Starting { waiting: Vec::new() });
             self.open(partition, ctx);
         } else if rested && !held {
             node.resting.is_over(V::SERVICE, partition);
@@ -326,30 +338,31 @@ impl<V: Vnode> VnodeMaster<V> {
         let (mut running, mut unopened) = (Vec::new(), Vec::new());
         for partition in partitions {
             match self.lives.get(&partition) {
-                Some(Life::Running { .. }) => self.service.routes.find(partition, |postbox| {
+                Some(VnodeState::Running { .. }) => self.service.routes.find(partition, |postbox| {
                     if let Some(postbox) = postbox {
                         let (sender, receiver) = oneshot::channel();
                         postbox.post_control(Freeze(sender));
                         running.push((partition, receiver));
                     }
                 }),
-                None | Some(Life::Resting { .. }) => {
+                None | Some(VnodeState::Resting { .. }) => {
                     self.service.node.resting.is_over(V::SERVICE, partition);
-                    self.lives.insert(partition, Life::Frozen { waiting: Vec::new() });
+                    self.lives.insert(partition, VnodeState::Frozen { waiting: Vec::new() });
                     unopened.push(partition);
                 }
                 // The vnode is being started, or held back by another caller. The caller tries again later.
-                Some(Life::Starting { .. } | Life::Frozen { .. }) => {}
+                Some(VnodeState::Starting { .. } | VnodeState::Frozen { .. }) => {}
             }
         }
 
-        let (node, of_pool) = (self.service.node.clone(), unopened.clone());
+        let node = self.service.node.clone();
+        let of_pool = unopened.clone();
         let work = async move {
             let opener = node.clone();
             // Writes that an earlier run of a vnode has submitted must be in the store before it is checked.
             let of_pool = if node.storage.barrier(false).await.is_ok() { of_pool } else { Vec::new() };
-            let looked = node.spawner.on_pool_for(move || unwritten(&opener, V::SERVICE, of_pool));
-            let mut empty: BTreeSet<Partition> = looked.await.unwrap_or_default().into_iter().collect();
+            let scanned = node.spawner.on_pool_for(move || unwritten(&opener, V::SERVICE, of_pool));
+            let mut empty: BTreeSet<Partition> = scanned.await.unwrap_or_default().into_iter().collect();
             for (partition, receiver) in running {
                 if receiver.await == Ok(true) {
                     empty.insert(partition);
@@ -369,9 +382,9 @@ impl<V: Vnode> VnodeMaster<V> {
     fn thaw(&mut self, partitions: Vec<Partition>, ctx: &mut Context<Self>) {
         for partition in partitions {
             match self.lives.remove(&partition) {
-                Some(Life::Frozen { waiting }) => {
+                Some(VnodeState::Frozen { waiting }) => {
                     for request in waiting {
-                        self.wanted(partition, request, ctx);
+                        self.route_request(partition, request, ctx);
                     }
                 }
                 Some(life) => {
@@ -389,16 +402,18 @@ impl<V: Vnode> VnodeMaster<V> {
 
     fn stop_all(&mut self, done: oneshot::Sender<()>, ctx: &mut Context<Self>) {
         self.stopping = true;
+
         // Some vnodes may belong to the previous ring, which was larger than that of the cluster that the node joined.
         let mut partitions: BTreeSet<Partition> = self.service.node.ring.load().size().partitions().collect();
         for (partition, life) in std::mem::take(&mut self.lives) {
             partitions.insert(partition);
-            if let Life::Starting { waiting } | Life::Frozen { waiting } = life {
+            if let VnodeState::Starting { waiting } | VnodeState::Frozen { waiting } = life {
                 for request in waiting {
                     request.reply.answer(VnodeAnswer::Refused(Refusal::Stopping));
                 }
             }
         }
+
         let mut ends = Vec::new();
         for partition in partitions {
             self.service.routes.find(partition, |postbox| {
@@ -410,6 +425,7 @@ impl<V: Vnode> VnodeMaster<V> {
             });
             self.service.routes.forget(partition);
         }
+
         let all = async move {
             for end in ends {
                 let _ = end.await; // an error means that the vnode has ended by itself
@@ -435,6 +451,7 @@ async fn open_and_start<V: Vnode>(
 ) -> Result<(), String> {
     // Writes that an earlier run of this vnode has submitted must be in the store before it is read.
     service.node.storage.barrier(false).await.map_err(|e| e.to_string())?;
+
     let node = service.node.clone();
     let opener = service.clone();
     let opened = node
@@ -442,9 +459,11 @@ async fn open_and_start<V: Vnode>(
         .on_pool_for(move || open::<V>(&opener, partition))
         .await
         .map_err(|_| "the worker pool is full, or opening the vnode panicked".to_owned())??;
+
     let permits = Permits::new(node.limits.vnode_in_flight_max);
     let starter = move || {
-        let (table, to_master) = (service.clone(), master.clone());
+        let table = service.clone();
+        let to_master = master.clone();
         let create = || {
             VnodeActor::create(|ctx| {
                 let mut actor = VnodeActor::new(partition, service, master, opened);
@@ -454,9 +473,10 @@ async fn open_and_start<V: Vnode>(
                 actor
             });
         };
-        // Whoever finds the address also finds the master busy, until it has forwarded the requests that wait.
+        // A caller that finds the address also finds the master busy, until it has forwarded the waiting requests.
         to_master.post_control_after(create, MasterMessage::Started(partition));
     };
+
     if node.spawner.on_shard(partition.0 as usize, starter) {
         Ok(())
     } else {
@@ -485,11 +505,11 @@ pub(crate) fn has_no_rows(node: &NodeCore, keyspace: &KeyspaceId) -> bool {
 /// Whether a keyspace contains rows. One that cannot be read counts as not empty.
 fn has_rows(opened: &OpenTree) -> bool {
     let mut found = false;
-    let looked = opened.tree.scan(&KeyRange::all(), Direction::Ascending, &mut |_, _| {
+    let scanned = opened.tree.scan(&KeyRange::all(), Direction::Ascending, &mut |_, _| {
         found = true;
         Flow::Break(())
     });
-    looked.is_err() || found
+    scanned.is_err() || found
 }
 
 fn open<V: Vnode>(service: &ServiceCore<V>, partition: Partition) -> Result<Opened<V>, String> {
@@ -499,6 +519,7 @@ fn open<V: Vnode>(service: &ServiceCore<V>, partition: Partition) -> Result<Open
     let text = |e: StoreError| e.to_string();
     let own = node.store.open(&KeyspaceId::Node).map_err(text)?;
     let opened = node.store.open(&keyspace).map_err(text)?;
+
     let key = incarnation_key(&keyspace);
     let kept = own.tree.get(&key).map_err(text)?.filter(|_| planted(Mutant::ReuseActor) || has_rows(&opened));
     let (actor, counter, kept) = match kept.as_deref().map(<[u8; 16]>::try_from) {
@@ -514,16 +535,19 @@ fn open<V: Vnode>(service: &ServiceCore<V>, partition: Partition) -> Result<Open
             (actor, 0, false)
         }
     };
+
     let (handle, host) = Keyspace::new(opened.clone());
     host.cache_within(node.caches.share());
-    let trees = Trees::open::<V>(node, partition, &keyspace, &own, (&opened, &host)).map_err(text)?;
+    let trees = Trees::open::<V>(node, partition, &keyspace, &own, &opened, &host).map_err(text)?;
     let vnode = V::init(partition, &service.config, handle).map_err(|e| e.to_string())?;
+
     let held = node.generations.held(partition);
     let marked = match held.filter(|held| held.outbound.is_some()) {
         Some(_) => Some(node.generations.marks(V::SERVICE, partition).map_err(text)?),
         None => None,
     };
     let feed = ChangeFeed::found(node, V::SERVICE, partition, generation, &own).map_err(text)?;
+
     let incarnation = Incarnation { slot: own.slot, key, actor, counter, kept };
     Ok(Opened { vnode, host, incarnation, marked, trees, feed })
 }
@@ -555,13 +579,13 @@ impl<V: Vnode> Handler<Posted<MasterMessage<V>>> for VnodeMaster<V> {
 
     fn handle(&mut self, posted: Posted<MasterMessage<V>>, ctx: &mut Self::Context) {
         match posted.message {
-            MasterMessage::Wanted(partition, request) => self.wanted(partition, request, ctx),
+            MasterMessage::Wanted(partition, request) => self.route_request(partition, request, ctx),
             MasterMessage::Ensure(partition) => self.ensure(partition, ctx),
             MasterMessage::Started(partition) => self.started(partition),
             MasterMessage::StartFailed(partition, reason) => self.start_failed(partition, reason, ctx),
             // The partition is held back. The caller that holds it releases it or starts the next run.
             MasterMessage::Panicked(partition)
-                if matches!(self.lives.get(&partition), Some(Life::Frozen { .. })) =>
+                if matches!(self.lives.get(&partition), Some(VnodeState::Frozen { .. })) =>
             {
                 *self.deaths.entry(partition).or_default() += 1;
             }

@@ -17,7 +17,7 @@ use std::sync::Arc;
 /// Compares the roots of the pairs. The partner is asked first, because this node need not compute roots for pairs in
 /// which the partner takes no part. The result is `None` if either side does not answer in time, or answers about other
 /// trees, or if the partner is of an earlier release without root comparisons.
-pub(super) async fn look<V: Vnode>(
+pub(super) async fn run<V: Vnode>(
     service: Arc<ServiceCore<V>>,
     root_comparison: RootComparison,
 ) -> (RootComparison, Option<Vec<Sight>>) {

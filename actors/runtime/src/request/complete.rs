@@ -57,7 +57,9 @@ impl<V: Vnode> Keyed<'_, V> {
         command: V::Command,
     ) -> Result<Result<V::Reply, ReadFailure>, ImpossibleQuorum> {
         let node = &self.service.0.node;
-        let (begun, within, mut pause) = (node.clock.moment(), self.within, PAUSE_MIN);
+        let begun = node.clock.moment();
+        let within = self.within;
+        let mut pause = PAUSE_MIN;
         let is_allowed = degraded == Degraded::Allowed || planted(Mutant::HideDegradedRead);
 
         loop {

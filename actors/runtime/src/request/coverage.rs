@@ -239,6 +239,7 @@ impl<V: Vnode> Stream for Listing<V> {
         if this.ended {
             return Poll::Ready(None);
         }
+
         loop {
             let now = core.node.clock.moment();
             this.take_answers(now);

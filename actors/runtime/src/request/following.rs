@@ -9,7 +9,7 @@ use std::time::Duration;
 /// How often an item is read on a node without a replica.
 pub(super) const FOLLOW_INTERVAL: Duration = Duration::from_millis(500);
 /// How often it is read on a node with a replica, to find writes that reached only the other replicas.
-pub(super) const LOOK_AROUND_INTERVAL: Duration = Duration::from_secs(15);
+pub(super) const REPLICA_POLL_INTERVAL: Duration = Duration::from_secs(15);
 
 type Key<M> = <<M as ItemModule>::Item as ItemFields>::Key;
 type Id<M> = <<M as ItemModule>::Item as ItemFields>::Id;
@@ -40,7 +40,7 @@ impl<M: ItemModule> Following<M> {
                 return Ok(now);
             }
             let has_replica = self.service.is_replica(self.key.as_ref());
-            let pause = if has_replica { LOOK_AROUND_INTERVAL } else { FOLLOW_INTERVAL };
+            let pause = if has_replica { REPLICA_POLL_INTERVAL } else { FOLLOW_INTERVAL };
             tokio::select! {
                 _ = self.watch.next() => {}
                 () = tokio::time::sleep(pause) => {}

@@ -1,6 +1,6 @@
 //! Following all items of a key on any node. A node with a replica hears of changes at once; other nodes poll the key.
 
-use super::following::{FOLLOW_INTERVAL, LOOK_AROUND_INTERVAL};
+use super::following::{FOLLOW_INTERVAL, REPLICA_POLL_INTERVAL};
 use super::{CallError, Service};
 use crate::partition::watch::{Heard, Watch};
 use crate::platform::time::Moment;
@@ -66,7 +66,8 @@ impl<M: ItemModule> FollowingAll<M> {
     }
 
     async fn read(&mut self) -> Result<(), CallError> {
-        let (service, mut after) = (self.service.clone(), None);
+        let service = self.service.clone();
+        let mut after = None;
         let at = service.at(self.key.clone());
         at.check_key()?;
         loop {
@@ -79,14 +80,15 @@ impl<M: ItemModule> FollowingAll<M> {
         }
 
         let has_replica = service.is_replica(self.key.as_ref());
-        let pause = if has_replica { LOOK_AROUND_INTERVAL } else { FOLLOW_INTERVAL };
+        let pause = if has_replica { REPLICA_POLL_INTERVAL } else { FOLLOW_INTERVAL };
         self.read_at = service.core().node.clock.moment() + pause;
         Ok(())
     }
 
     fn learn(&mut self, record: Record<M::Item>) -> Result<(), CallError> {
         let Some(id) = record.id() else { return Ok(()) };
-        let (key, now_ms) = (record.key(), self.service.core().node.clock.wall_ms());
+        let key = record.key();
+        let now_ms = self.service.core().node.clock.wall_ms();
         let before = self.known.remove(&key);
         if self.known.len() >= RECORDS_MAX {
             return Err(CallError::Wrong(format!(

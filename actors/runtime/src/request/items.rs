@@ -21,7 +21,7 @@ use ringwork_core::module::vnode::Item;
 use ringwork_core::mutant::{Mutant, planted};
 use ringwork_core::routing::quorum::{ImpossibleQuorum, QuorumOptions, Refusal, Verdict};
 use std::time::Duration;
-use writing::Writing;
+use writing::ItemWrite;
 
 /// Free items that are found at once.
 const CLAIM_PAGE: u32 = 8;
@@ -121,7 +121,8 @@ impl<M: ItemModule> Service<OfItems<M>> {
         let ask = |group| {
             ranked::ask::<M, R>(&ranking, group, most).map_err(|error| CallError::Wrong(error.to_string()))
         };
-        let (mut replies, mut best) = (std::pin::pin!(self.read_groups(ask)), Vec::new());
+        let mut replies = std::pin::pin!(self.read_groups(ask));
+        let mut best = Vec::new();
         while let Some(reply) = replies.next().await {
             let ItemsReply::Records(records) = reply? else {
                 let why = format!("it runs a release of {} without the ranking {:?}", M::SERVICE, R::NAME);
@@ -186,7 +187,8 @@ impl<M: ItemModule> At<'_, M> {
 
     /// The stored key of an item, once it was checked.
     fn stored(&self, id: &Id<M>) -> Result<Vec<u8>, CallError> {
-        let (key, stored) = (self.key.as_ref(), stored_key::<M::Item>(self.key.as_ref(), id));
+        let key = self.key.as_ref();
+        let stored = stored_key::<M::Item>(self.key.as_ref(), id);
         let allowed = (1..=ROUTING_KEY_BYTES_MAX).contains(&key.len()) && stored.len() <= STORE_KEY_BYTES_MAX;
         let why = format!(
             "a key of {} bytes, {} with the id: 1 to {ROUTING_KEY_BYTES_MAX} and up to {STORE_KEY_BYTES_MAX} are \
@@ -203,7 +205,7 @@ impl<M: ItemModule> At<'_, M> {
         if !ItemsCommand::<M::Item>::is_known::<M>(C::NAME) {
             return Err(CallError::Wrong(format!("{:?} is not in COMMANDS of {}", C::NAME, M::SERVICE)));
         }
-        Writing::new(self).run(command).await
+        ItemWrite::new(self).run(command).await
     }
 
     /// Joins an item with the stored one. Returns what is stored then, or [`CallError::Conflict`].
@@ -212,7 +214,7 @@ impl<M: ItemModule> At<'_, M> {
             return Err(CallError::Wrong("the item has another key than the call".to_owned()));
         }
         self.stored(&item.name().1)?;
-        Writing::new(self).save(item).await
+        ItemWrite::new(self).save(item).await
     }
 
     pub(super) async fn read(
@@ -241,7 +243,8 @@ impl<M: ItemModule> At<'_, M> {
     /// The last `most` items with this key, in the order of their ids.
     pub async fn last(&self, most: usize) -> Result<Vec<M::Item>, CallError> {
         self.check_key()?;
-        let (mut found, mut before) = (Vec::new(), None);
+        let mut found = Vec::new();
+        let mut before = None;
         while found.len() < most {
             let missing = u32::try_from(most - found.len()).unwrap_or(u32::MAX);
             // A page that has begun with removed items may be followed by many more of them.
@@ -268,7 +271,8 @@ impl<M: ItemModule> At<'_, M> {
         self.check_key()?;
         let mut after = after.map(|id| self.stored(&id)).transpose()?;
         loop {
-            let (key, from) = (self.key.as_ref().into(), after.map(Into::into));
+            let key = self.key.as_ref().into();
+            let from = after.map(Into::into);
             let records = self.read(ItemsCommand::List { key, after: from, most, only_free }).await?;
             let Some(last) = records.last().map(Item::key) else { return Ok(Vec::new()) };
             let now_ms = self.now_ms();
@@ -294,7 +298,7 @@ impl<M: ItemModule> At<'_, M> {
     /// Removes an item. What replicas write at the same time is removed, too.
     pub async fn remove(&self, id: Id<M>) -> Result<(), CallError> {
         self.stored(&id)?;
-        let writing = Writing::new(self);
+        let writing = ItemWrite::new(self);
         let mut prepared = Prepared::removal(self.key.clone(), id.clone(), self.now_ms());
         writing.prepare(&mut prepared).await?;
         writing.remove(id, writing.stamp(&prepared).time).await
@@ -307,7 +311,7 @@ impl<M: ItemModule> At<'_, M> {
         id: Id<M>,
         condition: impl FnOnce(&M::Item) -> bool,
     ) -> Result<bool, CallError> {
-        let writing = Writing::new(self);
+        let writing = ItemWrite::new(self);
         let mut records = self.read(ItemsCommand::Get(self.stored(&id)?.into())).await?;
         let Some(record) = records.pop() else { return Ok(false) };
         let after_version = HybridTime(record.removed_at().0.saturating_add(1));
@@ -344,7 +348,7 @@ impl<M: ItemModule> At<'_, M> {
         let mut voting = M::Item::with_key(self.key.clone(), id.clone());
         *lease(&mut voting) = vote.clone();
         let by_majority = At { key: self.key.clone(), ..*self }.by_majority();
-        if !Writing::new(&by_majority).vote(Record::new(voting, removed_at)).await? {
+        if !ItemWrite::new(&by_majority).vote(Record::new(voting, removed_at)).await? {
             return Ok(None);
         }
 
@@ -407,7 +411,7 @@ impl<M: ItemModule> At<'_, M> {
         self.service.key(self.key.as_ref()).quorum(of_majority(self.options)).within(self.within)
     }
 
-    /// An item as no acknowledged write can have changed it, and when its name was last removed.
+    /// Reads an item with all acknowledged writes. Also returns when an item with its id was last removed.
     async fn read_surely(&self, id: &Id<M>) -> Result<Option<(M::Item, HybridTime)>, CallError> {
         let answered = self.of_majority().read(ItemsCommand::Get(self.stored(id)?.into())).await??;
         if answered.degraded {

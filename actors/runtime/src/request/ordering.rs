@@ -17,12 +17,13 @@ pub async fn are_writes_ordered(node: &NodeCore, deadline: Moment) -> bool {
     is_supported(node, ORDERED_WRITES, deadline).await
 }
 
-/// Whether no member lacks a feature. Waits a moment for members that have not said so yet.
+/// Whether no member lacks a feature. Waits a moment for members that have not announced their features yet.
 #[doc(hidden)]
 pub async fn is_supported(node: &NodeCore, feature: &str, deadline: Moment) -> bool {
     let mut until = None;
     while !node.metadata.is_active(feature) {
-        let (metadata, view) = (node.metadata.current(), node.ring.load_full());
+        let metadata = node.metadata.current();
+        let view = node.ring.load_full();
         let members = view.state().members().filter(|(_, member)| member.status().is_waited_for());
         let lacking = metadata.lacking(feature, &members.map(|(id, _)| id).collect::<Vec<_>>());
 

@@ -32,7 +32,7 @@ const HINTED_ASKED_MAX: usize = 64;
 /// More than a read has replicas and nodes with hinted data. A reply is labelled with its place and its attempt.
 const PLACES: usize = 1 << 16;
 
-/// See the module's head.
+/// One read in progress: the replicas that were asked, and their replies.
 pub(super) struct ReadGather<V: Vnode> {
     /// Replies come through a plain reference, and may have to ask again.
     me: Weak<Self>,
@@ -65,7 +65,7 @@ struct ReplicaRead<V: Vnode> {
     refused: bool,
     followed: u8,
     /// It was asked again because only others reach its node.
-    by_detour: bool,
+    by_relay: bool,
     /// How often it was asked. Replies to earlier questions do not count.
     attempt: u32,
 }
@@ -79,7 +79,7 @@ impl<V: Vnode> ReplicaRead<V> {
             whole: false,
             refused: false,
             followed: 0,
-            by_detour: false,
+            by_relay: false,
             attempt: 0,
         }
     }
@@ -102,7 +102,8 @@ impl<V: Vnode> ReadGather<V> {
         let places = preflist.into_iter().map(ReplicaRead::new).collect();
         let state = ReadState { quorum, places, news: false, waker: None };
         let service = service.clone();
-        let (lost, state) = (AtomicBool::new(false), Mutex::new(state));
+        let lost = AtomicBool::new(false);
+        let state = Mutex::new(state);
         Arc::new_cyclic(|me| Self { me: me.clone(), service, command, digest, deadline, listed, lost, state })
     }
 
@@ -205,12 +206,14 @@ impl<V: Vnode> ReadGather<V> {
                     {
                         return answered;
                     }
+
                     let patience = match degraded_until {
                         Some(until) if until > now => until - now,
                         Some(_) => Duration::MAX,
                         None => self.patience(),
                     };
                     let patience = self.deadline.saturating_sub(now).min(patience);
+
                     if !self.news_within(patience).await {
                         let now = clock.moment();
                         if degraded_until.is_some()
@@ -222,6 +225,7 @@ impl<V: Vnode> ReadGather<V> {
                         if now >= self.deadline {
                             return Err(ReadFailure::Deadline);
                         }
+
                         let further = self.state().quorum.hedge();
                         if let Some(replica) = further {
                             self.service.0.node.telemetry.reads_hedged.increment();
@@ -260,22 +264,22 @@ impl<V: Vnode> ReadGather<V> {
     /// Notes the nodes that are late, and asks those again that only others reach.
     fn note_late(self: &Arc<Self>) {
         let node = &self.service.0.node;
-        let mut by_detour = Vec::new();
+        let mut by_relay = Vec::new();
         let mut state = self.state();
         let waiting = |place: &&mut ReplicaRead<V>| place.asked && place.reply.is_none() && !place.refused;
         let late: Vec<NodeId> = (state.places.iter_mut().enumerate())
             .filter(|(_, place)| waiting(place) && place.entry.node != node.id)
             .map(|(replica, place)| {
-                if !place.by_detour && node.peers.detours.contains(place.entry.node) {
-                    place.by_detour = true;
-                    by_detour.push(replica);
+                if !place.by_relay && node.peers.detours.contains(place.entry.node) {
+                    place.by_relay = true;
+                    by_relay.push(replica);
                 }
                 place.entry.node
             })
             .collect();
         drop(state);
         node.peers.awaited.note(late);
-        by_detour.into_iter().for_each(|replica| self.ask(replica));
+        by_relay.into_iter().for_each(|replica| self.ask(replica));
     }
 
     async fn news(&self) {
@@ -294,7 +298,8 @@ impl<V: Vnode> ReadGather<V> {
     /// for all of it.
     fn settle(self: &Arc<Self>, degraded: bool) -> Option<Result<Answered<V::Reply>, ReadFailure>> {
         let mut state = self.state();
-        let (mut at, mut entries) = (SmallVec::<[_; 3]>::new(), SmallVec::<[_; 3]>::new());
+        let mut at = SmallVec::<[_; 3]>::new();
+        let mut entries = SmallVec::<[_; 3]>::new();
         let mut replies = SmallVec::<[_; 3]>::new();
         for (place, replied) in state.places.iter_mut().enumerate() {
             if let Some(reply) = replied.reply.take() {
@@ -303,6 +308,7 @@ impl<V: Vnode> ReadGather<V> {
                 replies.push(reply);
             }
         }
+
         let to_read =
             if self.digest.is_some() { V::needs_full_read(&self.command, &replies) } else { Vec::new() };
         let to_read: Vec<usize> =
@@ -311,6 +317,8 @@ impl<V: Vnode> ReadGather<V> {
             drop(state);
             return Some(self.resolve(degraded, &entries, &replies));
         }
+
+        // The read goes on, so the replies are needed again.
         for (place, reply) in at.into_iter().zip(replies) {
             if let Some(place) = state.places.get_mut(place) {
                 place.reply = Some(reply);
@@ -322,6 +330,7 @@ impl<V: Vnode> ReadGather<V> {
                 (place.reply, place.whole) = (None, true);
             }
         }
+
         drop(state);
         self.service.0.node.telemetry.reads_asked_whole.increment();
         to_read.into_iter().for_each(|replica| self.ask(replica));
@@ -358,6 +367,7 @@ impl<V: Vnode> ReadGather<V> {
         if self.state().places.get(replica).is_none_or(|place| place.attempt != attempt) {
             return;
         }
+
         let answer = match answer {
             VnodeAnswer::Moved(ownership) => {
                 let again = {
@@ -390,6 +400,7 @@ impl<V: Vnode> ReadGather<V> {
                 ReadAnswer::Refused(Refusal::Unavailable(why))
             }
         };
+
         let waker = {
             let mut state = self.state();
             if let (ReadAnswer::Refused(_), Some(place)) = (&answer, state.places.get_mut(replica)) {
@@ -404,6 +415,7 @@ impl<V: Vnode> ReadGather<V> {
             state.news = !state.quorum.only_waits();
             if state.news { state.waker.take() } else { None }
         };
+
         if let Some(waker) = waker {
             waker.wake();
         }

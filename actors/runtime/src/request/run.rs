@@ -39,7 +39,7 @@ pub enum Runner {
 
 /// The order in which replicas are asked.
 #[derive(Clone, Copy)]
-enum Asking<'a> {
+enum ReplicaOrder<'a> {
     ToRun(Runner),
     /// A read that finds a replica which answers quickly.
     ForQuickest,
@@ -63,7 +63,7 @@ pub(super) enum Ran<V: Vnode> {
 }
 
 /// Where a command has run, and its result.
-struct Coordinated<V: Vnode> {
+struct CommandResult<V: Vnode> {
     replica: usize,
     at: PreflistEntry,
     reply: V::Reply,
@@ -77,12 +77,12 @@ impl<V: Vnode> Service<V> {
     /// Whether a node supports the commands of this release.
     fn knows_commands(&self, node: NodeId) -> bool {
         let core = &self.0.node;
-        let said = |network: &crate::net::Network| {
+        let supports_commands = |network: &crate::net::Network| {
             // Without a connection nothing is sent, so the answer does not matter.
             !network.is_connected(node, Channel::Request)
                 || network.has_feature(node, Channel::Request, FEATURE_REPEATED_COMMANDS)
         };
-        node == core.id || core.network().as_ref().is_none_or(said)
+        node == core.id || core.network().as_ref().is_none_or(supports_commands)
     }
 
     /// Asks one replica, and waits until it answers or no longer can.
@@ -115,7 +115,7 @@ impl<V: Vnode> Service<V> {
 /// A command, and how it is sent.
 struct Command<'a, V: Vnode> {
     first: &'a V::Command,
-    asking: Asking<'a>,
+    asking: ReplicaOrder<'a>,
     /// Why the first replica that failed has done so.
     failure: OnceLock<String>,
     /// The command for further replicas, created when it is first needed.
@@ -131,29 +131,29 @@ struct Command<'a, V: Vnode> {
 }
 
 impl<'a, V: Vnode> Command<'a, V> {
-    fn new(first: &'a V::Command, asking: Asking<'a>, deadline: Moment, sync: bool) -> Self {
+    fn new(first: &'a V::Command, asking: ReplicaOrder<'a>, deadline: Moment, sync: bool) -> Self {
         let (failure, again, alone, lost) = Default::default();
         let takes = time_of_bytes(V::payload_bytes(first));
         Self { first, asking, failure, again, alone, lost, deadline, sync, takes }
     }
 
     fn is_read(&self) -> bool {
-        !matches!(self.asking, Asking::ToRun(_))
+        !matches!(self.asking, ReplicaOrder::ToRun(_))
     }
 
     fn again(&self) -> Option<&V::Command> {
         match self.asking {
-            Asking::ForQuickest | Asking::ForFirst(_) => Some(self.first),
-            Asking::ToRun(Runner::First) if !self.alone.load(Ordering::Relaxed) => {
+            ReplicaOrder::ForQuickest | ReplicaOrder::ForFirst(_) => Some(self.first),
+            ReplicaOrder::ToRun(Runner::First) if !self.alone.load(Ordering::Relaxed) => {
                 self.again.get_or_init(|| V::again(self.first)).as_ref()
             }
-            Asking::ToRun(_) => None,
+            ReplicaOrder::ToRun(_) => None,
         }
     }
 
     /// Whether another replica is asked if one is late.
     fn hedges(&self) -> bool {
-        !matches!(self.asking, Asking::ForFirst(_))
+        !matches!(self.asking, ReplicaOrder::ForFirst(_))
             && self.again().is_some()
             && !planted(Mutant::RepeatLostUpdate)
     }
@@ -167,13 +167,15 @@ impl<'a, V: Vnode> Command<'a, V> {
         };
 
         match self.asking {
-            Asking::ToRun(Runner::Preferred(Some(partition))) => _ = prefer(partition),
-            Asking::ToRun(Runner::Only(partition, role)) => {
+            ReplicaOrder::ToRun(Runner::Preferred(Some(partition))) => _ = prefer(partition),
+            ReplicaOrder::ToRun(Runner::Only(partition, role)) => {
                 prefer(partition);
                 coordination.restrict(|at| (preflist[at].partition, preflist[at].role) == (partition, role));
             }
-            Asking::ForFirst(except) => coordination.restrict(|at| !except.contains(&preflist[at].partition)),
-            Asking::ToRun(_) | Asking::ForQuickest => {}
+            ReplicaOrder::ForFirst(except) => {
+                coordination.restrict(|at| !except.contains(&preflist[at].partition))
+            }
+            ReplicaOrder::ToRun(_) | ReplicaOrder::ForQuickest => {}
         }
         coordination
     }
@@ -197,7 +199,7 @@ impl<V: Vnode> Keyed<'_, V> {
     /// because it cannot be taken back from a replica that hangs.
     #[doc(hidden)]
     pub async fn quickest(&self, read: &V::Command) -> Option<PreflistEntry> {
-        self.find(read, Asking::ForQuickest).await.ok().map(|(entry, _)| entry)
+        self.find(read, ReplicaOrder::ForQuickest).await.ok().map(|(entry, _)| entry)
     }
 
     /// The first available replica that is not in `except`, with its reply to a read. It waits for one that is late.
@@ -206,20 +208,20 @@ impl<V: Vnode> Keyed<'_, V> {
         read: &V::Command,
         except: &[Partition],
     ) -> Result<(PreflistEntry, V::Reply), Refusal> {
-        self.find(read, Asking::ForFirst(except)).await
+        self.find(read, ReplicaOrder::ForFirst(except)).await
     }
 
     async fn find(
         &self,
         read: &V::Command,
-        asking: Asking<'_>,
+        asking: ReplicaOrder<'_>,
     ) -> Result<(PreflistEntry, V::Reply), Refusal> {
         let (rules, deadline) = self.begin().map_err(|error| Refusal::Unavailable(error.to_string()))?;
         match self
             .coordinate(&self.preflist(&rules), &Command::new(read, asking, deadline, false), false)
             .await
         {
-            Ok(Coordinated { at, reply, .. }) => Ok((at, reply)),
+            Ok(CommandResult { at, reply, .. }) => Ok((at, reply)),
             Err(Verdict::Refused(refusal)) => Err(refusal),
             Err(_) => Err(Refusal::Expired),
         }
@@ -248,9 +250,9 @@ impl<V: Vnode> Keyed<'_, V> {
             Ok(quorum) => quorum,
             Err(refusal) => return Ok(Written::refused(refusal)),
         };
-        let command = Command::new(&command, Asking::ToRun(self.runner), deadline, rules.dw > 0);
+        let command = Command::new(&command, ReplicaOrder::ToRun(self.runner), deadline, rules.dw > 0);
         let mut may_have_run = false;
-        let Coordinated { replica, at, reply, mut changed, mut durable, unsettled } = loop {
+        let CommandResult { replica, at, reply, mut changed, mut durable, unsettled } = loop {
             let mut verdict = match self.coordinate(&preflist, &command, may_have_run).await {
                 Ok(coordinated) => break coordinated,
                 Err(verdict) => verdict,
@@ -311,9 +313,9 @@ impl<V: Vnode> Keyed<'_, V> {
         let service = self.service;
         let Some(again) = command.again().filter(|_| service.knows_commands(at.node)) else { return done };
         let left = command.deadline.saturating_sub(service.0.node.clock.moment());
-        let patience = service.0.node.peers.command_latencies.command_patience(at.node).min(left);
+        let wait_max = service.0.node.peers.command_latencies.command_patience(at.node).min(left);
         let asked = service.run_at(at, Asked::from(at), Ask::Run(again), command.deadline, command.sync);
-        match timeout(patience, asked).await {
+        match timeout(wait_max, asked).await {
             Ok(Ran::Done { changed, durable, .. }) if !changed.is_empty() => (changed, durable),
             _ => done,
         }
@@ -325,7 +327,7 @@ impl<V: Vnode> Keyed<'_, V> {
         preflist: &Preflist,
         command: &Command<'_, V>,
         may_have_run: bool,
-    ) -> Result<Coordinated<V>, Verdict> {
+    ) -> Result<CommandResult<V>, Verdict> {
         let node = &self.service.0.node;
         // Response times of this node's own vnodes are not measured by the network, so this node is never late.
         let is_late = |other| other != node.id && node.peers.latencies.is_late(other);
@@ -333,10 +335,13 @@ impl<V: Vnode> Keyed<'_, V> {
         if may_have_run {
             coordination.has_run_elsewhere();
         }
+
         let mut asked = FuturesUnordered::new();
         let mut waits_for: SmallVec<[NodeId; 5]> = SmallVec::new();
-        let (mut last_asked, mut late_at) = (node.id, command.deadline);
+        let mut last_asked = node.id;
+        let mut late_at = command.deadline;
         let mut did_nothing = None;
+
         loop {
             match coordination.step() {
                 CoordinationStep::Ended(verdict) => match did_nothing {
@@ -346,8 +351,8 @@ impl<V: Vnode> Keyed<'_, V> {
                 },
                 CoordinationStep::Ask { replica, complete_only, again } => {
                     let Some(entry) = preflist.get(replica) else { continue };
-                    let patience = node.peers.command_latencies.command_patience(entry.node) + command.takes;
-                    (last_asked, late_at) = (entry.node, node.clock.moment() + patience);
+                    let wait_max = node.peers.command_latencies.command_patience(entry.node) + command.takes;
+                    (last_asked, late_at) = (entry.node, node.clock.moment() + wait_max);
                     waits_for.push(entry.node);
                     asked.push(async move {
                         (replica, again, self.run_following(*entry, complete_only, command, again).await)
@@ -356,14 +361,15 @@ impl<V: Vnode> Keyed<'_, V> {
                 CoordinationStep::Wait => {
                     let hurries = late_at < command.deadline && coordination.has_another();
                     let until = if hurries { late_at } else { command.deadline };
-                    let patience = until.saturating_sub(node.clock.moment());
-                    let answered = timeout(patience.min(LOOK_INTERVAL), asked.next()).await;
+                    let wait_max = until.saturating_sub(node.clock.moment());
+                    let answered = timeout(wait_max.min(LOOK_INTERVAL), asked.next()).await;
                     if let Ok(Some((replica, ..))) = &answered {
                         let of = preflist.get(*replica).map(|entry| entry.node);
                         waits_for.retain(|node| Some(*node) != of);
                     }
+
                     match answered {
-                        Err(_) if patience > LOOK_INTERVAL => {
+                        Err(_) if wait_max > LOOK_INTERVAL => {
                             node.peers.awaited.note(waits_for.iter().copied().filter(|of| *of != node.id));
                         }
                         Ok(Some((replica, again, (at, ran)))) => match ran {
@@ -375,7 +381,7 @@ impl<V: Vnode> Keyed<'_, V> {
                                     || !changed.is_empty()
                                     || !coordination.may_be_done(replica);
                                 let coordinated =
-                                    Coordinated { replica, at, reply, changed, durable, unsettled };
+                                    CommandResult { replica, at, reply, changed, durable, unsettled };
                                 if is_final {
                                     return Ok(coordinated);
                                 }
@@ -427,7 +433,7 @@ impl<V: Vnode> Keyed<'_, V> {
             } else {
                 V::for_first_release(command.first)
             };
-            let said = match (&older, again) {
+            let to_send = match (&older, again) {
                 (None, false) => command.first,
                 (None, true) => command.again().unwrap_or(command.first),
                 (Some(older), false) => {
@@ -439,9 +445,11 @@ impl<V: Vnode> Keyed<'_, V> {
                     return (entry, Ran::Refused(Refusal::Unavailable(why)));
                 }
             };
+
             let began = node.clock.moment();
-            let ask = if command.is_read() { Ask::Read(said) } else { Ask::Run(said) };
+            let ask = if command.is_read() { Ask::Read(to_send) } else { Ask::Run(to_send) };
             let ran = self.service.run_at(&entry, asked, ask, command.deadline, command.sync).await;
+
             match ran {
                 Ran::Moved(ownership) if followed < MOVES_FOLLOWED_MAX => {
                     followed += 1;

@@ -23,7 +23,7 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::task::{Poll, Waker};
 
-/// What it means if the state of a replica speaks against an item.
+/// What happens to a write if a replica declines an item.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Declining {
     /// The write ends, and the client has to decide again.
@@ -34,7 +34,7 @@ pub(super) enum Declining {
 
 /// How the items of a write are sent.
 #[derive(Clone, Copy)]
-pub(super) struct Sending {
+pub(super) struct SendOptions {
     pub(super) declining: Declining,
     pub(super) deadline: Moment,
     pub(super) sync: bool,
@@ -42,13 +42,13 @@ pub(super) struct Sending {
     pub(super) replaced_from: Option<(KeyHash, usize)>,
 }
 
-/// Items are sent to the same node again after one look of a request, then after two, four and so on up to this many.
-const LOOKS_PAUSED_MAX: u32 = 16;
+/// The longest pause before items are sent to the same node again, in polls. It starts at one poll and doubles.
+const BACKOFF_POLLS_MAX: u32 = 16;
 
 /// The reply of a replica to a command, and the items that it has changed.
 pub(super) type Ran<V> = (<V as Vnode>::Reply, Vec<<V as Vnode>::Item>);
 
-/// See the module's head.
+/// One write in progress: its items, and the replicas that have acknowledged them.
 pub(super) struct WriteGather<V: Vnode> {
     /// Replies come through a plain reference, and may have to send the items again.
     me: Weak<Self>,
@@ -59,7 +59,7 @@ pub(super) struct WriteGather<V: Vnode> {
     command: Option<V::Command>,
     /// What the replicas that have run it have returned.
     ran: Mutex<Vec<Ran<V>>>,
-    sending: Sending,
+    sending: SendOptions,
     state: Mutex<WriteState>,
     objections: Mutex<Objections<V::Reply>>,
 }
@@ -88,10 +88,10 @@ struct ReplicaWrite {
     /// A node that was lost may have the items.
     may_be_done: bool,
     /// The items were sent again because only others reach the node.
-    by_detour: bool,
-    /// How many looks have to pass before the items are sent to the same node again, now and the next time.
-    looks_left: u32,
-    looks_paused: u32,
+    by_relay: bool,
+    /// The polls to skip before the items are sent to the same node again: this time, and the next time.
+    polls_left: u32,
+    backoff_polls: u32,
 }
 
 impl ReplicaWrite {
@@ -106,9 +106,9 @@ impl ReplicaWrite {
             attempt: 0,
             lost: None,
             may_be_done: false,
-            by_detour: false,
-            looks_left: 0,
-            looks_paused: 1,
+            by_relay: false,
+            polls_left: 0,
+            backoff_polls: 1,
         }
     }
 
@@ -119,12 +119,12 @@ impl ReplicaWrite {
 
     /// Whether the items may be sent to the same node again now.
     fn may_repeat(&mut self) -> bool {
-        if self.looks_left > 0 {
-            self.looks_left -= 1;
+        if self.polls_left > 0 {
+            self.polls_left -= 1;
             return false;
         }
-        self.looks_left = self.looks_paused;
-        self.looks_paused = (self.looks_paused * 2).min(LOOKS_PAUSED_MAX);
+        self.polls_left = self.backoff_polls;
+        self.backoff_polls = (self.backoff_polls * 2).min(BACKOFF_POLLS_MAX);
         true
     }
 }
@@ -153,9 +153,9 @@ impl<V: Vnode> WriteGather<V> {
         quorum: WriteQuorum,
         preflist: Preflist,
         items: Vec<V::Item>,
-        sending: Sending,
+        sending: SendOptions,
     ) -> Arc<Self> {
-        Self::with_command(service, quorum, preflist, (items, None), sending)
+        Self::with_command(service, quorum, preflist, items, None, sending)
     }
 
     /// Sends either items or a command.
@@ -163,8 +163,9 @@ impl<V: Vnode> WriteGather<V> {
         service: &Service<V>,
         quorum: WriteQuorum,
         preflist: Preflist,
-        (items, command): (Vec<V::Item>, Option<V::Command>),
-        sending: Sending,
+        items: Vec<V::Item>,
+        command: Option<V::Command>,
+        sending: SendOptions,
     ) -> Arc<Self> {
         debug_assert!(items.is_empty() || command.is_none());
 
@@ -174,7 +175,8 @@ impl<V: Vnode> WriteGather<V> {
             has_written.store(true, Ordering::Relaxed);
         }
 
-        let (replicas, parts) = (preflist.len(), items.len() + usize::from(command.is_some()));
+        let replicas = preflist.len();
+        let parts = items.len() + usize::from(command.is_some());
         let places = preflist.into_iter().map(|entry| ReplicaWrite::new(entry, parts)).collect();
         let state = WriteState { quorum, places, verdict: None, declined: None, waker: None };
         Arc::new_cyclic(|me| Self {
@@ -232,7 +234,7 @@ impl<V: Vnode> WriteGather<V> {
         };
         let reply =
             ReplyTo::new(self.clone(), (attempt as usize * self.replicas + replica) * self.parts() + number);
-        let Sending { deadline, sync, .. } = self.sending;
+        let SendOptions { deadline, sync, .. } = self.sending;
         self.service.0.ask(entry, entry.into(), &ask, reply, deadline, sync);
     }
 
@@ -266,11 +268,12 @@ impl<V: Vnode> WriteGather<V> {
     }
 
     /// Sends the items to another node if that of the replica is down; or again to the same one, if that was lost and
-    /// is connected again, or can only be reached by a detour.
+    /// is connected again, or can only be reached through a relay.
     fn replace(self: &Arc<Self>, replica: usize) {
         let Some((hash, n)) = self.sending.replaced_from else { return };
         let node = &self.service.0.node;
         let view = node.ring.load();
+
         {
             let mut state = self.state();
             let others: SmallVec<[NodeId; 5]> = (state.places.iter().enumerate())
@@ -278,6 +281,7 @@ impl<V: Vnode> WriteGather<V> {
                 .map(|(_, place)| place.entry.node)
                 .collect();
             let Some(place) = state.places.get_mut(replica).filter(|place| !place.answered) else { return };
+
             let next = match view.replacement(V::SERVICE, &hash, n, &place.entry, &others) {
                 Some(next) => next,
                 None if place.lost.is_some() && self.service.0.reaches(place.entry.node) => {
@@ -286,17 +290,20 @@ impl<V: Vnode> WriteGather<V> {
                     }
                     place.entry
                 }
-                None if !place.by_detour && node.peers.detours.contains(place.entry.node) => {
-                    place.by_detour = true;
+                None if !place.by_relay && node.peers.detours.contains(place.entry.node) => {
+                    place.by_relay = true;
                     place.entry
                 }
                 None => return,
             };
+
+            // Unless the earlier attempt was reported as lost, it may still arrive.
             place.may_be_done |= place.lost.is_none();
             (place.entry, place.lost, place.left, place.durable) = (next, None, self.parts(), true);
             place.attempt += 1;
             state.quorum.relocate(replica, next.node, next.role == Role::Primary);
         }
+
         self.send(replica);
     }
 
@@ -319,17 +326,20 @@ impl<V: Vnode> WriteGather<V> {
             let Some(place) = state.places.get_mut(replica).filter(|place| place.expects(attempt)) else {
                 return;
             };
+
             let is_same = place.entry.role == Role::Fallback && place.entry.possession == ownership;
             if waits && is_same && !view.can_be_asked(V::SERVICE, ownership.holder) {
-                // The fallback has not heard yet that the holder is down. It is asked again at the next look.
+                // The fallback does not know yet that the holder is down. It is asked again at the next poll.
                 let why = "the fallback does not see the holder as down yet".to_owned();
                 place.lost = Some(Answer::Refused(Refusal::Unavailable(why)));
                 return;
             }
+
             place.followed += 1;
             let limit = usize::from(MOVES_FOLLOWED_MAX) * self.parts();
             (place.followed <= limit).then_some(place.entry)
         };
+
         match next {
             Some(entry) => {
                 let entry = self.service.follow(&entry, ownership);
@@ -379,11 +389,13 @@ impl<V: Vnode> WriteGather<V> {
             }
             VnodeAnswer::Page(_) => (Answer::Failed, None),
         };
+
         let waker = {
             let mut state = self.state();
             let Some(place) = state.places.get_mut(replica).filter(|place| place.expects(attempt)) else {
                 return;
             };
+
             let answer = match answer {
                 Answer::Done { durable } => {
                     place.left = place.left.saturating_sub(1);

@@ -23,6 +23,14 @@ const BATCH_BYTES_MAX: usize = 4 * 1024 * 1024;
 /// How often the committer checks the engine's progress.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 
+/// What a start has found about the last commit of the store.
+pub(super) struct LastCommit {
+    pub(super) number: u64,
+    /// The latest hybrid time of any commit.
+    pub(super) latest_ms: u64,
+    pub(super) mark: Option<CommitMark>,
+}
+
 pub(super) struct Committer {
     store: Arc<dyn Store>,
     node: OpenTree,
@@ -40,21 +48,22 @@ pub(super) struct Committer {
     /// No sync has begun since the last commit.
     needs_sync: bool,
     synced_at: Moment,
-    looked_at: Moment,
+    checked_at: Moment,
     broken: Option<StoreError>,
 }
 
 impl Committer {
     pub(super) fn starting(
         store: Arc<dyn Store>,
-        (node, mark): (OpenTree, Option<CommitMark>),
-        (number, latest_ms): (u64, u64),
+        node: OpenTree,
+        last: LastCommit,
         durability: Durability,
-        (clock, hybrid): (Clock, Arc<HybridClock>),
+        clock: Clock,
+        hybrid: Arc<HybridClock>,
         telemetry: Arc<Telemetry>,
     ) -> Self {
+        let LastCommit { number, latest_ms, mark } = last;
         let now = clock.moment();
-        let (synced_at, looked_at) = (now, now);
         Self {
             store,
             node,
@@ -68,8 +77,8 @@ impl Committer {
             syncer: None,
             unsynced: false,
             needs_sync: false,
-            synced_at,
-            looked_at,
+            synced_at: now,
+            checked_at: now,
             broken: None,
         }
     }
@@ -115,12 +124,12 @@ impl Committer {
 
     pub(super) fn time_to_next_duty(&self) -> Duration {
         let now = self.clock.moment();
-        let look = (self.looked_at + PROGRESS_INTERVAL).saturating_sub(now);
+        let until_check = (self.checked_at + PROGRESS_INTERVAL).saturating_sub(now);
         match self.durability {
             Durability::Interval(every) if self.needs_sync => {
-                look.min((self.synced_at + every).saturating_sub(now))
+                until_check.min((self.synced_at + every).saturating_sub(now))
             }
-            _ => look,
+            _ => until_check,
         }
     }
 
@@ -142,8 +151,8 @@ impl Committer {
             }
         }
 
-        if now >= self.looked_at + PROGRESS_INTERVAL {
-            self.looked_at = now;
+        if now >= self.checked_at + PROGRESS_INTERVAL {
+            self.checked_at = now;
             if let Err(error) = self.store.check_progress(now.as_millis() as u64) {
                 self.fail(shared, error);
             }
@@ -159,7 +168,9 @@ impl Committer {
     }
 
     fn commit(&mut self, shared: &Shared, first: Entry, others: &mut impl Iterator<Item = Entry>) {
-        let (mut writes, mut bytes, mut sync) = (first.writes, first.bytes, first.sync);
+        let mut writes = first.writes;
+        let mut bytes = first.bytes;
+        let mut sync = first.sync;
         let mut done = vec![first.done];
         while writes.len() < BATCH_WRITES_MAX && bytes < BATCH_BYTES_MAX {
             let Some(entry) = others.next() else { break };
@@ -168,10 +179,12 @@ impl Committer {
             sync |= entry.sync;
             done.push(entry.done);
         }
+
         let count = writes.len();
         let result = self.apply(shared, &mut writes, sync);
         shared.waiting.writes.fetch_sub(count, Ordering::Relaxed);
         shared.waiting.bytes.fetch_sub(bytes, Ordering::Relaxed);
+
         for done in done.into_iter().flatten() {
             // The callback may run a module's code (an item's routing key). A panic in it must not end the committer.
             let called = catch_unwind(AssertUnwindSafe(|| done(result.clone())));
@@ -191,12 +204,14 @@ impl Committer {
         if let Some(error) = &self.broken {
             return Err(error.clone());
         }
+
         if !writes.is_empty() && writes.iter().all(is_in_memory) {
             // Nothing reaches the disk, so the commit needs no number.
             if let Err(error) = self.store.commit(writes) {
                 return Err(self.fail(shared, error));
             }
         }
+
         if !writes.is_empty() {
             self.telemetry.storage_commits.increment();
             self.telemetry.storage_writes.add(writes.len() as u64);
@@ -210,6 +225,7 @@ impl Committer {
             if let Err(error) = self.store.commit(writes) {
                 return Err(self.fail(shared, error));
             }
+
             self.number = number;
             (self.unsynced, self.needs_sync) = (true, true);
             if let Some(mark) = &mut self.mark
@@ -218,6 +234,7 @@ impl Committer {
                 return Err(self.fail(shared, error));
             }
         }
+
         if (sync || self.durability == Durability::Sync) && self.unsynced {
             self.sync(shared);
         }

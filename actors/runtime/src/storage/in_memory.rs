@@ -23,7 +23,7 @@ pub(super) fn is_in_memory(write: &Write) -> bool {
     write.tree.0 >= FIRST_SLOT
 }
 
-/// See the module's head.
+/// A store that keeps the keyspaces of some services in memory, and passes the others on to the node's store.
 pub(crate) struct WithMemory {
     disk: Arc<dyn Store>,
     services: Vec<&'static str>,

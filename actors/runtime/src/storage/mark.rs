@@ -42,6 +42,7 @@ impl CommitMark {
                 );
                 self.file.set(number).map_err(|e| StoreError::Broken(e.to_string()))
             }
+
             Some(marked) if self.boot_unchanged && number < marked => {
                 let mark = self.file.path();
                 let data = mark.parent().unwrap_or(mark).display();

@@ -13,12 +13,12 @@ const ENTRIES_RESERVED_MAX: usize = 128;
 /// it takes one entry at a time.
 #[derive(Default)]
 pub(super) struct Queue {
-    waiting: Mutex<Waiting>,
+    waiting: Mutex<QueueState>,
     called: Condvar,
 }
 
 #[derive(Default)]
-struct Waiting {
+struct QueueState {
     entries: Vec<Entry>,
     writes: usize,
     bytes: usize,
@@ -32,7 +32,7 @@ struct Waiting {
     ended: bool,
 }
 
-impl Waiting {
+impl QueueState {
     fn take(&mut self) -> Vec<Entry> {
         (self.writes, self.bytes, self.sync) = (0, 0, false);
         // The next commit is probably as large.
@@ -42,7 +42,7 @@ impl Waiting {
 }
 
 impl Queue {
-    fn waiting(&self) -> MutexGuard<'_, Waiting> {
+    fn waiting(&self) -> MutexGuard<'_, QueueState> {
         self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -71,14 +71,14 @@ impl Queue {
     }
 
     /// For the thread: waits until it is called, or for this time at most.
-    pub(super) fn wait_within(&self, patience: Duration) {
+    pub(super) fn wait_within(&self, wait_max: Duration) {
         let mut waiting = self.waiting();
-        if waiting.called || patience.is_zero() {
+        if waiting.called || wait_max.is_zero() {
             return;
         }
         waiting.sleeps = true;
-        let not_called = |waiting: &mut Waiting| !waiting.called;
-        let woken = self.called.wait_timeout_while(waiting, patience, not_called);
+        let not_called = |waiting: &mut QueueState| !waiting.called;
+        let woken = self.called.wait_timeout_while(waiting, wait_max, not_called);
         woken.unwrap_or_else(PoisonError::into_inner).0.sleeps = false;
     }
 

@@ -15,7 +15,8 @@ pub(super) struct Syncer {
 
 impl Syncer {
     pub(super) fn start(store: Arc<dyn Store>) -> std::io::Result<Self> {
-        let ((requests, requested), (ended, results)) = (bounded(1), bounded(1));
+        let (requests, requested) = bounded(1);
+        let (ended, results) = bounded(1);
         let body = move || requested.iter().for_each(|()| _ = ended.send(store.sync_beside_commits()));
         let thread = std::thread::Builder::new().name("ringwork-sync".to_owned()).spawn(body)?;
         Ok(Self { requests: Some(requests), results, is_busy: false, thread: Some(thread) })

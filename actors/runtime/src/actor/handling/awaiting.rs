@@ -16,7 +16,7 @@ use std::sync::{Arc, Weak};
 use std::task::{Poll, Wake, Waker};
 
 /// The rest of a handler.
-pub(super) struct Suspended<A: ActorModule> {
+pub(super) struct SuspendedHandler<A: ActorModule> {
     reply: ResponseActFuture<A, Handled>,
     /// See [`crate::actor::starting::Started::Spawned`].
     is_spawned: bool,
@@ -56,7 +56,8 @@ impl<A: ActorModule> Handling<A> {
     pub(super) fn suspend(
         &self,
         number: u64,
-        (reply, is_spawned): (ResponseActFuture<A, Handled>, bool),
+        reply: ResponseActFuture<A, Handled>,
+        is_spawned: bool,
         actor: &mut A,
         ctx: &mut Context<A>,
     ) {
@@ -66,7 +67,7 @@ impl<A: ActorModule> Handling<A> {
         let reply =
             Box::pin(reply.timeout(REPLY_WITHIN).map(|reply, _, _| reply.unwrap_or(Handled::Unknown)));
         let alarm = Arc::new(Alarm { inbox: Arc::downgrade(&self.inbox), number, is_queued: false.into() });
-        self.step(number, Suspended { reply, is_spawned, alarm, timers }, actor, ctx);
+        self.step(number, SuspendedHandler { reply, is_spawned, alarm, timers }, actor, ctx);
     }
 
     /// Lets a handler go on, unless another one holds its key.
@@ -82,7 +83,7 @@ impl<A: ActorModule> Handling<A> {
     }
 
     /// Runs a handler up to its next await, or to its end.
-    fn step(&self, number: u64, mut suspended: Suspended<A>, actor: &mut A, ctx: &mut Context<A>) {
+    fn step(&self, number: u64, mut suspended: SuspendedHandler<A>, actor: &mut A, ctx: &mut Context<A>) {
         let Some((key, mode)) =
             self.open.borrow().get(&number).map(|open| (open.shared.key.clone(), open.mode))
         else {
@@ -162,8 +163,8 @@ impl<A: ActorModule> Handling<A> {
 
     /// A held key that a message to all partitions would read.
     pub(super) fn held_in(&self, group: Partition, actor: &mut A) -> Option<Blob> {
-        let (size, keys) =
-            (self.node().ring.load().size(), Vec::from_iter(self.holds.borrow().keys().cloned()));
+        let size = self.node().ring.load().size();
+        let keys = Vec::from_iter(self.holds.borrow().keys().cloned());
         keys.into_iter()
             .find(|key| size.partition_of(&KeyHash::of(A::SERVICE, key)) == group && self.is_held(key, actor))
     }

@@ -23,7 +23,7 @@ use std::sync::atomic::Ordering;
 const ENTRY_BYTES_MAX: usize = 8 * 1024 * 1024;
 
 /// An encoded id, and the actor's encoded value.
-type Found = (Vec<u8>, Option<Blob>);
+type EncodedEntry = (Vec<u8>, Option<Blob>);
 
 impl<A: ActorModule> Handling<A> {
     /// Stores what the actor has changed without a call.
@@ -52,7 +52,8 @@ impl<A: ActorModule> Handling<A> {
         let Some(changes) = shared.changes().take() else {
             return awaited.finish(EntriesCommand::reply(answer));
         };
-        let (timers, Changes { jobs, ids, .. }) = (timers_of(&changes), changes);
+        let timers = timers_of(&changes);
+        let Changes { jobs, ids, .. } = changes;
 
         let writer = Writer::new(shared.entries_version, mode != Mode::All, !ids.is_empty());
         let (found, wrong) = self.find_changes(&shared.key, ids, actor);
@@ -71,7 +72,8 @@ impl<A: ActorModule> Handling<A> {
         }
 
         let mut items: Vec<_> = jobs.into_values().map(Stored::of_job).collect();
-        let (mut restore, follows) = (Vec::new(), self.versions.borrow_mut().follows(&shared.key, writer));
+        let mut restore = Vec::new();
+        let follows = self.versions.borrow_mut().follows(&shared.key, writer);
         for (id, value) in found {
             match self.versions.borrow_mut().change((&shared.key, &id), value, writer) {
                 Some(Change::Written(entry)) => {
@@ -118,8 +120,9 @@ impl<A: ActorModule> Handling<A> {
         key: &[u8],
         mut named: Vec<Vec<u8>>,
         actor: &mut A,
-    ) -> (Vec<Found>, Option<String>) {
-        let (text, versions) = (String::from_utf8_lossy(key), self.versions.borrow());
+    ) -> (Vec<EncodedEntry>, Option<String>) {
+        let text = String::from_utf8_lossy(key);
+        let versions = self.versions.borrow();
         let finds_unnamed = named.is_empty() || versions.is_small(key);
         named.sort_unstable();
 
@@ -132,13 +135,15 @@ impl<A: ActorModule> Handling<A> {
         ids.sort_unstable();
         ids.dedup();
 
-        let (mut found, mut wrong, prefix_bytes) = (Vec::new(), None, prefix_of(key).len());
+        let mut found = Vec::new();
+        let mut wrong = None;
+        let prefix_bytes = prefix_of(key).len();
         for id in ids {
             let value = decode_id::<A>(&id).and_then(|id| {
                 let value = actor.entries().entry_of(&text, &id).map(|value| entries::encode(&value));
                 value.transpose().map_err(|error| error.to_string())
             });
-            let value = value.and_then(|value| check_sizes((key.len(), prefix_bytes + id.len()), value));
+            let value = value.and_then(|value| check_sizes(key.len(), prefix_bytes + id.len(), value));
             match value {
                 Ok(value) if named.binary_search(&id).is_ok() => found.push((id, value)),
                 Ok(value) if !versions.differs(key, &id, value.as_deref()) => {}
@@ -161,7 +166,8 @@ impl<A: ActorModule> Handling<A> {
 
     /// Takes back the changes of a call, and replies. The vnode sends the actor the entries as they were.
     fn undo(&self, Open { shared, mode, answer, awaited }: Open<A>, actor: &mut A) {
-        let (text, mut restore) = (String::from_utf8_lossy(&shared.key), Vec::<Blob>::new());
+        let text = String::from_utf8_lossy(&shared.key);
+        let mut restore = Vec::<Blob>::new();
         for (id, _) in self.find_changes(&shared.key, Vec::new(), actor).0 {
             decode_id::<A>(&id).iter().for_each(|id| actor.entries().drop_entry(&text, id));
             if self.versions.borrow().differs(&shared.key, &id, None) {
@@ -188,7 +194,10 @@ impl<A: ActorModule> Handling<A> {
             return Ok(run(actor));
         }
         let key = &*String::from_utf8_lossy(key);
-        let (before, result, after) = (copy_of(key, actor), run(actor), copy_of(key, actor));
+
+        let before = copy_of(key, actor);
+        let result = run(actor);
+        let after = copy_of(key, actor);
 
         // Equal values can differ in their bytes, as hash maps do. Values with a NaN are never equal.
         let is_same = |((_, one), (_, other)): (&(_, A::Entry), &(_, A::Entry))| {
@@ -217,7 +226,8 @@ fn copy_of<A: ActorModule>(key: &str, actor: &mut A) -> BTreeMap<Vec<u8>, (A::Id
 }
 
 fn check_sizes(
-    (key_bytes, stored_bytes): (usize, usize),
+    key_bytes: usize,
+    stored_bytes: usize,
     value: Option<Vec<u8>>,
 ) -> Result<Option<Blob>, String> {
     if !(1..=ROUTING_KEY_BYTES_MAX).contains(&key_bytes) || stored_bytes > STORE_KEY_BYTES_MAX {

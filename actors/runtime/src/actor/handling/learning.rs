@@ -69,7 +69,8 @@ impl<A: ActorModule> Handling<A> {
 
     /// Records why an entry cannot be read, or that it can.
     fn note_unreadable(&self, entry: &Entry, why: Option<&String>) {
-        let (mut unreadable, count) = (self.unreadable.borrow_mut(), &self.node().modules.entries_unreadable);
+        let mut unreadable = self.unreadable.borrow_mut();
+        let count = &self.node().modules.entries_unreadable;
         let name = || (entry.key().into(), entry.id().into());
         if !unreadable.is_empty() && unreadable.remove(&name()).is_some() {
             count.fetch_sub(1, Ordering::Relaxed);
@@ -104,7 +105,7 @@ impl<A: ActorModule> Handling<A> {
         ))
     }
 
-    /// A commit has run that gives the actor entries back. If some have not come, only a new actor can get them.
+    /// A commit that restores entries has run. If some are still missing after the last one, the actor is restarted.
     pub(super) fn restored(&self) {
         self.restoring.set(self.restoring.get() - 1);
         if self.restoring.get() == 0 && !self.undone.borrow().is_empty() {

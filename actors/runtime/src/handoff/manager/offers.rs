@@ -4,8 +4,8 @@
 
 use super::{HandoffManager, ManagerMessage};
 use crate::context::node_core::RingNotice;
-use crate::handoff::receiver::{Accepted, HandoffReceiver, Received};
-use crate::handoff::sender::Happened;
+use crate::handoff::receiver::{AcceptedTransfer, HandoffReceiver, ReceiverInput};
+use crate::handoff::sender::SenderInput;
 use crate::net::{TransferReader, TransferStream, TransferWriter};
 use crate::partition::switch;
 use crate::platform::post::Postbox;
@@ -45,7 +45,7 @@ impl Offered {
 }
 
 /// An incoming transfer.
-pub(super) struct Coming {
+pub(super) struct IncomingTransfer {
     pub(super) postbox: Postbox<HandoffReceiver>,
     pub(super) partition: Partition,
     pub(super) from: NodeId,
@@ -61,10 +61,12 @@ impl HandoffManager {
             else {
                 continue;
             };
+
             match fate_of(named, node.id, partition, state) {
                 Fate::Keep => {}
                 Fate::Inherit => {
-                    let (node, services) = (node.clone(), self.context.services.clone());
+                    let node = node.clone();
+                    let services = self.context.services.clone();
                     actix_rt::spawn(async move { switch::take_over(&node, &services, partition).await });
                 }
                 Fate::Seal => {
@@ -76,16 +78,17 @@ impl HandoffManager {
                     for coming in
                         self.coming.values().filter(|c| c.partition == partition && c.kind == Kind::Ownership)
                     {
-                        coming.postbox.post_control(Received(ReceivingEvent::Moved));
+                        coming.postbox.post_control(ReceiverInput(ReceivingEvent::Moved));
                     }
                     self.context.ring_manager.post_control(RingNotice::HintedChanged);
                 }
             }
         }
+
         // Hints and repairs for a partition that another node holds now are no longer wanted here.
         for coming in self.coming.values().filter(|coming| coming.kind != Kind::Ownership) {
             if state.holder(coming.partition) != Some(node.id) {
-                coming.postbox.post_control(Received(ReceivingEvent::Moved));
+                coming.postbox.post_control(ReceiverInput(ReceivingEvent::Moved));
             }
         }
     }
@@ -133,7 +136,7 @@ impl HandoffManager {
 
         // A new offer of the same sender replaces its previous one.
         let of_repair = |kind: Kind| matches!(kind, Kind::Repair { .. });
-        let same = |coming: &Coming| {
+        let same = |coming: &IncomingTransfer| {
             let alike = of_repair(coming.kind) == of_repair(offered.offer.kind);
             coming.partition == partition && coming.from == offered.from && alike
         };
@@ -166,14 +169,14 @@ impl HandoffManager {
             Judgement::Accept { ends_outgoing: true, .. } => {
                 if let Some(out) = sending {
                     let event = SendingEvent::OfferFromReceiver(offered.offer.generation);
-                    out.postbox.post_control(Happened(event));
+                    out.postbox.post_control(SenderInput(event));
                 }
                 self.judge_later(*offered);
             }
             Judgement::Accept { .. } if self.coming.values().any(same) => {
                 // Only one session at a time may write into a generation, so the old one has to end first.
                 for coming in self.coming.values().filter(|coming| same(coming)) {
-                    coming.postbox.post_control(Received(ReceivingEvent::CutOff));
+                    coming.postbox.post_control(ReceiverInput(ReceivingEvent::CutOff));
                 }
                 self.judge_later(*offered);
             }
@@ -194,7 +197,8 @@ impl HandoffManager {
     fn accept(&mut self, offered: Offered, record: Inbound, into: Into) {
         let partition = offered.offer.partition;
         if into == Into::NewInbound {
-            let (ownership, generation) = (record.possession, record.generation);
+            let ownership = record.possession;
+            let generation = record.generation;
             self.generations().update(partition, |held| {
                 // A generation for an older ownership that still exists was not sealed. No data is lost if it
                 // is sealed now.
@@ -205,12 +209,12 @@ impl HandoffManager {
             });
         }
 
-        let Offered { from, session, offer, connection, .. } = offered;
+        let Offered { from, session, offer, connection: (reader, writer), .. } = offered;
         let kind = offer.kind;
-        let accepted = Accepted { session, record, into, partition, estimate: offer.estimate };
+        let accepted = AcceptedTransfer { session, record, into, partition, estimate: offer.estimate };
         let Some(me) = self.me.clone() else { return };
-        let postbox = HandoffReceiver::start(self.context.clone(), me, accepted, connection);
-        self.coming.insert(session, Coming { postbox, partition, from, kind });
+        let postbox = HandoffReceiver::start(self.context.clone(), me, accepted, reader, writer);
+        self.coming.insert(session, IncomingTransfer { postbox, partition, from, kind });
     }
 
     pub(super) fn judge_crossed(&mut self) {

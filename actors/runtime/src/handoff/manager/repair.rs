@@ -107,9 +107,9 @@ impl HandoffManager {
     }
 
     fn ask(&mut self, holder: NodeId, repairs: Vec<Repair>, ctx: &mut Context<Self>) {
-        let (network, asked) = (self.context.network.clone(), repairs);
+        let network = self.context.network.clone();
         let places: Vec<(Partition, Partition)> =
-            asked.into_iter().map(|repair| (repair.partition, repair.source)).collect();
+            repairs.into_iter().map(|repair| (repair.partition, repair.source)).collect();
         let question = async move {
             let encode = |out: &mut Vec<u8>| codec::encode_into(&places, out);
             let (channel, family, version) = (Channel::Control, families::REPAIR, families::VERSION);
@@ -177,7 +177,7 @@ async fn merge_from(
     let node = &context.node;
     let live = node.generations.live(source).ok_or("there is no such partition")?;
     let filter = filter(node, partition, source);
-    merge_generation(context, (source, live), partition, Some(filter)).await?;
+    merge_generation(context, source, live, partition, Some(filter)).await?;
     node.storage.barrier(true).await.map_err(|error| error.to_string())
 }
 

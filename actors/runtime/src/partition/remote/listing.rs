@@ -94,12 +94,14 @@ impl<V: Vnode> ServiceCore<V> {
         if entry.node == self.node.id {
             return self.post_page(entry.partition, entry.possession, ask, reply, deadline);
         }
+
         let connected = |network: &&crate::net::Network| network.is_connected(entry.node, Channel::Request);
         let started = self.node.network();
         let Some(network) = started.as_ref().filter(connected) else {
             let why = format!("there is no connection to node {}", self.node.name_of(entry.node));
             return reply.answer(VnodeAnswer::Refused(Refusal::Unavailable(why)));
         };
+
         let head = PageHead {
             service: V::SERVICE.to_owned(),
             question_version: V::Question::VERSION,
@@ -109,6 +111,7 @@ impl<V: Vnode> ServiceCore<V> {
             bounds: ask.bounds,
         };
         let question = ask.question;
+
         // If the request cannot be sent, it is dropped with its reply handle, which then gives this reason.
         let reply = reply.or_if_dropped(Refusal::Overloaded);
         let _ = network.request(
@@ -164,7 +167,7 @@ impl<V: Vnode> ServiceCore<V> {
 
 fn read_question<V: Vnode>(head: &PageHead, payload: &[u8]) -> Result<V::Question, String> {
     let known = [(head.question_version, V::Question::VERSION), (head.row_version, RowOf::<V>::VERSION)];
-    if let Some((other, _)) = known.into_iter().find(|(said, ours)| said != ours) {
+    if let Some((other, _)) = known.into_iter().find(|(theirs, ours)| theirs != ours) {
         return Err(WireError::Version(other).to_string());
     }
     head.bounds.check().map_err(|error| error.to_string())?;

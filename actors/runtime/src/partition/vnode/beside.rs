@@ -2,7 +2,7 @@
 //! has changed once it has replied. This module decides where that goes if the partition has moved meanwhile. It does
 //! not know what calls contain; [`crate::actor`] does.
 
-use super::{Complete, Continue, VnodeActor, Waiting};
+use super::{Complete, Continue, HeldMessage, VnodeActor};
 use crate::partition::messages::{Asked, ReplyTo, Sink, VnodeAnswer};
 use crate::partition::remote::Ask;
 use crate::partition::service_core::{REPLICATE_WITHIN, ServiceCore};
@@ -26,7 +26,7 @@ pub(crate) const ACTOR_ENDED: &str = "the actor has ";
 
 /// The actors of one service. [`Vnode::actors`] returns a box of this.
 pub(crate) trait Actors<V: Vnode>: Send + Sync {
-    /// What stands beside one run of a vnode. Its actor starts when it is needed.
+    /// Creates the link from one run of a vnode to its actor. The actor starts when it is needed.
     fn beside(&self, place: Place<V>) -> Box<dyn Beside<V>>;
     /// Marks a commit for a vnode whose actor has not made the changes itself.
     fn forward(&self, commit: &mut V::Command);
@@ -71,7 +71,9 @@ pub(crate) struct Place<V: Vnode> {
 
 impl<V: Vnode> Clone for Place<V> {
     fn clone(&self) -> Self {
-        let (service, vnode, awaited) = (self.service.clone(), self.vnode.clone(), self.awaited.clone());
+        let service = self.service.clone();
+        let vnode = self.vnode.clone();
+        let awaited = self.awaited.clone();
         Self { service, partition: self.partition, vnode, awaited }
     }
 }
@@ -79,7 +81,8 @@ impl<V: Vnode> Clone for Place<V> {
 impl<V: Vnode> Place<V> {
     /// For changes that the actor has made without a call.
     pub(crate) fn unasked(&self) -> Awaited<V> {
-        let (reply, _counted) = (ReplyTo::nobody(), self.awaited.upgrade());
+        let reply = ReplyTo::nobody();
+        let _counted = self.awaited.upgrade();
         Awaited {
             place: self.clone(),
             asked: None,
@@ -98,10 +101,21 @@ impl<V: Vnode> Place<V> {
     }
 }
 
-/// A request that an actor has. If this is dropped, it ends as *unknown*.
+/// A request that a vnode passes on to its actor.
+pub(super) struct ActorRequest<V: Vnode> {
+    pub(super) command: V::Command,
+    pub(super) reply: ReplyTo<V>,
+    pub(super) asked: Asked,
+    /// Whether the replica was complete when the request arrived.
+    pub(super) is_complete: bool,
+    pub(super) deadline: Moment,
+    pub(super) sync: bool,
+}
+
+/// A request that an actor is handling. If this is dropped, the request ends as *unknown*.
 pub(crate) struct Awaited<V: Vnode> {
     place: Place<V>,
-    /// Also whether the replica was complete then.
+    /// The role and ownership of the request, and whether the replica was complete when it arrived.
     asked: Option<(Asked, bool)>,
     deadline: Moment,
     sync: bool,
@@ -159,8 +173,9 @@ struct Forward<V: Vnode>(Mutex<Option<(Awaited<V>, V::Command)>>, u8);
 
 impl<V: Vnode> Forward<V> {
     fn send(awaited: Awaited<V>, mut commit: V::Command, moved: Option<Ownership>, forwards: u8) {
-        let (service, partition, sync) =
-            (awaited.place.service.clone(), awaited.place.partition, awaited.sync);
+        let service = awaited.place.service.clone();
+        let partition = awaited.place.partition;
+        let sync = awaited.sync;
         let Some(possession) = service.node.ring.load().ownership(partition).max(moved) else { return };
         let entry = PreflistEntry { partition, node: possession.holder, role: Role::Primary, possession };
         service.actors.iter().for_each(|actors| actors.forward(&mut commit));
@@ -198,11 +213,12 @@ impl<V: Vnode> VnodeActor<V> {
     }
 
     fn place(&self) -> Option<Place<V>> {
-        let (service, awaited) = (self.service.clone(), Arc::downgrade(&self.awaited));
+        let service = self.service.clone();
+        let awaited = Arc::downgrade(&self.awaited);
         Some(Place { service, partition: self.partition, vnode: self.me.clone()?, awaited })
     }
 
-    /// The number of requests that the actor has.
+    /// The number of requests that the actor has not finished.
     pub(super) fn awaited(&self) -> usize {
         Arc::strong_count(&self.awaited) - 1
     }
@@ -232,22 +248,26 @@ impl<V: Vnode> VnodeActor<V> {
     }
 
     /// Passes a command to the actor, unless it has too many.
-    pub(super) fn pass_on(
-        &mut self,
-        (command, reply): (V::Command, ReplyTo<V>),
-        asked: (Asked, bool),
-        (deadline, sync): (Moment, bool),
-        reads: Option<Complete>,
-    ) {
+    pub(super) fn pass_on(&mut self, request: ActorRequest<V>, reads: Option<Complete>) {
+        let ActorRequest { command, reply, asked, is_complete, deadline, sync } = request;
         if self.awaited() >= self.service.node.limits.vnode_in_flight_max {
             self.service.node.telemetry.requests_overloaded.increment();
             return reply.answer(VnodeAnswer::Refused(Refusal::Overloaded));
         }
 
-        let (place, _counted) = (self.place(), Some(self.awaited.clone()));
+        let place = self.place();
+        let _counted = Some(self.awaited.clone());
         if let Some(((beside, state), place)) = self.beside.as_mut().zip(self.state.as_mut()).zip(place) {
-            let awaited =
-                Awaited { place, asked: Some(asked), deadline, sync, reads, reply, _counted, guard: None };
+            let awaited = Awaited {
+                place,
+                asked: Some((asked, is_complete)),
+                deadline,
+                sync,
+                reads,
+                reply,
+                _counted,
+                guard: None,
+            };
             beside.take(command, awaited, &mut state.vnode, &state.host);
         }
     }
@@ -277,7 +297,7 @@ impl<V: Vnode> Handler<Posted<Finish<V>>> for VnodeActor<V> {
 
     fn handle(&mut self, posted: Posted<Finish<V>>, ctx: &mut Self::Context) {
         match &mut self.held_back {
-            Some(waiting) => waiting.push_back(Waiting::Finish(posted.message)),
+            Some(waiting) => waiting.push_back(HeldMessage::Finish(posted.message)),
             None => self.finish(posted.message, ctx),
         }
     }

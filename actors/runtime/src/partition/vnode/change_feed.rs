@@ -173,6 +173,7 @@ impl<V: Vnode> VnodeActor<V> {
                 });
                 let _ = done.send(state);
             }
+
             FeedTask::Begin(keys, done) => {
                 if let Err(error) = self.begin_feed(keys, done) {
                     tracing::warn!(
@@ -183,6 +184,7 @@ impl<V: Vnode> VnodeActor<V> {
                     );
                 }
             }
+
             FeedTask::Changes(keys_max, done) => {
                 let changes = self.feed.as_mut().zip(self.state.as_ref()).map(|(feed, state)| FeedChanges {
                     id: feed.record.id,
@@ -194,6 +196,7 @@ impl<V: Vnode> VnodeActor<V> {
                     let _ = done.send(changes);
                 });
             }
+
             FeedTask::Taken(keys) => {
                 let Some(feed) = &mut self.feed else { return };
                 let clean: Vec<Vec<u8>> = keys
@@ -206,6 +209,7 @@ impl<V: Vnode> VnodeActor<V> {
                     self.service.node.storage.submit(writes, false, |_| {});
                 }
             }
+
             FeedTask::End => {
                 let key = record_key(V::SERVICE, self.partition);
                 if let Some(feed) = self.feed.take() {

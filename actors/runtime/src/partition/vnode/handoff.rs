@@ -2,7 +2,7 @@
 //! requests, and ends so that its next run uses another data generation. The state machine of the transfer decides when
 //! each of these is due.
 
-use super::{Ended, Notice, VnodeActor, Waiting};
+use super::{HeldMessage, Notice, TurnOutput, VnodeActor};
 use crate::context::generations::mark_prefix;
 use crate::context::node_core::NodeCore;
 use crate::partition::messages::{ReplyTo, Request, VnodeAnswer};
@@ -148,6 +148,7 @@ impl<V: Vnode> VnodeActor<V> {
                     let _ = done.send(fetched);
                 });
             }
+
             HandoffTask::Clean { keys, done } => {
                 let mut writes = Vec::new();
                 let waiting = self.marks.as_mut().map(|marks| {
@@ -163,6 +164,7 @@ impl<V: Vnode> VnodeActor<V> {
                 }
                 let _ = done.send(waiting);
             }
+
             HandoffTask::Forget => {
                 self.marks = None;
                 self.remove_marks();
@@ -216,12 +218,15 @@ impl<V: Vnode> VnodeActor<V> {
     fn fetch(&mut self, items_max: usize, bytes_max: usize) -> Option<Fetched> {
         let (marks, state) = self.marks.as_mut().zip(self.state.as_ref())?;
         let snapshot = state.host.snapshot();
-        let (mut fetched, mut bytes) = (Fetched::default(), 0);
+
+        let mut fetched = Fetched::default();
+        let mut bytes = 0;
         for (key, change) in marks.dirty.fetch(items_max) {
             if bytes >= bytes_max {
                 marks.dirty.put_back(&key, change);
                 continue;
             }
+
             let point = Bytes::copy_from_slice(&key);
             let range = KeyRange { start: Bound::Included(point.clone()), end: Bound::Included(point) };
             let mut found = None;
@@ -231,6 +236,7 @@ impl<V: Vnode> VnodeActor<V> {
                     Flow::Break(())
                 })
             }));
+
             let failure = match read {
                 Ok(Ok(())) => None,
                 Ok(Err(error)) => Some(error.to_string()),
@@ -241,6 +247,7 @@ impl<V: Vnode> VnodeActor<V> {
                 fetched.failure.get_or_insert(why);
                 continue;
             }
+
             if let Some(item) = found {
                 if bytes + item.len() > bytes_max && !fetched.items.is_empty() {
                     marks.dirty.put_back(&key, change);
@@ -252,6 +259,7 @@ impl<V: Vnode> VnodeActor<V> {
             }
             fetched.keys.push((key, change));
         }
+
         fetched.waiting = marks.dirty.unfetched();
         Some(fetched)
     }
@@ -264,14 +272,16 @@ impl<V: Vnode> VnodeActor<V> {
         sync: bool,
         ctx: &mut Context<Self>,
     ) {
-        let (mut all, mut failure) = (ringwork_core::module::keyspace::Sealed::default(), None);
-        let (mut news, watchers) = (Vec::new(), self.service.watchers.clone());
+        let mut all = ringwork_core::module::keyspace::Sealed::default();
+        let mut failure = None;
+        let mut news = Vec::new();
+        let watchers = self.service.watchers.clone();
         for item in items {
             let key = self.marks.is_some().then(|| item.key());
             let fed = self.fed_key(&item);
             let heard = watchers.interested_in(&item);
             match self.turn(|vnode, _| vnode.merge(item)) {
-                Ok(Ended { value, sealed, .. }) => {
+                Ok(TurnOutput { value, sealed, .. }) => {
                     all.writes.extend(sealed.writes);
                     all.sequence = all.sequence.max(sealed.sequence);
                     all.wait_for = all.wait_for.max(sealed.wait_for);
@@ -345,7 +355,7 @@ impl<V: Vnode> Handler<Posted<Retire<V>>> for VnodeActor<V> {
         for held in *self.held_back.take().unwrap_or_default() {
             // The next run of the vnode schedules its own commands again. For a command that work on the pool has
             // returned, the dropped reply handle answers. An actor's changes go to the holder when they are dropped.
-            if let Waiting::Request(posted) = held {
+            if let HeldMessage::Request(posted) = held {
                 waiting.push(posted.message);
             }
         }

@@ -17,7 +17,8 @@ use std::sync::{Arc, Mutex};
 
 impl<V: Vnode> VnodeActor<V> {
     pub(super) fn show_page(&self, ask: PageAsk<V>, reply: ReplyTo<V>, deadline: Moment) {
-        let (service, partition) = (self.service.clone(), self.partition);
+        let service = self.service.clone();
+        let partition = self.partition;
         let node = service.node.clone();
         // Data in sealed generations was acknowledged as well, and will soon be merged into the live one.
         let is_whole = node.generations.sealed(partition).is_empty();

@@ -69,7 +69,8 @@ impl Trees {
         partition: Partition,
         keyspace: &KeyspaceId,
         own: &OpenTree,
-        (opened, host): (&OpenTree, &KeyspaceHost),
+        opened: &OpenTree,
+        host: &KeyspaceHost,
     ) -> Result<Option<Self>, StoreError> {
         let key: Bytes = format!("{TREES_PREFIX}{keyspace}").into();
         let kept = own.tree.get(&key)?;
@@ -77,16 +78,20 @@ impl Trees {
             let forget = Write { tree: own.slot, key: key.clone(), value: None };
             node.storage.submit(vec![forget], false, |_| {});
         }
+
         if !node.repair.settings().enabled {
             return Ok(None);
         }
-        let (groups, layout) = (groups(node, V::SERVICE, partition), layout::<V>());
+        let groups = groups(node, V::SERVICE, partition);
+        let layout = layout::<V>();
         host.listen(groups);
+
         let mut empty = true;
         opened.tree.scan(&KeyRange::all(), Direction::Ascending, &mut |_, _| {
             empty = false;
             Flow::Break(())
         })?;
+
         let keeper = match kept.as_deref().map(from_stored::<KeptTrees>) {
             _ if empty => Keeper::empty(groups),
             Some(Ok(kept)) => Keeper::found(groups, layout, kept),
@@ -112,7 +117,7 @@ impl<V: Vnode> VnodeActor<V> {
         let owed = trees.keeper.take(changes);
         self.show_standing();
         if let Some(owed) = owed {
-            self.go_through(owed);
+            self.scan_ranges(owed);
         }
     }
 
@@ -129,7 +134,7 @@ impl<V: Vnode> VnodeActor<V> {
         }
     }
 
-    fn go_through(&mut self, owed: Owed) {
+    fn scan_ranges(&mut self, owed: Owed) {
         let Some(me) = self.me.clone() else { return };
         let Some(groups) = self.state.as_ref().and_then(|state| Some(state.trees.as_ref()?.keeper.groups()))
         else {
@@ -157,12 +162,14 @@ impl<V: Vnode> Handler<Posted<TreeTask>> for VnodeActor<V> {
         let Some(trees) = state.trees.as_mut() else { return };
         let keeper = &mut trees.keeper;
         let node = &self.service.node;
+
         // If the node has joined another cluster since this vnode was opened, fingerprints depend on the new cluster.
         if keeper.groups().cluster() != node.ring.load().state().cluster() {
             let groups = groups(node, V::SERVICE, self.partition);
             state.host.listen(groups);
             keeper.regroup(groups);
         }
+
         match posted.message {
             TreeTask::Ask { group, question, done } => {
                 let answer = match (keeper.tree(group), question) {
@@ -194,6 +201,7 @@ impl<V: Vnode> Handler<Posted<TreeTask>> for VnodeActor<V> {
             TreeTask::Settle(building, found) => keeper.settle(building, found),
             TreeTask::Invalidate => keeper.doubt(),
         }
+
         self.show_standing();
     }
 }

@@ -1,7 +1,7 @@
 //! Tasks of the master for transfers: it starts a vnode, holds it back, and ends it so that its next run uses another
 //! data generation. The handoff manager and its actors decide when that is due.
 
-use super::{HeldBack, Life, VnodeMaster};
+use super::{HeldBack, VnodeMaster, VnodeState};
 use crate::partition::vnode::{HandoffTask, Retire};
 use actix::{ActorFutureExt, AsyncContext, Context, WrapFuture};
 use ringwork_core::ids::Partition;
@@ -18,33 +18,37 @@ impl<V: Vnode> VnodeMaster<V> {
     pub(super) fn run(&mut self, partition: Partition, done: oneshot::Sender<bool>, ctx: &mut Context<Self>) {
         let now = self.service.node.clock.moment();
         match self.lives.get(&partition) {
-            Some(Life::Running { .. }) if self.service.routes.find(partition, |found| found.is_some()) => {
+            Some(VnodeState::Running { .. })
+                if self.service.routes.find(partition, |found| found.is_some()) =>
+            {
                 let _ = done.send(true);
                 return;
             }
-            Some(Life::Starting { .. }) => {
+            Some(VnodeState::Starting { .. }) => {
                 self.runners.entry(partition).or_default().push(done);
                 return;
             }
-            Some(Life::Resting { until, .. }) if now < *until => {
+            Some(VnodeState::Resting { until, .. }) if now < *until => {
                 let _ = done.send(false);
                 return;
             }
-            Some(Life::Frozen { .. }) => {
+            Some(VnodeState::Frozen { .. }) => {
                 let _ = done.send(false);
                 return;
             }
-            Some(Life::Running { .. } | Life::Resting { .. }) => {
+            Some(VnodeState::Running { .. } | VnodeState::Resting { .. }) => {
                 self.service.node.telemetry.vnode_restarts.increment();
             }
             None => {}
         }
+
         if self.stopping {
             let _ = done.send(false);
             return;
         }
+
         self.runners.entry(partition).or_default().push(done);
-        self.lives.insert(partition, Life::Starting { waiting: Vec::new() });
+        self.lives.insert(partition, VnodeState::Starting { waiting: Vec::new() });
         self.open(partition, ctx);
     }
 
@@ -56,23 +60,25 @@ impl<V: Vnode> VnodeMaster<V> {
     ) {
         // If the thread of a vnode has ended, the vnode does not run any more either.
         let runs = self.service.routes.find(partition, |found| found.is_some());
+
         match self.lives.get(&partition) {
-            Some(Life::Running { .. }) if runs => {
+            Some(VnodeState::Running { .. }) if runs => {
                 let (sender, receiver) = oneshot::channel();
                 self.service.routes.find(partition, |postbox| {
                     if let Some(postbox) = postbox {
                         postbox.post_control(HandoffTask::Hold(sender));
                     }
                 });
+
                 let replying = async move {
                     let held = receiver.await.ok();
                     let _ = done.send(held.map(|marks| marks.map_or(HeldBack::Unmarked, HeldBack::Marked)));
                 };
                 ctx.spawn(replying.into_actor(self));
             }
-            None | Some(Life::Resting { .. } | Life::Running { .. }) if !self.stopping => {
+            None | Some(VnodeState::Resting { .. } | VnodeState::Running { .. }) if !self.stopping => {
                 self.service.node.resting.is_over(V::SERVICE, partition);
-                self.lives.insert(partition, Life::Frozen { waiting: Vec::new() });
+                self.lives.insert(partition, VnodeState::Frozen { waiting: Vec::new() });
                 let _ = done.send(Some(HeldBack::Unmarked));
             }
             // The vnode is being started, or held back by another caller. The caller tries again later.
@@ -92,20 +98,20 @@ impl<V: Vnode> VnodeMaster<V> {
         let mut held = Vec::new();
         let mut ended = None;
         match before {
-            Some(Life::Frozen { waiting } | Life::Starting { waiting }) => held = waiting,
-            Some(Life::Running { .. }) => self.service.routes.find(partition, |postbox| {
+            Some(VnodeState::Frozen { waiting } | VnodeState::Starting { waiting }) => held = waiting,
+            Some(VnodeState::Running { .. }) => self.service.routes.find(partition, |postbox| {
                 if let Some(postbox) = postbox {
                     let (sender, receiver) = oneshot::channel();
                     postbox.post_control(Retire(sender));
                     ended = Some(receiver);
                 }
             }),
-            Some(Life::Resting { .. }) | None => {}
+            Some(VnodeState::Resting { .. }) | None => {}
         }
 
         self.service.routes.forget(partition);
         self.service.node.resting.is_over(V::SERVICE, partition);
-        self.lives.insert(partition, Life::Frozen { waiting: held });
+        self.lives.insert(partition, VnodeState::Frozen { waiting: held });
 
         let retired = async move {
             match ended {
@@ -115,7 +121,7 @@ impl<V: Vnode> VnodeMaster<V> {
         };
         let replying = retired.into_actor(self).map(move |mut requests, master, ctx| {
             match master.lives.remove(&partition) {
-                Some(Life::Frozen { waiting }) => requests.extend(waiting),
+                Some(VnodeState::Frozen { waiting }) => requests.extend(waiting),
                 Some(other) => {
                     master.lives.insert(partition, other);
                 }
@@ -129,7 +135,7 @@ impl<V: Vnode> VnodeMaster<V> {
                 }
             }
             for request in requests {
-                master.wanted(partition, request, ctx);
+                master.route_request(partition, request, ctx);
             }
             let _ = done.send(());
         });

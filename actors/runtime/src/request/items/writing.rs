@@ -19,7 +19,7 @@ use ringwork_core::wire::{WireError, codec};
 const READS_MAX: usize = 4;
 
 /// One write. All its requests share one deadline.
-pub(super) struct Writing<'a, M: ItemModule> {
+pub(super) struct ItemWrite<'a, M: ItemModule> {
     at: &'a At<'a, M>,
     deadline: Moment,
     /// For the read before the write.
@@ -35,7 +35,7 @@ fn reply_of<R>(written: Written<R>) -> Result<R, CallError> {
     written.reply.ok_or(CallError::Unknown)
 }
 
-impl<'a, M: ItemModule> Writing<'a, M> {
+impl<'a, M: ItemModule> ItemWrite<'a, M> {
     pub(super) fn new(at: &'a At<'a, M>) -> Self {
         Self {
             at,
@@ -59,7 +59,8 @@ impl<'a, M: ItemModule> Writing<'a, M> {
 
     /// Reads the records that the write uses. Returns whether all of them are known now.
     pub(super) async fn prepare(&self, prepared: &mut Prepared<M::Item>) -> Result<bool, CallError> {
-        let (key, mut was_refused) = (self.at.key.as_ref(), false);
+        let key = self.at.key.as_ref();
+        let mut was_refused = false;
         for _ in 0..READS_MAX {
             let stamp = self.stamp(prepared);
             let read = if was_refused { prepared.trial(key, stamp) } else { prepared.read(key, stamp) };
@@ -122,7 +123,8 @@ impl<'a, M: ItemModule> Writing<'a, M> {
         mut prepared: Prepared<M::Item>,
         is_repeatable: bool,
     ) -> Result<Option<Blob>, CallError> {
-        let (node, mut round) = (&self.at.service.core().node, 0);
+        let node = &self.at.service.core().node;
+        let mut round = 0;
         prepared.begin_reads(freshness(node, round));
         let mut may_run_twice = !self.has_one_copy() && self.prepare(&mut prepared).await? && is_repeatable;
 
@@ -171,8 +173,8 @@ impl<'a, M: ItemModule> Writing<'a, M> {
     /// Asks the replicas for their votes for a claim. Returns false if one of them has voted for another caller.
     pub(super) async fn vote(&self, vote: Record<M::Item>) -> Result<bool, CallError> {
         let stamp = self.at.service.core().node.stamp_above(HybridTime::default());
-        let (command, mut objections) =
-            (Prepared::vote(vote.clone(), stamp).map_err(wrong)?, Objections::default());
+        let command = Prepared::vote(vote.clone(), stamp).map_err(wrong)?;
+        let mut objections = Objections::default();
         if let ItemsReply::Ran(applied) =
             reply_of(self.request().run_checked(command, &mut objections).await?)?
         {

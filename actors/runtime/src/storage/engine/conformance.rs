@@ -93,7 +93,7 @@ fn a_snapshot_does_not_move() {
 }
 
 #[test]
-fn a_dropped_keyspace_is_empty_when_it_is_opened_again_and_its_old_slot_is_dead() {
+fn dropped_keyspace_reopens_empty_and_its_old_slot_is_dead() {
     on_both(|store| {
         let open = store.open(&id(1)).unwrap();
         let neighbour = store.open(&id(2)).unwrap();
@@ -132,6 +132,7 @@ fn merged_tables_are_cut_small_and_not_all_keyspaces_merge_at_once() {
     let (store, directory) = disk();
     let numbers: BTreeSet<u8> = (0..64).map(|n| flushed_tables(&id(n).to_string())).collect();
     assert_eq!(numbers, (6..=10).collect(), "tables that are merged at once");
+
     let small = (1..).map(id).find(|id| memtable_bytes(&id.to_string()) < 1_200_000).unwrap();
     let open = store.open(&small).unwrap();
     let largest = || {
@@ -139,6 +140,7 @@ fn merged_tables_are_cut_small_and_not_all_keyspaces_merge_at_once() {
         // A table may be merged and removed between the two calls.
         tables.iter().filter_map(|table| table.metadata().ok()).map(|kept| kept.len()).max().unwrap_or(0)
     };
+
     let mut seen = 0;
     // Each flush writes half a million bytes, and is awaited, because the engine writes all waiting memtables into one
     // table. So larger tables are merged ones.
@@ -151,6 +153,7 @@ fn merged_tables_are_cut_small_and_not_all_keyspaces_merge_at_once() {
             seen = largest().max(seen);
         }
     }
+
     let merged = is_soon(|| {
         seen = largest().max(seen);
         seen > 1_500_000
@@ -272,6 +275,7 @@ proptest! {
         let (disk, _directory) = disk();
         let memory = MemoryStore::new();
         let mut model: BTreeMap<u8, BTreeMap<Vec<u8>, Vec<u8>>> = BTreeMap::new();
+
         for batch in batches {
             for store in [&disk as &dyn Store, &memory] {
                 let mut writes = Vec::new();
@@ -287,6 +291,7 @@ proptest! {
                 }
                 commit(store, writes);
             }
+
             for step in &batch {
                 match step {
                     Step::Put(s, k, v) => { model.entry(*s).or_default().insert(vec![*k], vec![*v]); }
@@ -295,6 +300,7 @@ proptest! {
                 }
             }
         }
+
         for space in 0..3u8 {
             let expected: Pairs = model.get(&space).cloned().unwrap_or_default().into_iter().collect();
             for store in [&disk as &dyn Store, &memory] {

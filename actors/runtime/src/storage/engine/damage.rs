@@ -110,6 +110,7 @@ fn damage_of_any_file_stops_the_start_and_is_named() {
     let directory = tempfile::tempdir().unwrap();
     let directory = directory.path();
     filled(directory);
+
     let mut seen = BTreeSet::new();
     for path in files_below(&directory.join("store")) {
         let kind = match name(&path) {
@@ -122,6 +123,7 @@ fn damage_of_any_file_stops_the_start_and_is_named() {
             name if name.starts_with('v') => "version",
             _ => "table",
         };
+
         let whole = fs::read(&path).unwrap();
         let last = whole.len() - 1;
         // Testing every byte would be too slow. For tables, three positions are enough.
@@ -131,16 +133,19 @@ fn damage_of_any_file_stops_the_start_and_is_named() {
             assert_named(directory, &path, &format!("byte {at}"));
             fs::write(&path, &whole).unwrap();
         }
+
         for length in [0, last] {
             fs::write(&path, &whole[..length]).unwrap();
             assert_named(directory, &path, &format!("{length} bytes left"));
         }
+
         fs::remove_file(&path).unwrap();
         let named = if kind == "version marker" { path.parent().unwrap() } else { &path };
         assert_named(directory, named, "loss");
         fs::write(&path, &whole).unwrap();
         seen.insert(kind);
     }
+
     assert_eq!(seen, BTreeSet::from(["current", "table", "version", "version marker"]));
     assert!(tables(directory).len() >= 3);
     let store = open(directory, true).unwrap();
@@ -221,6 +226,7 @@ fn an_interrupted_creation_or_removal_does_not_stop_the_start() {
     let store = open(directory, false).unwrap();
     // So little data that nothing is flushed or compacted while the files are copied.
     fill(&store, 1..3, 1);
+
     // The handle keeps the files of the removed keyspace. This is the state after the engine's first step of the
     // removal.
     let held = store.open(&id(2)).unwrap();
@@ -233,11 +239,13 @@ fn an_interrupted_creation_or_removal_does_not_stop_the_start() {
     drop(open(&crashed, true).unwrap());
     drop((held, store));
     assert!(!keyspaces.join("2").exists());
+
     // A keyspace whose creation was interrupted after its first version.
     fs::create_dir_all(keyspaces.join("7/tables")).unwrap();
     fs::write(keyspaces.join("7/v0"), b"SFA").unwrap();
     let store = open(directory, true).unwrap();
     assert!(!keyspaces.join("7").exists());
+
     fill(&store, 5..7, 1);
     store.drop_keyspace(&id(5)).unwrap();
     drop(store);

@@ -61,7 +61,7 @@ pub struct DiskOptions {
     pub cache_bytes: u64,
 }
 
-/// See the module's head.
+/// The persistent store of a node: one fjall database, and the threads that maintain it.
 pub struct DiskStore {
     /// These two must be the first fields, so that they are dropped first: their threads use the database.
     upkeep: Upkeep,
@@ -120,11 +120,11 @@ impl Flushes for Engine {
 }
 
 /// Numbers of waiting flushes, tables, and completed compactions. All are 0 while no flush waits.
-type Seen = (usize, usize, usize);
+type EngineCounts = (usize, usize, usize);
 
 #[derive(Default)]
 struct Progress {
-    seen: Seen,
+    seen: EngineCounts,
     since_ms: u64,
 }
 
@@ -139,6 +139,7 @@ impl DiskStore {
                 way_out(&directory)
             )));
         }
+
         if !expected {
             clear_unfinished(&directory);
         }
@@ -149,8 +150,11 @@ impl DiskStore {
             let made = File::options().create(true).append(true).open(&lock);
             made.map_err(|error| StoreError::Broken(format!("{}: {error}", lock.display())))?;
         }
+
         let mut checked = verify::check(&directory, expected)?;
-        let (missing, latest_of_names) = (std::mem::take(&mut checked.missing), checked.latest_of_names);
+        let missing = std::mem::take(&mut checked.missing);
+        let latest_of_names = checked.latest_of_names;
+
         // On some kinds of damage the engine panics.
         let opened = catch_unwind(AssertUnwindSafe(|| {
             Database::builder(&directory)
@@ -178,12 +182,14 @@ impl DiskStore {
                 return Err(StoreError::Damaged(format!("{what}. {}", way_out(&directory))));
             }
         };
+
         let comparison = checked.start()?;
         let slots = Slots::default();
         let no_thread = |error| StoreError::Broken(format!("a thread of the store cannot start: {error}"));
         let engine = Engine { database: database.clone(), slots: slots.clone() };
         let pacer = Arc::new(Pacer::start(engine).map_err(no_thread)?);
         let upkeep = Upkeep::start(database.clone(), pacer.clone(), &directory).map_err(no_thread)?;
+
         let progress = Mutex::default();
         let store = Self { upkeep, pacer, directory, database, slots, progress, comparison, missing };
         store.count_beyond(latest_of_names)?;
@@ -328,7 +334,8 @@ impl Store for DiskStore {
         let mut slots = self.slots.write().unwrap_or_else(PoisonError::into_inner);
         let found = slots.iter().position(|slot| slot.as_ref().is_some_and(|slot| slot.id == *keyspace));
         let position = found.unwrap_or_else(|| {
-            let (id, removals) = (keyspace.clone(), self.upkeep.removals_in(&name));
+            let id = keyspace.clone();
+            let removals = self.upkeep.removals_in(&name);
             slots.push(Some(Slot { id, keyspace: handle.clone(), memtable_bytes_max, removals }));
             slots.len() - 1
         });
@@ -429,11 +436,13 @@ impl Store for DiskStore {
         if let Some(fault) = self.comparison.fault() {
             return Err(fault);
         }
+
         let waiting = self.database.outstanding_flushes();
         if waiting == 0 {
-            *self.progress() = Progress { seen: Seen::default(), since_ms: now_ms };
+            *self.progress() = Progress { seen: EngineCounts::default(), since_ms: now_ms };
             return Ok(());
         }
+
         // The tables are only counted now, because there may be thousands of keyspaces, and this function is called
         // every second.
         let tables = {
@@ -441,11 +450,13 @@ impl Store for DiskStore {
             slots.iter().flatten().map(|slot| slot.keyspace.table_count()).sum()
         };
         let now = (waiting, tables, self.database.compactions_completed());
+
         let mut progress = self.progress();
         if now != progress.seen {
             *progress = Progress { seen: now, since_ms: now_ms };
             return Ok(());
         }
+
         if now_ms.saturating_sub(progress.since_ms) < FLUSH_STANDSTILL_MS {
             return Ok(());
         }

@@ -45,8 +45,8 @@ pub(super) fn first_failure() -> Option<&'static str> {
 /// Extracts the reason from the message that the engine logs before it refuses writes: `Worker #1 crashed: ` and an
 /// error, or `persist failed, which is a FATAL, and possibly hardware-related, failure: ` and an error.
 fn failure(text: &str) -> Option<String> {
-    let (said, error) = text.split_once(" crashed: ").or_else(|| text.split_once(" failure: "))?;
-    if !said.starts_with("Worker #") && !said.contains("FATAL") {
+    let (prefix, error) = text.split_once(" crashed: ").or_else(|| text.split_once(" failure: "))?;
+    if !prefix.starts_with("Worker #") && !prefix.contains("FATAL") {
         return None;
     }
     // An error of the operating system is printed as a struct, of which only the code is needed.

@@ -52,8 +52,8 @@ fn pause(flushed_bytes: u64, total_bytes: u64) -> Duration {
 
 /// The contents of memtables, by slot. The nearly full come first, then the others in the order of their first rows.
 #[derive(Default)]
-struct Unflushed {
-    slots: Vec<Held>,
+struct FlushQueue {
+    slots: Vec<MemtableUsage>,
     /// Slots with the numbers of their memtables. Those that have been flushed since are skipped.
     order: VecDeque<(usize, u64)>,
     total_bytes: u64,
@@ -61,17 +61,17 @@ struct Unflushed {
 }
 
 #[derive(Clone, Copy, Default)]
-struct Held {
+struct MemtableUsage {
     bytes: u64,
     memtable: u64,
     is_nearly_full: bool,
 }
 
-impl Unflushed {
+impl FlushQueue {
     /// Records that rows were written. Above `flushed_at` bytes the engine flushes the keyspace by itself.
     fn add(&mut self, slot: usize, bytes: u64, flushed_at: u64) {
         if self.slots.len() <= slot {
-            self.slots.resize(slot + 1, Held::default());
+            self.slots.resize(slot + 1, MemtableUsage::default());
         }
         let Some(held) = self.slots.get_mut(slot) else { return };
         if held.bytes == 0 {
@@ -94,11 +94,12 @@ impl Unflushed {
         let Some(held) = self.slots.get_mut(slot) else { return 0 };
         let bytes = std::mem::take(&mut held.bytes);
         self.nearly_full -= usize::from(std::mem::take(&mut held.is_nearly_full));
+        debug_assert!(self.total_bytes >= bytes, "a memtable is larger than all memtables together");
         self.total_bytes -= bytes;
         bytes
     }
 
-    fn is_there(slots: &[Held], (slot, memtable): (usize, u64)) -> bool {
+    fn is_there(slots: &[MemtableUsage], slot: usize, memtable: u64) -> bool {
         slots.get(slot).is_some_and(|held| held.bytes > 0 && held.memtable == memtable)
     }
 
@@ -106,15 +107,15 @@ impl Unflushed {
     fn shorten(&mut self) {
         if self.order.len() > 2 * self.slots.len() {
             let slots = &self.slots;
-            self.order.retain(|place| Self::is_there(slots, *place));
+            self.order.retain(|&(slot, memtable)| Self::is_there(slots, slot, memtable));
         }
     }
 
     /// The slot of the first memtable in the order, and its size. It counts as flushed from now on.
     fn take_first(&mut self) -> Option<(usize, u64)> {
-        while let Some(place) = self.order.pop_front() {
-            if Self::is_there(&self.slots, place) {
-                return Some((place.0, self.empty(place.0)));
+        while let Some((slot, memtable)) = self.order.pop_front() {
+            if Self::is_there(&self.slots, slot, memtable) {
+                return Some((slot, self.empty(slot)));
             }
         }
         None
@@ -150,7 +151,7 @@ const NONE: usize = usize::MAX;
 
 #[derive(Default)]
 struct State {
-    unflushed: Unflushed,
+    unflushed: FlushQueue,
     /// The thread waits for further writes.
     sleeps: bool,
     ends: bool,
@@ -282,7 +283,7 @@ impl Pacer {
 
     /// Called when all memtables have been flushed for another reason.
     pub(super) fn forget_all(&self) {
-        self.shared.state().unflushed = Unflushed::default();
+        self.shared.state().unflushed = FlushQueue::default();
     }
 
     /// Called when a keyspace is dropped, because it has nothing to flush any more.
@@ -314,7 +315,7 @@ mod tests {
         fn the_nearly_full_and_the_oldest_are_flushed_first(
             steps in prop::collection::vec((0usize..5, 1u64..40, any::<bool>()), 0..400)
         ) {
-            let mut unflushed = Unflushed::default();
+            let mut unflushed = FlushQueue::default();
             let (mut first, mut held, mut clock) = (BTreeMap::new(), BTreeMap::new(), 0i64);
             for (slot, bytes, flushes) in steps {
                 clock += 1;

@@ -243,6 +243,7 @@ fn of_two_journals_the_whole_batches_of_the_later_are_kept() {
     let path = directory.path().join("store");
     let store = open(&path).unwrap();
     let [small, large] = [8, 9].map(|partition| store.open(&id(partition)).unwrap().slot);
+
     let noise: Bytes = (0..80).flat_map(|number| value(2 * number)).collect();
     let mut number = 0;
     let mut commit = |large_too: bool| {
@@ -253,16 +254,19 @@ fn of_two_journals_the_whole_batches_of_the_later_are_kept() {
         number += 1;
         number
     };
+
     while journals(&path).len() < 2 {
         commit(true);
     }
     let later = commit(false) - 1;
     let all = commit(false);
     drop(store);
+
     let older = journals(&path).remove(0);
     // The engine has flushed the large values, and needs the journal only for the small ones.
     let journal = File::options().write(true).open(&older).unwrap();
     journal.write_all_at(&[0; PAGE_BYTES], 32_000_000).unwrap();
+
     let rescue = JournalRescue::prepare(&path, Some(Boot(2)), true).unwrap().unwrap();
     assert!(rescue.is_cut());
     let tree = open(&path).unwrap().open(&id(8)).unwrap().tree;

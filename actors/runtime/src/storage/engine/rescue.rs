@@ -91,10 +91,13 @@ impl JournalRescue {
             );
             *self = Self::begin(&self.store)?;
         }
+
         for journal in journals(&self.store) {
             let (Front { bytes, torn: true }, Some(name)) = (front(&journal)?, journal.file_name()) else {
                 continue;
             };
+
+            // The copy must be on disk before the journal is cut.
             let (copy, kept_copy) = (self.copies.join(name), kept.join(name));
             if !copy.exists() {
                 copy_sparse(&journal, &copy)?;
@@ -105,6 +108,7 @@ impl JournalRescue {
                 fs::hard_link(&copy, &kept_copy).map_err(io_error(&kept_copy))?;
                 File::open(&kept).and_then(|folder| folder.sync_all()).map_err(io_error(&kept))?;
             }
+
             let cut = |file: File| file.set_len(bytes).and_then(|()| file.sync_all());
             File::options().write(true).open(&journal).and_then(cut).map_err(io_error(&journal))?;
             tracing::warn!(
@@ -115,6 +119,7 @@ impl JournalRescue {
                  and this node's replicas count as incomplete. The copy may be deleted"
             );
         }
+
         // This also covers an earlier attempt of the same boot that has cut them.
         self.is_cut = kept.exists();
         Ok(())

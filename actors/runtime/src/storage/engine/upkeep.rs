@@ -32,7 +32,7 @@ const ROUNDS_IN_A_DAY: u64 = 24 * 3600 / ROUND_EVERY.as_secs();
 /// journals alive, and trying again at once would change nothing.
 const ROUNDS_AFTER_REWRITE: u64 = 12;
 const ROUNDS_AFTER_FLUSH: u64 = 4;
-/// How often, and how many times, the end of a flush is looked for.
+/// The interval and the maximum number of polls for the end of a flush.
 const FLUSH_POLL: Duration = Duration::from_millis(5);
 const FLUSH_POLLS_MAX: u32 = 2000;
 
@@ -220,8 +220,8 @@ impl Rounds {
 
     fn round(&mut self) -> fjall::Result<()> {
         self.number += 1;
-        let (database, (asked, done)) =
-            (self.shared.database.clone(), locked(&self.shared.usage).compactions);
+        let database = self.shared.database.clone();
+        let (asked, done) = locked(&self.shared.usage).compactions;
         let is_quiet = database.seqno() <= self.seqno + QUIET_COMMITS_MAX;
 
         let due = if asked > done { self.shared.keyspaces() } else { self.due() };
@@ -266,7 +266,8 @@ impl Rounds {
         let mut all = self.shared.keyspaces();
         all.retain(|keyspace| !self.rewritten_in.contains_key::<str>(keyspace.name()));
         all.retain(|keyspace| {
-            let (name, tree): (&str, _) = (keyspace.name(), &keyspace.tree);
+            let name: &str = keyspace.name();
+            let tree = &keyspace.tree;
             let counted = self.removals.get(name);
             // The tables also know the removals of earlier runs.
             let removals = tree.tombstone_count().max(counted.copied().unwrap_or(0));

@@ -116,7 +116,8 @@ impl StoreDirectory {
 
 fn checksum_of(path: &Path) -> io::Result<u128> {
     let mut file = File::open(path)?;
-    let (mut checksum, mut chunk) = (Xxh3::new(), vec![0u8; CHUNK_BYTES]);
+    let mut checksum = Xxh3::new();
+    let mut chunk = vec![0u8; CHUNK_BYTES];
     loop {
         match file.read(&mut chunk) {
             Ok(0) => return Ok(checksum.digest128()),
@@ -179,7 +180,7 @@ fn lock(directory: &Path) -> Result<Option<File>, StoreError> {
 }
 
 /// A store whose files have been checked as far as a start waits for that.
-pub(super) struct Checked {
+pub(super) struct CheckedStore {
     place: StoreDirectory,
     /// Whether all tables have been checked.
     complete: bool,
@@ -192,17 +193,18 @@ pub(super) struct Checked {
 
 /// Checks the files of the store in `directory`. Must be called before the engine opens it, because the engine deletes
 /// what it considers leftovers. `expected` means that the store has had keyspaces.
-pub(super) fn check(directory: &Path, expected: bool) -> Result<Checked, StoreError> {
+pub(super) fn check(directory: &Path, expected: bool) -> Result<CheckedStore, StoreError> {
     check_within(directory, expected, CHECKED_AT_START_BYTES_MAX)
 }
 
-fn check_within(directory: &Path, expected: bool, budget_bytes: u64) -> Result<Checked, StoreError> {
+fn check_within(directory: &Path, expected: bool, budget_bytes: u64) -> Result<CheckedStore, StoreError> {
     let place = StoreDirectory(directory.to_owned());
     let (latest_of_names, missing) = Default::default();
-    let nothing = Checked { place: place.clone(), complete: true, latest_of_names, missing };
+    let nothing = CheckedStore { place: place.clone(), complete: true, latest_of_names, missing };
     if !directory.join("version").exists() {
         return Ok(nothing);
     }
+
     // Another process could change files during the check.
     let _lock = lock(directory)?;
     let numbers = match place.keyspace_numbers() {
@@ -216,6 +218,7 @@ fn check_within(directory: &Path, expected: bool, budget_bytes: u64) -> Result<C
     {
         return Ok(nothing);
     }
+
     let Some(layout) = place.layout(NAMES_KEYSPACE)? else { return Ok(nothing) };
     for (number, checksum) in &layout.tables {
         // These are checked whatever their size, because they decide what the engine deletes.
@@ -224,7 +227,11 @@ fn check_within(directory: &Path, expected: bool, budget_bytes: u64) -> Result<C
     }
     let named = named_keyspaces(&names)
         .map_err(|error| place.damaged(&names, &format!("is damaged: its names are unreadable ({error})")))?;
-    let (mut chosen, mut bytes, mut complete) = (BinaryHeap::new(), 0, true);
+
+    // Choose the smallest tables that fit into the budget. The others are checked after the start.
+    let mut chosen = BinaryHeap::new();
+    let mut bytes = 0;
+    let mut complete = true;
     let mut missing = Vec::new();
     for (keyspace, name) in named.of {
         if !numbers.contains(&keyspace) {
@@ -236,6 +243,7 @@ fn check_within(directory: &Path, expected: bool, budget_bytes: u64) -> Result<C
             }
             continue;
         }
+
         let Some(layout) = place.layout(keyspace)? else { continue };
         for (number, checksum) in &layout.tables {
             let Some(size_bytes) = place.require(keyspace, *number, &layout)? else { continue };
@@ -247,10 +255,11 @@ fn check_within(directory: &Path, expected: bool, budget_bytes: u64) -> Result<C
             }
         }
     }
+
     for Table { keyspace, number, checksum, .. } in chosen {
         place.compare(keyspace, number, checksum)?;
     }
-    Ok(Checked { place, complete, latest_of_names: named.latest, missing })
+    Ok(CheckedStore { place, complete, latest_of_names: named.latest, missing })
 }
 
 impl StoreDirectory {
@@ -297,14 +306,15 @@ impl StoreDirectory {
     }
 }
 
-impl Checked {
+impl CheckedStore {
     /// Checks the remaining tables in the background. The database is open now.
     pub(super) fn start(self) -> Result<Comparison, StoreError> {
         self.forget_record();
         let (stop, stopped) = bounded(0);
         let fault = Arc::new(OnceLock::new());
         if !self.complete {
-            let (place, found) = (self.place, fault.clone());
+            let place = self.place;
+            let found = fault.clone();
             let compare = move || {
                 if let Err(error) = place.compare_all(&stopped) {
                     let _ = found.set(error);

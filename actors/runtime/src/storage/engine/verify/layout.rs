@@ -39,12 +39,14 @@ impl Layout {
             }
             Err(error) => return Err(Unknown::Io(current_path, error)),
         };
+
         let mut fields = Cursor(&current);
         let (Some(version), Some(checksum), Some(0), CURRENT_BYTES) =
             (fields.u64(), fields.u128(), fields.u8(), current.len())
         else {
             return Err(Unknown::Damaged(current_path, "is damaged: it names no version".to_owned()));
         };
+
         let version_path = folder.join(format!("v{version}"));
         let bytes = match fs::read(&version_path) {
             Ok(bytes) => bytes,
@@ -55,11 +57,13 @@ impl Layout {
             }
             Err(error) => return Err(Unknown::Io(version_path, error)),
         };
+
         if xxh3_128(&bytes) != checksum {
             let current = current_path.display();
             let what = format!("does not have the checksum that {current} names: one of them is damaged");
             return Err(Unknown::Damaged(version_path, what));
         }
+
         match listed_tables(&bytes) {
             Some(tables) => Ok(Self { version_path, tables }),
             None => {
@@ -78,8 +82,8 @@ fn listed_tables(bytes: &[u8]) -> Option<BTreeMap<u64, u128>> {
         return None;
     }
     for _ in 0..contents.u32()? {
-        let (start, length) =
-            (usize::try_from(contents.u64()?).ok()?, usize::try_from(contents.u64()?).ok()?);
+        let start = usize::try_from(contents.u64()?).ok()?;
+        let length = usize::try_from(contents.u64()?).ok()?;
         let name_length = usize::from(contents.u16()?);
         if contents.take(name_length)? == b"tables" {
             return tables(Cursor(bytes.get(start..start.checked_add(length)?)?));
