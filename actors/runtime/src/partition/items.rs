@@ -88,8 +88,10 @@ pub(crate) async fn merge<V: Vnode>(
             let some = decode_items::<V>(encoded)?;
             let asked = Asked { role: Role::Primary, possession: ownership, complete_only: false };
             let (sink, answer) = Answer::pair();
-            let (reply, task) = (ReplyTo::new(sink, 0), Task::MergeMany(some));
+            let reply = ReplyTo::new(sink, 0);
+            let task = Task::MergeMany(some);
             service.post(partition, Request { asked, task, reply, deadline, sync: false });
+
             match answer.await {
                 Ok(VnodeAnswer::Merged { .. }) => break,
                 Ok(VnodeAnswer::Refused(Refusal::Overloaded)) if service.node.clock.moment() < deadline => {
@@ -122,7 +124,7 @@ pub(crate) async fn collect<V: Vnode>(
     let opened = node.spawner.on_pool_in_turn(move || open::<V>(&for_pool, partition, generation)).await;
     let opened = opened.map_err(|_| "the worker pool is full".to_owned())??;
     let open = Arc::new(Mutex::new(opened));
-    let collecting: Box<dyn Collecting> = Box::new(Collected { service, open });
+    let collecting: Box<dyn Collecting> = Box::new(GenerationCollector { service, open });
     Ok(collecting)
 }
 
@@ -186,15 +188,19 @@ fn fold<V: Vnode>(snapshot: &Snapshot, range: &ScanRange) -> Result<Scanned, Str
         },
         end: Bound::Unbounded,
     };
-    let (mut scanned, mut bytes) = (Scanned::default(), 0);
+
+    let mut scanned = Scanned::default();
+    let mut bytes = 0;
     let mut more = false;
-    let (skipped_before, mut skipped_through) = (snapshot.unreadable(), None);
+    let skipped_before = snapshot.unreadable();
+    let mut skipped_through = None;
     let folded = catch_unwind(AssertUnwindSafe(|| {
         V::fold(snapshot, &keys, &mut |item| {
             if scanned.items.len() >= range.items_max || bytes >= range.bytes_max {
                 more = true;
                 return Flow::Break(());
             }
+
             let meant = range.filter.as_ref().is_none_or(|filter| {
                 let hash = KeyHash::of(V::SERVICE, item.routing_key());
                 filter.first.contains(&filter.size.partition_of(&hash))
@@ -213,10 +219,12 @@ fn fold<V: Vnode>(snapshot: &Snapshot, range: &ScanRange) -> Result<Scanned, Str
                     None => scanned.unreadable += 1,
                 }
             }
+
             scanned.last = Some(item.key());
             Flow::Continue(())
         })
     }));
+
     // Unreadable rows behind the last item of a page are counted by the next page.
     let skipped_through = skipped_through.filter(|_| more).unwrap_or_else(|| snapshot.unreadable());
     let skipped = skipped_through.saturating_sub(skipped_before);
@@ -224,6 +232,7 @@ fn fold<V: Vnode>(snapshot: &Snapshot, range: &ScanRange) -> Result<Scanned, Str
         tracing::warn!(service = V::SERVICE, rows = skipped, "skipped unreadable rows during a transfer");
         scanned.unreadable += skipped;
     }
+
     match folded {
         Ok(Ok(())) => {
             if !more {
@@ -255,14 +264,15 @@ fn open<V: Vnode>(
     Ok(OpenGeneration { vnode, host, committed: Arc::default() })
 }
 
-struct Collected<V: Vnode> {
+struct GenerationCollector<V: Vnode> {
     service: Arc<ServiceCore<V>>,
     open: Arc<Mutex<OpenGeneration<V>>>,
 }
 
-impl<V: Vnode> Collecting for Collected<V> {
+impl<V: Vnode> Collecting for GenerationCollector<V> {
     fn merge(&self, items: Vec<Bytes>) -> Later<MergedItems> {
-        let (service, open) = (self.service.clone(), self.open.clone());
+        let service = self.service.clone();
+        let open = self.open.clone();
         let spawner = service.node.spawner.clone();
         Box::pin(async move {
             let merged = spawner
@@ -271,6 +281,7 @@ impl<V: Vnode> Collecting for Collected<V> {
                     let mut open = open.lock().unwrap_or_else(PoisonError::into_inner);
                     let committed = open.committed.load(std::sync::atomic::Ordering::Acquire);
                     open.host.committed(Sequence(committed));
+
                     let merge = AssertUnwindSafe(|| {
                         items.into_iter().try_for_each(|item| open.vnode.merge(item).map(drop))
                     });
@@ -279,8 +290,10 @@ impl<V: Vnode> Collecting for Collected<V> {
                         Ok(Err(error)) => return Err(error.to_string()),
                         Err(_) => return Err(format!("the module {} panicked in a merge", V::SERVICE)),
                     }
+
                     let sealed = open.host.seal();
-                    let (mark, written) = (open.committed.clone(), sealed.sequence.0);
+                    let mark = open.committed.clone();
+                    let written = sealed.sequence.0;
                     service.node.storage.submit(sealed.writes, false, move |result| {
                         if result.is_ok() && written > 0 {
                             mark.store(written, std::sync::atomic::Ordering::Release);

@@ -74,14 +74,14 @@ pub struct Writer {
 }
 
 impl Writer {
-    /// A call that `is_alone` runs at no other replica, so it cannot be late, and follows whatever is here. A call that
-    /// `names_entries` has said which ones it writes.
+    /// `is_alone`: the call runs only at this replica, so its writes are ordered after all versions here.
+    /// `names_entries`: the call has declared which entries it writes.
     pub fn new(call: CallId, is_alone: bool, names_entries: bool) -> Self {
         Self { call, is_alone, names_entries }
     }
 }
 
-/// See the module's head.
+/// The version and the hash of each entry that an actor has.
 pub struct Versions<M> {
     entries: BTreeMap<InlineKey, Version>,
     /// For the large keys that were read, so that the next read does not visit all their entries.
@@ -143,7 +143,8 @@ impl<M: EntryModule> Versions<M> {
     /// The digest of the entries of a key, and the time of its last change.
     pub fn digest(&mut self, key: &[u8]) -> (u64, HybridTime) {
         let summary = self.summaries.get(key).copied().unwrap_or_else(|| {
-            let (mut summary, prefix) = (Summary::default(), prefix_of(key));
+            let mut summary = Summary::default();
+            let prefix = prefix_of(key);
             let count = self.of_key(&prefix).map(|(id, version)| summary.replace(id, None, version)).count();
             if count > knobs::bound("entries without a summary", SUMMED_UP_ABOVE) {
                 self.summaries.insert(InlineKey::from_slice(key), summary);
@@ -155,7 +156,7 @@ impl<M: EntryModule> Versions<M> {
         (summary.digest, summary.latest.max(unnamed.time()))
     }
 
-    fn sum_up(&mut self, (key, id): (&[u8], &[u8]), before: Option<Version>, after: &Version) {
+    fn sum_up(&mut self, key: &[u8], id: &[u8], before: Option<Version>, after: &Version) {
         if let Some(summary) = self.summaries.get_mut(key) {
             summary.replace(id, before, after);
         }
@@ -208,7 +209,7 @@ impl<M: EntryModule> Versions<M> {
             None => (Version { replaced, written, is_removed, hash }, Change::Written(entry)),
         };
         *place.or_insert(version) = version;
-        self.sum_up((key, id), before, &version);
+        self.sum_up(key, id, before, &version);
         Some(change)
     }
 
@@ -231,7 +232,7 @@ impl<M: EntryModule> Versions<M> {
         let (replaced, written, is_removed) = (entry.replaced, entry.written(), entry.value.is_none());
         let version = Version { replaced, written, is_removed, hash: hash_of(value) };
         let before = self.entries.insert(InlineKey::from_slice(&entry.stored_key()), version);
-        self.sum_up((&entry.key, &entry.id), before, &version);
+        self.sum_up(&entry.key, &entry.id, before, &version);
     }
 
     /// Drops a removal that the vnode has forgotten.
