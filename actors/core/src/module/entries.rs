@@ -281,6 +281,7 @@ impl<M: EntryModule> Vnode for OfEntries<M> {
     }
 
     fn started(&mut self, turn: &mut Turn<'_, Self>) -> Result<(), ItemsError> {
+        self.now_ms = turn.now_ms();
         turn.later(SWEEP_EVERY, EntriesCommand::Sweep(None));
         Ok(())
     }

@@ -219,7 +219,7 @@ impl Wiring {
         match family {
             families::JOIN | families::INTRODUCTION => joining::refuse(respond, "other-release", why),
             _ if from.guest => drop(respond),
-            families::VNODE => refuse(respond, why),
+            families::VNODE | families::TRACED_VNODE => refuse(respond, why),
             families::COVERAGE => refuse_page(respond, why),
             families::ADMINISTRATION => claimant::refuse(&self.node, respond, "other-release", why),
             families::TREES | families::ROOTS => {
