@@ -1,6 +1,6 @@
 //! Parsers of this crate that are not public, for the targets in `fuzz/`. Nothing else uses them.
 
-use crate::services::kv::{protobuf, riak};
+use crate::services::kv::{self, riak};
 use ringwork_node::front::read_requests_in_pieces;
 use ringwork_node::security;
 
@@ -21,5 +21,5 @@ pub fn read_login(header: &[u8]) {
 
 /// Reads a request of Riak's protocol buffers.
 pub fn read_protobuf(code: u8, message: &[u8]) {
-    protobuf::read_request(code, message);
+    kv::read_protobuf(code, message);
 }

@@ -37,14 +37,9 @@
 //! # }
 //! ```
 
-#[doc(hidden)]
-pub mod bench;
 mod compat;
 #[doc(hidden)]
 pub mod create;
-#[cfg(test)]
-#[path = "../actors/node/src/command/client/fake_node.rs"]
-mod fake_node;
 #[doc(hidden)]
 pub mod fuzzing;
 pub mod program;
@@ -60,7 +55,7 @@ pub use ringwork_node::{declare, modules, node, prelude, testing};
 #[doc(hidden)]
 pub use {
     compat::{cli, http, start},
-    ringwork_chat as chat,
+    ringwork_bench as bench, ringwork_chat as chat,
     ringwork_node::{command, config, core, dev, front, operate, runtime, security},
     ringwork_search as search,
     services::kv::store as kv,

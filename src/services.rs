@@ -1,9 +1,7 @@
 //! The built-in modules. Each registers its own routes, commands, settings, permissions and metrics, as any module
 //! does.
 
-pub mod chat;
-pub mod kv;
-pub mod search;
+mod kv_search;
 #[cfg(test)]
 mod tests;
 
@@ -13,6 +11,24 @@ pub use ringwork_node::modules as registration;
 use ringwork_node::front::SwitchedOff;
 use ringwork_node::modules::{Module, Modules};
 use ringwork_node::settings::Settings;
+
+/// The crate `ringwork-chat-service`.
+pub mod chat {
+    pub use crate::compat::modules::chat as module;
+    pub use ringwork_chat_service::*;
+}
+
+/// The crate `ringwork-kv-service`.
+pub mod kv {
+    pub use crate::compat::modules::kv as module;
+    pub use ringwork_kv_service::*;
+}
+
+/// The crate `ringwork-search-service`.
+pub mod search {
+    pub use crate::compat::modules::search as module;
+    pub use ringwork_search_service::*;
+}
 
 /// chat, search and kv.
 pub(crate) fn all() -> Modules {

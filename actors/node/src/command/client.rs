@@ -18,8 +18,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 #[cfg(test)]
-pub(crate) mod fake_node;
-#[cfg(test)]
 mod tests;
 mod text;
 

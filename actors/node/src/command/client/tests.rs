@@ -1,8 +1,8 @@
 //! Tests of the HTTP client with valid, malformed and hostile responses.
 
-use super::fake_node::FakeNode;
 use super::*;
 use proptest::prelude::*;
+use ringwork_test_support::fake_node::FakeNode;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 /// Starts a server that sends the same bytes on every connection and closes it. With `None` it accepts but never

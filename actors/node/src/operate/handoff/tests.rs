@@ -2,12 +2,12 @@
 //! requests sent.
 
 use super::*;
-use crate::command::client::fake_node::FakeNode;
 use crate::operate::admin::fake_cluster::{FakeCluster, transfer};
 use clap::Parser;
 use ringwork_runtime::context::administration::{
     AdministrationRefusal, EndedTransfer, RepairSource, RepairStatus, TransferTotals, WaitingTransfer,
 };
+use ringwork_test_support::fake_node::FakeNode;
 use std::sync::Arc;
 
 #[derive(Parser, Debug)]

@@ -1,8 +1,8 @@
 //! Tests of `ringwork status` and `ringwork wait` against a fake node.
 
 use super::*;
-use crate::command::client::fake_node::FakeNode;
 use crate::operate::admin::fake_cluster::{FakeCluster, member};
+use ringwork_test_support::fake_node::FakeNode;
 use std::sync::Arc;
 
 fn node_arguments(node: &FakeNode, json: bool) -> NodeArguments {

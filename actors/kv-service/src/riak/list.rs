@@ -1,0 +1,135 @@
+//! Key and bucket listings, buffered or streamed. A partial list never looks complete: a listing that cannot finish
+//! returns an error, which in a stream is a final object `{"error": …}`. The runtime chooses the vnodes to query.
+
+use super::Riak;
+use super::fault::Fault;
+use super::path::Bucket;
+use super::query::Parameters;
+use super::stream::{self, Pieces, Whole};
+use crate::service::{LIST_WITHIN, LIST_WITHIN_MAX};
+use crate::store::{Buckets, Keys};
+use actix_web::web::Bytes;
+use actix_web::{HttpRequest, HttpResponse, web};
+use serde_json::{Value, json};
+
+/// A running listing.
+enum Source {
+    Keys(Box<Keys>),
+    Buckets(Box<Buckets>),
+}
+
+impl Source {
+    fn field(&self) -> &'static str {
+        match self {
+            Self::Keys(_) => "keys",
+            Self::Buckets(_) => "buckets",
+        }
+    }
+
+    /// The next names, or `None` at the end. JSON cannot hold raw bytes, so invalid UTF-8 is replaced with U+FFFD.
+    async fn next(&mut self) -> Result<Option<Vec<String>>, Fault> {
+        let found = match self {
+            Self::Keys(keys) => keys.next().await.map_err(|failure| Fault::of_listing(&failure))?,
+            Self::Buckets(buckets) => buckets.next().await.map_err(|failure| Fault::of_buckets(&failure))?,
+        };
+        let shown = |names: Vec<Vec<u8>>| {
+            names.iter().map(|name| String::from_utf8_lossy(name).into_owned()).collect::<Vec<_>>()
+        };
+        Ok(found.map(shown))
+    }
+}
+
+/// Lists the keys of a bucket, preceded by the properties in `document` if given.
+pub(super) async fn keys(
+    riak: &web::Data<Riak>,
+    request: &HttpRequest,
+    bucket: &Bucket,
+    document: Option<Value>,
+) -> Result<HttpResponse, Fault> {
+    // Reject an inactive type or an invalid name.
+    riak.store.bucket_props(&bucket.bucket_type, &bucket.name)?;
+    bucket.object(b"k")?;
+    let parameters = Parameters::of(request.query_string())?;
+    let within = parameters.timeout(LIST_WITHIN, LIST_WITHIN_MAX)?;
+    let begin = || {
+        let listing = riak.store.keys(&bucket.bucket_type, &bucket.name, within);
+        Ok(Source::Keys(Box::new(listing.map_err(|refusal| Fault::refused(&refusal))?)))
+    };
+    listed(riak, parameters.get("keys"), begin, document).await
+}
+
+/// Lists the buckets of a type.
+pub(super) async fn buckets(
+    riak: &web::Data<Riak>,
+    request: &HttpRequest,
+    bucket_type: &str,
+) -> Result<HttpResponse, Fault> {
+    riak.store.type_props(bucket_type)?;
+    let parameters = Parameters::of(request.query_string())?;
+    let within = parameters.timeout(LIST_WITHIN, LIST_WITHIN_MAX)?;
+    let begin = || Ok(Source::Buckets(Box::new(riak.store.buckets(bucket_type, within))));
+    listed(riak, parameters.get("buckets"), begin, None).await
+}
+
+async fn listed(
+    riak: &web::Data<Riak>,
+    how: Option<&str>,
+    begin: impl FnOnce() -> Result<Source, Fault>,
+    document: Option<Value>,
+) -> Result<HttpResponse, Fault> {
+    match how {
+        Some("stream") => Ok(stream::start(riak, Streamed { source: begin()?, document, is_empty: true })),
+        Some("true") => whole(riak, begin()?, document).await,
+        // Riak's response if the request does not ask for a list.
+        None | Some("false") => Ok(super::json("{}".to_owned())),
+        Some(_) => Err(Fault::bad_request(
+            "use keys=true or keys=stream (for buckets, buckets=true or buckets=stream)",
+        )),
+    }
+}
+
+async fn whole(riak: &Riak, mut source: Source, document: Option<Value>) -> Result<HttpResponse, Fault> {
+    let field = source.field();
+    let mut list = Whole::new(riak, format!("{field}=stream"))?;
+    while let Some(names) = source.next().await? {
+        list.extend(names.into_iter().map(|name| json!(name).to_string()))?;
+    }
+
+    let props = document.as_ref().and_then(|document| document.get("props"));
+    let props = props.map(|props| format!("\"props\":{props},")).unwrap_or_default();
+    stream::answer(riak, format!("{{{props}\"{field}\":[{}]}}", list.into_text()))
+}
+
+/// A list as JSON objects, one after the other.
+struct Streamed {
+    source: Source,
+    /// The properties, which come first.
+    document: Option<Value>,
+    is_empty: bool,
+}
+
+impl Pieces for Streamed {
+    const CONTENT_TYPE: &str = "application/json";
+    const END: &str = "";
+
+    fn piece(json: String) -> Bytes {
+        json.into()
+    }
+
+    async fn next(&mut self) -> Result<Option<String>, Fault> {
+        if let Some(document) = self.document.take() {
+            return Ok(Some(document.to_string()));
+        }
+        loop {
+            // Clients expect at least one object, and no empty list after non-empty ones.
+            let names = match self.source.next().await? {
+                Some(names) if names.is_empty() => continue,
+                Some(names) => names,
+                None if self.is_empty => Vec::new(),
+                None => return Ok(None),
+            };
+            self.is_empty = false;
+            return Ok(Some(json!({ self.source.field(): names }).to_string()));
+        }
+    }
+}

@@ -1,0 +1,686 @@
+//! The Rust API of the object store: get, put, delete and listings. This file orders the steps of a request, such as
+//! reading replicas before a write, and interprets the outcome. The [module](ringwork_kv) defines objects, the effect
+//! of a write, and the quorums. HTTP and protocol buffers are built on top of this API.
+//!
+//! ```
+//! use ringwork_kv_service::store::{BucketProps, Content, KvConfig, KvStore, Kv, ObjectName, PutRequest, Request};
+//! use ringwork_node::node::{Node, Placement};
+//!
+//! # fn main() -> Result<(), Box<dyn std::error::Error>> {
+//! actix_rt::System::new().block_on(async {
+//!     let options = ringwork_node::server::trial_options(Placement::Here);
+//!     let node = Node::builder(options).service::<Kv>(KvConfig::default()).start().await?;
+//!     let store = KvStore::new(node.service::<Kv>().ok_or("kv is not hosted")?);
+//!
+//!     let name = ObjectName::new("default", b"fruit", b"apple")?;
+//!     let props = store.bucket_props("default", b"fruit")?;
+//!     let put = PutRequest::of(Content::of("red"));
+//!     store.put(&Request::new(&name, &props), put).await?;
+//!     let got = store.get(&Request::new(&name, &props)).await?;
+//!     assert_eq!(&*got.object.siblings().next().ok_or("nothing")?.content.value, b"red");
+//!     node.stop(std::time::Duration::from_secs(5)).await?;
+//!     Ok(())
+//! })
+//! # }
+//! ```
+
+mod buckets;
+mod datatypes;
+mod indexes;
+mod jobs;
+mod lists;
+mod mapping;
+mod old_coordinators;
+mod once;
+pub(super) mod statistics;
+
+pub use buckets::{AskedProps, ChangeFailure};
+pub use datatypes::{Fetched, UpdateRequest, Updated};
+pub use indexes::{Matches, Paging};
+pub use jobs::{JobFailure, RunningJob};
+pub use lists::{Buckets, BucketsFailure, Keys};
+
+pub(crate) use jobs::Asker;
+
+use once::{KeyedUpdate, Once, preferring};
+use ringwork_core::clock::dotted::CausalContext;
+use ringwork_core::clock::hybrid::HybridTime;
+use ringwork_core::cluster::metadata::features::{KV_INDEXES_AND_TYPES, LONG_OBJECT_NAMES};
+use ringwork_core::ids::{ActorId, Dot, NodeId};
+use ringwork_core::mutant::{Mutant, planted};
+use ringwork_core::routing::quorum::{ImpossibleQuorum, QuorumOptions, Refusal, Verdict};
+use ringwork_runtime::platform::time::Moment;
+use ringwork_runtime::request::{Answered, Objections, ReadFailure, Runner, Service, Written};
+use statistics::Statistics;
+use std::sync::Arc;
+use std::time::Duration;
+
+pub use ringwork_kv::*;
+
+/// If a write of at least this age finds a value that was certainly requested later, it counts as replaced by it.
+/// Otherwise the value may come from a node whose clock is ahead, and the write gets a new timestamp.
+const LATE_AFTER: Duration = Duration::from_millis(250);
+
+/// The default timeout of a request, as in Riak.
+pub const WITHIN_DEFAULT: Duration = Duration::from_secs(60);
+
+/// How long a write waits until it can be searched, in a bucket of Riak Search 1.
+const SEARCHABLE_WITHIN: Duration = Duration::from_secs(10);
+
+/// A handle to the object store. Cheap to clone.
+#[derive(Clone)]
+pub struct KvStore {
+    calls: Service<Kv>,
+    statistics: Arc<Statistics>,
+}
+
+/// The parameters common to all requests for one object.
+#[derive(Clone, Copy, Debug)]
+pub struct Request<'a> {
+    /// The object's name.
+    pub name: &'a ObjectName,
+    /// Its bucket's properties: [`KvStore::bucket_props`].
+    pub props: &'a BucketProps,
+    /// Quorums that override those of the bucket.
+    pub quorums: Quorums,
+    /// The timeout.
+    pub within: Duration,
+}
+
+impl<'a> Request<'a> {
+    /// A request with the bucket's quorums and the default timeout.
+    pub fn new(name: &'a ObjectName, props: &'a BucketProps) -> Self {
+        Self { name, props, quorums: Quorums::default(), within: WITHIN_DEFAULT }
+    }
+}
+
+/// The value and options of a write.
+#[derive(Clone, Debug, Default)]
+pub struct PutRequest {
+    /// The value.
+    pub content: Content,
+    /// The writer's causal context. If it is empty, the write replaces nothing in a bucket that keeps siblings.
+    pub seen: CausalContext,
+    /// The preconditions of the write.
+    pub conditions: Conditions,
+    /// Whether the result includes the object.
+    pub return_object: bool,
+}
+
+impl PutRequest {
+    /// A write with an empty causal context and no conditions.
+    pub fn of(content: Content) -> Self {
+        Self { content, ..Self::default() }
+    }
+}
+
+/// The result of a read.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Got {
+    /// The object after the bucket's conflict resolution: one value if the bucket keeps no siblings. A missing object
+    /// has no values, and a dead one ([`Object::is_dead`]) has at most tombstones. Use its context for the next write.
+    pub object: Object,
+    /// Fewer complete replicas than asked for could answer: something acknowledged may be missing.
+    pub degraded: bool,
+}
+
+/// The result of a read without the values.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Outlined {
+    /// The metadata of the values after conflict resolution. Use its context for the next write.
+    pub outline: Outline,
+    /// See [`Got::degraded`].
+    pub degraded: bool,
+}
+
+/// The result of a successful write.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct PutDone {
+    /// The reply of the coordinating vnode.
+    pub stored: Stored,
+    /// The number of replicas that had acknowledged when the call returned.
+    pub acks: usize,
+    /// The distinct nodes of those replicas.
+    pub nodes: Vec<NodeId>,
+    /// Several copies were requested, but all are on one node.
+    pub alone: bool,
+}
+
+/// The result of a delete.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Deleted {
+    /// The object was deleted.
+    Done {
+        /// See [`PutDone::alone`].
+        alone: bool,
+    },
+    /// The object did not exist. Nothing was written.
+    NotFound,
+}
+
+/// Why a request failed.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum KvFailure {
+    /// The input is invalid. Nothing was done.
+    #[error(transparent)]
+    Input(#[from] KvInputError),
+    /// The requested quorum is impossible. Nothing was sent.
+    #[error(transparent)]
+    Quorum(#[from] ImpossibleQuorum),
+    /// The object's state or a limit forbids the write. Nothing was written.
+    #[error(transparent)]
+    Declined(PutRefusal),
+    /// Replicas could not be asked. Nothing was written.
+    #[error("{0}")]
+    Refused(Refusal),
+    /// The deadline passed before enough replicas had answered a read. Nothing was written.
+    #[error("too few replicas answered in time")]
+    Deadline,
+    /// The write may have been applied, or may be applied later.
+    #[error(
+        "{acks} replicas confirmed, fewer than were asked for; the write may have been stored or may still \
+         appear"
+    )]
+    Unknown {
+        /// The number of replicas that acknowledged.
+        acks: usize,
+    },
+    /// The bucket does not exist. Nothing was done.
+    #[error(transparent)]
+    Bucket(#[from] DirectoryError),
+    /// The name, of this many bytes, is too long for a member. Nothing was sent.
+    #[error(
+        "type, bucket and key have {0} bytes together: at most {max} are allowed until every member of the cluster \
+         runs a release that reads longer names",
+        max = limits::NAME_BYTES_FIRST_RELEASE
+    )]
+    LongName(usize),
+    /// The bucket keeps one value, so it would lose concurrent additions to a counter. Nothing was sent.
+    #[error("Counters require bucket property 'allow_mult=true'")]
+    NeedsSiblings,
+    /// The bucket has no data type. Nothing was sent.
+    #[error("Bucket does not have a valid datatype; use a bucket type with the property datatype")]
+    NoDatatype,
+    /// The object is not of its bucket's data type. Nothing was written.
+    #[error(transparent)]
+    OtherValue(#[from] datatype::OtherValue),
+    /// An update without a context removes this member or field, and it is not there. Nothing was written.
+    #[error("{{precondition,{{not_present,<<{0:?}>>}}}}")]
+    NotPresent(String),
+}
+
+impl From<ReadFailure> for KvFailure {
+    fn from(failure: ReadFailure) -> Self {
+        match failure {
+            ReadFailure::Refused(refusal) => Self::Refused(refusal),
+            ReadFailure::Deadline => Self::Deadline,
+        }
+    }
+}
+
+/// The error for a request that needs a complete read but got a degraded one.
+fn uncertain() -> KvFailure {
+    let why = "too few complete replicas are reachable to determine the current value";
+    KvFailure::Refused(Refusal::Unavailable(why.to_owned()))
+}
+
+/// The error for a reply of the wrong kind, which cannot occur among members of one release.
+fn unexpected_reply() -> KvFailure {
+    KvFailure::Refused(Refusal::Unavailable("a replica sent an unexpected reply".to_owned()))
+}
+
+impl KvStore {
+    /// Wraps the module's typed service handle.
+    pub fn new(calls: Service<Kv>) -> Self {
+        Self { statistics: Statistics::of(&calls.core().node), calls }
+    }
+
+    /// The typed service handle.
+    pub fn calls(&self) -> &Service<Kv> {
+        &self.calls
+    }
+
+    /// The properties of a bucket, as this node knows them. Fails if the type is not active.
+    pub fn bucket_props(&self, bucket_type: &str, bucket: &[u8]) -> Result<BucketProps, DirectoryError> {
+        let node = &self.calls.core().node;
+        directory::bucket_props(&node.metadata.current(), bucket_type, bucket, self.calls.quorum_defaults())
+    }
+
+    pub(super) fn statistics(&self) -> &Statistics {
+        &self.statistics
+    }
+
+    /// A key for a new object. Retries with the same idempotency key get the same one.
+    pub fn new_key(&self, idempotency_key: Option<&str>) -> Vec<u8> {
+        let (first, second) = match idempotency_key {
+            Some(once) => (OperationKey::of(once).bits(), OperationKey::of(&format!("\0{once}")).bits()),
+            None => {
+                // The node issues each timestamp only once in a boot.
+                let stamp = self.calls.core().node.stamp_above(HybridTime::default());
+                (
+                    u64::from_be_bytes(stamp.node.tag()) ^ u64::from(stamp.boot.0).rotate_right(16),
+                    stamp.time.0,
+                )
+            }
+        };
+        vtag(Dot { actor: ActorId(first), counter: second }).into_bytes()
+    }
+
+    /// Refuses a name that some member could not read.
+    fn check_name(&self, name: &ObjectName) -> Result<(), KvFailure> {
+        let (bytes, metadata) = (name.bytes().len(), &self.calls.core().node.metadata);
+        let is_readable = bytes <= limits::NAME_BYTES_FIRST_RELEASE || metadata.is_active(LONG_OBJECT_NAMES);
+        if is_readable { Ok(()) } else { Err(KvFailure::LongName(bytes)) }
+    }
+
+    /// Refuses a query or an update that some member would misunderstand.
+    fn check_upgraded(&self) -> Result<(), KvFailure> {
+        if self.calls.core().node.metadata.is_active(KV_INDEXES_AND_TYPES) {
+            return Ok(());
+        }
+        let why =
+            "secondary indexes and data types can be used once every member runs a release that has them";
+        Err(KvFailure::Refused(Refusal::Unavailable(why.to_owned())))
+    }
+
+    /// In a bucket of Riak Search 1, clients expect to find a write as soon as it is acknowledged.
+    async fn wait_searchable(&self, props: &BucketProps, ends: Moment) {
+        if props.search {
+            let within = self.left(ends).min(SEARCHABLE_WITHIN);
+            crate::search::wait_searchable(&self.calls.core().node, within).await;
+        }
+    }
+
+    pub(super) fn now(&self) -> Moment {
+        self.calls.core().node.clock.moment()
+    }
+
+    fn ends(&self, within: Duration) -> Moment {
+        self.now() + within
+    }
+
+    fn left(&self, ends: Moment) -> Duration {
+        ends.saturating_sub(self.now())
+    }
+
+    async fn read(
+        &self,
+        name: &ObjectName,
+        command: KvCommand,
+        options: QuorumOptions,
+        ends: Moment,
+    ) -> Result<Answered<KvReply>, KvFailure> {
+        self.check_name(name)?;
+        let key = self.calls.key(name.bytes()).quorum(options).within(self.left(ends));
+        Ok(key.read(command).await??)
+    }
+
+    async fn read_object(
+        &self,
+        name: &ObjectName,
+        options: QuorumOptions,
+        ends: Moment,
+    ) -> Result<(Object, bool), KvFailure> {
+        let Answered { reply, degraded } =
+            self.read(name, KvCommand::Get(name.clone()), options, ends).await?;
+        match reply {
+            KvReply::Object(item) => Ok((item.map(|item| item.object).unwrap_or_default(), degraded)),
+            _ => Err(unexpected_reply()),
+        }
+    }
+
+    /// Reads an object from a quorum, and fails if the read is degraded.
+    async fn read_for_certain(
+        &self,
+        name: &ObjectName,
+        options: QuorumOptions,
+        ends: Moment,
+    ) -> Result<Object, KvFailure> {
+        match self.read_object(name, options, ends).await? {
+            (object, false) => Ok(object),
+            (_, true) => Err(uncertain()),
+        }
+    }
+
+    /// Reads an object, with read repair of stale replicas.
+    pub async fn get(&self, request: &Request<'_>) -> Result<Got, KvFailure> {
+        let (object, degraded) = self.get_stored(request).await?;
+        Ok(Got { object: object.shown(request.props.conflicts()), degraded })
+    }
+
+    /// Reads an object as replicas have it, and says whether the read was degraded.
+    async fn get_stored(&self, request: &Request<'_>) -> Result<(Object, bool), KvFailure> {
+        let (begun, quorums) = (self.now(), request.quorums.read(request.props)?);
+        let (ends, conflicts) = (begun + request.within, request.props.conflicts());
+        let mut found = self.read_object(request.name, quorums.first, ends).await;
+        let is_missing = found.as_ref().is_ok_and(|(object, _)| object.is_dead_in(conflicts));
+        if let Some(again) = quorums.before_not_found.filter(|_| is_missing) {
+            found = self.read_object(request.name, again, ends).await;
+        }
+
+        self.statistics.note_get(
+            (begun, self.now()),
+            found.as_ref().ok().map(|(object, _)| object),
+            conflicts,
+        );
+        found
+    }
+
+    /// Reads the metadata of an object's values, without the values.
+    pub async fn head(&self, request: &Request<'_>) -> Result<Outlined, KvFailure> {
+        self.look(request, request.quorums.read(request.props)?, self.ends(request.within)).await
+    }
+
+    async fn look(
+        &self,
+        request: &Request<'_>,
+        quorums: ReadQuorums,
+        ends: Moment,
+    ) -> Result<Outlined, KvFailure> {
+        let conflicts = request.props.conflicts();
+        let mut found = self.outline(request.name, quorums.first, ends).await?;
+        if let Some(again) = quorums.before_not_found.filter(|_| found.outline.is_dead_in(conflicts)) {
+            found = self.outline(request.name, again, ends).await?;
+        }
+        Ok(Outlined { outline: found.outline.shown(conflicts), ..found })
+    }
+
+    async fn outline(
+        &self,
+        name: &ObjectName,
+        options: QuorumOptions,
+        ends: Moment,
+    ) -> Result<Outlined, KvFailure> {
+        let Answered { reply, degraded } =
+            self.read(name, KvCommand::Head(name.clone()), options, ends).await?;
+        match reply {
+            KvReply::Outline(outline) => Ok(Outlined { outline: outline.unwrap_or_default(), degraded }),
+            _ => Err(unexpected_reply()),
+        }
+    }
+
+    /// Writes a value. The coordinating vnode joins its copy with the result of a quorum read, applies the bucket's
+    /// conflict resolution, and then evaluates the conditions. A write that depends on this read is refused if too few
+    /// complete replicas are available.
+    ///
+    /// The write carries the timestamp of this call, so a slow write never replaces a later one.
+    pub async fn put(&self, request: &Request<'_>, put: PutRequest) -> Result<PutDone, KvFailure> {
+        self.put_with_key(request, put, None).await
+    }
+
+    /// [`Self::put`] with an idempotency key: retries with the same key write only once, on any node. An object stores
+    /// its last 32 keys, which are dropped together with the deleted data.
+    pub async fn put_with_key(
+        &self,
+        request: &Request<'_>,
+        put: PutRequest,
+        key: Option<OperationKey>,
+    ) -> Result<PutDone, KvFailure> {
+        let (begun, options) = (self.now(), request.quorums.write(request.props)?);
+        put.content.check()?;
+        put.conditions.check()?;
+
+        let done = self.write(request, put, key, options, begun + request.within).await;
+        self.statistics
+            .note_put((begun, self.now()), done.as_ref().is_ok_and(|done| done.stored.many_siblings));
+        if done.is_ok() {
+            self.wait_searchable(request.props, begun + request.within).await;
+        }
+        done
+    }
+
+    async fn write(
+        &self,
+        request: &Request<'_>,
+        put: PutRequest,
+        key: Option<OperationKey>,
+        options: QuorumOptions,
+        ends: Moment,
+    ) -> Result<PutDone, KvFailure> {
+        self.check_name(request.name)?;
+        let node = self.calls.core().node.clone();
+        let requested = node.clock.moment();
+        let mut operation = Operation { key, ..Operation::of(node.stamp_above(HybridTime::default())) };
+        let PutRequest { content, seen, conditions, return_object } = put;
+        let name = request.name;
+        let before = request.quorums.read(request.props)?.first;
+        let rules = request.props.put_rules();
+        let once = Once { store: self, request, options, ends };
+        // Also read first if the first value wins, because the coordinating vnode may have missed that value.
+        let judges = conditions.any() || (rules.conflicts == Conflicts::First && !content.deleted);
+        let read = if judges {
+            Some(self.read_for_certain(name, before, ends).await?)
+        } else if key.is_some() || return_object && rules.conflicts == Conflicts::Siblings {
+            // The coordinating vnode may have missed the first attempt, or a sibling that the answer must have.
+            Some(once.read_before().await?)
+        } else {
+            None
+        };
+        let mut put = Put { name: name.clone(), content, seen, read, conditions, rules, return_object };
+        if let Some(key) = key.filter(|key| deletes_updates(request, &put, *key)) {
+            let command =
+                |name| KvCommand::Write(Box::new(Write { put: Put { name, ..put.clone() }, operation }));
+            return Box::pin(once.run_keyed(KeyedUpdate { key, counts: false, command })).await;
+        }
+
+        let (requested_at, mut has_new_time, mut may_be_stored) = (operation.at, false, false);
+        loop {
+            let had_read = put.read.is_some();
+            let runner = match rules.conflicts {
+                // Conditions and keys are checked atomically only at one replica.
+                Conflicts::Siblings if judges || key.is_some() => preferring(once.first().await),
+                Conflicts::Siblings => preferring(once.nearest().await),
+                // The time of the request makes two runs one write.
+                _ => Runner::First,
+            };
+            let calls = once.calls().by(runner);
+            let write = KvCommand::Write(Box::new(Write { put: put.clone(), operation }));
+            let mut objections = Objections::default();
+            let written = calls.run_checked(write, &mut objections).await?;
+
+            let outcome = match outcome(written) {
+                // An earlier attempt may be stored.
+                Err(_) if may_be_stored => return Err(KvFailure::Unknown { acks: 0 }),
+                outcome => outcome?,
+            };
+            may_be_stored |= matches!(outcome, Outcome::Done(_));
+            // A write that has read first has seen all earlier ones.
+            let may_be_hidden =
+                !had_read && matches!(rules.conflicts, Conflicts::Latest | Conflicts::Overwrite);
+            match if may_be_hidden { outcome.with_objections(&objections.replies) } else { outcome } {
+                Outcome::Done(done) => return Ok(done),
+                Outcome::Overtaken(latest, done) => {
+                    let is_late = node.clock.moment().saturating_sub(requested) >= LATE_AFTER;
+                    let clock_is_behind = latest > node.stamp_above(HybridTime::default()).time;
+                    let is_later = latest.milliseconds() > requested_at.milliseconds() + node.clock_lag_ms();
+                    if has_new_time || (is_late && is_later && !clock_is_behind) {
+                        // The write counts as applied and then replaced by the later write.
+                        return Ok(done);
+                    }
+                    has_new_time = true;
+                    // A late write must not pass those that were requested after it.
+                    let (after, now) =
+                        (HybridTime(latest.0.saturating_add(1)), node.stamp_above(latest).time);
+                    operation.at = if is_late { after } else { now.max(after) };
+                }
+                Outcome::Behind if had_read => return Err(unexpected_reply()),
+                // The writer's context is ahead of the vnode, so retry with the object from a quorum read. If that read
+                // is degraded, the values it missed remain as siblings; nothing is lost.
+                Outcome::Behind => put.read = Some(self.read_object(name, before, ends).await?.0),
+            }
+        }
+    }
+
+    /// Adds `amount`, which may be negative, to a Riak 1.4 counter. The bucket must keep siblings. The result contains
+    /// the coordinating vnode's copy after the write. After [`KvFailure::Unknown`], the amount may have been added, and
+    /// a retry without an idempotency key adds it again.
+    pub async fn count(&self, request: &Request<'_>, amount: i64) -> Result<PutDone, KvFailure> {
+        self.count_with_key(request, amount, None).await
+    }
+
+    /// [`Self::count`] with an idempotency key: retries with the same key count once, on any node.
+    pub async fn count_with_key(
+        &self,
+        request: &Request<'_>,
+        amount: i64,
+        key: Option<OperationKey>,
+    ) -> Result<PutDone, KvFailure> {
+        if request.props.conflicts() != Conflicts::Siblings {
+            return Err(KvFailure::NeedsSiblings);
+        }
+        if let Some(other) = request.props.datatype.filter(|datatype| *datatype != Datatype::Counter) {
+            let why = format!("the bucket has the data type {}, and takes no counters", other.word());
+            return Err(KvInputError::Update(why).into());
+        }
+        self.check_name(request.name)?;
+
+        let (begun, options) = (self.now(), request.quorums.write(request.props)?);
+        let stamp = self.calls.core().node.stamp_above(HybridTime::default());
+        let operation = Operation { key, ..Operation::of(stamp) };
+        let command = |name| KvCommand::Add(Box::new(Add { name, amount, operation }));
+        let once = Once { store: self, request, options, ends: begun + request.within };
+        let done = match key {
+            Some(key) => Box::pin(once.run_keyed(KeyedUpdate { key, counts: true, command })).await,
+            None => once
+                .run(preferring(once.nearest().await), command(request.name.clone()))
+                .await
+                .and_then(Outcome::done),
+        };
+        self.statistics.note_put((begun, self.now()), false);
+
+        let mut done = done?;
+        done.stored.object = done.stored.object.map(|object| object.shown(Conflicts::Siblings));
+        Ok(done)
+    }
+
+    /// Adds to the result of an update the earlier writes that its replica lacks. Also returns whether some may still
+    /// be missing. The update is done, so a read that fails is no error.
+    pub(super) async fn with_earlier_writes(
+        &self,
+        request: &Request<'_>,
+        own: Object,
+        begun: Moment,
+    ) -> (Object, bool) {
+        let quorums = match request.quorums.read(request.props) {
+            Ok(_) if planted(Mutant::ReturnOwnCopy) => return (own, false),
+            Ok(quorums) => quorums,
+            Err(_) => return (own, true),
+        };
+        let read = self.read_object(request.name, quorums.first, begun + request.within).await;
+        let (mut object, degraded) = read.unwrap_or((Object::new(), true));
+        object.join(&own);
+        (object, degraded)
+    }
+
+    /// Deletes an object by writing a tombstone. It replaces the values that `seen` covers or, without `seen`, those
+    /// that a read finds. In a bucket that keeps one value, it replaces both. If there is anything to delete,
+    /// conditions are evaluated as for a write.
+    ///
+    /// If too few complete replicas are available, the read may miss values. In buckets where the latest value wins,
+    /// the tombstone is written anyway, because its timestamp hides them. In other buckets, the delete is refused if it
+    /// finds nothing or has no `seen`.
+    pub async fn delete(
+        &self,
+        request: &Request<'_>,
+        seen: Option<CausalContext>,
+        conditions: Conditions,
+    ) -> Result<Deleted, KvFailure> {
+        self.delete_with_key(request, seen, conditions, None).await
+    }
+
+    /// [`Self::delete`] with an idempotency key: see [`Self::put_with_key`].
+    pub async fn delete_with_key(
+        &self,
+        request: &Request<'_>,
+        seen: Option<CausalContext>,
+        conditions: Conditions,
+        key: Option<OperationKey>,
+    ) -> Result<Deleted, KvFailure> {
+        conditions.check()?;
+        self.statistics.deletes.add(self.now());
+        let ends = self.ends(request.within);
+        let (read, options) = request.quorums.delete(request.props)?;
+        if let Some(key) = key
+            && self.read_object(request.name, read.first, ends).await?.0.has_deleted(key)
+        {
+            return Ok(Deleted::Done { alone: false });
+        }
+        let Outlined { outline, degraded } = self.look(request, read, ends).await?;
+        let hides_older = matches!(request.props.conflicts(), Conflicts::Latest | Conflicts::Overwrite);
+        if degraded && (outline.is_dead() || seen.is_none()) && (!hides_older || conditions.any()) {
+            return Err(uncertain());
+        }
+        if outline.is_dead() && !degraded {
+            return Ok(Deleted::NotFound);
+        }
+        let mut covers = seen.unwrap_or_else(|| outline.context());
+        if request.props.conflicts() != Conflicts::Siblings {
+            // This bucket never shows siblings of the tombstone, so none should remain stored.
+            covers.merge(&outline.context());
+        }
+        let put = PutRequest { seen: covers, conditions, ..PutRequest::of(Content::tombstone()) };
+        let done = self.write(request, put, key, options, ends).await?;
+        self.wait_searchable(request.props, ends).await;
+        Ok(Deleted::Done { alone: done.alone })
+    }
+}
+
+/// Whether a write deletes a counter or data type that does not know its key. Such a delete gets a receipt.
+fn deletes_updates(request: &Request<'_>, put: &Put, key: OperationKey) -> bool {
+    let is_updated =
+        |read: &Object| request.props.datatype.is_some() || matches!(Counter::of(read), Ok(Some(_)));
+    put.content.deleted && put.read.as_ref().is_some_and(|read| is_updated(read) && !read.has_key(key))
+}
+
+/// The outcome of a coordinated write.
+enum Outcome {
+    Done(PutDone),
+    /// A later write with this timestamp has won. The result describes that write.
+    Overtaken(HybridTime, PutDone),
+    /// The vnode lacks writes that the writer's context covers.
+    Behind,
+}
+
+impl Outcome {
+    /// The result of a write that cannot have another outcome.
+    fn done(self) -> Result<PutDone, KvFailure> {
+        if let Self::Done(done) = self { Ok(done) } else { Err(unexpected_reply()) }
+    }
+
+    /// Adds what other replicas know: the vnode that ran the write may lack one with a later timestamp.
+    fn with_objections(self, objections: &[KvReply]) -> Self {
+        let times = objections.iter().filter_map(|objection| match objection {
+            KvReply::Outline(Some(outline)) if !planted(Mutant::IgnoreObjection) => Some(outline.latest()),
+            _ => None,
+        });
+        match (self, times.max()) {
+            (Self::Done(done) | Self::Overtaken(_, done), Some(latest)) => Self::Overtaken(latest, done),
+            (outcome, _) => outcome,
+        }
+    }
+}
+
+fn outcome(written: Written<KvReply>) -> Result<Outcome, KvFailure> {
+    let Written { verdict, reply, acks, nodes, alone, .. } = written;
+    let reply = match reply {
+        Some(KvReply::Put(reply)) => Some(reply),
+        Some(_) => return Err(unexpected_reply()),
+        None => None,
+    };
+    match (verdict, reply) {
+        (_, Some(PutReply::Behind)) => Ok(Outcome::Behind),
+        (_, Some(PutReply::Refused(refusal))) => Err(KvFailure::Declined(refusal)),
+        (Verdict::Done, Some(PutReply::Stored(stored))) => {
+            Ok(Outcome::Done(PutDone { stored, acks, nodes, alone }))
+        }
+        (Verdict::Done, Some(PutReply::Overtaken { latest, stored })) => {
+            Ok(Outcome::Overtaken(latest, PutDone { stored, acks, nodes, alone }))
+        }
+        (Verdict::Refused(refusal), None) => Err(KvFailure::Refused(refusal)),
+        _ => Err(KvFailure::Unknown { acks }),
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,286 @@
+//! Cuts a file of any size into its documents, each with its line. The node reads the documents themselves.
+
+use crate::solr::{declared_encoding, separator_of};
+use encoding_rs::Encoding;
+use encoding_rs_io::DecodeReaderBytesBuilder;
+use quick_xml::events::Event;
+use ringwork_node::command::client::printable;
+use ringwork_node::command::source::STANDARD_INPUT;
+use std::io::{self, BufRead, BufReader, Cursor, Read};
+use std::path::Path;
+
+/// What is looked at to find the encoding and the format.
+const START_BYTES: u64 = 64 * 1024;
+/// The most that is read for one document, or for one object with commands.
+const PART_BYTES_MAX: usize = 30 * 1024 * 1024;
+
+/// How a batch is sent.
+pub(super) struct Syntax {
+    pub(super) kind: &'static str,
+    pub(super) head: Vec<u8>,
+    pub(super) tail: &'static [u8],
+}
+
+/// A document or a command.
+#[derive(PartialEq, Debug)]
+pub(super) struct Part {
+    pub(super) line: usize,
+    pub(super) text: Vec<u8>,
+}
+
+/// A file in UTF-8 that keeps what was read since the last part.
+struct Recorded {
+    file: Box<dyn BufRead>,
+    kept: Vec<u8>,
+    /// The line at which that begins.
+    line: usize,
+}
+
+impl Read for Recorded {
+    fn read(&mut self, to: &mut [u8]) -> io::Result<usize> {
+        let count = self.fill_buf()?.read(to)?;
+        self.consume(count);
+        Ok(count)
+    }
+}
+
+impl BufRead for Recorded {
+    fn fill_buf(&mut self) -> io::Result<&[u8]> {
+        if self.kept.len() > PART_BYTES_MAX {
+            return Err(io::Error::other("a document is too large, or a quote or a bracket is not closed"));
+        }
+        self.file.fill_buf()
+    }
+
+    fn consume(&mut self, count: usize) {
+        // These bytes are in the buffer already.
+        self.kept.extend(self.file.fill_buf().unwrap_or_default().iter().take(count));
+        self.file.consume(count);
+    }
+}
+
+impl Recorded {
+    /// The first bytes that were read, without the empty lines around them.
+    fn take_part(&mut self, bytes: usize) -> Result<Part, String> {
+        let text: Vec<u8> = self.kept.drain(..bytes).collect();
+        let (first, lines) = (self.line, |bytes: &[u8]| memchr::memchr_iter(b'\n', bytes).count());
+        self.line += lines(&text);
+
+        let text = String::from_utf8(text).map_err(|error| {
+            let line = first + lines(&error.as_bytes()[..error.utf8_error().valid_up_to()]);
+            format!("line {line}: the file is not UTF-8; save it as UTF-8")
+        })?;
+        let trimmed = text.trim_start_matches(['\r', '\n']);
+        let line = first + lines(&text.as_bytes()[..text.len() - trimmed.len()]);
+        Ok(Part { line, text: trimmed.trim_end_matches(['\r', '\n']).into() })
+    }
+
+    fn take_all(&mut self) -> Result<Part, String> {
+        self.take_part(self.kept.len())
+    }
+
+    fn failed(&self, error: impl std::fmt::Display) -> String {
+        let blank = self.kept.len() - self.kept.trim_ascii_start().len();
+        format!("line {}: {error}", self.line + memchr::memchr_iter(b'\n', &self.kept[..blank]).count())
+    }
+}
+
+/// The parts of a file.
+pub(super) struct Parts(Splitter);
+
+enum Splitter {
+    /// Also whether a list is open.
+    Json(Recorded, bool),
+    /// Also the number of bytes that are in earlier parts.
+    Csv(Box<csv::Reader<Recorded>>, u64),
+    /// Also the start tag of the open `<add>` or `<delete>`, and its name.
+    Xml(Box<quick_xml::Reader<Recorded>>, Option<(Vec<u8>, String)>),
+}
+
+pub(super) fn open(file: &Path) -> Result<(Syntax, Parts), String> {
+    let cannot =
+        |error: io::Error| format!("cannot read {}: {error}", printable(&file.display().to_string()));
+    match file == Path::new(STANDARD_INPUT) {
+        true => split(Box::new(io::stdin())),
+        false => split(Box::new(std::fs::File::open(file).map_err(cannot)?)),
+    }
+    .map_err(cannot)?
+}
+
+/// The start of a file, and a reader for all of it.
+fn peek(mut file: Box<dyn Read>) -> io::Result<(Vec<u8>, Box<dyn Read>)> {
+    let mut start = Vec::new();
+    file.by_ref().take(START_BYTES).read_to_end(&mut start)?;
+    Ok((start.clone(), Box::new(Cursor::new(start).chain(file))))
+}
+
+fn split(file: Box<dyn Read>) -> io::Result<Result<(Syntax, Parts), String>> {
+    let (start, file) = peek(file)?;
+    let declared = declared_encoding(&start).and_then(|label| Encoding::for_label(label.as_bytes()));
+    let mut decoding = DecodeReaderBytesBuilder::new();
+    decoding
+        .encoding(declared.filter(|encoding| *encoding != encoding_rs::UTF_8))
+        .utf8_passthru(true)
+        .strip_bom(true);
+    let (start, file) = peek(Box::new(decoding.build(file)))?;
+
+    let mut file = Recorded { file: Box::new(BufReader::new(file)), kept: Vec::new(), line: 1 };
+    let syntax = |kind, head: &[u8], tail| Syntax { kind, head: head.to_vec(), tail };
+    Ok(Ok(match start.trim_ascii_start().first() {
+        None | Some(b'[' | b'{') => {
+            (syntax("application/json", b"", b""), Parts(Splitter::Json(file, false)))
+        }
+        Some(b'<') => {
+            let reader = Box::new(quick_xml::Reader::from_reader(file));
+            (syntax("text/xml", b"<update>\n", b"</update>"), Parts(Splitter::Xml(reader, None)))
+        }
+        Some(_) => {
+            let first =
+                start.trim_ascii_start().split(|byte| b"\r\n".contains(byte)).next().unwrap_or_default();
+            let (separator, is_named) = separator_of(first);
+            if is_named {
+                file.read_until(b'\n', &mut Vec::new())?;
+                (file.kept, file.line) = (Vec::new(), 2);
+            }
+            let reader = csv::ReaderBuilder::new()
+                .has_headers(false)
+                .flexible(true)
+                .delimiter(separator)
+                .from_reader(file);
+            let mut parts = Parts(Splitter::Csv(Box::new(reader), 0));
+            let names = match parts.next_part() {
+                Ok(names) => names.map(|names| names.text).unwrap_or_default(),
+                Err(why) => return Ok(Err(why)),
+            };
+            (syntax("text/csv", &[b"sep=", &[separator][..], b"\n", &names, b"\n"].concat(), b""), parts)
+        }
+    }))
+}
+
+impl Parts {
+    /// `None` at the end of the file.
+    pub(super) fn next_part(&mut self) -> Result<Option<Part>, String> {
+        match &mut self.0 {
+            Splitter::Json(file, is_in_list) => next_json(file, is_in_list),
+            Splitter::Xml(reader, command) => next_xml(reader, command),
+            Splitter::Csv(reader, taken) => {
+                if !reader
+                    .read_byte_record(&mut csv::ByteRecord::new())
+                    .map_err(|error| reader.get_ref().failed(error))?
+                {
+                    return Ok(None);
+                }
+                let end = reader.position().byte();
+                reader.get_mut().take_part((end - std::mem::replace(taken, end)) as usize).map(Some)
+            }
+        }
+    }
+}
+
+/// The next object, alone or in a list.
+fn next_json(file: &mut Recorded, is_in_list: &mut bool) -> Result<Option<Part>, String> {
+    let (mut depth, mut is_in_text, mut is_escaped) = (0_usize, false, false);
+    loop {
+        let byte =
+            match file.fill_buf().map(|bytes| bytes.first().copied()).map_err(|error| file.failed(error))? {
+                Some(byte) => byte,
+                None if depth == 0 && !*is_in_list => return Ok(None),
+                None => return Err(file.failed("the file ends before a quote or a bracket is closed")),
+            };
+        file.consume(1);
+
+        match byte {
+            _ if is_escaped => is_escaped = false,
+            b'\\' if is_in_text => is_escaped = true,
+            b'"' if depth > 0 => is_in_text = !is_in_text,
+            _ if is_in_text => {}
+            b'{' => depth += 1,
+            b'}' if depth == 1 => return file.take_all().map(Some),
+            b'}' if depth > 1 => depth -= 1,
+            _ if depth > 0 => {}
+            b'[' | b']' if *is_in_list == (byte == b']') => *is_in_list = !*is_in_list,
+            b',' | b' ' | b'\t' | b'\r' | b'\n' => {}
+            _ => return Err(file.failed("a document is a JSON object, which begins with {")),
+        }
+        if depth == 0 {
+            file.take_all()?;
+        }
+    }
+}
+
+/// The next element within `<add>` or `<delete>`, in a command of its own.
+fn next_xml(
+    reader: &mut quick_xml::Reader<Recorded>,
+    command: &mut Option<(Vec<u8>, String)>,
+) -> Result<Option<Part>, String> {
+    let (mut depth, mut buffer) = (0_usize, Vec::new());
+    loop {
+        buffer.clear();
+        match reader.read_event_into(&mut buffer).map_err(|error| reader.get_ref().failed(error))? {
+            Event::Start(tag) if depth == 0 && command.is_none() => {
+                let name = tag.name().as_ref().to_owned();
+                let start = format!("<{}>", tag.replace(['\r', '\n'], " ")).into_bytes();
+                *command = (name != "update").then_some((start, name));
+            }
+            Event::Start(_) => depth += 1,
+            Event::End(_) if depth == 0 => *command = None,
+            Event::End(_) if depth > 1 => depth -= 1,
+            Event::End(_) => break,
+            Event::Empty(_) if depth == 0 => break,
+            Event::Eof if depth == 0 && command.is_none() => return Ok(None),
+            Event::Eof => return Err(reader.get_ref().failed("the file ends before an element is closed")),
+            _ => {}
+        }
+
+        // After a text, the reader may have taken the `<` of the next element.
+        let file = reader.get_mut();
+        if depth == 0 {
+            file.take_part(file.kept.len() - usize::from(file.kept.ends_with(b"<")))?;
+        }
+    }
+
+    let mut part = reader.get_mut().take_all()?;
+    if let Some((start, name)) = command {
+        part.text = [&start[..], &part.text, format!("</{name}>").as_bytes()].concat();
+    }
+    Ok(Some(part))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Each part with its line before it.
+    fn parts(bytes: &[u8]) -> Result<Vec<String>, String> {
+        let (_, mut parts) = split(Box::new(Cursor::new(bytes.to_vec()))).unwrap()?;
+        let all = std::iter::from_fn(|| parts.next_part().transpose());
+        all.map(|part| part.map(|part| format!("{} {}", part.line, String::from_utf8_lossy(&part.text))))
+            .collect()
+    }
+
+    #[test]
+    fn files_are_cut_into_documents() {
+        assert_eq!(
+            parts(b"[{\"a\": \"}\\\"\"},\r\n\r\n {\"b\":\n{}}]").unwrap(),
+            ["1 {\"a\": \"}\\\"\"}", "3 {\"b\":\n{}}"]
+        );
+        assert_eq!(
+            parts(b"\xef\xbb\xbfsep=;\r\nid;t\r\n1;\"a\nb\"\r\n\r\n2;c").unwrap(),
+            ["3 1;\"a\nb\"", "6 2;c"]
+        );
+        assert_eq!(parts(b"\xff\xfei\0d\0\n\0\xe9\0").unwrap(), ["2 é"]);
+
+        let xml = b"<?xml version='1.0' encoding='latin1'?><update>\n\
+                    <add a='b'>\n<doc><doc/>\xe9</doc></add><commit/></update>";
+        assert_eq!(parts(xml).unwrap(), ["3 <add a='b'><doc><doc/>é</doc></add>", "3 <commit/>"]);
+    }
+
+    #[test]
+    fn an_error_names_its_line() {
+        for (bytes, line) in
+            [(&b"{}\n{\"a\n"[..], 2), (b"[{},\n\n7]", 3), (b"id\n1\n\xe9\n", 3), (b"<add>\n<doc>", 2)]
+        {
+            assert!(parts(bytes).unwrap_err().starts_with(&format!("line {line}: ")), "{:?}", parts(bytes));
+        }
+    }
+}

@@ -1,0 +1,570 @@
+//! Follows the change feeds of this node's vnodes. Each round determines the indexes and the vnodes that feed them,
+//! applies changes, reads documents that an index lacks, and commits. Changes are confirmed to the vnodes only after
+//! the commit, so none are missed if the node is killed.
+
+use super::{Indexes, OpenIndex, Version, version};
+use crate::sources::{Entry, Source, Wanted};
+use futures_util::future::join_all;
+use ringwork_core::handoff::dirty::Change;
+use ringwork_core::ids::Partition;
+use ringwork_core::module::keyspace::Snapshot;
+use ringwork_core::module::store::{Flow, KeyRange};
+use ringwork_core::module::vnode::{Item, Vnode};
+use ringwork_core::ring::{KeyHash, RingSize};
+use ringwork_index::NodeIndex;
+use ringwork_index::node_index::{IndexError, Notes};
+use ringwork_runtime::context::node_core::NodeCore;
+use ringwork_runtime::platform::time::Moment;
+use ringwork_runtime::request::Service;
+use ringwork_runtime::request::feed::{FeedState, item_in};
+use ringwork_search::placement::feeding;
+use siphasher::sip::SipHasher13;
+use std::collections::{BTreeMap, BTreeSet};
+use std::hash::Hasher;
+use std::ops::Bound;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+use tokio::sync::{mpsc, oneshot};
+
+/// Log filters name the program, not this crate.
+const LOG_TARGET: &str = "ringwork::services::search::indexing::follower";
+
+/// How long changes are gathered before they are made searchable.
+const GATHER: Duration = Duration::from_millis(50);
+/// Time between two commits, unless a refresh is requested. Each commit creates several files.
+const COMMIT_EVERY: Duration = Duration::from_millis(300);
+/// The number of vnodes that are asked for changes concurrently.
+const VNODES_TOGETHER: usize = 16;
+/// How often an idle follower checks the cluster state.
+const LOOK_EVERY: Duration = Duration::from_secs(1);
+/// Maximum number of documents per read.
+const CHANGES_MAX: usize = 1000;
+/// The time per round for reading missing documents, and likewise for applying changes.
+const READ_FOR: Duration = Duration::from_millis(400);
+/// The size at which a page of documents ends.
+const PAGE_BYTES_MAX: usize = 4 * 1024 * 1024;
+/// An index releases its threads and its memory after this time without changes.
+const IDLE_AFTER: Duration = Duration::from_secs(60);
+/// The pause before an index that has failed is built again.
+const BROKEN_FOR: Duration = Duration::from_secs(10);
+
+/// The task that keeps the indexes of one source up to date.
+pub(super) struct Follower<S: Source> {
+    source: S,
+    calls: Service<S::Vnode>,
+    core: Arc<NodeCore>,
+    indexes: Arc<Indexes>,
+    refreshes: mpsc::Receiver<oneshot::Sender<()>>,
+    /// The feeds that are followed.
+    feeds: BTreeMap<Partition, FeedState>,
+    /// Vnodes that may have changes.
+    changed: BTreeSet<Partition>,
+    /// Changes that are in the indexes, and not confirmed yet.
+    taken: BTreeMap<Partition, Vec<(Vec<u8>, Change)>>,
+    /// For each vnode whose documents an index lacks, the last key that was read.
+    reading: BTreeMap<Partition, Option<Vec<u8>>>,
+    /// Vnodes whose changes have all been indexed at some point since they became complete.
+    caught_up: BTreeSet<Partition>,
+    /// The indexes that have failed, and when.
+    broken: BTreeMap<Version, Moment>,
+    /// The start time of the last round.
+    begun: Moment,
+    /// How often an operator had asked for a compaction at the last commit.
+    compactions: u64,
+    /// Pending refresh requests.
+    waiting: Vec<oneshot::Sender<()>>,
+}
+
+impl<S: Source> Follower<S> {
+    pub(super) fn new(
+        source: S,
+        calls: Service<S::Vnode>,
+        indexes: Arc<Indexes>,
+        refreshes: mpsc::Receiver<oneshot::Sender<()>>,
+    ) -> Self {
+        let core = calls.core().node.clone();
+        let (feeds, changed, taken, reading, caught_up) = Default::default();
+        let (broken, waiting) = Default::default();
+        let begun = core.clock.moment();
+        Self {
+            source,
+            calls,
+            core,
+            indexes,
+            refreshes,
+            feeds,
+            changed,
+            taken,
+            reading,
+            caught_up,
+            broken,
+            begun,
+            compactions: 0,
+            waiting,
+        }
+    }
+
+    pub(super) async fn run(mut self) {
+        let mut metadata = self.core.metadata.subscribe();
+        while !self.core.is_stopping() {
+            // Continue immediately if the last round left work.
+            let has_work = !self.changed.is_empty() || !self.reading.is_empty();
+            let rest = if has_work { Duration::ZERO } else { LOOK_EVERY };
+            tokio::select! {
+                changed = self.calls.changed_feeds() => {
+                    self.changed.extend(changed);
+                    if self.waiting.is_empty() && !has_work {
+                        self.gather().await;
+                    }
+                }
+                Some(refresh) = self.refreshes.recv() => self.waiting.push(refresh),
+                _ = metadata.changed() => {}
+                () = tokio::time::sleep(rest) => {}
+            }
+            while let Ok(refresh) = self.refreshes.try_recv() {
+                self.waiting.push(refresh);
+            }
+            if !self.waiting.is_empty() {
+                // Changes may be on their way to vnodes that have not reported any yet.
+                self.changed.extend(self.feeds.keys());
+            }
+            if let Err(error) = self.round().await {
+                tracing::warn!(target: LOG_TARGET, %error, "an index is opened again");
+                self.start_again();
+                tokio::time::sleep(LOOK_EVERY).await;
+            }
+        }
+    }
+
+    /// Waits for more changes, so that they are committed together. A refresh request ends the wait.
+    async fn gather(&mut self) {
+        let rest = (self.begun + COMMIT_EVERY).saturating_sub(self.core.clock.moment()).max(GATHER);
+        if let Ok(Some(refresh)) = tokio::time::timeout(rest, self.refreshes.recv()).await {
+            self.waiting.push(refresh);
+        }
+    }
+
+    fn answer_waiting(&mut self) {
+        for refresh in self.waiting.drain(..) {
+            // The requester may have stopped waiting.
+            let _ = refresh.send(());
+        }
+    }
+
+    /// Resets the state after an error, because the content of the indexes beyond their last commit is unknown.
+    fn start_again(&mut self) {
+        self.indexes.change(BTreeMap::clear);
+        (self.feeds, self.taken, self.reading, self.caught_up) = Default::default();
+    }
+
+    /// Handles the result of work on one index. If it has failed, the index is deleted, and built again later. Other
+    /// nodes answer for it meanwhile, and the other indexes go on. Only if it cannot be deleted does the error remain.
+    fn isolate(&mut self, version: &Version, result: Result<(), IndexError>) -> Result<(), IndexError> {
+        let Err(error) = result else { return Ok(()) };
+        tracing::warn!(target: LOG_TARGET, %error, index = version.0, "an index has failed; it will be built again");
+        drop(self.indexes.change(|all| all.remove(version)));
+        self.broken.insert(version.clone(), self.core.clock.moment());
+
+        let place = self.indexes.directory.as_ref().map(|directory| directory.join(directory_name(version)));
+        place
+            .filter(|place| place.exists())
+            .map_or(Ok(()), |place| std::fs::remove_dir_all(place).map_err(|_| error))
+    }
+
+    /// Updates an item's documents in those of its indexes that are wanted.
+    fn take(
+        &mut self,
+        entry: &Entry,
+        partition: Partition,
+        is_wanted: impl Fn(&Version) -> bool,
+    ) -> Result<(), IndexError> {
+        let mut indexes = self.indexes_of(entry).into_iter().filter(|(version, _)| is_wanted(version));
+        indexes.try_for_each(|(version, index)| {
+            let taken = take(&index, entry, partition);
+            drop(index);
+            self.isolate(&version, taken)
+        })
+    }
+
+    async fn round(&mut self) -> Result<(), IndexError> {
+        self.begun = self.core.clock.moment();
+        self.open_and_close()?;
+        if self.indexes.all().is_empty() {
+            for partition in std::mem::take(&mut self.feeds).into_keys() {
+                self.calls.feed(partition).end();
+            }
+            (self.changed, self.reading, self.caught_up) = Default::default();
+            self.answer_waiting();
+            return Ok(());
+        }
+        let size = self.core.ring.load().size();
+        self.follow(size).await?;
+        let fed = self.withdraw(size)?;
+        let (complete, epoch): (BTreeSet<Partition>, u64) = {
+            let view = self.core.ring.load();
+            let holders = view.listing_holders(S::Vnode::SERVICE);
+            let own = |of: &Partition| holders.complete_node(*of) == Some(self.core.id);
+            (self.feeds.keys().copied().filter(own).collect(), view.completeness_epoch())
+        };
+        if !self.indexes.is_of(epoch) {
+            self.caught_up.clear();
+        }
+        // A vnode that has just become complete may have hints of which it has not told yet.
+        self.changed.extend(complete.difference(&self.caught_up));
+
+        let more = self.take_changes(size).await?;
+        self.read_missing(size).await?;
+        self.commit()?;
+
+        // A vnode that was complete before its changes were taken is now fully indexed.
+        self.caught_up.retain(|partition| complete.contains(partition));
+        if !more {
+            self.caught_up.extend(complete);
+        }
+        self.publish(size, &fed);
+        self.indexes.epoch.store(epoch, Ordering::Release);
+        if !more && self.reading.is_empty() {
+            self.answer_waiting();
+        }
+        Ok(())
+    }
+
+    /// Opens indexes that are new or have a new schema, and deletes those that are no longer needed.
+    fn open_and_close(&mut self) -> Result<(), IndexError> {
+        let metadata = self.core.metadata.current();
+        let wanted: BTreeMap<Version, Wanted> = S::indexes(&metadata, self.core.quorum.n_val)
+            .into_iter()
+            .map(|(name, wanted)| (version(&name, &wanted.schema), wanted))
+            .collect();
+        let mut is_changed = false;
+        self.broken.retain(|_, since| self.begun < *since + BROKEN_FOR);
+        for (version, Wanted { schema, incarnation }) in &wanted {
+            let is_open =
+                self.indexes.all().get(version).is_some_and(|open| open.incarnation == *incarnation);
+            if is_open || self.broken.contains_key(version) {
+                continue;
+            }
+            // Close an earlier index of this name first: it has other documents but uses the same files.
+            self.indexes.change(|all| all.remove(version));
+            let place =
+                self.indexes.directory.as_ref().map(|directory| directory.join(directory_name(version)));
+            let size = self.core.ring.load().size();
+            let open = NodeIndex::open(place.as_deref(), schema)
+                .and_then(|(index, notes)| OpenIndex::new(index, notes, *incarnation, size));
+            let opened = open.map(|open| drop(self.indexes.change(|all| all.insert(version.clone(), open))));
+            self.isolate(version, opened)?;
+            // The new index also lacks the keys that were already read for the others.
+            self.reading.clear();
+            is_changed = true;
+        }
+        self.indexes.change(|all| {
+            // The incarnation and ready partitions of each index's current version.
+            let present: BTreeMap<String, (u64, BTreeSet<Partition>)> = wanted
+                .keys()
+                .filter_map(|version| Some((version, all.get(version)?)))
+                .map(|((name, _), open)| (name.clone(), (open.incarnation, open.ready.clone())))
+                .collect();
+            all.retain(|version, open| {
+                open.is_current = wanted.contains_key(version);
+                let still_answers = |(incarnation, ready): &(u64, BTreeSet<Partition>)| {
+                    *incarnation == open.incarnation && !open.ready.is_subset(ready)
+                };
+                let is_kept = open.is_current || present.get(&version.0).is_some_and(still_answers);
+                is_changed |= !is_kept;
+                is_kept
+            });
+        });
+        if is_changed {
+            self.remove_leftovers();
+        }
+        Ok(())
+    }
+
+    /// Removes the files of indexes that are no longer open.
+    fn remove_leftovers(&self) {
+        let Some(directory) = &self.indexes.directory else { return };
+        let kept: BTreeSet<String> = self.indexes.all().keys().map(directory_name).collect();
+        for entry in std::fs::read_dir(directory).into_iter().flatten().flatten() {
+            if !entry.file_name().to_str().is_some_and(|name| kept.contains(name)) {
+                // On failure, the next change retries.
+                let _ = std::fs::remove_dir_all(entry.path());
+            }
+        }
+    }
+
+    /// Begins or resumes the feeds of the vnodes that have documents for this node's indexes.
+    async fn follow(&mut self, size: RingSize) -> Result<(), IndexError> {
+        let n = self.core.quorum.n_val;
+        let wanted = {
+            let view = self.core.ring.load();
+            feeding(size, n, |partition| view.state().holder(partition) == Some(self.core.id))
+        };
+        let gone: Vec<Partition> = self.feeds.keys().copied().filter(|of| !wanted.contains_key(of)).collect();
+        for partition in gone {
+            self.feeds.remove(&partition);
+            self.calls.feed(partition).end();
+        }
+        for (partition, keys) in wanted {
+            if self.feeds.get(&partition).is_some_and(|feed| feed.keys == keys) {
+                continue;
+            }
+            let feed = self.calls.feed(partition);
+            let Some(found) = feed.resume().await else { continue };
+            let state = match found.filter(|found| found.keys == keys) {
+                Some(state) => Some(state),
+                None => feed.begin(keys).await,
+            };
+            let Some(state) = state else { continue };
+            self.feeds.insert(partition, state);
+            self.changed.insert(partition);
+            // Keys that were already read may have changed while there was no feed.
+            self.reading.remove(&partition);
+            self.caught_up.remove(&partition);
+        }
+        // An index lacks a feed's documents unless it has recorded the feed as read.
+        let lacking = |partition: &Partition, feed: &FeedState| {
+            self.indexes.all().values().any(|open| !has_read(open, *partition, feed))
+        };
+        for (partition, feed) in &self.feeds {
+            if lacking(partition, feed) {
+                self.reading.entry(*partition).or_insert(None);
+            }
+        }
+        let kept: BTreeSet<Partition> = self.feeds.keys().copied().collect();
+        self.reading.retain(|partition, _| kept.contains(partition));
+        Ok(())
+    }
+
+    /// Applies pending changes to the indexes. Returns whether more remain.
+    async fn take_changes(&mut self, size: RingSize) -> Result<bool, IndexError> {
+        let (mut more, begun) = (false, self.core.clock.moment());
+        let mut left = std::mem::take(&mut self.changed);
+        while !left.is_empty() {
+            if self.core.clock.moment().saturating_sub(begun) > READ_FOR {
+                self.changed.extend(left);
+                return Ok(true);
+            }
+            let some: Vec<(Partition, FeedState)> = std::iter::from_fn(|| left.pop_first())
+                .filter_map(|partition| Some((partition, *self.feeds.get(&partition)?)))
+                .take(VNODES_TOGETHER)
+                .collect();
+            let calls = &self.calls;
+            let asked = some
+                .iter()
+                .map(|(partition, _)| async move { calls.feed(*partition).changes(CHANGES_MAX).await });
+            let answers = join_all(asked).await;
+            for ((partition, state), changes) in some.iter().zip(answers) {
+                let Some(changes) = changes.filter(|changes| changes.id == state.id) else {
+                    // The vnode has stopped or its feed was replaced. The next round restarts the feed.
+                    self.feeds.remove(partition);
+                    self.caught_up.remove(partition);
+                    more = true;
+                    continue;
+                };
+                for (key, _) in &changes.keys {
+                    let item = item_in::<S::Vnode>(&changes.items, key).unwrap_or_else(|error| {
+                        tracing::warn!(
+                            target: LOG_TARGET, %error, partition = partition.0,
+                            "an unreadable item is not indexed"
+                        );
+                        None
+                    });
+                    let Some(entry) = self.entry(key, item) else { continue };
+                    self.take(&entry, home::<S>(size, &entry.routing_key), |_| true)?;
+                }
+                if changes.waiting > 0 {
+                    left.insert(*partition);
+                }
+                self.taken.entry(*partition).or_default().extend(changes.keys);
+            }
+        }
+        Ok(more)
+    }
+
+    fn entry(&mut self, key: &[u8], item: Option<<S::Vnode as Vnode>::Item>) -> Option<Entry> {
+        self.source.entry(&self.core.metadata.current(), key, item, self.core.clock.wall_ms())
+    }
+
+    /// The indexes that an item belongs to: two while one is being built for a new schema.
+    fn indexes_of(&self, entry: &Entry) -> Vec<(Version, Arc<NodeIndex>)> {
+        let all = self.indexes.all();
+        all.range((entry.index.clone(), 0)..=(entry.index.clone(), u64::MAX))
+            .filter(|(_, open)| entry.incarnation.is_none_or(|incarnation| incarnation == open.incarnation))
+            .map(|(version, open)| (version.clone(), open.index.clone()))
+            .collect()
+    }
+
+    /// Reads documents that an index lacks, for about [`READ_FOR`] at most.
+    async fn read_missing(&mut self, size: RingSize) -> Result<(), IndexError> {
+        let begun = self.core.clock.moment();
+        while let Some((partition, after)) = self.reading.pop_first() {
+            let Some(state) = self.feeds.get(&partition).copied() else { continue };
+            let lacking: BTreeMap<Version, Arc<NodeIndex>> = {
+                let all = self.indexes.all();
+                let lacks = all.iter().filter(|(_, open)| !has_read(open, partition, &state));
+                lacks.map(|(version, open)| (version.clone(), open.index.clone())).collect()
+            };
+            if after.is_none() {
+                // Documents from an earlier feed may be stale.
+                for (version, index) in &lacking {
+                    self.isolate(
+                        version,
+                        state.keys.of(size, partition).try_for_each(|of| index.remove_partition(of)),
+                    )?;
+                }
+            }
+            // Take a new snapshot per page. It includes all changes taken so far, and the feed reports later ones.
+            let Some(changes) = self.calls.feed(partition).changes(0).await else {
+                self.feeds.remove(&partition);
+                continue;
+            };
+            let page = match page_of::<S::Vnode>(&changes.items, after) {
+                Ok(page) => page,
+                Err(error) => {
+                    tracing::warn!(
+                        target: LOG_TARGET, %error, partition = partition.0,
+                        "cannot read a vnode for an index; retrying"
+                    );
+                    continue;
+                }
+            };
+            let last = page.last().map(Item::key);
+            for item in page {
+                let key = item.key();
+                let Some(entry) = self.entry(&key, Some(item)) else { continue };
+                let of = home::<S>(size, &entry.routing_key);
+                if !state.keys.contains(size, partition, of) {
+                    continue;
+                }
+                self.take(&entry, of, |version| lacking.contains_key(version))?;
+            }
+            match last {
+                Some(last) => _ = self.reading.insert(partition, Some(last)),
+                None => self.indexes.change(|all| {
+                    for version in lacking.keys() {
+                        if let Some(open) = all.get_mut(version) {
+                            open.read.insert(partition, state.id);
+                        }
+                    }
+                }),
+            }
+            if self.core.clock.moment().saturating_sub(begun) > READ_FOR {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    /// Commits the indexes, which makes the applied changes searchable, and confirms the changes to the vnodes.
+    fn commit(&mut self) -> Result<(), IndexError> {
+        let now = self.core.clock.moment();
+        let compactions = self.core.store.space().map_or(0, |space| space.usage().compactions.0);
+        let compacts = std::mem::replace(&mut self.compactions, compactions) < compactions;
+        let state = |(version, open): (&Version, &mut OpenIndex)| {
+            open.changed_at = if compacts || open.index.is_dirty() { now } else { open.changed_at };
+            (version.clone(), open.index.clone(), open.notes(), now > open.changed_at + IDLE_AFTER)
+        };
+        let all: Vec<(_, _, Notes, _)> = self.indexes.change(|all| all.iter_mut().map(state).collect());
+        for (version, index, notes, is_idle) in all {
+            let committed = index.check().and_then(|()| index.commit(&notes));
+            let committed = committed.and_then(|()| if compacts { index.compact() } else { Ok(()) });
+            if is_idle {
+                index.rest();
+            }
+            drop(index);
+            self.isolate(&version, committed)?;
+        }
+
+        for (partition, keys) in std::mem::take(&mut self.taken) {
+            self.calls.feed(partition).taken(keys);
+        }
+        Ok(())
+    }
+
+    /// The partitions whose documents are in the index and up to date.
+    fn ready(&self, open: &OpenIndex, size: RingSize) -> BTreeSet<Partition> {
+        let is_ready = |(partition, feed): &(&Partition, &FeedState)| {
+            self.caught_up.contains(partition) && has_read(open, **partition, feed)
+        };
+        self.feeds
+            .iter()
+            .filter(is_ready)
+            .flat_map(|(partition, feed)| feed.keys.of(size, *partition))
+            .collect()
+    }
+
+    /// Marks partitions that are about to be removed or read again as not ready, and removes those that no local vnode
+    /// feeds. Returns the partitions whose documents an index can contain afterwards.
+    fn withdraw(&mut self, size: RingSize) -> Result<BTreeSet<Partition>, IndexError> {
+        let fed: BTreeSet<Partition> =
+            self.feeds.iter().flat_map(|(partition, feed)| feed.keys.of(size, *partition)).collect();
+        let withdraw = |(version, open): (&Version, &mut OpenIndex)| {
+            open.ready = self.ready(open, size);
+            let removed =
+                open.partitions.difference(&fed).try_for_each(|lost| open.index.remove_partition(*lost));
+            open.partitions.extend(&fed);
+            // A vnode that is only unavailable returns with the same feed, and must then be read again.
+            open.read.retain(|partition, _| self.feeds.contains_key(partition));
+            Some((version.clone(), removed.err()?))
+        };
+        let failed: Vec<_> = self.indexes.change(|all| all.iter_mut().filter_map(withdraw).collect());
+        failed.into_iter().try_for_each(|(version, error)| self.isolate(&version, Err(error)))?;
+        Ok(fed)
+    }
+
+    /// Updates the ready partitions of the indexes after a commit. `fed` is the earlier result of [`Self::withdraw`],
+    /// because a feed that has ended since then still has documents in the indexes.
+    fn publish(&self, size: RingSize, fed: &BTreeSet<Partition>) {
+        self.indexes.change(|all| {
+            for open in all.values_mut() {
+                open.ready = self.ready(open, size);
+                open.partitions.clone_from(fed);
+            }
+        });
+    }
+}
+
+/// The name of an index's directory. It is a hash, because bucket names can contain characters invalid in file names.
+fn directory_name((name, schema): &Version) -> String {
+    let mut hasher = SipHasher13::new();
+    hasher.write(name.as_bytes());
+    format!("{:016x}{schema:016x}", hasher.finish())
+}
+
+/// Whether an index has read all documents of a feed.
+fn has_read(open: &OpenIndex, partition: Partition, feed: &FeedState) -> bool {
+    open.read.get(&partition) == Some(&feed.id)
+}
+
+/// The next items of a vnode.
+fn page_of<V: Vnode>(items: &Snapshot, after: Option<Vec<u8>>) -> Result<Vec<V::Item>, V::Error> {
+    let (mut page, mut bytes) = (Vec::new(), 0);
+    let range = KeyRange {
+        start: after.map_or(Bound::Unbounded, |key| Bound::Excluded(key.into())),
+        end: Bound::Unbounded,
+    };
+    V::fold(items, &range, &mut |item: V::Item| {
+        bytes += item.bytes_about();
+        page.push(item);
+        if page.len() < CHANGES_MAX && bytes < PAGE_BYTES_MAX { Flow::Continue(()) } else { Flow::Break(()) }
+    })?;
+    Ok(page)
+}
+
+/// Updates an item's documents in an index.
+fn take(index: &Arc<NodeIndex>, entry: &Entry, partition: Partition) -> Result<(), IndexError> {
+    if let Some(query) = &entry.deletes {
+        return index.remove_matching(query);
+    }
+    let texts: Vec<&str> = entry.texts.iter().map(String::as_str).collect();
+    if texts.is_empty() { index.remove(&entry.id) } else { index.put(&entry.id, partition, &texts) }
+}
+
+/// The partition that an item belongs to.
+fn home<S: Source>(size: RingSize, routing_key: &[u8]) -> Partition {
+    size.partition_of(&KeyHash::of(S::Vnode::SERVICE, routing_key))
+}
+
+#[cfg(test)]
+mod tests;

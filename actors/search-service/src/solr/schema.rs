@@ -1,0 +1,269 @@
+//! Solr's Schema API: shows the schema of an index, and changes it by editing its XML. An index that shares its schema
+//! gets a copy of its own first.
+
+use super::asking::Asking;
+use super::output::{Entries, Output, entries};
+use super::{FORM_BYTES_MAX, bad, update};
+use crate::admin::{changed, check_chat};
+use crate::schema_text::{compacted, element};
+use actix_web::HttpRequest;
+use actix_web::http::Method;
+use actix_web::web::Payload;
+use ringwork_node::front::{Problem, input};
+use ringwork_search::directory::{self, DirectoryError};
+use ringwork_search::document::block::Nested;
+use ringwork_search::document::edits::Edit;
+use ringwork_search::document::values_of;
+use ringwork_search::schema::{DEFAULT_NAME, Schema, SchemaError};
+use ringwork_search::value::{self, shown, text_of};
+use roxmltree::{Document, Node};
+use serde_json::{Value as Json, json};
+use std::collections::BTreeMap;
+
+/// Each list of a schema: its route, its name in answers, its element, and its name in commands.
+const LISTS: [(&str, &str, &str, &str); 4] = [
+    ("fieldtypes", "fieldTypes", "fieldType", "field-type"),
+    ("fields", "fields", "field", "field"),
+    ("dynamicfields", "dynamicFields", "dynamicField", "dynamic-field"),
+    ("copyfields", "copyFields", "copyField", "copy-field"),
+];
+/// The most commands of a request, and the most new fields of an update.
+const COMMANDS_MAX: usize = 1000;
+
+pub(super) async fn answer(
+    asking: &Asking<'_>,
+    action: &str,
+    request: &HttpRequest,
+    payload: Payload,
+) -> Result<Entries, Problem> {
+    if request.method() != Method::POST {
+        return show(asking, action);
+    }
+    input::same_origin(request)?;
+    let body = input::body(request, payload, FORM_BYTES_MAX, asking.within).await?;
+    let text = std::str::from_utf8(input::without_mark(&body)).map_err(|_| bad("the body is not UTF-8"))?;
+
+    let commands = update::commands_of(text).map_err(bad)?.into_iter();
+    let commands = commands.flat_map(|(name, json)| {
+        values_of(&json).iter().map(|one| (name.clone(), one.clone())).collect::<Vec<_>>()
+    });
+    change(asking, commands.collect(), false).await.map(|()| Entries::new())
+}
+
+fn show(asking: &Asking<'_>, action: &str) -> Result<Entries, Problem> {
+    let xml = Document::parse(asking.index.schema_text.trim_start_matches('\u{feff}').trim_start());
+    let xml = xml.map_err(|error| Problem::failed(error.to_string()))?;
+    let list = |tag: &'static str| {
+        xml.descendants().filter(move |node| node.tag_name().name().eq_ignore_ascii_case(tag))
+    };
+    let whole = |tag| Output::List(list(tag).map(shown_element).collect());
+    let (name, key) = (
+        Output::text(xml.root_element().attribute("name").unwrap_or_default()),
+        Output::text(&asking.schema.unique_key),
+    );
+
+    let mut path = action.split('/').skip(1);
+    let (part, wanted) = (path.next().map(str::to_ascii_lowercase), path.next());
+    let missing = || Problem::not_found("no-such-route", format!("the schema has no {}", shown(action)));
+    match (part.as_deref(), LISTS.iter().find(|(route, ..)| Some(*route) == part.as_deref()), wanted) {
+        (None, ..) => {
+            let lists = LISTS.map(|(_, name, tag, _)| (name.to_owned(), whole(tag)));
+            Ok(entries([(
+                "schema",
+                Output::Map(entries([("name", name), ("uniqueKey", key)]).into_iter().chain(lists).collect()),
+            )]))
+        }
+        (Some("name"), ..) => Ok(entries([("name", name)])),
+        (Some("uniquekey"), ..) => Ok(entries([("uniqueKey", key)])),
+        (_, Some((_, name, tag, _)), None) => Ok(entries([(name, whole(tag))])),
+        (_, Some((_, _, tag, _)), wanted) => {
+            let found = list(tag).find(|node| node.attribute("name") == wanted).ok_or_else(missing)?;
+            Ok(entries([(tag, shown_element(found))]))
+        }
+        _ => Err(missing()),
+    }
+}
+
+fn shown_element(node: Node<'_, '_>) -> Output {
+    let value = |text: &str| text.parse().map_or_else(|_| Output::text(text), Output::Bool);
+    let mut all: Entries = node.attributes().map(|one| (one.name().to_owned(), value(one.value()))).collect();
+    let named = |tag: &'static str| node.children().filter(move |child| child.has_tag_name(tag));
+
+    all.extend(named("tokenizer").map(|tokenizer| ("tokenizer".to_owned(), shown_element(tokenizer))));
+    all.extend(
+        named("filter")
+            .next()
+            .map(|_| ("filters".to_owned(), Output::List(named("filter").map(shown_element).collect()))),
+    );
+    for analyzer in named("analyzer") {
+        let name = analyzer.attribute("type").map_or("analyzer".to_owned(), |kind| format!("{kind}Analyzer"));
+        all.push((name, shown_element(analyzer)));
+    }
+    Output::Map(all)
+}
+
+/// Applies all commands or none. With `are_guesses`, what another request has added meanwhile is no error.
+async fn change(
+    asking: &Asking<'_>,
+    commands: Vec<(String, Json)>,
+    are_guesses: bool,
+) -> Result<(), Problem> {
+    if commands.len() > COMMANDS_MAX {
+        return Err(bad(format!("a schema gets at most {COMMANDS_MAX} changes at a time")));
+    }
+    let name = asking.name.to_owned();
+    changed(asking.node, move |metadata, at| {
+        let schema = directory::index(metadata, &name)?.schema;
+        let mut text = directory::schema_text(metadata, &schema)?;
+        for (command, json) in &commands {
+            text = edited(text.trim_start_matches('\u{feff}').trim_start(), command, json, are_guesses)
+                .map_err(SchemaError)?;
+        }
+
+        let is_used = |schema: &str| {
+            directory::indexes(metadata).iter().any(|(index, of)| *index != name && of.schema == schema)
+        };
+        let own = if schema == DEFAULT_NAME || is_used(&schema) { format!("{name}.managed") } else { schema };
+        if is_used(&own) {
+            return Err(DirectoryError::SchemaInUse(own));
+        }
+        directory::put_schema(metadata, &own, &compacted(text), at)?;
+        directory::create_index(metadata, &name, &own, at)?;
+        check_chat(metadata)
+    })
+    .await
+}
+
+fn edited(text: &str, command: &str, json: &Json, may_exist: bool) -> Result<String, String> {
+    let (verb, what) = command.split_once('-').unwrap_or_default();
+    let list = LISTS
+        .iter()
+        .find(|(.., name)| *name == what)
+        .filter(|_| ["add", "replace", "delete"].contains(&verb));
+    let (Some((_, _, tag, _)), Json::Object(given)) = (list, json) else {
+        let known = "add, replace or delete, and field, dynamic-field, copy-field or field-type";
+        return Err(format!(
+            "{:?} is not supported; a command has {known}, as in {{\"add-field\": {{…}}}}",
+            shown(command)
+        ));
+    };
+    if let Some(Json::Array(all)) = given.get("dest") {
+        let to = |text: String, dest| {
+            let mut one = json.clone();
+            one["dest"] = Json::from(text_of(dest).unwrap_or_default());
+            edited(&text, command, &one, may_exist)
+        };
+        return all.iter().take(COMMANDS_MAX).try_fold(text.to_owned(), to);
+    }
+
+    let xml = Document::parse(text).map_err(|error| error.to_string())?;
+    let names: &[&str] = if *tag == "copyField" { &["source", "dest"] } else { &["name"] };
+    let is_same = |node: &Node<'_, '_>| {
+        let has = |name: &&str| node.attribute(*name) == given.get(*name).and_then(Json::as_str);
+        node.tag_name().name().eq_ignore_ascii_case(tag) && names.iter().all(has)
+    };
+    let end = text[..xml.root_element().range().end].rfind("</").ok_or("the schema is empty")?;
+    let which = || format!("{tag} {}", shown(&given.get(names[0]).map(Json::to_string).unwrap_or_default()));
+
+    let range = match (verb, xml.descendants().find(is_same)) {
+        ("add", None) => end..end,
+        ("add", Some(_)) if may_exist => return Ok(text.to_owned()),
+        ("add", Some(_)) => return Err(format!("there is a {} already", which())),
+        (_, Some(found)) => found.range(),
+        (_, None) => return Err(format!("there is no {}", which())),
+    };
+    let new = if verb == "delete" { String::new() } else { element(tag, json)? + "\n" };
+    Ok([&text[..range.start], &new, &text[range.end..]].concat())
+}
+
+/// The types that fit the values of unknown fields, from the narrowest to the widest.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Guess {
+    Boolean,
+    Date,
+    Long,
+    Double,
+    Text,
+}
+
+/// The fields of an update that the schema does not have.
+pub(super) struct Guesses(BTreeMap<String, Guess>);
+
+impl Guesses {
+    /// Begins with the fields that are known to be text.
+    pub(super) fn of_text(schema: &Schema, names: &[String]) -> Self {
+        let new = names.iter().filter(|name| schema.field(name).is_none() && !name.starts_with('_'));
+        Self(new.map(|name| (name.clone(), Guess::Text)).collect())
+    }
+
+    pub(super) fn note(&mut self, schema: &Schema, document: &Nested, edits: &[Edit]) -> Result<(), String> {
+        let fields = document
+            .fields
+            .iter()
+            .map(|(name, json)| (name.as_str(), json))
+            .chain(edits.iter().map(Edit::values));
+        for (name, json) in fields.filter(|(name, _)| schema.field(name).is_none() && !name.starts_with('_'))
+        {
+            for guess in values_of(json).iter().filter_map(text_of).map(|text| guess(&text)) {
+                let known = self.0.entry(name.to_owned()).or_insert(guess);
+                *known = match ((*known).min(guess), (*known).max(guess)) {
+                    (one, other) if one == other => one,
+                    (Guess::Long, Guess::Double) => Guess::Double,
+                    _ => Guess::Text,
+                };
+            }
+        }
+        if self.0.len() > COMMANDS_MAX / 2 {
+            return Err(format!("an update adds at most {} fields to the schema", COMMANDS_MAX / 2));
+        }
+        document.children.iter().try_for_each(|(_, child)| self.note(schema, child, &[]))
+    }
+
+    /// Adds the fields as Solr does, with the types of its default schema. Returns whether there were any.
+    pub(super) async fn add_to(self, asking: &Asking<'_>) -> Result<bool, Problem> {
+        let mut commands = Vec::new();
+        for (name, guess) in self.0 {
+            let kind = ["booleans", "pdates", "plongs", "pdoubles", "text_general"][guess as usize];
+            commands.push(("add-field".to_owned(), json!({ "name": name, "type": kind })));
+            if guess == Guess::Text && !name.contains('*') {
+                let copy = json!({ "source": name, "dest": format!("{name}_str"), "maxChars": 256 });
+                commands.push(("add-copy-field".to_owned(), copy));
+            }
+        }
+        if commands.is_empty() { Ok(false) } else { change(asking, commands, true).await.map(|()| true) }
+    }
+}
+
+fn guess(text: &str) -> Guess {
+    match text {
+        _ if ["true", "false"].iter().any(|truth| text.eq_ignore_ascii_case(truth)) => Guess::Boolean,
+        _ if text.parse::<i64>().is_ok() => Guess::Long,
+        _ if value::double(text).is_ok() => Guess::Double,
+        _ if !text.contains("NOW") && value::date(text, 0).is_ok() => Guess::Date,
+        _ => Guess::Text,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use ringwork_search::schema::{DEFAULT_XML, Kind};
+
+    #[test]
+    fn fields_are_added_replaced_and_deleted() {
+        let name = "a\"<b";
+        let kind = |text: &str| Schema::from_xml(text).unwrap().definition(name).unwrap().kind.clone();
+        let added = edited(DEFAULT_XML, "add-field", &json!({"name": name, "type": "long"}), false).unwrap();
+        assert_eq!(kind(&added), Kind::Long);
+        assert!(edited(&added, "add-field", &json!({"name": name, "type": "date"}), false).is_err());
+
+        let replaced =
+            edited(&added, "replace-field", &json!({"name": name, "type": "date"}), false).unwrap();
+        assert_eq!(kind(&replaced), Kind::Date);
+        assert!(matches!(
+            kind(&edited(&replaced, "delete-field", &json!({"name": name}), false).unwrap()),
+            Kind::Text(_)
+        ));
+        assert!(edited(DEFAULT_XML, "add-field", &json!({"name": "a", "x y=''": "b"}), false).is_err());
+    }
+}
