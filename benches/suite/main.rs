@@ -49,7 +49,7 @@ struct Arguments {
     /// Compare with Redis and NATS instead, which must be on the PATH.
     #[arg(long, conflicts_with = "only")]
     peers: bool,
-    /// The manual. The comparison with the peers is written into it, and so is the table of a run of all parts.
+    /// The manual. The comparison with the peers is written into it.
     #[arg(long, value_name = "DIR")]
     write: Option<PathBuf>,
     /// The commit to name in the table.
@@ -149,14 +149,7 @@ fn main() -> Outcome {
     let text = heading + &table.markdown();
     writeln!(std::io::stdout(), "{text}")?;
     if !failed.is_empty() {
-        return Err(
-            format!("not everything was measured, so nothing is written: {}", failed.join("; ")).into()
-        );
-    }
-    if let (Some((manual, _)), true) = (&suite.manual, arguments.only.is_empty()) {
-        let file = manual.join("internals/benchmarks.md");
-        table::write_between_marks(&file, &text)?;
-        writeln!(errors, "written to {}", file.display())?;
+        return Err(format!("not everything was measured: {}", failed.join("; ")).into());
     }
     Ok(())
 }

@@ -44,7 +44,7 @@ pub(super) const REQUESTS: &[Row] = &[
     ),
     ("403", &["not-permitted"], "the user lacks the permission named in `detail`", ""),
     ("426", &["https-needed"], "the cluster takes encrypted connections only", ""),
-    ("429", &["too-many-logins"], "ten failed logins came from this address within a minute", ""),
+    ("429", &["too-many-logins"], "too many [logins](users.md) have failed within a minute", ""),
     ("500", &["failed"], "an internal operation failed, such as getting random bytes", ""),
     ("403", &["foreign-origin"], "a web page of another site tried to change the cluster", ""),
     ("400", &["impossible-quorum"], "numbers that no preference list can fulfil, such as `r=4` of 3", ""),
