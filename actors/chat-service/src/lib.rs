@@ -2,6 +2,7 @@
 
 pub mod commands;
 mod described;
+mod help;
 mod messages;
 mod portable;
 pub mod settings;

@@ -4,6 +4,7 @@
 pub mod bucket_type_commands;
 mod bucket_types;
 pub mod commands;
+mod help;
 mod permissions;
 mod portable;
 mod protobuf;

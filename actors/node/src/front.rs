@@ -27,7 +27,7 @@ pub mod session;
 pub(crate) mod traffic;
 mod unread;
 
-pub use admission::{Door, admit};
+pub use admission::{Door, Http2Routes, admit};
 pub use budget::AnswerBudget;
 pub use connection::read_requests_in_pieces;
 #[doc(hidden)]

@@ -1,6 +1,8 @@
 //! Registers a module with a node: its settings, routes, handler state, metrics, commands, and start and stop hooks.
 //! Built-in and custom modules use the same interface.
 
+mod declarations;
+
 use crate::command::client::CliError;
 use crate::front::overlap::KeyOfPath;
 use crate::front::session::Serve;
@@ -24,6 +26,8 @@ use std::sync::Arc;
 pub use crate::front::for_modules::{LoggedIn, events};
 pub use crate::front::{AppState, Metric, Problem};
 pub use crate::security::permission::{Needed, Permissions, Route};
+#[doc(hidden)]
+pub use declarations::{CommandHelp, DashboardView};
 pub use ringwork_runtime::actor::{ActorAt, ActorFactory};
 pub use ringwork_runtime::request::Service;
 pub use ringwork_runtime::request::{At, CallError, Claimed, Following, FollowingAll};

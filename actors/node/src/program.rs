@@ -3,7 +3,7 @@
 use crate::command::client::{CliError, conclude, conclude_in_json};
 use crate::config::{self, ConfigCommand, ConfigCommandError};
 use crate::dev::{self, DevArguments};
-use crate::modules::{Modules, OwnCommand};
+use crate::modules::{CommandHelp, Modules, OwnCommand};
 use crate::operate::backup::{self, BackupArguments, ExportArguments, ImportArguments, RestoreArguments};
 use crate::operate::certificate::{self, CertificateArguments};
 use crate::operate::cluster::{self, ClusterArguments};
@@ -18,6 +18,7 @@ use crate::operate::user::{self, UserArguments};
 use crate::settings::Settings;
 use crate::start::{self, Program, SettingsArguments, StartArguments};
 use clap::{Arg, ArgAction, ArgMatches, FromArgMatches, Parser, Subcommand};
+use std::collections::BTreeSet;
 use std::io::{IsTerminal, Write};
 use std::process::ExitCode;
 use std::time::Duration;
@@ -91,7 +92,7 @@ enum Command {
     Backup(BackupArguments),
     /// Merges a backup, or a part of it, into a cluster.
     Restore(RestoreArguments),
-    /// Prints messages, objects and documents as JSON Lines.
+    /// Prints the items of modules as JSON Lines.
     Export(ExportArguments),
     /// Writes the lines of an export.
     Import(ImportArguments),
@@ -119,24 +120,36 @@ pub fn run(modules: Modules) -> ExitCode {
 #[doc(hidden)]
 pub fn command_line(modules: &Modules) -> clap::Command {
     let program = Command::augment_subcommands(clap::Command::new("ringwork"));
-    let program = WATCHED.into_iter().fold(program, with_watch);
+    let program = WATCHED.into_iter().fold(program, |program, path| changed(program, path, &with_watch));
+    let program = BTreeSet::from_iter(inventory::iter::<CommandHelp>).into_iter().fold(program, with_help);
     program.subcommands(modules.commands()).subcommand_required(true).arg_required_else_help(true)
 }
 
-fn with_watch(command: clap::Command, path: &[&str]) -> clap::Command {
-    match path {
-        [name, rest @ ..] => {
-            // Changing a subcommand would move it to the end of the help.
-            command.mut_subcommands(
-                |inner| if inner.get_name() == *name { with_watch(inner, rest) } else { inner },
-            )
-        }
-        [] if command.get_arguments().any(|argument| argument.get_long() == Some("watch")) => command,
-        [] => {
-            let help = "Show it again every second, until Ctrl-C";
-            command.arg(Arg::new(WATCH).long("watch").action(ArgAction::SetTrue).help(help))
-        }
+/// Changes the subcommand at `path`.
+fn changed(
+    command: clap::Command,
+    path: &[&str],
+    change: &dyn Fn(clap::Command) -> clap::Command,
+) -> clap::Command {
+    let [name, rest @ ..] = path else { return change(command) };
+    // Changing only that one would move it to the end of the help.
+    command
+        .mut_subcommands(|inner| if inner.get_name() == *name { changed(inner, rest, change) } else { inner })
+}
+
+fn with_watch(command: clap::Command) -> clap::Command {
+    if command.get_arguments().any(|argument| argument.get_long() == Some("watch")) {
+        return command;
     }
+    let help = "Show it again every second, until Ctrl-C";
+    command.arg(Arg::new(WATCH).long("watch").action(ArgAction::SetTrue).help(help))
+}
+
+fn with_help(program: clap::Command, help: &CommandHelp) -> clap::Command {
+    changed(program, &Vec::from_iter(help.command.split(' ')), &|command| {
+        let before = command.get_after_help().map(|before| format!("{before}\n\n")).unwrap_or_default();
+        command.after_help(before + help.text)
+    })
 }
 
 /// Whether the command or one of its subcommands was given a flag.

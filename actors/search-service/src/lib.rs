@@ -10,6 +10,7 @@ mod deleting;
 mod directory;
 mod file_text;
 mod frequencies;
+mod help;
 mod indexing;
 mod portable;
 mod schema_text;
@@ -28,7 +29,7 @@ use actix_web::web;
 use ringwork_core::module::item_module::OfItems;
 use ringwork_node::command::client::CliError;
 use ringwork_node::declare;
-use ringwork_node::front::AppState;
+use ringwork_node::front::{AppState, Http2Routes};
 use ringwork_node::modules::{Metric, Module, Modules, Needed, Permissions, Route};
 use ringwork_node::settings::{Engine, Settings};
 use ringwork_runtime::context::node_core::NodeCore;
@@ -105,6 +106,8 @@ pub fn follow(node: &Node, directory: Option<&Path>) {
     drop(indexing::start(node, directory));
 }
 
+// SolrJ uses HTTP/2.
+declare!(Http2Routes::below("/solr/"));
 declare!(Permissions::of("search").read(&["query"]).write(&["update"]).administer(&["admin"]));
 
 /// The module, if the settings enable it, and its command.

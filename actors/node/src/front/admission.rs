@@ -93,9 +93,22 @@ fn always_open(request: &HttpRequest) -> bool {
     access::is_public(request) || access::is_for_operators(request)
 }
 
-/// HTTP/2 is there for SolrJ. Other routes have streams that last, whose number only the connections bound.
+/// Routes that accept HTTP/2. They must not have streams that last, because only connections bound their number.
+pub struct Http2Routes(&'static str);
+
+inventory::collect!(Http2Routes);
+
+impl Http2Routes {
+    /// The routes whose paths begin with `prefix`, for [`declare!`](crate::declare).
+    pub const fn below(prefix: &'static str) -> Self {
+        Self(prefix)
+    }
+}
+
+/// Refuses HTTP/2 unless a module has declared it for the route.
 fn needs_http1(request: &HttpRequest) -> Option<Problem> {
-    let is_refused = request.version() == Version::HTTP_2 && !request.path().starts_with("/solr/");
+    let is_declared = || inventory::iter::<Http2Routes>().any(|routes| request.path().starts_with(routes.0));
+    let is_refused = request.version() == Version::HTTP_2 && !is_declared();
     is_refused.then(http2_refused)
 }
 

@@ -17,6 +17,7 @@ inventory::collect!(Described);
 /// The description, while it is put together.
 pub struct Api {
     paths: Value,
+    tag: Option<&'static str>,
     /// A type can have fields that are optional when it is read, and always there when it is written.
     requests: SchemaGenerator,
     answers: SchemaGenerator,
@@ -30,7 +31,12 @@ pub struct Operation<'a> {
 }
 
 impl Api {
-    /// Adds a route such as `GET /chat/users/{user}/messages`. Any route can answer with a problem.
+    /// Sets the tag of the routes that this declaration adds next. The default is the first segment of the path.
+    pub fn tag(&mut self, tag: &'static str) {
+        self.tag = Some(tag);
+    }
+
+    /// Adds a route such as `GET /notes/{user}`. Any route can answer with a problem.
     pub fn route(&mut self, route: &str, summary: &str) -> Operation<'_> {
         let (method, path) = route.split_once(' ').unwrap_or_default();
         let names = path.split('/').filter_map(|segment| segment.strip_prefix('{')?.strip_suffix('}'));
@@ -41,7 +47,7 @@ impl Api {
         *operation = json!({
             "operationId": route.to_lowercase().replace(['{', '}', ' '], "").replace(['/', '-', '.'], "_"),
             "summary": summary,
-            "tags": [if path.starts_with("/chat") { "chat" } else { "operators" }],
+            "tags": [self.tag.or(path.split('/').nth(1))],
             "parameters": Vec::from_iter(names.map(in_path)),
             "responses": { "4XX": problem, "5XX": problem },
         });
@@ -135,8 +141,12 @@ fn document() -> Value {
     let settings =
         || SchemaSettings::draft2020_12().with(|it| it.definitions_path = "/components/schemas".into());
     let requests = settings().with(|it| it.inline_subschemas = true).into_generator();
-    let mut api = Api { paths: json!({}), requests, answers: settings().for_serialize().into_generator() };
-    inventory::iter::<Described>().for_each(|described| described.0(&mut api));
+    let mut api =
+        Api { paths: json!({}), tag: None, requests, answers: settings().for_serialize().into_generator() };
+    for described in inventory::iter::<Described> {
+        api.tag = None;
+        described.0(&mut api);
+    }
 
     // The form of `Problem::response`. Some problems have further fields.
     let word = json!({ "type": "string" });
@@ -150,7 +160,7 @@ fn document() -> Value {
         "info": {
             "title": "ringwork",
             "version": env!("CARGO_PKG_VERSION"),
-            "description": "The routes of chat and of operators. kv has Riak's routes, and search has Solr's.",
+            "description": "The routes of operators, and of the modules that describe theirs.",
         },
         "paths": api.paths,
         "security": [{}, { "password": [] }, { "token": [] }],

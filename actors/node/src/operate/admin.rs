@@ -171,8 +171,7 @@ fn try_preflist(
     let query = Query::parse_only(request, &["service", "key", "n", "bucket", "type"])?;
     let wanted = |name: &'static str| {
         let missing = || {
-            let detail =
-                format!("the query parameter {name} is missing; ask for ?service=chat&key=ann, for example");
+            let detail = format!("the query parameter {name} is missing; ask for ?service=MODULE&key=KEY");
             Problem::bad_request("missing-parameter", detail)
         };
         query.get(name).ok_or_else(missing)
@@ -184,7 +183,7 @@ fn try_preflist(
     let (bucket, bucket_type) = (query.get("bucket"), query.get("type"));
     let Some(buckets) = request.app_data::<Buckets>().filter(|buckets| buckets.service == service) else {
         if bucket.or(bucket_type).is_some() {
-            let detail = format!("bucket and type apply to kv only; a key of {service} has none");
+            let detail = format!("bucket and type do not apply; a key of {service} has none");
             return Err(Problem::bad_request("bad-parameter", detail));
         }
         return administration.preflist(service, key.as_bytes(), n).map_err(refused);

@@ -31,9 +31,9 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 const BACKUP_HELP: &str = "\
-A backup has every write that was acknowledged before it began, of all modules, and the users, bucket
-types, schemas and shared settings. Each run adds a numbered directory. The first one is full; the
-following ones have only what has changed.
+A backup has every write that was acknowledged before it began, of all modules, and the users, the
+modules' definitions and shared settings. Each run adds a numbered directory. The first one is full;
+the following ones have only what has changed.
 
 Examples:
   ringwork backup /srv/backups/ringwork
@@ -46,7 +46,7 @@ that was interrupted can simply be run again.
 
 Examples:
   ringwork restore /srv/backups/ringwork
-  ringwork restore /srv/backups/ringwork --number 3 --only bucket:photos --only user:ann";
+  ringwork restore /srv/backups/ringwork --number 3 --only module:NAME";
 
 /// How long a command keeps trying while the cluster does not answer.
 const RETRIED_FOR: Duration = Duration::from_secs(60);
@@ -84,10 +84,10 @@ pub(crate) struct RestoreArguments {
     /// The backup to restore; by default the last one that is finished.
     #[arg(long)]
     number: Option<u32>,
-    /// Restore only module:NAME, user:NAME of chat, bucket:NAME, bucket:TYPE/NAME or index:NAME. May be repeated.
+    /// Restore only module:NAME, or a part that a module offers. May be repeated.
     #[arg(long, value_name = "KIND:NAME")]
     only: Vec<String>,
-    /// Go on if a bucket type, index or schema exists and differs, and keep the one that exists.
+    /// Go on if a module's definition exists and differs, and keep the one that exists.
     #[arg(long)]
     keep_existing: bool,
     #[command(flatten)]

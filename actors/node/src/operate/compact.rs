@@ -18,7 +18,7 @@ const PATH: &str = "/admin/compact";
 const ASKED_EVERY: Duration = Duration::from_millis(200);
 const HELP: &str = "\
 A node does this by itself soon after much was deleted. The command does it now, for one node, and
-waits for the store; search indexes follow in the background. A deletion keeps a small record until
+waits for the store; modules' own files follow in the background. A deletion keeps a small record until
 it expires, after ten days by default. Ctrl-C ends only the waiting.";
 
 /// The state of the compactions that were asked for.

@@ -21,7 +21,7 @@ them was last found equal, and how much was sent. Other nodes compare the remain
 
 Examples:
   ringwork repair status
-  ringwork repair status --json | jq '.services.chat.oldest_ms'";
+  ringwork repair status --json | jq '.services[].oldest_ms'";
 
 /// Arguments of `ringwork repair`.
 #[derive(Args)]

@@ -29,13 +29,12 @@ Examples:
 const PREFLIST_HELP: &str = "\
 Primaries hold the key's partitions; a fallback stands in for one that does not answer.
 
-Examples:
-  ringwork ring preflist chat ann -n 3
-  ringwork ring preflist kv apple --bucket fruit";
+Example:
+  ringwork ring preflist MODULE ann -n 3";
 
 /// Arguments of `ringwork ring`.
 #[derive(Debug, clap::Args)]
-#[command(after_help = "Example:\n  ringwork ring status && ringwork ring preflist chat ann")]
+#[command(after_help = "Example:\n  ringwork ring status && ringwork ring preflist MODULE ann")]
 pub struct RingArguments {
     /// The subcommand.
     #[command(subcommand)]
@@ -72,11 +71,11 @@ pub struct PartitionsArguments {
 #[derive(Debug, clap::Args)]
 #[command(after_help = PREFLIST_HELP)]
 pub struct PreflistArguments {
-    /// The service, such as chat.
+    /// The module.
     pub service: String,
-    /// The key; for chat, the user.
+    /// The key.
     pub key: String,
-    /// The bucket of a kv object.
+    /// The bucket, for a module with buckets.
     #[arg(long, value_name = "BUCKET")]
     pub bucket: Option<String>,
     /// The bucket type, if any.

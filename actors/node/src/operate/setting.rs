@@ -23,7 +23,7 @@ Examples:
   ringwork set handoff.limit 8
   ringwork set handoff.bytes_per_second 64MiB --of n3
   ringwork set log.level debug --of n3
-  ringwork set chat.w all";
+  ringwork set MODULE.w all";
 
 const GET_HELP: &str = "\
 Shows the node's effective values and their source: set for the node, set for the cluster, or taken

@@ -45,7 +45,7 @@ Also waits for a node that is not reachable yet. On timeout, prints the last rea
 exits with code 1.
 
 Example:
-  ringwork start & ringwork wait ready --timeout 10s && ringwork chat send ann hello";
+  ringwork start & ringwork wait ready --timeout 10s && ringwork status";
 
 /// Arguments of `ringwork status`.
 #[derive(Debug, clap::Args)]

@@ -11,24 +11,21 @@ const HELP: &str = "\
 Roles: admin may do everything, writer reads and writes data, reader reads it, monitor sees the status.
 Create a role of your own with 'grant role:NAME …', then give it with 'add --role NAME'.
 
-Permissions: kv.get put delete list_keys list_buckets get_bucket set_bucket get_bucket_type set_bucket_type
-get_preflist index mapreduce; chat.read send delete; search.query update admin; admin.read change users
-backup restore; MODULE.read and write for modules of your own; kv.* for all of a service, * for everything.
-Riak's names are understood, too.
+Permissions, written MODULE.VERB; MODULE.* is all of a module, and * is everything:
+{permissions}  any other module: read write
 
 Examples:
   ringwork user add ann --role admin
   ringwork user add shop --role writer --token
-  ringwork user grant bob kv.get,kv.put --on default/fruit
-  ringwork user grant bob chat.read --on self
-  ringwork user revoke bob kv.put --on default/fruit";
+  ringwork user grant bob MODULE.read,MODULE.write --on self
+  ringwork user revoke bob MODULE.write --on self";
 
 /// Maximum bytes read from standard input.
 const INPUT_BYTES_MAX: u64 = 4096;
 
 /// Arguments of `ringwork user`.
 #[derive(Debug, clap::Args)]
-#[command(after_help = HELP)]
+#[command(after_help = HELP.replace("{permissions}", &crate::security::permission::table()))]
 pub struct UserArguments {
     #[command(subcommand)]
     command: UserCommand,
@@ -135,7 +132,7 @@ struct GrantArguments {
     /// Permissions, separated by commas.
     #[arg(value_delimiter = ',', required = true)]
     permissions: Vec<String>,
-    /// The resource: TYPE or TYPE/BUCKET for kv, a chat user, or an index; 'self' is the user's own name.
+    /// The resource, as 'user --help' describes it; 'self' is the user's own name.
     #[arg(long, value_name = "THING", default_value = "any")]
     on: String,
     /// Which node to ask.

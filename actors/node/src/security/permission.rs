@@ -102,6 +102,19 @@ fn declared(permission: &str) -> Option<(&'static Permissions, &str)> {
     all.find(|known| known.service == service || known.aliases.contains(&service)).map(|known| (known, verb))
 }
 
+/// The verbs of each service that declares some, in lines for the help.
+pub(crate) fn table() -> String {
+    const VERBS_IN_A_LINE: usize = 6;
+    let entry = |known: &Permissions| {
+        let verbs = [known.read, known.write, known.administer, known.others].concat();
+        let lines: Vec<String> = verbs.chunks(VERBS_IN_A_LINE).map(|verbs| verbs.join(" ")).collect();
+        format!("  {}: {}\n", known.service, lines.join("\n    "))
+    };
+    let mut entries: Vec<String> = inventory::iter::<Permissions>().map(entry).collect();
+    entries.sort();
+    entries.concat()
+}
+
 /// The declared permissions of the role `reader`, or of `writer`.
 pub(super) fn of_role(may_write: bool) -> impl Iterator<Item = String> {
     inventory::iter::<Permissions>().flat_map(move |known| {
@@ -231,7 +244,7 @@ pub fn parse(text: &str) -> Result<String, String> {
         return Ok("*".to_owned());
     }
     let Some((service, verb)) = text.split_once('.') else {
-        return wrong("write it like kv.get, kv.* or *".to_owned());
+        return wrong("write it like MODULE.VERB, MODULE.* or *".to_owned());
     };
     let declared = declared(text).map(|(known, _)| known);
     let service = declared.map_or(service, |known| known.service);

@@ -100,7 +100,7 @@ pub(super) fn read(bytes: &[u8]) -> Result<Reading, Problem> {
 
 /// The answer to HTTP/2 where it is not served.
 pub(crate) fn http2_refused() -> Problem {
-    wrong("HTTP/2 is only served below /solr/ and without TLS: use HTTP/1.1")
+    wrong("HTTP/2 is only served for some routes, and without TLS: use HTTP/1.1")
 }
 
 /// Translates a parser error into a message for the client.
@@ -127,7 +127,7 @@ fn unparsed(bytes: &[u8], error: httparse::Error) -> Problem {
             "a line of the request's head does not end with a carriage return and a line feed"
         }
         httparse::Error::Token if line.is_some_and(|line| std::str::from_utf8(line).is_err()) => {
-            "the first line of the request is not UTF-8: percent-encode its target, as in /chat/users?prefix=j%C3%BC"
+            "the first line of the request is not UTF-8: percent-encode its target, as in /users?prefix=j%C3%BC"
         }
         httparse::Error::Token | httparse::Error::Status => {
             "not an HTTP request: expected a method, a target and a version, as in GET /ping HTTP/1.1"

@@ -22,7 +22,7 @@ const ACCOUNT_EXAMPLE: &str = r#"{"roles": ["writer"], "create": true}, where "c
 const PASSWORD_EXAMPLE: &str = r#"{"password": "correct horse"}, or no body for a random one"#;
 const TOKEN_EXAMPLE: &str = r#"{"name": "app", "expires_in": "90d"}, where "expires_in" may be left out"#;
 const GRANT_EXAMPLE: &str =
-    r#"{"permissions": ["kv.get"], "on": "default/fruit"}, where "on" may be left out for everything"#;
+    r#"{"permissions": ["MODULE.read"], "on": "NAME"}, where "on" may be left out for everything"#;
 /// Maximum number of roles or tokens per user, and of permissions per request.
 const ITEMS_MAX: usize = 100;
 /// The index of the path segment with the account's name.

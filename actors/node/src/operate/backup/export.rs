@@ -23,18 +23,18 @@ use std::io::{BufWriter, Write};
 use std::path::PathBuf;
 
 const HELP: &str = "\
-Prints one line for each chat message, value of kv and document. Deleted data, properties, schemas and
+Prints one line for each item of the modules that can be exported. Deleted data, definitions and
 users are left out; 'ringwork backup' has them.
 
 Examples:
-  ringwork export --only bucket:photos > photos.jsonl
-  ringwork export --from /srv/backups/ringwork --only bucket:photos | ringwork import -";
+  ringwork export --only module:NAME > items.jsonl
+  ringwork export --from /srv/backups/ringwork --only module:NAME | ringwork import -";
 
 /// Arguments of `ringwork export`.
 #[derive(clap::Args)]
 #[command(after_help = HELP)]
 pub(crate) struct ExportArguments {
-    /// Export only module:NAME, user:NAME of chat, bucket:NAME, bucket:TYPE/NAME or index:NAME. May be repeated.
+    /// Export only module:NAME, or a part that a module offers. May be repeated.
     #[arg(long, value_name = "KIND:NAME")]
     only: Vec<String>,
     /// Read a directory of backups, not the cluster.

@@ -16,13 +16,11 @@ use std::io::{BufRead, BufReader, Read, Write};
 use std::path::{Path, PathBuf};
 
 const HELP: &str = "\
-Reads lines as 'ringwork export' prints them. Bucket types and indexes have to exist. It stops at the
-first line that is refused, and names it; some lines after that one may have been imported. A chat
-message keeps its id, so it is stored once, and stays deleted if it was; a line without an id is a
-new message.
+Reads lines as 'ringwork export' prints them. It stops at the first line that is refused, and names
+it; some lines after that one may have been imported.
 
 Example:
-  ringwork import photos.jsonl";
+  ringwork import items.jsonl";
 
 /// The lines that are read at a time, and their size.
 const GROUP_LINES_MAX: usize = 1024;

@@ -44,7 +44,7 @@ async function request(path, { method = "GET", body, accept = "application/json"
 }
 
 /**
- * The reason in an error of ours, of Solr's routes or of Riak's.
+ * The reason in an error: a field of its JSON, or else its text.
  * @param {string} text
  * @returns {string}
  */
@@ -179,6 +179,24 @@ function onSubmit(form, errors, action) {
     event.preventDefault();
     attempt(errors, action);
   });
+}
+
+/** Ends the requests of a view when it is left, or asked for something else. */
+let viewRequests = new AbortController();
+
+/** @returns {AbortSignal} */
+function beginRequests() {
+  viewRequests.abort();
+  viewRequests = new AbortController();
+  return viewRequests.signal;
+}
+
+/** What fills each view when it is shown. @type {Map<string, () => Promise<void>>} */
+const viewOpeners = new Map();
+
+/** @param {string} view @param {string} errors @param {() => Promise<unknown>} action */
+function onOpen(view, errors, action) {
+  viewOpeners.set(view, () => attempt(errors, action));
 }
 
 /** @param {number | null | undefined} count @returns {string} */

@@ -1,6 +1,6 @@
 // Chooses the view, logs in, and asks for the state of the cluster every second.
 
-const VIEWS = ["cluster", "changes", "chat", "objects", "search"];
+const VIEWS = [...find("nav").querySelectorAll("a")].map((link) => link.hash.slice(1));
 const REFRESH_EVERY_MS = 1000;
 const REFRESH_WITHIN_MS = 3000;
 
@@ -17,9 +17,7 @@ function showView() {
 
   beginRequests();
   if (shown === "login") field("login", "user").focus();
-  if (shown === "chat") attempt("#chat-error", openChat);
-  if (shown === "objects") attempt("#objects-error", browse);
-  if (shown === "search") attempt("#search-error", openSearch);
+  viewOpeners.get(shown)?.();
 }
 
 function askForLogin() {

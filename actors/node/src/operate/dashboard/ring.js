@@ -61,12 +61,15 @@ function showReplicas(replicas) {
   show("#replicas", make("ol", "", ...replicas.map(line)));
 }
 
+/** The script of such a module adds it. @type {Set<string>} */
+const servicesWithBuckets = new Set();
+
 async function probe() {
   const [service, key, bucket] = ["service", "key", "bucket"].map((name) => field("probe", name).value);
   const query = new URLSearchParams({ service, key });
-  const isKv = service === "kv";
-  /** @type {HTMLElement} */ (field("probe", "bucket").parentElement).hidden = !isKv;
-  if (isKv) {
+  const hasBuckets = servicesWithBuckets.has(service);
+  /** @type {HTMLElement} */ (field("probe", "bucket").parentElement).hidden = !hasBuckets;
+  if (hasBuckets) {
     const slash = bucket.indexOf("/");
     query.set("bucket", bucket.slice(slash + 1));
     if (slash > 0) query.set("type", bucket.slice(0, slash));
@@ -74,7 +77,7 @@ async function probe() {
 
   const number = ++probes;
   try {
-    const replicas = key && (bucket || !isKv) ? (await get(`/admin/ring/preflist?${query}`)).places : [];
+    const replicas = key && (bucket || !hasBuckets) ? (await get(`/admin/ring/preflist?${query}`)).places : [];
     if (number === probes) showReplicas(replicas);
   } catch (error) {
     if (number !== probes) return;

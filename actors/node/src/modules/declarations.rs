@@ -1,0 +1,39 @@
+//! What a module adds to the node's help and dashboard with [`declare!`](crate::declare).
+
+/// A view of the dashboard.
+pub struct DashboardView {
+    pub(crate) name: &'static str,
+    pub(crate) label: &'static str,
+    pub(crate) html: &'static str,
+    pub(crate) script: &'static str,
+}
+
+inventory::collect!(DashboardView);
+
+impl DashboardView {
+    /// `html` is a hidden element with the id `NAME-view`, and `label` the HTML of its link. `script` runs once.
+    pub const fn new(
+        name: &'static str,
+        label: &'static str,
+        html: &'static str,
+        script: &'static str,
+    ) -> Self {
+        Self { name, label, html, script }
+    }
+}
+
+/// A paragraph at the end of the help of one of the node's commands.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+pub struct CommandHelp {
+    pub(crate) command: &'static str,
+    pub(crate) text: &'static str,
+}
+
+inventory::collect!(CommandHelp);
+
+impl CommandHelp {
+    /// `command` is written as it is typed, such as `ring preflist`.
+    pub const fn new(command: &'static str, text: &'static str) -> Self {
+        Self { command, text }
+    }
+}
