@@ -6,9 +6,9 @@
 use ringwork::chat::{Chat, ChatCommand, ChatConfig, ChatItem, ChatReply, Content, MessageId, PageQuery};
 use ringwork::core::clock::hybrid::HybridTime;
 use ringwork::core::routing::quorum::Verdict;
-use ringwork::runtime::node::{Keep, Node, NodeOptions};
+use ringwork::runtime::node::{DataLocation, Node, NodeOptions};
 use ringwork::runtime::platform::spawner::Placement;
-use ringwork::runtime::request::{Answered, Service};
+use ringwork::runtime::request::{ReadResult, Service};
 use ringwork::server::trial_options;
 use std::error::Error;
 use std::io::Write;
@@ -24,7 +24,7 @@ const MESSAGES_AT_ONCE: usize = 256;
 fn main() -> Result<(), Box<dyn Error>> {
     actix_rt::System::new().block_on(async {
         let directory = tempfile::tempdir()?;
-        let keep = Keep::Directory { path: directory.path().to_owned(), cache_bytes: 64 << 20 };
+        let keep = DataLocation::Directory { path: directory.path().to_owned(), cache_bytes: 64 << 20 };
         let options = NodeOptions { keep, ..trial_options(Placement::Own(1)) };
         let node = Node::builder(options).service::<Chat>(ChatConfig::default()).start().await?;
         let chat = node.service::<Chat>().ok_or("chat is not hosted")?;
@@ -45,7 +45,7 @@ fn main() -> Result<(), Box<dyn Error>> {
                     backward: false,
                 };
                 match chat.key(user.as_bytes()).read(ChatCommand::Page(query)).await? {
-                    Ok(Answered { reply: ChatReply::Page(page), .. }) if page.items.len() == 100 => {}
+                    Ok(ReadResult { reply: ChatReply::Page(page), .. }) if page.items.len() == 100 => {}
                     other => return Err(format!("no full page: {other:?}").into()),
                 }
                 times.push(clock.moment() - begun);

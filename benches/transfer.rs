@@ -9,7 +9,7 @@ use ringwork::core::clock::hybrid::HybridTime;
 use ringwork::core::ring::RingSize;
 use ringwork::core::routing::quorum::{Count, QuorumDefaults, Verdict};
 use ringwork::runtime::context::administration::{Administration, Change};
-use ringwork::runtime::node::{ClusterOptions, Keep, Node, NodeOptions};
+use ringwork::runtime::node::{ClusterOptions, DataLocation, Node, NodeOptions};
 use ringwork::runtime::platform::spawner::Placement;
 use ringwork::server::trial_options;
 use std::error::Error;
@@ -51,7 +51,7 @@ async fn node(
     let listen: SocketAddr = listen.parse()?;
     let options = NodeOptions {
         name: name.to_owned(),
-        keep: Keep::Directory { path: directory.to_owned(), cache_bytes: 64 << 20 },
+        keep: DataLocation::Directory { path: directory.to_owned(), cache_bytes: 64 << 20 },
         ring_size: RingSize::try_from(8)?,
         cluster: Some(ClusterOptions { listen, advertise: None, seeds, location: None }),
         quorum: QuorumDefaults { n_val: 1, r: Count::One, w: Count::One },

@@ -12,7 +12,7 @@ use ringwork::core::module::keyspace::{Keyspace, KeyspaceHost};
 use ringwork::core::module::store::memory::MemoryStore;
 use ringwork::core::module::store::{KeyspaceId, Store};
 use ringwork::core::module::vnode::Vnode;
-use ringwork::core::repair::keeping::Keeper;
+use ringwork::core::repair::hash_trees::HashTrees;
 use ringwork::core::ring::{KeyHash, RingSize};
 use std::error::Error;
 use std::io::Write;
@@ -31,7 +31,7 @@ const TEXT_BYTES: usize = 100;
 struct Hosted {
     vnode: Chat,
     host: KeyspaceHost,
-    keeper: Keeper,
+    keeper: HashTrees,
 }
 
 fn main() -> Result<(), Box<dyn Error>> {
@@ -58,7 +58,7 @@ fn run(size: RingSize, trees: bool) -> Result<Duration, Box<dyn Error>> {
             host.listen(groups);
         }
         let vnode = Chat::init(partition, &ChatConfig::default(), keyspace)?;
-        hosted.push(Hosted { vnode, host, keeper: Keeper::empty(groups) });
+        hosted.push(Hosted { vnode, host, keeper: HashTrees::empty(groups) });
     }
     let users: Vec<(String, Partition)> = (0..USERS)
         .map(|number| format!("user-{number}"))

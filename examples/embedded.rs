@@ -43,7 +43,7 @@ impl Command<Counting> for Visit {
 
     fn run(self, items: &mut SavedItems<Counting>) -> Result<u64, ItemsError> {
         let mut visits = items.load(())?;
-        visits.count.add(items.actor(), 1);
+        visits.count.add(items.replica_id(), 1);
         Ok(items.save(visits)?.count.total())
     }
 }

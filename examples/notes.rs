@@ -46,7 +46,7 @@ impl Command<Notes> for Write {
     fn run(self, items: &mut SavedItems<Notes>) -> Result<u64, ItemsError> {
         let mut note = items.load(self.name)?;
         items.set(&mut note.text, self.text);
-        note.edits.add(items.actor(), 1);
+        note.edits.add(items.replica_id(), 1);
         if let Some(keep_ms) = self.keep_ms {
             note.until_ms.raise(items.now_ms().saturating_add(keep_ms));
         }

@@ -105,7 +105,7 @@ fn routes(app: &mut web::ServiceConfig) {
 }
 
 fn main() -> std::process::ExitCode {
-    ringwork::program::run(Modules::default().with::<Presence>((), routes))
+    ringwork::program::run(Modules::default().vnode::<Presence>((), routes))
 }
 
 #[test]

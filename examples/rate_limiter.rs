@@ -41,7 +41,7 @@ impl Command<RateLimiter> for Take {
         if used.requests.total() >= self.per_minute {
             return Ok(false);
         }
-        used.requests.add(items.actor(), 1);
+        used.requests.add(items.replica_id(), 1);
         used.until_ms.raise((minute + 1) * MINUTE_MS);
         items.save(used)?;
         Ok(true)

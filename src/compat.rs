@@ -18,7 +18,7 @@ pub(crate) mod services {
             settings.search.enabled.then(|| search::module(settings)),
             settings.kv.enabled.then(|| kv::module(settings)),
         ];
-        enabled.into_iter().flatten().fold(Modules::default(), Modules::and)
+        enabled.into_iter().flatten().fold(Modules::default(), Modules::add)
     }
 
     /// The commands of these modules.
@@ -75,7 +75,7 @@ pub mod start {
 
     /// Runs a node with the built-in modules and `modules` until it is asked to stop.
     pub async fn run(arguments: &StartArguments, modules: Modules) -> Result<(), CliError> {
-        ringwork_node::start::run(arguments, crate::services::all().join(modules)).await
+        ringwork_node::start::run(arguments, crate::services::all().extend(modules)).await
     }
 }
 
@@ -96,6 +96,7 @@ pub mod cli {
 
 /// The HTTP interface of a node that runs inside another program.
 pub mod http {
+    #[allow(deprecated)]
     pub use crate::front::{AnswerBudget, AppState, Door, Problem, admit};
     pub use crate::services::kv::riak;
 
@@ -104,6 +105,6 @@ pub mod http {
         config
             .configure(crate::services::chat::routes)
             .configure(crate::operate::routes)
-            .default_service(actix_web::web::to(crate::front::nowhere));
+            .default_service(actix_web::web::to(crate::front::not_found));
     }
 }

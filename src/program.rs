@@ -27,7 +27,7 @@ pub fn ringwork() -> ExitCode {
 /// The `main` of a program that is a node with chat, kv, search and `modules`. Without a command it starts, with the
 /// flags of `ringwork start`. It has all commands of `ringwork`: `dev` runs a cluster of it on this machine.
 pub fn run(modules: Modules) -> ExitCode {
-    program::run(built_in().join(modules))
+    program::run(built_in().extend(modules))
 }
 
 fn command_line() -> clap::Command {

@@ -1,8 +1,9 @@
 //! Runs a node with chat, kv and search inside another program.
 
-#[doc(hidden)]
-pub use ringwork_node::server::look_around;
 pub use ringwork_node::server::{ServeError, Served, trial_options};
+#[doc(hidden)]
+#[allow(deprecated)]
+pub use ringwork_node::server::{look_around, wait_for_members};
 
 use crate::services;
 use crate::settings::Settings;
@@ -31,7 +32,7 @@ pub async fn serve_program(
     run_time: Vec<RunTimeSetting>,
     modules: Modules,
 ) -> Result<Served, ServeError> {
-    server::serve_program(&settings.into(), rebuild, run_time, services::all().join(modules)).await
+    server::serve_program(&settings.into(), rebuild, run_time, services::all().extend(modules)).await
 }
 
 /// Like [`serve`], with a store supplied by the caller.

@@ -33,7 +33,7 @@ pub mod search {
 /// chat, search and kv.
 pub(crate) fn all() -> Modules {
     // search comes before kv, which reports the search routes as unavailable.
-    chat::register().join(search::register()).join(kv::register()).built_in(switched_off)
+    chat::register().extend(search::register()).extend(kv::register()).built_in(switched_off)
 }
 
 /// Lets the paths of modules that are switched off say so, unless another module takes them.

@@ -9,7 +9,7 @@ use ringwork::runtime::node::{ClusterOptions, Node, NodeOptions};
 use ringwork::runtime::platform::randomness::Randomness;
 use ringwork::runtime::platform::spawner::Placement;
 use ringwork::runtime::platform::time::{Clock, Moment, TimeSource};
-use ringwork::server::{look_around, trial_options};
+use ringwork::server::{trial_options, wait_for_members};
 use std::collections::{BTreeMap, VecDeque};
 use std::error::Error;
 use std::io;
@@ -136,7 +136,7 @@ pub async fn cluster_of(nodes: u8) -> Result<Vec<Node>, Box<dyn Error>> {
     let formed = form(&*first, usize::from(nodes));
     tokio::time::timeout(FORMED_WITHIN, formed).await.map_err(|_| "the cluster does not settle")??;
     for node in &started {
-        look_around(node).await;
+        wait_for_members(node).await;
     }
     Ok(started)
 }

@@ -8,7 +8,7 @@ use ringwork::core::module::fingerprint::GroupOf;
 use ringwork::core::module::keyspace::{Keyspace, KeyspaceHost, Sequence};
 use ringwork::core::module::store::{KeyspaceId, Store, Write};
 use ringwork::core::module::vnode::Vnode;
-use ringwork::core::repair::keeping::Keeper;
+use ringwork::core::repair::hash_trees::HashTrees;
 use ringwork::core::ring::RingSize;
 use std::error::Error;
 use std::sync::Arc;
@@ -20,7 +20,7 @@ pub struct Hosted {
     store: Arc<dyn Store>,
     vnode: Chat,
     host: KeyspaceHost,
-    keeper: Keeper,
+    keeper: HashTrees,
     writes: Vec<Write>,
     sequence: Sequence,
 }
@@ -35,7 +35,7 @@ impl Hosted {
         let groups = GroupOf::new(ClusterId([7; 16]), "chat", size, PARTITION);
         host.listen(groups);
         let vnode = Chat::init(PARTITION, &ChatConfig::default(), keyspace)?;
-        let (keeper, sequence) = (Keeper::empty(groups), Sequence(0));
+        let (keeper, sequence) = (HashTrees::empty(groups), Sequence(0));
         Ok(Self { store, vnode, host, keeper, writes: Vec::new(), sequence })
     }
 

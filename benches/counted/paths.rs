@@ -22,7 +22,7 @@ use ringwork::core::wire::frame::{FrameDecoder, FrameHeader, FrameKind, encode_i
 use ringwork::front::admit;
 use ringwork::kv::{Conflicts, Content as Value, Kv, KvStore, Object, ObjectName, PutRequest, Request};
 use ringwork::runtime::node::Node;
-use ringwork::runtime::request::Answered;
+use ringwork::runtime::request::ReadResult;
 use ringwork::runtime::storage::engine::disk::{DiskOptions, DiskStore};
 use ringwork::server::app_state;
 use ringwork::settings::Settings;
@@ -277,7 +277,7 @@ fn get(operations: u64) -> Outcome {
         let user = user(number);
         let query = PageQuery { user: user.clone(), after: None, before: None, limit: PAGE, backward: true };
         match chat.key(user.as_bytes()).read(ChatCommand::Page(query)).await? {
-            Ok(Answered { reply: ChatReply::Page(page), .. }) if page.items.len() == usize::from(PAGE) => {
+            Ok(ReadResult { reply: ChatReply::Page(page), .. }) if page.items.len() == usize::from(PAGE) => {
                 Ok(())
             }
             other => Err(format!("no full page: {other:?}").into()),

@@ -12,7 +12,7 @@ use ringwork::core::routing::quorum::Verdict;
 use ringwork::modules::ActorFactory;
 use ringwork::node::{Node, NodeOptions, Placement};
 use ringwork::prelude::*;
-use ringwork::runtime::node::{ClusterOptions, Keep};
+use ringwork::runtime::node::{ClusterOptions, DataLocation};
 use ringwork::runtime::platform::time::Clock;
 use ringwork::runtime::storage::Durability;
 use serde::{Deserialize, Serialize};
@@ -142,7 +142,7 @@ async fn start(directory: &Path, (host, number): (u8, u8), seen: &Arc<Seen>) -> 
     let seeds = (number > 1).then(|| address(1).to_string()).into_iter().collect();
     let options = NodeOptions {
         name: format!("n{number}"),
-        keep: Keep::Directory {
+        keep: DataLocation::Directory {
             path: directory.join(format!("actors-{host}-{number}")),
             cache_bytes: 64 << 20,
         },

@@ -83,13 +83,13 @@ pub fn fill(programs: &Programs, host: u8, directory: &Path, items: u64) -> Outc
 
 /// The rows that one user's messages produce in a vnode.
 fn rows_of(name: &str, user: u64) -> Outcome<Vec<Write>> {
-    let nowhere = MemoryStore::without_crashes();
+    let not_found = MemoryStore::without_crashes();
     let id = KeyspaceId::Vnode {
         service: Chat::SERVICE.to_owned(),
         partition: Partition(0),
         generation: Generation(0),
     };
-    let (keyspace, host) = Keyspace::new(nowhere.open(&id)?);
+    let (keyspace, host) = Keyspace::new(not_found.open(&id)?);
     let mut vnode = Chat::init(Partition(0), &ChatConfig::default(), keyspace)?;
     for number in 0..MESSAGES_PER_USER {
         let serial = user * MESSAGES_PER_USER + number;

@@ -15,7 +15,7 @@ fn modules() -> Modules {
     let echo = async |payload: web::Payload| {
         HttpResponse::SwitchingProtocols().upgrade("websocket").streaming(payload)
     };
-    Modules::default().and(Module::of_items::<Health>().routes(move |app| {
+    Modules::default().add(Module::of_items::<Health>().routes(move |app| {
         app.route("/health/socket", web::get().to(echo));
         app.route("/health/{user}", web::get().to(async || "private"));
     }))

@@ -1,6 +1,6 @@
 //! Messages, requests, replies, deadlines, bounds.
 
-use crate::stand::{
+use crate::fixtures::{
     DROP, ECHO, Event, KEEP, OF_A_LATER_RELEASE, PANIC, Stranger, eventually, id, meet, on_each_placement,
     quick, run, start,
 };

@@ -1,6 +1,6 @@
 //! How connections end and are re-established.
 
-use crate::stand::{
+use crate::fixtures::{
     ECHO, Event, KEEP, Stranger, eventually, id, meet, on_each_placement, quick, run, start, start_at,
 };
 use ringwork_core::wire::frame::{FrameHeader, FrameKind};
@@ -91,7 +91,7 @@ fn a_node_that_comes_back_on_its_port_is_connected_again() {
 }
 
 /// Starts a node that lists n1 as its peer, and connects a raw socket as n1 on the control channel.
-async fn with_stranger(placement: Placement, limits: NetworkLimits) -> (crate::stand::Node, Stranger) {
+async fn with_stranger(placement: Placement, limits: NetworkLimits) -> (crate::fixtures::Node, Stranger) {
     let b = start(2, placement, limits);
     let unreachable = PeerSpec { node: id(1), name: "n1".into(), address: "127.0.0.1:1".into() };
     b.network.set_peers(vec![unreachable]);
@@ -102,7 +102,7 @@ async fn with_stranger(placement: Placement, limits: NetworkLimits) -> (crate::s
     (b, stranger)
 }
 
-fn lost(node: &crate::stand::Node) -> Vec<(String, bool)> {
+fn lost(node: &crate::fixtures::Node) -> Vec<(String, bool)> {
     let lost = |event: &Event| match event {
         Event::Lost(_, _, why, reset) => Some((why.clone(), *reset)),
         _ => None,

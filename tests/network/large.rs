@@ -1,7 +1,7 @@
 //! Multi-part messages arrive intact, do not block other messages, and are abandoned at their deadline. A peer that
 //! sends inconsistent parts is disconnected. A peer without support for parts gets single frames only.
 
-use crate::stand::{
+use crate::fixtures::{
     ECHO, Event, KEEP, Node, Stranger, eventually, id, meet, on_each_placement, quick, run, start,
 };
 use ringwork_core::limits::{FRAME_BYTES_MAX, MESSAGE_BYTES_MAX, PART_BYTES, PARTED_MESSAGES_MAX};

@@ -5,7 +5,7 @@
 
 mod calls;
 mod ends;
+mod fixtures;
 mod large;
 mod secured;
-mod stand;
 mod strangers;

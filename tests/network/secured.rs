@@ -1,7 +1,7 @@
 //! Encrypted connections: which peers are accepted, which reasons refused peers get, and the switch from unencrypted
 //! connections without a lost request.
 
-use crate::stand::{
+use crate::fixtures::{
     ECHO, Event, KEEP, Node, Stranger, eventually, id, meet, on_each_placement, quick, run, start, start_over,
 };
 use ringwork_core::wire::frame::FrameKind;

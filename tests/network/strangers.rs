@@ -1,7 +1,7 @@
 //! Connections from non-members: other clusters, garbage, HTTP, silent peers and oversized frames are refused, and
 //! guests are served.
 
-use crate::stand::{
+use crate::fixtures::{
     DROP, ECHO, Event, Node, Stranger, eventually, id, meet, on_each_placement, quick, run, start,
 };
 use bytes::Bytes;

@@ -1,7 +1,5 @@
 //! A short, deterministic run of the targets in `fuzz/`. Inputs are made by slicing, joining and mutating samples.
 
-#![allow(clippy::unwrap_used, clippy::expect_used)] // a panic fails the target
-
 #[path = "../../fuzz/targets.rs"]
 mod targets;
 

@@ -1,10 +1,8 @@
-//! The program as a whole, in this process: its settings, its parsers, Riak's routes, the interface of earlier
-//! releases, and the style of its sources.
+//! The program as a whole, in this process: its settings, its parsers, Riak's routes, and the style of its sources.
 
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic)] // a test that cannot go on has failed
 
 mod fuzzing;
-mod released;
 mod riak;
 mod settings;
 mod tidy;

@@ -1,8 +1,6 @@
 //! Tests valid and invalid settings from files, environment variables and flags. Uses only the public interface and
 //! does not depend on how the layers are read.
 
-#![expect(clippy::expect_used, reason = "helpers of tests, which may fail like tests")]
-
 use proptest::prelude::*;
 use ringwork::settings::{
     Durability, Engine, Kind, LogFormat, Origin, Override, Problem, QuorumSetting, RetentionAge, Settings,

@@ -187,6 +187,7 @@ fn the_guide_for_modules_shows_the_code_of_the_examples() {
         "examples/job_queue.rs",
         "examples/memory_chat.rs",
         "examples/auction.rs",
+        "examples/presence.rs",
         "tests/process/two_releases.rs",
     ];
     let code: Vec<String> =
@@ -197,6 +198,8 @@ fn the_guide_for_modules_shows_the_code_of_the_examples() {
         "docs/items.md",
         "docs/actors.md",
         "docs/timers.md",
+        "docs/tutorial.md",
+        "docs/vnodes.md",
         "docs/module-tests.md",
     ];
     let guide = pages.map(|page| fs::read_to_string(root().join(page)).unwrap()).concat();
@@ -337,7 +340,7 @@ fn old_paths_are_not_used() {
     let old = ["ringwork::http", "ringwork::cli", "crate::http", "crate::cli::", "services::registration"];
     let mut wrong = Vec::new();
     for (path, text) in files("rs").into_iter().chain(files("md")) {
-        let may = ["tests/released", "tests/program/released.rs", "tests/program/tidy.rs", "CHANGELOG.md"];
+        let may = ["tests/released", "tests/released.rs", "tests/program/tidy.rs", "CHANGELOG.md"];
         for name in
             old.iter().filter(|name| text.contains(**name) && !may.iter().any(|may| path.starts_with(may)))
         {

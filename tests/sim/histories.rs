@@ -21,7 +21,7 @@ use ringwork_runtime::request::Service as Calls;
 use ringwork_search::items::{Documents, Put, Update};
 use ringwork_sim::history::{Operation, Outcome, Seen};
 use ringwork_sim::order::contention;
-use ringwork_sim::service::{Face, Later, Service};
+use ringwork_sim::service::{Later, Service, ServiceClient};
 use ringwork_sim::world::Report;
 use ringwork_sim::{Ended, Observed, Operations, order};
 use serde::{Deserialize, Serialize};
@@ -83,7 +83,7 @@ fn counts(key: &str) -> bool {
     key.ends_with(['0', '3', '6'])
 }
 
-type StartedFace = Shared<Later<Rc<dyn Face>>>;
+type StartedFace = Shared<Later<Rc<dyn ServiceClient>>>;
 
 /// Chat, through its routes.
 #[derive(Default)]
@@ -328,7 +328,7 @@ impl<const COUNTS: bool> Command<EveryField> for Write<COUNTS> {
             sample.first = Once(self.0);
         }
         if COUNTS {
-            sample.edits.add(items.actor(), 1);
+            sample.edits.add(items.replica_id(), 1);
             let older: Vec<u64> = sample.newest.iter().copied().collect();
             older.iter().for_each(|number| _ = sample.newest.remove(number));
             sample.newest.insert(self.0, items.dot());

@@ -22,7 +22,7 @@ use ringwork_node::front::AppState;
 use ringwork_node::front::input::{self, Query};
 use ringwork_node::front::problem::Problem;
 use ringwork_runtime::platform::time::Moment;
-use ringwork_runtime::request::{Answered, Service, Written};
+use ringwork_runtime::request::{ReadResult, Service, WriteResult};
 use serde::{Deserialize, Serialize};
 use std::str::FromStr;
 use std::sync::Arc;
@@ -127,7 +127,7 @@ fn content_of(state: &AppState, body: SendBody) -> Result<Content, Problem> {
 /// A message that enough replicas have confirmed.
 struct Stored {
     id: MessageId,
-    written: Written<ChatReply>,
+    written: WriteResult<ChatReply>,
 }
 
 async fn send_one(
@@ -196,7 +196,7 @@ fn reused_key(id: MessageId) -> Problem {
     Problem::conflict("idempotency-key-reused", detail).with("id", id.to_string())
 }
 
-fn stored(id: MessageId, written: Written<ChatReply>) -> Result<Stored, Problem> {
+fn stored(id: MessageId, written: WriteResult<ChatReply>) -> Result<Stored, Problem> {
     match (&written.verdict, written.declined) {
         (Verdict::Done, _) => Ok(Stored { id, written }),
         (Verdict::Declined, Some(Merged::Absorbed)) => {
@@ -255,7 +255,7 @@ async fn merge(
     user: &str,
     item: ChatItem,
     bounds: Bounds,
-) -> Result<Written<ChatReply>, Problem> {
+) -> Result<WriteResult<ChatReply>, Problem> {
     Ok(chat(state)?.key(user.as_bytes()).quorum(bounds.quorum).within(bounds.left(state)).merge(item).await?)
 }
 
@@ -274,7 +274,7 @@ pub(super) async fn read_page(state: &AppState, query: PageQuery, bounds: Bounds
     let user = query.user.clone();
     let key = chat(state)?.key(user.as_bytes()).quorum(bounds.quorum).within(bounds.left(state));
     match key.read(ChatCommand::Page(query)).await? {
-        Ok(Answered { reply: ChatReply::Page(page), degraded }) => Ok(Page { page, degraded }),
+        Ok(ReadResult { reply: ChatReply::Page(page), degraded }) => Ok(Page { page, degraded }),
         Ok(_) => Err(Problem::unknown("the replicas sent an unexpected reply")),
         Err(failure) => Err(failure.into()),
     }
@@ -473,7 +473,7 @@ async fn aliased(
         .read(command)
         .await?
     {
-        Ok(Answered { reply: ChatReply::Aliased(item), .. }) => Ok(item),
+        Ok(ReadResult { reply: ChatReply::Aliased(item), .. }) => Ok(item),
         Ok(_) => Ok(None),
         Err(failure) => Err(failure.into()),
     }

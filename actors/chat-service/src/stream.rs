@@ -13,7 +13,7 @@ use ringwork_core::routing::quorum::{QuorumOptions, Refusal};
 use ringwork_node::front::AppState;
 use ringwork_node::front::event_stream::put_off;
 use ringwork_node::front::problem::Problem;
-use ringwork_runtime::partition::watch::{Heard, Watch};
+use ringwork_runtime::partition::watch::{Watch, WatchEvent};
 use std::collections::{BTreeSet, VecDeque};
 use std::convert::Infallible;
 use std::time::Duration;
@@ -121,12 +121,12 @@ impl Stream {
             }
             tokio::select! {
                 heard = self.watch.next() => match heard {
-                    Heard::Item(item) => {
+                    WatchEvent::Item(item) => {
                         let id = item.id();
                         self.heard_from = Some(self.heard_from.map_or(id, |smallest| smallest.min(id)));
                         self.ready.push_back(item.into());
                     }
-                    Heard::Lagged => self.reading = Some(self.look_back()),
+                    WatchEvent::Lagged => self.reading = Some(self.look_back()),
                 },
                 _ = self.closing.changed() => return None,
                 // The live feed covers only local vnodes, so a node without a replica must poll.

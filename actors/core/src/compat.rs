@@ -6,7 +6,7 @@ use crate::cluster::membership::{ClusterState, Ownership};
 use crate::handoff::{GenerationId, Outbound};
 use crate::ids::{NodeId, Partition};
 use crate::repair::exchange::Ending;
-use crate::repair::root_comparison::Sight;
+use crate::repair::root_comparison::RootMatch;
 use crate::repair::schedule::{Pair, RootComparison, Schedule};
 use crate::routing::preflist::{PreflistEntry, RingView, Role};
 use crate::routing::quorum::{ReadQuorum, ReadStep};
@@ -119,7 +119,7 @@ impl Schedule {
         &mut self,
         now_ms: u64,
         root_comparison: &RootComparison,
-        sights: Option<&[Sight]>,
+        sights: Option<&[RootMatch]>,
     ) -> Vec<(Pair, Ending)> {
         self.root_comparison_ended(now_ms, root_comparison, sights)
     }

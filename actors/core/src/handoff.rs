@@ -33,11 +33,17 @@ pub use message::{
 };
 pub use progress::{Amount, Progress};
 pub use receiving::{
-    Inbound, Into, Judgement, Outgoing, Receiving, ReceivingEffect, ReceivingEvent, Situation,
+    Inbound, MergeTarget, OfferContext, OfferDecision, Outgoing, Receiving, ReceivingEffect, ReceivingEvent,
 };
 pub use repair::{RepairAnswer, Repairs};
-pub use schedule::{Schedule, Surroundings};
+pub use schedule::{Schedule, ScheduleInput};
 pub use sending::{Outbound, Outcome, Sending, SendingEffect, SendingEvent, SendingPlan};
+#[doc(hidden)]
+#[allow(deprecated)]
+pub use {
+    receiving::{Into, Judgement, Situation},
+    schedule::Surroundings,
+};
 
 #[cfg(test)]
 mod tests;

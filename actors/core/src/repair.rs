@@ -12,7 +12,7 @@
 //! histories.
 
 pub mod exchange;
-pub mod keeping;
+pub mod hash_trees;
 pub mod listing;
 pub mod root_comparison;
 pub mod schedule;
@@ -25,4 +25,10 @@ pub(crate) fn scatter(bits: u64) -> u64 {
     let z = (bits ^ (bits >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     let z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
     z ^ (z >> 31)
+}
+
+#[doc(hidden)]
+#[deprecated(note = "use hash_trees")]
+pub mod keeping {
+    pub use super::hash_trees::*;
 }

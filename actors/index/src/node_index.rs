@@ -2,7 +2,7 @@
 //! caller's notes are stored, which say up to where it has read the vnodes.
 
 use crate::columns::Columns;
-use crate::known::KnownIds;
+use crate::id_filter::KnownIds;
 use crate::layout;
 use crate::search::Reading;
 use crate::slots::{Assigned, Slots};

@@ -14,6 +14,8 @@ pub mod search;
 mod service;
 pub mod settings;
 pub mod store;
+#[cfg(test)]
+mod tests;
 
 #[doc(hidden)]
 pub use protobuf::read_request as read_protobuf;

@@ -1,4 +1,4 @@
-//! What kv needs of a search module: for Riak's protocol buffers, the inputs of MapReduce, and buckets of Riak Search 1.
+//! What kv needs of a search module for Riak's protocol buffers, the inputs of MapReduce, and buckets of Riak Search 1.
 //! A program that has one declares a [`SearchProvider`].
 
 use actix_web::web;

@@ -50,7 +50,7 @@ use ringwork_core::ids::{ActorId, Dot, NodeId};
 use ringwork_core::mutant::{Mutant, planted};
 use ringwork_core::routing::quorum::{ImpossibleQuorum, QuorumOptions, Refusal, Verdict};
 use ringwork_runtime::platform::time::Moment;
-use ringwork_runtime::request::{Answered, Objections, ReadFailure, Runner, Service, Written};
+use ringwork_runtime::request::{Objections, ReadFailure, ReadResult, Runner, Service, WriteResult};
 use statistics::Statistics;
 use std::sync::Arc;
 use std::time::Duration;
@@ -310,7 +310,7 @@ impl KvStore {
         command: KvCommand,
         options: QuorumOptions,
         ends: Moment,
-    ) -> Result<Answered<KvReply>, KvFailure> {
+    ) -> Result<ReadResult<KvReply>, KvFailure> {
         self.check_name(name)?;
         let key = self.calls.key(name.bytes()).quorum(options).within(self.left(ends));
         Ok(key.read(command).await??)
@@ -322,7 +322,7 @@ impl KvStore {
         options: QuorumOptions,
         ends: Moment,
     ) -> Result<(Object, bool), KvFailure> {
-        let Answered { reply, degraded } =
+        let ReadResult { reply, degraded } =
             self.read(name, KvCommand::Get(name.clone()), options, ends).await?;
         match reply {
             KvReply::Object(item) => Ok((item.map(|item| item.object).unwrap_or_default(), degraded)),
@@ -369,10 +369,10 @@ impl KvStore {
 
     /// Reads the metadata of an object's values, without the values.
     pub async fn head(&self, request: &Request<'_>) -> Result<Outlined, KvFailure> {
-        self.look(request, request.quorums.read(request.props)?, self.ends(request.within)).await
+        self.read_outline(request, request.quorums.read(request.props)?, self.ends(request.within)).await
     }
 
-    async fn look(
+    async fn read_outline(
         &self,
         request: &Request<'_>,
         quorums: ReadQuorums,
@@ -392,7 +392,7 @@ impl KvStore {
         options: QuorumOptions,
         ends: Moment,
     ) -> Result<Outlined, KvFailure> {
-        let Answered { reply, degraded } =
+        let ReadResult { reply, degraded } =
             self.read(name, KvCommand::Head(name.clone()), options, ends).await?;
         match reply {
             KvReply::Outline(outline) => Ok(Outlined { outline: outline.unwrap_or_default(), degraded }),
@@ -606,7 +606,7 @@ impl KvStore {
         {
             return Ok(Deleted::Done { alone: false });
         }
-        let Outlined { outline, degraded } = self.look(request, read, ends).await?;
+        let Outlined { outline, degraded } = self.read_outline(request, read, ends).await?;
         let hides_older = matches!(request.props.conflicts(), Conflicts::Latest | Conflicts::Overwrite);
         if degraded && (outline.is_dead() || seen.is_none()) && (!hides_older || conditions.any()) {
             return Err(uncertain());
@@ -661,8 +661,8 @@ impl Outcome {
     }
 }
 
-fn outcome(written: Written<KvReply>) -> Result<Outcome, KvFailure> {
-    let Written { verdict, reply, acks, nodes, alone, .. } = written;
+fn outcome(written: WriteResult<KvReply>) -> Result<Outcome, KvFailure> {
+    let WriteResult { verdict, reply, acks, nodes, alone, .. } = written;
     let reply = match reply {
         Some(KvReply::Put(reply)) => Some(reply),
         Some(_) => return Err(unexpected_reply()),

@@ -314,7 +314,7 @@ pub fn reset_bucket(
 mod tests {
     use super::*;
     use ringwork_core::clock::hybrid::HybridTime;
-    use ringwork_core::cluster::metadata::Said;
+    use ringwork_core::cluster::metadata::StatementBody;
     use ringwork_core::ids::{Boot, ClusterId};
     use serde_json::json;
 
@@ -336,7 +336,8 @@ mod tests {
     /// Reports that the only node has all entries, which makes them ready.
     fn everybody_has_it(metadata: &mut Metadata) {
         let node = NodeId([1; 16]);
-        let said = Said { having: metadata.having(), seen: metadata.stamp(), ..Said::default() };
+        let said =
+            StatementBody { having: metadata.having(), seen: metadata.stamp(), ..StatementBody::default() };
         metadata.state(node, Boot(1), &said).unwrap();
         assert!(metadata.note_ready(&[node]));
     }

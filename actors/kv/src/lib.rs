@@ -52,7 +52,10 @@ pub use keys::{KvList, KvRow};
 pub use kv::{DeleteMode, Kv, KvConfig, KvError};
 pub use limits::KvInputError;
 pub use name::{DEFAULT_TYPE, ObjectName};
-pub use object::{Conflicts, Dvvs, KvItem, Object, Outline, Said, Sibling};
+#[doc(hidden)]
+#[allow(deprecated)]
+pub use object::Said;
+pub use object::{Conflicts, Dvvs, KvItem, Object, Outline, Sibling, ValueHeader};
 pub use operation::{Operation, OperationKey};
 pub use props::{BucketProps, Datatype, PutRules, SyncOnWrite};
 pub use request::{Quorums, ReadQuorums};

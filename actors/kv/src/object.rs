@@ -318,23 +318,23 @@ impl Object {
 /// A value, or its properties, in the set of an object.
 trait Valued {
     /// The properties of the value.
-    fn said(&self) -> Said;
+    fn said(&self) -> ValueHeader;
 }
 
 impl Valued for Content {
-    fn said(&self) -> Said {
-        Said { modified: self.modified, deleted: self.deleted }
+    fn said(&self) -> ValueHeader {
+        ValueHeader { modified: self.modified, deleted: self.deleted }
     }
 }
 
-impl Valued for Said {
-    fn said(&self) -> Said {
+impl Valued for ValueHeader {
+    fn said(&self) -> ValueHeader {
         *self
     }
 }
 
 /// The value that counts if a bucket shows only one; `None` if it shows all, or if there are none.
-fn that_counts<T: Valued>(values: &Dvvs<T>, conflicts: Conflicts) -> Option<(Dot, Said)> {
+fn that_counts<T: Valued>(values: &Dvvs<T>, conflicts: Conflicts) -> Option<(Dot, ValueHeader)> {
     let said = values.dotted().map(|(dot, value)| (dot, value.said()));
     match conflicts {
         Conflicts::Siblings => None,
@@ -403,17 +403,21 @@ fn is_dead_in<T: Valued>(values: &Dvvs<T>, latest: HybridTime, conflicts: Confli
 
 /// The properties of a value that are known without the value.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct Said {
+pub struct ValueHeader {
     /// See [`Content::modified`].
     pub modified: HybridTime,
     /// See [`Content::deleted`].
     pub deleted: bool,
 }
 
+#[doc(hidden)]
+#[deprecated(note = "use ValueHeader")]
+pub type Said = ValueHeader;
+
 /// An object without its values, which is its clock. A delete reads this first.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Outline {
-    values: Dvvs<Said>,
+    values: Dvvs<ValueHeader>,
     latest: HybridTime,
 }
 

@@ -27,7 +27,10 @@ pub mod session;
 pub(crate) mod traffic;
 mod unread;
 
-pub use admission::{Door, Http2Routes, admit};
+#[doc(hidden)]
+#[allow(deprecated)]
+pub use admission::Door;
+pub use admission::{Http2Routes, InFlightLimit, admit};
 pub use budget::AnswerBudget;
 pub use connection::read_requests_in_pieces;
 #[doc(hidden)]
@@ -58,7 +61,7 @@ pub struct AppState {
     /// The state of the node's services.
     pub census: Box<dyn Fn() -> Vec<ServiceCensus> + Send + Sync>,
     /// Requests being handled.
-    pub door: Arc<Door>,
+    pub door: Arc<InFlightLimit>,
     /// The memory budget for large responses.
     pub answers: Arc<AnswerBudget>,
     /// Set once every worker thread has started.
@@ -133,7 +136,7 @@ pub fn only_post(path: &str, route: actix_web::Route) -> actix_web::Resource {
 }
 
 /// Handles requests that match no route.
-pub async fn nowhere(request: HttpRequest) -> HttpResponse {
+pub async fn not_found(request: HttpRequest) -> HttpResponse {
     let is_below = |start: &str| {
         request.path().strip_prefix(start).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
     };
@@ -143,6 +146,12 @@ pub async fn nowhere(request: HttpRequest) -> HttpResponse {
         Some((_, module)) => Problem::switched_off(module).response(),
         None => Problem::no_route(request.method().as_str(), request.path()).response(),
     }
+}
+
+#[doc(hidden)]
+#[deprecated(note = "use not_found")]
+pub async fn nowhere(request: HttpRequest) -> HttpResponse {
+    not_found(request).await
 }
 
 /// The starts of paths whose modules are switched off, each with its module. Clients of kv would take a 404 for "no

@@ -120,8 +120,14 @@ impl Module {
 
     /// As [`Self::new`], for a module that many clusters do not use.
     #[doc(hidden)]
-    pub fn rare<V: Vnode>(config: V::Config) -> Self {
+    pub fn lazy<V: Vnode>(config: V::Config) -> Self {
         Self { host: Box::new(|builder| builder.rare_service::<V>(config)), rest: Rest::default() }
+    }
+
+    #[doc(hidden)]
+    #[deprecated(note = "use lazy")]
+    pub fn rare<V: Vnode>(config: V::Config) -> Self {
+        Self::lazy::<V>(config)
     }
 
     /// Hosts a module of items.
@@ -250,12 +256,22 @@ pub(crate) struct Hosted(Vec<Rest>);
 
 impl Modules {
     /// Hosts module `V` with its settings, and adds `routes`. Their handlers call it through `web::Data<Service<V>>`.
+    pub fn vnode<V: Vnode>(
+        self,
+        config: V::Config,
+        routes: impl Fn(&mut web::ServiceConfig) + Send + Sync + 'static,
+    ) -> Self {
+        self.add(Module::new::<V>(config).routes_to::<V>(routes))
+    }
+
+    #[doc(hidden)]
+    #[deprecated(note = "use vnode")]
     pub fn with<V: Vnode>(
         self,
         config: V::Config,
         routes: impl Fn(&mut web::ServiceConfig) + Send + Sync + 'static,
     ) -> Self {
-        self.and(Module::new::<V>(config).routes_to::<V>(routes))
+        self.vnode::<V>(config, routes)
     }
 
     /// Hosts a module of items, and adds `routes`. Their handlers call it through [`Calls`].
@@ -263,7 +279,7 @@ impl Modules {
         self,
         routes: impl Fn(&mut web::ServiceConfig) + Send + Sync + 'static,
     ) -> Self {
-        self.with::<OfItems<M>>((), routes)
+        self.vnode::<OfItems<M>>((), routes)
     }
 
     /// As [`Self::items`], with the settings in `[module.SERVICE]`: see [`Self::configured`]. Handlers get them as
@@ -285,7 +301,7 @@ impl Modules {
         create: impl Fn(VnodeHandle<A>) -> A + Send + Sync + 'static,
         routes: impl Fn(&mut web::ServiceConfig) + Send + Sync + 'static,
     ) -> Self {
-        self.with::<OfActor<A>>(ActorFactory::new(create), routes)
+        self.vnode::<OfActor<A>>(ActorFactory::new(create), routes)
     }
 
     /// Says how an effect is carried out: see [`NodeBuilder::effect`].
@@ -293,13 +309,20 @@ impl Modules {
         self,
         run: impl AsyncFn(E, CallId) -> Result<(), String> + Send + Sync + 'static,
     ) -> Self {
-        self.and(Module { host: Box::new(|builder| builder.effect(run)), rest: Rest::default() })
+        self.add(Module { host: Box::new(|builder| builder.effect(run)), rest: Rest::default() })
     }
 
     /// Adds a module.
-    pub fn and(mut self, module: Module) -> Self {
+    #[allow(clippy::should_implement_trait)] // a step of a builder, not a sum
+    pub fn add(mut self, module: Module) -> Self {
         self.modules.push(Box::new(|_| Ok(module)));
         self
+    }
+
+    #[doc(hidden)]
+    #[deprecated(note = "use add")]
+    pub fn and(self, module: Module) -> Self {
+        self.add(module)
     }
 
     /// Adds a module whose routes are looked up before those of operators, which saves time. It must not use their
@@ -369,12 +392,18 @@ impl Modules {
     }
 
     /// Adds the modules and commands of `others`.
-    pub fn join(mut self, others: Self) -> Self {
+    pub fn extend(mut self, others: Self) -> Self {
         self.built_in.extend(others.built_in);
         self.modules.extend(others.modules);
         self.sections.extend(others.sections);
         self.commands.extend(others.commands);
         self
+    }
+
+    #[doc(hidden)]
+    #[deprecated(note = "use extend")]
+    pub fn join(self, others: Self) -> Self {
+        self.extend(others)
     }
 
     /// Builds the modules from the node's settings. The error describes an invalid setting.

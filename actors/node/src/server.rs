@@ -4,7 +4,7 @@
 
 use crate::front::listener::{self, Bounds, Listeners};
 use crate::front::problem;
-use crate::front::{AnswerBudget, AppState, Door, ModuleStates, access, admit, nowhere};
+use crate::front::{AnswerBudget, AppState, InFlightLimit, ModuleStates, access, admit, not_found};
 use crate::modules::{Module, Modules, Stopping};
 use crate::operate;
 use crate::security::proxies::Proxies;
@@ -23,7 +23,7 @@ use ringwork_runtime::context::run_time_settings::RunTimeSetting;
 use ringwork_runtime::net::Transport;
 use ringwork_runtime::net::certificates::{CertificateError, Certificates};
 use ringwork_runtime::node::{
-    ClusterOptions, Ending, Keep, Node, NodeBuilder, NodeLimits, NodeOptions, StartError,
+    ClusterOptions, DataLocation, Ending, Node, NodeBuilder, NodeLimits, NodeOptions, StartError,
 };
 use ringwork_runtime::platform::open_files;
 use ringwork_runtime::platform::randomness::Randomness;
@@ -107,13 +107,13 @@ pub async fn serve(settings: &Settings, modules: Modules) -> Result<Served, Serv
     serve_over(settings, keep_of(settings), false, Vec::new(), modules).await
 }
 
-fn keep_of(settings: &Settings) -> Keep {
+fn keep_of(settings: &Settings) -> DataLocation {
     match settings.store.engine {
-        Engine::Disk => Keep::Directory {
+        Engine::Disk => DataLocation::Directory {
             path: settings.node.data_dir.clone(),
             cache_bytes: MemoryShares::of(settings).cache_bytes,
         },
-        Engine::Memory => Keep::Nowhere,
+        Engine::Memory => DataLocation::Nowhere,
     }
 }
 
@@ -136,13 +136,13 @@ pub async fn serve_given(
     store: Arc<dyn Store>,
     modules: Modules,
 ) -> Result<Served, ServeError> {
-    let keep = Keep::Given { store, directory: None, machine_boot: None };
+    let keep = DataLocation::Given { store, directory: None, machine_boot: None };
     serve_over(settings, keep, false, Vec::new(), modules).await
 }
 
 async fn serve_over(
     settings: &Settings,
-    keep: Keep,
+    keep: DataLocation,
     rebuild: bool,
     run_time: Vec<RunTimeSetting>,
     modules: Modules,
@@ -168,8 +168,8 @@ async fn serve_over(
     // module can take a path of the operators.
     let operators = Module::without_vnodes().routes(operate::routes);
     let (builder, mut hosted) = Modules::default()
-        .and(operators)
-        .join(modules)
+        .add(operators)
+        .extend(modules)
         .host(builder, settings)
         .map_err(ServeError::Module)?;
     let ports = hosted.listen().map_err(ServeError::Module)?;
@@ -218,14 +218,14 @@ async fn serve_over(
             .configure(problem::of_extractors)
             .wrap(actix_web::middleware::from_fn(admit))
             .configure(|app| all_routes.iter().for_each(|routes| routes(app)))
-            .default_service(web::to(nowhere))
+            .default_service(web::to(not_found))
     })
     .map_err(ServeError::Server)?;
     let handle = server.handle();
     actix_rt::spawn(server);
 
     wait_for_workers(&node).await?;
-    look_around(&node).await;
+    wait_for_members(&node).await;
     if access::is_locked(&state) {
         tracing::warn!(
             target: LOG_TARGET,
@@ -291,7 +291,7 @@ fn state_of(
         administration: node.administration(),
         modules: ModuleStates::default(),
         census: Box::new(node.census()),
-        door: Door::new(settings.http.requests_in_flight_max),
+        door: InFlightLimit::new(settings.http.requests_in_flight_max),
         answers: Arc::new(AnswerBudget::at_most(MemoryShares::of(settings).answer_bytes)),
         ready: AtomicBool::new(false),
         closing: closes,
@@ -384,7 +384,7 @@ fn warn_if_open(settings: &Settings, security: &Security) {
 /// Waits a limited time to hear from the other members. A node that served requests before that would consider them all
 /// down and act as their fallback.
 #[doc(hidden)]
-pub async fn look_around(node: &Node) {
+pub async fn wait_for_members(node: &Node) {
     let looked_around = node.has_looked_around();
     let look = async {
         while !looked_around() {
@@ -394,6 +394,12 @@ pub async fn look_around(node: &Node) {
     if tokio::time::timeout(LOOK_AROUND_WITHIN, look).await.is_err() {
         tracing::warn!(target: LOG_TARGET, "some members do not answer; the node serves without them");
     }
+}
+
+#[doc(hidden)]
+#[deprecated(note = "use wait_for_members")]
+pub async fn look_around(node: &Node) {
+    wait_for_members(node).await
 }
 
 impl Served {
@@ -482,7 +488,11 @@ fn cluster_options(settings: &Settings) -> ClusterOptions {
     }
 }
 
-fn node_options(settings: &Settings, keep: Keep, placement: Placement) -> Result<NodeOptions, RingSizeError> {
+fn node_options(
+    settings: &Settings,
+    keep: DataLocation,
+    placement: Placement,
+) -> Result<NodeOptions, RingSizeError> {
     let count = |setting: &QuorumSetting| match setting {
         QuorumSetting::Count(count) => Count::Exactly(*count),
         QuorumSetting::One => Count::One,
@@ -549,5 +559,5 @@ pub fn options(settings: &Settings, placement: Placement) -> Result<NodeOptions,
 pub fn trial_options(placement: Placement) -> NodeOptions {
     let settings = Settings::default();
     #[allow(clippy::expect_used)] // the default ring size is checked at compile time
-    node_options(&settings, Keep::Nowhere, placement).expect("the default settings are valid")
+    node_options(&settings, DataLocation::Nowhere, placement).expect("the default settings are valid")
 }

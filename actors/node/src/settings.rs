@@ -231,8 +231,8 @@ impl Loaded {
                 });
             }
         }
-        let nowhere = cluster.address.ip().is_unspecified() && cluster.advertise.is_empty();
-        if nowhere && !["cluster.address", "cluster.advertise"].iter().any(|key| problems.concern(key)) {
+        let not_found = cluster.address.ip().is_unspecified() && cluster.advertise.is_empty();
+        if not_found && !["cluster.address", "cluster.advertise"].iter().any(|key| problems.concern(key)) {
             problems.add(|| Problem::Impractical {
                 stated: self.stated("cluster.address"),
                 why: "listens on all addresses, and other nodes cannot be told which to use; name one in \

@@ -2,18 +2,18 @@
 //! partition, which keeps an encoded copy of its entries ([`ringwork_core::module::entries`]).
 //!
 //! Reading order: `entries` (the state of an actor), `call` (what a handler gets), `calling` (the coordinator),
-//! `supervision` (how an actor starts and ends), `handling` (what happens inside of it), `starting` (the kinds of
+//! `supervision` (how an actor starts and ends), `dispatcher` (what happens inside of it), `starting` (the kinds of
 //! replies).
 
 mod call;
-mod calling;
+mod coordinator;
+mod dispatcher;
 mod entries;
-mod handling;
 mod starting;
 mod supervision;
 
 pub use call::{Call, VnodeHandle};
-pub use calling::ActorAt;
+pub use coordinator::ActorAt;
 pub use entries::Entries;
 
 use crate::partition::vnode::Actors;

@@ -17,7 +17,7 @@ pub mod metadata;
 pub(crate) mod modules;
 pub mod node_calls;
 pub mod node_core;
-pub(crate) mod pulse;
+pub(crate) mod pause_detector;
 pub(crate) mod refills;
 pub mod repair_monitor;
 pub mod resting;

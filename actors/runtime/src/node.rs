@@ -29,7 +29,10 @@ use crate::platform::post::Postbox;
 use crate::repair::AntiEntropy;
 use crate::request::Service;
 use identity::Identity;
-pub use options::{ClusterOptions, Keep, NodeOptions};
+#[doc(hidden)]
+#[allow(deprecated)]
+pub use options::Keep;
+pub use options::{ClusterOptions, DataLocation, NodeOptions};
 use ringwork_core::gossip::detector::Availability;
 use ringwork_core::module::call_id::CallId;
 use ringwork_core::module::entries;
@@ -264,7 +267,7 @@ impl Node {
         self.core.storage.stop().await?;
         self.core.store.prepare_to_close();
         if let Some(directory) = &self.directory {
-            self.identity.stopped_in_peace = true;
+            self.identity.stopped_cleanly = true;
             self.identity.keep(directory)?;
         }
 

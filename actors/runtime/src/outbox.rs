@@ -14,7 +14,7 @@ use crate::partition::items::{self, MergedItems, read_partition};
 use crate::partition::service_core::ServiceCore;
 use crate::platform::post::Later;
 use crate::request::{
-    Degraded, Keyed, Objections, Service, are_writes_ordered, done, freshness, of_majority,
+    Degraded, KeyRequest, Objections, Service, are_writes_ordered, done, freshness, of_majority,
 };
 use bytes::Bytes;
 use futures_util::{FutureExt, StreamExt};
@@ -264,7 +264,7 @@ impl<V: Vnode> JobScan<V> {
     }
 }
 
-fn by_majority<'a, V: Vnode>(service: &'a Service<V>, name: &JobName) -> Keyed<'a, V> {
+fn by_majority<'a, V: Vnode>(service: &'a Service<V>, name: &JobName) -> KeyRequest<'a, V> {
     service.key(name.key()).quorum(of_majority(QuorumOptions::default())).within(WRITE_WITHIN)
 }
 

@@ -2,7 +2,7 @@
 //! master of each service, which starts and restarts vnodes ([`vnode_master`]), and the requests that reach them from
 //! this node ([`service_core`]) and from other nodes (`remote`).
 
-pub(crate) mod answering;
+pub(crate) mod anti_entropy;
 pub(crate) mod catching_up;
 pub(crate) mod changed_feeds;
 pub(crate) mod due_jobs;

@@ -1,8 +1,8 @@
 //! What a node needs from its machine: time, random bytes, threads, files, mailboxes, counters. This module knows
 //! nothing of clusters or data.
 
+pub(crate) mod delayed_warning;
 pub mod files;
-pub(crate) mod lasting;
 #[doc(hidden)]
 pub mod metrics;
 pub mod open_files;

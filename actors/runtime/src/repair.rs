@@ -10,7 +10,7 @@ use crate::context::node_core::NodeCore;
 use crate::context::repair_monitor::{RepairLine, RepairSettings};
 use crate::net::Channel;
 use crate::net::families;
-use crate::partition::answering::{self, moving, not_now};
+use crate::partition::anti_entropy::{self, moving, not_now};
 use crate::partition::catching_up::CatchingUp;
 use crate::partition::hosted::Hosting;
 use crate::partition::remote::TreesAsked;
@@ -27,11 +27,11 @@ use ringwork_core::module::store::KeyRange;
 use ringwork_core::module::vnode::Vnode;
 use ringwork_core::mutant::{Mutant, planted};
 use ringwork_core::repair::exchange::{Answer, Effect, Ending, Event, Exchange, Question, Repaired, Side};
-use ringwork_core::repair::keeping::Standing;
+use ringwork_core::repair::hash_trees::TreeState;
 use ringwork_core::repair::listing::Summing;
-use ringwork_core::repair::root_comparison::Sight;
+use ringwork_core::repair::root_comparison::RootMatch;
 use ringwork_core::repair::schedule::{
-    Consequence, Decisions, Pair, RootComparison, Schedule, Start, Surroundings,
+    Consequence, Decisions, Pair, RootComparison, Schedule, ScheduleInput, Start,
 };
 use ringwork_core::routing::preflist::RingView;
 use ringwork_core::wire::codec;
@@ -195,7 +195,7 @@ impl<V: Vnode> AntiEntropy<V> {
         let moving = moving(&node);
         let ready = held.iter().copied();
         let ready = ready
-            .filter(|partition| self.service.trees.standing(*partition) == Some(Standing::Ready))
+            .filter(|partition| self.service.trees.standing(*partition) == Some(TreeState::Ready))
             .filter(|partition| not_now(&node, *partition, &moving).is_none())
             .collect();
         let holder = |partition| {
@@ -207,7 +207,7 @@ impl<V: Vnode> AntiEntropy<V> {
         let mut unverified = node.unverified.of(V::SERVICE);
         unverified.extend(node.refills.open(V::SERVICE, view.state(), node.id));
         unverified.extend(&catching_up.partitions);
-        let around = Surroundings {
+        let around = ScheduleInput {
             size: view.size(),
             n: node.quorum.n_val,
             ready: &ready,
@@ -273,7 +273,7 @@ impl<V: Vnode> AntiEntropy<V> {
     fn on_roots_compared(
         &mut self,
         root_comparison: &RootComparison,
-        sights: Option<Vec<Sight>>,
+        sights: Option<Vec<RootMatch>>,
         ctx: &mut Context<Self>,
     ) {
         let now_ms = self.now_ms();
@@ -353,9 +353,9 @@ impl<V: Vnode> AntiEntropy<V> {
             let builds = self.builds.entry(*partition).or_insert(Builds { not_before_ms: 0, due_ms });
             let standing = self.service.trees.standing(*partition);
             let wanted = match standing {
-                None | Some(Standing::InDoubt) => true,
-                Some(Standing::Building) => false,
-                Some(Standing::Ready) => builds.due_ms <= now_ms && pressure(&self.service) < 25,
+                None | Some(TreeState::InDoubt) => true,
+                Some(TreeState::Building) => false,
+                Some(TreeState::Ready) => builds.due_ms <= now_ms && pressure(&self.service) < 25,
             };
             if wanted && builds.not_before_ms <= now_ms {
                 due = Some((*partition, standing));
@@ -573,14 +573,14 @@ async fn ask<V: Vnode>(
     question: Question,
 ) -> Result<Answer, String> {
     if at == service.node.id {
-        return answering::answer(service, partition, group, question).await;
+        return anti_entropy::answer(service, partition, group, question).await;
     }
     let node: &NodeCore = &service.node;
     let name = node.name_of(at);
     let network = node.network().ok_or("this node has no network any more")?;
     let asked = TreesAsked {
         service: V::SERVICE.to_owned(),
-        layout: answering::layout::<V>(),
+        layout: anti_entropy::layout::<V>(),
         partition,
         group,
         question,

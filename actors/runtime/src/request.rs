@@ -51,7 +51,7 @@ use run::Ran;
 use smallvec::SmallVec;
 use std::sync::Arc;
 use std::time::Duration;
-use write::{Declining, SendOptions, WriteGather};
+use write::{OnDecline, SendOptions, WriteGather};
 
 /// Time limit for commands whose reply nobody waits for.
 const REPLICATE_WITHIN: Duration = Duration::from_secs(10);
@@ -69,7 +69,7 @@ impl<V: Vnode> Clone for Service<V> {
 
 /// The result of a write.
 #[derive(Debug)]
-pub struct Written<R> {
+pub struct WriteResult<R> {
     /// See [`Verdict`].
     pub verdict: Verdict,
     /// With `Declined`: the reason from the state of a replica.
@@ -84,7 +84,11 @@ pub struct Written<R> {
     pub alone: bool,
 }
 
-/// What the replicas that acknowledged a command's items had against them: see [`Keyed::run_checked`].
+#[doc(hidden)]
+#[deprecated(note = "use WriteResult")]
+pub use WriteResult as Written;
+
+/// What the replicas that acknowledged a command's items had against them: see [`KeyRequest::run_checked`].
 #[derive(Debug)]
 #[non_exhaustive]
 pub struct Objections<R> {
@@ -107,12 +111,16 @@ impl<R> Default for Objections<R> {
 
 /// The result of a successful read.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Answered<R> {
+pub struct ReadResult<R> {
     /// The joined reply of the replicas.
     pub reply: R,
     /// Fewer than r complete replicas answered, so acknowledged writes may be missing.
     pub degraded: bool,
 }
+
+#[doc(hidden)]
+#[deprecated(note = "use ReadResult")]
+pub use ReadResult as Answered;
 
 /// Why a read failed. Nothing was changed.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -124,15 +132,19 @@ pub enum ReadFailure {
 }
 
 /// A request for one key of a service, before it is sent.
-pub struct Keyed<'a, V: Vnode> {
+pub struct KeyRequest<'a, V: Vnode> {
     service: &'a Service<V>,
     key: SmallVec<[u8; 32]>,
     hash: KeyHash,
     options: QuorumOptions,
     within: Duration,
-    declining: Declining,
+    on_decline: OnDecline,
     runner: Runner,
 }
+
+#[doc(hidden)]
+#[deprecated(note = "use KeyRequest")]
+pub use KeyRequest as Keyed;
 
 impl<V: Vnode> Service<V> {
     pub(crate) fn new(core: Arc<ServiceCore<V>>) -> Self {
@@ -145,15 +157,15 @@ impl<V: Vnode> Service<V> {
     }
 
     /// Begins a request for a key.
-    pub fn key(&self, key: &[u8]) -> Keyed<'_, V> {
+    pub fn key(&self, key: &[u8]) -> KeyRequest<'_, V> {
         let hash = KeyHash::of(V::SERVICE, key);
-        Keyed {
+        KeyRequest {
             service: self,
             key: key.into(),
             hash,
             options: QuorumOptions::default(),
             within: Duration::from_secs(10),
-            declining: Declining::Ends,
+            on_decline: OnDecline::Ends,
             runner: Runner::First,
         }
     }
@@ -245,7 +257,7 @@ impl<V: Vnode> Service<V> {
     }
 }
 
-impl<V: Vnode> Keyed<'_, V> {
+impl<V: Vnode> KeyRequest<'_, V> {
     /// Sets the quorums for this request.
     pub fn quorum(mut self, options: QuorumOptions) -> Self {
         self.options = options;
@@ -266,23 +278,23 @@ impl<V: Vnode> Keyed<'_, V> {
     }
 
     /// A direct write: sends an item that needs no decision by a replica to all n replicas at once.
-    pub async fn merge(&self, item: V::Item) -> Result<Written<V::Reply>, ImpossibleQuorum> {
+    pub async fn merge(&self, item: V::Item) -> Result<WriteResult<V::Reply>, ImpossibleQuorum> {
         let (rules, deadline) = self.begin()?;
         if item.routing_key() != self.key.as_slice() {
             // Its replicas are elsewhere: nobody would find it.
             let why =
                 "the item has another routing key than the request; take the request's key from the item";
-            return Ok(Written::refused(Refusal::Unavailable(why.to_owned())));
+            return Ok(WriteResult::refused(Refusal::Unavailable(why.to_owned())));
         }
         if let Some(refusal) = self.without_space(std::slice::from_ref(&item), None) {
-            return Ok(Written::refused(refusal));
+            return Ok(WriteResult::refused(refusal));
         }
         let preflist = self.preflist(&rules);
         let quorum = match self.write_quorum(rules, &preflist) {
             Ok(quorum) => quorum,
-            Err(refusal) => return Ok(Written::refused(refusal)),
+            Err(refusal) => return Ok(WriteResult::refused(refusal)),
         };
-        let sending = self.sending(&rules, self.declining, deadline);
+        let sending = self.sending(&rules, self.on_decline, deadline);
         let gather = WriteGather::new(self.service, quorum, preflist, vec![item], sending);
         for replica in 0..gather.replicas() {
             gather.send(replica);
@@ -296,7 +308,7 @@ impl<V: Vnode> Keyed<'_, V> {
     pub async fn read(
         &self,
         mut command: V::Command,
-    ) -> Result<Result<Answered<V::Reply>, ReadFailure>, ImpossibleQuorum> {
+    ) -> Result<Result<ReadResult<V::Reply>, ReadFailure>, ImpossibleQuorum> {
         let (rules, deadline) = self.begin()?;
         if let Some(refusal) = self.service.not_serving() {
             return Ok(Err(ReadFailure::Refused(refusal)));
@@ -359,9 +371,9 @@ impl<V: Vnode> Keyed<'_, V> {
         None
     }
 
-    fn sending(&self, rules: &Rules, declining: Declining, deadline: Moment) -> SendOptions {
+    fn sending(&self, rules: &Rules, on_decline: OnDecline, deadline: Moment) -> SendOptions {
         let replaced_from = rules.sloppy.then_some((self.hash, rules.n));
-        SendOptions { declining, deadline, sync: rules.dw > 0, replaced_from }
+        SendOptions { on_decline, deadline, sync: rules.dw > 0, replaced_from }
     }
 
     fn begin(&self) -> Result<(Rules, Moment), ImpossibleQuorum> {
@@ -389,7 +401,7 @@ impl<V: Vnode> Keyed<'_, V> {
         }
         let node = &self.service.0.node;
         if V::REFUSES_OLD_WRITES
-            && node.pulse.has_stood_still(node.clock.moment(), node.cluster_clock.machine_ms())
+            && node.pause_detector.was_paused(node.clock.moment(), node.cluster_clock.machine_ms())
         {
             let why = "this node stood still for a while, and the request may be old; send it again";
             return Err(Refusal::Unavailable(why.to_owned()));
@@ -404,7 +416,7 @@ impl<V: Vnode> Keyed<'_, V> {
             match tokio::time::timeout(left.min(LOOK_INTERVAL), gather.verdict()).await {
                 Ok(verdict) => break verdict,
                 Err(_) if left <= LOOK_INTERVAL => break gather.deadline(),
-                Err(_) => gather.look_after(),
+                Err(_) => gather.replace_down_replicas(),
             }
         };
         if verdict == Verdict::Unknown {
@@ -414,7 +426,7 @@ impl<V: Vnode> Keyed<'_, V> {
     }
 }
 
-impl<R> Written<R> {
+impl<R> WriteResult<R> {
     fn refused(refusal: Refusal) -> Self {
         let verdict = Verdict::Refused(refusal);
         Self { verdict, declined: None, reply: None, acks: 0, nodes: Vec::new(), alone: false }

@@ -102,12 +102,12 @@ struct Shared {
     failed: watch::Sender<Option<StoreError>>,
     /// The thread that holds this lock commits, and only it may take entries out of the queue, so that commits keep the
     /// order of the queue. `None` when no more commits are possible.
-    desk: Mutex<Option<Desk>>,
+    state: Mutex<Option<CommitState>>,
     /// Every write waits for a sync, so shards do not commit.
     syncs_always: bool,
 }
 
-struct Desk {
+struct CommitState {
     committer: Committer,
     /// Shards do not commit before this time.
     shards_pause_until: Moment,
@@ -120,8 +120,8 @@ thread_local! {
 }
 
 impl Shared {
-    fn desk(&self) -> MutexGuard<'_, Option<Desk>> {
-        self.desk.lock().unwrap_or_else(PoisonError::into_inner)
+    fn state(&self) -> MutexGuard<'_, Option<CommitState>> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn fail(&self, error: StoreError) {
@@ -133,8 +133,8 @@ impl Shared {
     /// Commits what waits, and does periodic work that is due. Returns the time until the next such work; `None` when
     /// everything is done and nothing can follow.
     fn work(&self) -> Option<Duration> {
-        let mut desk = self.desk();
-        let committer = &mut desk.as_mut()?.committer;
+        let mut state = self.state();
+        let committer = &mut state.as_mut()?.committer;
         committer.commit_all(self, self.queue.take());
         committer.do_duties(self);
         if self.may_end.load(Ordering::Relaxed) && !committer.needs_sync() && self.queue.end_if_empty() {
@@ -155,7 +155,8 @@ impl Shared {
         let Some(wake) = &self.wake else { return };
         loop {
             // Waits as long as a commit would take, so that further writes can join it.
-            let delay = self.desk().as_ref().map_or(Duration::ZERO, |desk| desk.committer.simulated_delay());
+            let delay =
+                self.state().as_ref().map_or(Duration::ZERO, |state| state.committer.simulated_delay());
             if !delay.is_zero() && !self.queue.is_empty() {
                 tokio::time::sleep(delay).await;
             }
@@ -169,9 +170,9 @@ impl Shared {
     /// For a shard: commits what waits, if it is little and no other thread is committing. Otherwise the storage thread
     /// does it.
     fn work_here(self: &Arc<Self>) {
-        let _tenure = Tenure::shared(self);
-        let Ok(mut desk) = self.desk.try_lock() else { return self.queue.call() };
-        let Some(Desk { committer, shards_pause_until }) = desk.as_mut() else { return };
+        let _tenure = CommitGuard::shared(self);
+        let Ok(mut state) = self.state.try_lock() else { return self.queue.call() };
+        let Some(CommitState { committer, shards_pause_until }) = state.as_mut() else { return };
         let begun = committer.now();
         if begun < *shards_pause_until {
             return self.queue.call();
@@ -195,9 +196,9 @@ impl Shared {
 
 /// Marks that this thread has scheduled a commit. Dropping it removes the mark, so that later writes schedule another
 /// commit. If the thread ends before the commit, the storage thread finds the writes, because it checks once a second.
-struct Going(Arc<Shared>);
+struct ScheduledCommit(Arc<Shared>);
 
-impl Drop for Going {
+impl Drop for ScheduledCommit {
     fn drop(&mut self) {
         if GOING_TO_COMMIT.get() == Arc::as_ptr(&self.0) as usize {
             GOING_TO_COMMIT.set(0);
@@ -207,13 +208,13 @@ impl Drop for Going {
 
 /// Ensures that no caller waits forever, even if committing ends with a panic. Entries that remain are dropped, which
 /// notifies their submitters.
-struct Tenure {
+struct CommitGuard {
     shared: Arc<Shared>,
     /// Nothing can be committed afterwards.
     last: bool,
 }
 
-impl Tenure {
+impl CommitGuard {
     fn shared(shared: &Arc<Shared>) -> Self {
         Self { shared: shared.clone(), last: false }
     }
@@ -223,15 +224,15 @@ impl Tenure {
     }
 }
 
-impl Drop for Tenure {
+impl Drop for CommitGuard {
     fn drop(&mut self) {
         let panicking = std::thread::panicking();
         if panicking {
             self.shared.fail(StoreError::Broken("a commit has ended with a panic".to_owned()));
         }
         if panicking || self.last {
-            let desk = self.shared.desk().take();
-            drop((desk, self.shared.queue.end()));
+            let state = self.shared.state().take();
+            drop((state, self.shared.queue.end()));
             self.shared.queue.call();
         }
     }
@@ -277,14 +278,14 @@ impl Storage {
             stopping: AtomicBool::new(false),
             may_end: AtomicBool::new(false),
             failed: watch::Sender::new(None),
-            desk: Mutex::new(Some(Desk { committer, shards_pause_until: Moment::ZERO })),
+            state: Mutex::new(Some(CommitState { committer, shards_pause_until: Moment::ZERO })),
             syncs_always: durability == Durability::Sync,
         });
-        let tenure = Tenure::last(&shared);
+        let guard = CommitGuard::last(&shared);
         if as_task {
-            actix_rt::spawn(async move { tenure.shared.run_as_task().await });
+            actix_rt::spawn(async move { guard.shared.run_as_task().await });
         } else {
-            start_thread("storage", move || tenure.shared.run_as_thread()).map_err(no_thread)?;
+            start_thread("storage", move || guard.shared.run_as_thread()).map_err(no_thread)?;
         }
         Ok(Self(shared))
     }
@@ -329,7 +330,7 @@ impl Storage {
         if GOING_TO_COMMIT.replace(this) == this {
             return;
         }
-        let going = Going(self.0.clone());
+        let going = ScheduledCommit(self.0.clone());
         actix_rt::spawn(async move {
             let shared = going.0.clone();
             drop(going);

@@ -139,7 +139,7 @@ pub fn configured(settings: &Settings) -> Module {
         Metric::gauge(name, help, move || sizes.get().map_or(0, |sizes| sizes().iter().map(of).sum()) as f64)
     };
 
-    Module::rare::<OfItems<Documents>>(())
+    Module::lazy::<OfItems<Documents>>(())
         .metric(gauge("ringwork_search_indexes", "Indexes on this node.", |_| 1))
         .metric(gauge("ringwork_search_documents", "Documents in them.", |index| index.documents))
         .metric(gauge("ringwork_search_index_bytes", "Their size on disk.", |index| index.bytes))

@@ -5,18 +5,18 @@
 //! Routes: `select` with `facets`, `shown` and `debug`, `get`, `similar`, `spelling`, `terms`, `update`, `schema`.
 //! Answers: `output`, `render`, `javabin`, `flat`.
 
-mod asking;
 mod debug;
 mod facets;
+mod field_list;
 pub(super) mod flat;
 mod get;
 mod javabin;
 mod output;
 mod parameters;
 mod render;
+mod request;
 mod schema;
 mod select;
-mod shown;
 mod similar;
 mod spelling;
 mod table;
@@ -30,10 +30,10 @@ use super::SearchNode;
 use actix_web::http::{Method, header};
 use actix_web::web::Payload;
 use actix_web::{HttpRequest, HttpResponse, web};
-use asking::Asking;
 use output::{Entries, Output, entries};
 use parameters::Parameters;
 use render::{Format, PairsAs};
+use request::SolrRequest;
 use ringwork_node::front::{Problem, input};
 use ringwork_search::directory::DirectoryError;
 use ringwork_search::request::SearchFailure;
@@ -148,7 +148,7 @@ async fn try_answer(
         return update::answer(node, (name, action), (request, payload), parameters).await;
     }
     if !is_read {
-        return schema::answer(&Asking::new(node, name, parameters)?, action, request, payload).await;
+        return schema::answer(&SolrRequest::new(node, name, parameters)?, action, request, payload).await;
     }
 
     add_body(node, request, payload, parameters).await?;
@@ -161,7 +161,7 @@ async fn try_answer(
     table::check(Routes::Reads, parameters)?;
     Format::of(parameters)?;
 
-    let mut body = read(&Asking::new(node, name, parameters)?, action).await?;
+    let mut body = read(&SolrRequest::new(node, name, parameters)?, action).await?;
     body.extend(echoed.map(|all| (HEADER.to_owned(), Output::Map(entries([("params", all)])))));
     Ok(body)
 }
@@ -171,7 +171,7 @@ fn handler<'a>(parameters: &'a Parameters, action: &'a str) -> &'a str {
     parameters.get("qt").filter(|_| action == "select").map_or(action, |name| name.trim_start_matches('/'))
 }
 
-async fn read(asking: &Asking<'_>, action: &str) -> Result<Entries, Problem> {
+async fn read(asking: &SolrRequest<'_>, action: &str) -> Result<Entries, Problem> {
     match handler(asking.parameters, action) {
         "get" => get::answer(asking).await,
         "mlt" => similar::answer(asking).await,

@@ -16,13 +16,13 @@ pub mod disk;
 #[doc(hidden)]
 pub mod faults;
 #[doc(hidden)]
+pub mod final_check;
+#[doc(hidden)]
 pub mod history;
 #[doc(hidden)]
 pub mod host;
 #[doc(hidden)]
 pub mod invariants;
-#[doc(hidden)]
-pub mod last_look;
 mod lister;
 #[doc(hidden)]
 pub mod machine;
@@ -49,3 +49,7 @@ pub mod world;
 pub use order::{Ended, Observed, Operations, check_history, contention::check_contention};
 #[doc(inline)]
 pub use workload::{Client, Workload, simulate, simulate_with};
+
+#[doc(hidden)]
+#[deprecated(note = "use final_check")]
+pub use final_check as last_look;

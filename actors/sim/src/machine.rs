@@ -8,16 +8,16 @@ use crate::history::{Operation, Outcome};
 use crate::host::{Host, Pace};
 use crate::network::{SimulatedNetwork, address_of};
 use crate::plan::Plan;
-use crate::service::{Face, Service};
+use crate::service::{Service, ServiceClient};
 use crate::trace::Trace;
 use ringwork_core::mutant::{Mutant, planted};
 use ringwork_core::ring::RingSize;
-use ringwork_node::server::{look_around, trial_options};
+use ringwork_node::server::{trial_options, wait_for_members};
 use ringwork_runtime::context::administration::Administration;
 use ringwork_runtime::context::handoff_monitor::HandoffSettings;
 use ringwork_runtime::context::repair_monitor::RepairSettings;
 use ringwork_runtime::net::Transport;
-use ringwork_runtime::node::{ClusterOptions, Ending, Keep, Node, NodeCore, NodeLimits, NodeOptions};
+use ringwork_runtime::node::{ClusterOptions, DataLocation, Ending, Node, NodeCore, NodeLimits, NodeOptions};
 use ringwork_runtime::platform::randomness::Randomness;
 use ringwork_runtime::platform::spawner::Placement;
 use ringwork_runtime::platform::time::{Clock, TimeSource};
@@ -72,7 +72,7 @@ struct Process {
 struct Shown {
     core: Option<Arc<NodeCore>>,
     administration: Option<Arc<dyn Administration>>,
-    face: Option<Rc<dyn Face>>,
+    face: Option<Rc<dyn ServiceClient>>,
     /// The node ended by itself, or could not start.
     ended: Option<String>,
     /// Requests a graceful stop.
@@ -127,7 +127,7 @@ impl Machine {
         let seed = around.plan.seed ^ (u64::from(self.number) << 32) ^ (u64::from(self.starts.get()) << 40);
         NodeOptions {
             name: self.name(),
-            keep: Keep::Given {
+            keep: DataLocation::Given {
                 store: self.disk.store(),
                 directory: Some(self.disk.directory().to_owned()),
                 machine_boot: Some(self.disk.machine_boot()),
@@ -185,7 +185,7 @@ impl Machine {
                 shown.administration = Some(node.administration());
                 shown.stop = Some(stop);
             }
-            look_around(&node).await;
+            wait_for_members(&node).await;
             let face = service.face(&node).await;
             ours.borrow_mut().face = Some(face);
             let core = node.core().clone();
@@ -275,7 +275,7 @@ impl Machine {
         self.process.borrow().as_ref()?.shown.borrow().administration.clone()
     }
 
-    fn face(&self) -> Option<Rc<dyn Face>> {
+    fn face(&self) -> Option<Rc<dyn ServiceClient>> {
         self.process.borrow().as_ref()?.shown.borrow().face.clone()
     }
 

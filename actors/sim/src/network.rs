@@ -49,7 +49,7 @@ fn node_at(address: SocketAddr) -> u8 {
 
 /// The latency and loss rate of a link.
 #[derive(Clone, Copy)]
-pub struct Weather {
+pub struct LinkQuality {
     /// The minimum latency of a packet.
     pub latency_min: Duration,
     /// The maximum latency of a packet that is not lost.
@@ -58,7 +58,11 @@ pub struct Weather {
     pub lost_per_thousand: u64,
 }
 
-impl Default for Weather {
+#[doc(hidden)]
+#[deprecated(note = "use LinkQuality")]
+pub type Weather = LinkQuality;
+
+impl Default for LinkQuality {
     fn default() -> Self {
         Self {
             latency_min: Duration::from_micros(200),
@@ -75,9 +79,9 @@ pub struct SimulatedNetwork(Arc<Mutex<Inner>>);
 struct Inner {
     draw: Draw,
     trace: Trace,
-    weather: Weather,
+    weather: LinkQuality,
     /// Overrides of `weather` for single links, by (from, to).
-    local: BTreeMap<(u8, u8), Weather>,
+    local: BTreeMap<(u8, u8), LinkQuality>,
     /// The links that are cut, with the time of the cut.
     cut: BTreeMap<(u8, u8), Instant>,
     without_power: BTreeSet<u8>,
@@ -140,7 +144,7 @@ fn now() -> Instant {
 }
 
 impl Inner {
-    fn weather(&self, from: u8, to: u8) -> Weather {
+    fn weather(&self, from: u8, to: u8) -> LinkQuality {
         self.local.get(&(from, to)).copied().unwrap_or(self.weather)
     }
 
@@ -149,7 +153,7 @@ impl Inner {
         let weather = self.weather(from, to);
         let span = (weather.latency_max - weather.latency_min).as_micros() as u64;
         let mut time = weather.latency_min + Duration::from_micros(self.draw.below(span + 1));
-        self.counts.slow += u64::from(time > Weather::default().latency_max);
+        self.counts.slow += u64::from(time > LinkQuality::default().latency_max);
         let mut again = RETRANSMIT;
         while self.draw.below(1000) < weather.lost_per_thousand {
             self.counts.lost += 1;
@@ -249,7 +253,7 @@ impl SimulatedNetwork {
         Self(Arc::new(Mutex::new(Inner {
             draw: Draw::from_seed(seed),
             trace,
-            weather: Weather::default(),
+            weather: LinkQuality::default(),
             local: BTreeMap::new(),
             cut: BTreeMap::new(),
             without_power: BTreeSet::new(),
@@ -277,12 +281,12 @@ impl SimulatedNetwork {
     }
 
     /// Sets the behaviour of all links that have no override.
-    pub fn set_weather(&self, weather: Weather) {
+    pub fn set_weather(&self, weather: LinkQuality) {
         self.inner().weather = weather;
     }
 
     /// Overrides the behaviour of one direction of one link; `None` removes the override.
-    pub fn set_local_weather(&self, from: u8, to: u8, weather: Option<Weather>) {
+    pub fn set_local_weather(&self, from: u8, to: u8, weather: Option<LinkQuality>) {
         let mut inner = self.inner();
         match weather {
             Some(weather) => inner.local.insert((from, to), weather),
@@ -315,7 +319,7 @@ impl SimulatedNetwork {
         let mended = std::mem::take(&mut inner.cut);
         inner.local.clear();
         inner.late_answers.clear();
-        inner.weather = Weather::default();
+        inner.weather = LinkQuality::default();
         inner.release(&mended);
     }
 

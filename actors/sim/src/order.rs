@@ -11,7 +11,7 @@ pub use ledger::{Ended, Observed};
 
 use crate::faults::{self, between};
 use crate::host::Pace;
-use crate::network::Weather;
+use crate::network::LinkQuality;
 use crate::plan::Plan;
 use crate::service::{Clients, Later};
 use crate::workload::{Client, Simulated, run_seeds};
@@ -254,7 +254,7 @@ async fn slow_links(world: Rc<World>, mut draw: Draw) {
         network.set_local_weather(
             from,
             to,
-            Some(Weather { latency_min: lag, latency_max: lag, lost_per_thousand: 0 }),
+            Some(LinkQuality { latency_min: lag, latency_max: lag, lost_per_thousand: 0 }),
         );
         sleep(between(&mut draw, 100, 1000)).await;
         network.set_local_weather(from, to, None);

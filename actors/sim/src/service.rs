@@ -27,8 +27,8 @@ pub trait Service {
     fn name(&self) -> &'static str;
     /// Registers the service with a node.
     fn host(&self, builder: NodeBuilder) -> NodeBuilder;
-    /// Creates the client interface of a started node. Called after `look_around` has finished for the node.
-    fn face(&self, node: &Node) -> Later<Rc<dyn Face>>;
+    /// Creates the client interface of a started node. Called after `wait_for_members` has finished for the node.
+    fn face(&self, node: &Node) -> Later<Rc<dyn ServiceClient>>;
     /// The bytes that are hashed to route a key.
     fn routing_key(&self, key: &str) -> Vec<u8> {
         key.as_bytes().to_vec()
@@ -80,7 +80,7 @@ pub trait Service {
 pub type Items = BTreeMap<Vec<u8>, BTreeMap<Vec<u8>, String>>;
 
 /// The client interface of one node.
-pub trait Face {
+pub trait ServiceClient {
     /// Performs a request with the timeout `within`. The answer may take slightly longer.
     fn perform(&self, operation: Operation, within: Duration) -> Later<Outcome>;
 
@@ -95,6 +95,10 @@ pub trait Face {
         None
     }
 }
+
+#[doc(hidden)]
+#[deprecated(note = "use ServiceClient")]
+pub use ServiceClient as Face;
 
 /// The clients of a workload.
 pub trait Clients {

@@ -3,7 +3,7 @@
 use crate::history::{Operation, Outcome};
 use crate::plan::Plan;
 use crate::runs::{quiet_planted_panics, runs, summary};
-use crate::service::{Clients, Face, Items, Later, Service, items_in, items_of};
+use crate::service::{Clients, Items, Later, Service, ServiceClient, items_in, items_of};
 use crate::world::{Report, World, run};
 use ringwork_core::ids::{Generation, Partition};
 use ringwork_core::module::store::Store;
@@ -271,10 +271,10 @@ impl<V: Vnode> Service for Simulated<V> {
         (self.host)(builder.service::<V>(self.config.clone()))
     }
 
-    fn face(&self, node: &Node) -> Later<Rc<dyn Face>> {
+    fn face(&self, node: &Node) -> Later<Rc<dyn ServiceClient>> {
         let calls = node.service::<V>().unwrap();
         (self.started)(node);
-        Box::pin(async move { Rc::new(CallsFace(calls)) as Rc<dyn Face> })
+        Box::pin(async move { Rc::new(CallsFace(calls)) as Rc<dyn ServiceClient> })
     }
 
     /// Maps the simulator's numbered keys to the workload's keys.
@@ -311,7 +311,7 @@ impl<V: Vnode> Service for Simulated<V> {
 
 struct CallsFace<V: Vnode>(Calls<V>);
 
-impl<V: Vnode> Face for CallsFace<V> {
+impl<V: Vnode> ServiceClient for CallsFace<V> {
     fn perform(&self, _: Operation, _: Duration) -> Later<Outcome> {
         Box::pin(async { Outcome::Refused("only the workload's clients ask this module".to_owned()) })
     }

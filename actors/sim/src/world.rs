@@ -2,10 +2,10 @@
 //! in `invariants`, the faults in `faults`, and everything that differs between runs in the plan.
 
 use crate::faults::{self, Evidence};
+use crate::final_check::End;
 use crate::history::{History, MachineEvent, Operation, Outcome, Record};
 use crate::host::Pace;
 use crate::invariants::{self, Invariant};
-use crate::last_look::End;
 use crate::machine::{Machine, Surroundings};
 use crate::network::{SimulatedNetwork, address_of};
 use crate::plan::Plan;
@@ -417,7 +417,7 @@ impl World {
             let _ = client.await;
         }
         let end = if violations.is_empty() {
-            self.last_look(invariants, &mut violations).await
+            self.final_check(invariants, &mut violations).await
         } else {
             End::default()
         };

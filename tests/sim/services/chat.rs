@@ -12,7 +12,7 @@ use ringwork_core::ids::{Generation, Partition};
 use ringwork_core::module::store::memory::MemoryStore;
 use ringwork_runtime::node::{Node, NodeBuilder};
 use ringwork_sim::history::{Operation, Outcome, Seen};
-use ringwork_sim::service::{Face, Items, Later, Service, items_of};
+use ringwork_sim::service::{Items, Later, Service, ServiceClient, items_of};
 use serde_json::Value;
 use std::rc::Rc;
 use std::sync::atomic::Ordering;
@@ -37,7 +37,7 @@ impl Service for ChatService {
         builder.service::<Chat>(ChatConfig::default())
     }
 
-    fn face(&self, node: &Node) -> Later<Rc<dyn Face>> {
+    fn face(&self, node: &Node) -> Later<Rc<dyn ServiceClient>> {
         let (state, closing) = state_of(node);
         Box::pin(async move {
             let app = App::new()
@@ -55,7 +55,7 @@ impl Service for ChatService {
                     }
                 })
             };
-            Rc::new(ChatFace(Rc::new(call))) as Rc<dyn Face>
+            Rc::new(ChatFace(Rc::new(call))) as Rc<dyn ServiceClient>
         })
     }
 
@@ -100,7 +100,7 @@ type Call = dyn Fn(TestRequest) -> Later<(u16, Value)>;
 
 struct ChatFace(Rc<Call>);
 
-impl Face for ChatFace {
+impl ServiceClient for ChatFace {
     fn perform(&self, operation: Operation, within: Duration) -> Later<Outcome> {
         let (call, timeout) = (self.0.clone(), within.as_millis());
         Box::pin(async move {

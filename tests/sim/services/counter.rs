@@ -13,7 +13,7 @@ use ringwork_core::wire::{Wire, codec};
 use ringwork_runtime::node::{Node, NodeBuilder};
 use ringwork_runtime::request::{ReadFailure, Service as CallSite};
 use ringwork_sim::history::{Operation, Outcome, Seen};
-use ringwork_sim::service::{Face, Items, Later, Service, items_of};
+use ringwork_sim::service::{Items, Later, Service, ServiceClient, items_of};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -177,9 +177,9 @@ impl Service for CounterService {
         builder.service::<Counter>(())
     }
 
-    fn face(&self, node: &Node) -> Later<Rc<dyn Face>> {
+    fn face(&self, node: &Node) -> Later<Rc<dyn ServiceClient>> {
         let calls = node.service::<Counter>().unwrap();
-        Box::pin(async move { Rc::new(CounterFace(calls)) as Rc<dyn Face> })
+        Box::pin(async move { Rc::new(CounterFace(calls)) as Rc<dyn ServiceClient> })
     }
 
     fn forgets(&self) -> bool {
@@ -193,7 +193,7 @@ impl Service for CounterService {
 
 struct CounterFace(CallSite<Counter>);
 
-impl Face for CounterFace {
+impl ServiceClient for CounterFace {
     fn perform(&self, operation: Operation, within: Duration) -> Later<Outcome> {
         let calls = self.0.clone();
         Box::pin(async move {

@@ -17,7 +17,7 @@ use ringwork_core::module::vnode::Vnode;
 use ringwork_core::routing::quorum::Count;
 use ringwork_runtime::node::{Node, NodeBuilder};
 use ringwork_sim::history::{Operation, Outcome, Seen};
-use ringwork_sim::service::{Face, Items, Later, OwnRequests, Service, items_of};
+use ringwork_sim::service::{Items, Later, OwnRequests, Service, ServiceClient, items_of};
 use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::time::Duration;
@@ -49,10 +49,10 @@ impl Service for KvService {
         builder.service::<Kv>(KvConfig::default())
     }
 
-    fn face(&self, node: &Node) -> Later<Rc<dyn Face>> {
+    fn face(&self, node: &Node) -> Later<Rc<dyn ServiceClient>> {
         let store = KvStore::new(node.service::<Kv>().unwrap());
         let ledger = self.0.clone();
-        Box::pin(async move { Rc::new(KvFace(store, ledger)) as Rc<dyn Face> })
+        Box::pin(async move { Rc::new(KvFace(store, ledger)) as Rc<dyn ServiceClient> })
     }
 
     fn routing_key(&self, key: &str) -> Vec<u8> {
@@ -101,7 +101,7 @@ fn failed(failure: KvFailure) -> Outcome {
     }
 }
 
-impl Face for KvFace {
+impl ServiceClient for KvFace {
     fn perform(&self, operation: Operation, within: Duration) -> Later<Outcome> {
         let (store, ledger) = (self.0.clone(), self.1.clone());
         Box::pin(async move {

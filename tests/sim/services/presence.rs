@@ -8,7 +8,7 @@ use ringwork_core::routing::quorum::{Count, QuorumOptions, Verdict};
 use ringwork_runtime::node::{Node, NodeBuilder};
 use ringwork_runtime::request::{ReadFailure, Service as CallSite};
 use ringwork_sim::history::{Operation, Outcome, Seen as Shown};
-use ringwork_sim::service::{Face, Items, Later, Service, items_of};
+use ringwork_sim::service::{Items, Later, Service, ServiceClient, items_of};
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -30,9 +30,9 @@ impl Service for PresenceService {
         builder.service::<Presence>(())
     }
 
-    fn face(&self, node: &Node) -> Later<Rc<dyn Face>> {
+    fn face(&self, node: &Node) -> Later<Rc<dyn ServiceClient>> {
         let calls = node.service::<Presence>().unwrap();
-        Box::pin(async move { Rc::new(PresenceFace(calls)) as Rc<dyn Face> })
+        Box::pin(async move { Rc::new(PresenceFace(calls)) as Rc<dyn ServiceClient> })
     }
 
     fn forgets(&self) -> bool {
@@ -55,7 +55,7 @@ fn id_of(at: u64) -> String {
     format!("{at:020}")
 }
 
-impl Face for PresenceFace {
+impl ServiceClient for PresenceFace {
     fn perform(&self, operation: Operation, within: Duration) -> Later<Outcome> {
         let calls = self.0.clone();
         Box::pin(async move {

@@ -48,11 +48,6 @@ impl FakeNode {
         self.state.lock().unwrap()
     }
 
-    #[allow(dead_code)] // the crate ringwork includes this file, too
-    pub fn client(&self) -> crate::command::client::NodeClient {
-        crate::command::client::NodeClient::new(&self.url).unwrap()
-    }
-
     pub fn refuse(&self, status: u16, code: &str, detail: &str) {
         let body =
             json!({"type": "about:blank", "title": "No", "status": status, "detail": detail, "code": code});

@@ -53,13 +53,25 @@ impl Completeness {
 
     /// Marks the data of these partitions as lost. They are incomplete, whatever members answer, until they are rebuilt
     /// or held by another node.
-    pub fn lose(&mut self, partitions: impl IntoIterator<Item = Partition>) {
+    pub fn mark_lost(&mut self, partitions: impl IntoIterator<Item = Partition>) {
         self.lost.extend(partitions);
     }
 
+    #[doc(hidden)]
+    #[deprecated(note = "use mark_lost")]
+    pub fn lose(&mut self, partitions: impl IntoIterator<Item = Partition>) {
+        self.mark_lost(partitions)
+    }
+
     /// Sets the partitions held here whose data is lost; all others are not.
-    pub fn lack(&mut self, lost: BTreeSet<Partition>) {
+    pub fn set_lost(&mut self, lost: BTreeSet<Partition>) {
         self.lost = lost;
+    }
+
+    #[doc(hidden)]
+    #[deprecated(note = "use set_lost")]
+    pub fn lack(&mut self, lost: BTreeSet<Partition>) {
+        self.set_lost(lost)
     }
 
     /// The partition is rebuilt: it has what the other replicas have.
@@ -69,10 +81,16 @@ impl Completeness {
 
     /// Begins a new completeness epoch, because others saw this node as down or marked it so. All partitions are
     /// incomplete.
-    pub fn doubt_everything(&mut self) {
+    pub fn mark_all_incomplete(&mut self) {
         self.round += 1;
         self.base = self.round;
         self.needs.clear();
+    }
+
+    #[doc(hidden)]
+    #[deprecated(note = "use mark_all_incomplete")]
+    pub fn doubt_everything(&mut self) {
+        self.mark_all_incomplete()
     }
 
     /// A member has returned in a new life. While it was unreachable it may have seen others as down, been their
@@ -232,7 +250,7 @@ mod tests {
         assert!(ours.incomplete(&state).contains(&Partition(0)));
         ours.answered(id(3), ours.round());
         assert!(ours.incomplete(&state).is_empty());
-        ours.doubt_everything();
+        ours.mark_all_incomplete();
         ours.inherit(&[Partition(0)]);
         assert!(!ours.incomplete(&state).contains(&Partition(0)), "nobody has returned since");
     }
@@ -255,13 +273,13 @@ mod tests {
         let state = state();
         let mut ours = Completeness::new(id(1), &state);
         let old = ours.round();
-        ours.doubt_everything();
+        ours.mark_all_incomplete();
         ours.answered(id(2), old);
         ours.answered(id(3), ours.round());
         assert_eq!(ours.incomplete(&state).len(), 8);
         ours.answered(id(2), ours.round());
         assert!(ours.incomplete(&state).is_empty());
-        ours.doubt_everything();
+        ours.mark_all_incomplete();
         assert_eq!(ours.incomplete(&state).len(), 8);
     }
 
@@ -289,7 +307,7 @@ mod tests {
         for n in [2, 3] {
             ours.answered(id(n), ours.round());
         }
-        ours.lose([Partition(2), Partition(3)]);
+        ours.mark_lost([Partition(2), Partition(3)]);
         ours.inherit(&[Partition(2)]);
         assert_eq!(ours.incomplete(&state), BTreeSet::from([Partition(2), Partition(3)]));
         assert!(ours.in_doubt(&state).is_empty(), "nobody has anything for them");
@@ -327,7 +345,7 @@ mod tests {
         state.merge_member(id(4), &admitted);
         ours.observe(&state);
         assert!(ours.incomplete(&state).is_empty());
-        ours.doubt_everything();
+        ours.mark_all_incomplete();
         assert!(ours.to_ask(&state).contains(&id(4)), "from the next doubt on it is");
     }
 
@@ -350,7 +368,7 @@ mod tests {
             theirs.answered(id(n), theirs.round());
         }
         assert!(theirs.incomplete(&state).is_empty());
-        theirs.doubt_everything();
+        theirs.mark_all_incomplete();
         assert_eq!(theirs.incomplete(&state).len(), 2, "an inheritance does not outlive a doubt");
     }
 

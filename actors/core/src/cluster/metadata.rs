@@ -21,7 +21,10 @@ pub use lifecycle::Stage;
 pub use namespace::{EntryRefusal, Namespace, NamespaceName, Version};
 pub use section::{MetadataDigest, MetadataPart, MetadataSection, SharedMetadata};
 pub use setting::{Family, SetFor};
-pub use statement::{Said, Statement};
+#[doc(hidden)]
+#[allow(deprecated)]
+pub use statement::Said;
+pub use statement::{Statement, StatementBody};
 pub use store::{At, Metadata, MetadataError};
 
 #[cfg(test)]

@@ -46,7 +46,7 @@ pub enum GossipMessage<D, P> {
     Digest(D),
     /// The sender's versions after a change.
     News(D),
-    /// The sender's versions, in reply to `News`. The receiver sends sections that differ.
+    /// The sender's versions, in reply to `EntryUpdate`. The receiver sends sections that differ.
     Ask(D),
     /// Sections to merge.
     Part {

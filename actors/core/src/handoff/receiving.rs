@@ -57,7 +57,7 @@ pub enum Outgoing {
 
 /// What the decision about an offer is based on.
 #[derive(Clone, Copy, Debug)]
-pub struct Situation<'a> {
+pub struct OfferContext<'a> {
     /// This node.
     pub me: NodeId,
     /// The node that offers.
@@ -88,9 +88,13 @@ pub struct Situation<'a> {
     pub fresh: GenerationId,
 }
 
+#[doc(hidden)]
+#[deprecated(note = "use OfferContext")]
+pub use OfferContext as Situation;
+
 /// Where items are merged.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Into {
+pub enum MergeTarget {
     /// Into the live vnodes, in their turns, which mark keys as dirty like other changes.
     Live,
     /// Into the existing inbound generation.
@@ -99,9 +103,13 @@ pub enum Into {
     NewInbound,
 }
 
+#[doc(hidden)]
+#[deprecated(note = "use MergeTarget")]
+pub use MergeTarget as Into;
+
 /// The decision about an offer.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Judgement {
+pub enum OfferDecision {
     /// Refuse it.
     Refuse(Refusal),
     /// Accept it.
@@ -109,22 +117,26 @@ pub enum Judgement {
         /// The first record to store; see [`Receiving::begin`].
         record: Inbound,
         /// Where to merge the items.
-        into: Into,
+        into: MergeTarget,
         /// First pass [`super::SendingEvent::OfferFromReceiver`] to the transfer that runs in the other direction, and
         /// wait for its end: two nodes must never both drop data because of each other's confirmation.
         ends_outgoing: bool,
     },
 }
 
+#[doc(hidden)]
+#[deprecated(note = "use OfferDecision")]
+pub use OfferDecision as Judgement;
+
 /// Decides about an offer. Changes nothing.
-pub fn judge(offer: &Offer, at: &Situation<'_>) -> Judgement {
+pub fn judge(offer: &Offer, at: &OfferContext<'_>) -> OfferDecision {
     match refusal(offer, at) {
-        Some(refusal) => Judgement::Refuse(refusal),
+        Some(refusal) => OfferDecision::Refuse(refusal),
         None => accept(offer, at),
     }
 }
 
-fn refusal(offer: &Offer, at: &Situation<'_>) -> Option<Refusal> {
+fn refusal(offer: &Offer, at: &OfferContext<'_>) -> Option<Refusal> {
     let place = usize::from(offer.partition.0);
     let Some(ours) = at.state.ownership().get(place).copied() else {
         return Some(Refusal::Impossible(format!("the ring has no partition {}", offer.partition)));
@@ -183,12 +195,12 @@ fn refusal(offer: &Offer, at: &Situation<'_>) -> Option<Refusal> {
     (at.running >= at.limit).then_some(Refusal::Busy { limit: at.limit })
 }
 
-fn accept(offer: &Offer, at: &Situation<'_>) -> Judgement {
+fn accept(offer: &Offer, at: &OfferContext<'_>) -> OfferDecision {
     let known = at.inbound.filter(|(ownership, _)| *ownership == offer.possession);
     let (into, generation) = match (offer.kind, known, at.live) {
-        (Kind::Ownership, Some((_, generation)), _) => (Into::Inbound, generation),
-        (Kind::Ownership, None, _) => (Into::NewInbound, at.fresh),
-        (_, _, live) => (Into::Live, live.unwrap_or(at.fresh)),
+        (Kind::Ownership, Some((_, generation)), _) => (MergeTarget::Inbound, generation),
+        (Kind::Ownership, None, _) => (MergeTarget::NewInbound, at.fresh),
+        (_, _, live) => (MergeTarget::Live, live.unwrap_or(at.fresh)),
     };
 
     let same = at.record.filter(|record| {
@@ -221,12 +233,12 @@ fn accept(offer: &Offer, at: &Situation<'_>) -> Judgement {
     let ends_outgoing = offer.kind == Kind::Hinted
         && at.outgoing == Outgoing::Revocable
         && !planted(Mutant::IgnoreHeirsOffer);
-    Judgement::Accept { record, into, ends_outgoing }
+    OfferDecision::Accept { record, into, ends_outgoing }
 }
 
 /// What to do with an inbound generation.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Fate {
+pub enum InboundAction {
     /// Continue to collect data in it.
     Keep,
     /// This node holds the partition now: make it the live generation, and merge hinted data that is here into it.
@@ -236,16 +248,20 @@ pub enum Fate {
     Seal,
 }
 
+#[doc(hidden)]
+#[deprecated(note = "use InboundAction")]
+pub use InboundAction as Fate;
+
 /// Decides about an inbound generation that is named by `inbound`. To be called at start and whenever the cluster state
 /// changes, before anything else is done about the new state.
-pub fn fate_of(inbound: Ownership, me: NodeId, partition: Partition, state: &ClusterState) -> Fate {
+pub fn fate_of(inbound: Ownership, me: NodeId, partition: Partition, state: &ClusterState) -> InboundAction {
     let place = usize::from(partition.0);
     let ours = state.ownership().get(place).copied();
     let is_target = state.target().owners().get(place) == Some(&me);
     match ours {
-        Some(ours) if ours.holder == me && ours > inbound => Fate::Inherit,
-        Some(ours) if ours == inbound && is_target => Fate::Keep,
-        _ => Fate::Seal,
+        Some(ours) if ours.holder == me && ours > inbound => InboundAction::Inherit,
+        Some(ours) if ours == inbound && is_target => InboundAction::Keep,
+        _ => InboundAction::Seal,
     }
 }
 

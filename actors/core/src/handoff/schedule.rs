@@ -47,7 +47,7 @@ pub struct Running {
 
 /// What the decisions are based on.
 #[derive(Clone, Copy, Debug)]
-pub struct Surroundings<'a> {
+pub struct ScheduleInput<'a> {
     /// This node.
     pub me: NodeId,
     /// The cluster state of this node.
@@ -70,6 +70,10 @@ pub struct Surroundings<'a> {
     /// Whether an operator has paused outgoing transfers, or the node is stopping.
     pub paused: bool,
 }
+
+#[doc(hidden)]
+#[deprecated(note = "use ScheduleInput")]
+pub use ScheduleInput as Surroundings;
 
 /// A transfer that should begin.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -167,7 +171,7 @@ impl Schedule {
     }
 
     /// Decides what to do now. Also removes pauses of transfers that are no longer needed.
-    pub fn decide(&mut self, now_ms: u64, around: &Surroundings<'_>) -> Decisions {
+    pub fn decide(&mut self, now_ms: u64, around: &ScheduleInput<'_>) -> Decisions {
         let me = around.me;
         let state = around.state;
         let candidates = candidates(around);
@@ -223,7 +227,7 @@ impl Schedule {
     fn start(
         &self,
         now_ms: u64,
-        around: &Surroundings<'_>,
+        around: &ScheduleInput<'_>,
         candidates: Vec<Start>,
         running: Vec<Running>,
         decisions: &mut Decisions,
@@ -298,7 +302,7 @@ fn rank(kind: Kind) -> u8 {
 }
 
 /// All transfers that are needed, whether or not they are possible at present.
-fn candidates(around: &Surroundings<'_>) -> Vec<Start> {
+fn candidates(around: &ScheduleInput<'_>) -> Vec<Start> {
     let me = around.me;
     let state = around.state;
     let mut candidates = Vec::new();
@@ -335,7 +339,7 @@ fn candidates(around: &Surroundings<'_>) -> Vec<Start> {
 
 /// Whether a running transfer may continue. That is also the case if it would not begin now (because the new owner has
 /// reported hinted data, which it will offer), but not if the receiver is no longer the right one.
-fn still_right(transfer: &Running, around: &Surroundings<'_>, is_candidate: bool) -> bool {
+fn still_right(transfer: &Running, around: &ScheduleInput<'_>, is_candidate: bool) -> bool {
     match transfer.kind {
         Kind::Ownership => around.state.ownership_notice(around.me, transfer.partition) == Some(transfer.to),
         // The last generation may just be dropped, or was empty when it was sealed, so that it is no longer

@@ -7,13 +7,13 @@ use super::{BATCH_ITEMS, SERVICE, Token, first_of_key};
 use crate::cluster::completeness::Completeness;
 use crate::cluster::membership::{ClusterState, Ownership, Report, Status};
 use crate::gossip::detector::Availability;
-use crate::handoff::receiving::{Fate, ReceivingEffect, fate_of};
+use crate::handoff::receiving::{InboundAction, ReceivingEffect, fate_of};
 use crate::handoff::repair::Awaited;
 use crate::handoff::repair::may_be_asked;
 use crate::handoff::schedule::{Repair, Running};
 use crate::handoff::{
-    Amount, Batch, DirtyKeys, GenerationId, Inbound, Into, Kind, Marked, Offer, Outbound, Place, Position,
-    Receiving, Repairs, Schedule, Sending, SendingEffect, SendingEvent, SessionId,
+    Amount, Batch, DirtyKeys, GenerationId, Inbound, Kind, Marked, MergeTarget, Offer, Outbound, Place,
+    Position, Receiving, Repairs, Schedule, Sending, SendingEffect, SendingEvent, SessionId,
 };
 use crate::ids::{Boot, NodeId, Partition};
 use crate::limits::N_VAL_DEFAULT;
@@ -35,7 +35,7 @@ pub(super) struct IncomingTransfer {
     pub(super) machine: Receiving,
     pub(super) connection: u64,
     pub(super) partition: Partition,
-    pub(super) into: Into,
+    pub(super) into: MergeTarget,
 }
 
 /// A task that waits for a thread of the node.
@@ -183,7 +183,7 @@ impl Node {
         self.completeness.observe(&self.state);
         if !planted(Mutant::CompleteAfterWipe) {
             let lacking = self.lacking();
-            self.completeness.lose(lacking);
+            self.completeness.mark_lost(lacking);
         }
         let life = self.life;
         self.inherited.retain(|_, theirs| *theirs == life);
@@ -195,7 +195,7 @@ impl Node {
     }
 
     pub(super) fn begin_completeness_epoch(&mut self) {
-        self.completeness.doubt_everything();
+        self.completeness.mark_all_incomplete();
     }
 
     /// Updates the report about hinted data if it has changed.
@@ -329,8 +329,8 @@ impl Node {
         let Some((ownership, generation)) = self.disk.at(partition).inbound else { return false };
 
         match fate_of(ownership, self.id, partition, &self.state) {
-            Fate::Keep => false,
-            Fate::Inherit => {
+            InboundAction::Keep => false,
+            InboundAction::Inherit => {
                 self.disk.write(partition, |vault| {
                     if vault.is_filled(vault.live) {
                         vault.sealed.insert(vault.live);
@@ -347,7 +347,7 @@ impl Node {
                 });
                 false
             }
-            Fate::Seal => {
+            InboundAction::Seal => {
                 self.disk.write(partition, |vault| {
                     vault.sealed.insert(generation);
                     vault.inbound = None;
@@ -383,7 +383,7 @@ impl Node {
     pub(super) fn store(
         &mut self,
         partition: Partition,
-        into: Into,
+        into: MergeTarget,
         generation: GenerationId,
         batch: &Batch,
         record: Option<Inbound>,
@@ -391,7 +391,7 @@ impl Node {
         let items: Vec<(u8, u64)> = batch.each().map(|item| decode(&item)).collect();
 
         match into {
-            Into::Live => {
+            MergeTarget::Live => {
                 if self.disk.at(partition).live != generation || !self.holds(partition) {
                     return false;
                 }
@@ -399,7 +399,7 @@ impl Node {
                     self.merge(partition, key, bits);
                 }
             }
-            Into::Inbound | Into::NewInbound => {
+            MergeTarget::Inbound | MergeTarget::NewInbound => {
                 if self.disk.at(partition).inbound.is_none_or(|(_, inbound)| inbound != generation) {
                     return false;
                 }

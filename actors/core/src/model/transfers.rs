@@ -8,10 +8,10 @@ use super::{Connection, SERVICE, WINDOW, World, id, number};
 use crate::cluster::membership::Status;
 use crate::handoff::message::{ForReceiver, ForSender};
 use crate::handoff::receiving::{
-    self, Judgement, Outgoing, ReceivingEffect, ReceivingEvent, ReceivingOutcome,
+    self, OfferDecision, Outgoing, ReceivingEffect, ReceivingEvent, ReceivingOutcome,
 };
-use crate::handoff::receiving::{Into, Receiving, Situation};
-use crate::handoff::schedule::{Repair, Start, Surroundings};
+use crate::handoff::receiving::{MergeTarget, OfferContext, Receiving};
+use crate::handoff::schedule::{Repair, ScheduleInput, Start};
 use crate::handoff::sending::{Flip, Outbound, Outcome, Sending, SendingEffect, SendingEvent, SendingPlan};
 use crate::handoff::{Amount, Kind, Offer, ReceiverSays, Refusal, SenderSays, SessionId};
 use crate::ids::{Boot, NodeId, Partition};
@@ -70,7 +70,7 @@ impl World {
             node.asked.iter().filter(|repair| !useless.contains(&repair.source)).copied().collect();
 
         let running = node.running();
-        let around = Surroundings {
+        let around = ScheduleInput {
             me,
             state,
             up: &up,
@@ -225,7 +225,7 @@ impl World {
             let sealed = self.nodes[n].settle(partition);
             let holds = self.nodes[n].holds(partition);
             let misdirected = |incoming: &&IncomingTransfer| {
-                let live = incoming.into == Into::Live;
+                let live = incoming.into == MergeTarget::Live;
                 incoming.partition == partition && if live { !holds } else { sealed }
             };
             let ended: Vec<SessionId> = self.nodes[n]
@@ -422,7 +422,7 @@ impl World {
         let old: Vec<SessionId> =
             node.receiving.iter().filter(same).map(|incoming| incoming.machine.session()).collect();
 
-        let situation = Situation {
+        let situation = OfferContext {
             me: node.id,
             from,
             state: &node.state,
@@ -442,21 +442,21 @@ impl World {
         let ours = ours.map(|ours| ours.machine.plan().session);
 
         match judgement {
-            Judgement::Refuse(refusal) => {
+            OfferDecision::Refuse(refusal) => {
                 if refusal == Refusal::Behind {
                     self.gossip(number(from), n);
                 }
                 self.answer(connection, session, ReceiverSays::Refuse(refusal));
             }
-            Judgement::Accept { ends_outgoing: true, .. } => {
+            OfferDecision::Accept { ends_outgoing: true, .. } => {
                 if let Some(ours) = ours {
                     self.dispatch(n, ours, SendingEvent::OfferFromReceiver(offer.generation));
                 }
                 // Decides again after that transfer has ended.
                 self.nodes[n].jobs.push_back(Job::Judge(connection, session, from, offer));
             }
-            Judgement::Accept { record, into, ends_outgoing: false } => {
-                if into == Into::NewInbound {
+            OfferDecision::Accept { record, into, ends_outgoing: false } => {
+                if into == MergeTarget::NewInbound {
                     self.nodes[n].disk.begin_inbound(partition, record.possession, record.generation);
                 }
                 // The sender has opened a new connection, so the old one is broken, even if nobody has noticed.
@@ -572,7 +572,7 @@ impl World {
             ReceivingEffect::Keep(record) => self.nodes[n].keep(partition, record),
             ReceivingEffect::Store { batch, record } => {
                 // A freeze holds back everything that would change the partition, not only requests of clients.
-                if into == Into::Live && self.nodes[n].frozen.contains(&partition) {
+                if into == MergeTarget::Live && self.nodes[n].frozen.contains(&partition) {
                     let job = Job::Receive(session, ReceivingEffect::Store { batch, record });
                     return self.nodes[n].held_jobs.push((partition, job));
                 }

@@ -63,19 +63,23 @@ pub trait EntryModule: Sized + Send + Sync + Unpin + 'static {
 /// An update that the vnode passes to its actor.
 #[derive(Clone, PartialEq, Debug)]
 #[non_exhaustive]
-pub enum News {
+pub enum EntryUpdate {
     /// An entry, or its removal.
     Entry(Entry),
     /// This removal is forgotten.
     Forgotten(Entry),
 }
 
+#[doc(hidden)]
+#[deprecated(note = "use EntryUpdate")]
+pub use EntryUpdate as News;
+
 /// The vnode of an actor module, which stores the actor's entries and jobs.
 pub struct OfEntries<M: EntryModule> {
     partition: Partition,
     items: Items<Stored<M>>,
     /// `None` while no actor runs.
-    news: Option<Vec<News>>,
+    news: Option<Vec<EntryUpdate>>,
     /// The last turn that has written something. The actor's replies may depend on it.
     written: Sequence,
     now_ms: u64,
@@ -90,7 +94,7 @@ impl<M: EntryModule> OfEntries<M> {
     }
 
     /// What has changed here since the last call, unless the actor itself has changed it.
-    pub fn take_news(&mut self) -> Vec<News> {
+    pub fn take_news(&mut self) -> Vec<EntryUpdate> {
         self.news.as_mut().map(std::mem::take).unwrap_or_default()
     }
 
@@ -105,7 +109,7 @@ impl<M: EntryModule> OfEntries<M> {
 
     fn tell(&mut self, item: &Stored<M>) {
         if let Some((news, entry)) = self.news.as_mut().zip(item.entry()) {
-            news.push(News::Entry(entry.clone()));
+            news.push(EntryUpdate::Entry(entry.clone()));
         }
     }
 
@@ -248,7 +252,7 @@ impl<M: EntryModule> OfEntries<M> {
 
         self.items.forget(&item);
         if let Some((news, entry)) = self.news.as_mut().zip(item.entry()) {
-            news.push(News::Forgotten(entry.clone()));
+            news.push(EntryUpdate::Forgotten(entry.clone()));
         }
         Ok(())
     }

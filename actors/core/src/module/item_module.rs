@@ -66,7 +66,7 @@ use sweep::Sweep;
 ///
 ///     fn run(self, items: &mut SavedItems<Pages>) -> Result<u64, ItemsError> {
 ///         let mut visits = items.load(())?;
-///         visits.count.add(items.actor(), 1);
+///         visits.count.add(items.replica_id(), 1);
 ///         Ok(items.save(visits)?.count.total())
 ///     }
 /// }

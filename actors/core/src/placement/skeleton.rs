@@ -249,21 +249,23 @@ fn window_cost(
     let crowded =
         |end: usize| names[..end].iter().filter(|name| **name == names[end]).count() >= nodes[names[end]];
 
-    let mut cost = 0;
+    let mut cost = 0_i64;
     let reach = (1..problem.location_window).find(|end| repeats(*end)).unwrap_or(problem.location_window);
     let mut of_length = full;
     for _ in reach..problem.location_window {
-        cost += of_length;
-        of_length *= 16;
+        cost = cost.saturating_add(of_length);
+        of_length = of_length.saturating_mul(16);
     }
 
     let reach = (1..problem.node_window).find(|end| crowded(*end)).unwrap_or(problem.node_window);
     let mut of_length = full * 65_536;
     for _ in reach..problem.node_window {
-        cost += of_length;
-        of_length *= 16;
+        cost = cost.saturating_add(of_length);
+        of_length = of_length.saturating_mul(16);
     }
-    cost
+
+    // The windows of some rounds of the ring are added up.
+    cost.min(i64::MAX / (8 * problem.partitions as i64))
 }
 
 /// Division that rounds down. It is needed for every transition, and a division takes ten times as long as a shift.

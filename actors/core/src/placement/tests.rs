@@ -54,6 +54,13 @@ fn request<'a>(size: RingSize, owners: &'a [Option<NodeId>], nodes: &'a [ClaimNo
 }
 
 #[test]
+fn long_windows_do_not_overflow_costs() {
+    let nodes = nodes_in(&[8, 1]);
+    let request = request(size(64), &[None; 64], &nodes);
+    assert!(claim(&ClaimRequest { target_n: 8, steps_max: STEPS_DEFAULT, ..request }).is_ok());
+}
+
+#[test]
 fn what_cannot_be_decided_is_refused_with_the_reason() {
     let nodes: Vec<ClaimNode> = (0..3).map(|index| numbered_node(index, 0)).collect();
     let owners = vec![None; 8];

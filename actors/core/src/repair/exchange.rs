@@ -60,7 +60,7 @@ pub enum Question {
 
 impl Question {
     /// Whether a question from another node is valid.
-    pub fn is_lawful(&self, size: RingSize) -> bool {
+    pub fn is_valid(&self, size: RingSize) -> bool {
         match self {
             Self::Root => true,
             Self::Children { level, nodes } => {
@@ -68,13 +68,19 @@ impl Question {
                     && nodes.is_sorted_by(|a, b| a < b)
                     && nodes.last().is_none_or(|node| *node < width_of(*level))
             }
-            Self::List(wanted) => wanted.is_lawful(size),
+            Self::List(wanted) => wanted.is_valid(size),
             Self::Pick(keys) => {
                 keys.len() <= REPAIR_BATCH_ITEMS_MAX
                     && keys.iter().all(|key| key.len() <= STORE_KEY_BYTES_MAX)
             }
             Self::Take(items) => items.len() <= REPAIR_BATCH_ITEMS_MAX,
         }
+    }
+
+    #[doc(hidden)]
+    #[deprecated(note = "use is_valid")]
+    pub fn is_lawful(&self, size: RingSize) -> bool {
+        self.is_valid(size)
     }
 }
 
@@ -136,7 +142,7 @@ impl Answer {
             (Question::Children { nodes, .. }, Self::Children(digests)) => {
                 digests.len() == nodes.len() * usize::from(FAN_OUT)
             }
-            (Question::List(wanted), Self::Page(page)) => page.is_lawful(wanted, prints),
+            (Question::List(wanted), Self::Page(page)) => page.is_valid(wanted, prints),
             (Question::Pick(keys), Self::Picked(picked)) => {
                 let some = picked.looked_at > 0 || keys.is_empty();
                 some && picked.looked_at <= keys.len() && picked.items.len() <= picked.looked_at

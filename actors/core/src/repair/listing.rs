@@ -147,12 +147,18 @@ pub struct Wanted {
 
 impl Wanted {
     /// Whether a request from another node is valid.
-    pub fn is_lawful(&self, size: RingSize) -> bool {
+    pub fn is_valid(&self, size: RingSize) -> bool {
         size.contains(self.group)
             && self.leaves.len() <= TREE_LEAVES
             && self.leaves.is_sorted_by(|a, b| a < b)
             && self.leaves.last().is_none_or(|leaf| usize::from(*leaf) < TREE_LEAVES)
             && self.after.as_ref().is_none_or(|key| key.len() <= STORE_KEY_BYTES_MAX)
+    }
+
+    #[doc(hidden)]
+    #[deprecated(note = "use is_valid")]
+    pub fn is_lawful(&self, size: RingSize) -> bool {
+        self.is_valid(size)
     }
 }
 
@@ -195,7 +201,7 @@ pub struct Page {
 
 impl Page {
     /// Whether a page that another node sent is a valid answer to `wanted`.
-    pub fn is_lawful(&self, wanted: &Wanted, prints: &Fingerprints) -> bool {
+    pub fn is_valid(&self, wanted: &Wanted, prints: &Fingerprints) -> bool {
         let behind = |key: &[u8]| wanted.after.as_ref().is_none_or(|after| key > after.as_slice());
         let gets_on = match &self.through {
             Through::Key(last) => behind(last) && last.len() <= STORE_KEY_BYTES_MAX,
@@ -210,6 +216,12 @@ impl Page {
                     && entry.key.len() <= STORE_KEY_BYTES_MAX
                     && wanted.leaves.binary_search(&prints.leaf_of(&entry.key)).is_ok()
             })
+    }
+
+    #[doc(hidden)]
+    #[deprecated(note = "use is_valid")]
+    pub fn is_lawful(&self, wanted: &Wanted, prints: &Fingerprints) -> bool {
+        self.is_valid(wanted, prints)
     }
 }
 

@@ -8,7 +8,7 @@
 //! [`RootComparison`], one at a time with each node. Pairs that are not found equal get an exchange.
 
 use super::exchange::{Ending, NotNow, Repaired, SETTLE_MS, Side};
-use super::root_comparison::Sight;
+use super::root_comparison::RootMatch;
 use crate::ids::{NodeId, Partition};
 use crate::limits::ROOT_COMPARISON_TREES_MAX;
 use crate::ring::RingSize;
@@ -42,7 +42,7 @@ pub struct Pair {
 
 /// What the decisions are based on.
 #[derive(Clone, Copy)]
-pub struct Surroundings<'a> {
+pub struct ScheduleInput<'a> {
     /// The size of the ring.
     pub size: RingSize,
     /// The number of replicas of a key.
@@ -61,6 +61,10 @@ pub struct Surroundings<'a> {
     /// How full this node's fullest queue is, in percent.
     pub pressure: u8,
 }
+
+#[doc(hidden)]
+#[deprecated(note = "use ScheduleInput")]
+pub use ScheduleInput as Surroundings;
 
 /// An exchange that must begin.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -218,7 +222,7 @@ fn pairs_with(size: RingSize, n: usize, mine: Partition) -> impl Iterator<Item =
 
 impl Schedule {
     /// Decides what must begin now. Removes pairs that no longer belong to this node.
-    pub fn decide(&mut self, now_ms: u64, around: &Surroundings<'_>) -> Decisions {
+    pub fn decide(&mut self, now_ms: u64, around: &ScheduleInput<'_>) -> Decisions {
         let wanted: BTreeMap<Pair, NodeId> = around
             .ready
             .iter()
@@ -333,16 +337,16 @@ impl Schedule {
         &mut self,
         now_ms: u64,
         root_comparison: &RootComparison,
-        sights: Option<&[Sight]>,
+        sights: Option<&[RootMatch]>,
     ) -> Vec<(Pair, Ending)> {
         self.comparing_roots.remove(&root_comparison.partner);
         let mut ended = Vec::new();
         for (at, pair) in root_comparison.pairs.iter().enumerate() {
             let ending = match sights.and_then(|sights| sights.get(at)) {
-                Some(Sight::Equal) => Ending::Equal,
-                Some(Sight::NotNow(side, why)) => Ending::NotNow(*side, *why, Repaired::default()),
+                Some(RootMatch::Equal) => Ending::Equal,
+                Some(RootMatch::NotNow(side, why)) => Ending::NotNow(*side, *why, Repaired::default()),
                 // The exchange will report the reason if there is a problem.
-                Some(Sight::Unequal) | None => {
+                Some(RootMatch::Unequal) | None => {
                     if let Some(state) = self.states.get_mut(pair) {
                         state.in_root_comparison = false;
                         state.next = Next::ExchangeNow;
@@ -430,7 +434,7 @@ impl Schedule {
     }
 
     /// Whether a partition has been compared with all other replicas that can be compared now.
-    pub fn is_caught_up(&self, partition: Partition, around: &Surroundings<'_>) -> bool {
+    pub fn is_caught_up(&self, partition: Partition, around: &ScheduleInput<'_>) -> bool {
         let is_done = |state: &PairState| state.was_compared || state.refusals >= REFUSALS_MAX;
         let mut reachable = pairs_with(around.size, around.n, partition)
             .filter(|pair| (around.holder)(pair.theirs).is_some());

@@ -4,7 +4,7 @@
 mod scale;
 
 use super::exchange::{Answer, Effect, Ending, Event, Exchange, Question, SETTLE_MS, Side};
-use super::keeping::{Built, Keeper, Owed, Standing};
+use super::hash_trees::{Built, HashTrees, PendingRanges, TreeState};
 use super::listing::{Page, Picked, Summing, Sums, Through, Wanted, list, pick, sum_up};
 use super::tree::{LEAF_LEVEL, Tree};
 use crate::ids::{ClusterId, Partition};
@@ -134,8 +134,8 @@ struct Replica {
     vnode: Peaks,
     host: KeyspaceHost,
     store: MemoryStore,
-    keeper: Keeper,
-    owed: Vec<Owed>,
+    keeper: HashTrees,
+    owed: Vec<PendingRanges>,
 }
 
 impl Replica {
@@ -144,7 +144,7 @@ impl Replica {
         let (keyspace, host) = Keyspace::new(store.open(&KeyspaceId::Node).unwrap());
         let groups = GroupOf::new(CLUSTER, Peaks::SERVICE, size(), partition);
         host.listen(groups);
-        let keeper = Keeper::empty(groups);
+        let keeper = HashTrees::empty(groups);
         Self { vnode: Peaks(keyspace), host, store, keeper, owed: Vec::new() }
     }
 
@@ -185,7 +185,7 @@ impl Replica {
     }
 
     fn settle(&mut self) {
-        for Owed { building, ranges } in std::mem::take(&mut self.owed) {
+        for PendingRanges { building, ranges } in std::mem::take(&mut self.owed) {
             let groups = self.keeper.groups();
             let sum = |snapshot| sum_up::<Peaks>(snapshot, &ranges.ranges, groups).unwrap();
             self.keeper.settle(building, Some((sum(&ranges.before), sum(&ranges.after))));
@@ -216,7 +216,7 @@ impl Replica {
     }
 
     fn answer(&mut self, group: Partition, question: &Question) -> Answer {
-        assert!(question.is_lawful(size()), "{question:?}");
+        assert!(question.is_valid(size()), "{question:?}");
         let (snapshot, groups) = (self.host.snapshot(), self.keeper.groups());
         match question {
             Question::Root => Answer::Root(self.keeper.tree(group).unwrap().root()),
@@ -454,7 +454,7 @@ fn over_a_wire_that_loses_and_under_writes_the_two_become_equal() {
         let last = world.exchange(group);
         assert!(equal(&world, &within) || last != Ending::Equal, "seed {seed}: {endings:?}");
         for replica in [&world.mine, &world.theirs] {
-            assert_eq!(replica.keeper.standing(), Standing::Ready);
+            assert_eq!(replica.keeper.standing(), TreeState::Ready);
         }
     }
 }
@@ -520,7 +520,7 @@ fn what_answers_something_else_is_not_believed() {
         Question::Pick(vec![Vec::new(); REPAIR_BATCH_ITEMS_MAX + 1]),
         Question::Take(vec![Vec::new(); REPAIR_BATCH_ITEMS_MAX + 1]),
     ];
-    assert!(out_of_bounds.iter().all(|question| !question.is_lawful(size())));
+    assert!(out_of_bounds.iter().all(|question| !question.is_valid(size())));
 }
 
 #[test]
@@ -555,7 +555,7 @@ fn trees_that_are_kept_are_trees_that_are_built() {
     for seed in 0..200 {
         let mut draw = Draw::from_seed(seed);
         let mut replica = Replica::new(Partition(3));
-        let mut scan: Option<(super::keeping::Building, Sums)> = None;
+        let mut scan: Option<(super::hash_trees::Building, Sums)> = None;
         for _ in 0..80 {
             match draw.below(16) {
                 0 => replica.forget(["a", "b", "c"][draw.below(3) as usize]),
@@ -584,7 +584,7 @@ fn trees_that_are_kept_are_trees_that_are_built() {
                     if let Some(kept) = replica.keeper.keep(1) {
                         let bytes = codec::encode(&kept).unwrap();
                         let kept = codec::decode(&bytes).unwrap();
-                        replica.keeper = Keeper::found(replica.keeper.groups(), 1, kept);
+                        replica.keeper = HashTrees::found(replica.keeper.groups(), 1, kept);
                         scan = None;
                     }
                 }
@@ -598,7 +598,7 @@ fn trees_that_are_kept_are_trees_that_are_built() {
             assert_ne!(replica.keeper.built(building, Some(sums)), Built::Corrected, "seed {seed}");
         }
         replica.settle();
-        if replica.keeper.standing() != Standing::Ready {
+        if replica.keeper.standing() != TreeState::Ready {
             assert_eq!(replica.rebuild(), Built::Ready);
         }
         let scanned = replica.scanned();

@@ -1,7 +1,7 @@
 //! Tests of `ringwork bucket-type` against a running node.
 
 use super::*;
-use crate::riak::tests::served;
+use crate::tests::served;
 use actix_web::{App, HttpResponse, HttpServer, web};
 use clap::Parser;
 use std::sync::Arc;

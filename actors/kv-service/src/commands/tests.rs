@@ -1,7 +1,7 @@
 //! Tests of the text and JSON output of `ringwork kv` against a running node.
 
 use super::*;
-use crate::riak::tests::served;
+use crate::tests::served;
 use clap::Parser;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpListener;

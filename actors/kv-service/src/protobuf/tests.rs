@@ -5,20 +5,13 @@ use awc::http::Method;
 use prost::Message;
 use ringwork_node::command::client::NodeClient;
 use ringwork_node::server::{Served, serve};
-use ringwork_node::settings::{Engine, Settings};
 use serde_json::json;
 use std::net::SocketAddr;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
 async fn served_at(address: SocketAddr) -> Result<Served, String> {
-    let mut settings = Settings::default();
-    settings.store.engine = Engine::Memory;
-    settings.http.address.set_port(0);
-    settings.http.workers = 1;
-    settings.cluster.address.set_port(0);
-    settings.cluster.ring_size = 8;
-    settings.declared.insert("kv.object_bytes_max".to_owned(), json!("8KiB"));
+    let mut settings = crate::tests::settings();
     settings.declared.insert("kv.pb_address".to_owned(), json!(address.to_string()));
     serve(&settings, crate::register()).await.map_err(|error| error.to_string())
 }

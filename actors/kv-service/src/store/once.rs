@@ -15,7 +15,7 @@ use ringwork_core::mutant::{Mutant, planted};
 use ringwork_core::routing::preflist::{PreflistEntry, Role};
 use ringwork_core::routing::quorum::{Count, QuorumOptions, Refusal, Verdict};
 use ringwork_runtime::platform::time::Moment;
-use ringwork_runtime::request::{Degraded, Keyed, Objections, Runner, Written, is_supported};
+use ringwork_runtime::request::{Degraded, KeyRequest, Objections, Runner, WriteResult, is_supported};
 use std::time::Duration;
 
 /// How often a request claims its key. After each conflict it pauses for up to twice as long as before.
@@ -49,7 +49,7 @@ pub(super) fn preferring(replica: Option<PreflistEntry>) -> Runner {
 }
 
 impl Once<'_> {
-    pub(super) fn calls(&self) -> Keyed<'_, Kv> {
+    pub(super) fn calls(&self) -> KeyRequest<'_, Kv> {
         self.store
             .calls
             .key(self.request.name.bytes())
@@ -121,7 +121,7 @@ impl Once<'_> {
     /// Sends the replicas an object that includes the write.
     async fn replicate(&self, object: Object) -> Result<PutDone, KvFailure> {
         let item = KvItem { name: self.request.name.clone(), object: object.clone() };
-        let Written { verdict, acks, nodes, alone, .. } = self.calls().merge(item).await?;
+        let WriteResult { verdict, acks, nodes, alone, .. } = self.calls().merge(item).await?;
 
         let (siblings, existed) = (object.len(), !object.is_dead());
         let stored = Stored { object: Some(object), siblings, many_siblings: false, existed };

@@ -29,14 +29,18 @@ const LOG_TARGET: &str = "ringwork::front::admission";
 const REQUEST_ID: HeaderName = HeaderName::from_static("x-request-id");
 
 /// Counts and limits the requests in flight.
-pub struct Door {
+pub struct InFlightLimit {
     inside: AtomicUsize,
     max: usize,
     sending: AtomicUsize,
 }
 
+#[doc(hidden)]
+#[deprecated(note = "use InFlightLimit")]
+pub type Door = InFlightLimit;
+
 /// Counts one request as in flight until dropped.
-pub(super) struct Permit(Arc<Door>);
+pub(super) struct Permit(Arc<InFlightLimit>);
 
 impl Drop for Permit {
     fn drop(&mut self) {
@@ -45,10 +49,10 @@ impl Drop for Permit {
 }
 
 /// Counts a response that has not been flushed to its client yet.
-pub(super) struct Sending(Arc<Door>);
+pub(super) struct Sending(Arc<InFlightLimit>);
 
 impl Sending {
-    pub(super) fn of(door: &Arc<Door>) -> Self {
+    pub(super) fn of(door: &Arc<InFlightLimit>) -> Self {
         door.sending.fetch_add(1, Ordering::Relaxed);
         Self(door.clone())
     }
@@ -60,7 +64,7 @@ impl Drop for Sending {
     }
 }
 
-impl Door {
+impl InFlightLimit {
     /// Allows `max` requests in flight.
     pub fn new(max: usize) -> Arc<Self> {
         Arc::new(Self { inside: AtomicUsize::new(0), max, sending: AtomicUsize::new(0) })

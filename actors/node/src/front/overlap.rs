@@ -1,6 +1,6 @@
 //! How many pipelined requests of one connection run at the same time, in any protocol.
 
-use super::Door;
+use super::InFlightLimit;
 
 /// Large answers share one budget, and their size is unknown until they are read. So a connection begins with few.
 const REQUESTS_FIRST: usize = 4;
@@ -24,7 +24,7 @@ impl Default for Overlap {
 
 impl Overlap {
     /// The size of the next group. On a busy node the requests wait in the connection, and are not refused.
-    pub fn requests_max(self, door: &Door) -> usize {
+    pub fn requests_max(self, door: &InFlightLimit) -> usize {
         self.0.min(door.room() / 2).max(1)
     }
 

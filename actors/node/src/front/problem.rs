@@ -9,7 +9,7 @@ use actix_web::{HttpResponse, ResponseError, web};
 use ringwork_core::listing::state::CoverageFailure;
 use ringwork_core::routing::quorum::{ImpossibleQuorum, Refusal, Verdict};
 use ringwork_runtime::context::administration::AdministrationRefusal;
-use ringwork_runtime::request::{CallError, ReadFailure, Written};
+use ringwork_runtime::request::{CallError, ReadFailure, WriteResult};
 use serde_json::{Map, Value, json};
 use std::borrow::Cow;
 use std::fmt;
@@ -179,7 +179,7 @@ impl Problem {
 
     /// Returns an error unless the write succeeded. `retry` tells the client what to do if the outcome is unknown. For
     /// modules whose replicas decline a write only if it conflicts with stored data.
-    pub fn unless_done<R>(written: &Written<R>, retry: &str) -> Result<(), Self> {
+    pub fn unless_done<R>(written: &WriteResult<R>, retry: &str) -> Result<(), Self> {
         match &written.verdict {
             Verdict::Done => Ok(()),
             Verdict::Refused(refusal) => Err(Self::refused(refusal)),

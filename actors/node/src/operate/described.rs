@@ -12,6 +12,7 @@ use ringwork_runtime::context::administration::{
 use ringwork_runtime::outbox::failing::FailingJobs;
 
 crate::declare!(Described(|api| {
+    api.tag("operators");
     for add in [monitoring, membership, transfers, data, security] {
         add(api);
     }

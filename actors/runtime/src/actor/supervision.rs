@@ -1,17 +1,17 @@
 //! The life of the actor beside a vnode: it is created, gets the vnode's entries, runs, and ends with the vnode. If it
 //! panics or stops by itself, the vnode ends too, so the vnode master starts both again.
 
-use super::handling::{Handling, REPLY_WITHIN};
+use super::dispatcher::{Dispatcher, REPLY_WITHIN};
 use super::{ActorFactory, ActorModule, Hosted, OfActor, VnodeHandle};
 use crate::partition::service_core::ServiceCore;
-use crate::partition::vnode::{ACTOR_ENDED, Actors, Awaited, Beside, Notice, Place, panic_text};
+use crate::partition::vnode::{ACTOR_ENDED, ActorLink, Actors, Awaited, Notice, Place, panic_text};
 use crate::platform::post::Later;
 use crate::request::Service;
 use actix::{AsyncContext, Context};
 use futures_util::FutureExt;
 use ringwork_core::knobs;
 use ringwork_core::module::call_id::CallId;
-use ringwork_core::module::entries::{Answer, CallHead, EntriesCommand, Entry, Handled, News, Stored};
+use ringwork_core::module::entries::{Answer, CallHead, EntriesCommand, Entry, EntryUpdate, Handled, Stored};
 use ringwork_core::module::keyspace::{KeyspaceHost, Snapshot};
 use ringwork_core::module::outbox::{Delivery, JobName};
 use ringwork_core::module::store::{Flow, KeyRange};
@@ -38,7 +38,7 @@ pub(super) enum Work<A: ActorModule> {
     Call(Box<CallHead>, Awaited<OfActor<A>>),
     /// The handler of the open call with this number can go on.
     Woken(u64),
-    News(Vec<News>),
+    News(Vec<EntryUpdate>),
     /// Keys in [`Inbox::changed`].
     Changed,
     /// The actor has been sent the entries again whose changes have lost against later ones.
@@ -107,7 +107,7 @@ fn refuse<A: ActorModule>(work: Work<A>) {
 }
 
 impl<A: ActorModule> Actors<OfActor<A>> for ActorFactory<A> {
-    fn beside(&self, place: Place<OfActor<A>>) -> Box<dyn Beside<OfActor<A>>> {
+    fn actor_link(&self, place: Place<OfActor<A>>) -> Box<dyn ActorLink<OfActor<A>>> {
         Box::new(Supervisor { factory: self.clone(), place, running: None, is_sending: false })
     }
 
@@ -181,7 +181,7 @@ impl<A: ActorModule> Supervisor<A> {
     }
 }
 
-impl<A: ActorModule> Beside<OfActor<A>> for Supervisor<A> {
+impl<A: ActorModule> ActorLink<OfActor<A>> for Supervisor<A> {
     fn takes(&self, command: &EntriesCommand<Hosted<A>>) -> bool {
         matches!(command, EntriesCommand::Call(_))
     }
@@ -245,16 +245,16 @@ async fn live<A: ActorModule>(
     dismissed: oneshot::Receiver<()>,
     snapshot: Snapshot,
 ) {
-    let handling = Rc::new(Handling::new(inbox.clone(), queue));
+    let dispatcher = Rc::new(Dispatcher::new(inbox.clone(), queue));
 
     // The actor is dropped outside of the code that may panic. It runs `stopped` then, which may panic again.
     let mut running = None;
     let run = async {
         let mut actor = factory.0(VnodeHandle(inbox.clone()));
-        load(&handling, &mut actor, snapshot).await?;
+        load(&dispatcher, &mut actor, snapshot).await?;
 
         let mut context = Context::new();
-        context.spawn(handling.clone().pump());
+        context.spawn(dispatcher.clone().pump());
         running.insert(context.into_future(actor)).await;
         Ok::<_, String>(())
     };
@@ -272,16 +272,16 @@ async fn live<A: ActorModule>(
         () = overdue => format!("{ACTOR_ENDED}not replied before its vnode ended"),
     };
 
-    handling.close(&why).into_iter().for_each(refuse);
+    dispatcher.close(&why).into_iter().for_each(refuse);
     if !inbox.is_dismissed.load(Ordering::Relaxed) {
         inbox.place.tell(EntriesCommand::Panicked(why));
     }
-    let _ = std::panic::catch_unwind(AssertUnwindSafe(|| drop((running, handling))));
+    let _ = std::panic::catch_unwind(AssertUnwindSafe(|| drop((running, dispatcher))));
 }
 
 /// Gives a new actor the entries of its vnode. They are read on the worker pool.
 async fn load<A: ActorModule>(
-    handling: &Handling<A>,
+    dispatcher: &Dispatcher<A>,
     actor: &mut A,
     snapshot: Snapshot,
 ) -> Result<(), String> {
@@ -290,10 +290,10 @@ async fn load<A: ActorModule>(
     while !planted(Mutant::SkipHandoffData) {
         let snapshot = snapshot.clone();
         let range = KeyRange { start, end: Bound::Unbounded };
-        let read = handling.node().spawner.on_pool_in_turn(move || read_entries::<A>(&snapshot, &range));
+        let read = dispatcher.node().spawner.on_pool_in_turn(move || read_entries::<A>(&snapshot, &range));
         let (entries, last) = read.await.map_err(|error| error.to_string())??;
 
-        entries.into_iter().for_each(|entry| handling.learn(actor, entry));
+        entries.into_iter().for_each(|entry| dispatcher.learn(actor, entry));
         let Some(last) = last else { break };
         start = Bound::Excluded(last.into());
         // The pool may have been quick enough for this task not to wait.

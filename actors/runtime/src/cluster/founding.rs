@@ -4,7 +4,7 @@
 //! cluster, it joins that with the data that it has stored meanwhile. This module decides which node creates a cluster,
 //! and which of two clusters joins the other. `joining` has the join itself.
 
-use crate::cluster::joining::{Brings, NotJoined, Why, enter, holds_everything, refuse_if_it_holds_data};
+use crate::cluster::joining::{JoinData, NotJoined, Why, enter, holds_everything, refuse_if_it_holds_data};
 use crate::cluster::ring_manager::RingManager;
 use crate::cluster::twin::{end_if_twin, twin_text};
 use crate::context::administration::AdministrationRefusal;
@@ -12,7 +12,7 @@ use crate::context::founding::ADDRESS_BYTES_MAX;
 use crate::context::node_core::{Ending, NodeCore};
 use crate::net::families;
 use crate::net::{Answering, Channel, Network, Responder};
-use crate::platform::lasting::Lasting;
+use crate::platform::delayed_warning::DelayedWarning;
 use crate::platform::post::Postbox;
 use bytes::Bytes;
 use ringwork_core::cluster::membership::{ClusterState, Status};
@@ -51,7 +51,7 @@ pub(crate) struct Seeds {
 
 /// Relation of a node to clusters, as reported to the founder of another cluster.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub(crate) struct Standing {
+pub(crate) struct ClusterSummary {
     /// It is in no cluster.
     outside: bool,
     /// It looks for other clusters itself, and will join that of the asking node if that is right.
@@ -60,7 +60,7 @@ pub(crate) struct Standing {
     holders: u32,
 }
 
-impl Standing {
+impl ClusterSummary {
     fn of(node: &NodeCore) -> Self {
         let holders = holders(node.ring.load().state());
         Self { outside: node.is_outside(), seeks: node.founding.seeks(), holders }
@@ -85,7 +85,7 @@ pub(crate) fn serve_standing(node: &NodeCore, body: &[u8], respond: Responder) {
     {
         node.founding.invite(address);
     }
-    let standing = Standing::of(node);
+    let standing = ClusterSummary::of(node);
     let _ = respond.reply(families::VERSION, |out| codec::encode_into(&standing, out));
 }
 
@@ -158,7 +158,7 @@ pub(crate) async fn find_cluster(
 #[derive(Default)]
 struct RefusalLog {
     reasons: BTreeMap<String, String>,
-    trouble: Lasting,
+    trouble: DelayedWarning,
 }
 
 impl RefusalLog {
@@ -216,7 +216,7 @@ async fn ask_all(
             }
 
             let Err(NotJoined { why: kind, refusal }) =
-                enter(node, ring_manager, &address, Brings::Nothing).await
+                enter(node, ring_manager, &address, JoinData::Nothing).await
             else {
                 round.joined = true;
                 return Some(round);
@@ -307,7 +307,10 @@ async fn watch_for_other_clusters(node: Arc<NodeCore>, ring_manager: Postbox<Rin
 
         let mut all_here = true;
         for seed in seeds.named.iter().cloned().chain(node.founding.invited()) {
-            for address in network.resolve(&seed, ANSWER_WITHIN).await.unwrap_or_default() {
+            // A name that does not resolve now may belong to a node of another cluster.
+            let addresses = network.resolve(&seed, ANSWER_WITHIN).await.unwrap_or_default();
+            all_here &= !addresses.is_empty();
+            for address in addresses {
                 if node.is_stopping() {
                     return;
                 }
@@ -350,7 +353,7 @@ async fn watch_for_other_clusters(node: Arc<NodeCore>, ring_manager: Postbox<Rin
             }
         }
 
-        if all_here {
+        if all_here || node.is_stopping() {
             return node.founding.set_seeks(false);
         }
     }
@@ -371,10 +374,10 @@ async fn join_other_cluster(
     let asked = network.call_address(address, family, version, ANSWER_WITHIN, Bytes::from(body)).await;
     // An earlier release does not answer this question. In that case this node asks to join, and is told if the other
     // node is in no cluster.
-    let standing = asked.ok().and_then(|(_, answer)| codec::decode::<Standing>(&answer.body).ok());
+    let standing = asked.ok().and_then(|(_, answer)| codec::decode::<ClusterSummary>(&answer.body).ok());
 
     let state = node.ring.load().state().clone();
-    if let Some(Standing { outside, seeks, holders: their_holders }) = standing {
+    if let Some(ClusterSummary { outside, seeks, holders: their_holders }) = standing {
         if outside {
             return Ok(false);
         }
@@ -385,7 +388,7 @@ async fn join_other_cluster(
     }
 
     move_other_holders(node, network, &state, theirs, address).await?;
-    match enter(node, ring_manager, address, Brings::ItsShare).await {
+    match enter(node, ring_manager, address, JoinData::ItsShare).await {
         Ok(()) => {
             tracing::warn!(
                 left = %state.cluster(),
@@ -446,7 +449,7 @@ pub(crate) async fn serve_going_over(
 ) {
     let response: Result<(), AdministrationRefusal> = match codec::decode::<String>(body) {
         Ok(address) if address.len() <= ADDRESS_BYTES_MAX => {
-            let entered = enter(&node, &ring_manager, &address, Brings::ItsShare).await;
+            let entered = enter(&node, &ring_manager, &address, JoinData::ItsShare).await;
             entered.map_err(|not_joined| not_joined.refusal)
         }
         _ => Err(AdministrationRefusal::new("bad-request", "this is no address")),
@@ -476,7 +479,7 @@ async fn announce_until_admitted(
 
         let known = others().map(|(_, member)| member.address.value().clone());
         for address in known.chain(seeds.iter().cloned()) {
-            match enter(node, ring_manager, &address, Brings::Everything).await {
+            match enter(node, ring_manager, &address, JoinData::Everything).await {
                 Ok(()) => break,
                 Err(NotJoined { refusal, .. }) => {
                     tracing::debug!(address, why = refusal.detail, "a member did not accept this node");

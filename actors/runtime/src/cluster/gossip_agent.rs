@@ -310,7 +310,7 @@ impl GossipAgent {
     }
 
     fn tick(&mut self) {
-        self.node.pulse.tick(self.node.clock.moment(), self.node.cluster_clock.machine_ms());
+        self.node.pause_detector.tick(self.node.clock.moment(), self.node.cluster_clock.machine_ms());
         let now_ms = now_ms(&self.node);
 
         for node in self.node.peers.awaited.take() {

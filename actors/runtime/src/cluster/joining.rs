@@ -42,7 +42,7 @@ type JoinReply = Result<ClusterState, AdministrationRefusal>;
 
 /// Which data a node may bring into the cluster that it joins.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Brings {
+pub(crate) enum JoinData {
     /// None: a node that has stored anything is refused.
     Nothing,
     /// All data that it has stored. It is sent to the holders, like hints.
@@ -97,7 +97,7 @@ pub(crate) async fn join(
     ring_manager: &Postbox<RingManager>,
     seed: &str,
 ) -> Result<(), AdministrationRefusal> {
-    enter(node, ring_manager, seed, Brings::Nothing).await.map_err(|not_joined| not_joined.refusal)
+    enter(node, ring_manager, seed, JoinData::Nothing).await.map_err(|not_joined| not_joined.refusal)
 }
 
 /// As [`join`], and also returns the kind of failure.
@@ -105,7 +105,7 @@ pub(crate) async fn enter(
     node: &Arc<NodeCore>,
     ring_manager: &Postbox<RingManager>,
     seed: &str,
-    brings: Brings,
+    join_data: JoinData,
 ) -> Result<(), NotJoined> {
     let Some(network) = node.network() else {
         let detail = "this node has no cluster address; set cluster.address";
@@ -114,10 +114,10 @@ pub(crate) async fn enter(
 
     let state = node.ring.load().state().clone();
     let waits = state.status(node.id) == Some(Status::Joining);
-    let may_leave = match brings {
-        Brings::Nothing => state.members().count() == 1,
-        Brings::Everything => holds_everything(&state, node.id),
-        Brings::ItsShare => true,
+    let may_leave = match join_data {
+        JoinData::Nothing => state.members().count() == 1,
+        JoinData::Everything => holds_everything(&state, node.id),
+        JoinData::ItsShare => true,
     };
     if !waits && !may_leave {
         let detail = format!(
@@ -130,7 +130,7 @@ pub(crate) async fn enter(
 
     let mut filled = BTreeSet::new();
     if !waits {
-        if brings == Brings::Nothing {
+        if join_data == JoinData::Nothing {
             refuse_if_it_holds_data(node).await?;
             hold_everything_back(node, ring_manager).await?;
         } else {
@@ -138,7 +138,7 @@ pub(crate) async fn enter(
         }
     }
 
-    let joined = ask_and_take_over(node, ring_manager, &network, seed, &state, brings, filled).await;
+    let joined = ask_and_take_over(node, ring_manager, &network, seed, &state, join_data, filled).await;
     if joined.is_err() && !waits {
         ring_manager.post_control(RingMessage::ThawAll);
     }
@@ -181,10 +181,10 @@ async fn ask_and_take_over(
     network: &Network,
     seed: &str,
     state: &ClusterState,
-    brings: Brings,
+    join_data: JoinData,
     filled: BTreeSet<Partition>,
 ) -> Result<(), NotJoined> {
-    let is_empty = brings == Brings::Nothing || (filled.is_empty() && state.members().count() == 1);
+    let is_empty = join_data == JoinData::Nothing || (filled.is_empty() && state.members().count() == 1);
     let me = state.member(node.id);
     let name = me.map_or_else(|| node.name.clone(), |me| me.name.value().clone());
     let mut joiner = Joiner {
@@ -213,14 +213,16 @@ async fn ask_and_take_over(
             // The name may belong to this node itself before it lost its disk. A node with data must be able to join
             // nevertheless.
             Err(refusal)
-                if refusal.code == "name-taken" && brings != Brings::Nothing && number < NAMES_MAX =>
+                if refusal.code == "name-taken" && join_data != JoinData::Nothing && number < NAMES_MAX =>
             {
                 number += 1;
                 joiner.name = format!("{name}-{number}");
             }
             // The data directory is older than the join. The node comes back as a member that has lost all its data.
             Err(refusal)
-                if refusal.code == "already-a-member" && brings == Brings::Nothing && !joiner.rebuilds =>
+                if refusal.code == "already-a-member"
+                    && join_data == JoinData::Nothing
+                    && !joiner.rebuilds =>
             {
                 tracing::warn!(
                     seed,
@@ -258,8 +260,8 @@ async fn ask_and_take_over(
     }
 
     let (done, joined) = oneshot::channel();
-    let leaves_others = brings == Brings::ItsShare;
-    node.founding.set_brings(brings != Brings::Nothing);
+    let leaves_others = join_data == JoinData::ItsShare;
+    node.founding.set_brings(join_data != JoinData::Nothing);
     ring_manager.post_control(RingMessage::JoinCluster(Box::new(theirs), filled, leaves_others, done));
     let gone = || AdministrationRefusal::new("stopping", "the node is shutting down");
     joined.await.unwrap_or_else(|_| Err(gone()))?;

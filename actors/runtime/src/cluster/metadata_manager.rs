@@ -21,7 +21,7 @@ use file::MetadataFile;
 use ringwork_core::clock::hybrid::HybridTime;
 use ringwork_core::cluster::membership::{ClusterState, Status};
 use ringwork_core::cluster::metadata::{
-    At, Life, Metadata, MetadataDigest, MetadataError, MetadataPart, Said, SharedMetadata,
+    At, Life, Metadata, MetadataDigest, MetadataError, MetadataPart, SharedMetadata, StatementBody,
 };
 use ringwork_core::gossip::detector::Availability;
 use ringwork_core::gossip::spread::{Effects, GossipMessage, Peers, Spread, SpreadConfig, SpreadEffect};
@@ -139,7 +139,7 @@ impl MetadataManager {
             let before = std::mem::replace(&mut self.metadata, Metadata::new(self.state.cluster()));
             self.life = self.metadata.begin_life(self.node.id, self.life.begun);
             self.node.metadata.set_confirmed(false);
-            if self.node.founding.brings() {
+            if self.node.founding.join_data() {
                 let was_secured = self.certificates.as_ref().is_some_and(|own| own.is_required());
                 let left_out = self.metadata.take_over(&carry_over(before, was_secured), self.life);
                 if left_out > 0 {
@@ -273,7 +273,7 @@ impl MetadataManager {
     fn publish(&mut self) {
         let is_confirmed = self.node.metadata.is_confirmed() || self.is_confirmed();
         let is_in_doubt = !is_confirmed && self.node.metadata.is_in_doubt();
-        let said = Said {
+        let said = StatementBody {
             protocol_min: PROTOCOL_MIN,
             protocol_max: PROTOCOL_MAX,
             features: self.node.metadata.own().clone(),

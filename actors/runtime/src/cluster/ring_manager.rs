@@ -335,7 +335,7 @@ impl RingManager {
 
     fn mark_all_incomplete(&mut self) {
         let counted = self.node.completeness.epoch.load(Ordering::SeqCst);
-        self.completeness.doubt_everything();
+        self.completeness.mark_all_incomplete();
         self.completeness_epoch = counted;
     }
 
@@ -374,7 +374,7 @@ impl RingManager {
         let came: Vec<Partition> = state.held_by(me).filter(|partition| !had(partition)).collect();
         if !came.is_empty() {
             for service in self.services.iter() {
-                service.came(came.clone());
+                service.on_acquired(came.clone());
             }
         }
 
@@ -397,7 +397,7 @@ impl RingManager {
             // older than the repair.
             let mut lost = self.node.generations.lost();
             lost.retain(|partition| self.state.holder(*partition) == Some(me));
-            self.completeness.lack(lost);
+            self.completeness.set_lost(lost);
         }
 
         let generation = self.node.completeness.generation.load(Ordering::SeqCst);

@@ -19,7 +19,7 @@ pub struct Founding {
     /// What the node waits for, as text.
     waits_for: ArcSwap<String>,
     /// It has joined its present cluster and brought its data with it.
-    brings: AtomicBool,
+    join_data: AtomicBool,
 }
 
 impl Founding {
@@ -42,13 +42,13 @@ impl Founding {
     }
 
     /// Whether it has joined its present cluster and brought its data with it.
-    pub(crate) fn brings(&self) -> bool {
-        self.brings.load(Ordering::SeqCst)
+    pub(crate) fn join_data(&self) -> bool {
+        self.join_data.load(Ordering::SeqCst)
     }
 
     /// Must be set before the node joins.
-    pub(crate) fn set_brings(&self, brings: bool) {
-        self.brings.store(brings, Ordering::SeqCst);
+    pub(crate) fn set_brings(&self, join_data: bool) {
+        self.join_data.store(join_data, Ordering::SeqCst);
     }
 
     pub(crate) fn invite(&self, address: String) {

@@ -23,7 +23,7 @@ use found::find;
 pub(crate) use losses::renew_marks;
 use places::{BirthMark, Places};
 use ringwork_core::cluster::membership::{ClusterState, Ownership};
-use ringwork_core::handoff::receiving::{Fate, fate_of};
+use ringwork_core::handoff::receiving::{InboundAction, fate_of};
 use ringwork_core::handoff::{GenerationId, Inbound, Outbound};
 use ringwork_core::ids::{Generation, NodeId, Partition};
 use ringwork_core::module::store::{
@@ -210,12 +210,12 @@ impl Generations {
             let ownership = state.ownership().get(usize::from(partition.0)).copied();
             if let Some((named, generation)) = now.inbound {
                 match fate_of(named, me, partition, state) {
-                    Fate::Keep => {}
-                    Fate::Inherit => {
+                    InboundAction::Keep => {}
+                    InboundAction::Inherit => {
                         now.live_in(generation);
                         inherit(&mut inbound, partition, generation);
                     }
-                    Fate::Seal => {
+                    InboundAction::Seal => {
                         now.inbound = None;
                         now.sealed.insert(generation);
                     }

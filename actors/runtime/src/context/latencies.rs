@@ -49,7 +49,7 @@ impl PeerLatency {
         Duration::from_micros(self.estimate().micros())
     }
 
-    fn patience(&self) -> Duration {
+    fn hedge_delay(&self) -> Duration {
         self.usual().clamp(HEDGE_DELAY_MIN, HEDGE_DELAY_MAX)
     }
 }
@@ -85,18 +85,18 @@ impl PeerLatencies {
     /// How long a read waits for these nodes before it asks another one.
     pub(crate) fn patience_with(&self, nodes: impl Iterator<Item = NodeId>) -> Duration {
         let all = self.0.read().unwrap_or_else(PoisonError::into_inner);
-        nodes.filter_map(|node| Some(all.get(&node)?.patience())).max().unwrap_or(FIRST)
+        nodes.filter_map(|node| Some(all.get(&node)?.hedge_delay())).max().unwrap_or(FIRST)
     }
 
     /// How long a command that writes waits for this node before another one is asked as well. The time for its bytes
     /// is added to that: see [`time_of_bytes`].
-    pub(crate) fn command_patience(&self, node: NodeId) -> Duration {
+    pub(crate) fn command_hedge_delay(&self, node: NodeId) -> Duration {
         let all = self.0.read().unwrap_or_else(PoisonError::into_inner);
         command_hedge_delay_for(all.get(&node).map(|latency| latency.usual()))
     }
 
     /// The same for the slowest node.
-    pub(crate) fn longest_command_patience(&self) -> Duration {
+    pub(crate) fn longest_command_hedge_delay(&self) -> Duration {
         let all = self.0.read().unwrap_or_else(PoisonError::into_inner);
         command_hedge_delay_for(all.values().map(|latency| latency.usual()).max())
     }

@@ -10,7 +10,7 @@ use crate::context::incarnation::boot_write;
 use crate::context::metadata::{MetadataChange, PublishedMetadata};
 use crate::context::modules::Modules;
 use crate::context::node_calls::NodeCalls;
-use crate::context::pulse::Pulse;
+use crate::context::pause_detector::PauseDetector;
 use crate::context::refills::Refills;
 use crate::context::repair_monitor::RepairMonitor;
 use crate::context::resting::Resting;
@@ -183,7 +183,7 @@ pub struct NodeCore {
     /// What shows that the data directory is old or a copy.
     pub(crate) old_data: OldDataState,
     /// Whether this process was stopped or suspended a moment ago.
-    pub(crate) pulse: Pulse,
+    pub(crate) pause_detector: PauseDetector,
     /// The services that have a health check. Only these can come and go while a process runs.
     pub(crate) checked_services: OnceLock<BTreeSet<&'static str>>,
     /// Empty until the parts have started, and again after the stop, because it holds references to the node.

@@ -20,8 +20,8 @@ use ringwork_core::gossip::detector::Availability;
 use ringwork_core::handoff::schedule::Decisions;
 use ringwork_core::handoff::schedule::{Repair, Running, Start};
 use ringwork_core::handoff::{
-    Amount, GenerationId, Kind, Outcome, RepairAnswer, Repairs, Schedule, SendingEvent, SendingPlan,
-    SessionId, Surroundings,
+    Amount, GenerationId, Kind, Outcome, RepairAnswer, Repairs, Schedule, ScheduleInput, SendingEvent,
+    SendingPlan, SessionId,
 };
 use ringwork_core::ids::{NodeId, Partition};
 use ringwork_core::limits::{BATCH_BYTES_MAX, BATCH_ITEMS_MAX};
@@ -229,7 +229,7 @@ impl HandoffManager {
 
         let repairs = self.due_repairs(&state);
         let running = self.running();
-        let around = Surroundings {
+        let around = ScheduleInput {
             me: node.id,
             state: &state,
             up: &up,

@@ -18,7 +18,8 @@ use ringwork_core::handoff::message::ForReceiver;
 use ringwork_core::handoff::message::Position;
 use ringwork_core::handoff::receiving::ReceivingOutcome;
 use ringwork_core::handoff::{
-    Amount, Batch, ForSender, Inbound, Into, Kind, Receiving, ReceivingEffect, ReceivingEvent, SessionId,
+    Amount, Batch, ForSender, Inbound, Kind, MergeTarget, Receiving, ReceivingEffect, ReceivingEvent,
+    SessionId,
 };
 use ringwork_core::limits::{WINDOW_BATCHES_MAX, WINDOW_BYTES_MAX};
 use ringwork_core::wire::codec;
@@ -43,7 +44,7 @@ pub(crate) struct AcceptedTransfer {
     /// The record at the start.
     pub(crate) record: Inbound,
     /// The generation into which items are merged.
-    pub(crate) into: Into,
+    pub(crate) into: MergeTarget,
     /// The partition.
     pub(crate) partition: ringwork_core::ids::Partition,
     /// Estimated amount of data.
@@ -273,7 +274,7 @@ async fn read(
 async fn store(
     context: &Arc<HandoffContext>,
     partition: ringwork_core::ids::Partition,
-    into: Into,
+    into: MergeTarget,
     mine: &Inbound,
     batch: Batch,
     record: Option<Inbound>,
@@ -291,7 +292,7 @@ async fn store(
         |name: &str| context.by_name(name).ok_or_else(|| format!("service {name} does not run here"));
 
     match into {
-        Into::Live => {
+        MergeTarget::Live => {
             let Some(ownership) = node.ring.load().ownership(partition) else { return gone() };
             let stands = || {
                 let live = node.generations.live(partition);
@@ -306,7 +307,7 @@ async fn store(
                 by_turns(node, items, rests, stands, merge).await?;
             }
         }
-        Into::Inbound | Into::NewInbound => {
+        MergeTarget::Inbound | MergeTarget::NewInbound => {
             // This node may become the holder by force meanwhile. A vnode then serves the collected generation, and
             // only the vnode may write to it.
             let stands = || {

@@ -200,7 +200,7 @@ impl HandoffSender {
     }
 
     /// Runs a read in parallel to other effects.
-    fn beside(&mut self, work: impl Future<Output = SendingEvent> + 'static, ctx: &mut Context<Self>) {
+    fn actor_link(&mut self, work: impl Future<Output = SendingEvent> + 'static, ctx: &mut Context<Self>) {
         ctx.spawn(work.into_actor(self).map(|event, actor, ctx| actor.on_event(event, ctx)));
     }
 
@@ -232,15 +232,15 @@ impl HandoffSender {
                 let items_max = items_max.min(most);
                 let range = ScanRange { after: None, items_max, bytes_max, filter: self.filter.clone() };
                 let snapshots = self.snapshots.clone();
-                self.beside(async move { scan(&context, &plan, &snapshots, after, range).await }, ctx);
+                self.actor_link(async move { scan(&context, &plan, &snapshots, after, range).await }, ctx);
             }
             SendingEffect::Fetch { stream, items_max, bytes_max } => {
-                self.beside(
+                self.actor_link(
                     async move { fetch(&context, &plan, stream, items_max.min(most), bytes_max).await },
                     ctx,
                 );
             }
-            SendingEffect::Clean { stream, keys } => self.beside(
+            SendingEffect::Clean { stream, keys } => self.actor_link(
                 async move {
                     let Some(service) = context.service(&plan, stream) else { return lost_service() };
                     from_vnode(service.clean(partition, keys).await, |waiting| SendingEvent::Dirty {
@@ -566,7 +566,7 @@ async fn flip(
         return SendingEvent::Flipped(None);
     }
 
-    if let Err(why) = switch::intend(&context.node, partition, outbound.clone()).await {
+    if let Err(why) = switch::persist_intent(&context.node, partition, outbound.clone()).await {
         return SendingEvent::Failed(why);
     }
 

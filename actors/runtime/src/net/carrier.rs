@@ -53,7 +53,7 @@ const WRITTEN_PER_ROUND_MAX: usize = 1024 * 1024;
 const ROUNDS_PER_TURN: usize = 4;
 
 /// State that the carriers of one node share.
-pub(super) struct Carriage {
+pub(super) struct ConnectionContext {
     pub(super) handler: Arc<dyn NetworkHandler>,
     pub(super) clock: Clock,
     pub(super) telemetry: Arc<Telemetry>,
@@ -62,7 +62,7 @@ pub(super) struct Carriage {
 
 /// The task that reads and writes one connection. This future runs as long as the connection exists.
 pub(super) struct Carrier {
-    carriage: Arc<Carriage>,
+    context: Arc<ConnectionContext>,
     link: Arc<Link>,
     socket: Socket,
     decoder: FrameDecoder,
@@ -115,17 +115,17 @@ impl Carrier {
     /// A carrier of `link` over `socket`, with the bytes `read` that have already been received. `peer` has both
     /// connections to the node, and is notified of the end. `place` is released then.
     pub(super) fn new(
-        carriage: Arc<Carriage>,
+        context: Arc<ConnectionContext>,
         link: Arc<Link>,
         socket: Socket,
         read: BytesMut,
         peer: Option<(Arc<PeerSlot>, EndNotice)>,
         place: Option<Permit>,
     ) -> Self {
-        let now = carriage.clock.moment();
+        let now = context.clock.moment();
         let (peer, notice) = peer.unzip();
         Self {
-            carriage,
+            context,
             link,
             socket,
             decoder: FrameDecoder::new(FRAME_BYTES_MAX),
@@ -185,7 +185,7 @@ impl Carrier {
                     self.writing = Vec::new();
                 }
                 match self.link.take_work(&mut self.writing) {
-                    Work::Frames(frames) => self.carriage.telemetry.frames_sent.add(frames),
+                    Work::Frames(frames) => self.context.telemetry.frames_sent.add(frames),
                     Work::Nothing => return self.flush(cx),
                     Work::Finished => {
                         self.shut(cx);
@@ -208,8 +208,8 @@ impl Carrier {
                     bytes += count;
                     self.wrote = true;
                     self.unflushed = true;
-                    self.carriage.telemetry.link_writes.increment();
-                    self.carriage.telemetry.link_bytes_sent.add(count as u64);
+                    self.context.telemetry.link_writes.increment();
+                    self.context.telemetry.link_bytes_sent.add(count as u64);
                 }
                 Poll::Ready(Err(error)) => return Err(LinkEnd::reset(format!("writing failed: {error}"))),
                 Poll::Pending => {
@@ -241,7 +241,7 @@ impl Carrier {
         if self.finished.is_none()
             && let Poll::Ready(_) = Pin::new(&mut self.socket).poll_shutdown(cx)
         {
-            self.finished = Some(self.carriage.clock.moment());
+            self.finished = Some(self.context.clock.moment());
         }
     }
 
@@ -262,7 +262,7 @@ impl Carrier {
             }
             Poll::Ready(Ok(count)) => {
                 self.heard = true;
-                self.carriage.telemetry.link_bytes_received.add(count as u64);
+                self.context.telemetry.link_bytes_received.add(count as u64);
                 Ok(true)
             }
             Poll::Ready(Err(error)) => Err(LinkEnd::reset(format!("reading failed: {error}"))),
@@ -279,14 +279,14 @@ impl Carrier {
                 Ok(Some(frame)) => {
                     frames += 1;
                     large |= frame.body.len() > KEPT_BYTES_MAX;
-                    let now = *now.get_or_insert_with(|| self.carriage.clock.moment());
+                    let now = *now.get_or_insert_with(|| self.context.clock.moment());
                     if let Err(end) = self.serve(frame, now) {
                         break Err(end);
                     }
                 }
                 Ok(None) => break Ok(()),
                 Err(error) => {
-                    self.carriage.telemetry.frames_refused.increment();
+                    self.context.telemetry.frames_refused.increment();
                     break Err(LinkEnd::because(format!("its bytes are not to be trusted: {error}")));
                 }
             }
@@ -296,7 +296,7 @@ impl Carrier {
             // Otherwise the buffer would stay as large as that frame until the connection ends.
             self.read = BytesMut::from(&self.read[..]);
         }
-        self.carriage.telemetry.frames_received.add(frames);
+        self.context.telemetry.frames_received.add(frames);
         result
     }
 
@@ -306,7 +306,7 @@ impl Carrier {
             return Ok(Some(frame));
         }
         self.parted.take(frame, now).map_err(|error| {
-            self.carriage.telemetry.frames_refused.increment();
+            self.context.telemetry.frames_refused.increment();
             LinkEnd::because(format!("its parts of large messages do not fit together: {error}"))
         })
     }
@@ -329,7 +329,7 @@ impl Carrier {
             FrameKind::Reply => {
                 if let Some(callback) = self.link.take_pending(header.request) {
                     let Incoming { family, version, .. } = incoming;
-                    let is_read = self.carriage.handler.reads(family, version);
+                    let is_read = self.context.handler.reads(family, version);
                     tell(callback, if is_read { Ok(incoming) } else { Err(LinkError::Version { version }) });
                 }
             }
@@ -349,7 +349,7 @@ impl Carrier {
             | FrameKind::Large
             | FrameKind::Part
             | FrameKind::Abandoned) => {
-                self.carriage.telemetry.frames_refused.increment();
+                self.context.telemetry.frames_refused.increment();
                 return Err(LinkEnd::because(format!("it sent a {kind:?} frame, which has no place here")));
             }
         }
@@ -361,7 +361,7 @@ impl Carrier {
             return; // the goodbye has been sent, so no reply can be sent either
         }
         let family = incoming.family;
-        let serve = || self.carriage.handler.serve(&self.link.from, incoming, respond);
+        let serve = || self.context.handler.serve(&self.link.from, incoming, respond);
         if catch_unwind(AssertUnwindSafe(serve)).is_err() {
             tracing::error!(from = %self.link.from.name, family, "processing a message from another node panicked");
         }
@@ -370,8 +370,8 @@ impl Carrier {
     /// Sends pings, checks for silence and expired requests, and sets the timer. Returns true if there is more to do
     /// now.
     fn check_timers(&mut self, blocked: bool, cx: &mut Context<'_>) -> Result<bool, LinkEnd> {
-        let limits = self.carriage.limits;
-        let now = self.carriage.clock.moment();
+        let limits = self.context.limits;
+        let now = self.context.clock.moment();
         let silence_noticed = limits.silence_noticed();
 
         if std::mem::take(&mut self.heard) {

@@ -72,7 +72,7 @@ impl Handler<Posted<StopListening>> for Listener {
 }
 
 async fn accept(inner: Arc<Inner>, mut acceptor: Acceptor) {
-    let limits = inner.carriage.limits;
+    let limits = inner.context.limits;
     let handshakes = Permits::new(limits.handshakes_max);
     let connections = Permits::new(limits.connections_max);
     let guests = PurposePermits {
@@ -101,7 +101,7 @@ async fn accept(inner: Arc<Inner>, mut acceptor: Acceptor) {
             }
             _ => {
                 let busy = busy(&inner, "too many connections");
-                inner.carriage.telemetry.handshakes_refused.increment();
+                inner.context.telemetry.handshakes_refused.increment();
                 let _ = timeout(BUSY_WITHIN, greet::tell_refused(&mut socket, &busy)).await;
             }
         }
@@ -136,7 +136,7 @@ async fn handle_connection(
     guests: &Arc<PurposePermits>,
     handshake: Permit,
 ) {
-    let within = inner.carriage.limits.handshake_within;
+    let within = inner.context.limits.handshake_within;
     let greeted = timeout(within, async {
         let mut socket = secure_inbound(&inner.options.transport, socket)
             .await
@@ -200,7 +200,7 @@ async fn handle_connection(
                 let stream =
                     TransferStream::new(inner.clone(), hello.node, agreed.features, socket, buffer, place);
                 if let Ok(stream) = stream {
-                    inner.carriage.handler.transfer(hello.node, stream);
+                    inner.context.handler.transfer(hello.node, stream);
                 }
             }
         }
@@ -213,7 +213,7 @@ async fn handle_connection(
                     guest: true,
                     channel: Channel::Control,
                 };
-                let carriage = inner.carriage.clone();
+                let context = inner.context.clone();
                 let serial = inner.next_serial();
                 // A guest sends only a few small requests and gets each reply in a single frame, so no features are
                 // needed.
@@ -222,12 +222,12 @@ async fn handle_connection(
                     sender,
                     serial,
                     features,
-                    &carriage.limits,
-                    carriage.clock.clone(),
-                    carriage.telemetry.clone(),
+                    &context.limits,
+                    context.clock.clone(),
+                    context.telemetry.clone(),
                 );
                 inner.guest_came(link.clone());
-                let carrier = Carrier::new(carriage, link, socket, buffer, None, Some(place));
+                let carrier = Carrier::new(context, link, socket, buffer, None, Some(place));
                 let _ = timeout(GUEST_STAYS, carrier).await;
                 inner.guest_went(serial);
                 drop(guest);
@@ -253,7 +253,7 @@ fn verdict(inner: &Inner, socket: &mut Socket, hello: &Hello, permits: &PurposeP
         return Verdict::Refused(refusal.refused());
     }
 
-    let own = inner.carriage.handler.local();
+    let own = inner.context.handler.local();
     let local = Local {
         protocol_min: PROTOCOL_MIN,
         protocol_max: PROTOCOL_MAX,
@@ -264,7 +264,7 @@ fn verdict(inner: &Inner, socket: &mut Socket, hello: &Hello, permits: &PurposeP
         features: FEATURES,
     };
 
-    let member = inner.carriage.handler.is_member(hello.node);
+    let member = inner.context.handler.is_member(hello.node);
     // A removed node is told that it was removed, so that it ends. Others are told of the revocation.
     let hears_of_removal = member == MemberCheck::Removed && judge(&local, hello, member).is_err();
     if let Err(revoked) = socket.watch_revocations(&inner.options.transport)
@@ -308,7 +308,7 @@ fn verdict(inner: &Inner, socket: &mut Socket, hello: &Hello, permits: &PurposeP
 }
 
 async fn welcome(inner: &Inner, socket: &mut Socket, agreed: Agreed) -> bool {
-    let own = inner.carriage.handler.local();
+    let own = inner.context.handler.local();
     let welcome = Welcome {
         protocol: agreed.protocol,
         cluster: own.cluster,
@@ -318,6 +318,6 @@ async fn welcome(inner: &Inner, socket: &mut Socket, agreed: Agreed) -> bool {
         boot: inner.options.boot,
         features: agreed.features,
     };
-    let sent = timeout(inner.carriage.limits.handshake_within, greet::welcome(socket, &welcome)).await;
+    let sent = timeout(inner.context.limits.handshake_within, greet::welcome(socket, &welcome)).await;
     matches!(sent, Ok(Ok(())))
 }

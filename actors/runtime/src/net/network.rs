@@ -1,15 +1,15 @@
 //! The interface of the network: start it, set the other members, send messages and requests, stop it. This module
 //! decides which nodes are peers, and finds the connection to a peer without a lock. `peer` and `link` do the rest.
 
-use super::carrier::Carriage;
+use super::carrier::ConnectionContext;
 use super::certificates::Certificates;
 use super::error::{CallError, LinkError, NetworkError, SendError};
 use super::handler::{Channel, Incoming, NetworkHandler};
+use super::identify_peer::OwnGreetings;
 use super::link::Link;
 use super::listener::{Listener, StopListening};
 use super::peer::{Peer, PeerMessage, PeerSlot};
 use super::socket::{self, Transport};
-use super::who::OwnGreetings;
 use super::{greet, guest};
 use crate::platform::post::Postbox;
 use crate::platform::randomness::Randomness;
@@ -148,7 +148,7 @@ struct Entry {
 
 pub(super) struct Inner {
     pub(super) options: NetworkOptions,
-    pub(super) carriage: Arc<Carriage>,
+    pub(super) context: Arc<ConnectionContext>,
     pub(super) spawner: Spawner,
     pub(super) randomness: Randomness,
     local_address: SocketAddr,
@@ -232,8 +232,8 @@ impl Inner {
 
     /// Counts and logs a refusal. The usual ones are no warnings.
     pub(super) fn note(&self, from: SocketAddr, name: &str, why: &str, is_usual: bool) {
-        self.carriage.telemetry.handshakes_refused.increment();
-        let now = self.carriage.clock.moment();
+        self.context.telemetry.handshakes_refused.increment();
+        let now = self.context.clock.moment();
         let loud = locked(&self.refusals_logged).is_due(now, why);
         // Log only the address, because the port differs for each attempt.
         let address = from.ip();
@@ -242,7 +242,7 @@ impl Inner {
             (true, true) => tracing::info!(from = %address, name, why, "a connection was refused"),
             (false, _) => tracing::debug!(from = %address, name, why, "a connection was refused"),
         }
-        self.carriage.handler.refused(&from.to_string(), why);
+        self.context.handler.refused(&from.to_string(), why);
     }
 
     /// On the control thread: starts and stops peer actors so that they match this list.
@@ -288,7 +288,7 @@ impl Inner {
 
     /// The greeting to a node.
     pub(super) fn hello(&self, purpose: Purpose, whom: Option<NodeId>) -> Hello {
-        let local = self.carriage.handler.local();
+        let local = self.context.handler.local();
         Hello {
             protocol_min: PROTOCOL_MIN,
             protocol_max: PROTOCOL_MAX,
@@ -331,10 +331,10 @@ impl Network {
         let unable = |source| NetworkError::Listen { address, source };
         let (bound, local_address) = socket::bind(&options.transport, address).map_err(unable)?;
 
-        let carriage = Carriage { handler, clock, telemetry, limits: options.limits };
+        let context = ConnectionContext { handler, clock, telemetry, limits: options.limits };
         let inner = Arc::new(Inner {
             options,
-            carriage: Arc::new(carriage),
+            context: Arc::new(context),
             spawner: spawner.clone(),
             randomness,
             local_address,
@@ -547,13 +547,13 @@ impl Network {
         body: Bytes,
     ) -> Result<(Welcome, Incoming), CallError> {
         let hello = self.0.hello(Purpose::Guest, None);
-        let handshake_within = self.0.carriage.limits.handshake_within.min(within);
+        let handshake_within = self.0.context.limits.handshake_within.min(within);
         let (socket, buffer, welcome) =
             greet::dial(&self.0.options.transport, address, &hello, handshake_within).await?;
         let answer = guest::ask(socket, buffer, family, version, within, &body);
         let incoming = timeout(within, answer).await.map_err(|_| LinkError::Deadline)??;
         let Incoming { family, version, .. } = incoming;
-        if !self.0.carriage.handler.reads(family, version) {
+        if !self.0.context.handler.reads(family, version) {
             return Err(LinkError::Version { version }.into());
         }
         Ok((welcome, incoming))

@@ -11,7 +11,7 @@ use super::handler::{Channel, Sender};
 use super::link::{Link, LinkEnd};
 use super::network::{Inner, PeerSpec};
 use super::socket::Socket;
-use crate::platform::lasting::Lasting;
+use crate::platform::delayed_warning::DelayedWarning;
 use crate::platform::post::{Permit, Postbox, Posted};
 use crate::platform::time::Moment;
 use actix::{Actor, ActorContext, AsyncContext, Context, Handler, SpawnHandle};
@@ -179,7 +179,7 @@ struct Line {
     failed: u32,
     /// Set while the other node does not know this one as a member of its cluster. That is normal for a moment while
     /// one of them joins.
-    unknown: Lasting,
+    unknown: DelayedWarning,
 }
 
 /// The actor that opens, replaces and restores the two connections to one other member.
@@ -259,7 +259,7 @@ impl Peer {
     fn begin_dialling(&mut self, channel: Channel, is_renewal: bool) {
         debug_assert!(self.lines[channel as usize].dialling.is_none(), "already connecting on this channel");
         let Some(me) = self.me.clone() else { return };
-        let local = self.inner.carriage.handler.local();
+        let local = self.inner.context.handler.local();
         let options = &self.inner.options;
         let hello = Hello {
             protocol_min: PROTOCOL_MIN,
@@ -278,7 +278,7 @@ impl Peer {
         };
 
         let address = self.spec.address.clone();
-        let within = self.inner.carriage.limits.handshake_within;
+        let within = self.inner.context.limits.handshake_within;
         let transport = &self.inner.options.transport;
         let transport = if is_renewal { transport.only_secured() } else { transport.clone() };
         self.line(channel).dialling = Some(actix_rt::spawn(async move {
@@ -291,7 +291,7 @@ impl Peer {
         if self.idle(channel) || self.line(channel).up.is_some() {
             return;
         }
-        let limits = self.inner.carriage.limits;
+        let limits = self.inner.context.limits;
         let random = self.inner.randomness.bytes::<8>().map_or(u64::MAX, u64::from_be_bytes);
         let line = &mut self.lines[channel as usize];
         let pause = redial_pause(limits.redial_min, limits.redial_max, line.failed, random);
@@ -333,13 +333,13 @@ impl Peer {
                 };
 
                 if refused == Some(RefusalReason::Removed) {
-                    self.inner.carriage.handler.told_removed(self.spec.node);
+                    self.inner.context.handler.told_removed(self.spec.node);
                 }
                 if refused == Some(RefusalReason::NotMember) {
-                    self.inner.carriage.handler.told_unknown(self.spec.node);
+                    self.inner.context.handler.told_unknown(self.spec.node);
                 }
                 if error.nobody_listens() {
-                    self.inner.carriage.handler.nobody_listens(self.spec.node);
+                    self.inner.context.handler.nobody_listens(self.spec.node);
                 }
 
                 // This refusal is expected if the other node is the one that connects, so it is not logged.
@@ -347,7 +347,7 @@ impl Peer {
                     return self.dial_later(channel, ctx);
                 }
 
-                let now = self.inner.carriage.clock.moment();
+                let now = self.inner.context.clock.moment();
                 // A lasting failure is logged only once.
                 let is_new = self.slot.note(channel, Some(text.clone()));
                 let unknown = &mut self.lines[channel as usize].unknown;
@@ -377,7 +377,7 @@ impl Peer {
             ctx.cancel_future(waiting);
         }
 
-        let carriage = self.inner.carriage.clone();
+        let context = self.inner.context.clone();
         let is_renewal = connection.is_renewal && self.line(channel).up.is_some();
         if is_renewal {
             self.retire(channel, ctx);
@@ -391,22 +391,22 @@ impl Peer {
 
         let serial = self.inner.next_serial();
         let sender = Sender { node: self.spec.node, name: connection.name.into(), guest: false, channel };
-        let clock = carriage.clock.clone();
-        let telemetry = carriage.telemetry.clone();
-        let link = Link::new(sender, serial, connection.features, &carriage.limits, clock, telemetry);
+        let clock = context.clock.clone();
+        let telemetry = context.telemetry.clone();
+        let link = Link::new(sender, serial, connection.features, &context.limits, clock, telemetry);
         let line = self.line(channel);
-        line.up = Some((serial, carriage.clock.moment()));
+        line.up = Some((serial, context.clock.moment()));
         line.unknown.over();
         self.slot.note(channel, None);
         self.slot.link(channel).store(Some(link.clone()));
         let version = connection.socket.certificate_version();
         self.slot.certificates[channel as usize].store(version, Ordering::Release);
 
-        carriage.telemetry.links_opened.increment();
+        context.telemetry.links_opened.increment();
         let is_encrypted = version > 0;
         tracing::info!(peer = self.spec.name, channel = channel.name(), is_encrypted, "connected");
         if !is_renewal {
-            carriage.handler.connected(self.spec.node, channel);
+            context.handler.connected(self.spec.node, channel);
         }
 
         let notice = EndNotice { peer: me, channel, serial, notified: false };
@@ -416,7 +416,7 @@ impl Peer {
         let slot = self.slot.clone();
         match channel {
             Channel::Control => {
-                actix_rt::spawn(Carrier::new(carriage, link, socket, buffer, Some((slot, notice)), place));
+                actix_rt::spawn(Carrier::new(context, link, socket, buffer, Some((slot, notice)), place));
             }
             Channel::Request => {
                 let portable = match socket.into_portable() {
@@ -429,7 +429,7 @@ impl Peer {
                 self.inner.spawner.on_shard(self.shard, move || match portable.adopt() {
                     Ok(socket) => {
                         let peer = Some((slot, notice));
-                        actix_rt::spawn(Carrier::new(carriage, link, socket, buffer, peer, place));
+                        actix_rt::spawn(Carrier::new(context, link, socket, buffer, peer, place));
                     }
                     Err(error) => notice.tell(LinkEnd::because(format!("it could not be moved: {error}"))),
                 });
@@ -441,7 +441,7 @@ impl Peer {
     /// closed.
     fn retire(&mut self, channel: Channel, ctx: &mut Context<Self>) {
         let Some(link) = self.slot.link(channel).load_full() else { return };
-        self.inner.carriage.telemetry.links_lost.increment();
+        self.inner.context.telemetry.links_lost.increment();
         self.retired.push(link.clone());
         ctx.run_later(RETIRED_FOR, move |peer, _| {
             link.close("a newer connection took its place");
@@ -458,14 +458,14 @@ impl Peer {
             slot.store(None);
             link.end();
         }
-        self.inner.carriage.telemetry.links_lost.increment();
+        self.inner.context.telemetry.links_lost.increment();
         tracing::info!(peer = self.spec.name, channel = channel.name(), why = end.why, "connection ended");
         self.slot.note(channel, Some(end.why.clone()));
-        self.inner.carriage.handler.lost(self.spec.node, channel, &end.why, end.reset);
+        self.inner.context.handler.lost(self.spec.node, channel, &end.why, end.reset);
     }
 
     fn on_link_end(&mut self, channel: Channel, serial: u64, end: LinkEnd, ctx: &mut Context<Self>) {
-        let now = self.inner.carriage.clock.moment();
+        let now = self.inner.context.clock.moment();
         let line = self.line(channel);
         match line.up {
             Some((standing, since)) if standing == serial => {

@@ -109,7 +109,7 @@ impl TransferReader {
     /// time. `moved` is called when a part of a message or a ping has arrived. After an error the connection must not
     /// be used any more.
     pub async fn read(&mut self, within: Duration, mut moved: impl FnMut()) -> io::Result<Option<Bytes>> {
-        let telemetry = self.shared.inner.carriage.telemetry.clone();
+        let telemetry = self.shared.inner.context.telemetry.clone();
         loop {
             let frame = self.decoder.decode(&mut self.buffer).map_err(|error| {
                 telemetry.frames_refused.increment();
@@ -224,7 +224,7 @@ impl TransferWriter {
             self.half.flush().await
         });
         written.await.map_err(|_| late())??;
-        let telemetry = &self.shared.inner.carriage.telemetry;
+        let telemetry = &self.shared.inner.context.telemetry;
         telemetry.frames_sent.add(frames);
         telemetry.link_writes.increment();
         telemetry.link_bytes_sent.add(self.out.len() as u64);
@@ -246,7 +246,7 @@ impl Network {
         let inner = self.inner();
         let address = inner.address_of(to).ok_or(CallError::Send(SendError::NotConnected))?;
         let hello = inner.hello(Purpose::Transfer, Some(to));
-        let within = inner.carriage.limits.handshake_within;
+        let within = inner.context.limits.handshake_within;
         let (socket, buffer, welcome) =
             greet::dial(&inner.options.transport, &address, &hello, within).await?;
         let lost = |_| CallError::Link(super::error::LinkError::Lost);

@@ -26,7 +26,7 @@ pub(crate) struct Identity {
     pub(crate) boot: Boot,
     /// The machine's boot id at the last start. If it has changed, unsynced writes may be lost.
     pub(crate) machine_boot: String,
-    pub(crate) stopped_in_peace: bool,
+    pub(crate) stopped_cleanly: bool,
     /// Whether every write that was acknowledged since this start had been synced.
     pub(crate) synced: bool,
 }
@@ -81,7 +81,7 @@ pub(crate) fn identify(
             let node = NodeId::from_random(randomness.bytes().map_err(StartError::Randomness)?);
             let machine_boot = machine_boot.clone();
             // This is the first file of a directory. Once it exists, any other file that is missing is an error.
-            let birth = Identity { node, boot: Boot(0), machine_boot, stopped_in_peace: true, synced };
+            let birth = Identity { node, boot: Boot(0), machine_boot, stopped_cleanly: true, synced };
             birth.keep(directory)?;
             Some(birth)
         }
@@ -96,7 +96,7 @@ pub(crate) fn identify(
     if boot.0 > BOOTS_MAX {
         return Err(StartError::Boots(directory.unwrap_or(Path::new("memory")).to_owned()));
     }
-    Ok((Identity { node, boot, machine_boot, stopped_in_peace: false, synced }, before))
+    Ok((Identity { node, boot, machine_boot, stopped_cleanly: false, synced }, before))
 }
 
 /// This node as a member of its first cluster state.

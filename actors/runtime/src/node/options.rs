@@ -20,7 +20,7 @@ use std::sync::Arc;
 /// The size of the vnodes' caches if there is no block cache to go by.
 const VNODE_CACHE_BYTES: usize = 32 * 1024 * 1024;
 
-impl Keep {
+impl DataLocation {
     /// The size of the caches of all vnodes together: three quarters of the block cache.
     pub(crate) fn vnode_cache_bytes(&self) -> usize {
         match self {
@@ -32,7 +32,7 @@ impl Keep {
 
 /// Where a node keeps its data.
 #[derive(Clone)]
-pub enum Keep {
+pub enum DataLocation {
     /// In a directory, in the embedded engine.
     Directory {
         /// The directory; created when missing.
@@ -54,6 +54,10 @@ pub enum Keep {
     },
 }
 
+#[doc(hidden)]
+#[deprecated(note = "use DataLocation")]
+pub use DataLocation as Keep;
+
 /// How a node connects to others.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ClusterOptions {
@@ -73,7 +77,7 @@ pub struct NodeOptions {
     /// The node's name, as shown to people.
     pub name: String,
     /// Where its data is kept.
-    pub keep: Keep,
+    pub keep: DataLocation,
     /// The store is lost: begin with an empty one, keep the identity, and fetch the data of the node's partitions from
     /// the other replicas.
     pub rebuild: bool,

@@ -7,7 +7,8 @@ use super::keyspaces::{create_keyspaces, mark_hinted};
 use super::old_data::{OldDataCheck, Position};
 use super::wiring::{Parts, Wiring};
 use super::{
-    Keep, Node, NodeBuilder, NodeOptions, ServiceStart, StartedService, certificate_care, directory, rebuild,
+    DataLocation, Node, NodeBuilder, NodeOptions, ServiceStart, StartedService, certificate_care, directory,
+    rebuild,
 };
 use crate::cluster::founding::{self, Seeds, find_cluster};
 use crate::cluster::gossip_agent::{GossipAgent, HealthCheck};
@@ -194,9 +195,9 @@ struct DataDirectory {
 impl DataDirectory {
     fn open(options: &NodeOptions) -> Result<Self, StartError> {
         let path = match &options.keep {
-            Keep::Directory { path, .. } => Some(path.clone()),
-            Keep::Given { directory, .. } => directory.clone(),
-            Keep::Nowhere => None,
+            DataLocation::Directory { path, .. } => Some(path.clone()),
+            DataLocation::Given { directory, .. } => directory.clone(),
+            DataLocation::Nowhere => None,
         };
         let lock = path.as_deref().map(lock).transpose()?;
         path.as_deref().map(directory::check).transpose()?;
@@ -207,7 +208,7 @@ impl DataDirectory {
         };
 
         let machine_boot = match &options.keep {
-            Keep::Given { machine_boot: Some(given), .. } => given.clone(),
+            DataLocation::Given { machine_boot: Some(given), .. } => given.clone(),
             _ => machine_boot(),
         };
         let life = Life { machine_boot, synced: options.durability == Durability::Sync };
@@ -224,8 +225,8 @@ impl DataDirectory {
         self.path.as_ref().map(|path| path.join(name))
     }
 
-    fn stopped_in_peace(&self) -> bool {
-        self.before.as_ref().is_some_and(|before| before.stopped_in_peace)
+    fn stopped_cleanly(&self) -> bool {
+        self.before.as_ref().is_some_and(|before| before.stopped_cleanly)
     }
 }
 
@@ -259,23 +260,23 @@ impl DataDirectory {
     fn open_store(&self, options: &NodeOptions) -> Result<OpenedStore, StartError> {
         let missed = self.born && !self.rebuild;
         let rescue = match &options.keep {
-            Keep::Directory { path, .. } => {
+            DataLocation::Directory { path, .. } => {
                 let restarted = (!self.machine_went_on).then_some(self.identity.boot);
                 JournalRescue::prepare(&path.join("store"), restarted, missed)?
             }
             _ => None,
         };
-        let unsynced = self.before.as_ref().is_some_and(|before| !before.stopped_in_peace && !before.synced);
+        let unsynced = self.before.as_ref().is_some_and(|before| !before.stopped_cleanly && !before.synced);
         let may_have_lost =
             rescue.as_ref().is_some_and(JournalRescue::is_cut) || unsynced && !self.machine_went_on;
         let store: Arc<dyn Store> = match &options.keep {
-            Keep::Directory { path, cache_bytes } => {
+            DataLocation::Directory { path, cache_bytes } => {
                 let disk = DiskOptions { directory: path.join("store"), cache_bytes: *cache_bytes };
                 let opened = DiskStore::open(&disk, missed);
                 Arc::new(opened.map_err(|error| with_rescue(error, rescue.as_ref()))?)
             }
-            Keep::Nowhere => Arc::new(MemoryStore::without_crashes()),
-            Keep::Given { store, .. } => store.clone(),
+            DataLocation::Nowhere => Arc::new(MemoryStore::without_crashes()),
+            DataLocation::Given { store, .. } => store.clone(),
         };
         Ok(OpenedStore { store, rescue, may_have_lost })
     }
@@ -406,13 +407,13 @@ impl DataDirectory {
         if let Some(rescue) = rescue {
             rescue.done();
         }
-        if self.born && !self.stopped_in_peace() {
+        if self.born && !self.stopped_cleanly() {
             // Syncs what the last run wrote without a sync; nothing else would.
             store.sync()?;
         }
         // A snapshot of a running node looks exactly like the result of a crash.
         let may_be_snapshot =
-            !self.stopped_in_peace() && !planted(Mutant::IgnoreSnapshot) && !planted(Mutant::IgnoreOldCopy);
+            !self.stopped_cleanly() && !planted(Mutant::IgnoreSnapshot) && !planted(Mutant::IgnoreOldCopy);
         if (may_have_lost || self.born && (mixed || may_be_snapshot)) && !planted(Mutant::ReuseActor) {
             // This must happen before the identity file records this start. If this start is interrupted, the next one
             // may find that the machine kept running, and would then keep actor ids that have to be replaced.
@@ -432,7 +433,7 @@ impl DataDirectory {
         let is_shared = state.members().count() > 1;
         // If the directory was copied while the node ran, its files are of different moments, and it is unknown what is
         // missing.
-        let has_failed = self.before.is_some() && !self.stopped_in_peace() && is_shared;
+        let has_failed = self.before.is_some() && !self.stopped_cleanly() && is_shared;
         let torn = copied && has_failed;
         let node = self.identity.node;
         let random = options.randomness.clone();
@@ -507,7 +508,7 @@ fn build_core(
         unverified: new_run.unverified,
         refills,
         modules: Default::default(),
-        pulse: Default::default(),
+        pause_detector: Default::default(),
         caches: CacheBudget::new(options.keep.vnode_cache_bytes()),
         peers: Default::default(),
         checked_services: Default::default(),

@@ -48,7 +48,7 @@ pub(crate) trait HostedService: Send + Sync {
     /// Continues with the requests that were held back.
     fn thaw(&self, partitions: Vec<Partition>);
     /// This node has become the holder of these partitions.
-    fn came(&self, partitions: Vec<Partition>);
+    fn on_acquired(&self, partitions: Vec<Partition>);
     /// Holds back everything that would change the partition, until `thaw`. With `running`, the vnode is started first
     /// if it does not run.
     fn hold(&self, partition: Partition, running: bool) -> Later<Option<HeldBack>>;
@@ -157,7 +157,7 @@ impl<V: Vnode> HostedService for Hosting<V> {
         self.tell(MasterMessage::Thaw(partitions));
     }
 
-    fn came(&self, partitions: Vec<Partition>) {
+    fn on_acquired(&self, partitions: Vec<Partition>) {
         for partition in partitions.iter().copied().filter(|_| V::OUTBOX.is_some()) {
             self.0.due_jobs.note(partition, 0);
             self.post(partition, HandoffTask::Came);

@@ -98,7 +98,7 @@ pub(crate) fn serve(node: &NodeCore, body: &Bytes, remaining: Duration, respond:
         node.telemetry.requests_unreadable.increment();
         return;
     };
-    if node.pulse.has_stood_still(node.clock.moment(), node.cluster_clock.machine_ms()) {
+    if node.pause_detector.was_paused(node.clock.moment(), node.cluster_clock.machine_ms()) {
         // The request may have waited here for longer than its sender does.
         let why = format!("node {} stood still for a while", node.name);
         return tell(respond, RelayStatus::Unsent(why), Bytes::new());

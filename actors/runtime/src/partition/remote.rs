@@ -5,7 +5,7 @@ mod listing;
 
 use crate::net::Responder;
 use crate::net::families::VERSION;
-use crate::partition::answering;
+use crate::partition::anti_entropy;
 use crate::partition::messages::{Asked, ReplyTo, Request, Sink, Task, VnodeAnswer};
 use crate::partition::service_core::ServiceCore;
 use crate::platform::time::Moment;
@@ -13,7 +13,7 @@ use ringwork_core::cluster::membership::Ownership;
 use ringwork_core::ids::Partition;
 use ringwork_core::module::vnode::{Merged, Vnode};
 use ringwork_core::repair::exchange::{Answer, Question};
-use ringwork_core::repair::root_comparison::{TreeOf, TreeTold, is_lawful};
+use ringwork_core::repair::root_comparison::{RootReply, TreeOf, is_valid};
 use ringwork_core::routing::preflist::Role;
 use ringwork_core::routing::quorum::Refusal;
 use ringwork_core::wire::handshake::FEATURE_SINGLE_UPDATES;
@@ -163,7 +163,7 @@ impl<V: Vnode> Sink<V> for RemoteSink {
 #[derive(Serialize, Deserialize)]
 pub(crate) struct TreesAsked {
     pub(crate) service: String,
-    /// How the sender computes fingerprints; see `answering::layout`.
+    /// How the sender computes fingerprints; see `anti_entropy::layout`.
     pub(crate) layout: u32,
     pub(crate) partition: Partition,
     pub(crate) group: Partition,
@@ -174,7 +174,7 @@ pub(crate) struct TreesAsked {
 #[derive(Serialize, Deserialize)]
 pub(crate) struct RootsAsked {
     pub(crate) service: String,
-    /// How the sender computes fingerprints; see `answering::layout`.
+    /// How the sender computes fingerprints; see `anti_entropy::layout`.
     pub(crate) layout: u32,
     pub(crate) trees: Vec<TreeOf>,
 }
@@ -228,14 +228,14 @@ impl<V: Vnode> ServiceCore<V> {
     pub(crate) fn compare(self: &Arc<Self>, asked: TreesAsked, respond: Responder) {
         let size = self.node.ring.load().size();
         let TreesAsked { layout, partition, group, question, .. } = asked;
-        if !size.contains(partition) || !size.contains(group) || !question.is_lawful(size) {
+        if !size.contains(partition) || !size.contains(group) || !question.is_valid(size) {
             self.node.telemetry.requests_unreadable.increment();
             return;
         }
         let service = self.clone();
         actix_rt::spawn(async move {
-            let answer: Result<Answer, String> = if layout == answering::layout::<V>() {
-                answering::answer(service, partition, group, question).await
+            let answer: Result<Answer, String> = if layout == anti_entropy::layout::<V>() {
+                anti_entropy::answer(service, partition, group, question).await
             } else {
                 Err(laid_out_differently::<V>())
             };
@@ -246,14 +246,14 @@ impl<V: Vnode> ServiceCore<V> {
     /// Answers a root comparison. If the question is out of bounds, no reply is sent.
     pub(crate) fn roots(self: &Arc<Self>, asked: RootsAsked, respond: Responder) {
         let RootsAsked { layout, trees, .. } = asked;
-        if !is_lawful(&trees, self.node.ring.load().size()) {
+        if !is_valid(&trees, self.node.ring.load().size()) {
             self.node.telemetry.requests_unreadable.increment();
             return;
         }
         let service = self.clone();
         actix_rt::spawn(async move {
-            let response: Result<Vec<TreeTold>, String> = if layout == answering::layout::<V>() {
-                Ok(answering::roots(service, trees).await)
+            let response: Result<Vec<RootReply>, String> = if layout == anti_entropy::layout::<V>() {
+                Ok(anti_entropy::roots(service, trees).await)
             } else {
                 Err(laid_out_differently::<V>())
             };

@@ -151,7 +151,7 @@ pub(crate) async fn pass_on_held(
 }
 
 /// Stores the ownership transfer that is about to be completed, and syncs it.
-pub(crate) async fn intend(
+pub(crate) async fn persist_intent(
     node: &Arc<NodeCore>,
     partition: Partition,
     outbound: Outbound,

@@ -1,6 +1,6 @@
 //! State of the hash trees of this node's vnodes, for code that cannot ask a vnode.
 
-use ringwork_core::antientropy::keeping::Standing;
+use ringwork_core::antientropy::hash_trees::TreeState;
 use ringwork_core::ids::Partition;
 use ringwork_core::limits::RING_SIZE_MAX;
 use std::collections::BTreeSet;
@@ -21,12 +21,12 @@ impl TreeTable {
     }
 
     /// Sets the state; `None`: the vnode does not run.
-    pub(crate) fn set(&self, partition: Partition, standing: Option<Standing>) {
+    pub(crate) fn set(&self, partition: Partition, standing: Option<TreeState>) {
         let code = match standing {
             None => 0,
-            Some(Standing::InDoubt) => 1,
-            Some(Standing::Building) => 2,
-            Some(Standing::Ready) => 3,
+            Some(TreeState::InDoubt) => 1,
+            Some(TreeState::Building) => 2,
+            Some(TreeState::Ready) => 3,
         };
         let slot = self.standings.get(usize::from(partition.0));
         if slot.is_some_and(|slot| slot.swap(code, Ordering::Relaxed) != code) {
@@ -52,11 +52,11 @@ impl TreeTable {
         counts
     }
 
-    pub(crate) fn standing(&self, partition: Partition) -> Option<Standing> {
+    pub(crate) fn standing(&self, partition: Partition) -> Option<TreeState> {
         match self.standings.get(usize::from(partition.0))?.load(Ordering::Relaxed) {
-            1 => Some(Standing::InDoubt),
-            2 => Some(Standing::Building),
-            3 => Some(Standing::Ready),
+            1 => Some(TreeState::InDoubt),
+            2 => Some(TreeState::Building),
+            3 => Some(TreeState::Ready),
             _ => None,
         }
     }
@@ -73,7 +73,7 @@ mod tests {
         let before = table.changes();
         assert_eq!(table.count(&some), [5, 0, 0, 0], "nothing runs");
         for (partition, standing) in
-            [(0, Standing::Ready), (1, Standing::Ready), (2, Standing::InDoubt), (5, Standing::Building)]
+            [(0, TreeState::Ready), (1, TreeState::Ready), (2, TreeState::InDoubt), (5, TreeState::Building)]
         {
             table.set(Partition(partition), Some(standing));
         }
@@ -83,6 +83,6 @@ mod tests {
         table.set(Partition(1), None);
         assert_ne!(table.changes(), before);
         assert_eq!(table.count(&some), [3, 1, 0, 1]);
-        assert_eq!(table.standing(Partition(0)), Some(Standing::Ready));
+        assert_eq!(table.standing(Partition(0)), Some(TreeState::Ready));
     }
 }

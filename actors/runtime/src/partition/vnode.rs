@@ -2,13 +2,13 @@
 //! only this vnode. It submits what a turn wrote to the storage thread, and sends the reply once that is committed. It
 //! decides nothing about data. It does not know how requests find it, or what happens after it ends (the vnode master
 //! does). `vnode/handoff.rs` has its tasks for transfers, `vnode/change_feed.rs` those for indexes, `vnode/listing.rs`
-//! those for listings, `vnode/trees.rs` those for hash trees, `vnode/beside.rs` those for the actor of an actor module.
+//! those for listings, `vnode/trees.rs` those for hash trees, `vnode/actor_link.rs` those for actor modules.
 
-mod beside;
+mod actor_link;
 mod change_feed;
+mod committed_reads;
 mod handoff;
 mod listing;
-mod seen;
 mod trees;
 
 use crate::context::node_core::NodeCore;
@@ -42,7 +42,7 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 
 use crate::context::incarnation::Incarnation;
-pub(crate) use beside::{ACTOR_ENDED, Actors, Awaited, Beside, Notice, Place};
+pub(crate) use actor_link::{ACTOR_ENDED, ActorLink, Actors, Awaited, Notice, Place};
 pub(crate) use change_feed::{ChangeFeed, FeedTask};
 pub use change_feed::{FeedChanges, FeedState};
 use handoff::Marks;
@@ -71,7 +71,7 @@ enum HeldMessage<V: Vnode> {
     Request(Posted<Request<V>>),
     Continue(Continue<V>),
     Own(V::Command),
-    Finish(beside::Finish<V>),
+    Finish(actor_link::Finish<V>),
 }
 
 /// The actor that runs the turns of one vnode, and replies when their writes are committed.
@@ -94,7 +94,7 @@ pub struct VnodeActor<V: Vnode> {
     /// Set while an index on this node follows the vnode.
     feed: Option<ChangeFeed>,
     /// Set for an actor module.
-    beside: Option<Box<dyn Beside<V>>>,
+    actor_link: Option<Box<dyn ActorLink<V>>>,
     /// Each request that the actor has holds a reference.
     awaited: Arc<()>,
 }
@@ -197,7 +197,7 @@ impl<V: Vnode> VnodeActor<V> {
             held_back: None,
             marks,
             feed,
-            beside: None,
+            actor_link: None,
             awaited: Arc::default(),
         }
     }
@@ -241,8 +241,8 @@ impl<V: Vnode> VnodeActor<V> {
                 if minted {
                     sealed.writes.push(state.incarnation.write());
                 }
-                if let Some(beside) = &mut self.beside {
-                    beside.after_turn(&mut state.vnode);
+                if let Some(actor_link) = &mut self.actor_link {
+                    actor_link.after_turn(&mut state.vnode);
                 }
                 self.take_changes(std::mem::take(&mut sealed.changes));
                 Ok(TurnOutput { value, effects, sealed })
@@ -300,8 +300,10 @@ impl<V: Vnode> VnodeActor<V> {
             node.telemetry.requests_expired.increment();
             return reply.answer(VnodeAnswer::Refused(Refusal::Expired));
         }
-        let has_room =
-            || node.storage.has_room() && !self.beside.as_ref().is_some_and(|beside| beside.is_behind());
+        let has_room = || {
+            node.storage.has_room()
+                && !self.actor_link.as_ref().is_some_and(|actor_link| actor_link.is_behind())
+        };
         if !task.only_reads() && !has_room() {
             node.telemetry.requests_overloaded.increment();
             let refusal = if node.is_stopping() { Refusal::Stopping } else { Refusal::Overloaded };
@@ -320,10 +322,10 @@ impl<V: Vnode> VnodeActor<V> {
         let reads = task.only_reads().then_some(Complete(complete));
         match task {
             Task::Read(command) | Task::Run(command)
-                if self.beside.as_ref().is_some_and(|to| to.takes(&command)) =>
+                if self.actor_link.as_ref().is_some_and(|to| to.takes(&command)) =>
             {
                 let request =
-                    beside::ActorRequest { command, reply, asked, is_complete: complete, deadline, sync };
+                    actor_link::ActorRequest { command, reply, asked, is_complete: complete, deadline, sync };
                 self.pass_on(request, reads);
             }
             Task::Merge(item) => self.merge(item, reply, sync, ctx),
@@ -611,7 +613,7 @@ impl<V: Vnode> VnodeActor<V> {
                     panic = text,
                     "a vnode panicked; it will be restarted from its store"
                 );
-                (self.state, self.beside) = (None, None);
+                (self.state, self.actor_link) = (None, None);
                 self.show_standing();
                 // The order matters: a request that finds no route goes to the master, which must know the reason by
                 // then.
@@ -706,7 +708,7 @@ impl<V: Vnode> Handler<Posted<Stop>> for VnodeActor<V> {
 
     fn handle(&mut self, posted: Posted<Stop>, ctx: &mut Self::Context) {
         self.keep_trees();
-        self.beside = None;
+        self.actor_link = None;
         if let Some(mut state) = self.state.take() {
             let ended = catch_unwind(AssertUnwindSafe(|| state.vnode.terminate()));
             if ended.is_err() {

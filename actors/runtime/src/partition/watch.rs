@@ -35,12 +35,16 @@ pub struct Watch<V: Vnode> {
 }
 
 /// What a watcher receives.
-pub enum Heard<V: Vnode> {
+pub enum WatchEvent<V: Vnode> {
     /// An item was changed or added at one replica, and is committed.
     Item(V::Item),
     /// Some items were dropped: read from the store.
     Lagged,
 }
+
+#[doc(hidden)]
+#[deprecated(note = "use WatchEvent")]
+pub use WatchEvent as Heard;
 
 impl<V: Vnode> Watchers<V> {
     /// No watchers yet, and at most `max` at a time.
@@ -99,16 +103,16 @@ impl<V: Vnode> Watchers<V> {
 
 impl<V: Vnode> Watch<V> {
     /// The next message. Items that were received before others were dropped come first. Safe to cancel and call again.
-    pub async fn next(&mut self) -> Heard<V> {
+    pub async fn next(&mut self) -> WatchEvent<V> {
         if let Ok(item) = self.receiver.try_recv() {
-            return Heard::Item(item);
+            return WatchEvent::Item(item);
         }
         if self.lagged.swap(false, Ordering::Acquire) {
-            return Heard::Lagged;
+            return WatchEvent::Lagged;
         }
         match self.receiver.recv().await {
-            Some(item) => Heard::Item(item),
-            None => Heard::Lagged,
+            Some(item) => WatchEvent::Item(item),
+            None => WatchEvent::Lagged,
         }
     }
 }

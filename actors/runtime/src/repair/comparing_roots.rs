@@ -4,12 +4,12 @@
 use super::ANSWER_WITHIN;
 use crate::net::Channel;
 use crate::net::families;
-use crate::partition::answering;
+use crate::partition::anti_entropy;
 use crate::partition::remote::RootsAsked;
 use crate::partition::service_core::ServiceCore;
 use ringwork_core::ids::NodeId;
 use ringwork_core::module::vnode::Vnode;
-use ringwork_core::repair::root_comparison::{Sight, TreeOf, TreeTold, compare, rooted};
+use ringwork_core::repair::root_comparison::{RootMatch, RootReply, TreeOf, compare, rooted};
 use ringwork_core::repair::schedule::{Pair, RootComparison};
 use ringwork_core::wire::codec;
 use std::sync::Arc;
@@ -20,14 +20,14 @@ use std::sync::Arc;
 pub(super) async fn run<V: Vnode>(
     service: Arc<ServiceCore<V>>,
     root_comparison: RootComparison,
-) -> (RootComparison, Option<Vec<Sight>>) {
+) -> (RootComparison, Option<Vec<RootMatch>>) {
     let both = async {
         let of = |pair: &Pair| TreeOf { vnode: pair.theirs, group: pair.group };
         let theirs =
             ask(&service, root_comparison.partner, root_comparison.pairs.iter().map(of).collect()).await?;
         let pairs = rooted(&theirs).filter_map(|at| root_comparison.pairs.get(at));
         let mine = pairs.map(|pair| TreeOf { vnode: pair.mine, group: pair.group }).collect();
-        let mine = answering::roots(service.clone(), mine).await;
+        let mine = anti_entropy::roots(service.clone(), mine).await;
         let sights = compare(&theirs, &mine).filter(|sights| sights.len() == root_comparison.pairs.len());
         sights.ok_or_else(|| "the answer is about other trees".to_owned())
     };
@@ -44,16 +44,16 @@ async fn ask<V: Vnode>(
     service: &Arc<ServiceCore<V>>,
     at: NodeId,
     trees: Vec<TreeOf>,
-) -> Result<Vec<TreeTold>, String> {
+) -> Result<Vec<RootReply>, String> {
     if at == service.node.id {
-        return Ok(answering::roots(service.clone(), trees).await);
+        return Ok(anti_entropy::roots(service.clone(), trees).await);
     }
     let network = service.node.network().ok_or("this node has no network any more")?;
-    let asked = RootsAsked { service: V::SERVICE.to_owned(), layout: answering::layout::<V>(), trees };
+    let asked = RootsAsked { service: V::SERVICE.to_owned(), layout: anti_entropy::layout::<V>(), trees };
     let encode = |out: &mut Vec<u8>| codec::encode_into(&asked, out);
     let called =
         network.call(at, Channel::Request, families::ROOTS, families::VERSION, ANSWER_WITHIN, encode);
     let incoming = called.await.map_err(|error| error.to_string())?;
-    codec::decode::<Result<Vec<TreeTold>, String>>(&incoming.body)
+    codec::decode::<Result<Vec<RootReply>, String>>(&incoming.body)
         .map_err(|error| format!("the answer cannot be read: {error}"))?
 }

@@ -1,7 +1,7 @@
 //! Reads for callers that cannot be told that a result is degraded. After a start or a move, replicas are incomplete
 //! only for a moment, so such a read is repeated. This module decides for how long, and what happens then.
 
-use super::{Answered, Keyed, ReadFailure};
+use super::{KeyRequest, ReadFailure, ReadResult};
 use crate::context::node_core::NodeCore;
 use ringwork_core::cluster::membership::Member;
 use ringwork_core::gossip::detector::Availability;
@@ -39,7 +39,7 @@ fn is_member_down(node: &NodeCore) -> bool {
     node.clock.moment() > MEMBERS_HEARD_WITHIN && view.state().members().any(is_down)
 }
 
-impl<V: Vnode> Keyed<'_, V> {
+impl<V: Vnode> KeyRequest<'_, V> {
     /// Makes this the read before a write with these quorums. It must not need more replicas than the write.
     #[doc(hidden)]
     pub fn before_write(self) -> Result<Self, ImpossibleQuorum> {
@@ -64,7 +64,7 @@ impl<V: Vnode> Keyed<'_, V> {
 
         loop {
             let reply = match self.read(command.clone()).await? {
-                Ok(Answered { reply, degraded: true }) if !is_allowed => reply,
+                Ok(ReadResult { reply, degraded: true }) if !is_allowed => reply,
                 answered => return Ok(answered.map(|answered| answered.reply)),
             };
             let is_down = is_member_down(node);

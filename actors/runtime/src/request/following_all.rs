@@ -2,7 +2,7 @@
 
 use super::following::{FOLLOW_INTERVAL, REPLICA_POLL_INTERVAL};
 use super::{CallError, Service};
-use crate::partition::watch::{Heard, Watch};
+use crate::partition::watch::{Watch, WatchEvent};
 use crate::platform::time::Moment;
 use ringwork_core::module::item::ItemFields;
 use ringwork_core::module::item::record::Record;
@@ -59,8 +59,8 @@ impl<M: ItemModule> FollowingAll<M> {
                 continue;
             }
             match tokio::time::timeout(left, self.watch.next()).await {
-                Ok(Heard::Item(record)) => self.learn(record)?,
-                Ok(Heard::Lagged) | Err(_) => self.read_at = Moment::ZERO,
+                Ok(WatchEvent::Item(record)) => self.learn(record)?,
+                Ok(WatchEvent::Lagged) | Err(_) => self.read_at = Moment::ZERO,
             }
         }
     }

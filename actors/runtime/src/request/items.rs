@@ -3,7 +3,7 @@
 
 mod writing;
 
-use super::{Degraded, Following, FollowingAll, Keyed, ReadFailure, Service, done, of_majority};
+use super::{Degraded, Following, FollowingAll, KeyRequest, ReadFailure, Service, done, of_majority};
 use futures_util::StreamExt;
 use ringwork_core::clock::hybrid::{HybridTime, Stamp};
 use ringwork_core::limits::{ROUTING_KEY_BYTES_MAX, STORE_KEY_BYTES_MAX};
@@ -407,7 +407,7 @@ impl<M: ItemModule> At<'_, M> {
         Ok(None)
     }
 
-    fn of_majority(&self) -> Keyed<'_, OfItems<M>> {
+    fn of_majority(&self) -> KeyRequest<'_, OfItems<M>> {
         self.service.key(self.key.as_ref()).quorum(of_majority(self.options)).within(self.within)
     }
 

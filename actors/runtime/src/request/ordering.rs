@@ -42,6 +42,6 @@ pub async fn is_supported(node: &NodeCore, feature: &str, deadline: Moment) -> b
 
 /// For the reads of a write that begin now. They and the write each get the time after which a replica counts as late.
 pub(crate) fn freshness(node: &NodeCore, round: u32) -> Freshness {
-    let usual_ms = 2 * node.peers.command_latencies.longest_command_patience().as_millis() as u64;
+    let usual_ms = 2 * node.peers.command_latencies.longest_command_hedge_delay().as_millis() as u64;
     Freshness::new(node.clock.wall_ms() + node.clock_lag_ms(), usual_ms, round)
 }

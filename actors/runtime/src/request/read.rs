@@ -6,7 +6,7 @@
 //! read. A replica whose digest shows more than the full replies contain then gets the command, too. The module decides
 //! what a digest contains and when it is sufficient.
 
-use super::{Answered, MOVES_FOLLOWED_MAX, ReadFailure, Service};
+use super::{MOVES_FOLLOWED_MAX, ReadFailure, ReadResult, Service};
 use crate::context::awaited::LOOK_INTERVAL;
 use crate::partition::messages::{Lost, ReplyTo, Sink, VnodeAnswer};
 use crate::partition::remote::Ask;
@@ -178,7 +178,7 @@ impl<V: Vnode> ReadGather<V> {
     }
 
     /// Sends requests and waits until core reports that the replies are sufficient, or cannot be.
-    pub(super) async fn carry_out(self: Arc<Self>) -> Result<Answered<V::Reply>, ReadFailure> {
+    pub(super) async fn carry_out(self: Arc<Self>) -> Result<ReadResult<V::Reply>, ReadFailure> {
         let clock = self.service.0.node.clock.clone();
         let mut degraded_until = None;
         loop {
@@ -210,7 +210,7 @@ impl<V: Vnode> ReadGather<V> {
                     let patience = match degraded_until {
                         Some(until) if until > now => until - now,
                         Some(_) => Duration::MAX,
-                        None => self.patience(),
+                        None => self.hedge_delay(),
                     };
                     let patience = self.deadline.saturating_sub(now).min(patience);
 
@@ -239,7 +239,7 @@ impl<V: Vnode> ReadGather<V> {
 
     /// How long to wait for the replicas that were asked before asking another one: as long as the slowest of them
     /// usually takes.
-    fn patience(&self) -> Duration {
+    fn hedge_delay(&self) -> Duration {
         let state = self.state();
         let waiting = state.places.iter().filter(|place| place.asked && place.reply.is_none());
         self.service.0.node.peers.latencies.patience_with(waiting.map(|place| place.entry.node))
@@ -296,7 +296,7 @@ impl<V: Vnode> ReadGather<V> {
 
     /// Ends the read. Returns `None` if a digest shows more than the full replies contain; that replica is then asked
     /// for all of it.
-    fn settle(self: &Arc<Self>, degraded: bool) -> Option<Result<Answered<V::Reply>, ReadFailure>> {
+    fn settle(self: &Arc<Self>, degraded: bool) -> Option<Result<ReadResult<V::Reply>, ReadFailure>> {
         let mut state = self.state();
         let mut at = SmallVec::<[_; 3]>::new();
         let mut entries = SmallVec::<[_; 3]>::new();
@@ -342,7 +342,7 @@ impl<V: Vnode> ReadGather<V> {
         degraded: bool,
         entries: &[PreflistEntry],
         replies: &[V::Reply],
-    ) -> Result<Answered<V::Reply>, ReadFailure> {
+    ) -> Result<ReadResult<V::Reply>, ReadFailure> {
         let node = &self.service.0.node;
         if degraded {
             node.telemetry.reads_degraded.increment();
@@ -360,7 +360,7 @@ impl<V: Vnode> ReadGather<V> {
                 self.service.0.ask(entry, entry.into(), &ask, reply, self.deadline, false);
             }
         }
-        Ok(Answered { reply: resolution.reply, degraded })
+        Ok(ReadResult { reply: resolution.reply, degraded })
     }
 
     fn replied(self: &Arc<Self>, replica: usize, attempt: u32, answer: VnodeAnswer<V>) {

@@ -1,8 +1,8 @@
 //! Requests for actor modules and the outbox: a command that every replica runs, several items in one write, and one
 //! read for each partition of the ring.
 
-use super::write::{Declining, WriteGather};
-use super::{CallError, Keyed, REPLICATE_WITHIN, Service};
+use super::write::{OnDecline, WriteGather};
+use super::{CallError, KeyRequest, REPLICATE_WITHIN, Service};
 use crate::partition::messages::ReplyTo;
 use crate::partition::remote::Ask;
 use crate::partition::vnode::ACTOR_ENDED;
@@ -60,7 +60,8 @@ impl<V: Vnode> Service<V> {
             let command = command(group);
             async move {
                 let one = QuorumOptions { r: Some(Count::One), ..QuorumOptions::default() };
-                let request = Keyed { hash: KeyHash::in_partition(size, group), ..self.key(&[]) }.quorum(one);
+                let request =
+                    KeyRequest { hash: KeyHash::in_partition(size, group), ..self.key(&[]) }.quorum(one);
                 let answered = request.read(command?).await??;
                 if answered.degraded {
                     Err(CallError::Refused(Refusal::Incomplete))
@@ -73,7 +74,7 @@ impl<V: Vnode> Service<V> {
     }
 }
 
-impl<V: Vnode> Keyed<'_, V> {
+impl<V: Vnode> KeyRequest<'_, V> {
     /// Runs a command at all replicas, and returns the first w replies. Also returns what these replicas have
     /// changed, unless all have changed the same. A replica may get the command twice. Those that do not confirm it get
     /// the changed items later.
@@ -106,7 +107,7 @@ impl<V: Vnode> Keyed<'_, V> {
         let preflist = self.preflist(&rules);
         let quorum = self.write_quorum(rules, &preflist).map_err(CallError::Refused)?;
 
-        let sending = self.sending(&rules, Declining::IsAsGoodAsDone, deadline);
+        let sending = self.sending(&rules, OnDecline::CountAsAck, deadline);
         let gather = WriteGather::with_command(self.service, quorum, preflist, items, command, sending);
         (0..gather.replicas()).for_each(|replica| gather.send(replica));
         let verdict = self.wait_for(&gather, deadline).await;

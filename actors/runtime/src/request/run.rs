@@ -1,8 +1,8 @@
 //! Runs a command at one replica, and sends the changed items to the others. Core decides which replica is asked, and
 //! when a second one is ([`Coordination`]). This module sends the requests, waits, and measures response times.
 
-use super::write::{Declining, WriteGather};
-use super::{Keyed, MOVES_FOLLOWED_MAX, Objections, Service, Written};
+use super::write::{OnDecline, WriteGather};
+use super::{KeyRequest, MOVES_FOLLOWED_MAX, Objections, Service, WriteResult};
 use crate::context::awaited::LOOK_INTERVAL;
 use crate::context::latencies::time_of_bytes;
 use crate::net::Channel;
@@ -194,7 +194,7 @@ impl<'a, V: Vnode> Command<'a, V> {
     }
 }
 
-impl<V: Vnode> Keyed<'_, V> {
+impl<V: Vnode> KeyRequest<'_, V> {
     /// Sets which replica runs a command.
     #[doc(hidden)]
     pub fn by(mut self, runner: Runner) -> Self {
@@ -243,7 +243,7 @@ impl<V: Vnode> Keyed<'_, V> {
     /// A coordinated write: the command runs at the first complete replica that can run it, else at the first holder,
     /// else at the first fallback. The changed items are then sent to the other replicas. If a replica is late and the
     /// command may run twice (see [`Vnode::again`]), the next replica is asked as well.
-    pub async fn run(&self, command: V::Command) -> Result<Written<V::Reply>, ImpossibleQuorum> {
+    pub async fn run(&self, command: V::Command) -> Result<WriteResult<V::Reply>, ImpossibleQuorum> {
         self.run_checked(command, &mut Objections::default()).await
     }
 
@@ -253,15 +253,15 @@ impl<V: Vnode> Keyed<'_, V> {
         &self,
         command: V::Command,
         objections: &mut Objections<V::Reply>,
-    ) -> Result<Written<V::Reply>, ImpossibleQuorum> {
+    ) -> Result<WriteResult<V::Reply>, ImpossibleQuorum> {
         let (rules, deadline) = self.begin()?;
         if let Some(refusal) = self.without_space(&[], Some(&command)) {
-            return Ok(Written::refused(refusal));
+            return Ok(WriteResult::refused(refusal));
         }
         let mut preflist = self.preflist(&rules);
         let mut quorum = match self.write_quorum(rules, &preflist) {
             Ok(quorum) => quorum,
-            Err(refusal) => return Ok(Written::refused(refusal)),
+            Err(refusal) => return Ok(WriteResult::refused(refusal)),
         };
         let command = Command::new(&command, ReplicaOrder::ToRun(self.runner), deadline, rules.dw > 0);
         let mut may_have_run = false;
@@ -289,7 +289,7 @@ impl<V: Vnode> Keyed<'_, V> {
                 self.service.0.node.telemetry.requests_unknown.increment();
             }
             let nothing = Refusal::Replicas { needed: 1, up: 0 };
-            return Ok(Written { verdict, ..Written::refused(nothing) });
+            return Ok(WriteResult { verdict, ..WriteResult::refused(nothing) });
         };
 
         if unsettled && !changed.is_empty() && V::is_settled(command.first) {
@@ -300,7 +300,7 @@ impl<V: Vnode> Keyed<'_, V> {
         }
         quorum.relocate(replica, at.node, at.role == Role::Primary);
         let changed_nothing = changed.is_empty();
-        let sending = self.sending(&rules, Declining::IsAsGoodAsDone, deadline);
+        let sending = self.sending(&rules, OnDecline::CountAsAck, deadline);
         let gather = WriteGather::new(self.service, quorum, preflist, changed, sending);
         gather.take(replica, Answer::Done { durable }, None);
         if changed_nothing {
@@ -326,7 +326,7 @@ impl<V: Vnode> Keyed<'_, V> {
         let service = self.service;
         let Some(again) = command.again().filter(|_| service.knows_commands(at.node)) else { return done };
         let left = command.deadline.saturating_sub(service.0.node.clock.moment());
-        let wait_max = service.0.node.peers.command_latencies.command_patience(at.node).min(left);
+        let wait_max = service.0.node.peers.command_latencies.command_hedge_delay(at.node).min(left);
         let asked = service.run_at(at, Asked::from(at), Ask::Run(again), command.deadline, command.sync);
         match timeout(wait_max, asked).await {
             Ok(Ran::Done { changed, durable, .. }) if !changed.is_empty() => (changed, durable),
@@ -364,7 +364,8 @@ impl<V: Vnode> Keyed<'_, V> {
                 },
                 CoordinationStep::Ask { replica, complete_only, again } => {
                     let Some(entry) = preflist.get(replica) else { continue };
-                    let wait_max = node.peers.command_latencies.command_patience(entry.node) + command.takes;
+                    let wait_max =
+                        node.peers.command_latencies.command_hedge_delay(entry.node) + command.takes;
                     (last_asked, late_at) = (entry.node, node.clock.moment() + wait_max);
                     waits_for.push(entry.node);
                     asked.push(async move {

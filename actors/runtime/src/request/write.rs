@@ -6,7 +6,7 @@
 //! one is seen as down. A replica that gets an item twice keeps it once. What a replica has not confirmed in the end is
 //! queued as a late copy.
 
-use super::{MOVES_FOLLOWED_MAX, Objections, Service, Written};
+use super::{MOVES_FOLLOWED_MAX, Objections, Service, WriteResult};
 use crate::partition::messages::{Lost, ReplyTo, Sink, VnodeAnswer};
 use crate::partition::remote::Ask;
 use crate::platform::time::Moment;
@@ -25,17 +25,17 @@ use std::task::{Poll, Waker};
 
 /// What happens to a write if a replica declines an item.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Declining {
+pub(super) enum OnDecline {
     /// The write ends, and the client has to decide again.
     Ends,
     /// Counts as an acknowledgement: the item came from a replica, and the replica has a newer one.
-    IsAsGoodAsDone,
+    CountAsAck,
 }
 
 /// How the items of a write are sent.
 #[derive(Clone, Copy)]
 pub(super) struct SendOptions {
-    pub(super) declining: Declining,
+    pub(super) on_decline: OnDecline,
     pub(super) deadline: Moment,
     pub(super) sync: bool,
     /// The key and its number of replicas, to find replacements; `None` if only primaries may be asked.
@@ -245,7 +245,8 @@ impl<V: Vnode> WriteGather<V> {
     }
 
     /// The node of a replica cannot be reached. The answer counts only if no other node replaces it before the
-    /// deadline. [`Self::look_after`] looks for one: this function may run where many requests are released at once.
+    /// deadline. [`Self::replace_down_replicas`] looks for one: this function may run where many requests are
+    /// released at once.
     fn node_lost(&self, replica: usize, attempt: u32, lost: Lost) {
         let answer = match lost {
             Lost::Unsent(why) => Answer::Refused(Refusal::Unavailable(why)),
@@ -308,7 +309,7 @@ impl<V: Vnode> WriteGather<V> {
     }
 
     /// The request has waited for a while: notes the nodes that it waits for, and replaces those that are down.
-    pub(super) fn look_after(self: &Arc<Self>) {
+    pub(super) fn replace_down_replicas(self: &Arc<Self>) {
         let waiting: SmallVec<[(usize, NodeId); 5]> = (self.state().places.iter().enumerate())
             .filter(|(_, place)| !place.answered)
             .map(|(replica, place)| (replica, place.entry.node))
@@ -364,9 +365,9 @@ impl<V: Vnode> WriteGather<V> {
         let (answer, declined) = match answer {
             VnodeAnswer::Moved(ownership) => return self.moved(replica, number, attempt, ownership),
             VnodeAnswer::Merged { merged: merged @ (Merged::Absorbed | Merged::Conflicting), durable } => {
-                match self.sending.declining {
-                    Declining::Ends => (Answer::Declined, Some(merged)),
-                    Declining::IsAsGoodAsDone => {
+                match self.sending.on_decline {
+                    OnDecline::Ends => (Answer::Declined, Some(merged)),
+                    OnDecline::CountAsAck => {
                         self.objections().declined = Some(merged);
                         (Answer::Done { durable }, None)
                     }
@@ -445,7 +446,7 @@ impl<V: Vnode> WriteGather<V> {
         state.verdict.clone().unwrap_or_else(|| state.quorum.deadline())
     }
 
-    pub(super) fn written<R>(&self, verdict: Verdict, reply: Option<R>, w: usize) -> Written<R> {
+    pub(super) fn written<R>(&self, verdict: Verdict, reply: Option<R>, w: usize) -> WriteResult<R> {
         let state = self.state();
         let mut nodes: Vec<NodeId> = Vec::new();
         let mut acks = 0;
@@ -456,7 +457,7 @@ impl<V: Vnode> WriteGather<V> {
             }
         }
         let alone = w > 1 && nodes.len() == 1;
-        Written { verdict, declined: state.declined, reply, acks, nodes, alone }
+        WriteResult { verdict, declined: state.declined, reply, acks, nodes, alone }
     }
 }
 

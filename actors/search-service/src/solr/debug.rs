@@ -1,10 +1,10 @@
 //! `debug`: shows how the queries of a search were understood, and how the score of each result comes about.
 
-use super::asking::Asking;
 use super::bad;
+use super::field_list::{fields_of, id_of};
 use super::output::{Entries, Output, entries};
 use super::parameters::truth;
-use super::shown::{fields_of, id_of};
+use super::request::SolrRequest;
 use ringwork_node::front::Problem;
 use ringwork_runtime::platform::time::Moment;
 use ringwork_search::request::{Details, Hit, Search};
@@ -23,7 +23,7 @@ pub(super) struct Debugging {
 impl Debugging {
     /// Adds what the answer needs to a search. `None` if the request does not ask for it.
     pub(super) fn begin(
-        asking: &Asking<'_>,
+        asking: &SolrRequest<'_>,
         search: &mut Search,
         details: &mut Details,
     ) -> Result<Option<Self>, Problem> {
@@ -54,7 +54,7 @@ impl Debugging {
     /// `explanations` has the lines of each hit. Nodes of earlier releases send none.
     pub(super) async fn answer(
         self,
-        asking: &Asking<'_>,
+        asking: &SolrRequest<'_>,
         hits: &[Hit],
         explanations: Vec<Option<Vec<String>>>,
     ) -> Result<Output, Problem> {
@@ -88,7 +88,7 @@ impl Debugging {
 }
 
 /// The query and the filters, as they were sent and as they were understood.
-async fn queries(asking: &Asking<'_>, search: Search) -> Result<Entries, Problem> {
+async fn queries(asking: &SolrRequest<'_>, search: Search) -> Result<Entries, Problem> {
     let mut details = Details::default();
     details.shows_queries = true;
     let found = asking.find(search, details).await?;

@@ -5,8 +5,8 @@ mod ranges;
 mod stats;
 mod values;
 
-use super::asking::{Asking, Labelled};
 use super::output::{Entries, Output, entries};
+use super::request::{Labelled, SolrRequest};
 use super::{Parameters, bad, table};
 use ranges::Ranges;
 use ringwork_node::front::Problem;
@@ -65,7 +65,7 @@ enum Counted {
 
 /// All that a request counts.
 pub(super) struct Counting<'a> {
-    asking: &'a Asking<'a>,
+    asking: &'a SolrRequest<'a>,
     /// By what is left out: 0 is the query, and the filters follow.
     batches: BTreeMap<Vec<usize>, Batch>,
     /// Each with its name in the answer, and its batch.
@@ -81,7 +81,11 @@ fn escaped(name: &str) -> String {
 
 impl<'a> Counting<'a> {
     /// `tags` has those of the query, and then of each filter.
-    pub(super) fn of(asking: &'a Asking<'a>, search: &Search, tags: &[Vec<String>]) -> Result<Self, Problem> {
+    pub(super) fn of(
+        asking: &'a SolrRequest<'a>,
+        search: &Search,
+        tags: &[Vec<String>],
+    ) -> Result<Self, Problem> {
         let mut counting = Self { asking, batches: BTreeMap::new(), counted: Vec::new() };
         for (name, text) in &asking.parameters.0 {
             let switch = match name.as_str() {
@@ -183,7 +187,7 @@ impl<'a> Counting<'a> {
 }
 
 /// The options of a facet: its local parameters, then those for its field, then those for all.
-fn options(asking: &Asking<'_>, labelled: &Labelled) -> Result<Parameters, Problem> {
+fn options(asking: &SolrRequest<'_>, labelled: &Labelled) -> Result<Parameters, Problem> {
     if let Some((name, _)) = labelled.local.pairs().find(|(name, _)| !name.starts_with("facet.")) {
         return Err(bad(format!("the local parameter {} of a facet is not supported", shown(name))));
     }
@@ -196,7 +200,7 @@ fn options(asking: &Asking<'_>, labelled: &Labelled) -> Result<Parameters, Probl
 
 /// Counts the values of the first field, and for each of them those of the next.
 async fn pivot(
-    asking: &Asking<'_>,
+    asking: &SolrRequest<'_>,
     search: Search,
     names: &[String],
     searches_left: &mut usize,

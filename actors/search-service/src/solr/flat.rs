@@ -1,8 +1,8 @@
 //! A search with Solr's parameters whose documents are flat lists of texts: for Riak's protocol buffers, and for the
 //! inputs of MapReduce.
 
-use super::asking::Asking;
 use super::output::{Entries, Output};
+use super::request::SolrRequest;
 use super::{Parameters, select};
 use crate::SearchNode;
 use ringwork_node::front::Problem;
@@ -25,7 +25,7 @@ impl SearchNode {
         // With JSON, the documents of Riak Search 1 would be wrapped.
         let all = parameters.into_iter().chain([("wt", "xml".to_owned())]);
         let parameters = Parameters(all.map(|(name, value)| (name.to_owned(), value)).collect());
-        let asking = Asking::new(self, index, &parameters)?;
+        let asking = SolrRequest::new(self, index, &parameters)?;
         let found = select::answer(&asking, false).await?;
 
         let flatten = |document: Entries| {

@@ -1,17 +1,17 @@
 //! `get`: reads documents by their ids from the replicas, so it has every acknowledged write without a commit.
 
-use super::asking::Asking;
 use super::bad;
+use super::field_list::{FieldList, fields_of, id_of, stored};
 use super::output::{Entries, Output, Page, entries};
-use super::shown::{Shown, fields_of, id_of, stored};
+use super::request::SolrRequest;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use ringwork_node::front::Problem;
 use ringwork_search::limits::{ANSWER_BYTES_MAX, RESULTS_MAX};
 
 const TOGETHER_MAX: usize = 8;
 
-pub(super) async fn answer(asking: &Asking<'_>) -> Result<Entries, Problem> {
-    let (parameters, shown) = (asking.parameters, Shown::of(asking, false)?);
+pub(super) async fn answer(asking: &SolrRequest<'_>) -> Result<Entries, Problem> {
+    let (parameters, shown) = (asking.parameters, FieldList::of(asking, false)?);
     if parameters.get("fq").is_some() {
         return Err(bad("fq is not supported with get; use select"));
     }

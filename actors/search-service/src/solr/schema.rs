@@ -1,8 +1,8 @@
 //! Solr's Schema API: shows the schema of an index, and changes it by editing its XML. An index that shares its schema
 //! gets a copy of its own first.
 
-use super::asking::Asking;
 use super::output::{Entries, Output, entries};
+use super::request::SolrRequest;
 use super::{FORM_BYTES_MAX, bad, update};
 use crate::admin::{changed, check_chat};
 use crate::schema_text::{compacted, element};
@@ -31,7 +31,7 @@ const LISTS: [(&str, &str, &str, &str); 4] = [
 const COMMANDS_MAX: usize = 1000;
 
 pub(super) async fn answer(
-    asking: &Asking<'_>,
+    asking: &SolrRequest<'_>,
     action: &str,
     request: &HttpRequest,
     payload: Payload,
@@ -50,7 +50,7 @@ pub(super) async fn answer(
     change(asking, commands.collect(), false).await.map(|()| Entries::new())
 }
 
-fn show(asking: &Asking<'_>, action: &str) -> Result<Entries, Problem> {
+fn show(asking: &SolrRequest<'_>, action: &str) -> Result<Entries, Problem> {
     let xml = Document::parse(asking.index.schema_text.trim_start_matches('\u{feff}').trim_start());
     let xml = xml.map_err(|error| Problem::failed(error.to_string()))?;
     let list = |tag: &'static str| {
@@ -104,7 +104,7 @@ fn shown_element(node: Node<'_, '_>) -> Output {
 
 /// Applies all commands or none. With `are_guesses`, what another request has added meanwhile is no error.
 async fn change(
-    asking: &Asking<'_>,
+    asking: &SolrRequest<'_>,
     commands: Vec<(String, Json)>,
     are_guesses: bool,
 ) -> Result<(), Problem> {
@@ -220,7 +220,7 @@ impl Guesses {
     }
 
     /// Adds the fields as Solr does, with the types of its default schema. Returns whether there were any.
-    pub(super) async fn add_to(self, asking: &Asking<'_>) -> Result<bool, Problem> {
+    pub(super) async fn add_to(self, asking: &SolrRequest<'_>) -> Result<bool, Problem> {
         let mut commands = Vec::new();
         for (name, guess) in self.0 {
             let kind = ["booleans", "pdates", "plongs", "pdoubles", "text_general"][guess as usize];

@@ -1,11 +1,11 @@
 //! `select`: converts Solr's parameters to a search, and the results to Solr's response format.
 
-use super::asking::Asking;
 use super::bad;
 use super::debug::Debugging;
 use super::facets::Counting;
+use super::field_list::{FieldList, fields_of, id_of};
 use super::output::{Entries, Output, Page, entries};
-use super::shown::{Shown, fields_of, id_of};
+use super::request::SolrRequest;
 use ringwork_node::front::Problem;
 use ringwork_search::limits::{CLAUSES_MAX, RESULTS_MAX};
 use ringwork_search::order::{CURSOR_START, cursor, cursor_after, parse};
@@ -31,8 +31,8 @@ impl Selected {
 }
 
 /// `needs_whole` keeps all fields in the hits, whatever `fl` says.
-pub(super) async fn answer(asking: &Asking<'_>, needs_whole: bool) -> Result<Selected, Problem> {
-    let (parameters, shown) = (asking.parameters, Shown::of(asking, true)?);
+pub(super) async fn answer(asking: &SolrRequest<'_>, needs_whole: bool) -> Result<Selected, Problem> {
+    let (parameters, shown) = (asking.parameters, FieldList::of(asking, true)?);
     let (mut search, tags) = query_and_filters(asking)?;
     let (start, mark) = (parameters.count("start", 0)?, parameters.get("cursorMark"));
     let mut counting = Counting::of(asking, &search, &tags)?;
@@ -86,7 +86,7 @@ pub(super) async fn answer(asking: &Asking<'_>, needs_whole: bool) -> Result<Sel
 }
 
 /// Also returns the tags of the query, and then those of each filter.
-pub(super) fn query_and_filters(asking: &Asking<'_>) -> Result<(Search, Vec<Vec<String>>), Problem> {
+pub(super) fn query_and_filters(asking: &SolrRequest<'_>) -> Result<(Search, Vec<Vec<String>>), Problem> {
     let (text, parser) = (asking.parameters.get("q").unwrap_or_default(), asking.parameters.get("defType"));
     // What people type into a search box has no local parameters.
     let labelled =
@@ -108,7 +108,7 @@ pub(super) fn query_and_filters(asking: &Asking<'_>) -> Result<(Search, Vec<Vec<
     }
 }
 
-fn paged(asking: &Asking<'_>, search: &mut Search, start: usize) -> Result<(), Problem> {
+fn paged(asking: &SolrRequest<'_>, search: &mut Search, start: usize) -> Result<(), Problem> {
     let parameters = asking.parameters;
     (search.results_max, search.without_text) =
         (start.saturating_add(parameters.count("rows", ROWS_DEFAULT)?), start);
@@ -129,7 +129,7 @@ fn paged(asking: &Asking<'_>, search: &mut Search, start: usize) -> Result<(), P
 }
 
 /// Wraps a document in the format that Riak Search 1 clients expect.
-fn as_in_search_1(asking: &Asking<'_>, document: Entries) -> Entries {
+fn as_in_search_1(asking: &SolrRequest<'_>, document: Entries) -> Entries {
     let named =
         |wanted: &str| document.iter().find(|(name, _)| name == wanted).map(|(_, value)| value.clone());
     let id = named("_yz_rk").or_else(|| named(&asking.schema.unique_key)).unwrap_or(Output::Null);
@@ -137,7 +137,7 @@ fn as_in_search_1(asking: &Asking<'_>, document: Entries) -> Entries {
     entries([("id", id), ("index", index), ("fields", Output::Map(document)), ("props", props)])
 }
 
-fn highlighted(asking: &Asking<'_>, details: &mut Details) -> Result<(), Problem> {
+fn highlighted(asking: &SolrRequest<'_>, details: &mut Details) -> Result<(), Problem> {
     let parameters = asking.parameters;
     let mut names = parameters.names("hl.fl");
     if names.is_empty() && parameters.get("defType").is_some_and(|parser| parser.ends_with("dismax")) {

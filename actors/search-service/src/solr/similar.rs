@@ -1,9 +1,9 @@
 //! `mlt` (more like this): finds documents similar to a given one. `ringwork-search` defines similarity.
 
-use super::asking::Asking;
+use super::field_list::{fields_of, id_of};
 use super::output::{Entries, Output, Page, entries};
+use super::request::SolrRequest;
 use super::select::{self, Selected};
-use super::shown::{fields_of, id_of};
 use super::{Parameters, bad};
 use ringwork_index::words_of;
 use ringwork_node::front::Problem;
@@ -36,7 +36,7 @@ fn rules(parameters: &Parameters) -> Result<Rules, Problem> {
 
 /// The parameters and weighted words of a search for documents similar to this one. `None` if no word qualifies.
 async fn like(
-    asking: &Asking<'_>,
+    asking: &SolrRequest<'_>,
     document: &Fields,
 ) -> Result<Option<(Parameters, Vec<(String, f64)>)>, Problem> {
     let (parameters, schema) = (asking.parameters, &asking.schema);
@@ -86,7 +86,7 @@ fn without(parameters: &Parameters, names: &[&str], rows: usize) -> Parameters {
 }
 
 /// `/solr/INDEX/mlt`: finds documents similar to the first result of a query.
-pub(super) async fn answer(asking: &Asking<'_>) -> Result<Entries, Problem> {
+pub(super) async fn answer(asking: &SolrRequest<'_>) -> Result<Entries, Problem> {
     let first = select::answer(&asking.with(&without(asking.parameters, &[], 1))?, true).await?;
     let like = match first.hits.first() {
         Some(hit) => like(asking, &fields_of(&hit.text)).await?,
@@ -118,7 +118,7 @@ pub(super) async fn answer(asking: &Asking<'_>) -> Result<Entries, Problem> {
 }
 
 /// Handles `mlt=true` in a search: adds similar documents for each result.
-pub(super) async fn add(asking: &Asking<'_>, found: &mut Selected) -> Result<(), Problem> {
+pub(super) async fn add(asking: &SolrRequest<'_>, found: &mut Selected) -> Result<(), Problem> {
     if found.hits.len() > DOCUMENTS_MAX {
         return Err(bad(format!("with mlt=true, rows is at most {DOCUMENTS_MAX}")));
     }

@@ -6,8 +6,8 @@
 mod ranking;
 mod typed;
 
-use super::asking::Asking;
 use super::output::{Entries, Output, entries};
+use super::request::SolrRequest;
 use super::{Parameters, bad, select};
 use ranking::{CANDIDATES_MAX, Combinations, Suggestion, best};
 use ringwork_node::front::Problem;
@@ -56,7 +56,7 @@ struct Options {
 }
 
 impl Options {
-    fn of(asking: &Asking<'_>) -> Result<Self, Problem> {
+    fn of(asking: &SolrRequest<'_>) -> Result<Self, Problem> {
         let parameters = asking.parameters;
         let count = |name, otherwise| match parameters.count(name, otherwise)? {
             count @ 0..=COUNT_MAX => Ok(count),
@@ -81,7 +81,7 @@ impl Options {
 }
 
 /// The field that `spellcheck.dictionary` names, or the default one.
-fn field(asking: &Asking<'_>) -> Result<String, Problem> {
+fn field(asking: &SolrRequest<'_>) -> Result<String, Problem> {
     let parameters = asking.parameters;
     let name = match parameters.all("spellcheck.dictionary").collect::<Vec<_>>()[..] {
         [] | ["default"] => {
@@ -104,7 +104,7 @@ fn field(asking: &Asking<'_>) -> Result<String, Problem> {
 
 /// The number of results above which a search gets no suggestions. A number below 1 is a share of the documents that
 /// pass the narrowest filter; without filters there is no limit then.
-async fn results_max(asking: &Asking<'_>) -> Result<Option<u64>, Problem> {
+async fn results_max(asking: &SolrRequest<'_>) -> Result<Option<u64>, Problem> {
     let name = "spellcheck.maxResultsForSuggest";
     let Some(text) = asking.parameters.get(name) else { return Ok(None) };
     let Some(share) = text.trim().parse::<f64>().ok().filter(|share| *share > 0.0 && *share < 1.0) else {
@@ -118,7 +118,7 @@ async fn results_max(asking: &Asking<'_>) -> Result<Option<u64>, Problem> {
     Ok(counts.into_iter().min().map(|documents| (share * documents as f64).round() as u64))
 }
 
-async fn count(asking: &Asking<'_>, search: Search) -> Result<u64, Problem> {
+async fn count(asking: &SolrRequest<'_>, search: Search) -> Result<u64, Problem> {
     Ok(asking.find(search, Details::default()).await?.total)
 }
 
@@ -133,7 +133,7 @@ struct Checked {
 }
 
 /// `results` is the number of documents that the search has found.
-pub(super) async fn answer(asking: &Asking<'_>, results: u64) -> Result<Entries, Problem> {
+pub(super) async fn answer(asking: &SolrRequest<'_>, results: u64) -> Result<Entries, Problem> {
     let (parameters, options) = (asking.parameters, Options::of(asking)?);
     let (text, words) = typed::words(asking, &options.field)?;
     let (results_max, mut checked) = (results_max(asking).await?, Vec::new());
@@ -162,7 +162,7 @@ pub(super) async fn answer(asking: &Asking<'_>, results: u64) -> Result<Entries,
 
 /// The words that get suggestions or may stay.
 async fn check(
-    asking: &Asking<'_>,
+    asking: &SolrRequest<'_>,
     words: Vec<TypedWord>,
     options: &Options,
 ) -> Result<Vec<Checked>, Problem> {
@@ -203,7 +203,7 @@ async fn check(
 
 /// For each word those of the field within some edits of it, with the number of their documents.
 async fn similar<'a>(
-    asking: &Asking<'_>,
+    asking: &SolrRequest<'_>,
     field: &str,
     words: impl Iterator<Item = &'a TypedWord>,
     edits: u8,
@@ -239,7 +239,7 @@ fn shown_word(word: &Checked, text: &str, is_extended: bool) -> (Option<String>,
 
 /// The best corrected queries. With tries, only those that find something.
 async fn collations(
-    asking: &Asking<'_>,
+    asking: &SolrRequest<'_>,
     text: &str,
     words: &[Checked],
     options: &Options,
@@ -275,7 +275,7 @@ impl Checked {
 }
 
 /// The number of documents that the search finds with another query.
-async fn results_of(asking: &Asking<'_>, query: &str) -> Result<u64, Problem> {
+async fn results_of(asking: &SolrRequest<'_>, query: &str) -> Result<u64, Problem> {
     let own = asking.parameters.0.iter().filter_map(|(name, value)| {
         Some((name.strip_prefix("spellcheck.collateParam.").filter(|name| *name != "q")?, value.clone()))
     });
@@ -294,7 +294,7 @@ async fn results_of(asking: &Asking<'_>, query: &str) -> Result<u64, Problem> {
 }
 
 fn shown_collation(
-    asking: &Asking<'_>,
+    asking: &SolrRequest<'_>,
     query: String,
     results: u64,
     changes: &[(&TypedWord, &str)],

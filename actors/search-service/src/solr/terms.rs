@@ -1,15 +1,15 @@
 //! `terms`: lists the words of fields that start with a prefix, each with its document count. Used for autocompletion.
 
-use super::asking::Asking;
 use super::bad;
 use super::output::{Entries, Output, entries};
+use super::request::SolrRequest;
 use ringwork_node::front::Problem;
 use ringwork_search::request::{Details, Search, Words};
 use std::collections::BTreeMap;
 
 const WORDS_DEFAULT: i64 = 10;
 
-pub(super) async fn answer(asking: &Asking<'_>) -> Result<Entries, Problem> {
+pub(super) async fn answer(asking: &SolrRequest<'_>) -> Result<Entries, Problem> {
     let parameters = asking.parameters;
     let fields = parameters.names("terms.fl");
     if fields.is_empty() {

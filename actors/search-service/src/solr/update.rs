@@ -11,9 +11,9 @@ pub(super) mod xml;
 pub(super) use json::commands_of;
 pub(super) use tree::{Budget, CHILDREN, Tree, add, deletes};
 
-use super::asking::Asking;
 use super::output::{Entries, Output, entries};
 use super::render::Format;
+use super::request::SolrRequest;
 use super::schema::Guesses;
 use super::table::{self, Routes};
 use super::{FORM, HEADER, Parameters, bad, javabin};
@@ -110,7 +110,7 @@ pub(super) async fn answer(
     input::same_origin(request)?;
     let (mut room, within) = (
         node.app.answers.reserve(0).ok_or_else(Problem::starting)?,
-        Asking::new(node, name, parameters)?.within,
+        SolrRequest::new(node, name, parameters)?.within,
     );
     let bytes =
         input::body_with_room(request, payload, BODY_BYTES_MAX, within, |bytes| room.grow(bytes)).await?;
@@ -126,7 +126,7 @@ pub(super) async fn answer(
     table::check(Routes::Updates, parameters)?;
     Format::of(parameters)?;
 
-    let (mut asking, mut warnings) = (Asking::new(node, name, parameters)?, Vec::new());
+    let (mut asking, mut warnings) = (SolrRequest::new(node, name, parameters)?, Vec::new());
     let mut text_fields = Vec::new();
     if let Some(upload) = upload {
         let mut extracted = upload.read(node, parameters, within).await?;
@@ -140,7 +140,7 @@ pub(super) async fn answer(
     let (schema, randomness) = (asking.schema.clone(), node.core().randomness.clone());
     let mut body = Body { bytes, syntax, parameters: parameters.clone(), schema, text_fields, randomness };
     if asking.schema.guesses_fields() && body.elsewhere(node, Body::guesses).await?.add_to(&asking).await? {
-        asking = Asking::new(node, name, parameters)?;
+        asking = SolrRequest::new(node, name, parameters)?;
         body.schema = asking.schema.clone();
     }
     let (now_ms, version) = (asking.now_ms, parameters.number(VERSION, 0)?);

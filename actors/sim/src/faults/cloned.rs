@@ -4,7 +4,7 @@
 
 use super::{Evidence, Fault, Happening, Kind, between};
 use crate::machine::Machine;
-use crate::network::Weather;
+use crate::network::LinkQuality;
 use crate::world::World;
 use ringwork_core::module::testing::Draw;
 use std::rc::Rc;
@@ -39,8 +39,8 @@ impl Fault for Cloned {
             if !world.faults_on() || !world.healthy().contains(&number) || network.listens(clone.number) {
                 return false;
             }
-            network.set_local_weather(clone.number, number, Some(Weather::default()));
-            network.set_local_weather(number, clone.number, Some(Weather::default()));
+            network.set_local_weather(clone.number, number, Some(LinkQuality::default()));
+            network.set_local_weather(number, clone.number, Some(LinkQuality::default()));
             world.note(&format!("a clone of n{number} is switched on"));
             clone.start(&world.around, Vec::new());
             watch(world, number, &clone).await;

@@ -2,7 +2,7 @@
 
 use super::{Evidence, Fault, Happening, Kind, between};
 use crate::world::World;
-use crate::network::Weather;
+use crate::network::LinkQuality;
 use ringwork_core::module::testing::Draw;
 use std::rc::Rc;
 
@@ -26,7 +26,7 @@ impl Fault for Latency {
             let least = between(draw, 0, 300);
             let span_ms = if draw.one_in(5) { 5000 } else { 500 };
             let most = least + between(draw, 1, span_ms);
-            let slow = Weather { latency_min: least, latency_max: most, lost_per_thousand: 0 };
+            let slow = LinkQuality { latency_min: least, latency_max: most, lost_per_thousand: 0 };
             world.note(&format!("from n{from} to n{to} it takes {least:?} to {most:?}"));
             world.around.network.set_local_weather(from, to, Some(slow));
             world.while_faults(between(draw, 500, 10_000)).await;

@@ -2,7 +2,7 @@
 
 use super::{Evidence, Fault, Happening, Kind, between};
 use crate::world::World;
-use crate::network::Weather;
+use crate::network::LinkQuality;
 use ringwork_core::module::testing::Draw;
 use std::rc::Rc;
 
@@ -23,10 +23,10 @@ impl Fault for Loss {
         Box::pin(async move {
             let lost_per_thousand = 10 + draw.below(290);
             world.note(&format!("{lost_per_thousand} of 1000 packets are lost"));
-            world.around.network.set_weather(Weather { lost_per_thousand, ..Weather::default() });
+            world.around.network.set_weather(LinkQuality { lost_per_thousand, ..LinkQuality::default() });
             world.while_faults(between(draw, 500, 10_000)).await;
             world.note("no packets are lost");
-            world.around.network.set_weather(Weather::default());
+            world.around.network.set_weather(LinkQuality::default());
             true
         })
     }

@@ -3,7 +3,7 @@
 
 use super::{Invariant, Promise};
 use crate::history::{History, Outcome, Seen, WriteFacts};
-use crate::last_look::End;
+use crate::final_check::End;
 use crate::world::World;
 use std::collections::BTreeSet;
 

@@ -4,7 +4,7 @@
 
 use super::{Invariant, Promise};
 use crate::history::History;
-use crate::last_look::End;
+use crate::final_check::End;
 use crate::machine::Machine;
 use crate::world::World;
 use ringwork_core::ids::{Generation, Partition};

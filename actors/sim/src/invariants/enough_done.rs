@@ -1,7 +1,7 @@
 //! A run must serve a minimum number of requests; otherwise the other invariants hold trivially.
 
 use super::{Invariant, Promise};
-use crate::last_look::End;
+use crate::final_check::End;
 use crate::world::World;
 
 #[derive(Default)]

@@ -2,7 +2,7 @@
 //! hold.
 
 use super::{Invariant, Promise};
-use crate::last_look::End;
+use crate::final_check::End;
 use crate::world::World;
 use ringwork_core::module::store::{Direction, Flow, KeyRange, KeyspaceId, Store};
 

@@ -2,7 +2,7 @@
 
 use super::{Invariant, Promise};
 use crate::history::{Outcome, Record, Seen};
-use crate::last_look::End;
+use crate::final_check::End;
 use crate::world::World;
 
 #[derive(Default)]

@@ -5,7 +5,7 @@
 
 use super::{Invariant, Promise};
 use crate::history::{History, Outcome, Record, Seen, WriteFacts};
-use crate::last_look::End;
+use crate::final_check::End;
 use crate::world::World;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

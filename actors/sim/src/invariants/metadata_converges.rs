@@ -3,7 +3,7 @@
 
 use super::{Invariant, Promise};
 use crate::history::{METADATA_NAMESPACE, MetadataChange};
-use crate::last_look::End;
+use crate::final_check::End;
 use crate::world::World;
 use ringwork_core::cluster::metadata::NamespaceName;
 use std::collections::BTreeSet;

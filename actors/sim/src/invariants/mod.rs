@@ -1,7 +1,7 @@
 //! The invariants: one file each, each registering itself. An invariant is checked several times a second during the
 //! run, and again at the end, after healing.
 
-use crate::last_look::End;
+use crate::final_check::End;
 use crate::world::World;
 
 automod::dir!("src/invariants");

@@ -2,7 +2,7 @@
 
 use super::{Invariant, Promise};
 use crate::history::{Operation, Outcome, Seen};
-use crate::last_look::End;
+use crate::final_check::End;
 use crate::world::World;
 use std::collections::BTreeSet;
 

@@ -2,7 +2,7 @@
 //! ring.
 
 use super::{Invariant, Promise};
-use crate::last_look::End;
+use crate::final_check::End;
 use crate::world::World;
 use ringwork_core::ids::{ClusterId, NodeId, Partition};
 use std::collections::BTreeMap;

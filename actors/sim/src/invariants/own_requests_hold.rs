@@ -1,7 +1,7 @@
 //! Runs a service's own checks of its service-specific requests.
 
 use super::{Invariant, Promise};
-use crate::last_look::End;
+use crate::final_check::End;
 use crate::world::World;
 
 #[derive(Default)]

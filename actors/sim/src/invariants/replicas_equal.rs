@@ -2,7 +2,7 @@
 //! anti-entropy, is checked in `last_look`.)
 
 use super::{Invariant, Promise};
-use crate::last_look::End;
+use crate::final_check::End;
 use crate::world::World;
 use std::collections::BTreeSet;
 

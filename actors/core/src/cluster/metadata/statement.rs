@@ -13,12 +13,12 @@ use std::collections::BTreeSet;
 pub const STATEMENT_BYTES_MAX: usize = 8 * 1024;
 /// Limit for entries that are created and not ready, and so for the digests in a statement.
 pub const HAVING_MAX: usize = 512;
-/// The format of [`Said`].
+/// The format of [`StatementBody`].
 const LAYOUT: u16 = 1;
 
 /// The content of a statement.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-pub struct Said {
+pub struct StatementBody {
     /// The oldest protocol version that the node supports.
     pub protocol_min: u16,
     /// The newest protocol version that it supports.
@@ -30,6 +30,10 @@ pub struct Said {
     /// The digests of created entries that it has; see [`super::Metadata::having`].
     pub having: BTreeSet<u64>,
 }
+
+#[doc(hidden)]
+#[deprecated(note = "use StatementBody")]
+pub type Said = StatementBody;
 
 /// An encoded statement. Of two statements the greater one is kept.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
@@ -44,7 +48,7 @@ pub struct Statement {
 
 impl Statement {
     /// Encodes a statement.
-    pub fn of(boot: Boot, sequence: u64, said: &Said) -> Result<Self, WireError> {
+    pub fn of(boot: Boot, sequence: u64, said: &StatementBody) -> Result<Self, WireError> {
         let body = codec::encode(said)?;
         if body.len() > STATEMENT_BYTES_MAX {
             return Err(WireError::TooLarge { limit: STATEMENT_BYTES_MAX, found: body.len() });
@@ -53,8 +57,9 @@ impl Statement {
     }
 
     /// The content; `None` if a later release wrote it in another format, or if it is invalid.
-    pub fn said(&self) -> Option<Said> {
-        let said: Said = (self.layout == LAYOUT).then(|| codec::decode(&self.body).ok()).flatten()?;
+    pub fn said(&self) -> Option<StatementBody> {
+        let said: StatementBody =
+            (self.layout == LAYOUT).then(|| codec::decode(&self.body).ok()).flatten()?;
         let is_valid = said.features.len() <= FEATURES_MAX
             && said.features.iter().all(|name| name.len() <= FEATURE_NAME_BYTES_MAX)
             && said.having.len() <= HAVING_MAX;

@@ -5,7 +5,7 @@
 use super::causal::{Life, LifeDot};
 use super::lifecycle::Stage;
 use super::namespace::{EntryRefusal, Namespace, NamespaceName};
-use super::statement::{Said, Statement};
+use super::statement::{Statement, StatementBody};
 use crate::clock::hybrid::HybridTime;
 use crate::cluster::membership::section::digest_of;
 use crate::ids::{Boot, ClusterId, NodeId};
@@ -186,7 +186,7 @@ impl Metadata {
     }
 
     /// The latest statement of a node; `None` if there is none or this release cannot read it.
-    pub fn said(&self, node: NodeId) -> Option<Said> {
+    pub fn said(&self, node: NodeId) -> Option<StatementBody> {
         self.statements.get(&node).and_then(Statement::said)
     }
 
@@ -197,7 +197,7 @@ impl Metadata {
 
     /// Updates the statement of `node`, which is this node, if the content has changed. Returns whether it did. A node
     /// that was reset to an old copy uses numbers above those of its later run.
-    pub fn state(&mut self, node: NodeId, boot: Boot, said: &Said) -> Result<bool, WireError> {
+    pub fn state(&mut self, node: NodeId, boot: Boot, said: &StatementBody) -> Result<bool, WireError> {
         let (boot, sequence) = match self.statements.get(&node) {
             Some(last) if last.boot >= boot && last.said().as_ref() == Some(said) => return Ok(false),
             Some(last) if last.boot >= boot => (last.boot, last.sequence.saturating_add(1)),

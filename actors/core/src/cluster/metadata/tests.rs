@@ -36,7 +36,7 @@ fn at(metadata: &Metadata, number: usize, now: u64) -> At {
 
 /// Publishes a statement of node `number` about what it has.
 fn speak(metadata: &mut Metadata, number: usize, features: &[&str]) -> bool {
-    let said = Said {
+    let said = StatementBody {
         protocol_min: 1,
         protocol_max: 1,
         features: features.iter().map(|text| (*text).to_owned()).collect(),

@@ -4,8 +4,8 @@ use crate::cluster::membership::{ClusterState, Member, Ownership, Status, Target
 use crate::handoff::message::*;
 use crate::handoff::progress::Amount;
 use crate::handoff::receiving::{
-    Inbound, Judgement, Outgoing, Receiving, ReceivingEffect, ReceivingEvent, ReceivingOutcome, Situation,
-    judge,
+    Inbound, OfferContext, OfferDecision, Outgoing, Receiving, ReceivingEffect, ReceivingEvent,
+    ReceivingOutcome, judge,
 };
 use crate::handoff::sending::{Flip, Outcome, Sending, SendingEffect, SendingEvent, SendingPlan};
 use crate::ids::{Boot, ClusterId, Generation, NodeId, Partition};
@@ -85,11 +85,11 @@ impl At {
         }
     }
 
-    fn judge(&self, offer: &Offer) -> Judgement {
+    fn judge(&self, offer: &Offer) -> OfferDecision {
         let services: BTreeSet<String> = ["chat".to_owned()].into();
         judge(
             offer,
-            &Situation {
+            &OfferContext {
                 me: self.me,
                 from: self.from,
                 state: &self.state,
@@ -110,15 +110,15 @@ impl At {
 
     fn refusal(&self, offer: &Offer) -> Option<Refusal> {
         match self.judge(offer) {
-            Judgement::Refuse(refusal) => Some(refusal),
-            Judgement::Accept { .. } => None,
+            OfferDecision::Refuse(refusal) => Some(refusal),
+            OfferDecision::Accept { .. } => None,
         }
     }
 
     fn resume(&self, offer: &Offer) -> Position {
         match self.judge(offer) {
-            Judgement::Accept { record, .. } => record.position,
-            Judgement::Refuse(refusal) => panic!("{refusal}"),
+            OfferDecision::Accept { record, .. } => record.position,
+            OfferDecision::Refuse(refusal) => panic!("{refusal}"),
         }
     }
 }
@@ -156,7 +156,7 @@ fn limits_pauses_and_crossed_offers_refuse() {
     assert_eq!(At { stopping: true, ..At::new(2, 1) }.refusal(&own), Some(Refusal::Stopping));
     assert_eq!(At { has_hints: true, ..At::new(2, 1) }.refusal(&own), Some(Refusal::Crossed));
     let revocable = At { outgoing: Outgoing::Revocable, ..At::new(1, 2) };
-    assert!(matches!(revocable.judge(&hint), Judgement::Accept { ends_outgoing: true, .. }));
+    assert!(matches!(revocable.judge(&hint), OfferDecision::Accept { ends_outgoing: true, .. }));
     let bound = At { outgoing: Outgoing::Bound, ..At::new(1, 2) };
     assert_eq!(bound.refusal(&hint), Some(Refusal::Crossed), "ownership is passing to the one who offers");
 }

@@ -2,7 +2,7 @@
 
 use crate::cluster::membership::{ClusterState, Member, Report, Status, Target};
 use crate::handoff::message::{CancelReason, Kind, Refusal, SessionId};
-use crate::handoff::schedule::{Decisions, Repair, Running, Schedule, Start, Surroundings};
+use crate::handoff::schedule::{Decisions, Repair, Running, Schedule, ScheduleInput, Start};
 use crate::handoff::sending::Outcome;
 use crate::ids::{Boot, ClusterId, NodeId, Partition};
 use crate::ring::RingSize;
@@ -57,7 +57,7 @@ impl Table {
     }
 
     fn decide(&self, schedule: &mut Schedule, now_ms: u64) -> Decisions {
-        let around = Surroundings {
+        let around = ScheduleInput {
             me: self.me,
             state: &self.state,
             up: &self.up,

@@ -265,7 +265,7 @@ impl<T: Plain> Field for Once<T> {
 /// ```
 /// # use ringwork_core::{ids::ActorId, prelude::*};
 /// let (mut here, mut there) = (Counter::default(), Counter::default());
-/// here.add(ActorId(1), 2); // in a command: items.actor()
+/// here.add(ActorId(1), 2); // in a command: items.replica_id()
 /// there.add(ActorId(2), 3);
 /// here.join(there.clone());
 /// here.join(there);

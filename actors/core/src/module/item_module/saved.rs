@@ -380,8 +380,14 @@ impl<'a, 'b, M: ItemModule> SavedItems<'a, 'b, M> {
     }
 
     /// The replica that runs the command, for counters.
-    pub fn actor(&mut self) -> ActorId {
+    pub fn replica_id(&mut self) -> ActorId {
         self.dot().actor
+    }
+
+    #[doc(hidden)]
+    #[deprecated(note = "use replica_id")]
+    pub fn actor(&mut self) -> ActorId {
+        self.replica_id()
     }
 
     /// The next event of this replica: no other replica has its actor, and its number grows.

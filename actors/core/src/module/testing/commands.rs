@@ -298,7 +298,7 @@ mod tests {
 
         fn run(self, items: &mut SavedItems<'_, '_, Rooms>) -> Result<u64, ItemsError> {
             let mut seats = items.load(self.0)?;
-            seats.taken.add(items.actor(), 1);
+            seats.taken.add(items.replica_id(), 1);
             seats.until.raise(items.now_ms() + 60_000);
             match self.1 {
                 Wrong::Grows => _ = seats.names.insert(items.dot().counter),
@@ -375,7 +375,7 @@ mod tests {
 
         fn run(self, items: &mut SavedItems<'_, '_, Twice>) -> Result<(), ItemsError> {
             let mut seats = items.load(self.0)?;
-            seats.taken.add(items.actor(), 1);
+            seats.taken.add(items.replica_id(), 1);
             items.save(seats).map(drop)
         }
     }

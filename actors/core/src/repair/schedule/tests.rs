@@ -21,7 +21,7 @@ fn owner(partition: Partition, nodes: usize) -> NodeId {
 fn decide(schedule: &mut Schedule, now_ms: u64, me: usize, nodes: usize, pressure: u8) -> Vec<Start> {
     let size = size(64);
     let ready = size.partitions().filter(|p| owner(*p, nodes) == node(me)).collect();
-    let around = Surroundings {
+    let around = ScheduleInput {
         size,
         n: 3,
         ready: &ready,
@@ -35,7 +35,7 @@ fn decide(schedule: &mut Schedule, now_ms: u64, me: usize, nodes: usize, pressur
 }
 
 /// The exchanges that begin if no root comparison finds a pair equal.
-fn starts(schedule: &mut Schedule, now_ms: u64, around: &Surroundings<'_>) -> Vec<Start> {
+fn starts(schedule: &mut Schedule, now_ms: u64, around: &ScheduleInput<'_>) -> Vec<Start> {
     let mut begun = Vec::new();
     loop {
         let Decisions { surveys: root_comparisons, starts } = schedule.decide(now_ms, around);
@@ -98,7 +98,7 @@ fn begun(schedule: &mut Schedule, (from_ms, to_ms): (u64, u64), interval_ms: u64
     let size = size(64);
     let ready = size.partitions().filter(|p| owner(*p, 3) == node(0)).collect();
     let holder = |partition| Some(owner(partition, 3));
-    let around = Surroundings {
+    let around = ScheduleInput {
         size,
         n: 3,
         ready: &ready,
@@ -199,7 +199,7 @@ fn pairs_that_are_no_longer_of_this_node_are_forgotten_unless_they_run() {
     let mut schedule = Schedule::default();
     let running = decide(&mut schedule, 0, 0, 3, 0);
     let nothing = BTreeSet::new();
-    let around = Surroundings {
+    let around = ScheduleInput {
         size: size(64),
         n: 3,
         ready: &nothing,
@@ -219,12 +219,12 @@ fn pairs_that_are_no_longer_of_this_node_are_forgotten_unless_they_run() {
 }
 
 /// The situation of node 0 of three, without load.
-fn surroundings(q: u32, work: impl FnOnce(&Surroundings<'_>)) {
+fn surroundings(q: u32, work: impl FnOnce(&ScheduleInput<'_>)) {
     let size = size(q);
     let ready = size.partitions().filter(|p| owner(*p, 3) == node(0)).collect();
     let holder = |partition| Some(owner(partition, 3));
     let interval_ms = 15_000;
-    work(&Surroundings {
+    work(&ScheduleInput {
         size,
         n: 3,
         ready: &ready,
@@ -256,8 +256,8 @@ fn roots_are_compared_per_node_and_unequal_pairs_get_an_exchange() {
 
         let root_comparison =
             root_comparisons.iter().max_by_key(|root_comparison| root_comparison.pairs.len()).unwrap();
-        let mut sights = vec![Sight::Equal; root_comparison.pairs.len()];
-        (sights[3], sights[5]) = (Sight::Unequal, Sight::NotNow(Side::Theirs, NotNow::Building));
+        let mut sights = vec![RootMatch::Equal; root_comparison.pairs.len()];
+        (sights[3], sights[5]) = (RootMatch::Unequal, RootMatch::NotNow(Side::Theirs, NotNow::Building));
         let ended = schedule.root_comparison_ended(100, root_comparison, Some(&sights));
         assert_eq!(ended.len(), root_comparison.pairs.len() - 1);
         assert!(ended.iter().all(|(pair, _)| *pair != root_comparison.pairs[3]));
@@ -289,7 +289,7 @@ fn a_root_comparison_includes_pairs_that_are_due_soon() {
         let mut root_comparisons = Vec::new();
         for now_ms in (0..60_000).step_by(50) {
             for root_comparison in schedule.decide(now_ms, around).surveys {
-                let equal = vec![Sight::Equal; root_comparison.pairs.len()];
+                let equal = vec![RootMatch::Equal; root_comparison.pairs.len()];
                 schedule.root_comparison_ended(now_ms, &root_comparison, Some(&equal));
                 root_comparisons.push((root_comparison.partner, now_ms, root_comparison.pairs.len()));
             }
@@ -311,7 +311,7 @@ fn more_pairs_than_one_root_comparison_may_have_are_looked_at_by_the_next() {
             for root_comparison in schedule.decide(now_ms, around).surveys {
                 assert!(root_comparison.pairs.len() <= ROOT_COMPARISON_TREES_MAX);
                 met.extend(root_comparison.pairs.iter().copied());
-                let equal = vec![Sight::Equal; root_comparison.pairs.len()];
+                let equal = vec![RootMatch::Equal; root_comparison.pairs.len()];
                 schedule.root_comparison_ended(now_ms, &root_comparison, Some(&equal));
             }
             if met.len() == schedule.pairs() {
@@ -326,11 +326,11 @@ fn more_pairs_than_one_root_comparison_may_have_are_looked_at_by_the_next() {
 #[test]
 fn a_node_with_much_to_do_looks_at_fewer_roots_and_then_at_none() {
     surroundings(64, |around| {
-        let busy = Surroundings { pressure: PRESSURE_STOP, ..*around };
+        let busy = ScheduleInput { pressure: PRESSURE_STOP, ..*around };
         assert_eq!(Schedule::default().decide(0, &busy), Decisions::default());
-        let off = Surroundings { limit: 0, ..*around };
+        let off = ScheduleInput { limit: 0, ..*around };
         assert_eq!(Schedule::default().decide(0, &off), Decisions::default());
-        let slow = Surroundings { pressure: PRESSURE_SLOW, ..*around };
+        let slow = ScheduleInput { pressure: PRESSURE_SLOW, ..*around };
         let mut schedule = Schedule::default();
         assert_eq!(schedule.decide(0, &slow).surveys.len(), 1, "one at a time in all");
         assert_eq!(schedule.decide(0, &slow), Decisions::default());
@@ -343,7 +343,7 @@ fn pairs_of_a_root_comparison_are_not_forgotten_before_its_end() {
         let mut schedule = Schedule::default();
         let root_comparisons = schedule.decide(0, around).surveys;
         let (pairs, nothing) = (schedule.pairs(), BTreeSet::new());
-        let gone = Surroundings { ready: &nothing, ..*around };
+        let gone = ScheduleInput { ready: &nothing, ..*around };
         schedule.decide(50, &gone);
         assert_eq!(schedule.pairs(), pairs);
         for root_comparison in root_comparisons {
@@ -359,7 +359,7 @@ fn a_pair_that_was_taken_along_and_is_not_equal_is_compared_at_once() {
     surroundings(64, |around| {
         let mut schedule = Schedule::default();
         for root_comparison in schedule.decide(0, around).surveys {
-            let equal = vec![Sight::Equal; root_comparison.pairs.len()];
+            let equal = vec![RootMatch::Equal; root_comparison.pairs.len()];
             schedule.root_comparison_ended(0, &root_comparison, Some(&equal));
         }
         // The first pair with each node is due now, the last one in two seconds.
@@ -367,7 +367,7 @@ fn a_pair_that_was_taken_along_and_is_not_equal_is_compared_at_once() {
         let root_comparisons = schedule.decide(at_ms, around).surveys;
         assert!(!root_comparisons.is_empty());
         for root_comparison in &root_comparisons {
-            let unequal = vec![Sight::Unequal; root_comparison.pairs.len()];
+            let unequal = vec![RootMatch::Unequal; root_comparison.pairs.len()];
             assert_eq!(schedule.root_comparison_ended(at_ms, root_comparison, Some(&unequal)), []);
         }
         assert_eq!(schedule.due_ms(15_000), Some(0));
@@ -394,8 +394,8 @@ fn failed_pair_skips_root_comparisons_until_an_exchange_succeeds() {
     surroundings(64, |around| {
         let mut schedule = Schedule::default();
         let root_comparison = schedule.decide(0, around).surveys.remove(0);
-        let mut sights = vec![Sight::Equal; root_comparison.pairs.len()];
-        sights[0] = Sight::Unequal;
+        let mut sights = vec![RootMatch::Equal; root_comparison.pairs.len()];
+        sights[0] = RootMatch::Unequal;
         schedule.root_comparison_ended(0, &root_comparison, Some(&sights));
         let silent = root_comparison.pairs[0];
         assert_eq!(schedule.decide(0, around).starts[0].pair, silent);
@@ -420,7 +420,7 @@ fn failed_pair_skips_root_comparisons_until_an_exchange_succeeds() {
 fn an_unverified_partition_starts_comparisons_with_all_replicas() {
     let (mut schedule, size, mine) = (Schedule::default(), size(64), Partition(9));
     let ready = size.partitions().filter(|partition| owner(*partition, 3) == owner(mine, 3)).collect();
-    let around = |unverified| Surroundings {
+    let around = |unverified| ScheduleInput {
         size,
         n: 3,
         ready: &ready,
@@ -466,7 +466,7 @@ fn an_unverified_partition_starts_comparisons_with_all_replicas() {
 fn catching_up_waits_only_for_replicas_that_can_be_compared() {
     let (mut schedule, mine) = (Schedule::default(), Partition(9));
     let ready = BTreeSet::from([mine]);
-    let around = Surroundings {
+    let around = ScheduleInput {
         size: size(64),
         n: 3,
         ready: &ready,

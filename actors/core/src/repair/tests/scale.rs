@@ -36,7 +36,7 @@ fn compare(mine: &Tree, theirs: &Tree) -> (Ending, usize) {
                 Effect::End(ending) => return (ending, bytes),
                 Effect::WakeAt(at_ms) => wake_at_ms = at_ms,
                 Effect::Ask { side, number, question } => {
-                    assert!(question.is_lawful(size()));
+                    assert!(question.is_valid(size()));
                     let tree = if side == Side::Mine { mine } else { theirs };
                     let answer = match &question {
                         Question::Root => Answer::Root(tree.root()),
@@ -88,7 +88,7 @@ fn page_ends_at_the_scan_limit_and_the_next_resumes_there() {
     for pages in 1.. {
         let snapshot = replica.host.snapshot();
         let page = list::<Peaks>(&snapshot, replica.keeper.groups(), &wanted).unwrap();
-        assert!(page.is_lawful(&wanted, &prints()));
+        assert!(page.is_valid(&wanted, &prints()));
         found.extend(page.entries.into_iter().map(|entry| entry.key));
         match page.through {
             Through::Key(key) => wanted.after = Some(key),

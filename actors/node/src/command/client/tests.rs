@@ -131,7 +131,7 @@ async fn an_unknown_host_suggests_checking_the_url() {
 #[actix_rt::test]
 async fn a_refusal_becomes_one_line_with_its_code() {
     let node = FakeNode::start().await;
-    let client = node.client();
+    let client = NodeClient::new(&node.url).unwrap();
     node.refuse(503, "too_few_nodes", "pw=3 cannot be met:\n2 primaries\u{1b}[2J are up");
     let error = client.post("/x", None).await.unwrap_err();
     let said = error.to_string();
@@ -153,9 +153,9 @@ async fn a_refusal_becomes_one_line_with_its_code() {
 #[actix_rt::test]
 async fn an_unexpected_response_suggests_a_wrong_server() {
     let node = FakeNode::start().await;
-    let error = node.client().get("/nothing/here").await.unwrap_err().to_string();
+    let error = NodeClient::new(&node.url).unwrap().get("/nothing/here").await.unwrap_err().to_string();
     assert!(error.contains("404") && error.contains("is this a ringwork node?"), "{error}");
-    let error = node.client().get("/ping").await.unwrap_err().to_string();
+    let error = NodeClient::new(&node.url).unwrap().get("/ping").await.unwrap_err().to_string();
     assert!(error.contains("invalid JSON"), "{error}");
 }
 

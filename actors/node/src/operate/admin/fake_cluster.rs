@@ -1,7 +1,7 @@
 //! An in-memory fake cluster behind the real admin routes. It has three nodes, stages, plans and commits changes, and
 //! returns refusals on demand.
 
-use crate::front::{AppState, Door, ModuleStates, nowhere};
+use crate::front::{AppState, InFlightLimit, ModuleStates, not_found};
 use crate::operate::routes;
 use crate::security::Security;
 use actix_web::{App, HttpServer, web};
@@ -162,7 +162,7 @@ impl FakeCluster {
             administration: self,
             modules: ModuleStates::default(),
             census: Box::new(node.census()),
-            door: Door::new(16),
+            door: InFlightLimit::new(16),
             answers: Arc::default(),
             ready: AtomicBool::new(true),
             closing,
@@ -175,7 +175,7 @@ impl FakeCluster {
             has_operators_address: false,
         });
         let server = HttpServer::new(move || {
-            App::new().app_data(state.clone()).configure(routes).default_service(web::to(nowhere))
+            App::new().app_data(state.clone()).configure(routes).default_service(web::to(not_found))
         })
         .workers(1)
         .disable_signals()

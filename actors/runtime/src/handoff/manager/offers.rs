@@ -12,10 +12,10 @@ use crate::platform::post::Postbox;
 use actix::{AsyncContext, Context, WrapFuture};
 use ringwork_core::cluster::membership::ClusterState;
 use ringwork_core::handoff::message::{ForReceiver, SenderSays};
-use ringwork_core::handoff::receiving::{Fate, Outgoing, Situation, fate_of, judge};
+use ringwork_core::handoff::receiving::{InboundAction, OfferContext, Outgoing, fate_of, judge};
 use ringwork_core::handoff::{
-    ForSender, Inbound, Into, Judgement, Kind, Offer, ReceiverSays, ReceivingEvent, Refusal, SendingEvent,
-    SessionId,
+    ForSender, Inbound, Kind, MergeTarget, Offer, OfferDecision, ReceiverSays, ReceivingEvent, Refusal,
+    SendingEvent, SessionId,
 };
 use ringwork_core::ids::{NodeId, Partition};
 use ringwork_core::wire::codec;
@@ -63,13 +63,13 @@ impl HandoffManager {
             };
 
             match fate_of(named, node.id, partition, state) {
-                Fate::Keep => {}
-                Fate::Inherit => {
+                InboundAction::Keep => {}
+                InboundAction::Inherit => {
                     let node = node.clone();
                     let services = self.context.services.clone();
                     actix_rt::spawn(async move { switch::take_over(&node, &services, partition).await });
                 }
-                Fate::Seal => {
+                InboundAction::Seal => {
                     node.strays.mark(partition);
                     self.generations().update(partition, |held| {
                         held.inbound = None;
@@ -142,7 +142,7 @@ impl HandoffManager {
         };
         let running = self.coming.values().filter(|coming| !same(coming)).count() as u32;
 
-        let situation = Situation {
+        let situation = OfferContext {
             me: node.id,
             from: offered.from,
             state: &state,
@@ -160,27 +160,27 @@ impl HandoffManager {
         };
 
         match judge(&offered.offer, &situation) {
-            Judgement::Refuse(refusal) => {
+            OfferDecision::Refuse(refusal) => {
                 if refusal == Refusal::Behind {
                     let _ = self.context.ring_manager.post(RingNotice::Heard(offered.offer.possession));
                 }
                 refuse(*offered, refusal);
             }
-            Judgement::Accept { ends_outgoing: true, .. } => {
+            OfferDecision::Accept { ends_outgoing: true, .. } => {
                 if let Some(out) = sending {
                     let event = SendingEvent::OfferFromReceiver(offered.offer.generation);
                     out.postbox.post_control(SenderInput(event));
                 }
                 self.judge_later(*offered);
             }
-            Judgement::Accept { .. } if self.coming.values().any(same) => {
+            OfferDecision::Accept { .. } if self.coming.values().any(same) => {
                 // Only one session at a time may write into a generation, so the old one has to end first.
                 for coming in self.coming.values().filter(|coming| same(coming)) {
                     coming.postbox.post_control(ReceiverInput(ReceivingEvent::CutOff));
                 }
                 self.judge_later(*offered);
             }
-            Judgement::Accept { record, into, ends_outgoing: false } => {
+            OfferDecision::Accept { record, into, ends_outgoing: false } => {
                 self.accept(*offered, record, into);
             }
         }
@@ -194,9 +194,9 @@ impl HandoffManager {
         self.crossed.push(offered);
     }
 
-    fn accept(&mut self, offered: Offered, record: Inbound, into: Into) {
+    fn accept(&mut self, offered: Offered, record: Inbound, into: MergeTarget) {
         let partition = offered.offer.partition;
-        if into == Into::NewInbound {
+        if into == MergeTarget::NewInbound {
             let ownership = record.possession;
             let generation = record.generation;
             self.generations().update(partition, |held| {

@@ -168,7 +168,7 @@ impl<V: Vnode> VnodeActor<V> {
             HandoffTask::Forget => {
                 self.marks = None;
                 self.remove_marks();
-                if self.beside.is_some() && self.is_held() {
+                if self.actor_link.is_some() && self.is_held() {
                     self.notice(Notice::Staying);
                 }
             }
@@ -340,10 +340,10 @@ impl<V: Vnode> Handler<Posted<Retire<V>>> for VnodeActor<V> {
     type Result = ();
 
     fn handle(&mut self, posted: Posted<Retire<V>>, ctx: &mut Self::Context) {
-        if self.beside.is_some() && !self.is_held() {
+        if self.actor_link.is_some() && !self.is_held() {
             self.notice(Notice::Gone);
         }
-        self.beside = None;
+        self.actor_link = None;
         if let Some(mut state) = self.state.take() {
             self.show_standing();
             let ended = catch_unwind(AssertUnwindSafe(|| state.vnode.terminate()));

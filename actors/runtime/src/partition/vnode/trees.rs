@@ -1,10 +1,10 @@
 //! Tasks of a vnode for its hash trees: it applies the changes of its turns, answers questions from the trees, has
 //! ranges whose changes are unknown scanned on the pool, and keeps the trees over a clean stop. The service's
-//! anti-entropy decides when trees are built and compared; core's [`Keeper`] maintains them.
+//! anti-entropy decides when trees are built and compared; core's [`HashTrees`] maintains them.
 
 use super::VnodeActor;
 use crate::context::node_core::NodeCore;
-use crate::partition::answering::layout;
+use crate::partition::anti_entropy::layout;
 use crate::platform::post::Posted;
 use actix::Handler;
 use bytes::Bytes;
@@ -14,7 +14,7 @@ use ringwork_core::module::keyspace::{KeyspaceHost, Snapshot};
 use ringwork_core::module::store::{Direction, Flow, KeyRange, KeyspaceId, OpenTree, StoreError, Write};
 use ringwork_core::module::vnode::Vnode;
 use ringwork_core::repair::exchange::{Answer, NotNow, Question};
-use ringwork_core::repair::keeping::{Building, Built, Keeper, KeptTrees, Owed};
+use ringwork_core::repair::hash_trees::{Building, Built, HashTrees, KeptTrees, PendingRanges};
 use ringwork_core::repair::listing::{Sums, sum_up};
 use ringwork_core::wire::{from_stored, stored};
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -53,7 +53,7 @@ fn groups(node: &NodeCore, service: &'static str, partition: Partition) -> Group
 
 /// The hash trees of one vnode, and where they are kept over a stop.
 pub(crate) struct Trees {
-    keeper: Keeper,
+    keeper: HashTrees,
     slot: ringwork_core::module::store::TreeSlot,
     key: Bytes,
     layout: u32,
@@ -93,9 +93,9 @@ impl Trees {
         })?;
 
         let keeper = match kept.as_deref().map(from_stored::<KeptTrees>) {
-            _ if empty => Keeper::empty(groups),
-            Some(Ok(kept)) => Keeper::found(groups, layout, kept),
-            Some(Err(_)) | None => Keeper::new(groups),
+            _ if empty => HashTrees::empty(groups),
+            Some(Ok(kept)) => HashTrees::found(groups, layout, kept),
+            Some(Err(_)) | None => HashTrees::new(groups),
         };
         Ok(Some(Self { keeper, slot: own.slot, key, layout }))
     }
@@ -134,13 +134,13 @@ impl<V: Vnode> VnodeActor<V> {
         }
     }
 
-    fn scan_ranges(&mut self, owed: Owed) {
+    fn scan_ranges(&mut self, owed: PendingRanges) {
         let Some(me) = self.me.clone() else { return };
         let Some(groups) = self.state.as_ref().and_then(|state| Some(state.trees.as_ref()?.keeper.groups()))
         else {
             return;
         };
-        let Owed { building, ranges } = owed;
+        let PendingRanges { building, ranges } = owed;
         let queued = self.service.node.spawner.on_pool(move || {
             let sum = |snapshot| sum_up::<V>(snapshot, &ranges.ranges, groups).ok();
             let found = catch_unwind(AssertUnwindSafe(|| sum(&ranges.before).zip(sum(&ranges.after))));

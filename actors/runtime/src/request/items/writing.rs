@@ -3,8 +3,10 @@
 
 use super::{At, CallError, Id, done};
 use crate::platform::time::Moment;
-use crate::request::write::Declining;
-use crate::request::{Degraded, Keyed, Objections, ReadFailure, Written, are_writes_ordered, freshness};
+use crate::request::write::OnDecline;
+use crate::request::{
+    Degraded, KeyRequest, Objections, ReadFailure, WriteResult, are_writes_ordered, freshness,
+};
 use ringwork_core::clock::hybrid::{HybridTime, Stamp};
 use ringwork_core::module::call_id::CallId;
 use ringwork_core::module::freshness::READ_ROUNDS_MAX;
@@ -30,7 +32,7 @@ fn wrong(error: WireError) -> CallError {
     CallError::Wrong(error.to_string())
 }
 
-fn reply_of<R>(written: Written<R>) -> Result<R, CallError> {
+fn reply_of<R>(written: WriteResult<R>) -> Result<R, CallError> {
     done(written.verdict)?;
     written.reply.ok_or(CallError::Unknown)
 }
@@ -44,7 +46,7 @@ impl<'a, M: ItemModule> ItemWrite<'a, M> {
         }
     }
 
-    fn request(&self) -> Keyed<'a, OfItems<M>> {
+    fn request(&self) -> KeyRequest<'a, OfItems<M>> {
         let At { service, key, options, .. } = self.at;
         let left = self.deadline.saturating_sub(service.core().node.clock.moment());
         service.key(key.as_ref()).quorum(*options).within(left)
@@ -166,7 +168,7 @@ impl<'a, M: ItemModule> ItemWrite<'a, M> {
 
     /// Sends a removal to all replicas. One that has a later removal or replacement counts as an acknowledgement.
     pub(super) async fn remove(&self, id: Id<M>, removed_at: HybridTime) -> Result<(), CallError> {
-        let request = Keyed { declining: Declining::IsAsGoodAsDone, ..self.request() };
+        let request = KeyRequest { on_decline: OnDecline::CountAsAck, ..self.request() };
         done(request.merge(Record::removal((self.at.key.clone(), id), removed_at)).await?.verdict)
     }
 

@@ -151,9 +151,9 @@ impl JournalRescue {
     }
 
     fn forget_old_cuts(&self) {
-        let (Some(beside), Some(store)) = (self.store.parent(), self.store.file_name()) else { return };
+        let (Some(actor_link), Some(store)) = (self.store.parent(), self.store.file_name()) else { return };
         let prefix = format!("{}{CUT_SUFFIX}", store.to_string_lossy());
-        let entries = fs::read_dir(beside).into_iter().flatten().flatten();
+        let entries = fs::read_dir(actor_link).into_iter().flatten().flatten();
         let mut cuts: Vec<(u32, PathBuf)> = entries
             .filter_map(|entry| {
                 let boot = entry.file_name().to_str()?.strip_prefix(&prefix)?.parse().ok()?;

@@ -1,7 +1,7 @@
 //! `facet.range`: each range becomes a query.
 
-use super::super::asking::Asking;
 use super::super::output::{Output, entries};
+use super::super::request::SolrRequest;
 use super::super::{Parameters, bad};
 use super::values::compare;
 use super::{Batch, escaped};
@@ -39,7 +39,7 @@ fn chosen(options: &Parameters, name: &str, known: &[&'static str]) -> Result<Ve
 
 impl Ranges {
     pub(super) fn of(
-        asking: &Asking<'_>,
+        asking: &SolrRequest<'_>,
         name: &str,
         options: &Parameters,
         batch: &mut Batch,
@@ -104,7 +104,11 @@ impl Ranges {
 }
 
 /// The edges of the ranges, and the gap between them.
-fn edges(asking: &Asking<'_>, field: &Field, options: &Parameters) -> Result<(Vec<Output>, Output), String> {
+fn edges(
+    asking: &SolrRequest<'_>,
+    field: &Field,
+    options: &Parameters,
+) -> Result<(Vec<Output>, Output), String> {
     let given = |what: &str| {
         options.get(&format!("facet.range.{what}")).ok_or(format!("it needs facet.range.{what}, too"))
     };

@@ -1,9 +1,9 @@
 //! `stats.field`: statistics, calculated from how many documents have each value.
 
-use super::super::asking::{Asking, Labelled};
 use super::super::bad;
 use super::super::output::{Output, entries};
 use super::super::parameters::truth;
+use super::super::request::{Labelled, SolrRequest};
 use super::values::{compare, number};
 use super::{Batch, escaped};
 use ringwork_node::front::Problem;
@@ -23,7 +23,11 @@ pub(super) struct Stats {
 }
 
 impl Stats {
-    pub(super) fn of(asking: &Asking<'_>, labelled: &Labelled, batch: &mut Batch) -> Result<Self, Problem> {
+    pub(super) fn of(
+        asking: &SolrRequest<'_>,
+        labelled: &Labelled,
+        batch: &mut Batch,
+    ) -> Result<Self, Problem> {
         let (name, mut wanted) = (&labelled.rest, Vec::new());
         for (figure, value) in labelled.local.pairs() {
             match truth(value).filter(|_| USUAL.contains(&figure) || FURTHER.contains(&figure)) {

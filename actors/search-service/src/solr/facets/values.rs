@@ -1,7 +1,7 @@
 //! `facet.field`: which values of a field are shown, and in which order.
 
-use super::super::asking::Asking;
 use super::super::output::Output;
+use super::super::request::SolrRequest;
 use super::super::{Parameters, bad};
 use super::{Batch, escaped};
 use ringwork_node::front::Problem;
@@ -52,7 +52,7 @@ pub(super) fn number(value: &Output) -> f64 {
 
 impl Values {
     pub(super) fn of(
-        asking: &Asking<'_>,
+        asking: &SolrRequest<'_>,
         name: &str,
         options: &Parameters,
         batch: &mut Batch,

@@ -1,7 +1,7 @@
 //! The words that somebody typed into a query, and the query with other words in their places.
 
-use super::super::asking::Asking;
 use super::super::bad;
+use super::super::request::SolrRequest;
 use ringwork_index::query_words;
 use ringwork_node::front::Problem;
 use ringwork_search::limits::{CLAUSES_MAX, QUERY_BYTES_MAX};
@@ -19,7 +19,7 @@ pub(super) struct TypedWord {
 }
 
 /// The text that is checked, and its words. `spellcheck.q` has no syntax.
-pub(super) fn words<'a>(asking: &Asking<'a>, field: &str) -> Result<(&'a str, Vec<TypedWord>), Problem> {
+pub(super) fn words<'a>(asking: &SolrRequest<'a>, field: &str) -> Result<(&'a str, Vec<TypedWord>), Problem> {
     let plain = asking.parameters.get("spellcheck.q");
     let text = plain.or(asking.parameters.get("q")).unwrap_or_default();
     if text.len() > QUERY_BYTES_MAX {

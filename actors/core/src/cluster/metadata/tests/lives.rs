@@ -108,7 +108,7 @@ fn a_statement_of_a_later_release_is_passed_on_and_counts_as_nothing() {
     let later = codec::encode(&(Boot(1), 1u64, 2u16, vec![1u8, 2, 3])).unwrap();
     let later: Statement = codec::decode(&later).unwrap();
     assert!(later.is_sound() && later.said().is_none());
-    let mut known = Statement::of(Boot(1), 0, &Said::default()).unwrap();
+    let mut known = Statement::of(Boot(1), 0, &StatementBody::default()).unwrap();
     assert!(known.merge(&later));
     assert_eq!(known, later);
 }
@@ -116,7 +116,7 @@ fn a_statement_of_a_later_release_is_passed_on_and_counts_as_nothing() {
 #[test]
 fn a_node_that_was_set_back_speaks_above_what_it_had_said() {
     let mut one = fresh();
-    let mut said = Said::default();
+    let mut said = StatementBody::default();
     one.state(node(0), Boot(9), &said).unwrap();
     said.seen = 1;
     assert!(one.state(node(0), Boot(3), &said).unwrap());

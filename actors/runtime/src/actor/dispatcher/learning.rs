@@ -1,0 +1,115 @@
+//! Gives an actor the entries of its vnode. An entry that cannot be decoded stays in the vnode as it is, and calls for
+//! its key are refused: the actor would take it for absent, and replace it.
+
+use super::{Dispatcher, decode_id};
+use crate::actor::{ActorModule, Entries};
+use ringwork_core::module::entries::{self, Entry, EntryUpdate, Mode};
+use ringwork_core::module::item::type_name;
+use ringwork_core::ring::KeyHash;
+use ringwork_core::wire::blob::Blob;
+use std::sync::atomic::Ordering;
+
+impl<A: ActorModule> Dispatcher<A> {
+    pub(super) fn take_news(&self, news: Vec<EntryUpdate>, actor: &mut A) {
+        for news in news {
+            // It could replace a change of an open call, whose other changes would then be stored without it.
+            if let EntryUpdate::Entry(entry) = &news
+                && !self.holds.borrow().is_empty()
+                && let key = Blob::from(entry.key())
+                && self.is_held(&key, actor)
+                && let Some(hold) = self.holds.borrow_mut().get_mut(&key)
+            {
+                hold.news.push(news);
+                continue;
+            }
+
+            self.inbox.news_waiting.fetch_sub(1, Ordering::Relaxed);
+            match news {
+                EntryUpdate::Entry(entry) => self.learn(actor, entry),
+                EntryUpdate::Forgotten(removal) => self.versions.borrow_mut().forget(&removal),
+                _ => {}
+            }
+        }
+    }
+
+    /// Gives the actor an entry or a removal, unless it has something later.
+    pub(in crate::actor) fn learn(&self, actor: &mut A, news: Entry) {
+        let key = String::from_utf8_lossy(news.key()).into_owned();
+        let id = decode_id::<A>(news.id());
+        let current =
+            || entries::encode(&actor.entries().entry_of(&key, id.as_ref().ok()?)?).ok().map(Blob::from);
+        let Some(entry) = self.versions.borrow().join(news, current) else { return };
+
+        let value =
+            entry.value().map(|value| entries::decode::<A::Entry>(value).map_err(|error| error.to_string()));
+        let decoded = id.and_then(|id| Ok((id, value.transpose()?)));
+        self.note_unreadable(&entry, decoded.as_ref().err());
+        if self.restoring.get() > 0 {
+            self.undone.borrow_mut().remove(&Blob::from(entry.stored_key()));
+        }
+
+        // What counts later is how this release encodes the value: the entry may have fields of another one.
+        let encoded = match decoded {
+            Ok((id, Some(value))) => {
+                let encoded = entries::encode(&value).ok();
+                actor.entries().put_entry(&key, id, value);
+                encoded
+            }
+            Ok((id, None)) => {
+                actor.entries().drop_entry(&key, &id);
+                None
+            }
+            Err(_) => {
+                decode_id::<A>(entry.id()).iter().for_each(|id| actor.entries().drop_entry(&key, id));
+                None
+            }
+        };
+        self.versions.borrow_mut().got(&entry, encoded.as_deref());
+    }
+
+    /// Records why an entry cannot be read, or that it can.
+    fn note_unreadable(&self, entry: &Entry, why: Option<&String>) {
+        let mut unreadable = self.unreadable.borrow_mut();
+        let count = &self.node().modules.entries_unreadable;
+        let name = || (entry.key().into(), entry.id().into());
+        if !unreadable.is_empty() && unreadable.remove(&name()).is_some() {
+            count.fetch_sub(1, Ordering::Relaxed);
+        }
+
+        if let Some(why) = why.filter(|_| entry.value().is_some()) {
+            let key = &*String::from_utf8_lossy(entry.key());
+            tracing::error!(
+                service = A::SERVICE,
+                key,
+                why,
+                "an entry cannot be read; calls for its key fail"
+            );
+            unreadable.insert(name(), why.clone());
+            count.fetch_add(1, Ordering::Relaxed);
+        }
+    }
+
+    /// The error for a call that is about an entry which cannot be read.
+    pub(super) fn why_unreadable(&self, key: &Blob, mode: Mode) -> Option<String> {
+        let unreadable = Some(self.unreadable.borrow()).filter(|unreadable| !unreadable.is_empty())?;
+        let (_, why) = if let Mode::Group(group) = mode {
+            let size = self.node().ring.load().size();
+            unreadable.iter().find(|((of, _), _)| size.partition_of(&KeyHash::of(A::SERVICE, of)) == group)?
+        } else {
+            unreadable.range((key.clone(), Blob::default())..).next().filter(|((of, _), _)| of == key)?
+        };
+        Some(format!(
+            "a stored entry of {} cannot be read as {}: {why}. A new field needs #[serde(default)]",
+            A::SERVICE,
+            type_name::<A::Entry>()
+        ))
+    }
+
+    /// A commit that restores entries has run. If some are still missing after the last one, the actor is restarted.
+    pub(super) fn restored(&self) {
+        self.restoring.set(self.restoring.get() - 1);
+        if self.restoring.get() == 0 && !self.undone.borrow().is_empty() {
+            std::panic::resume_unwind(Box::new("the changes of a call could not be undone"));
+        }
+    }
+}
