@@ -1,10 +1,10 @@
-//! What docs/actors.md and docs/timers.md say, tested through the public calls on nodes with threads.
+//! What docs/actors.md and docs/timers.md say, tested through the public calls.
 
 mod jobs;
 mod probe;
 
-use crate::metadata::{Machine, become_one};
-use crate::{run, stop};
+use crate::harness::{Machine, become_one, settle, simulate};
+use crate::{eventually, run, stop};
 use probe::{Ask, Do, Everywhere, First, Journal, Probe, Webhook};
 use ringwork::modules::ActorFactory;
 use ringwork::prelude::*;
@@ -19,17 +19,6 @@ struct Cluster<const BLOCKS: bool = false> {
     machines: Vec<Machine>,
     nodes: Vec<Node>,
     journal: Journal,
-}
-
-/// Refills and retries take some seconds.
-async fn until(what: &str, mut holds: impl AsyncFnMut() -> bool) {
-    for _ in 0..3000 {
-        if holds().await {
-            return;
-        }
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
-    panic!("never: {what}");
 }
 
 impl<const BLOCKS: bool> Cluster<BLOCKS> {
@@ -66,23 +55,11 @@ impl<const BLOCKS: bool> Cluster<BLOCKS> {
     async fn grow(&mut self) {
         self.add_node().await;
         let administration = self.nodes[0].administration();
-        until("the join is committed", async || {
+        eventually("the join is committed", async || {
             administration.plan().await.is_ok_and(|plan| plan.changes.len() == 1)
                 && administration.commit().await.is_ok()
         })
         .await;
-    }
-
-    async fn settle(&self) {
-        let is_settled = |node: &Node| {
-            let status = node.administration().cluster_status();
-            let is_up = |member: &ringwork_runtime::context::administration::MemberStatus| {
-                member.status == "valid"
-                    && member.available == ringwork_runtime::context::administration::Availability::Up
-            };
-            status.settled && status.members.iter().filter(|member| is_up(member)).count() == self.nodes.len()
-        };
-        until("the cluster is settled", async || self.nodes.iter().all(is_settled)).await;
     }
 
     fn probe(&self, number: usize) -> Service<OfActor<Probe<BLOCKS>>> {
@@ -110,21 +87,27 @@ impl<const BLOCKS: bool> Cluster<BLOCKS> {
 }
 
 fn on_nodes<const BLOCKS: bool>(count: usize, body: impl AsyncFnOnce(&mut Cluster<BLOCKS>)) {
-    run(async {
-        let mut cluster = Cluster { machines: Vec::new(), nodes: Vec::new(), journal: Journal::default() };
-        for _ in 0..count {
-            cluster.add_node().await;
-        }
-        if count > 1 {
-            become_one(&cluster.nodes).await;
-        }
-        cluster.settle().await;
+    simulate(with_cluster(count, body));
+}
 
-        body(&mut cluster).await;
-        for node in cluster.nodes {
-            stop(node).await;
-        }
-    });
+fn on_threads<const BLOCKS: bool>(count: usize, body: impl AsyncFnOnce(&mut Cluster<BLOCKS>)) {
+    run(with_cluster(count, body));
+}
+
+async fn with_cluster<const BLOCKS: bool>(count: usize, body: impl AsyncFnOnce(&mut Cluster<BLOCKS>)) {
+    let mut cluster = Cluster { machines: Vec::new(), nodes: Vec::new(), journal: Journal::default() };
+    for _ in 0..count {
+        cluster.add_node().await;
+    }
+    if count > 1 {
+        become_one(&cluster.nodes).await;
+    }
+    settle(&cluster.nodes).await;
+
+    body(&mut cluster).await;
+    for node in cluster.nodes {
+        stop(node).await;
+    }
 }
 
 fn set(id: &str, value: u64) -> Do {
@@ -141,7 +124,7 @@ fn each_kind_of_call_reaches_its_replicas() {
         cluster.probe(0).at("ann").send(Everywhere(Do::Note("all".into()))).await.unwrap();
         cluster.first("ann", Do::Note("first".into())).await.unwrap();
         cluster.probe(2).at("ann").tell(Everywhere(Do::Note("told".into()))).unwrap();
-        until("all have it", async || {
+        eventually("all have it", async || {
             cluster.journal.count("all") == 3 && cluster.journal.count("told") == 3
         })
         .await;
@@ -162,7 +145,7 @@ fn each_kind_of_call_reaches_its_replicas() {
         assert_eq!(cluster.entries(1, "bob").await, map([]));
 
         let keys = async || cluster.probe(1).ask_all(Ask::Keys, 0, |sum, keys| sum + keys.len()).await;
-        until("each key is counted once", async || keys().await == Ok(60)).await;
+        eventually("each key is counted once", async || keys().await == Ok(60)).await;
     });
 }
 
@@ -175,7 +158,7 @@ fn a_panic_costs_one_call_and_no_entry() {
         }
 
         let started = 12;
-        until("all actors run", async || cluster.journal.count("started") == started).await;
+        eventually("all actors run", async || cluster.journal.count("started") == started).await;
         for (number, end) in [Do::Panic, Do::PanicLater, Do::Stop].into_iter().enumerate() {
             let why =
                 if matches!(end, Do::Stop) { "stopped by itself" } else { "panicked: as the test wants" };
@@ -183,8 +166,10 @@ fn a_panic_costs_one_call_and_no_entry() {
                 cluster.first("ann", end).await,
                 Err(CallError::Aborted(format!("the actor has {why}")))
             );
-            until("it is started again", async || cluster.journal.count("started") == started + number + 1)
-                .await;
+            eventually("it is started again", async || {
+                cluster.journal.count("started") == started + number + 1
+            })
+            .await;
             assert_eq!(cluster.first("ann", Do::Count).await, Ok(number as u64 + 1));
         }
         assert_eq!(cluster.entries(0, "ann").await, map([("count", 3), ("x", 1)]));
@@ -194,10 +179,10 @@ fn a_panic_costs_one_call_and_no_entry() {
 
 #[test]
 fn an_actor_that_blocks_delays_only_its_partition() {
-    on_nodes::<true>(1, async |cluster| {
+    on_threads::<true>(1, async |cluster| {
         let (probe, far) = (cluster.probe(0), cluster.far_from("ann"));
         let blocked = actix_rt::spawn(async move { probe.at("ann").send(First(Do::Block)).await });
-        until("it blocks", async || cluster.journal.count("blocks") == 1).await;
+        eventually("it blocks", async || cluster.journal.count("blocks") == 1).await;
 
         assert_eq!(cluster.first(&far, Do::Count).await, Ok(1));
         assert!(!blocked.is_finished());
@@ -217,7 +202,7 @@ fn actors_await_other_keys_and_change_entries_by_themselves() {
         let one = QuorumOptions { r: Some(Count::One), ..QuorumOptions::default() };
         for node in 0..3 {
             let own = async || cluster.probe(node).at("eve").quorum(one).send(Ask::Entries).await;
-            until("every replica has it", async || own().await == Ok(map([("later", 1)]))).await;
+            eventually("every replica has it", async || own().await == Ok(map([("later", 1)]))).await;
         }
     });
 }
@@ -250,7 +235,7 @@ fn nodes_are_refilled_one_after_the_other() {
             stop(cluster.nodes.remove(number)).await;
             let node = cluster.start_node(number).await;
             cluster.nodes.insert(number, node);
-            cluster.settle().await;
+            settle(&cluster.nodes).await;
         }
         for number in 0..30 {
             assert_eq!(cluster.entries(0, &format!("k{number}")).await, map([("x", number)]));
@@ -260,7 +245,7 @@ fn nodes_are_refilled_one_after_the_other() {
 
 #[test]
 fn a_call_that_is_awaited_during_a_handoff_is_kept() {
-    on_nodes::<false>(1, async |cluster| {
+    on_threads::<false>(1, async |cluster| {
         let mut calls = Vec::new();
         for number in 0..24 {
             let (probe, key) = (cluster.probe(0), format!("k{number}"));
@@ -269,17 +254,18 @@ fn a_call_that_is_awaited_during_a_handoff_is_kept() {
                 probe.at(key).within(Duration::from_secs(55)).send(First(Do::SetWhenTold)).await
             }));
         }
-        until("all wait", async || cluster.journal.count("waits") == 24).await;
+        eventually("all wait", async || cluster.journal.count("waits") == 24).await;
 
         cluster.grow().await;
-        until("half of the partitions have moved", async || cluster.journal.count("finished") == 6).await;
+        eventually("half of the partitions have moved", async || cluster.journal.count("finished") == 6)
+            .await;
         assert!(cluster.journal.count("starting") >= 6 && cluster.journal.count("deleted") < 6);
         cluster.journal.note("go on", "");
         for call in calls {
             assert_eq!(call.await.unwrap(), Ok(0));
         }
 
-        until("the old actors have ended", async || cluster.journal.count("deleted") == 6).await;
+        eventually("the old actors have ended", async || cluster.journal.count("deleted") == 6).await;
         for number in 0..24 {
             assert_eq!(cluster.entries(1, &format!("k{number}")).await, map([("told", 1), ("x", 1)]));
         }

@@ -1,8 +1,8 @@
 //! A vnode sends only committed data, also during anti-entropy. With `sync` durability an actor id survives a crash, so
 //! a dot that reached another node but was lost locally would be issued twice.
 
+use crate::harness::two_that_are_equal;
 use crate::max_register::{Ask, MaxRegister, MaxRegisterReply, NOW};
-use crate::metadata::two_that_are_equal;
 use crate::{eventually, run, stop};
 use ringwork_core::module::vnode::Vnode;
 use ringwork_core::ring::KeyHash;
@@ -51,7 +51,7 @@ fn anti_entropy_sends_only_committed_items() {
         let raises: Vec<_> = names.iter().cloned().map(raise).collect();
         // Hash trees include uncommitted writes, so the replicas differ, and this node starts all their exchanges at
         // once. While it waits for its disk, the other node's comparisons continue.
-        let line = |node: usize| nodes[node].core().repair.snapshot()["summit"].clone();
+        let line = |node: usize| nodes[node].core().repair.snapshot()["register"].clone();
         eventually("differences are met", async || line(0).running > 0 || line(0).differed > 0).await;
         let before = line(1);
         eventually("others have ended", async || line(1).equal >= before.equal + 3 * before.pairs as u64)

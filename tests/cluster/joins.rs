@@ -1,9 +1,9 @@
 //! Joins in which something goes wrong for a while.
 
+use crate::harness::{Machine, become_one, simulate};
 use crate::manual::{Thing, Things};
 use crate::max_register::MaxRegister;
-use crate::metadata::{Machine, become_one};
-use crate::{eventually, run, stop};
+use crate::{eventually, stop};
 use ringwork_core::cluster::metadata::features;
 use ringwork_core::module::item_module::OfItems;
 use ringwork_core::prelude::ItemFields;
@@ -15,11 +15,11 @@ async fn start(options: NodeOptions) -> Node {
 
 #[test]
 fn a_join_ends_after_a_vnode_failed_to_start() {
-    run(async {
+    simulate(async {
         let (mut one, mut two) = (Machine::new(1), Machine::new(2));
         one.repair.exchanges = 0; // comparisons would start all vnodes
         let first = start(one.options(None, features::own())).await;
-        one.gate.refuse(Some("summit"));
+        one.gate.refuse(Some("register"));
         let things = first.service::<OfItems<Things>>().unwrap();
         for number in 0..40 {
             let key = format!("key {number}");

@@ -8,6 +8,7 @@ mod actor_ids;
 mod actors;
 mod committed_reads;
 mod feeds;
+mod harness;
 mod joins;
 mod listing;
 mod log;
@@ -38,6 +39,7 @@ use ringwork_runtime::platform::spawner::Placement;
 use ringwork_runtime::platform::time::{Clock, TimeSource};
 use ringwork_runtime::request::{ReadFailure, ReadResult, Service};
 use ringwork_runtime::storage::{Durability, QueueLimits};
+use ringwork_test_support::eventually;
 use std::future::Future;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -100,16 +102,6 @@ async fn get(
 /// A single node is always complete, so no read in these tests is degraded.
 fn complete(reply: MaxRegisterReply) -> ReadResult<MaxRegisterReply> {
     ReadResult { reply, degraded: false }
-}
-
-async fn eventually(what: &str, mut holds: impl AsyncFnMut() -> bool) {
-    for _ in 0..6000 {
-        if holds().await {
-            return;
-        }
-        tokio::time::sleep(Duration::from_millis(5)).await;
-    }
-    panic!("never: {what}");
 }
 
 #[test]
@@ -235,7 +227,7 @@ fn a_panic_costs_one_vnode_and_the_next_request_is_served_from_the_store() {
         }
         assert_eq!(node.core().telemetry.vnode_restarts.value(), 2);
         let words =
-            ["a vnode panicked", "service=\"summit\"", "partition=", "panic=\"planted after a write\""];
+            ["a vnode panicked", "service=\"register\"", "partition=", "panic=\"planted after a write\""];
         assert!(log::says(&words), "the log says which vnode, and why");
         stop(node).await;
     });

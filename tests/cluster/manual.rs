@@ -6,7 +6,7 @@ mod fields;
 mod overviews;
 mod vnodes;
 
-use crate::metadata::{Machine, become_one};
+use crate::harness::{Machine, become_one, settle, simulate};
 use crate::{eventually, run, stop};
 use ringwork_core::clock::hybrid::Stamp;
 use ringwork_core::cluster::metadata::features;
@@ -145,20 +145,6 @@ impl Cluster {
         self.machines.push(machine);
     }
 
-    async fn settle(&self) {
-        for node in &self.nodes {
-            eventually("all partitions have moved", async || {
-                let view = node.core().ring.load();
-                let partitions = || (0..9).map(Partition);
-                self.nodes.iter().all(|owner| {
-                    let held = partitions().filter(|at| view.state().holder(*at) == Some(owner.core().id));
-                    held.count() >= 9 / self.nodes.len()
-                })
-            })
-            .await;
-        }
-    }
-
     /// The items with [`KEY`], through one of the nodes.
     fn at(&self, number: usize) -> At<'_, Things> {
         self.services[number % self.services.len()].at(KEY)
@@ -170,19 +156,25 @@ impl Cluster {
 }
 
 fn on_nodes(count: usize, body: impl AsyncFnOnce(&mut Cluster)) {
-    run(async {
-        let mut cluster = Cluster { machines: Vec::new(), nodes: Vec::new(), services: Vec::new() };
-        for _ in 0..count {
-            cluster.add_node().await;
-        }
-        if count > 1 {
-            become_one(&cluster.nodes).await;
-            cluster.settle().await;
-        }
+    simulate(with_cluster(count, body));
+}
 
-        body(&mut cluster).await;
-        for node in cluster.nodes {
-            stop(node).await;
-        }
-    });
+fn on_threads(count: usize, body: impl AsyncFnOnce(&mut Cluster)) {
+    run(with_cluster(count, body));
+}
+
+async fn with_cluster(count: usize, body: impl AsyncFnOnce(&mut Cluster)) {
+    let mut cluster = Cluster { machines: Vec::new(), nodes: Vec::new(), services: Vec::new() };
+    for _ in 0..count {
+        cluster.add_node().await;
+    }
+    if count > 1 {
+        become_one(&cluster.nodes).await;
+        settle(&cluster.nodes).await;
+    }
+
+    body(&mut cluster).await;
+    for node in cluster.nodes {
+        stop(node).await;
+    }
 }

@@ -130,7 +130,7 @@ impl<const RELEASE: u16> MaxRegister<RELEASE> {
 }
 
 impl<const RELEASE: u16> Vnode for MaxRegister<RELEASE> {
-    const SERVICE: &'static str = "summit";
+    const SERVICE: &'static str = "register";
     type Config = ();
     type Command = Ask;
     type Reply = MaxRegisterReply;

@@ -1,107 +1,19 @@
 //! Metadata in a cluster: settings reach all members and survive restarts, nodes can override them, members of an older
 //! release are detected, entries go from created to active, and subscribers are notified of stored changes.
 
+use crate::harness::{Machine, become_one, simulate};
 use crate::max_register::MaxRegister;
-use crate::stores::{Gate, GatedStore};
 use crate::{eventually, options, run, stop};
 use futures_util::future::join_all;
 use ringwork_core::cluster::metadata::features::SHARED_SETTINGS;
 use ringwork_core::cluster::metadata::{Metadata, NamespaceName, Stage, features};
-use ringwork_core::module::store::memory::MemoryStore;
-use ringwork_core::module::vnode::Vnode;
-use ringwork_runtime::context::administration::{
-    AdministrationRefusal, Availability, Change, ClusterSetting, MemberStatus,
-};
+use ringwork_runtime::context::administration::{AdministrationRefusal, Change, ClusterSetting};
 use ringwork_runtime::context::metadata::{catch_up, change};
-use ringwork_runtime::context::repair_monitor::RepairSettings;
-use ringwork_runtime::node::{ClusterOptions, DataLocation, Node, NodeLimits, NodeOptions};
-use ringwork_runtime::platform::randomness::Randomness;
+use ringwork_runtime::node::{DataLocation, Node, NodeOptions};
 use ringwork_runtime::platform::spawner::Placement;
 use std::collections::BTreeSet;
-use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
-use std::net::{Ipv4Addr, SocketAddr, TcpListener};
-use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU8, Ordering};
 use std::time::Duration;
-
-/// A machine: the address and the persistent state of one node.
-pub(crate) struct Machine {
-    name: String,
-    pub(crate) listen: SocketAddr,
-    directory: tempfile::TempDir,
-    store: MemoryStore,
-    /// Blocks commits to its disk while closed.
-    pub(crate) gate: Gate,
-    pub(crate) repair: RepairSettings,
-    pub(crate) limits: NodeLimits,
-    pub(crate) ring_size: u32,
-    starts: u64,
-}
-
-impl Machine {
-    pub(crate) fn new(number: usize) -> Self {
-        // The port is released immediately. It stays free because each machine has its own loopback address, which only
-        // this process uses; other connections take ports of 127.0.0.1.
-        static MACHINES: AtomicU8 = AtomicU8::new(1);
-        let host =
-            Ipv4Addr::new(127, 114, std::process::id() as u8, MACHINES.fetch_add(1, Ordering::Relaxed));
-        let listen = TcpListener::bind((host, 0)).unwrap().local_addr().unwrap();
-        let directory = tempfile::tempdir().unwrap();
-        Self {
-            name: format!("n{number}"),
-            listen,
-            directory,
-            store: MemoryStore::new(),
-            gate: Gate::default(),
-            repair: RepairSettings::default(),
-            limits: NodeLimits::default(),
-            ring_size: 8,
-            starts: 0,
-        }
-    }
-
-    fn path(&self) -> &Path {
-        self.directory.path()
-    }
-
-    async fn start(&mut self, seed: Option<SocketAddr>, own: BTreeSet<String>) -> Node {
-        self.start_with::<MaxRegister>(seed, own).await
-    }
-
-    /// Starts the node with the module `V`, which may be of another release.
-    pub(crate) async fn start_with<V: Vnode<Config = ()>>(
-        &mut self,
-        seed: Option<SocketAddr>,
-        own: BTreeSet<String>,
-    ) -> Node {
-        Node::builder(self.options(seed, own)).service::<V>(()).start().await.unwrap()
-    }
-
-    /// The options of the next start.
-    pub(crate) fn options(&mut self, seed: Option<SocketAddr>, own: BTreeSet<String>) -> NodeOptions {
-        self.starts += 1;
-        let seeds = seed.map(|seed| seed.to_string()).into_iter().collect();
-        // The node's id follows from this. Machines can have the same port, but not the same host.
-        let seed = BuildHasherDefault::<DefaultHasher>::default().hash_one((self.listen, self.starts));
-        let store = Arc::new(GatedStore { inner: self.store.clone(), gate: self.gate.clone() });
-        NodeOptions {
-            name: self.name.clone(),
-            keep: DataLocation::Given {
-                store: store.clone(),
-                directory: Some(self.path().to_owned()),
-                machine_boot: None,
-            },
-            cluster: Some(ClusterOptions { listen: self.listen, advertise: None, seeds, location: None }),
-            randomness: Randomness::seeded(seed),
-            features: own,
-            repair: self.repair,
-            limits: self.limits,
-            ring_size: self.ring_size.try_into().unwrap(),
-            ..options(Placement::Own(1), store)
-        }
-    }
-}
 
 /// Starts a cluster of `count` nodes. `own` returns the features of the node with a given index.
 async fn cluster(count: usize, own: impl Fn(usize) -> BTreeSet<String>) -> (Vec<Machine>, Vec<Node>) {
@@ -112,55 +24,6 @@ async fn cluster(count: usize, own: impl Fn(usize) -> BTreeSet<String>) -> (Vec<
         nodes.push(machine.start((number > 0).then_some(first), own(number)).await);
     }
     become_one(&nodes).await;
-    (machines, nodes)
-}
-
-/// Joins the nodes into one cluster. The first node must be the seed of the others.
-pub(crate) async fn become_one(nodes: &[Node]) {
-    let count = nodes.len();
-    let administration = nodes[0].administration();
-    eventually("all joins are staged", async || administration.cluster_status().staged.len() == count - 1)
-        .await;
-    eventually("the plan is committed", async || {
-        administration.plan().await.is_ok_and(|plan| plan.changes.len() == count - 1)
-            && administration.commit().await.is_ok()
-    })
-    .await;
-    for node in nodes {
-        // Until a node knows that another one is up and runs a module, it sends that one's writes to a fallback.
-        eventually("all are members that take requests", async || {
-            let members = node.administration().cluster_status().members;
-            let takes_requests = |member: &MemberStatus| {
-                member.status == "valid"
-                    && member.available == Availability::Up
-                    && !member.services.is_empty()
-            };
-            members.len() == count && members.iter().all(takes_requests)
-        })
-        .await;
-    }
-}
-
-/// Starts two nodes with frequent anti-entropy and up to `exchanges` concurrent exchanges, and waits until all replicas
-/// are equal.
-pub(crate) async fn two_that_are_equal(exchanges: usize) -> ([Machine; 2], [Node; 2]) {
-    let mut machines = [Machine::new(1), Machine::new(2)];
-    for machine in &mut machines {
-        machine.repair.interval = Duration::from_millis(100);
-        machine.repair.exchanges = exchanges;
-    }
-    let [one, two] = &mut machines;
-    let first = one.start_with::<MaxRegister>(None, features::own()).await;
-    let second = two.start_with::<MaxRegister>(Some(one.listen), features::own()).await;
-    let nodes = [first, second];
-    become_one(&nodes).await;
-    for node in &nodes {
-        eventually("all pairs are equal", async || {
-            let line = node.core().repair.snapshot()["summit"].clone();
-            line.pairs > 0 && line.never_equal == 0
-        })
-        .await;
-    }
     (machines, nodes)
 }
 
@@ -216,7 +79,7 @@ async fn stop_all(nodes: Vec<Node>) {
 
 #[test]
 fn a_setting_reaches_every_member_survives_a_restart_and_can_be_overridden_per_node() {
-    run(async {
+    simulate(async {
         let (mut machines, mut nodes) = cluster(3, |_| features::own()).await;
         all_share(&nodes).await;
         let mut heard = nodes[2].core().metadata.subscribe();
@@ -278,20 +141,20 @@ fn invalid_values_and_unknown_settings_are_refused() {
         let refusal = set(&node, "handoff.limits", "4", None).await.unwrap_err();
         assert_eq!(refusal.code, "unknown-setting");
         assert!(refusal.detail.contains("handoff.limit,"), "{refusal}");
-        let refusal = set(&node, "summit.n_val", "5", None).await.unwrap_err();
+        let refusal = set(&node, "register.n_val", "5", None).await.unwrap_err();
         assert!(refusal.detail.contains("does not change"), "{refusal}");
-        let refusal = set(&node, "summit.r", "4", None).await.unwrap_err();
+        let refusal = set(&node, "register.r", "4", None).await.unwrap_err();
         assert!(refusal.detail.contains("1 to 3"), "{refusal}");
-        let refusal = set(&node, "summit.r", "1", Some("n1")).await.unwrap_err();
+        let refusal = set(&node, "register.r", "1", Some("n1")).await.unwrap_err();
         assert!(refusal.detail.contains("same on all nodes"), "{refusal}");
         assert_eq!(set(&node, "handoff.limit", "4", Some("n7")).await.unwrap_err().code, "unknown-node");
-        set(&node, "summit.r", "one", None).await.unwrap();
-        assert_eq!(shown(&node, "summit.r"), ("one".into(), "cluster".into()));
+        set(&node, "register.r", "one", None).await.unwrap();
+        assert_eq!(shown(&node, "register.r"), ("one".into(), "cluster".into()));
         stop(node).await;
         let bytes = std::fs::read(machine.path().join("metadata")).unwrap();
         let damaged: Vec<u8> = bytes.iter().map(|byte| byte ^ 1).collect();
         let node = machine.start(None, features::own()).await;
-        assert_eq!(shown(&node, "summit.r"), ("one".into(), "cluster".into()));
+        assert_eq!(shown(&node, "register.r"), ("one".into(), "cluster".into()));
         stop(node).await;
         std::fs::write(machine.path().join("metadata"), damaged).unwrap();
         let options = NodeOptions {
@@ -310,7 +173,7 @@ fn invalid_values_and_unknown_settings_are_refused() {
 
 #[test]
 fn a_member_of_the_release_before_keeps_a_feature_from_being_used_until_it_is_upgraded() {
-    run(async {
+    simulate(async {
         let before =
             || features::FEATURES_BEFORE.iter().map(|name| (*name).to_owned()).collect::<BTreeSet<String>>();
         let (mut machines, mut nodes) =
@@ -344,7 +207,7 @@ fn a_member_of_the_release_before_keeps_a_feature_from_being_used_until_it_is_up
 
 #[test]
 fn an_entry_becomes_ready_when_every_member_has_it_and_a_member_that_is_away_is_waited_for() {
-    run(async {
+    simulate(async {
         let (mut machines, mut nodes) = cluster(2, |_| features::own()).await;
         let types = || NamespaceName::try_from("bucket-types").unwrap();
         let stage = |node: &Node| {
@@ -413,7 +276,7 @@ fn concurrent_changes_of_one_entry_are_all_kept() {
 /// the node's metadata from before the join, which is dropped (simulator seeds 830689 and 830778).
 #[test]
 fn what_is_changed_right_after_a_join_is_kept() {
-    run(async {
+    simulate(async {
         let (mut one, mut two) = (Machine::new(1), Machine::new(2));
         let nodes = vec![one.start(None, features::own()).await, two.start(None, features::own()).await];
         let types = || NamespaceName::try_from("bucket-types").unwrap();

@@ -1,9 +1,9 @@
 //! Two nodes whose releases encode items differently, and so compute different fingerprints, do not compare hash trees.
 //! They report the mismatch until the older one is upgraded. After that, they send no item that both already have.
 
+use crate::harness::{Machine, become_one, settle, simulate};
 use crate::max_register::{BEFORE, Highest, MaxRegister, NOW};
-use crate::metadata::{Machine, become_one};
-use crate::{eventually, run, stop};
+use crate::{eventually, stop};
 use ringwork_core::cluster::metadata::features;
 use ringwork_core::routing::quorum::{Count, QuorumOptions, Verdict};
 use ringwork_runtime::context::repair_monitor::RepairLine;
@@ -24,12 +24,12 @@ async fn climb<const RELEASE: u16>(node: &Node) {
 }
 
 fn line(node: &Node) -> RepairLine {
-    node.core().repair.snapshot().get("summit").cloned().unwrap_or_default()
+    node.core().repair.snapshot().get("register").cloned().unwrap_or_default()
 }
 
 #[test]
 fn nodes_of_releases_that_fingerprint_differently_compare_nothing_and_send_nothing_until_they_are_alike() {
-    run(async {
+    simulate(async {
         let (mut one, mut two) = (Machine::new(1), Machine::new(2));
         let first = one.start_with::<MaxRegister<NOW>>(None, features::own()).await;
         let second = two.start_with::<MaxRegister<BEFORE>>(Some(one.listen), features::own()).await;
@@ -37,17 +37,14 @@ fn nodes_of_releases_that_fingerprint_differently_compare_nothing_and_send_nothi
         become_one(&nodes).await;
 
         // Until the partitions have moved, the second node may hold no replica of a key.
-        for node in &nodes {
-            eventually("the partitions have moved", async || node.administration().cluster_status().settled)
-                .await;
-        }
+        settle(&nodes).await;
         climb::<NOW>(&nodes[0]).await;
         climb::<BEFORE>(&nodes[1]).await;
         for node in &nodes {
             eventually("it has tried", async || line(node).failed > 0).await;
             let line = line(node);
             let why = line.last_problem.clone().unwrap_or_default();
-            assert!(why.contains("items of summit are laid out differently there and here"), "{why}");
+            assert!(why.contains("items of register are laid out differently there and here"), "{why}");
             assert_eq!((line.differed, line.items_sent, line.items_fetched), (0, 0, 0), "{line:?}");
         }
         let [first, second] = nodes;

@@ -1,6 +1,6 @@
 //! What a module of items has beside its items: settings and the user in its routes, and commands that gain a field.
 
-use crate::metadata::{Machine, become_one};
+use crate::harness::{Machine, become_one, simulate};
 use crate::{eventually, run, stop};
 use actix_web::HttpMessage;
 use ringwork::prelude::*;
@@ -46,7 +46,7 @@ release!(Later, Long { note: Option<String>, price: u64 });
 
 #[test]
 fn a_command_gains_a_field_while_both_releases_run() {
-    run(async {
+    simulate(async {
         let (mut one, mut other) = (Machine::new(1), Machine::new(2));
         let earlier = one.start_with::<OfItems<Earlier>>(None, features::own()).await;
         let nodes = [earlier, other.start_with::<OfItems<Later>>(Some(one.listen), features::own()).await];

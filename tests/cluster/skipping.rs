@@ -1,8 +1,8 @@
 //! A handoff skips unreadable rows, transfers the others, and reports how many it skipped.
 
+use crate::harness::{Machine, become_one, simulate};
 use crate::max_register::{Ask, MaxRegister, MaxRegisterReply, NOW};
-use crate::metadata::{Machine, become_one};
-use crate::{complete, eventually, get, run, stop};
+use crate::{complete, eventually, get, stop};
 use ringwork_core::cluster::metadata::features;
 use ringwork_core::module::vnode::Vnode;
 use ringwork_core::ring::KeyHash;
@@ -25,7 +25,7 @@ fn given(node: &Node) -> (u64, u64) {
 
 #[test]
 fn a_transfer_leaves_rows_that_cannot_be_read_behind_and_says_how_many() {
-    run(async {
+    simulate(async {
         let (mut one, mut two) = (Machine::new(1), Machine::new(2));
         one.limits.handoff_batch_items_max = 2;
         let first = one.start_with::<MaxRegister>(None, features::own()).await;

@@ -1,8 +1,8 @@
 //! A watcher of a key is notified of a change, however the change reached the local replica.
 
+use crate::harness::{simulate, two_that_are_equal};
 use crate::max_register::{Ask, MaxRegister};
-use crate::metadata::two_that_are_equal;
-use crate::{eventually, run, stop};
+use crate::{eventually, stop};
 use ringwork_runtime::partition::watch::WatchEvent;
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ const PATIENCE: Duration = Duration::from_secs(30);
 
 #[test]
 fn a_watcher_is_notified_of_items_from_anti_entropy() {
-    run(async {
+    simulate(async {
         let (_machines, nodes) = two_that_are_equal(2).await;
 
         let (name, register) = ("peak".to_owned(), nodes[1].service::<MaxRegister>().unwrap());

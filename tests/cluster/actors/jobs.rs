@@ -1,7 +1,7 @@
 //! Timers, messages and effects, between an actor module and a module of items.
 
 use super::probe::{Do, Everywhere, First, Probe};
-use super::{on_nodes, until};
+use super::{eventually, on_nodes, on_threads};
 use crate::stop;
 use ringwork::prelude::*;
 use ringwork_runtime::outbox::failing::{Order, order};
@@ -91,7 +91,7 @@ fn timers_run_once_unless_replaced_or_cancelled() {
             probe.module::<OfItems<Counters>>().unwrap().at("eve").run(Remind(name(), set())).await.unwrap();
         }
 
-        until("the last timers have run", async || cluster.journal.count("last") == 3).await;
+        eventually("the last timers have run", async || cluster.journal.count("last") == 3).await;
         assert_eq!(["kept", "replaced", "cancelled"].map(|event| cluster.journal.count(event)), [6, 0, 0]);
 
         let counters = cluster.nodes[0].service::<OfItems<Counters>>().unwrap();
@@ -103,7 +103,7 @@ fn timers_run_once_unless_replaced_or_cancelled() {
 
 #[test]
 fn a_write_that_races_with_a_timer_stays() {
-    on_nodes::<false>(3, async |cluster| {
+    on_threads::<false>(3, async |cluster| {
         let race = async |number: usize| {
             let (probe, key) = (cluster.probe(number), format!("k{number}"));
             probe.at(&key).send(Everywhere(Do::Expiring(1, 30))).await.unwrap();
@@ -128,7 +128,7 @@ fn a_timer_waits_for_the_call_that_cancels_it() {
         cluster.first("bob", Do::Timer("t".into(), Some((2500, "last".into())))).await.unwrap();
 
         let watch = async {
-            until("the timer is overdue", async || cluster.journal.count("last") == 1).await;
+            eventually("the timer is overdue", async || cluster.journal.count("last") == 1).await;
             assert_eq!(order(cluster.nodes[0].core(), Order::List).await.jobs.len(), 0, "nothing has failed");
             cluster.journal.note("go on", "");
         };
@@ -136,7 +136,7 @@ fn a_timer_waits_for_the_call_that_cancels_it() {
 
         // The timers of a key run one after the other.
         cluster.first("ann", Do::Timer("v".into(), Some((0, "next".into())))).await.unwrap();
-        until("the next timer has run", async || cluster.journal.count("next") == 1).await;
+        eventually("the next timer has run", async || cluster.journal.count("next") == 1).await;
         assert_eq!(cluster.journal.count("cancelled"), 0);
     });
 }
@@ -149,7 +149,7 @@ fn a_message_from_all_replicas_arrives_once() {
             at.at(format!("k{number}")).send(Everywhere(Do::AddTo("sum".into()))).await.unwrap();
         }
         cluster.first("ann", Do::Timer("t".into(), Some((PAST_STANDBY_MS, "last".into())))).await.unwrap();
-        until("all replicas have looked", async || cluster.journal.count("last") == 1).await;
+        eventually("all replicas have looked", async || cluster.journal.count("last") == 1).await;
 
         let counters = cluster.nodes[0].service::<OfItems<Counters>>().unwrap();
         assert_eq!(counters.at("sum").get(()).await.unwrap().unwrap().count.total(), 40);
@@ -169,7 +169,7 @@ fn timers_outlast_a_restart_and_a_join() {
         let node = cluster.start_node(0).await;
         cluster.nodes.push(node);
         cluster.grow().await;
-        until("all have run", async || {
+        eventually("all have run", async || {
             (0..30).all(|number| cluster.journal.count(&format!("k{number}")) > 0)
         })
         .await;
@@ -183,7 +183,7 @@ fn effects_that_fail_are_retried_and_shown() {
             cluster.probe(0).at("ann").send(Everywhere(Do::Start(name.into()))).await.unwrap();
         }
         let failing = async || order(cluster.nodes[2].core(), Order::List).await.jobs;
-        until("both fail twice", async || {
+        eventually("both fail twice", async || {
             let jobs = failing().await;
             jobs.len() == 2 && jobs.iter().all(|job| job.attempts > 1)
         })
@@ -196,13 +196,13 @@ fn effects_that_fail_are_retried_and_shown() {
         order(cluster.nodes[0].core(), Order::Drop(id("panic"))).await;
         cluster.journal.note("repaired mail", "");
         order(cluster.nodes[1].core(), Order::Retry(Some(id("mail is down")))).await;
-        until("nothing fails", async || failing().await.is_empty()).await;
+        eventually("nothing fails", async || failing().await.is_empty()).await;
     });
 }
 
 #[test]
 fn a_retry_by_hand_runs_each_effect_once() {
-    on_nodes::<false>(3, async |cluster| {
+    on_threads::<false>(3, async |cluster| {
         for key in 0..30 {
             cluster
                 .probe(0)
@@ -212,7 +212,7 @@ fn a_retry_by_hand_runs_each_effect_once() {
                 .unwrap();
         }
         let failing = async || order(cluster.nodes[2].core(), Order::List).await.jobs;
-        until("all wait for a late attempt", async || {
+        eventually("all wait for a late attempt", async || {
             let jobs = failing().await;
             jobs.len() == 30 && jobs.iter().all(|job| job.attempts > 2)
         })
@@ -222,7 +222,7 @@ fn a_retry_by_hand_runs_each_effect_once() {
         cluster.journal.note("repaired slow", "");
         cluster.nodes[0].core().spawner.on_handoff(|| std::thread::sleep(Duration::from_millis(500)));
         order(cluster.nodes[1].core(), Order::Retry(None)).await;
-        until("nothing fails", async || failing().await.is_empty()).await;
+        eventually("nothing fails", async || failing().await.is_empty()).await;
         tokio::time::sleep(Duration::from_millis(PAST_STANDBY_MS)).await;
         assert_eq!(cluster.journal.count("sent slow"), 30);
     });

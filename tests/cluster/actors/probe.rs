@@ -161,7 +161,7 @@ impl<const BLOCKS: bool> Probe<BLOCKS> {
             Do::SetWhenTold => {
                 journal.note("waits", "");
                 let told =
-                    async move { super::until("it is told", async || journal.count("go on") > 0).await };
+                    async move { super::eventually("it is told", async || journal.count("go on") > 0).await };
                 let set = move |(), probe: &mut Self, _: &mut _| {
                     probe.of(&key).insert("told".to_owned(), 1).unwrap_or(0)
                 };

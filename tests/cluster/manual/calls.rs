@@ -132,7 +132,7 @@ fn lease_has_one_holder_for_a_time() {
 
 #[test]
 fn nine_callers_claim_every_item_once() {
-    on_nodes(3, async |cluster| {
+    on_threads(3, async |cluster| {
         for id in 0..60 {
             cluster.at(0).save(thing(id)).await.unwrap();
         }
@@ -155,7 +155,7 @@ fn nine_callers_claim_every_item_once() {
 
 #[test]
 fn second_replica_runs_repeatable_command() {
-    on_nodes(3, async |cluster| {
+    on_threads(3, async |cluster| {
         for (late, machine) in cluster.machines.iter().enumerate() {
             cluster.at(0).quorum(all_replicas()).run(SetText("before".into())).await.unwrap();
             machine.gate.close();
@@ -172,7 +172,7 @@ fn second_replica_runs_repeatable_command() {
 
 #[test]
 fn options_set_quorum_and_deadline() {
-    on_nodes(3, async |cluster| {
+    on_threads(3, async |cluster| {
         cluster.at(0).quorum(all_replicas()).save(thing(0)).await.unwrap();
         cluster.machines[2].gate.close();
         let hurried = cluster.at(0).quorum(all_replicas()).within(Duration::from_secs(1));

@@ -149,7 +149,7 @@ fn unreadable_row_is_named_and_removable() {
         .await;
 
         cluster.at(1).quorum(all).remove(0).await.unwrap();
-        cluster.settle().await;
+        settle(&cluster.nodes).await;
         assert_eq!(cluster.at(1).list(None, 10).await, Ok(vec![thing(1)]));
     });
 }
