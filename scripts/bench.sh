@@ -1,10 +1,9 @@
 #!/usr/bin/env bash
-# Runs the benchmarks for all performance targets, with a bare echo server as the baseline, and writes the table with
-# machine and commit into docs/internals/benchmarks.md. Takes under 15 minutes on two cores. The figures are only
-# meaningful on an otherwise idle machine.
+# Runs the benchmarks with the profile dist, with a bare echo server as the baseline, and prints a table. Takes under
+# 15 minutes on two cores. The figures are only meaningful on an otherwise idle machine.
 #
 #   scripts/bench.sh                       all of it
-#   scripts/bench.sh --only three          one part, shown and not written
+#   scripts/bench.sh --only three          one part
 #   scripts/bench.sh --peers               beside Redis and NATS, for docs/performance.md
 #   scripts/bench.sh --rounds 20           steadier ratios
 #   scripts/bench.sh --help                the parts, and where data goes
@@ -19,7 +18,7 @@ if [[ " $* " == *" --peers "* ]] && ! { command -v redis-server && command -v na
   exit 1
 fi
 
-build() { cargo build --release "$@" --message-format=json-render-diagnostics; }
+build() { cargo build --profile dist "$@" --message-format=json-render-diagnostics; }
 built="$(build -p ringwork -p ringwork-benches -p ringwork-index --bin ringwork --bench echo --bench transfer --bench suite --bench beside_tantivy)"
 # Prints the path of the named executable that cargo built.
 program() {

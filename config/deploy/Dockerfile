@@ -2,12 +2,12 @@
 FROM rust:1.95-bookworm AS build
 WORKDIR /source
 COPY . .
-RUN cargo build --release --locked --bin ringwork
+RUN cargo build --profile dist --locked --bin ringwork
 
 FROM debian:bookworm-slim
 RUN useradd --system --uid 10001 --home-dir /var/lib/ringwork ringwork \
     && install --directory --owner ringwork --mode 0700 /var/lib/ringwork
-COPY --from=build /source/target/release/ringwork /usr/local/bin/ringwork
+COPY --from=build /source/target/dist/ringwork /usr/local/bin/ringwork
 
 # Other containers need an address for this one: set RINGWORK__CLUSTER__ADDRESS and RINGWORK__CLUSTER__ADVERTISE, as
 # compose.yaml does. Until the cluster is secured, publish the port only to 127.0.0.1.
