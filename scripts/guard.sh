@@ -7,7 +7,7 @@
 #   scripts/guard.sh --record          renews the record; say in the commit why it changed
 #
 # What is counted is the code that scripts/sim.sh has compiled anyway; a release build would
-# cost minutes more. It wants valgrind, and passes over the comparison, loudly, where there is none.
+# cost minutes more. Without valgrind it reports that it was skipped.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
@@ -18,13 +18,13 @@ export CARGO_TERM_COLOR=never
 renew=
 if [ "${1:-}" = --record ]; then renew=yes; shift; fi
 
-loudly() { printf '\n!!! %s\n!!! The instruction counts were NOT compared.\n' "$1" >&2; exit 0; }
+skip() { echo "SKIPPED scripts/guard.sh: $1" >&2; exit 0; }
 
-command -v valgrind >/dev/null || loudly "valgrind is not here (apt-get install valgrind)."
+command -v valgrind >/dev/null || skip "valgrind is not here (apt-get install valgrind)."
 toolchain="$(rustc --version)"
 host="$(rustc -vV | sed -n 's/^host: //p')"
 if [ -z "$renew" ] && ! grep -qxF "host = \"$host\"" "$record"; then
-  loudly "$record is of another kind of machine than $host."
+  skip "$record is of another kind of machine than $host."
 fi
 
 program="$(cargo build --profile test --config .cargo/optimized.toml --workspace --bench counted \

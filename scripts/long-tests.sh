@@ -2,7 +2,7 @@
 # The checks that take too long for .ci/run, in the optimized build of scripts/sim.sh. Run them before a release, and
 # after a change to replication, handoff or storage.
 #
-#   scripts/long-tests.sh                                     many seeds, and all clusters with much data (tests/long)
+#   scripts/long-tests.sh                                     many seeds, upgrades, and the clusters of tests/long
 #   RINGWORK_TEST_SCALE=full scripts/long-tests.sh moving     only these clusters, with the sizes of docs/measurements.md
 set -euo pipefail
 cd "$(dirname "$0")/.."
@@ -11,5 +11,8 @@ if [ $# -eq 0 ]; then
   scripts/sim.sh --seeds 300
   scripts/sim.sh --seeds 500 --history busy
   scripts/sim.sh
+  scripts/sim.sh --mutants
+  scripts/released-programs.sh
+  for release in 53a7b6e fb13881 ae17ef0; do RINGWORK_OLD= scripts/upgrade.sh "$release"; done
 fi
 RUST_TEST_THREADS="${RUST_TEST_THREADS:-1}" cargo test --workspace --config .cargo/optimized.toml --test long -- "$@"

@@ -22,7 +22,7 @@ const PORTS: std::ops::Range<u16> = 10_000..30_000;
 const PORTS_EACH: u16 = 40;
 
 /// Finds a base port for up to three nodes whose ports are currently free. Each test gets a different one.
-fn free_base_port(nodes: u16) -> u16 {
+pub(crate) fn free_base_port(nodes: u16) -> u16 {
     static GIVEN: AtomicU16 = AtomicU16::new(0);
     let places = PORTS.len() as u32 / u32::from(PORTS_EACH);
     loop {

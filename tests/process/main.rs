@@ -20,3 +20,4 @@ mod node;
 mod operating;
 mod security;
 mod solr;
+mod tutorial;

@@ -336,6 +336,23 @@ fn imports_point_downward() {
 }
 
 #[test]
+fn services_need_only_their_own_crates() {
+    for (package, unneeded) in [
+        ("ringwork-node", &["ringwork-chat", "ringwork-kv", "tantivy"][..]),
+        ("ringwork-chat-service", &["ringwork-kv", "tantivy"]),
+        ("ringwork-kv-service", &["ringwork-chat", "tantivy"]),
+    ] {
+        let tree = Command::new(env!("CARGO"))
+            .args(["tree", "--frozen", "--edges=normal", "-p", package])
+            .output()
+            .unwrap();
+        let crates = String::from_utf8(tree.stdout).unwrap();
+        assert!(crates.contains("ringwork-core"), "{}", String::from_utf8_lossy(&tree.stderr));
+        assert_eq!(unneeded.iter().find(|name| crates.contains(**name)), None, "{package}");
+    }
+}
+
+#[test]
 fn old_paths_are_not_used() {
     let old = ["ringwork::http", "ringwork::cli", "crate::http", "crate::cli::", "services::registration"];
     let mut wrong = Vec::new();

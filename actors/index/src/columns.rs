@@ -85,7 +85,7 @@ impl PartColumns {
     }
 }
 
-/// See the module's head.
+/// The open columns of each part of an index.
 #[derive(Default)]
 pub(crate) struct Columns(RwLock<BTreeMap<SegmentId, Arc<PartColumns>>>);
 

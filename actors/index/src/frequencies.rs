@@ -36,7 +36,7 @@ impl OfField {
     }
 }
 
-/// See the module's head.
+/// The statistics of words for the scores of one search.
 pub(crate) struct Frequencies<'a> {
     pub(crate) searcher: &'a Searcher,
     pub(crate) slots: &'a Slots,

@@ -8,7 +8,7 @@ const BITS_PER_ID: usize = 16;
 const PROBES: u64 = 6;
 const IDS_MIN: usize = 16 * 1024;
 
-/// See the module's head.
+/// A Bloom filter of the ids in an index.
 pub(crate) struct KnownIds {
     bits: Vec<u64>,
     /// The number of ids for which there is room.

@@ -51,7 +51,7 @@ struct Payload {
     notes: Notes,
 }
 
-/// See the module's head.
+/// One full-text index on this node.
 pub struct NodeIndex {
     pub(crate) schema: Schema,
     schema_text: String,

@@ -16,7 +16,7 @@ use tantivy::{DocId, DocSet, Score, SegmentReader, TERMINATED, TantivyError};
 /// The places of a phrase, each with the words that may be there.
 pub(crate) type Places = Vec<(usize, Vec<String>)>;
 
-/// See the module's head.
+/// A query for words at given positions.
 #[derive(Clone)]
 pub(crate) struct Phrase {
     pub(crate) slot: Slot,

@@ -132,7 +132,7 @@ pub(crate) const PARTITION: &str = "partition";
 #[derive(Clone, Default, Debug, Serialize, Deserialize)]
 pub(crate) struct Assigned(BTreeMap<String, (SlotKind, usize)>);
 
-/// See the module's head.
+/// Which prepared field each field of the documents uses.
 #[derive(Clone)]
 pub(crate) struct Slots {
     pub(crate) fixed: Fixed,

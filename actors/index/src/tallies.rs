@@ -46,7 +46,7 @@ pub(crate) struct Tallies {
     kept: Mutex<Kept>,
 }
 
-/// See the module's head.
+/// The counts for some partitions in one part of an index.
 pub(crate) struct Tally<'a> {
     pub(crate) part: &'a SegmentReader,
     pub(crate) columns: Arc<PartColumns>,

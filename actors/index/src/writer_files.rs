@@ -18,7 +18,7 @@ use tantivy::{Directory, HasLen};
 /// A mapping is replaced when this much was read from it.
 const MAPPING_READ_BYTES_MAX: usize = 256 * 1024;
 
-/// See the module's head.
+/// The directory through which an index's writer reads.
 #[derive(Clone, Debug)]
 pub(crate) struct WriterFiles {
     directory: PathBuf,

@@ -35,7 +35,7 @@ pub(super) const WHOLE_BYTES_MAX: usize = 32 * 1024 * 1024;
 /// A stream is ended if its client reads nothing for this long, to make room for other listings.
 pub(super) const STALLED_AFTER: Duration = Duration::from_secs(60);
 
-/// See the module's head.
+/// The state that the handlers of both protocols share.
 pub struct Riak {
     pub(super) app: web::Data<AppState>,
     pub(super) store: KvStore,

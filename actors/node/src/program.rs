@@ -266,3 +266,38 @@ async fn perform(command: Command, modules: Modules) -> Result<(), CliError> {
         Command::Compact(arguments) => compact::run(arguments, &mut out).await,
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::command::client::NodeClient;
+    use crate::settings::Engine;
+
+    fn all_help(command: &mut clap::Command) -> String {
+        let own = command.render_long_help().to_string();
+        own + &command.get_subcommands_mut().map(all_help).collect::<String>()
+    }
+
+    #[actix_rt::test]
+    async fn a_bare_node_names_no_module() {
+        let mut settings = Settings::default();
+        settings.store.engine = Engine::Memory;
+        settings.http.address.set_port(0);
+        settings.cluster.address.set_port(0);
+        let served = crate::server::serve(&settings, Modules::default()).await.unwrap();
+        let client = NodeClient::new(&format!("http://{}", served.address())).unwrap();
+
+        let mut shown = all_help(&mut command_line(&Modules::default()));
+        for path in ["/admin/ui", "/admin/ui/dashboard.js", "/openapi.json"] {
+            let answer = client.request_with(awc::http::Method::GET, path, &[], None).await.unwrap();
+            assert_eq!(answer.status, 200);
+            shown += &String::from_utf8_lossy(&answer.body).replace("\",", "\n");
+        }
+        served.stop().await.unwrap();
+
+        let is_module =
+            |word: &str| ["chat", "kv", "search", "riak", "solr"].contains(&&*word.to_lowercase());
+        let naming = shown.lines().filter(|line| line.split(|c: char| !c.is_alphabetic()).any(is_module));
+        assert_eq!(Vec::from_iter(naming), [""; 0]);
+    }
+}

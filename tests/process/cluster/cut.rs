@@ -63,7 +63,7 @@ fn in_namespaces(count: u8) -> Option<(Namespaces, Cluster)> {
     let namespaces = match Namespaces::create(count) {
         Ok(namespaces) => namespaces,
         Err(why) => {
-            eprintln!("SKIPPED: no network namespaces here, so nothing is known about cut networks: {why}");
+            ringwork_test_support::skip(&format!("network namespaces cannot be created: {why}"));
             return None;
         }
     };

@@ -19,9 +19,7 @@ const OBJECTS: usize = 20;
 fn earlier_program() -> Option<PathBuf> {
     let program = std::env::var_os(PROGRAM_VARIABLE).map(PathBuf::from);
     if program.is_none() {
-        eprintln!(
-            "not tested: {PROGRAM_VARIABLE} names no program of an earlier release (scripts/upgrade.sh)"
-        );
+        ringwork_test_support::skip(&format!("{PROGRAM_VARIABLE} names no program of an earlier release"));
     }
     program
 }

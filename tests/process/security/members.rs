@@ -197,7 +197,7 @@ fn audit_names_change_but_no_password() {
 #[test]
 fn https_works_over_ipv6() {
     let Ok(http) = std::net::TcpListener::bind("[::1]:0").and_then(|free| free.local_addr()) else {
-        return eprintln!("not tested: this machine has no IPv6");
+        return ringwork_test_support::skip("this machine has no IPv6");
     };
     let directory = tempfile::tempdir().unwrap();
     let (certificates, data) = (directory.path().join("certificates"), directory.path().join("n1"));

@@ -1,5 +1,5 @@
 //! Writes that must not run twice: updates of counters and data types, and writes to buckets that keep siblings. Only
-//! one replica is asked for each. This file chooses it, and uses the [receipt](ringwork_kv::receipt) of an idempotency
+//! one replica is asked for each. This file chooses it, and uses the [receipt] of an idempotency
 //! key so that all attempts choose the same one.
 
 use super::receipt::{self, Receipt};

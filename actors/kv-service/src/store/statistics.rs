@@ -79,7 +79,7 @@ impl<const N: usize> Events<N> {
     }
 }
 
-/// See the module's head.
+/// The figures of this node's requests.
 #[derive(Default)]
 pub(crate) struct Statistics {
     /// With time in microseconds, siblings and size.

@@ -53,7 +53,7 @@ pub(super) struct Writer {
     pub(super) at: HybridTime,
 }
 
-/// See the module's head.
+/// The entries of a set or map, with their causal context.
 #[derive(Clone, PartialEq, Debug, Default)]
 pub(super) struct Entries<'a> {
     entries: Vec<Entry<'a>>,

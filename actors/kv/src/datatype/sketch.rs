@@ -29,7 +29,7 @@ fn last_delete(object: &Object) -> HybridTime {
     if object.is_dead() { object.latest() } else { last.unwrap_or_default() }
 }
 
-/// See the module's head.
+/// The registers of a HyperLogLog.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Sketch {
     precision: u8,

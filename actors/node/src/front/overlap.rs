@@ -12,7 +12,7 @@ const ANSWER_BYTES_MAX: usize = 1024 * 1024;
 /// Finds the key in the path of a module's route: see `Module::pipelined`.
 pub(crate) type KeyOfPath = fn(&str) -> Option<Vec<u8>>;
 
-/// See the module's head.
+/// The limit on the concurrent requests of one connection.
 #[derive(Clone, Copy, Debug)]
 pub struct Overlap(usize);
 

@@ -29,7 +29,7 @@ const ANY_LOGIN_PATH: &str = "/openapi.json";
 /// Serves one connection until it ends.
 pub type Serve = Arc<dyn Fn(Session) -> LocalBoxFuture<'static, ()> + Send + Sync>;
 
-/// See the module's head.
+/// One client's connection to a module's port.
 pub struct Session {
     state: web::Data<AppState>,
     stream: ClientStream,

@@ -44,9 +44,9 @@ static BUILT_IN_ROLES: LazyLock<[(&str, Vec<String>); 4]> = LazyLock::new(|| {
 /// Permissions on one resource.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, schemars::JsonSchema)]
 pub struct Grant {
-    /// Such as `kv.get`.
+    /// Such as `admin.read`.
     pub permissions: BTreeSet<String>,
-    /// The resource, such as `fruit/apples`: a bucket type and a bucket.
+    /// The resource, such as `ann`, or `fruit/apples` if it has several parts.
     pub on: String,
 }
 

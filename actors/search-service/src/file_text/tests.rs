@@ -189,6 +189,7 @@ fn a_pdf_is_read_if_poppler_is_installed() {
     let pdf = pdf.lines().map(str::trim).collect::<Vec<_>>().join("\n");
 
     if std::process::Command::new("pdftotext").arg("-v").output().is_err() {
+        ringwork_test_support::skip("pdftotext is not installed");
         return assert!(
             matches!(read(pdf.as_bytes()), Err(FileError::Refused(why)) if why.contains("poppler"))
         );

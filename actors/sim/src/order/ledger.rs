@@ -63,7 +63,7 @@ impl Observed {
     }
 }
 
-/// See the module's head.
+/// The writes to a key that has one client.
 #[derive(Debug, Default)]
 pub(super) struct Ledger {
     /// Acknowledged writes since the last acknowledged removal. Numbers rise with time.

@@ -20,7 +20,7 @@ pub(super) enum Request {
     TakeBack(u64),
 }
 
-/// See the module's head.
+/// The writes to a key that has many clients.
 #[derive(Default)]
 pub(super) struct Overlapping {
     /// For each number, its write and its removal.

@@ -202,7 +202,9 @@ async fn requests_to_a_silent_node_time_out() {
 
 #[actix_rt::test]
 async fn a_node_is_reached_by_its_ipv6_address() {
-    let Ok(listener) = tokio::net::TcpListener::bind("[::1]:0").await else { return };
+    let Ok(listener) = tokio::net::TcpListener::bind("[::1]:0").await else {
+        return ringwork_test_support::skip("this machine has no IPv6");
+    };
     let url = format!("http://{}", listener.local_addr().unwrap());
     actix_rt::spawn(async move {
         let (mut stream, _) = listener.accept().await.unwrap();

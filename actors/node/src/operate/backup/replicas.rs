@@ -32,7 +32,7 @@ struct Replica {
     is_left_out: bool,
 }
 
-/// See the module's head.
+/// A merged scan of all replicas of a module.
 pub(super) struct Replicas<'a> {
     client: &'a NodeClient,
     service: &'a str,
