@@ -387,7 +387,9 @@ impl Kv {
 /// before.
 fn has_counted(object: &Object, counter: &Counter, operation: &Operation) -> bool {
     let written = Counter::default().to_content();
-    let by_key = operation.key.is_some_and(|key| object.use_of(key, &written) != KeyUse::New);
+    let by_key = operation
+        .key
+        .is_some_and(|key| counter.has(key.entry()) || object.use_of(key, &written) != KeyUse::New);
     by_key || counter.has(operation.entry()) || object.has_done(operation)
 }
 

@@ -52,6 +52,11 @@ impl OperationKey {
         Self(hasher.finish())
     }
 
+    /// The entry in a counter for an addition with this key and without a receipt.
+    pub(crate) fn entry(self) -> Dot {
+        entry_of(self.0)
+    }
+
     /// The key as bits, for deriving the name of a new object.
     pub fn bits(self) -> u64 {
         self.0

@@ -8,8 +8,8 @@ use std::time::Duration;
 
 /// The time limit for the read after an update.
 const READ_WITHIN: Duration = Duration::from_secs(3);
-/// Vnodes of earlier releases refuse to repeat an update that is this old.
-const REPEATED_WITHIN_MS: u64 = 5_100;
+/// Vnodes of earlier releases refuse to repeat an update after 5 s. The rest is for its size, and for clocks.
+const REPEATED_WITHIN_MS: u64 = 6_000;
 
 impl KvStore {
     /// Amends the answers of this node's vnodes from now on.

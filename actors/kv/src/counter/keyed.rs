@@ -58,7 +58,7 @@ impl KeyedAdditions {
         amount: i64,
     ) -> bool {
         let Some(key) = operation.key.filter(|_| counter.0.len() < ENTRIES_MAX) else { return false };
-        counter.add_once(amount, Dot { actor: ActorId(key.bits()), counter: 1 });
+        counter.add_once(amount, key.entry());
         self.0.insert(Addition { key: key.bits(), id: 0, amount });
 
         // A vnode of an earlier release may count the same request, and then cancels the request's entry. So that
@@ -66,6 +66,12 @@ impl KeyedAdditions {
         counter.add_once(amount, operation.entry());
         self.add(operation, amount);
         counter.join(&Counter(self.corrections().collect()));
+
+        // If this vnode was asked first, others count the request in that entry alone, and it never has to count.
+        if !operation.again {
+            counter.cancel(operation.entry());
+            counter.cancel(Dot { actor: ActorId(id_of(operation)), counter: 1 });
+        }
         true
     }
 

@@ -241,12 +241,17 @@ fn earlier_releases_read_a_key_once() {
         joined.join(&Counter::of(&harness.fold()[0].object).unwrap().unwrap());
     }
     assert_eq!(joined.value(), 5);
+
+    // An old vnode that knows the key cancels the request that it is asked to repeat.
+    joined.cancel(keyed(0, 2).entry());
+    assert_eq!(joined.value(), 5);
 }
 
 #[test]
 fn keys_without_receipts_leave_a_counter_small() {
     let [mut full, mut empty] = [1, 2].map(|actor| Harness::with(KvConfig::default(), actor));
     (0..1000).for_each(|key| add(&mut full, 1, keyed(key, key)));
+    add(&mut full, 1, keyed(0, 1500));
     add(&mut empty, 1, Operation { again: true, ..keyed(998, 998) });
     add(&mut empty, 1, keyed(999, 2000));
 

@@ -64,7 +64,6 @@ pub(crate) struct ScanRange {
     pub(crate) filter: Option<Filter>,
 }
 
-/// The result of merging: the number of items that were skipped because they could not be read, or the reason why
 /// The result of merging items.
 pub(crate) type MergedItems = Result<(), String>;
 

@@ -42,8 +42,8 @@ impl Fields {
         self.insert(EncodedField { name, rule: Rule::LARGEST.number(), value });
     }
 
-    pub(super) fn has(&self, name: &str) -> bool {
-        self.0.iter().any(|field| *field.name == *name.as_bytes())
+    pub(super) fn bytes_of(&self, name: &str) -> Option<&Blob> {
+        self.0.iter().find(|field| *field.name == *name.as_bytes()).map(|field| &field.value)
     }
 
     pub(super) fn take_bytes(&mut self, name: &str) -> Option<Blob> {

@@ -18,7 +18,7 @@ pub const REMOVAL_KEPT: Duration = Duration::from_secs(10 * 24 * 60 * 60);
 
 /// The only field of a record that is a job. Releases without jobs cannot read such a record, and refuse it.
 const JOB_FIELD: &str = "\0job";
-/// Marks an item that expires before an earlier version of it would. Earlier releases keep the field, and ignore it.
+/// When an item got an end before that of its previous version. Earlier releases keep the field, and ignore it.
 const SHORTENED_FIELD: &str = "\0shortened";
 
 #[derive(Clone, PartialEq, Debug)]
@@ -136,12 +136,16 @@ impl<I: ItemFields> Record<I> {
 
     /// Makes this the version after one with this [`Self::due_ms`]. If it were forgotten first, a late replica could
     /// bring back that one, or what that has removed. Its end is then kept as long as a removal.
-    pub(crate) fn following(mut self, due_ms: Option<u64>) -> Self {
+    pub(crate) fn following(mut self, due_ms: Option<u64>, now_ms: u64) -> Self {
         let is_shortened = self.due_ms().unwrap_or(u64::MAX) < due_ms.unwrap_or(u64::MAX);
-        if is_shortened && !self.others.has(SHORTENED_FIELD) {
-            self.others.put_bytes(SHORTENED_FIELD, Default::default());
+        if is_shortened && self.shortened_ms().is_none() {
+            self.others.put_bytes(SHORTENED_FIELD, now_ms.to_be_bytes().to_vec().into());
         }
         self
+    }
+
+    fn shortened_ms(&self) -> Option<u64> {
+        self.others.bytes_of(SHORTENED_FIELD)?.first_chunk().copied().map(u64::from_be_bytes)
     }
 
     /// When it can be deleted; `None` while it is of use.
@@ -150,10 +154,9 @@ impl<I: ItemFields> Record<I> {
         let ended_ms = match (removed_ms.or_else(|| self.job()?.done_ms()), self.expires_ms()) {
             (Some(removed_ms), _) => removed_ms.saturating_add(REMOVAL_KEPT.as_millis() as u64),
             (None, 0) => return None,
-            (None, expires_ms) if self.others.has(SHORTENED_FIELD) => {
-                expires_ms.saturating_add(REMOVAL_KEPT.as_millis() as u64)
-            }
-            (None, expires_ms) => expires_ms,
+            (None, expires_ms) => self.shortened_ms().map_or(expires_ms, |shortened_ms| {
+                shortened_ms.max(expires_ms).saturating_add(REMOVAL_KEPT.as_millis() as u64)
+            }),
         };
         Some(ended_ms.saturating_add(ENDED_KEPT.as_millis() as u64))
     }

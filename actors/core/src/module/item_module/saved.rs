@@ -224,7 +224,7 @@ impl<'a, 'b, M: ItemModule> SavedItems<'a, 'b, M> {
                     return Err(ItemsError::Conflict);
                 }
                 let due_ms = before.due_ms();
-                before.join(record).following(due_ms)
+                before.join(record).following(due_ms, self.now_ms)
             }
             None => Record::new(item, HybridTime::default()),
         };
@@ -244,7 +244,7 @@ impl<'a, 'b, M: ItemModule> SavedItems<'a, 'b, M> {
             && let Some(before) = self.record(&key).transpose()
         {
             // An item that cannot be read may have no end.
-            record = record.following(before.ok().and_then(|before| before.due_ms()));
+            record = record.following(before.ok().and_then(|before| before.due_ms()), self.now_ms);
         }
         self.write(key, record)
     }

@@ -184,7 +184,7 @@ fn expired_item_is_hidden_at_once_and_deleted_later() {
 
 #[test]
 fn an_item_that_got_an_end_does_not_come_back() {
-    for is_removed_first in [false, true] {
+    for (is_removed_first, is_long_past) in [(false, false), (true, false), (false, true)] {
         let mut vnode = Vnode::new((), 1);
         vnode.start();
         vnode.run(save(session("ann", 1, "x", 0)));
@@ -192,7 +192,7 @@ fn an_item_that_got_an_end_does_not_come_back() {
         if is_removed_first {
             vnode.run(call::<Sessions, _>("ann", Close(1)));
         }
-        vnode.run(save(session("ann", 1, "x", vnode.host.now_ms + 1000)));
+        vnode.run(save(session("ann", 1, "x", if is_long_past { 1 } else { vnode.host.now_ms + 1000 })));
 
         vnode.pass(3_600_000);
         vnode.merge(endless);
