@@ -1,6 +1,6 @@
 //! What is parsed of bytes from outside, for fuzzing: no input may cause a panic, and what was accepted must mean the
 //! same when it is written and read again. `cargo fuzz run TARGET` in this directory looks for new inputs;
-//! `tests/fuzzing.rs` tries some thousands with each test run.
+//! `tests/program/fuzzing.rs` tries some thousands with each test run.
 
 use bytes::{Bytes, BytesMut};
 use ringwork::chat::{Cursor, MessageId};

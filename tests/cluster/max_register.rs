@@ -15,6 +15,8 @@ use std::time::Duration;
 pub(crate) const BEFORE: u16 = 1;
 /// The current release.
 pub(crate) const NOW: u16 = 2;
+/// A release that has changed the encoding, but not its version.
+pub(crate) const UNVERSIONED: u16 = 3;
 
 #[derive(Clone, PartialEq, Debug)]
 pub(crate) struct Highest<const RELEASE: u16 = NOW> {
@@ -25,7 +27,7 @@ pub(crate) struct Highest<const RELEASE: u16 = NOW> {
 impl<const RELEASE: u16> Highest<RELEASE> {
     /// The prefix byte that the previous release writes before an item.
     fn front() -> Option<u8> {
-        (RELEASE == BEFORE).then_some(0)
+        (RELEASE != NOW).then_some(0)
     }
 }
 
@@ -51,7 +53,7 @@ impl<'de, const RELEASE: u16> Deserialize<'de> for Highest<RELEASE> {
 }
 
 impl<const RELEASE: u16> Wire for Highest<RELEASE> {
-    const VERSION: u16 = RELEASE;
+    const VERSION: u16 = if RELEASE == BEFORE { BEFORE } else { NOW };
 }
 
 impl<const RELEASE: u16> Item for Highest<RELEASE> {

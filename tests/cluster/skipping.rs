@@ -1,7 +1,7 @@
-//! A handoff skips unreadable rows, transfers the others, and reports how many it skipped.
+//! A sender skips unreadable rows, transfers the others, and reports how many it skipped. Its receiver skips none.
 
 use crate::harness::{Machine, become_one, simulate};
-use crate::max_register::{Ask, MaxRegister, MaxRegisterReply, NOW};
+use crate::max_register::{Ask, MaxRegister, MaxRegisterReply, NOW, UNVERSIONED};
 use crate::{complete, eventually, get, stop};
 use ringwork_core::cluster::metadata::features;
 use ringwork_core::module::vnode::Vnode;
@@ -67,5 +67,24 @@ fn a_transfer_leaves_rows_that_cannot_be_read_behind_and_says_how_many() {
         for node in nodes {
             stop(node).await;
         }
+    });
+}
+
+#[test]
+fn items_that_the_receiver_cannot_read_stay() {
+    simulate(async {
+        let mut machines = [1, 2].map(Machine::new);
+        let first = machines[0].start(None, features::own()).await;
+        let register = first.service::<MaxRegister>().unwrap();
+        for name in (1..=NAMES).map(|number| format!("peak {number}")) {
+            register.key(name.as_bytes()).run(Ask::Raise(name.clone())).await.unwrap();
+        }
+
+        let seed = Some(machines[0].listen);
+        let nodes = [first, machines[1].start_with::<MaxRegister<UNVERSIONED>>(seed, features::own()).await];
+        become_one(&nodes).await;
+        tokio::time::sleep(std::time::Duration::from_secs(30)).await;
+        assert_eq!(given(&nodes[0]).0, 0);
+        assert!(format!("{:?}", nodes[1].core().handoff.snapshot()).contains("cannot be read"));
     });
 }

@@ -347,3 +347,26 @@ impl<M: ItemModule> OfItems<M> {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[derive(Clone, PartialEq, Debug, crate::prelude::Item)]
+    struct Task {
+        #[item(key)]
+        queue: String,
+        #[item(id)]
+        number: u64,
+    }
+
+    #[test]
+    fn a_cut_trial_keeps_items_and_new_removals() {
+        let removal = |number| Record::<Task>::removal(("q".into(), number), HybridTime::at_ms(number));
+        let waiting = Record::new(Task::with_key("q".into(), 9001), HybridTime::default());
+        let found = Vec::from_iter((1..=9000).map(removal).chain([waiting.clone()]));
+
+        let reply = TrialReply::new(found.into_iter());
+        assert!(reply.is_cut && reply.news.contains(&waiting) && reply.news.contains(&removal(9000)));
+    }
+}
