@@ -2,6 +2,7 @@
 //! value, and asks further replicas if that one is late. An upgraded replica makes up for both.
 
 use super::{Conflicts, Kv, KvCommand, KvReply, KvStore, PutReply, Request};
+use ringwork_core::routing::quorum::Refusal;
 use ringwork_runtime::partition::messages::VnodeAnswer;
 use ringwork_runtime::request::Service;
 use std::time::Duration;
@@ -36,9 +37,9 @@ async fn amend(calls: Service<Kv>, command: KvCommand, mut answer: VnodeAnswer<K
                 stored.object = Some(if is_addition { object.shown(Conflicts::Siblings) } else { object });
             }
         }
-        // Once all replicas have answered, the coordinator turns to a fallback, which may be old enough to do the
+        // Once all replicas have refused, the coordinator turns to a fallback, which may be old enough to do the
         // update a second time. It does not wait for this answer if the first replica gives one.
-        VnodeAnswer::Failed(_) if operation.again => {
+        VnodeAnswer::Refused(Refusal::Unavailable(_)) if operation.again => {
             let age_ms = store.calls.core().node.clock.wall_ms().saturating_sub(operation.at.milliseconds());
             tokio::time::sleep(Duration::from_millis(REPEATED_WITHIN_MS.saturating_sub(age_ms))).await;
         }
