@@ -343,3 +343,21 @@ fn commit(cluster: &Cluster) {
         planned.status == 200 && cluster.ask(0, "POST", "/admin/cluster/commit", "").status == 200
     });
 }
+
+#[test]
+fn a_keyed_increment_outlasts_the_loss_of_a_majority() {
+    let cluster = Cluster::start(3, &["cluster.ring_size=12"]);
+    cluster.wait_settled();
+    keep_siblings(&cluster, "hits");
+    let counter = "/buckets/hits/counters/home";
+    let increment = |key| {
+        crate::node::ask(cluster.address(0), "POST", counter, &[("idempotency-key", key)], "1").unwrap()
+    };
+    assert_eq!(increment("before").status, 204);
+
+    (1..3).for_each(|number| cluster.node(number).signal("STOP"));
+    let alone = increment("alone");
+    (1..3).for_each(|number| cluster.node(number).signal("CONT"));
+    assert_eq!(alone.status, 204, "{}", alone.body);
+    wait_until("both are counted", || cluster.ask(1, "GET", counter, "").body == "2");
+}

@@ -21,6 +21,8 @@ use std::time::Duration;
 /// How often a request claims its key. After each conflict it pauses for up to twice as long as before.
 const CLAIMS_MAX: usize = 8;
 const CLAIM_PAUSE_MS_MIN: u64 = 8;
+/// How long a request waits before it goes on without a majority. A node that is only slow is back by then.
+const MAJORITY_AWAITED: Duration = Duration::from_secs(1);
 /// The time limit for withdrawing a claim. It is also done when the request has no time left.
 const WITHDRAWN_WITHIN: Duration = Duration::from_secs(1);
 
@@ -153,23 +155,42 @@ impl Once<'_> {
             return self.run(preferring(self.first().await), command).await?.done();
         };
 
-        let (node, claims) = (&self.store.calls.core().node, self.for_claims()?);
         for round in 0..knobs::bound("claims of a key", CLAIMS_MAX) {
-            let receipt = claims.read_receipt(&name).await?;
-            if let Some(write) = &receipt.done {
-                return self.confirm(write).await;
-            }
-
-            let attempt = Operation::of(node.stamp_above(HybridTime::default()));
-            if let Some(replica) = self.replica_for(&receipt, update.counts).await?
-                && let Some(done) = self.attempt(&update, (&name, &attempt, replica), &claims).await?
-            {
-                return Ok(done);
-            }
-            let pause = Duration::from_millis(attempt.name % (CLAIM_PAUSE_MS_MIN << round));
+            let attempt = Operation::of(self.store.calls.core().node.stamp_above(HybridTime::default()));
+            let pause = match self.run_round(&update, &name, &attempt).await {
+                Ok(Some(done)) => return Ok(done),
+                Ok(None) => Duration::from_millis(attempt.name % (CLAIM_PAUSE_MS_MIN << round)),
+                // The claims have lost their majority, which the client has not asked for.
+                Err(KvFailure::Refused(Refusal::Primaries { .. })) if !self.needs_primaries()? => {
+                    MAJORITY_AWAITED
+                }
+                Err(failure) => return Err(failure),
+            };
             tokio::time::sleep(pause.min(self.store.left(self.ends))).await;
         }
         Err(UNKNOWN)
+    }
+
+    /// Reads the receipt `name`, and does what it allows. `None` if it has to be read again.
+    async fn run_round(
+        &self,
+        update: &KeyedUpdate<impl Fn(ObjectName) -> KvCommand>,
+        name: &ObjectName,
+        attempt: &Operation,
+    ) -> Result<Option<PutDone>, KvFailure> {
+        let claims = self.for_claims()?;
+        let receipt = claims.read_receipt(name).await?;
+        if let Some(write) = &receipt.done {
+            return self.confirm(write).await.map(Some);
+        }
+
+        let Some(replica) = self.replica_for(&receipt, update.counts).await? else { return Ok(None) };
+        self.attempt(update, name, attempt, replica, &claims).await
+    }
+
+    /// Whether the client has asked for primaries.
+    fn needs_primaries(&self) -> Result<bool, KvFailure> {
+        Ok(self.request.quorums.write(self.request.props)?.pw.is_some_and(|pw| pw.of(1) > 0))
     }
 
     /// Claims exclude each other only at a majority of the primaries. So they need that whenever it seems to be up.
@@ -205,7 +226,9 @@ impl Once<'_> {
     async fn attempt(
         &self,
         update: &KeyedUpdate<impl Fn(ObjectName) -> KvCommand>,
-        (name, attempt, replica): (&ObjectName, &Operation, PreflistEntry),
+        name: &ObjectName,
+        attempt: &Operation,
+        replica: PreflistEntry,
         claims: &Self,
     ) -> Result<Option<PutDone>, KvFailure> {
         let [claim, withdrawal] = receipt::claim(name, attempt, replica.partition);
@@ -244,9 +267,7 @@ impl Once<'_> {
 
     async fn read_receipt(&self, name: &ObjectName) -> Result<Receipt, KvFailure> {
         // A client that asks for primaries prefers a refusal to a doubt.
-        let needs_primaries =
-            self.request.quorums.write(self.request.props)?.pw.is_some_and(|pw| pw.of(1) > 0);
-        let degraded = if needs_primaries { Degraded::Refused } else { Degraded::AllowedWhileDown };
+        let degraded = if self.needs_primaries()? { Degraded::Refused } else { Degraded::AllowedWhileDown };
         Ok(Receipt::of(&self.outline_before(name, degraded).await?.context()))
     }
 
