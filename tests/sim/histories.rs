@@ -61,7 +61,9 @@ pub fn run(module: &str, seed: u64, readable: bool) -> Report {
         "busy-growing" => {
             contention::run(seed, Updates::<false>(&[Some(GrowOnlySet), Some(HyperLogLog)]), readable)
         }
-        "busy-retries" => contention::run(seed, Updates::<true>(&[Some(Counter), Some(Map)]), readable),
+        "busy-retries" => {
+            contention::run(seed, Updates::<true>(&[Some(Counter), Some(Set), Some(Map)]), readable)
+        }
         "busy-siblings" => contention::run(seed, busy_kv::Siblings, readable),
         "busy-actors" => contention::run(seed, busy_actors::Transfers::default(), readable),
         "busy-items" => contention::run(seed, BusyItems, readable),

@@ -447,6 +447,11 @@ impl KvStore {
         let before = request.quorums.read(request.props)?.first;
         let rules = request.props.put_rules();
         let once = Once { store: self, request, options, ends };
+        if let Some(key) = key.filter(|_| rules.conflicts == Conflicts::Siblings && !content.deleted) {
+            // Two attempts can run at two replicas. Siblings of operations with one name are one value.
+            operation.name = siphasher::sip::SipHasher13::new_with_keys(key.bits(), 5).hash(&content.value);
+        }
+
         // Also read first if the first value wins, because the coordinating vnode may have missed that value.
         let judges = conditions.any() || (rules.conflicts == Conflicts::First && !content.deleted);
         let read = if judges {
@@ -461,7 +466,7 @@ impl KvStore {
         if let Some(key) = key.filter(|key| deletes_updates(request, &put, *key)) {
             let command =
                 |name| KvCommand::Write(Box::new(Write { put: Put { name, ..put.clone() }, operation }));
-            return Box::pin(once.run_keyed(KeyedUpdate { key, counts: false, command })).await;
+            return Box::pin(once.run_keyed(KeyedUpdate { key, is_repeatable: true, command })).await;
         }
 
         let (requested_at, mut has_new_time, mut may_be_stored) = (operation.at, false, false);
@@ -541,7 +546,7 @@ impl KvStore {
         let command = |name| KvCommand::Add(Box::new(Add { name, amount, operation }));
         let once = Once { store: self, request, options, ends: begun + request.within };
         let done = match key {
-            Some(key) => Box::pin(once.run_keyed(KeyedUpdate { key, counts: true, command })).await,
+            Some(key) => Box::pin(once.run_keyed(KeyedUpdate { key, is_repeatable: false, command })).await,
             None => once
                 .run(preferring(once.nearest().await), command(request.name.clone()))
                 .await

@@ -361,3 +361,25 @@ fn a_keyed_increment_outlasts_the_loss_of_a_majority() {
     assert_eq!(alone.status, 204, "{}", alone.body);
     wait_until("both are counted", || cluster.ask(1, "GET", counter, "").body == "2");
 }
+
+#[test]
+fn two_attempts_with_one_key_leave_one_sibling() {
+    let mut cluster = Cluster::start(3, &["cluster.ring_size=12"]);
+    cluster.wait_settled();
+    keep_siblings(&cluster, "carts");
+    let cart = path("carts", "ann");
+    let headers = [("idempotency-key", "order"), ("content-type", "text/plain")];
+
+    // Each attempt is made at a node that runs alone.
+    cluster.stop_all();
+    for number in 0..2 {
+        cluster.start_again(number);
+        let put = || crate::node::ask(cluster.address(number), "PUT", &cart, &headers, "milk").unwrap();
+        wait_until("the write is accepted", || put().status == 204);
+        cluster.stop(number);
+    }
+
+    (0..3).for_each(|number| cluster.start_again(number));
+    cluster.wait_settled();
+    assert_eq!(cluster.ask(2, "GET", &format!("{cart}?r=all"), "").body, "milk");
+}

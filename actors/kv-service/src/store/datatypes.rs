@@ -174,8 +174,8 @@ impl KvStore {
         if let Some(key) = write.operation.key {
             let command =
                 |name| KvCommand::Write(Box::new(Write { put: Put { name, ..write.put.clone() }, ..write }));
-            return Box::pin(once.run_keyed(KeyedUpdate { key, counts: change.has_increments(), command }))
-                .await;
+            // Even a second addition to a set does harm: a removal that has seen only the first one would leave it.
+            return Box::pin(once.run_keyed(KeyedUpdate { key, is_repeatable: false, command })).await;
         }
 
         let (mut nearest, mut tried) = (once.nearest().await, write.clone());

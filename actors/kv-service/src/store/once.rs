@@ -40,8 +40,8 @@ pub(super) struct Once<'a> {
 /// An update with an idempotency key.
 pub(super) struct KeyedUpdate<F> {
     pub(super) key: OperationKey,
-    /// Whether it adds to a counter. Other updates may go to a second replica if the first one is down.
-    pub(super) counts: bool,
+    /// Whether a second run changes nothing. Only then may it go to another replica if the first one is down.
+    pub(super) is_repeatable: bool,
     /// Builds the command for the name of the object or of its receipt.
     pub(super) command: F,
 }
@@ -184,7 +184,7 @@ impl Once<'_> {
             return self.confirm(write).await.map(Some);
         }
 
-        let Some(replica) = self.replica_for(&receipt, update.counts).await? else { return Ok(None) };
+        let Some(replica) = self.replica_for(&receipt, update.is_repeatable).await? else { return Ok(None) };
         self.attempt(update, name, attempt, replica, &claims).await
     }
 
@@ -202,20 +202,24 @@ impl Once<'_> {
     }
 
     /// The replicas with a claim that an update has to respect.
-    fn claimed(&self, receipt: &Receipt, counts: bool) -> Result<Vec<PreflistEntry>, KvFailure> {
+    fn claimed(&self, receipt: &Receipt, is_repeatable: bool) -> Result<Vec<PreflistEntry>, KvFailure> {
         let mut replicas = self.calls().replicas()?.into_vec();
         let has_primary = replicas.iter().any(|entry| entry.role == Role::Primary);
         replicas.retain(|entry| {
             receipt.claimed.contains(&entry.partition) && (entry.role == Role::Primary || !has_primary)
         });
 
-        // Only the replica that is down knows whether it has counted.
-        if counts && replicas.len() < receipt.claimed.len() { Err(UNKNOWN) } else { Ok(replicas) }
+        // Only the replica that is down knows whether it has done the update.
+        if !is_repeatable && replicas.len() < receipt.claimed.len() { Err(UNKNOWN) } else { Ok(replicas) }
     }
 
     /// The replica to claim the key for; `None` while the claims of other attempts are in conflict.
-    async fn replica_for(&self, receipt: &Receipt, counts: bool) -> Result<Option<PreflistEntry>, KvFailure> {
-        Ok(match self.claimed(receipt, counts)?[..] {
+    async fn replica_for(
+        &self,
+        receipt: &Receipt,
+        is_repeatable: bool,
+    ) -> Result<Option<PreflistEntry>, KvFailure> {
+        Ok(match self.claimed(receipt, is_repeatable)?[..] {
             [] => self.nearest().await,
             [only] => Some(only),
             _ => None,
@@ -233,7 +237,7 @@ impl Once<'_> {
     ) -> Result<Option<PutDone>, KvFailure> {
         let [claim, withdrawal] = receipt::claim(name, attempt, replica.partition);
         let is_ours = |receipt: Receipt| {
-            let rivals = self.claimed(&receipt, update.counts);
+            let rivals = self.claimed(&receipt, update.is_repeatable);
             receipt.done.is_none()
                 && rivals.is_ok_and(|all| all.iter().all(|other| other.partition == replica.partition))
         };

@@ -244,13 +244,6 @@ impl Change {
         content.metadata.contains_key(ONLY_FOR_SMALL)
     }
 
-    /// Whether it adds to a counter.
-    #[doc(hidden)]
-    pub fn has_increments(&self) -> bool {
-        let adds = |addition| matches!(addition, &Addition::Increment(_));
-        matches!(&self.steps, Steps::Entries(steps) if steps.additions.values().any(adds))
-    }
-
     pub(crate) fn in_content(content: &Content) -> Option<Result<Self, KvError>> {
         let decode = || codec::decode(&content.value).map_err(|error| KvError::Unreadable(error.to_string()));
         (content.content_type == CHANGE_CONTENT_TYPE).then(decode)
