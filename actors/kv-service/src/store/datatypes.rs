@@ -123,13 +123,9 @@ impl KvStore {
         if let Some(read) =
             read.as_ref().filter(|read| lacks_context && !key.is_some_and(|key| read.has_key(key)))
             && let Some(missing) = update.missing_in(datatype.value_of(read)?.as_ref())
+            // An earlier attempt may have removed it. Only its replica knows.
+            && !Box::pin(once.was_tried(key)).await?
         {
-            // An earlier attempt may have removed it.
-            if let Some(key) = key
-                && let Some(done) = Box::pin(once.done_before(key)).await?
-            {
-                return Ok(done);
-            }
             return Err(KvFailure::NotPresent(String::from_utf8_lossy(&missing).chars().take(200).collect()));
         }
 

@@ -138,11 +138,12 @@ impl Once<'_> {
         self.request.name.receipt(key).filter(|_| is_known && !planted(Mutant::SkipReceipts))
     }
 
-    /// The result of an earlier update with this key, if its receipt knows of one.
-    pub(super) async fn done_before(&self, key: OperationKey) -> Result<Option<PutDone>, KvFailure> {
-        let Some(name) = self.receipt_name(key).await else { return Ok(None) };
-        let Some(write) = self.read_receipt(&name).await?.done else { return Ok(None) };
-        self.confirm(&write).await.map(Some)
+    /// Whether an earlier update with this key was done, or may have been.
+    pub(super) async fn was_tried(&self, key: Option<OperationKey>) -> Result<bool, KvFailure> {
+        let Some(key) = key else { return Ok(false) };
+        let Some(name) = self.receipt_name(key).await else { return Ok(false) };
+        let receipt = self.read_receipt(&name).await?;
+        Ok(receipt.done.is_some() || !receipt.claimed.is_empty())
     }
 
     /// Runs an update unless that was done before.

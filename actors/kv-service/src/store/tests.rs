@@ -323,3 +323,27 @@ fn a_listing_stays_complete_after_n_val_is_raised() {
         assert!(matches!(fewer, Err(KvFailure::Quorum(ImpossibleQuorum { name: "n_val", .. }))), "{fewer:?}");
     });
 }
+
+#[test]
+fn a_repeated_removal_is_not_refused_while_its_receipt_is_late() {
+    on_a_node(KvConfig::default(), async |store| {
+        let name = name("set");
+        let mut props = store.bucket_props("default", b"b").unwrap();
+        (props.allow_mult, props.datatype) = (true, Some(Datatype::Set));
+        let request = Request::new(&name, &props);
+        let key = OperationKey::of("k");
+        let removal =
+            datatype::Update::from_json(Datatype::Set, serde_json::json!({ "remove": "a" })).unwrap().0;
+        let removal = UpdateRequest { key: Some(key), ..UpdateRequest::of(removal) };
+        ringwork_test_support::eventually("the member is missed", async || {
+            matches!(store.update(&request, removal.clone()).await, Err(KvFailure::NotPresent(_)))
+        })
+        .await;
+
+        let attempt = Operation::of(store.calls.core().node.stamp_above(HybridTime::default()));
+        let replica = store.calls.preflist(name.bytes(), 3)[0].partition;
+        let [claim, _] = receipt::claim(&name.receipt(key).unwrap(), &attempt, replica);
+        store.calls.key(name.bytes()).merge(claim).await.unwrap();
+        store.update(&request, removal).await.unwrap();
+    });
+}
