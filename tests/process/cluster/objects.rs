@@ -368,7 +368,7 @@ fn two_attempts_with_one_key_leave_one_sibling() {
     cluster.wait_settled();
     keep_siblings(&cluster, "carts");
     let cart = path("carts", "ann");
-    let headers = [("idempotency-key", "order"), ("content-type", "text/plain")];
+    let headers = [("idempotency-key", "order")];
 
     // Each attempt is made at a node that runs alone.
     cluster.stop_all();
