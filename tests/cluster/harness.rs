@@ -7,7 +7,6 @@ use crate::{eventually, options};
 use ringwork_core::cluster::metadata::features;
 use ringwork_core::module::store::memory::MemoryStore;
 use ringwork_core::module::vnode::Vnode;
-use ringwork_runtime::context::administration::{Availability, MemberStatus};
 use ringwork_runtime::context::repair_monitor::RepairSettings;
 use ringwork_runtime::net::Transport;
 use ringwork_runtime::node::{ClusterOptions, DataLocation, Node, NodeLimits, NodeOptions};
@@ -17,12 +16,13 @@ use ringwork_runtime::platform::time::Clock;
 use ringwork_sim::clock::MachineClock;
 use ringwork_sim::network::{SimulatedNetwork, address_of};
 use ringwork_sim::trace::Trace;
+use ringwork_test_support::address::own_address;
+use ringwork_test_support::settled::{are_all_up, is_settled};
 use std::collections::BTreeSet;
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
-use std::net::{Ipv4Addr, SocketAddr, TcpListener};
+use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU8, Ordering};
 use std::time::Duration;
 
 struct Simulation {
@@ -45,13 +45,6 @@ pub(crate) fn simulate(body: impl Future<Output = ()>) {
     });
 }
 
-/// An address that stays free while its node is stopped: each has its own loopback host, which only this process uses.
-fn free_address() -> SocketAddr {
-    static HOSTS: AtomicU8 = AtomicU8::new(1);
-    let host = Ipv4Addr::new(127, 114, std::process::id() as u8, HOSTS.fetch_add(1, Ordering::Relaxed));
-    TcpListener::bind((host, 0)).unwrap().local_addr().unwrap()
-}
-
 /// A machine: the address and the persistent state of one node.
 pub(crate) struct Machine {
     number: u8,
@@ -69,7 +62,7 @@ pub(crate) struct Machine {
 impl Machine {
     pub(crate) fn new(number: usize) -> Self {
         let number = u8::try_from(number).unwrap();
-        let listen = SIMULATION.try_with(|_| address_of(number)).unwrap_or_else(|_| free_address());
+        let listen = SIMULATION.try_with(|_| address_of(number)).unwrap_or_else(|_| own_address());
         let directory = tempfile::tempdir().unwrap();
         Self {
             number,
@@ -140,24 +133,16 @@ pub(crate) async fn become_one(nodes: &[Node]) {
             && administration.commit().await.is_ok()
     })
     .await;
-    eventually("all are members that take requests", async || are_all_up(nodes)).await;
+    eventually("all are members that take requests", async || are_all_up(&views(nodes))).await;
 }
 
-/// Until a node knows that another one is up and runs a module, it sends that one's writes to a fallback.
-fn are_all_up(nodes: &[Node]) -> bool {
-    let takes_requests = |member: &MemberStatus| {
-        member.status == "valid" && member.available == Availability::Up && !member.services.is_empty()
-    };
-    nodes.iter().all(|node| {
-        let members = node.administration().cluster_status().members;
-        members.len() == nodes.len() && members.iter().all(takes_requests)
-    })
+fn views(nodes: &[Node]) -> Vec<serde_json::Value> {
+    nodes.iter().map(|node| serde_json::to_value(node.administration().cluster_status()).unwrap()).collect()
 }
 
 /// Waits until every node sees all others up, and nothing has to move.
 pub(crate) async fn settle(nodes: &[Node]) {
-    let is_settled = |node: &Node| node.administration().cluster_status().settled;
-    eventually("the cluster is settled", async || are_all_up(nodes) && nodes.iter().all(is_settled)).await;
+    eventually("the cluster is settled", async || is_settled(&views(nodes))).await;
 }
 
 /// Starts two nodes with frequent anti-entropy and up to `exchanges` concurrent exchanges, and waits until all replicas

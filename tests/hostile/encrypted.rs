@@ -150,7 +150,7 @@ fn only_pages_of_allowed_sites_may_read_and_write() {
 #[test]
 fn operator_routes_can_have_a_separate_address() {
     run(async {
-        let free = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+        let free = ringwork_test_support::address::own_address();
         let mut settings = settings();
         settings.http.operators_address = free.to_string();
         let server = TestServer::start(settings);

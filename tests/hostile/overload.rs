@@ -5,6 +5,7 @@ use crate::client::{Answer, Connection, send};
 use crate::rows::keyed;
 use crate::server::{DEADLINE, SlowStore, TestServer, Turn, open_files_max, run, settings, within};
 use ringwork::settings::Span;
+use ringwork_test_support::wait::waited_for_within;
 use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader, Write};
 use std::net::SocketAddr;
@@ -79,14 +80,10 @@ impl NodeProcess {
     /// Stops the node. The child checks itself for panics and errors, and reports them in its exit status.
     fn end(mut self) {
         drop(self.child.stdin.take());
-        let begun = std::time::Instant::now();
-        while begun.elapsed() < DEADLINE {
-            if let Some(status) = self.child.try_wait().expect("the node's end") {
-                return assert!(status.success(), "the node came to harm: {status}");
-            }
-            std::thread::sleep(std::time::Duration::from_millis(10));
-        }
-        panic!("the node does not end");
+        waited_for_within(DEADLINE, || self.child.try_wait().expect("the node's end").is_some())
+            .expect("the node does not end");
+        let status = self.child.wait().expect("the node's end");
+        assert!(status.success(), "the node came to harm: {status}");
     }
 
     fn resident_bytes(&self) -> usize {

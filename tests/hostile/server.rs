@@ -205,14 +205,9 @@ pub(crate) async fn within<T>(what: &str, future: impl Future<Output = T>) -> T 
     }
 }
 
-/// Waits until a condition holds.
-pub(crate) async fn eventually(what: &str, mut holds: impl AsyncFnMut() -> bool) {
-    within(what, async {
-        while !holds().await {
-            tokio::time::sleep(Duration::from_millis(10)).await;
-        }
-    })
-    .await;
+/// Waits until a condition holds. The deadline also ends a check that hangs.
+pub(crate) async fn eventually(what: &str, holds: impl AsyncFnMut() -> bool) {
+    within(what, ringwork_test_support::eventually(what, holds)).await;
 }
 
 /// An in-memory store that delays commits, like a disk under load, or blocks them until released.

@@ -1,8 +1,8 @@
 //! One of five nodes is killed or paused under load. The others keep serving, and no read misses an acknowledged write.
 
-use super::harness::{Cluster, send};
-use super::load::{Acknowledged, Load, check_all_there};
-use crate::node::wait_until;
+use ringwork_test_support::cluster::{Cluster, send};
+use ringwork_test_support::load::{Acknowledged, Load, check_all_there};
+use ringwork_test_support::wait::wait_until;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};

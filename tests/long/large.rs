@@ -2,15 +2,16 @@
 //! killed node, a join and a lost disk.
 
 use super::disks::wipe;
-use super::harness::Cluster;
-use super::kv_client::{Client, keep_siblings};
-use super::steps::{commit, compared, wait_equal, wait_home};
-use crate::node::wait_until;
 use ringwork::kv::Kv;
 use ringwork_core::module::keyspace::Snapshot;
 use ringwork_core::module::store::{Flow, KeyRange, KeyspaceId, Store};
 use ringwork_core::module::vnode::Vnode;
 use ringwork_runtime::storage::engine::disk::{DiskOptions, DiskStore};
+use ringwork_test_support::cluster::Cluster;
+use ringwork_test_support::http::Client;
+use ringwork_test_support::kv_client::keep_siblings;
+use ringwork_test_support::steps::{commit, compared, wait_equal, wait_home};
+use ringwork_test_support::wait::wait_until;
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};

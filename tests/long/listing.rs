@@ -1,11 +1,12 @@
 //! Lists the chat users of a cluster: by page, as a stream, and while nodes are killed. A listing is complete or
 //! reports that it is not.
 
-use super::fill::{Connection, scaled, send_to_all};
-use super::harness::Cluster;
-use crate::node::{ask, wait_until};
+use ringwork_test_support::cluster::Cluster;
+use ringwork_test_support::fill::{scaled, send_to_all};
+use ringwork_test_support::http::{Answer, Client, JSON, ask, chunk};
+use ringwork_test_support::wait::wait_until;
 use serde_json::Value;
-use std::io::{BufRead, BufReader, Read, Write};
+use std::io::BufReader;
 use std::net::{SocketAddr, TcpStream};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
@@ -13,7 +14,6 @@ use std::time::{Duration, Instant};
 /// How much more memory a node may use to list all users than to list a tenth of them. Concurrent sends grow the
 /// memtables, a listing buffers up to 4 MiB, and both are allocated from the system in larger blocks.
 const RESIDENT_MIB_MORE_MAX: u64 = 24;
-const ANSWER_WITHIN: Duration = Duration::from_secs(60);
 
 /// Names are long so that the stream does not fit into the buffers between the node and a stalled client.
 fn name(number: usize) -> String {
@@ -22,13 +22,13 @@ fn name(number: usize) -> String {
 
 /// Sends messages until `stop` is set. Returns the number acknowledged.
 fn send_on(node: SocketAddr, stop: &AtomicBool) -> usize {
-    let mut connection = Connection::to(node);
+    let mut connection = Client::of(node);
     let mut confirmed = 0;
     while !stop.load(Ordering::Relaxed) {
         let path = format!("/chat/users/{}/messages", name(confirmed % 100));
-        match connection.ask("POST", &path, r#"{"text": "more"}"#) {
-            Some((201, _)) => confirmed += 1,
-            _ => connection = Connection::to(node),
+        match connection.ask("POST", &path, &[JSON], r#"{"text": "more"}"#) {
+            Some(Answer { status: 201, .. }) => confirmed += 1,
+            _ => connection = Client::of(node),
         }
     }
     confirmed
@@ -56,33 +56,16 @@ struct Stream(BufReader<TcpStream>);
 
 impl Stream {
     fn open(node: SocketAddr, prefix: &str) -> Self {
-        let mut stream = TcpStream::connect_timeout(&node, ANSWER_WITHIN).unwrap();
-        stream.set_read_timeout(Some(ANSWER_WITHIN)).unwrap();
-        let request = format!(
-            "GET /chat/users?prefix={prefix} HTTP/1.1\r\nhost: node\r\nconnection: close\r\n\
-             accept: application/x-ndjson\r\n\r\n"
-        );
-        stream.write_all(request.as_bytes()).unwrap();
-        let mut reader = BufReader::new(stream);
-        let mut line = String::new();
-        reader.read_line(&mut line).unwrap();
-        assert!(line.contains(" 200 "), "{line}");
-        while line != "\r\n" {
-            line.clear();
-            reader.read_line(&mut line).unwrap();
-        }
-        Self(reader)
+        let mut client = Client::of(node);
+        let headers = [("connection", "close"), ("accept", "application/x-ndjson")];
+        let (answer, _) = client.begin("GET", &format!("/chat/users?prefix={prefix}"), &headers, "").unwrap();
+        assert_eq!(answer.status, 200, "{}", answer.head);
+        Self(client.into_connection().unwrap())
     }
 
     /// Reads the next chunk. Returns `None` at the end of the body or if the connection broke.
     fn chunk(&mut self) -> Option<String> {
-        let mut line = String::new();
-        self.0.read_line(&mut line).ok()?;
-        let size = usize::from_str_radix(line.trim(), 16).ok().filter(|size| *size > 0)?;
-        let mut bytes = vec![0; size + 2];
-        self.0.read_exact(&mut bytes).ok()?;
-        bytes.truncate(size);
-        String::from_utf8(bytes).ok()
+        chunk(&mut self.0).flatten()
     }
 }
 
@@ -200,10 +183,13 @@ fn a_list_takes_no_memory_of_its_own_while_sends_go_on() {
     send_to_all(&nodes, users, name);
     let sends = scaled(200, 20_000);
     MemoryUse::by(&cluster, &format!("{sends} sends and no list"), || {
-        let mut connection = Connection::to(nodes[1]);
+        let mut connection = Client::of(nodes[1]);
         for number in 0..sends {
             let path = format!("/chat/users/{}/messages", name(number % 100));
-            assert!(matches!(connection.ask("POST", &path, r#"{"text": "more"}"#), Some((201, _))));
+            assert!(matches!(
+                connection.ask("POST", &path, &[JSON], r#"{"text": "more"}"#),
+                Some(Answer { status: 201, .. })
+            ));
         }
     });
     let list = |what: &str, prefix: &str, expected: usize| {

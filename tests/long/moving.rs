@@ -2,13 +2,13 @@
 //! disk. `RINGWORK_TEST_SCALE=full` uses the message counts that the quality targets refer to.
 
 use super::disks::{check_disks, counted};
-use super::fill::{Filled, check_filled, fill, is_full_scale, scaled};
-use super::harness::Cluster;
-use super::load::{Load, check_all_there};
-use super::steps::{MOVED_WITHIN, commit, done, wait_home};
-use crate::node::wait_until;
 use ringwork_core::limits::{BATCH_ITEMS_MAX, WINDOW_BATCHES_MAX};
 use ringwork_core::ring::RingSize;
+use ringwork_test_support::cluster::Cluster;
+use ringwork_test_support::fill::{Filled, check_filled, fill, is_full_scale, scaled};
+use ringwork_test_support::load::{Load, check_all_there};
+use ringwork_test_support::steps::{MOVED_WITHIN, commit, done, wait_home};
+use ringwork_test_support::wait::wait_until;
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};

@@ -2,12 +2,12 @@
 //! and no client reads the data afterwards.
 
 use super::disks::check_disks;
-use super::fill::{scaled, send_to_all};
-use super::harness::{Cluster, send};
-use super::steps::{compared, wait_equal};
-use crate::node::wait_until;
 use ringwork_core::module::store::{Direction, Flow, KeyRange, KeyspaceId, Store, Write};
 use ringwork_runtime::storage::engine::disk::{DiskOptions, DiskStore};
+use ringwork_test_support::cluster::{Cluster, send};
+use ringwork_test_support::fill::{scaled, send_to_all};
+use ringwork_test_support::steps::{compared, wait_equal};
+use ringwork_test_support::wait::wait_until;
 use std::path::Path;
 use std::time::{Duration, Instant};
 

@@ -1,10 +1,12 @@
 //! Search in a cluster. The query table of `ringwork-index` must give the same results on every node, and each
 //! acknowledged document must be found exactly once despite node failures and membership changes.
 
-use super::harness::Cluster;
-use super::steps::{commit, done, wait_home};
-use crate::node::{Answer, PATIENCE, RunningNode, ask, wait_until, waited_for};
 use plain::{Corpus, QUERIES, documents};
+use ringwork_test_support::cluster::Cluster;
+use ringwork_test_support::http::{Answer, ask};
+use ringwork_test_support::node::RunningNode;
+use ringwork_test_support::steps::{commit, done, wait_home};
+use ringwork_test_support::wait::{wait_until, waited_for};
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -46,7 +48,9 @@ fn found(node: SocketAddr, query: &str) -> Vec<(String, f64)> {
     let body =
         select(node, query, "&rows=100&fl=id,score").unwrap_or_else(|| panic!("{query} is not answered"));
     let documents = body["response"]["docs"].as_array().unwrap();
-    let of = |document: &Value| (crate::node::text(&document["id"]), document["score"].as_f64().unwrap());
+    let of = |document: &Value| {
+        (ringwork_test_support::node::text(&document["id"]), document["score"].as_f64().unwrap())
+    };
     documents.iter().map(of).collect()
 }
 
@@ -133,16 +137,11 @@ impl Written {
     }
 
     fn wait_found(&self, node: SocketAddr, id: &str) {
-        let begun = Instant::now();
-        while begun.elapsed() < PATIENCE {
+        let waited = wait_until(&format!("{node} finds {id}"), || {
             let found = select(node, &format!("id:\"{id}\""), "&fl=id");
-            if found.is_some_and(|found| found["response"]["numFound"] == 1) {
-                self.waits.lock().unwrap().push(begun.elapsed());
-                return;
-            }
-            std::thread::sleep(Duration::from_millis(20));
-        }
-        panic!("{node} does not find {id}");
+            found.is_some_and(|found| found["response"]["numFound"] == 1)
+        });
+        self.waits.lock().unwrap().push(waited);
     }
 
     /// Every node finds each document once, and no deleted one. A replica that was killed can have missed a write until
@@ -181,9 +180,9 @@ fn all_ids(node: SocketAddr) -> BTreeMap<String, usize> {
         let parameters = format!("&rows=1000&fl=id&sort=id%20asc&cursorMark={}", encoded(&mark));
         let page = select(node, "*:*", &parameters).expect("a page of all documents");
         for document in page["response"]["docs"].as_array().unwrap() {
-            *all.entry(crate::node::text(&document["id"])).or_default() += 1;
+            *all.entry(ringwork_test_support::node::text(&document["id"])).or_default() += 1;
         }
-        let next = crate::node::text(&page["nextCursorMark"]);
+        let next = ringwork_test_support::node::text(&page["nextCursorMark"]);
         if next == mark {
             return all;
         }

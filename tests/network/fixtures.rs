@@ -20,6 +20,8 @@ use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
+pub(crate) use ringwork_test_support::eventually;
+
 /// The family whose requests are echoed.
 pub(crate) const ECHO: u16 = 1;
 /// The family whose requests are dropped.
@@ -219,16 +221,6 @@ pub(crate) async fn meet(nodes: &[&Node]) {
             eventually("all are connected", async || node.connected_to(other.number)).await;
         }
     }
-}
-
-pub(crate) async fn eventually(what: &str, mut holds: impl AsyncFnMut() -> bool) {
-    for _ in 0..5000 {
-        if holds().await {
-            return;
-        }
-        tokio::time::sleep(Duration::from_millis(2)).await;
-    }
-    panic!("never: {what}");
 }
 
 pub(crate) fn run<T>(body: impl Future<Output = T>) -> T {

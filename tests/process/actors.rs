@@ -1,9 +1,13 @@
 //! Runs the examples of actors and timers as processes, while nodes are killed, restarted, join and leave.
 
-use crate::cluster::harness::{Cluster, launches};
-use crate::modules::{SETTINGS, SetOnDrop, cluster_of, example, join, while_nodes_come_and_go};
-use crate::node::{ask, wait_until};
+use crate::modules::{SETTINGS, cluster_of, example, join, while_nodes_come_and_go};
 use ringwork_sim::runs::scaled;
+use ringwork_test_support::cluster::{Cluster, launches};
+use ringwork_test_support::http::ask;
+use ringwork_test_support::load::SetOnDrop;
+use ringwork_test_support::node::Launch;
+use ringwork_test_support::steps::commit;
+use ringwork_test_support::wait::{PATIENCE, wait_until};
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{BufRead, BufReader, Read, Write};
@@ -60,7 +64,7 @@ fn a_chat_in_memory_outlasts_one_node_at_a_time() {
         join(cluster, &example("memory_chat"), |launch| launch);
 
         assert_eq!(cluster.ask(0, "POST", "/admin/cluster/leave", r#"{"node": "n3"}"#).status, 200);
-        crate::modules::commit(cluster);
+        commit(cluster, 0);
         assert!(cluster.node_mut(2).wait().is_some(), "n3 has not left");
         cluster.forget(2);
 
@@ -98,7 +102,8 @@ fn webhook(reports: Reports) -> &'static str {
         let mut body = vec![0; header("content-length: ")?.parse().ok()?];
         reader.read_exact(&mut body).ok()?;
 
-        let auction = crate::node::text(&serde_json::from_slice::<Value>(&body).ok()?["auction"]);
+        let auction =
+            ringwork_test_support::node::text(&serde_json::from_slice::<Value>(&body).ok()?["auction"]);
         reports.lock().unwrap().entry(auction).or_default().insert(header("idempotency-key: ")?);
         (&stream).write_all(b"HTTP/1.1 204 No Content\r\nconnection: close\r\n\r\n").ok()
     };
@@ -111,14 +116,13 @@ fn every_auction_closes_and_is_charged_once() {
     let count = scaled(120, 1000);
     let (reports, directory) = (Reports::default(), tempfile::tempdir().unwrap());
     let url = webhook(reports.clone());
-    let set_up =
-        |launch: crate::node::Launch| launch.by(&example("auction")).variable("AUCTION_WEBHOOK", url);
+    let set_up = |launch: Launch| launch.by(&example("auction")).variable("AUCTION_WEBHOOK", url);
     let mut cluster =
         Cluster::of(launches(directory.path(), 3, &SETTINGS).into_iter().map(set_up).collect(), directory);
     cluster.form();
 
     let mut stream = TcpStream::connect(cluster.address(2)).unwrap();
-    stream.set_read_timeout(Some(crate::node::PATIENCE)).unwrap();
+    stream.set_read_timeout(Some(PATIENCE)).unwrap();
     stream.write_all(b"GET /auctions/a0 HTTP/1.1\r\nhost: n3\r\n\r\n").unwrap();
 
     let (next, with_bids) = (AtomicU64::new(0), Mutex::new(BTreeSet::new()));
@@ -146,8 +150,12 @@ fn every_auction_closes_and_is_charged_once() {
     let with_bids = with_bids.into_inner().unwrap();
     let wallet =
         |user| cluster.ask(3, "GET", &format!("/wallets/u{user}"), "").json().as_array().unwrap().clone();
-    let charged =
-        || (0..USERS).flat_map(wallet).map(|charge| crate::node::text(&charge[0])).collect::<Vec<_>>();
+    let charged = || {
+        (0..USERS)
+            .flat_map(wallet)
+            .map(|charge| ringwork_test_support::node::text(&charge[0]))
+            .collect::<Vec<_>>()
+    };
     wait_until("all auctions are reported", || reports.lock().unwrap().len() as u64 == count);
     wait_until("all winners are charged", || with_bids.is_subset(&charged().into_iter().collect()));
 

@@ -1,7 +1,9 @@
 //! Causes the trouble of each rule in config/monitoring/alerts.yml, and sees its metric move.
 
-use crate::cluster::harness::Cluster;
-use crate::node::{RunningNode, program, wait_until};
+use ringwork_test_support::address::own_address;
+use ringwork_test_support::cluster::Cluster;
+use ringwork_test_support::node::{Launch, RunningNode, program};
+use ringwork_test_support::wait::wait_until;
 use std::net::TcpStream;
 use std::process::Stdio;
 
@@ -53,8 +55,8 @@ fn troubles_of_a_cluster() {
 
 #[test]
 fn a_node_without_its_seed_is_not_ready() {
-    let (directory, nobody) = (tempfile::tempdir().unwrap(), crate::node::free_address());
-    let mut node = crate::node::Launch::new(&directory.path().join("data")).join(nobody).spawn();
+    let (directory, nobody) = (tempfile::tempdir().unwrap(), own_address());
+    let mut node = Launch::new(&directory.path().join("data")).join(nobody).spawn();
     assert_eq!(node.wait_until_answers("/health/live"), None);
     assert!(node.ask("GET", "/metrics", "").body.contains("\nringwork_ready 0\n"));
 }

@@ -1,6 +1,7 @@
 //! The command line against a real node.
 
-use crate::node::{RunningNode, program};
+use ringwork_test_support::node::{RunningNode, program};
+use ringwork_test_support::wait::waited_for;
 use std::io::{BufRead, BufReader, Write};
 use std::process::{Output, Stdio};
 
@@ -22,7 +23,9 @@ fn send_get_tail_status_and_wait_do_what_their_help_says() {
     assert_eq!(settled.status.code(), Some(0), "{}", stderr_of(&settled));
 
     let first = node.run(&["chat", "send", "ann", "zeroth", "--json"]);
-    let id = crate::node::text(&serde_json::from_str::<serde_json::Value>(&stdout_of(&first)).unwrap()["id"]);
+    let id = ringwork_test_support::node::text(
+        &serde_json::from_str::<serde_json::Value>(&stdout_of(&first)).unwrap()["id"],
+    );
     let sent = node.run(&["chat", "send", "ann", "hello\u{1b}[2J", "--from", "bob"]);
     assert!(stdout_of(&sent).starts_with("sent "), "{}", stdout_of(&sent));
     let got = node.run(&["chat", "get", "ann"]);
@@ -163,11 +166,7 @@ fn with_retention_every_vnode_runs_without_being_asked() {
     let directory = tempfile::tempdir().unwrap();
     let node = RunningNode::start(&directory.path().join("data"), &["chat.retention.count=5"]);
     let running = || node.ask("GET", "/admin/status", "").json()["vnodes_running"].as_u64();
-    let begun = std::time::Instant::now();
-    while running() != Some(60) {
-        assert!(begun.elapsed() < crate::node::PATIENCE, "{:?} of 60 run", running());
-        std::thread::sleep(std::time::Duration::from_millis(20));
-    }
+    assert!(waited_for(|| running() == Some(60)).is_ok(), "{:?} of 60 run", running());
     node.stop();
 }
 

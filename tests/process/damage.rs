@@ -1,9 +1,9 @@
 //! With a damaged file the node refuses to start, names the file and says what to do. It never silently starts with
 //! empty data.
 
-use crate::node::{Launch, RunningNode};
 use ringwork::core::wire::{self, Kind};
 use ringwork::runtime::platform::files;
+use ringwork_test_support::node::{Launch, RunningNode};
 use serde::ser::{Serialize, SerializeTuple, Serializer};
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -1,12 +1,13 @@
 //! After kill -9 during a stream of sends, every acknowledged message is present exactly once and in order.
 
-use crate::node::{RunningNode, ask};
+use ringwork_test_support::http::ask;
+use ringwork_test_support::node::RunningNode;
+use ringwork_test_support::wait::wait_until;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
 
 /// One sender's texts, each with its id if the send was acknowledged.
 type Sent = Vec<(String, Option<String>)>;
@@ -21,7 +22,10 @@ fn send_until_the_end(address: SocketAddr, user: &str, round: usize, stop: &Atom
         let text = format!("{user}-{round}-{number}");
         let body = format!(r#"{{"text": "{text}"}}"#);
         let answer = ask(address, "POST", &format!("/chat/users/{user}/messages"), &[], &body);
-        let id = answer.as_ref().filter(|a| a.status == 201).map(|a| crate::node::text(&a.json()["id"]));
+        let id = answer
+            .as_ref()
+            .filter(|a| a.status == 201)
+            .map(|a| ringwork_test_support::node::text(&a.json()["id"]));
         let gone = answer.is_none();
         sent.push((text, id));
         if gone {
@@ -54,9 +58,7 @@ fn killed_under_load(data: &Path, durability: &str) {
                 let commits = node.ask("GET", "/admin/status", "").json();
                 commits["counters"]["storage_writes"].as_u64().unwrap_or(0) > 1500
             };
-            while !enough(&node) {
-                std::thread::sleep(Duration::from_millis(5));
-            }
+            wait_until("enough is written", || enough(&node));
             node.kill();
             stop.store(true, Ordering::Relaxed);
         });
@@ -123,7 +125,7 @@ fn an_idempotency_key_is_one_message_across_a_kill_and_a_restart() {
             let headers = [("idempotency-key", key)];
             let answer = ask(node.address, "POST", "/chat/users/ann/messages", &headers, body).unwrap();
             assert_eq!(answer.status, 201, "{}", answer.body);
-            ids.insert(crate::node::text(&answer.json()["id"]));
+            ids.insert(ringwork_test_support::node::text(&answer.json()["id"]));
         }
         assert_eq!(node.log_of("ann").len(), 1);
         node.kill();

@@ -1,9 +1,10 @@
 //! Shutdown (graceful after one signal, immediate after two), and conditions under which a node refuses to start.
 
-use crate::node::{Launch, PATIENCE, RunningNode, ask, program};
+use ringwork_test_support::http::ask;
+use ringwork_test_support::node::{Launch, RunningNode, program};
+use ringwork_test_support::wait::{PATIENCE, wait_until};
 use std::io::{Read, Write};
 use std::net::TcpStream;
-use std::time::Duration;
 
 fn send(node: &RunningNode, user: &str, text: &str) {
     let answer =
@@ -44,13 +45,9 @@ fn a_second_signal_ends_a_node_at_once() {
     (&slow).write_all(head.as_bytes()).unwrap();
     let inside =
         |node: &RunningNode| node.ask("GET", "/admin/status", "").json()["http_requests_inside"].as_u64();
-    while inside(&node) != Some(2) {
-        std::thread::sleep(Duration::from_millis(5));
-    }
+    wait_until("the slow request is admitted", || inside(&node) == Some(2));
     node.signal("TERM");
-    while !node.log().contains("stopping") {
-        std::thread::sleep(Duration::from_millis(5));
-    }
+    wait_until("the node is stopping", || node.log().contains("stopping"));
     let refused = ask(node.address, "POST", "/chat/users/ann/messages", &[], r#"{"text": "late"}"#).unwrap();
     assert_eq!(refused.status, 503, "{}", refused.body);
     assert!(refused.head.contains("retry-after") && refused.body.contains("shutting down"), "{refused:?}");
@@ -75,13 +72,11 @@ fn a_request_under_way_is_finished_before_the_end() {
         first.len() + second.len()
     );
     (&slow).write_all(head.as_bytes()).unwrap();
-    while node.ask("GET", "/admin/status", "").json()["http_requests_inside"].as_u64() != Some(2) {
-        std::thread::sleep(Duration::from_millis(5));
-    }
+    wait_until("the slow request is admitted", || {
+        node.ask("GET", "/admin/status", "").json()["http_requests_inside"].as_u64() == Some(2)
+    });
     node.signal("TERM");
-    while !node.log().contains("stopping") {
-        std::thread::sleep(Duration::from_millis(5));
-    }
+    wait_until("the node is stopping", || node.log().contains("stopping"));
     (&slow).write_all(second.as_bytes()).unwrap();
     let mut answer = String::new();
     (&slow).read_to_string(&mut answer).unwrap();

@@ -15,8 +15,6 @@ mod durability;
 mod endings;
 mod logs;
 mod modules;
-#[allow(dead_code)] // shared with tests/long
-mod node;
 mod operating;
 mod security;
 mod solr;

@@ -1,16 +1,22 @@
 //! Runs programs with custom modules as three processes: a job queue and a rate limiter while one node is killed and
 //! another joins, and a module whose item type changes between releases.
 
-use crate::cluster::harness::{Cluster, launches};
-use crate::node::{Answer, Launch, ask, wait_until};
+use ringwork_test_support::cluster::{Cluster, launches};
+use ringwork_test_support::http::{Answer, ask};
+use ringwork_test_support::load::SetOnDrop;
+use ringwork_test_support::node::Launch;
+use ringwork_test_support::steps::commit;
+use ringwork_test_support::wait::wait_until;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Mutex, RwLock};
 use std::time::{Duration, Instant};
 
-pub(crate) const SETTINGS: [&str; 3] = ["cluster.ring_size=16", "chat.enabled=false", "kv.enabled=false"];
+/// The ring divides evenly among three or four nodes. Otherwise a node has two replicas of some keys, and reads of
+/// these keys are refused while it is down.
+pub(crate) const SETTINGS: [&str; 3] = ["cluster.ring_size=12", "chat.enabled=false", "kv.enabled=false"];
 const WORKERS: u64 = 6;
 /// Each worker does at least this much, however slow the machine is.
 const ROUNDS_MIN: u64 = 60;
@@ -61,23 +67,8 @@ pub(crate) fn while_nodes_come_and_go(
 /// Adds a node, and waits until it has its partitions.
 pub(crate) fn join(cluster: &mut Cluster, program: &Path, set_up: impl FnOnce(Launch) -> Launch) {
     cluster.add_with(|launch| set_up(launch.by(program).set(&SETTINGS)));
-    commit(cluster);
+    commit(cluster, 0);
     cluster.wait_settled();
-}
-
-pub(crate) fn commit(cluster: &Cluster) {
-    wait_until("the change is committed", || {
-        let planned = cluster.ask(0, "POST", "/admin/cluster/plan", "");
-        planned.status == 200 && cluster.ask(0, "POST", "/admin/cluster/commit", "").status == 200
-    });
-}
-
-pub(crate) struct SetOnDrop<'a>(pub(crate) &'a AtomicBool);
-
-impl Drop for SetOnDrop<'_> {
-    fn drop(&mut self) {
-        self.0.store(true, Ordering::Relaxed);
-    }
 }
 
 #[derive(Default)]
@@ -101,7 +92,7 @@ impl Jobs {
         let asked = Instant::now();
         let path = format!("/jobs/mail/next?seconds={}", LEASE.as_secs());
         let answer = ask(node, "POST", &path, &[], "").filter(|answer| answer.status == 200)?;
-        let name = crate::node::text(&answer.json()["name"]);
+        let name = ringwork_test_support::node::text(&answer.json()["name"]);
         let wrong = self.of(&name, |job| {
             // The lease starts at some point between the request and the response.
             let is_leased = job.leased_until.is_some_and(|until| Instant::now() < until) && !job.may_be_done;
@@ -149,6 +140,7 @@ fn no_job_is_lost_and_none_has_two_workers_while_nodes_come_and_go() {
             }
         },
     );
+    // Outlast every lease, so that a finished job that wrongly returns is claimed below.
     std::thread::sleep(LEASE + Duration::from_secs(2));
     let node = cluster.address(0);
     wait_until("every job that was added has been given to a worker", || {
@@ -201,20 +193,21 @@ fn a_limit_counts_what_it_has_allowed_while_nodes_come_and_go() {
 fn an_item_gains_a_field_and_loses_one_while_clients_go_on() {
     let mut cluster = cluster_of("two_releases");
     let nodes: Vec<SocketAddr> = (0..3).map(|number| cluster.address(number)).collect();
-    let away = AtomicU64::new(u64::MAX);
+    // Clients share a node's lock while they use the node. Its upgrade takes the lock exclusively.
+    let in_use: [RwLock<()>; 3] = Default::default();
     let (ended, visits) = (AtomicBool::new(false), Mutex::new([0_u64; WORKERS as usize]));
     let failures = Mutex::new(Vec::new());
     let ask_well = |node, method, path: &str| -> Option<Answer> {
         let answer = ask(node, method, path, &[], "");
-        let status = answer.as_ref().map(|answer| answer.status);
-        if status != Some(200) {
-            failures.lock().unwrap().push(format!("{method} {path} at {node}: {status:?}"));
+        let outcome = answer.as_ref().map(|answer| (answer.status, &answer.body));
+        if !matches!(outcome, Some((200, _))) {
+            failures.lock().unwrap().push(format!("{method} {path} at {node}: {outcome:?}"));
         }
         answer.filter(|answer| answer.status == 200)
     };
     std::thread::scope(|scope| {
         for worker in 0..WORKERS {
-            let (nodes, ended, visits, away, ask_well) = (&nodes, &ended, &visits, &away, &ask_well);
+            let (nodes, ended, visits, in_use, ask_well) = (&nodes, &ended, &visits, &in_use, &ask_well);
             scope.spawn(move || {
                 for round in 0_u64.. {
                     if ended.load(Ordering::Relaxed) {
@@ -222,7 +215,7 @@ fn an_item_gains_a_field_and_loses_one_while_clients_go_on() {
                     }
                     // Skip the node that is being upgraded, as a load balancer would.
                     let number = (worker + round) % 3;
-                    if number != away.load(Ordering::Relaxed) {
+                    if let Ok(_using) = in_use[number as usize].try_read() {
                         let (node, path) = (nodes[number as usize], format!("/visits/{worker}"));
                         ask_well(node, "POST", &format!("{path}?text=x{round}&number={round}"));
                         visits.lock().unwrap()[worker as usize] += 1;
@@ -233,17 +226,21 @@ fn an_item_gains_a_field_and_loses_one_while_clients_go_on() {
             });
         }
         let _end = SetOnDrop(&ended);
-        for number in 0..3 {
-            std::thread::sleep(Duration::from_secs(1));
-            away.store(number as u64, Ordering::Relaxed);
-            std::thread::sleep(Duration::from_millis(300));
+        let wait_for_visits = || {
+            let before = *visits.lock().unwrap();
+            wait_until("every client has used every node several times", || {
+                visits.lock().unwrap().iter().zip(before).all(|(now, before)| *now >= before + 12)
+            });
+        };
+        for (number, lock) in in_use.iter().enumerate() {
+            wait_for_visits();
+            let _drained = lock.write().unwrap();
             cluster.stop(number);
             cluster.launches[number] = cluster.launches[number].clone().variable("RELEASE", "2");
             cluster.start_again(number);
             cluster.wait_settled();
-            away.store(u64::MAX, Ordering::Relaxed);
         }
-        std::thread::sleep(Duration::from_secs(1));
+        wait_for_visits();
     });
     let failures = failures.into_inner().unwrap();
     assert!(

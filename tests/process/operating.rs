@@ -1,7 +1,8 @@
 //! Smaller tools of operators: compaction, traced requests, and how commands report.
 
-use crate::cluster::harness::Cluster;
-use crate::node::{RunningNode, program, wait_until};
+use ringwork_test_support::cluster::Cluster;
+use ringwork_test_support::node::{RunningNode, program};
+use ringwork_test_support::wait::wait_until;
 use serde_json::Value;
 use std::io::{BufRead, BufReader};
 use std::process::Stdio;

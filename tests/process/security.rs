@@ -3,12 +3,13 @@
 
 mod members;
 
-use crate::cluster::harness::Cluster;
-use crate::node::{Answer, Launch, ask, program, wait_until};
+use ringwork_test_support::cluster::Cluster;
+use ringwork_test_support::http::{Answer, ask};
+use ringwork_test_support::node::{Launch, program};
+use ringwork_test_support::wait::wait_until;
 use serde_json::Value;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
-use std::time::Duration;
 
 /// The duration of the load during each change. It is longer than nodes take to load new certificates.
 const LOADED: &str = "13s";
@@ -69,6 +70,7 @@ fn an_open_cluster_is_closed_and_its_certificates_are_renewed_without_a_failed_r
     let urls = |scheme: &str| (0..3).map(|number| url(scheme, number)).collect::<Vec<_>>();
     let mut operator = Operator { certificates: certificates.clone(), url: url("http", 0) };
     let out = certificates.to_str().unwrap();
+    let reloads = |number: usize| cluster.node(number).log().matches("new certificates are in use").count();
     let give_out = || {
         for number in 0..3 {
             let to = cluster.launches[number].data().join("certificates");
@@ -111,8 +113,11 @@ fn an_open_cluster_is_closed_and_its_certificates_are_renewed_without_a_failed_r
         let nodes: Vec<String> = nodes.collect();
         let mut command = operator.command(&["cert", "create", "--out", out]);
         output_of(command.args(&nodes).arg(renewal));
+        let before = [0, 1, 2].map(reloads);
         give_out();
-        std::thread::sleep(Duration::from_secs(6));
+        wait_until("all nodes use the new certificates", || {
+            (0..3).all(|number| reloads(number) > before[number])
+        });
         must_not_have_failed(clients, renewal);
         std::fs::copy(certificates.join("authority.pem"), trusted.join("authority.pem")).unwrap();
     }

@@ -1,6 +1,7 @@
 //! Solr's interface on a real node. The expected values are those of Solr 9.10; `scripts/beside-solr.py` compares more.
 
-use crate::node::{RunningNode, wait_until};
+use ringwork_test_support::node::RunningNode;
+use ringwork_test_support::wait::wait_until;
 use serde_json::{Value, json};
 use std::io::{Read, Write};
 

@@ -1,8 +1,10 @@
 //! Backup, restore, export and import, between clusters of different sizes.
 
-use super::harness::Cluster;
-use super::load::{Load, check_all_there};
-use crate::node::{RunningNode, ask, program, wait_until};
+use ringwork_test_support::cluster::Cluster;
+use ringwork_test_support::http::ask;
+use ringwork_test_support::load::{Load, check_all_there};
+use ringwork_test_support::node::{RunningNode, program};
+use ringwork_test_support::wait::wait_until;
 use serde_json::{Value, json};
 use std::fs;
 use std::path::Path;

@@ -1,42 +1,31 @@
 //! Builds a first cluster with the command line only, following docs/cluster.md, and tries the wrong steps on the way.
 //! Each must fail with a one-line error that says what to do, and must change nothing.
 
-use super::harness::Cluster;
-use crate::node::{Launch, RunningNode, wait_until};
+use ringwork_test_support::address::{CLUSTER_PORT, HTTP_PORT, own_loopback};
+use ringwork_test_support::cluster::Cluster;
+use ringwork_test_support::node::{Launch, RunningNode, text};
+use ringwork_test_support::wait::wait_until;
 use serde_json::Value;
 use std::collections::BTreeSet;
-use std::net::{Ipv4Addr, SocketAddr, TcpListener};
+use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
-use std::sync::atomic::{AtomicU32, Ordering};
-
-/// Below the ephemeral port range.
-const PORTS: std::ops::Range<u32> = 30_000..32_000;
-
-/// Finds two adjacent ports, for HTTP and for the cluster, that are free on six loopback addresses. Each process starts
-/// its search at a different port.
-fn two_free_ports() -> u16 {
-    let is_free = |host, port| TcpListener::bind((Ipv4Addr::new(127, 0, 0, host), port)).is_ok();
-    let pairs = PORTS.len() as u32 / 2;
-    static NEXT: AtomicU32 = AtomicU32::new(0);
-    (0..pairs)
-        .map(|_| PORTS.start + 2 * ((std::process::id() * 7 + NEXT.fetch_add(1, Ordering::Relaxed)) % pairs))
-        .map(|port| u16::try_from(port).unwrap())
-        .find(|port| (1..=6).all(|host| is_free(host, *port) && is_free(host, *port + 1)))
-        .expect("no free ports")
-}
 
 /// The addresses of the three members and of the misconfigured nodes.
 struct Addresses {
-    port: u16,
+    hosts: [IpAddr; 6],
 }
 
 impl Addresses {
+    fn new() -> Self {
+        Self { hosts: std::array::from_fn(|_| own_loopback()) }
+    }
+
     fn http(&self, host: u8) -> SocketAddr {
-        SocketAddr::from(([127, 0, 0, host], self.port))
+        SocketAddr::new(self.hosts[usize::from(host) - 1], HTTP_PORT)
     }
 
     fn cluster(&self, host: u8) -> SocketAddr {
-        SocketAddr::from(([127, 0, 0, host], self.port + 1))
+        SocketAddr::new(self.hosts[usize::from(host) - 1], CLUSTER_PORT)
     }
 
     fn launch(&self, directory: &Path, host: u8) -> Launch {
@@ -135,7 +124,7 @@ fn start_all<const COUNT: usize>(launches: [&Launch; COUNT]) -> [RunningNode; CO
 #[test]
 fn three_nodes_by_hand_become_one_cluster_and_wrong_steps_change_nothing() {
     let directory = tempfile::tempdir().unwrap();
-    let addresses = Addresses { port: two_free_ports() };
+    let addresses = Addresses::new();
     let launch = |host| addresses.launch(directory.path(), host);
     let seed = addresses.cluster(1);
     let wrong = [
@@ -215,7 +204,7 @@ fn everyone_serves_everything(nodes: &[&RunningNode]) {
             .inspect(|place| {
                 assert_eq!((&place["role"], &place["available"]), (&"primary".into(), &"up".into()))
             })
-            .map(|place| crate::node::text(&place["node"]))
+            .map(|place| text(&place["node"]))
             .collect();
         assert_eq!(owners.len(), 3, "three distinct nodes: {preflist}");
     }
@@ -226,7 +215,7 @@ fn everyone_serves_everything(nodes: &[&RunningNode]) {
 fn a_node_whose_seed_does_not_answer_says_so_and_joins_when_it_does() {
     let directory = tempfile::tempdir().unwrap();
     let launch = |name: &str| Launch::new(&directory.path().join(name)).named(name);
-    let addresses = Addresses { port: two_free_ports() };
+    let addresses = Addresses::new();
     let seed = launch("first").at(addresses.http(1), addresses.cluster(1));
     let second =
         start(&launch("second").at(addresses.http(2), addresses.cluster(2)).join(addresses.cluster(1)));

@@ -1,8 +1,8 @@
 //! Changes to a running cluster: members join, get locations, leave, are marked down and return.
 
-use super::harness::Cluster;
-use super::steps::done;
-use crate::node::wait_until;
+use ringwork_test_support::cluster::Cluster;
+use ringwork_test_support::steps::done;
+use ringwork_test_support::wait::wait_until;
 
 /// How many partitions each of the members has, as a node sees it.
 fn shares(cluster: &Cluster, by: usize) -> Vec<u64> {

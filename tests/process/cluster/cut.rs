@@ -1,9 +1,11 @@
 //! Network partitions: both sides keep serving, and after healing there is one cluster with all writes that either side
 //! acknowledged.
 
-use super::harness::{Cluster, send, texts};
 use super::namespaces::Namespaces;
-use crate::node::{Launch, ask, text, wait_until};
+use ringwork_test_support::cluster::{Cluster, send, texts};
+use ringwork_test_support::http::ask;
+use ringwork_test_support::node::{Launch, text};
+use ringwork_test_support::wait::wait_until;
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 

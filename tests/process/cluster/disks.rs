@@ -1,6 +1,5 @@
 //! Inspects the stores of stopped nodes: checks that data is on its owner and that replicas are equal.
 
-use super::harness::Cluster;
 use ringwork::chat::Chat;
 use ringwork::kv::Kv;
 use ringwork_core::ids::Partition;
@@ -9,6 +8,7 @@ use ringwork_core::module::store::{Direction, Flow, KeyRange, KeyspaceId, Store,
 use ringwork_core::module::vnode::{Item, Vnode};
 use ringwork_core::ring::{KeyHash, RingSize};
 use ringwork_runtime::storage::engine::disk::{DiskOptions, DiskStore};
+use ringwork_test_support::cluster::Cluster;
 use std::collections::BTreeMap;
 use std::path::Path;
 

@@ -1,7 +1,9 @@
 //! Nodes with the same seeds form exactly one cluster, regardless of which nodes are unreachable at which time.
 
-use super::harness::own_loopback;
-use crate::node::{Launch, RunningNode, free_address, wait_until};
+use crate::dev::free_base_port;
+use ringwork_test_support::address::{own_address, own_loopback};
+use ringwork_test_support::node::{Launch, RunningNode};
+use ringwork_test_support::wait::wait_until;
 use std::net::SocketAddr;
 use std::path::Path;
 
@@ -10,14 +12,13 @@ fn launches(directory: &Path, clusters: &[SocketAddr], seeds: &str) -> Vec<Launc
     let named = clusters.iter().zip(1..).map(|(cluster, number)| (cluster, format!("n{number}")));
     let launch = |(cluster, name): (&SocketAddr, String)| {
         let launch = Launch::new(&directory.join(&name)).named(&name);
-        let http = launch.http;
-        launch.at(http, *cluster).set(&[&format!("cluster.seeds={seeds}")])
+        launch.at(own_address(), *cluster).set(&[&format!("cluster.seeds={seeds}")])
     };
     named.map(launch).collect()
 }
 
 fn cluster_of(node: &RunningNode) -> String {
-    crate::node::text(&node.ask("GET", "/admin/members", "").json()["cluster"])
+    ringwork_test_support::node::text(&node.ask("GET", "/admin/members", "").json()["cluster"])
 }
 
 fn is_ready(node: &RunningNode) -> bool {
@@ -37,7 +38,10 @@ fn commit(node: &RunningNode) {
 #[test]
 fn nodes_that_start_at_once_with_host_names_for_seeds_found_one_cluster() {
     let directory = tempfile::tempdir().unwrap();
-    let clusters: Vec<SocketAddr> = (0..3).map(|_| free_address()).collect();
+    // Only 127.0.0.1 has a name on every machine, so the ports come from below the ephemeral range.
+    let base_port = free_base_port(3);
+    let clusters: Vec<SocketAddr> =
+        (1..=3).map(|node| SocketAddr::from(([127, 0, 0, 1], base_port + 10 * node))).collect();
     let seeds: Vec<String> = clusters.iter().map(|at| format!("localhost:{}", at.port())).collect();
     let launches = launches(directory.path(), &clusters, &seeds.join(","));
     let mut nodes: Vec<RunningNode> = launches.iter().map(Launch::spawn).collect();

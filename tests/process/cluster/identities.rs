@@ -1,8 +1,10 @@
 //! Copied data directories: run alongside the original, started at another address, or restored after the cluster has
 //! accepted newer writes.
 
-use super::harness::{Cluster, own_loopback};
-use crate::node::{Launch, wait_until};
+use ringwork_test_support::address::own_loopback;
+use ringwork_test_support::cluster::Cluster;
+use ringwork_test_support::node::Launch;
+use ringwork_test_support::wait::wait_until;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::Command;

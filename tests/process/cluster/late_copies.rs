@@ -1,7 +1,7 @@
 //! A replica gets the writes that were acknowledged while its node had failed but was not yet seen as down.
 
-use super::harness::{Cluster, send, texts};
-use crate::node::wait_until;
+use ringwork_test_support::cluster::{Cluster, send, texts};
+use ringwork_test_support::wait::wait_until;
 
 const USERS: usize = 30;
 

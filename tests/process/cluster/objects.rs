@@ -3,14 +3,15 @@
 //! the quality targets refer to.
 
 use super::disks::wipe;
-use super::fill::scaled;
-use super::harness::Cluster;
-use super::kv_client::{Client, Found, keep_siblings};
-use super::steps::done;
-use crate::node::wait_until;
 use ringwork::kv::{Kv, ObjectName};
 use ringwork_core::module::vnode::Vnode;
 use ringwork_core::ring::{KeyHash, RingSize};
+use ringwork_test_support::cluster::Cluster;
+use ringwork_test_support::fill::scaled;
+use ringwork_test_support::http::{Client, ask};
+use ringwork_test_support::kv_client::{Found, keep_siblings};
+use ringwork_test_support::steps::done;
+use ringwork_test_support::wait::wait_until;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::Mutex;
@@ -350,9 +351,7 @@ fn a_keyed_increment_outlasts_the_loss_of_a_majority() {
     cluster.wait_settled();
     keep_siblings(&cluster, "hits");
     let counter = "/buckets/hits/counters/home";
-    let increment = |key| {
-        crate::node::ask(cluster.address(0), "POST", counter, &[("idempotency-key", key)], "1").unwrap()
-    };
+    let increment = |key| ask(cluster.address(0), "POST", counter, &[("idempotency-key", key)], "1").unwrap();
     assert_eq!(increment("before").status, 204);
 
     (1..3).for_each(|number| cluster.node(number).signal("STOP"));
@@ -374,7 +373,7 @@ fn two_attempts_with_one_key_leave_one_sibling() {
     cluster.stop_all();
     for number in 0..2 {
         cluster.start_again(number);
-        let put = || crate::node::ask(cluster.address(number), "PUT", &cart, &headers, "milk").unwrap();
+        let put = || ask(cluster.address(number), "PUT", &cart, &headers, "milk").unwrap();
         wait_until("the write is accepted", || put().status == 204);
         cluster.stop(number);
     }

@@ -1,7 +1,7 @@
 //! A table of expected responses by quorum parameters and by which of five nodes are up.
 
-use super::harness::Cluster;
-use crate::node::wait_until;
+use ringwork_test_support::cluster::Cluster;
+use ringwork_test_support::wait::wait_until;
 
 /// Method, query, expected status, and the expected problem code or substring of the response.
 type Row = (&'static str, &'static str, u16, &'static str);

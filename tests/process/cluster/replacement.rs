@@ -1,9 +1,9 @@
 //! Replacing and removing nodes. A running node hands off its own data; a lost node is removed or replaced by force. A
 //! node that was removed by force is rejected if it returns.
 
-use super::harness::{Cluster, send, texts};
-use super::steps::done;
-use crate::node::wait_until;
+use ringwork_test_support::cluster::{Cluster, send, texts};
+use ringwork_test_support::steps::done;
+use ringwork_test_support::wait::wait_until;
 use std::collections::BTreeMap;
 
 const SMALL: &[&str] = &["cluster.ring_size=16"];

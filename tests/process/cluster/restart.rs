@@ -1,7 +1,7 @@
 //! All nodes are killed at once. Acknowledged writes are present after they restart.
 
-use super::harness::Cluster;
-use super::load::{Load, check_all_there};
+use ringwork_test_support::cluster::Cluster;
+use ringwork_test_support::load::{Load, check_all_there};
 use std::time::Duration;
 
 #[test]

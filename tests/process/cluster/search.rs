@@ -1,6 +1,6 @@
 //! Solr's interface through several nodes.
 
-use super::harness::Cluster;
+use ringwork_test_support::cluster::Cluster;
 
 #[test]
 fn a_commit_warns_while_a_node_is_down() {

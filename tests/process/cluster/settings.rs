@@ -1,8 +1,9 @@
 //! Run-time settings changed from the command line. They reach every node, override the configuration, survive a kill,
 //! and can be set for a single node.
 
-use super::harness::Cluster;
-use crate::node::{RunningNode, wait_until};
+use ringwork_test_support::cluster::Cluster;
+use ringwork_test_support::node::RunningNode;
+use ringwork_test_support::wait::wait_until;
 use serde_json::Value;
 
 fn run(node: &RunningNode, arguments: &[&str]) -> String {

@@ -1,9 +1,11 @@
 //! Data directories written by earlier releases (tests/process/stored). The current program must serve all their data
 //! and accept new writes. scripts/stored-sample.py creates a sample and the list of its expected contents.
 
-use super::harness::{Cluster, launches};
 use crate::modules::example;
-use crate::node::{Answer, Launch, RunningNode, ask, wait_until, waited_for};
+use ringwork_test_support::cluster::{Cluster, launches};
+use ringwork_test_support::http::{Answer, ask};
+use ringwork_test_support::node::{Launch, RunningNode};
+use ringwork_test_support::wait::{wait_until, waited_for};
 use serde_json::{Value, json};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};

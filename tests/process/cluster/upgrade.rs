@@ -2,11 +2,12 @@
 //! of either release join the other's cluster. scripts/upgrade.sh builds the earlier program and names it to these
 //! tests; without it they say that they have shown nothing.
 
-use super::harness::{Cluster, launches, send, texts};
-use super::kv_client::Client;
-use super::load::{Acknowledged, Load, check_all_there};
-use super::steps::wait_home;
-use crate::node::{Launch, wait_until};
+use ringwork_test_support::cluster::{Cluster, launches, send, texts};
+use ringwork_test_support::http::Client;
+use ringwork_test_support::load::{Acknowledged, Load, check_all_there};
+use ringwork_test_support::node::Launch;
+use ringwork_test_support::steps::wait_home;
+use ringwork_test_support::wait::wait_until;
 use serde_json::json;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};

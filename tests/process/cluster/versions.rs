@@ -1,7 +1,5 @@
 //! A node rejects cluster messages from a later release with an error that names the version.
 
-use super::harness::Cluster;
-use crate::node::PATIENCE;
 use bytes::BytesMut;
 use ringwork_core::ids::{Boot, ClusterId, NodeId};
 use ringwork_core::limits::FRAME_BYTES_MAX;
@@ -9,6 +7,8 @@ use ringwork_core::ring::RingSize;
 use ringwork_core::wire::frame::{Frame, FrameDecoder, FrameHeader, FrameKind, encode_into};
 use ringwork_core::wire::handshake::{Hello, MAGIC, Purpose};
 use ringwork_runtime::net::families;
+use ringwork_test_support::cluster::Cluster;
+use ringwork_test_support::wait::PATIENCE;
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
 

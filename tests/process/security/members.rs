@@ -1,8 +1,7 @@
 //! A secured cluster stays secured when members start with old or no knowledge, are removed, or lose their certificate.
 
 use super::*;
-use crate::cluster::harness::launches;
-use crate::node::free_address;
+use ringwork_test_support::cluster::launches;
 
 const OBJECT: &str = "/buckets/b/keys/k";
 
@@ -196,17 +195,18 @@ fn audit_names_change_but_no_password() {
 
 #[test]
 fn https_works_over_ipv6() {
-    let Ok(http) = std::net::TcpListener::bind("[::1]:0").and_then(|free| free.local_addr()) else {
+    let http: std::net::SocketAddr = "[::1]:0".parse().unwrap();
+    if std::net::TcpListener::bind(http).is_err() {
         return ringwork_test_support::skip("this machine has no IPv6");
-    };
+    }
     let directory = tempfile::tempdir().unwrap();
     let (certificates, data) = (directory.path().join("certificates"), directory.path().join("n1"));
     output_of(program().args(["cert", "create", "n1=::1", "--out"]).arg(&certificates));
     std::fs::create_dir(&data).unwrap();
     copy(&certificates.join("n1"), &data.join("certificates"));
 
-    let _node = Launch::new(&data).named("n1").at(http, free_address()).attempt().unwrap();
-    let operator = Operator { certificates, url: format!("https://{http}") };
+    let node = Launch::new(&data).named("n1").at(http, "127.0.0.1:0".parse().unwrap()).attempt().unwrap();
+    let operator = Operator { certificates, url: format!("https://{}", node.address) };
     operator.run(&["user", "list"]);
     assert!(!succeeds(operator.command(&["user", "list"]).env_remove("RINGWORK_CERTIFICATES")));
 }

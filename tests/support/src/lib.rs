@@ -1,22 +1,24 @@
 //! What the tests of several crates share.
 
 #![allow(clippy::unwrap_used, clippy::expect_used, missing_docs)] // for tests only
+#![allow(clippy::disallowed_methods)] // the tests' own clock and threads, not the node's
+#![allow(clippy::print_stdout, clippy::print_stderr)] // tests print measurements and logs
 
+pub mod address;
+pub mod cluster;
 pub mod fake_node;
+pub mod fill;
+pub mod http;
+pub mod kv_client;
+pub mod load;
+pub mod node;
+pub mod settled;
+pub mod steps;
+pub mod wait;
+
+pub use wait::eventually;
 
 use std::io::Write;
-use std::time::Duration;
-
-/// Waits until a condition holds. Panics after a minute or more, by the clock of the runtime.
-pub async fn eventually(what: &str, mut holds: impl AsyncFnMut() -> bool) {
-    for _ in 0..12_000 {
-        if holds().await {
-            return;
-        }
-        tokio::time::sleep(Duration::from_millis(5)).await;
-    }
-    panic!("never: {what}");
-}
 
 /// Reports that the calling test cannot run here. The gate fails unless `.ci/skipped.txt` lists it.
 pub fn skip(reason: &str) {

@@ -1,7 +1,8 @@
 //! An open-loop load of sends and gets at a constant rate. It records all acknowledged messages.
 
-use super::harness::{send, texts};
-use crate::node::{PATIENCE, text, wait_until};
+use crate::cluster::{send, texts};
+use crate::node::text;
+use crate::wait::{PATIENCE, wait_until};
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Mutex;
@@ -13,9 +14,9 @@ const SENDERS: usize = 24;
 
 /// A message that a node has acknowledged.
 #[derive(Clone, Debug)]
-pub(super) struct Acknowledged {
-    pub(super) user: String,
-    pub(super) text: String,
+pub struct Acknowledged {
+    pub user: String,
+    pub text: String,
 }
 
 /// The timing and outcome of one request.
@@ -28,7 +29,7 @@ struct Request {
 
 /// The state and results of a load.
 #[derive(Default)]
-pub(super) struct Load {
+pub struct Load {
     requests: Mutex<Vec<Request>>,
     acknowledged: Mutex<Vec<Acknowledged>>,
     /// Gets that missed a message acknowledged before they were sent.
@@ -41,7 +42,7 @@ pub(super) struct Load {
 
 impl Load {
     /// Runs the load against all `targets` until `during` returns.
-    pub(super) fn run(targets: &[SocketAddr], prefix: &str, during: impl FnOnce(&Self)) -> Self {
+    pub fn run(targets: &[SocketAddr], prefix: &str, during: impl FnOnce(&Self)) -> Self {
         let load = Self::default();
         let begun = Instant::now();
         std::thread::scope(|scope| {
@@ -123,7 +124,7 @@ impl Load {
     }
 
     /// Waits until the load has advanced by `time` on its schedule.
-    pub(super) fn go_on_for(&self, time: Duration) {
+    pub fn go_on_for(&self, time: Duration) {
         let slots = usize::try_from(time.as_millis() * u128::from(RATE_PER_S) / 1000).unwrap();
         let until = self.slots.load(Ordering::Relaxed) + slots;
         assert!(time < PATIENCE);
@@ -131,12 +132,12 @@ impl Load {
     }
 
     /// All acknowledged messages.
-    pub(super) fn acknowledged(&self) -> Vec<Acknowledged> {
+    pub fn acknowledged(&self) -> Vec<Acknowledged> {
         self.acknowledged.lock().unwrap().clone()
     }
 
     /// The 99th percentile of latency, measured from each request's scheduled start.
-    pub(super) fn p99(&self) -> Duration {
+    pub fn p99(&self) -> Duration {
         let mut times: Vec<Duration> =
             self.requests.lock().unwrap().iter().map(|request| request.took).collect();
         times.sort_unstable();
@@ -144,7 +145,7 @@ impl Load {
     }
 
     /// At least 99.9 % of the requests succeeded, every send has two copies on two nodes, and no get missed anything.
-    pub(super) fn check(&self, what: &str) {
+    pub fn check(&self, what: &str) {
         let requests = self.requests.lock().unwrap();
         let mut kinds: BTreeMap<String, usize> = BTreeMap::new();
         for failure in requests.iter().filter_map(|request| request.failure.clone()) {
@@ -179,7 +180,8 @@ impl Load {
     }
 }
 
-struct SetOnDrop<'a>(&'a AtomicBool);
+/// Sets a flag when dropped, so that worker threads also end when their test panics.
+pub struct SetOnDrop<'a>(pub &'a AtomicBool);
 
 impl Drop for SetOnDrop<'_> {
     fn drop(&mut self) {
@@ -188,7 +190,7 @@ impl Drop for SetOnDrop<'_> {
 }
 
 /// Checks that each of `nodes` returns every acknowledged message.
-pub(super) fn check_all_there(nodes: &[SocketAddr], acknowledged: &[Acknowledged]) {
+pub fn check_all_there(nodes: &[SocketAddr], acknowledged: &[Acknowledged]) {
     assert!(!acknowledged.is_empty());
     std::thread::scope(|scope| {
         for node in nodes {

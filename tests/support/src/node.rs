@@ -1,18 +1,24 @@
 //! Runs a node as a child process and sends HTTP requests to it.
 
+use crate::address::own_address;
+use crate::http::{Answer, ask};
+use crate::wait::{PATIENCE, wait_until, waited_for, waited_for_within};
 use serde_json::Value;
-use std::io::{Read, Write};
-use std::net::{SocketAddr, TcpListener, TcpStream};
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Output, Stdio};
-use std::time::{Duration, Instant};
+use std::sync::atomic::{AtomicU32, Ordering};
+use std::time::Duration;
 
-/// Long enough for a loaded machine; a test that waits this long has failed.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
+/// The path of the program under test. Cargo puts it beside `deps`, the directory of the running test.
+pub fn program_path() -> PathBuf {
+    let beside_tests = || std::env::current_exe().unwrap().parent().unwrap().with_file_name("ringwork");
+    std::env::var_os("CARGO_BIN_EXE_ringwork").map_or_else(beside_tests, PathBuf::from)
+}
 
 /// The program under test, without inherited environment variables that could change its settings.
-pub(crate) fn program() -> Command {
-    command_of(Path::new(env!("CARGO_BIN_EXE_ringwork")))
+pub fn program() -> Command {
+    command_of(&program_path())
 }
 
 fn command_of(program: &Path) -> Command {
@@ -26,25 +32,22 @@ fn command_of(program: &Path) -> Command {
 }
 
 /// A running node. Dropping it kills the process.
-pub(crate) struct RunningNode {
+pub struct RunningNode {
     child: Child,
-    pub(crate) address: SocketAddr,
+    pub address: SocketAddr,
     log: PathBuf,
-}
-
-/// A port that was free a moment ago.
-pub(crate) fn free_address() -> SocketAddr {
-    TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap()
 }
 
 /// How a node is started.
 #[derive(Clone, Debug)]
-pub(crate) struct Launch {
+pub struct Launch {
     program: PathBuf,
     data: PathBuf,
-    pub(crate) http: SocketAddr,
+    /// Separates the logs of launches that share a data directory.
+    serial: u32,
+    pub http: SocketAddr,
     /// The cluster address. Defaults to any free port, because several nodes run on one machine.
-    pub(crate) cluster: SocketAddr,
+    pub cluster: SocketAddr,
     name: Option<String>,
     seeds: Vec<SocketAddr>,
     settings: Vec<String>,
@@ -55,12 +58,14 @@ pub(crate) struct Launch {
 }
 
 impl Launch {
-    /// Uses `data` as the data directory, and free local ports.
-    pub(crate) fn new(data: &Path) -> Self {
+    /// Uses `data` as the data directory, and port 0.
+    pub fn new(data: &Path) -> Self {
+        static SERIALS: AtomicU32 = AtomicU32::new(0);
         Self {
-            program: env!("CARGO_BIN_EXE_ringwork").into(),
+            program: program_path(),
             data: data.to_owned(),
-            http: free_address(),
+            serial: SERIALS.fetch_add(1, Ordering::Relaxed),
+            http: SocketAddr::from(([127, 0, 0, 1], 0)),
             cluster: SocketAddr::from(([127, 0, 0, 1], 0)),
             name: None,
             seeds: Vec::new(),
@@ -72,60 +77,60 @@ impl Launch {
         }
     }
 
-    pub(crate) fn at(self, http: SocketAddr, cluster: SocketAddr) -> Self {
+    pub fn at(self, http: SocketAddr, cluster: SocketAddr) -> Self {
         Self { http, cluster, ..self }
     }
 
     /// Runs `program` instead of the program under test.
-    pub(crate) fn by(self, program: &Path) -> Self {
+    pub fn by(self, program: &Path) -> Self {
         Self { program: program.to_owned(), ..self }
     }
 
-    pub(crate) fn named(self, name: &str) -> Self {
+    pub fn named(self, name: &str) -> Self {
         Self { name: Some(name.to_owned()), ..self }
     }
 
-    pub(crate) fn join(mut self, seed: SocketAddr) -> Self {
+    pub fn join(mut self, seed: SocketAddr) -> Self {
         self.seeds.push(seed);
         self
     }
 
-    pub(crate) fn set(mut self, settings: &[&str]) -> Self {
+    pub fn set(mut self, settings: &[&str]) -> Self {
         self.settings.extend(settings.iter().map(ToString::to_string));
         self
     }
 
     /// Passes `--rebuild`, which replaces a lost store with an empty one.
-    pub(crate) fn rebuilding(self) -> Self {
+    pub fn rebuilding(self) -> Self {
         Self { rebuild: true, ..self }
     }
 
     /// Sets an environment variable.
-    pub(crate) fn variable(self, name: &'static str, value: &'static str) -> Self {
+    pub fn variable(self, name: &'static str, value: &'static str) -> Self {
         Self { variable: Some((name, value)), ..self }
     }
 
     /// Uses another data directory.
-    pub(crate) fn over(self, data: &Path) -> Self {
+    pub fn over(self, data: &Path) -> Self {
         Self { data: data.to_owned(), ..self }
     }
 
     /// The data directory.
-    pub(crate) fn data(&self) -> &Path {
+    pub fn data(&self) -> &Path {
         &self.data
     }
 
     /// Runs the node in the given network namespace.
-    pub(crate) fn inside(self, namespace: &str) -> Self {
+    pub fn inside(self, namespace: &str) -> Self {
         Self { namespace: Some(namespace.to_owned()), ..self }
     }
 
     /// Limits the node to `count` open files.
-    pub(crate) fn with_open_files(self, count: u32) -> Self {
+    pub fn with_open_files(self, count: u32) -> Self {
         Self { open_files: Some(count), ..self }
     }
 
-    fn command(&self) -> Command {
+    fn command(&self, http: SocketAddr) -> Command {
         let mut command = command_of(&self.program);
         if let Some(namespace) = &self.namespace {
             let program = command.get_program().to_owned();
@@ -142,7 +147,7 @@ impl Launch {
         if let Some(name) = &self.name {
             command.args(["--name", name]);
         }
-        command.arg("--data-dir").arg(&self.data).args(["--http", &self.http.to_string()]);
+        command.arg("--data-dir").arg(&self.data).args(["--http", &http.to_string()]);
         command.args(["--cluster", &self.cluster.to_string()]);
         for seed in &self.seeds {
             command.args(["--join", &seed.to_string()]);
@@ -157,24 +162,44 @@ impl Launch {
     }
 
     /// Starts the node without waiting for it. Its output is appended to its log file.
-    pub(crate) fn spawn(&self) -> RunningNode {
-        let errors = std::fs::File::options().create(true).append(true).open(self.log()).unwrap();
-        self.spawn_with(errors)
+    pub fn spawn(&self) -> RunningNode {
+        self.spawn_with(self.open_log())
     }
 
     /// As [`Self::spawn`], with another standard error.
-    pub(crate) fn spawn_with(&self, errors: impl Into<Stdio>) -> RunningNode {
-        let child = self.command().stderr(errors).stdin(Stdio::null()).spawn().unwrap();
-        RunningNode { child, address: self.http, log: self.log() }
+    pub fn spawn_with(&self, errors: impl Into<Stdio>) -> RunningNode {
+        // The caller needs the address before the node can report it.
+        let http = if self.http.port() == 0 { own_address() } else { self.http };
+        self.spawn_at(http, errors)
     }
 
-    pub(crate) fn log(&self) -> PathBuf {
-        self.data.with_extension(format!("{}.log", self.http.port()))
+    fn spawn_at(&self, http: SocketAddr, errors: impl Into<Stdio>) -> RunningNode {
+        let child = self.command(http).stderr(errors).stdin(Stdio::null()).spawn().unwrap();
+        RunningNode { child, address: http, log: self.log() }
+    }
+
+    pub fn log(&self) -> PathBuf {
+        self.data.with_extension(format!("{}.log", self.serial))
+    }
+
+    fn open_log(&self) -> std::fs::File {
+        std::fs::File::options().create(true).append(true).open(self.log()).unwrap()
     }
 
     /// Starts the node and waits until it is ready. Returns its exit code and log if it exits instead.
-    pub(crate) fn attempt(&self) -> Result<RunningNode, (Option<i32>, String)> {
-        let mut node = self.spawn();
+    /// A node on port 0 must log to standard error at level `info`, where it reports its address.
+    pub fn attempt(&self) -> Result<RunningNode, (Option<i32>, String)> {
+        let earlier_runs = std::fs::read_to_string(self.log()).unwrap_or_default();
+        let mut node = self.spawn_at(self.http, self.open_log());
+
+        if self.http.port() == 0 {
+            let reported = |node: &RunningNode| reported_address(node.log().get(earlier_runs.len()..)?);
+            if let Some(code) = node.wait_until_or_exit(|node| reported(node).is_some()) {
+                return Err((code, node.log()));
+            }
+            node.address = reported(&node).unwrap();
+        }
+
         match node.wait_until_answers("/health/ready") {
             Some(code) => Err((code, node.log())),
             None => Ok(node),
@@ -184,7 +209,7 @@ impl Launch {
 
 impl RunningNode {
     /// Starts a node over `data` with `--set` for each of `settings`, and waits until it serves.
-    pub(crate) fn start(data: &Path, settings: &[&str]) -> Self {
+    pub fn start(data: &Path, settings: &[&str]) -> Self {
         match Launch::new(data).set(settings).attempt() {
             Ok(node) => node,
             Err((code, said)) => panic!("no start: {code:?}\n{said}"),
@@ -192,46 +217,50 @@ impl RunningNode {
     }
 
     /// Waits until `path` returns 200. Returns the exit code if the node exits first.
-    pub(crate) fn wait_until_answers(&mut self, path: &str) -> Option<Option<i32>> {
-        let begun = Instant::now();
-        while ask(self.address, "GET", path, &[], "").is_none_or(|answer| answer.status != 200) {
-            if let Some(status) = self.child.try_wait().unwrap() {
-                return Some(status.code());
-            }
-            assert!(begun.elapsed() < PATIENCE, "neither up nor down: {}", self.log());
-            std::thread::sleep(Duration::from_millis(10));
-        }
-        None
+    pub fn wait_until_answers(&mut self, path: &str) -> Option<Option<i32>> {
+        self.wait_until_or_exit(|node| {
+            ask(node.address, "GET", path, &[], "").is_some_and(|answer| answer.status == 200)
+        })
+    }
+
+    fn wait_until_or_exit(&mut self, holds: impl Fn(&Self) -> bool) -> Option<Option<i32>> {
+        let mut exit = None;
+        let waited = waited_for(|| {
+            exit = self.child.try_wait().unwrap();
+            exit.is_some() || holds(self)
+        });
+        assert!(waited.is_ok(), "neither up nor down: {}", self.log());
+        exit.map(|status| status.code())
     }
 
     /// Starts a node that is expected to fail. Returns its exit code and log.
-    pub(crate) fn refused(data: &Path, settings: &[&str]) -> (Option<i32>, String) {
+    pub fn refused(data: &Path, settings: &[&str]) -> (Option<i32>, String) {
         match Launch::new(data).set(settings).attempt() {
             Ok(node) => panic!("a node that must not start has started: {}", node.log()),
             Err(end) => end,
         }
     }
 
-    pub(crate) fn log(&self) -> String {
+    pub fn log(&self) -> String {
         std::fs::read_to_string(&self.log).unwrap_or_default()
     }
 
-    pub(crate) fn url(&self) -> String {
+    pub fn url(&self) -> String {
         format!("http://{}", self.address)
     }
 
     /// The current resident set size.
-    pub(crate) fn resident_mib(&self) -> u64 {
+    pub fn resident_mib(&self) -> u64 {
         self.memory_mib("VmRSS:")
     }
 
     /// The peak resident set size.
-    pub(crate) fn most_resident_mib(&self) -> u64 {
+    pub fn most_resident_mib(&self) -> u64 {
         self.memory_mib("VmHWM:")
     }
 
     /// Resets the peak resident set size.
-    pub(crate) fn forget_most_resident(&self) {
+    pub fn forget_most_resident(&self) {
         std::fs::write(format!("/proc/{}/clear_refs", self.child.id()), "5").unwrap();
     }
 
@@ -243,13 +272,13 @@ impl RunningNode {
     }
 
     /// kill -9.
-    pub(crate) fn kill(mut self) {
+    pub fn kill(mut self) {
         self.child.kill().unwrap();
         self.child.wait().unwrap();
     }
 
     /// Sends a signal by name.
-    pub(crate) fn signal(&self, name: &str) {
+    pub fn signal(&self, name: &str) {
         let sent =
             Command::new("kill").args([&format!("-{name}"), &self.child.id().to_string()]).status().unwrap();
         assert!(sent.success());
@@ -270,28 +299,29 @@ impl RunningNode {
     }
 
     /// Waits for the process to exit.
-    pub(crate) fn wait(&mut self) -> Option<ExitStatus> {
+    pub fn wait(&mut self) -> Option<ExitStatus> {
         self.wait_within(PATIENCE)
     }
 
     /// Waits for the process to exit, with the given timeout.
-    pub(crate) fn wait_within(&mut self, patience: Duration) -> Option<ExitStatus> {
-        wait_for_end(&mut self.child, patience)
+    pub fn wait_within(&mut self, patience: Duration) -> Option<ExitStatus> {
+        waited_for_within(patience, || self.child.try_wait().unwrap().is_some()).ok()?;
+        self.child.try_wait().unwrap()
     }
 
     /// Stops the node gracefully.
-    pub(crate) fn stop(mut self) {
+    pub fn stop(mut self) {
         self.signal("TERM");
         let status = self.wait().expect("the node does not stop");
         assert_eq!(status.code(), Some(0), "{}", self.log());
     }
 
-    pub(crate) fn ask(&self, method: &str, path: &str, body: &str) -> Answer {
+    pub fn ask(&self, method: &str, path: &str, body: &str) -> Answer {
         ask(self.address, method, path, &[], body).expect("the node does not answer")
     }
 
     /// Reads all pages of a user's messages as (id, text).
-    pub(crate) fn log_of(&self, user: &str) -> Vec<(String, String)> {
+    pub fn log_of(&self, user: &str) -> Vec<(String, String)> {
         let (mut all, mut after) = (Vec::new(), String::new());
         loop {
             let answer = self.ask("GET", &format!("/chat/users/{user}/messages?limit=1000{after}"), "");
@@ -308,7 +338,7 @@ impl RunningNode {
     }
 
     /// Runs a client command against this node.
-    pub(crate) fn run(&self, arguments: &[&str]) -> Output {
+    pub fn run(&self, arguments: &[&str]) -> Output {
         program().args(arguments).args(["--node", &self.url()]).output().unwrap()
     }
 }
@@ -320,105 +350,13 @@ impl Drop for RunningNode {
     }
 }
 
-fn wait_for_end(child: &mut Child, patience: Duration) -> Option<ExitStatus> {
-    let begun = Instant::now();
-    while begun.elapsed() < patience {
-        if let Some(status) = child.try_wait().unwrap() {
-            return Some(status);
-        }
-        std::thread::sleep(Duration::from_millis(10));
-    }
-    None
+/// The address in the log line "ready at", once it is written in full.
+fn reported_address(log: &str) -> Option<SocketAddr> {
+    let (_, rest) = log.split_once("ready at http://")?;
+    let (address, _) = rest.split_once(['"', ' ', '\n'])?;
+    address.parse().ok()
 }
 
-pub(crate) fn text(value: &Value) -> String {
+pub fn text(value: &Value) -> String {
     value.as_str().unwrap_or_default().to_owned()
-}
-
-/// An HTTP response from a node.
-#[derive(Debug)]
-pub(crate) struct Answer {
-    pub(crate) status: u16,
-    pub(crate) head: String,
-    pub(crate) body: String,
-}
-
-impl Answer {
-    pub(crate) fn json(&self) -> Value {
-        serde_json::from_str(&self.body).unwrap_or_else(|e| panic!("{e}: {} {}", self.status, self.body))
-    }
-}
-
-/// Waits for a condition and returns the elapsed time. Panics on timeout.
-pub(crate) fn wait_until(what: &str, holds: impl FnMut() -> bool) -> Duration {
-    waited_for(holds).unwrap_or_else(|patience| panic!("not within {patience:?}: {what}"))
-}
-
-/// Waits for a condition and returns the elapsed time. On timeout, the error is the time waited.
-pub(crate) fn waited_for(holds: impl FnMut() -> bool) -> Result<Duration, Duration> {
-    waited_for_within(PATIENCE, holds)
-}
-
-/// Like [`waited_for`], with a custom timeout.
-pub(crate) fn waited_for_within(
-    patience: Duration,
-    holds: impl FnMut() -> bool,
-) -> Result<Duration, Duration> {
-    waited_for_at(Duration::from_millis(20), patience, holds)
-}
-
-/// Like [`waited_for_within`], with a custom polling interval.
-pub(crate) fn waited_for_at(
-    every: Duration,
-    patience: Duration,
-    mut holds: impl FnMut() -> bool,
-) -> Result<Duration, Duration> {
-    let begun = Instant::now();
-    while !holds() {
-        if begun.elapsed() >= patience {
-            return Err(patience);
-        }
-        std::thread::sleep(every);
-    }
-    Ok(begun.elapsed())
-}
-
-/// Sends one request on a new connection. Returns `None` if no complete response arrives.
-pub(crate) fn ask(
-    address: SocketAddr,
-    method: &str,
-    path: &str,
-    headers: &[(&str, &str)],
-    body: &str,
-) -> Option<Answer> {
-    let mut stream = TcpStream::connect_timeout(&address, PATIENCE).ok()?;
-    stream.set_read_timeout(Some(PATIENCE)).ok()?;
-    let more: String = headers.iter().map(|(name, value)| format!("{name}: {value}\r\n")).collect();
-    let request = format!(
-        "{method} {path} HTTP/1.1\r\nhost: node\r\nconnection: close\r\ncontent-type: application/json\r\n{more}\
-         content-length: {}\r\n\r\n{body}",
-        body.len()
-    );
-    stream.write_all(request.as_bytes()).ok()?;
-    let mut bytes = Vec::new();
-    stream.read_to_end(&mut bytes).ok()?;
-    let answer = String::from_utf8_lossy(&bytes).into_owned();
-    let (head, body) = answer.split_once("\r\n\r\n")?;
-    let status = head.split(' ').nth(1)?.parse().ok()?;
-    let body =
-        if head.to_lowercase().contains("transfer-encoding: chunked") { unchunk(body) } else { body.into() };
-    Some(Answer { status, head: head.to_lowercase(), body })
-}
-
-fn unchunk(mut body: &str) -> String {
-    let mut whole = String::new();
-    while let Some((size, rest)) = body.split_once("\r\n") {
-        let size = usize::from_str_radix(size, 16).unwrap_or(0);
-        if size == 0 || rest.len() < size {
-            break;
-        }
-        whole.push_str(&rest[..size]);
-        body = rest[size..].trim_start_matches("\r\n");
-    }
-    whole
 }

@@ -1,17 +1,17 @@
 //! Steps of an operator that many tests take, and conditions that they wait for.
 
-use super::harness::Cluster;
-use crate::node::{wait_until, waited_for, waited_for_at};
+use crate::cluster::Cluster;
+use crate::wait::{wait_until, waited_for, waited_for_at};
 use std::time::{Duration, Instant};
 
 /// How long data may take to move in a test; a test that waits this long has failed.
-pub(super) const MOVED_WITHIN: Duration = Duration::from_secs(300);
+pub const MOVED_WITHIN: Duration = Duration::from_secs(300);
 
 /// The polling interval for the end of handoff. Each poll costs as much as a few sends and disturbs the measured load.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Waits until no node has pending transfers, hinted partitions or running rebuilds.
-pub(super) fn wait_home(cluster: &Cluster) -> Duration {
+pub fn wait_home(cluster: &Cluster) -> Duration {
     let mut last = String::new();
     let home = waited_for_at(POLL_INTERVAL, MOVED_WITHIN, || {
         cluster.running().iter().all(|by| {
@@ -31,14 +31,14 @@ pub(super) fn wait_home(cluster: &Cluster) -> Duration {
     home.unwrap_or_else(|waited| panic!("not everything is home after {waited:?}: {last}"))
 }
 
-pub(super) fn commit(cluster: &Cluster, by: usize) {
+pub fn commit(cluster: &Cluster, by: usize) {
     wait_until("the change is committed", || {
         let planned = cluster.ask(by, "POST", "/admin/cluster/plan", "");
         planned.status == 200 && cluster.ask(by, "POST", "/admin/cluster/commit", "").status == 200
     });
 }
 
-pub(super) fn done(cluster: &Cluster, number: usize, verb: &str, body: &str) -> serde_json::Value {
+pub fn done(cluster: &Cluster, number: usize, verb: &str, body: &str) -> serde_json::Value {
     let answer = cluster.ask(number, "POST", &format!("/admin/cluster/{verb}"), body);
     assert_eq!(answer.status, 200, "{verb} {body}: {}", answer.body);
     answer.json()
@@ -46,7 +46,7 @@ pub(super) fn done(cluster: &Cluster, number: usize, verb: &str, body: &str) -> 
 
 /// Returns, across all nodes: whether every hash tree is built, the number of differences found so far, and the age of
 /// the oldest comparison that found a pair equal. The age is `None` until every pair has been found equal.
-pub(super) fn compared(cluster: &Cluster, service: &str) -> (bool, u64, Option<u64>) {
+pub fn compared(cluster: &Cluster, service: &str) -> (bool, u64, Option<u64>) {
     let (mut built, mut differed, mut oldest) = (true, 0, Some(0));
     for number in cluster.running() {
         let status = cluster.ask(number, "GET", "/admin/repair", "").json();
@@ -61,7 +61,7 @@ pub(super) fn compared(cluster: &Cluster, service: &str) -> (bool, u64, Option<u
 }
 
 /// Waits until every pair of replicas has been found equal, later than both `since` and the last difference.
-pub(super) fn wait_equal(cluster: &Cluster, service: &str, since: Instant) {
+pub fn wait_equal(cluster: &Cluster, service: &str, since: Instant) {
     let (mut last, mut changed) = (0, since);
     let waited = waited_for(|| {
         let begun = Instant::now();

@@ -1,35 +1,22 @@
 //! A cluster of real nodes, with helpers for requests and fault injection. Each node has its own loopback address, so
 //! that no other local connection takes its ports while it is down.
 
-use crate::node::{Answer, Launch, RunningNode, ask, wait_until, waited_for};
+use crate::address::{CLUSTER_PORT, HTTP_PORT, own_loopback};
+use crate::http::{Answer, ask};
+use crate::node::{Launch, RunningNode, program_path};
+use crate::settled::{is_settled, is_whole};
+use crate::wait::{wait_until, waited_for};
 use serde_json::Value;
-use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener};
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 use tempfile::TempDir;
 
-const HTTP_PORT: u16 = 8098;
-const CLUSTER_PORT: u16 = 8099;
 /// Lines of each node's log that a failed test shows.
 const LOG_LINES_SHOWN: usize = 25;
 
-/// Returns an unused loopback address that differs between concurrent tests.
-pub(crate) fn own_loopback() -> IpAddr {
-    static NEXT: AtomicU32 = AtomicU32::new(0);
-    loop {
-        let number = std::process::id().wrapping_mul(97).wrapping_add(NEXT.fetch_add(1, Ordering::Relaxed));
-        let [_, high, middle, low] = number.to_be_bytes();
-        let address = IpAddr::V4(Ipv4Addr::new(127, 100 + high % 100, middle, low % 250 + 2));
-        let is_free = |port| TcpListener::bind((address, port)).is_ok();
-        if is_free(HTTP_PORT) && is_free(CLUSTER_PORT) {
-            return address;
-        }
-    }
-}
-
 /// Configures `count` nodes, with the first as the seed of the others. Node n1 has its data in `n1`.
-pub(crate) fn launches(directory: &Path, count: usize, settings: &[&str]) -> Vec<Launch> {
+pub fn launches(directory: &Path, count: usize, settings: &[&str]) -> Vec<Launch> {
     let mut launches: Vec<Launch> = Vec::new();
     for number in 1..=count {
         let name = format!("n{number}");
@@ -43,26 +30,26 @@ pub(crate) fn launches(directory: &Path, count: usize, settings: &[&str]) -> Vec
 }
 
 /// The nodes of one cluster. They are named n1, n2, … and indexed from 0.
-pub(crate) struct Cluster {
+pub struct Cluster {
     nodes: Vec<Option<RunningNode>>,
-    pub(crate) launches: Vec<Launch>,
+    pub launches: Vec<Launch>,
     // Dropped last.
     directory: TempDir,
 }
 
 impl Cluster {
     /// Starts `count` nodes, with the first as the seed of the others, but does not commit their joins.
-    pub(crate) fn apart(count: usize, settings: &[&str]) -> Self {
+    pub fn apart(count: usize, settings: &[&str]) -> Self {
         Self::over(tempfile::tempdir().unwrap(), count, settings)
     }
 
     /// Like [`Self::apart`], on the data in `directory`. Node n1 has its data in `n1`.
-    pub(crate) fn over(directory: TempDir, count: usize, settings: &[&str]) -> Self {
+    pub fn over(directory: TempDir, count: usize, settings: &[&str]) -> Self {
         Self::of(launches(directory.path(), count, settings), directory)
     }
 
     /// Starts the given nodes and waits until they are live.
-    pub(crate) fn of(launches: Vec<Launch>, directory: TempDir) -> Self {
+    pub fn of(launches: Vec<Launch>, directory: TempDir) -> Self {
         let nodes = launches.iter().map(|launch| Some(launch.spawn())).collect();
         let mut cluster = Self { nodes, launches, directory };
         for node in cluster.nodes.iter_mut().flatten() {
@@ -72,14 +59,14 @@ impl Cluster {
     }
 
     /// Starts `count` nodes and forms a settled cluster.
-    pub(crate) fn start(count: usize, settings: &[&str]) -> Self {
+    pub fn start(count: usize, settings: &[&str]) -> Self {
         let cluster = Self::apart(count, settings);
         cluster.form();
         cluster
     }
 
     /// Commits all joins through the first node. Returns the time from the commit until all nodes have settled.
-    pub(crate) fn form(&self) -> Duration {
+    pub fn form(&self) -> Duration {
         let joins = self.launches.len() - 1;
         wait_until("all joins are staged", || {
             self.members(0)["staged"].as_array().is_some_and(|s| s.len() == joins)
@@ -96,17 +83,17 @@ impl Cluster {
     }
 
     /// Starts another node with the first as its seed, and waits until its join is staged. Returns its index.
-    pub(crate) fn add(&mut self, settings: &[&str]) -> usize {
-        self.add_by(Path::new(env!("CARGO_BIN_EXE_ringwork")), settings)
+    pub fn add(&mut self, settings: &[&str]) -> usize {
+        self.add_by(&program_path(), settings)
     }
 
     /// Like [`Self::add`], but the node runs `program`.
-    pub(crate) fn add_by(&mut self, program: &Path, settings: &[&str]) -> usize {
+    pub fn add_by(&mut self, program: &Path, settings: &[&str]) -> usize {
         self.add_with(|launch| launch.by(program).set(settings))
     }
 
     /// Like [`Self::add`], with any other options.
-    pub(crate) fn add_with(&mut self, set_up: impl FnOnce(Launch) -> Launch) -> usize {
+    pub fn add_with(&mut self, set_up: impl FnOnce(Launch) -> Launch) -> usize {
         let (number, address) = (self.launches.len(), own_loopback());
         let name = format!("n{}", number + 1);
         let (http, cluster) = (SocketAddr::new(address, HTTP_PORT), SocketAddr::new(address, CLUSTER_PORT));
@@ -124,30 +111,30 @@ impl Cluster {
         number
     }
 
-    pub(crate) fn node(&self, number: usize) -> &RunningNode {
+    pub fn node(&self, number: usize) -> &RunningNode {
         self.nodes[number].as_ref().expect("that node does not run")
     }
 
-    pub(crate) fn node_mut(&mut self, number: usize) -> &mut RunningNode {
+    pub fn node_mut(&mut self, number: usize) -> &mut RunningNode {
         self.nodes[number].as_mut().expect("that node does not run")
     }
 
     /// The indexes of the running nodes.
-    pub(crate) fn running(&self) -> Vec<usize> {
+    pub fn running(&self) -> Vec<usize> {
         (0..self.nodes.len()).filter(|number| self.nodes[*number].is_some()).collect()
     }
 
-    pub(crate) fn address(&self, number: usize) -> SocketAddr {
+    pub fn address(&self, number: usize) -> SocketAddr {
         self.launches[number].http
     }
 
-    pub(crate) fn ask(&self, number: usize, method: &str, path: &str, body: &str) -> Answer {
+    pub fn ask(&self, number: usize, method: &str, path: &str, body: &str) -> Answer {
         ask(self.address(number), method, path, &[], body)
             .unwrap_or_else(|| panic!("n{} does not answer {method} {path}", number + 1))
     }
 
     /// Stops all running nodes gracefully. Returns their indexes and data directories.
-    pub(crate) fn stop_all(&mut self) -> Vec<(usize, PathBuf)> {
+    pub fn stop_all(&mut self) -> Vec<(usize, PathBuf)> {
         let running = self.running();
         for number in &running {
             self.nodes[*number].take().unwrap().stop();
@@ -156,34 +143,34 @@ impl Cluster {
     }
 
     /// Stops one node gracefully.
-    pub(crate) fn stop(&mut self, number: usize) {
+    pub fn stop(&mut self, number: usize) {
         self.nodes[number].take().expect("that node does not run").stop();
     }
 
     /// Kills one node with SIGKILL.
-    pub(crate) fn kill(&mut self, number: usize) {
+    pub fn kill(&mut self, number: usize) {
         self.nodes[number].take().expect("that node does not run").kill();
     }
 
     /// Drops the handle of a node that has exited by itself.
-    pub(crate) fn forget(&mut self, number: usize) {
+    pub fn forget(&mut self, number: usize) {
         self.nodes[number] = None;
     }
 
     /// Restarts a node with the same options and waits until it is ready.
-    pub(crate) fn start_again(&mut self, number: usize) {
+    pub fn start_again(&mut self, number: usize) {
         self.spawn_again(number);
         let node = self.node_mut(number);
         assert_eq!(node.wait_until_answers("/health/ready"), None, "{}", node.log());
     }
 
-    pub(crate) fn spawn_again(&mut self, number: usize) {
+    pub fn spawn_again(&mut self, number: usize) {
         assert!(self.nodes[number].is_none());
         self.nodes[number] = Some(self.launches[number].spawn());
     }
 
     /// Fetches `/admin/members` from a node.
-    pub(crate) fn members(&self, number: usize) -> Value {
+    pub fn members(&self, number: usize) -> Value {
         let mut answer = self.ask(number, "GET", "/admin/members", "");
         // A node with a certificate that has just joined waits for a member to confirm its security settings.
         let _ = waited_for(|| {
@@ -197,7 +184,7 @@ impl Cluster {
     }
 
     /// A field of one member as node `by` sees it.
-    pub(crate) fn seen(&self, by: usize, number: usize, field: &str) -> String {
+    pub fn seen(&self, by: usize, number: usize, field: &str) -> String {
         let (members, name) = (self.members(by), format!("n{}", number + 1));
         let members = members["members"].as_array().unwrap();
         let member = members.iter().find(|member| member["name"] == name.as_str());
@@ -205,41 +192,32 @@ impl Cluster {
     }
 
     /// Waits until every running node reports the given availability for node `number`.
-    pub(crate) fn wait_seen(&self, number: usize, available: &str) -> Duration {
+    pub fn wait_seen(&self, number: usize, available: &str) -> Duration {
         let what = format!("n{} is seen as {available} by all", number + 1);
         wait_until(&what, || self.running().iter().all(|by| self.seen(*by, number, "available") == available))
     }
 
     /// Waits until all running nodes agree on the ring and see each other as valid members that are up.
-    pub(crate) fn wait_whole(&self) -> Duration {
-        let mut views: Vec<Value> = Vec::new();
-        let whole = waited_for(|| {
-            views = self.running().iter().map(|number| self.members(*number)).collect();
-            views.iter().all(|view| {
-                let members = view["members"].as_array().unwrap();
-                view["ring_ready"] == true
-                    && view["epoch"] == views[0]["epoch"]
-                    && view["cluster"] == views[0]["cluster"]
-                    && members.len() == views.len()
-                    && members.iter().all(|member| member["available"] == "up" && member["status"] == "valid")
-            })
-        });
-        whole.unwrap_or_else(|patience| {
-            panic!("not within {patience:?}: all nodes see one whole cluster: {views:#?}")
-        })
+    pub fn wait_whole(&self) -> Duration {
+        self.wait_for_views("all nodes see one whole cluster", is_whole)
     }
 
     /// Like [`Self::wait_whole`], and also waits until every partition is on its target node.
-    pub(crate) fn wait_settled(&self) -> Duration {
-        let whole = self.wait_whole();
-        whole
-            + wait_until("all nodes are settled", || {
-                self.running().iter().all(|number| self.members(*number)["settled"] == true)
-            })
+    pub fn wait_settled(&self) -> Duration {
+        self.wait_whole() + self.wait_for_views("all nodes are settled", is_settled)
+    }
+
+    fn wait_for_views(&self, what: &str, holds: fn(&[Value]) -> bool) -> Duration {
+        let mut views: Vec<Value> = Vec::new();
+        let waited = waited_for(|| {
+            views = self.running().iter().map(|number| self.members(*number)).collect();
+            holds(&views)
+        });
+        waited.unwrap_or_else(|patience| panic!("not within {patience:?}: {what}: {views:#?}"))
     }
 
     /// A user's preference list as node `by` sees it: (node index, role), in ring order.
-    pub(crate) fn preflist(&self, by: usize, user: &str) -> Vec<(usize, String)> {
+    pub fn preflist(&self, by: usize, user: &str) -> Vec<(usize, String)> {
         let answer = self.ask(by, "GET", &format!("/admin/ring/preflist?service=chat&key={user}"), "");
         let places = answer.json()["places"].as_array().unwrap().clone();
         let number = |name: &str| name.trim_start_matches('n').parse::<usize>().unwrap() - 1;
@@ -265,13 +243,13 @@ impl Drop for Cluster {
 }
 
 /// Sends a chat message and returns the response, if any.
-pub(crate) fn send(address: SocketAddr, user: &str, text: &str, query: &str) -> Option<Answer> {
+pub fn send(address: SocketAddr, user: &str, text: &str, query: &str) -> Option<Answer> {
     let path = format!("/chat/users/{user}/messages{query}");
     ask(address, "POST", &path, &[], &format!(r#"{{"text": "{text}"}}"#))
 }
 
 /// Reads the texts of a user's first page, up to a thousand messages. Returns `None` unless the status is 200.
-pub(crate) fn texts(address: SocketAddr, user: &str, query: &str) -> Option<Vec<String>> {
+pub fn texts(address: SocketAddr, user: &str, query: &str) -> Option<Vec<String>> {
     let path = format!("/chat/users/{user}/messages?limit=1000{query}");
     let answer = ask(address, "GET", &path, &[], "").filter(|answer| answer.status == 200)?;
     let page = answer.json();
