@@ -2,6 +2,7 @@
 
 mod busy_actors;
 mod busy_kv;
+mod chat_keys;
 mod of_kv;
 mod pipelines;
 
@@ -68,6 +69,7 @@ pub fn run(module: &str, seed: u64, readable: bool) -> Report {
         "busy-actors" => contention::run(seed, busy_actors::Transfers::default(), readable),
         "busy-items" => contention::run(seed, BusyItems, readable),
         "busy-chat" => contention::run(seed, BusyChat::default(), readable),
+        "chat-keys" => chat_keys::run(seed),
         "chat" => order::run(seed, Messages::default(), readable),
         "kv" => order::run(seed, Objects, readable),
         "batches" => order::run(seed, of_kv::Batches::default(), readable),

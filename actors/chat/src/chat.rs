@@ -11,6 +11,7 @@ use crate::layout::{self, LoadedKey};
 use crate::limits::{ChatInputError, HEADS_MAX, KEY_BYTES_MAX, PAGE_MESSAGES_INLINE, REMOVED_ROWS_MAX};
 use crate::page::{self, PageBounds, PageQuery, PageReply};
 use crate::recent::{Piece, Recent};
+use crate::reservations::{self, Reservations};
 use crate::sweep::ScanPosition;
 use crate::users::UserList;
 use crate::{fold, limits};
@@ -96,6 +97,8 @@ pub enum ChatCommand {
 
 /// Marks a proposed id as the only one that the message may get. It is a bit of the last byte that no id has.
 const EXACT: u8 = 0x80;
+/// The same bit tells the end of a reservation from its beginning.
+const RELEASE: u8 = 0x80;
 
 impl ChatCommand {
     /// A [`Self::Send`] that stores a new message under `id` or not at all, so a late run cannot move it. If the log
@@ -105,11 +108,19 @@ impl ChatCommand {
         Self::Send { user, key, content, id }
     }
 
-    /// Reads the message with an idempotency key. It travels as [`Self::Aliased`], because this enum is released: no
-    /// user has a NUL in its name. All members need the feature `key-lookups`.
+    /// Reads the message with an idempotency key. If there is none, it reserves the key for `sender`, or replies
+    /// [`ChatReply::Sent`] with the sender who has it. It travels as [`Self::Aliased`], because this enum is released.
+    /// All members need the feature `key-lookups`.
     #[doc(hidden)]
-    pub fn with_key(user: &str, key: &str) -> Self {
-        Self::Aliased { user: format!("{user}\0{key}"), id: MessageId::at_ms(0) }
+    pub fn reserve(user: &str, key: &str, sender: MessageId) -> Self {
+        Self::Aliased { user: reservations::name_of(user, key), id: sender }
+    }
+
+    /// Ends such a reservation.
+    #[doc(hidden)]
+    pub fn release(user: &str, key: &str, mut sender: MessageId) -> Self {
+        sender.0[19] |= RELEASE;
+        Self::reserve(user, key, sender)
     }
 }
 
@@ -203,6 +214,7 @@ pub struct Chat {
     pub(crate) heads: BTreeMap<String, KnownHead>,
     /// Pages of recently read logs.
     pub(crate) recent: Recent,
+    pub(crate) reservations: Reservations,
     /// No second scan or clean-up starts before these times. They are times instead of flags, so that one that was lost
     /// does not block all later ones.
     pub(crate) scanning_until_ms: u64,
@@ -318,12 +330,27 @@ impl Chat {
         Ok(ChatReply::Sent { id, new, conflicting })
     }
 
-    fn with_key(&mut self, user: &str, key: &str) -> Result<Option<ChatItem>, ChatError> {
+    /// Runs [`ChatCommand::Aliased`], and the two commands that travel as it.
+    fn look_up(&mut self, name: &str, mut id: MessageId, now_ms: u64) -> Result<ChatReply, ChatError> {
+        let Some((user, key)) = name.split_once('\0') else {
+            return Ok(ChatReply::Aliased(layout::aliased(&self.store, name, id)?));
+        };
+        if id.0[19] & RELEASE != 0 {
+            id.0[19] &= !RELEASE;
+            self.reservations.release(name, id);
+            return Ok(ChatReply::Aliased(None));
+        }
+
         let mark = self.mark(user)?;
         match layout::load_keyed(&self.store, user, key, mark)? {
-            LoadedKey::Found(item) => Ok(Some(item)),
-            LoadedKey::Missing => Ok(None),
+            LoadedKey::Found(item) => Ok(ChatReply::Aliased(Some(item))),
             LoadedKey::Unreadable => Err(ChatError::KeyUnreadable { user: user.to_owned() }),
+            LoadedKey::Missing => Ok(match self.reservations.reserve(name, id, now_ms) {
+                Err(id) if !planted(Mutant::IgnoreReservation) => {
+                    ChatReply::Sent { id, new: false, conflicting: false }
+                }
+                _ => ChatReply::Aliased(None),
+            }),
         }
     }
 
@@ -378,13 +405,7 @@ impl Chat {
                 let page = page::read_page(snapshot, &query, PageBounds::default())?;
                 Ok(After::Reply(ChatReply::Digest(PageDigest::of_page(&page))))
             }))),
-            ChatCommand::Aliased { user, id } => {
-                let item = match user.split_once('\0') {
-                    Some((user, key)) => self.with_key(user, key)?,
-                    None => layout::aliased(&self.store, &user, id)?,
-                };
-                Ok(Outcome::Reply(ChatReply::Aliased(item)))
-            }
+            ChatCommand::Aliased { user, id } => self.look_up(&user, id, turn.now_ms()).map(Outcome::Reply),
             ChatCommand::Sweep => self.sweep(turn),
             ChatCommand::ClearLeftovers => self.clear_leftovers(turn),
             ChatCommand::Scan(position) => Ok(self.scan(position, turn.place())),
@@ -407,7 +428,15 @@ impl Vnode for Chat {
     fn init(_: Partition, config: &ChatConfig, store: Keyspace) -> Result<Self, ChatError> {
         let config = config.clone();
         let (heads, recent) = (BTreeMap::new(), Recent::within(store.cache_share()));
-        Ok(Self { store, config, heads, recent, scanning_until_ms: 0, clearing_until_ms: 0 })
+        Ok(Self {
+            store,
+            config,
+            heads,
+            recent,
+            reservations: Reservations::default(),
+            scanning_until_ms: 0,
+            clearing_until_ms: 0,
+        })
     }
 
     fn handle_command(
@@ -515,15 +544,20 @@ impl Vnode for Chat {
                 Some(Resolution { reply, repairs: Vec::new() })
             }
             ChatCommand::Aliased { .. } => {
-                let aliased = |reply: &ChatReply| match reply {
-                    ChatReply::Aliased(item) => Some(item.clone()),
+                let found = replies.iter().filter_map(|reply| match reply {
+                    ChatReply::Aliased(item) => item.clone(),
                     _ => None,
+                });
+                let reserved_by = replies.iter().filter_map(|reply| match reply {
+                    ChatReply::Sent { id, .. } => Some(*id),
+                    _ => None,
+                });
+
+                let reply = match (found.reduce(Item::join), reserved_by.min()) {
+                    (None, Some(id)) => ChatReply::Sent { id, new: false, conflicting: false },
+                    (item, _) => ChatReply::Aliased(item),
                 };
-                let item = replies.iter().filter_map(aliased).reduce(|one, other| match (one, other) {
-                    (Some(one), Some(other)) => Some(one.join(other)),
-                    (one, other) => one.or(other),
-                })?;
-                Some(Resolution { reply: ChatReply::Aliased(item), repairs: Vec::new() })
+                (!replies.is_empty()).then_some(Resolution { reply, repairs: Vec::new() })
             }
             _ => replies.first().map(|reply| Resolution { reply: reply.clone(), repairs: Vec::new() }),
         }

@@ -18,6 +18,7 @@ pub mod limits;
 mod merge;
 pub mod page;
 mod recent;
+mod reservations;
 pub mod shared;
 pub mod sweep;
 pub mod users;
@@ -38,5 +39,7 @@ pub use layout::unreadable_rows;
 pub use layout::user_prefix;
 pub use limits::{ChatInputError, validate_from, validate_text, validate_user};
 pub use page::{PageBounds, PageQuery, PageReply};
+#[doc(hidden)]
+pub use reservations::RESERVED_FOR;
 pub use shared::SharedItem;
 pub use users::{UserList, UserRow};

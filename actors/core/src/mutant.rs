@@ -125,6 +125,8 @@ pub enum Mutant {
     ShareOpenChanges,
     /// A degraded read of actors or items is returned like any other.
     HideDegradedRead,
+    /// A chat send goes on although another one has reserved its idempotency key.
+    IgnoreReservation,
 }
 
 impl Mutant {
@@ -155,6 +157,7 @@ impl Mutant {
         (Self::ShareOpenChanges, "busy-actors"),
         (Self::HideDegradedRead, "busy-actors"),
         (Self::HideDegradedRead, "busy-items"),
+        (Self::IgnoreReservation, "chat-keys"),
     ];
 
     /// All other faults.

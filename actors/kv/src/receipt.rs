@@ -9,7 +9,7 @@
 //!
 //! | actor | counter |
 //! |---|---|
-//! | 48 bits that name an attempt, and the partition of its replica | 1: claimed. 2: withdrawn |
+//! | 40 bits that name an attempt, 8 of its replica's hop, and the partition | 1: claimed. 2: withdrawn |
 //! | that of a value which includes the write | that of the value, plus 2 |
 
 use crate::command::PutReply;
@@ -22,6 +22,7 @@ use ringwork_core::clock::dotted::CausalContext;
 use ringwork_core::clock::hybrid::HybridTime;
 use ringwork_core::ids::{ActorId, Dot, Partition};
 use ringwork_core::module::vnode::Turn;
+use ringwork_core::routing::preflist::PreflistEntry;
 use std::collections::BTreeSet;
 
 const CLAIMED: u64 = 1;
@@ -35,6 +36,8 @@ pub struct Receipt {
     pub done: Option<CausalContext>,
     /// The replicas that may have done it, or may still.
     pub claimed: BTreeSet<Partition>,
+    /// For each claim, how often its partition had been passed on.
+    hops: BTreeSet<(Partition, u8)>,
 }
 
 impl Receipt {
@@ -43,16 +46,29 @@ impl Receipt {
         let values = history.dots().filter(|dot| dot.counter > WITHDRAWN);
         let done: CausalContext = values.map(|dot| Dot { counter: dot.counter - WITHDRAWN, ..dot }).collect();
         let claims = history.dots().filter(|dot| dot.counter == CLAIMED);
+        let hops: BTreeSet<_> =
+            claims.map(|dot| (Partition(dot.actor.0 as u16), (dot.actor.0 >> 16) as u8)).collect();
         Self {
             done: Some(done).filter(|done| !done.is_empty()),
-            claimed: claims.map(|dot| Partition(dot.actor.0 as u16)).collect(),
+            claimed: hops.iter().map(|(partition, _)| *partition).collect(),
+            hops,
         }
+    }
+
+    /// Whether an earlier holder of this replica may have done the write. The new one knows once it is complete.
+    pub fn has_moved(&self, replica: &PreflistEntry) -> bool {
+        self.hops.iter().any(|(partition, hop)| *partition == replica.partition && *hop != hop_of(replica))
     }
 }
 
+fn hop_of(replica: &PreflistEntry) -> u8 {
+    replica.possession.hop as u8
+}
+
 /// The claim of an attempt for a replica, and its withdrawal.
-pub fn claim(name: &ObjectName, attempt: &Operation, replica: Partition) -> [KvItem; 2] {
-    let actor = ActorId(attempt.name << 16 | u64::from(replica.0));
+pub fn claim(name: &ObjectName, attempt: &Operation, replica: &PreflistEntry) -> [KvItem; 2] {
+    let actor =
+        ActorId(attempt.name << 24 | u64::from(hop_of(replica)) << 16 | u64::from(replica.partition.0));
     [CLAIMED, WITHDRAWN].map(|counter| item(name, [Dot { actor, counter }], attempt.at))
 }
 

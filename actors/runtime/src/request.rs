@@ -202,7 +202,7 @@ impl<V: Vnode> Service<V> {
         command: &V::Command,
         within: Duration,
     ) -> Result<V::Reply, ReadFailure> {
-        let deadline = self.0.node.clock.moment() + within;
+        let deadline = self.0.node.clock.moment().saturating_add(within);
         match tokio::time::timeout(
             within,
             self.run_at(entry, entry.into(), Ask::Run(command), deadline, false),
@@ -335,6 +335,16 @@ impl<V: Vnode> KeyRequest<'_, V> {
         }
     }
 
+    /// Sends all replicas a command that stores nothing, without waiting for replies.
+    #[doc(hidden)]
+    pub fn notify(&self, command: &V::Command) -> Result<(), ImpossibleQuorum> {
+        let (rules, deadline) = self.begin()?;
+        for entry in &self.preflist(&rules) {
+            self.service.0.ask(entry, entry.into(), &Ask::Read(command), ReplyTo::nobody(), deadline, false);
+        }
+        Ok(())
+    }
+
     /// After a request that failed: if a node of its preference list cannot be reached, waits until another one
     /// replaces it or it is connected again, and returns the list to ask then. `has_lost`: a node could not be reached
     /// during the request. `None` if it failed for other reasons, or at the deadline.
@@ -378,7 +388,10 @@ impl<V: Vnode> KeyRequest<'_, V> {
 
     fn begin(&self) -> Result<(Rules, Moment), ImpossibleQuorum> {
         let node = &self.service.0.node;
-        Ok((self.options.resolve(&self.service.0.quorum.load())?, node.clock.moment() + self.within))
+        Ok((
+            self.options.resolve(&self.service.0.quorum.load())?,
+            node.clock.moment().saturating_add(self.within),
+        ))
     }
 
     fn preflist(&self, rules: &Rules) -> Preflist {

@@ -98,12 +98,23 @@ pub fn run_script<V: Vnode<Config: Default>>(
     host: fn(NodeBuilder) -> NodeBuilder,
     script: fn(Rc<World>) -> Later<()>,
 ) -> Report {
+    run_script_with::<V>(seed, host, |_| {}, script)
+}
+
+/// The same, and calls `started` after each start of a node.
+#[doc(hidden)]
+pub fn run_script_with<V: Vnode<Config: Default>>(
+    seed: u64,
+    host: fn(NodeBuilder) -> NodeBuilder,
+    started: impl Fn(&Node) + 'static,
+    script: impl Fn(Rc<World>) -> Later<()> + 'static,
+) -> Report {
     let service = Simulated::<V> {
         config: Default::default(),
         keys: &[],
-        clients: Rc::new(Script(script)),
+        clients: Rc::new(Script(Box::new(script))),
         host: Box::new(host),
-        started: Box::new(|_| {}),
+        started: Box::new(started),
     };
     let plan = Plan::of(seed, |_| V::SERVICE);
     let skews_ms = plan.skews_ms.iter().map(|skew_ms| skew_ms % (SKEW_MS_MAX / 2)).collect();
@@ -112,7 +123,7 @@ pub fn run_script<V: Vnode<Config: Default>>(
     run(plan, Rc::new(service), false)
 }
 
-struct Script(fn(Rc<World>) -> Later<()>);
+struct Script(Box<dyn Fn(Rc<World>) -> Later<()>>);
 
 impl Clients for Script {
     fn start(&self, _: &Rc<World>, _: &Rc<Cell<bool>>) -> Vec<JoinHandle<()>> {

@@ -1,17 +1,22 @@
-//! Sends with a text as idempotency key. A read finds earlier sends with the key, and the first replica those at the
-//! same time. This node chooses the id, so that a replica which runs the send late cannot move the message above a
-//! later message or delete.
+//! Sends with a text as idempotency key. A read finds an earlier message with the key, or reserves the key, so that
+//! only one send at a time proposes an id. This node chooses the id, so that a replica which runs the send late cannot
+//! move the message above a later message or delete.
 
 use super::{
     Bounds, MINT_ATTEMPTS_MAX, Stored, chat, failed_send, merge, newest, read_page, reused_key, stored,
 };
-use ringwork_chat::{ChatCommand, ChatItem, ChatReply, Content, MessageId};
+use ringwork_chat::{ChatCommand, ChatItem, ChatReply, Content, MessageId, RESERVED_FOR};
 use ringwork_core::clock::hybrid::HybridTime;
 use ringwork_core::cluster::metadata::features::KEY_LOOKUPS;
 use ringwork_core::module::vnode::Merged;
 use ringwork_core::routing::quorum::Verdict;
 use ringwork_node::front::{AppState, Problem};
 use ringwork_runtime::request::{Objections, ReadFailure, are_writes_ordered, is_supported};
+use std::time::Duration;
+
+/// The pause before a reserved key is read again. It doubles up to the maximum.
+const PAUSE_MIN: Duration = Duration::from_millis(2);
+const PAUSE_MAX: Duration = Duration::from_millis(100);
 
 pub(super) async fn send(
     state: &AppState,
@@ -20,22 +25,102 @@ pub(super) async fn send(
     content: Content,
     bounds: Bounds,
 ) -> Result<Stored, Problem> {
-    let is_ordered = are_writes_ordered(&state.core, bounds.ends).await;
-    if let Some(earlier) = find(state, user, &key, bounds).await? {
-        if earlier.content().is_some_and(|before| *before != content) {
-            state.core.telemetry.merge_conflicts.increment();
-            return Err(reused_key(earlier.id()));
+    if !is_supported(&state.core, KEY_LOOKUPS, bounds.ends).await {
+        return store(state, user, key, content, bounds).await;
+    }
+
+    let sender = MessageId::from_stamp(state.core.stamp_above(HybridTime::default()));
+    let reservation = Reservation { state, user, key: &key, sender, bounds };
+    let sent = reservation.send(content).await;
+    if sent.is_err() {
+        // The client's next attempt need not wait.
+        reservation.release()?;
+    }
+    sent
+}
+
+/// The reservation of a key by one send.
+struct Reservation<'a> {
+    state: &'a AppState,
+    user: &'a str,
+    key: &'a str,
+    sender: MessageId,
+    bounds: Bounds,
+}
+
+impl Reservation<'_> {
+    async fn send(&self, content: Content) -> Result<Stored, Problem> {
+        let Self { state, user, key, bounds, .. } = *self;
+        let unknown = || failed_send(&Verdict::Unknown, None);
+        let mut pause = PAUSE_MIN;
+
+        while !bounds.left(state).is_zero() {
+            let lapses = state.core.clock.moment() + RESERVED_FOR;
+            match self.reserve().await? {
+                ChatReply::Aliased(Some(earlier)) => return self.confirm(earlier, &content).await,
+                ChatReply::Aliased(None) if state.core.clock.moment() < lapses => {
+                    let sent = store(state, user, key.to_owned(), content.clone(), bounds).await?;
+                    if state.core.clock.moment() < lapses {
+                        return Ok(sent);
+                    }
+
+                    // Another send may have taken over. Its id is the later one, and stays.
+                    let Ok(ChatReply::Aliased(Some(item))) = self.reserve().await else { break };
+                    return self.confirm(item, &content).await.map_err(|_| unknown());
+                }
+                // If several sends have reserved some of the replicas, the oldest keeps its part.
+                ChatReply::Sent { id: other, .. } if other < self.sender => self.release()?,
+                _ => {}
+            }
+
+            tokio::time::sleep(pause.min(bounds.left(state))).await;
+            pause = PAUSE_MAX.min(pause * 2);
+        }
+        Err(unknown())
+    }
+
+    async fn reserve(&self) -> Result<ChatReply, Problem> {
+        let Self { state, user, key, sender, bounds } = *self;
+        let request = chat(state)?.key(user.as_bytes()).quorum(bounds.quorum).within(bounds.left(state));
+        match request.before_write()?.read(ChatCommand::reserve(user, key, sender)).await? {
+            Ok(result) => Ok(result.reply),
+            Err(ReadFailure::Refused(refusal)) => Err(failed_send(&Verdict::Refused(refusal), None)),
+            Err(ReadFailure::Deadline) => Err(failed_send(&Verdict::Unknown, None)),
+        }
+    }
+
+    fn release(&self) -> Result<(), Problem> {
+        let Self { state, user, key, sender, bounds } = *self;
+        let request = chat(state)?.key(user.as_bytes()).quorum(bounds.quorum);
+        Ok(request.notify(&ChatCommand::release(user, key, sender))?)
+    }
+
+    /// Acknowledges the message of an earlier send, which may have left too few copies.
+    async fn confirm(&self, earlier: ChatItem, content: &Content) -> Result<Stored, Problem> {
+        let id = earlier.id();
+        if earlier.content().is_some_and(|before| before != content) {
+            self.state.core.telemetry.merge_conflicts.increment();
+            return Err(reused_key(id));
         }
 
-        // The earlier send may have left too few copies.
-        let (id, written) = (earlier.id(), merge(state, user, earlier, bounds).await?);
-        return if written.verdict == Verdict::Unknown {
+        let written = merge(self.state, self.user, earlier, self.bounds).await?;
+        if written.verdict == Verdict::Unknown {
             Err(failed_send(&written.verdict, None))
         } else {
             stored(id, written)
-        };
+        }
     }
+}
 
+/// Has one replica store the message, unless it knows the key.
+async fn store(
+    state: &AppState,
+    user: &str,
+    key: String,
+    content: Content,
+    bounds: Bounds,
+) -> Result<Stored, Problem> {
+    let is_ordered = are_writes_ordered(&state.core, bounds.ends).await;
     let (mut above, mut may_have_run) = (HybridTime::default(), false);
     for attempt in 1..=MINT_ATTEMPTS_MAX {
         let command = {
@@ -77,21 +162,6 @@ pub(super) async fn send(
 
     // The client must retry with its original key, so return no id.
     Err(failed_send(&Verdict::Unknown, None))
-}
-
-/// The message that has this key. The first replica may have missed it, and would then replace it.
-async fn find(state: &AppState, user: &str, key: &str, bounds: Bounds) -> Result<Option<ChatItem>, Problem> {
-    if !is_supported(&state.core, KEY_LOOKUPS, bounds.ends).await {
-        return Ok(None);
-    }
-
-    let request = chat(state)?.key(user.as_bytes()).quorum(bounds.quorum).within(bounds.left(state));
-    match request.before_write()?.read(ChatCommand::with_key(user, key)).await?.map(|answered| answered.reply)
-    {
-        Ok(ChatReply::Aliased(item)) => Ok(item),
-        Err(ReadFailure::Refused(refusal)) => Err(failed_send(&Verdict::Refused(refusal), None)),
-        _ => Err(failed_send(&Verdict::Unknown, None)),
-    }
 }
 
 /// Gives a new message another id, because the replica that stored it did not know of an earlier delete.

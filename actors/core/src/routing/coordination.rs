@@ -6,9 +6,15 @@
 //! that hangs delays a request only briefly, and not until its deadline.
 
 use crate::ids::NodeId;
-use crate::routing::preflist::{Preflist, Role, coordinators};
+use crate::routing::preflist::{Preflist, PreflistEntry, Role, coordinators};
 use crate::routing::quorum::{Refusal, Verdict};
 use smallvec::SmallVec;
+
+/// The refusal of a request whose partition has gone to another node.
+#[doc(hidden)]
+pub fn moving() -> Refusal {
+    Refusal::Unavailable("the partition is moving".to_owned())
+}
 
 /// The next step of a coordination.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -82,6 +88,24 @@ impl Coordination {
     /// Asks only the replicas for which `is_allowed` holds.
     pub fn restrict(&mut self, is_allowed: impl Fn(usize) -> bool) {
         self.candidates.retain(|(replica, ..)| is_allowed(*replica));
+    }
+
+    /// Asks only `wanted`, and only while its node has the partition. A new holder may lack what the caller has read.
+    #[doc(hidden)]
+    pub fn pin(&mut self, preflist: &Preflist, wanted: &PreflistEntry, complete_only: bool) {
+        self.candidates.clear();
+        let is_wanted =
+            |entry: &PreflistEntry| (entry.partition, entry.role) == (wanted.partition, wanted.role);
+        let Some(replica) = preflist.iter().position(is_wanted) else { return };
+
+        // The caller may know of a move before the ring view does.
+        let listed = &preflist[replica];
+        if listed.node == wanted.node || listed.possession < wanted.possession {
+            self.candidates.push((replica, complete_only, false));
+            self.refusal = Refusal::Incomplete;
+        } else {
+            self.refusal = moving();
+        }
     }
 
     /// A node that is not in the preference list may have run the command.
@@ -168,7 +192,7 @@ impl Coordination {
     /// Ownership of the replica's partition changed too often to be followed. The command has not run there.
     pub fn moved(&mut self, replica: usize) {
         self.answered(replica, ReplicaState::Free);
-        self.refusal = Refusal::Unavailable("the partition is moving".to_owned());
+        self.refusal = moving();
     }
 
     /// No reply will come from this replica, and it may have run the command. If the command is not `repeatable`, no
@@ -187,7 +211,6 @@ mod tests {
     use super::*;
     use crate::cluster::membership::Ownership;
     use crate::ids::Partition;
-    use crate::routing::preflist::PreflistEntry;
     use proptest::prelude::*;
 
     fn preflist(roles: &[Role]) -> Preflist {
@@ -204,6 +227,23 @@ mod tests {
     }
 
     const HOLDERS: [Role; 3] = [Role::Primary; 3];
+
+    #[test]
+    fn a_pinned_command_does_not_follow_a_move() {
+        let before = preflist(&HOLDERS);
+        let mut after = before.clone();
+        after[1].node = NodeId([9; 16]);
+        after[1].possession.hop += 1;
+        let step = |listed: &Preflist, wanted| {
+            let mut coordination = Coordination::new(listed, |_| false);
+            coordination.pin(listed, wanted, false);
+            coordination.step()
+        };
+
+        assert_eq!(step(&before, &before[1]), ask(1, false, false));
+        assert_eq!(step(&before, &after[1]), ask(1, false, false));
+        assert_eq!(step(&after, &before[1]), CoordinationStep::Ended(Verdict::Refused(moving())));
+    }
 
     #[test]
     fn one_replica_is_asked_and_a_late_one_gets_company() {

@@ -12,6 +12,7 @@ use ringwork_core::clock::hybrid::HybridTime;
 use ringwork_core::cluster::metadata::features::KEY_LOOKUPS;
 use ringwork_core::knobs;
 use ringwork_core::mutant::{Mutant, planted};
+use ringwork_core::routing::coordination::moving;
 use ringwork_core::routing::preflist::{PreflistEntry, Role};
 use ringwork_core::routing::quorum::{Count, QuorumOptions, Refusal, Verdict};
 use ringwork_runtime::platform::time::Moment;
@@ -236,17 +237,20 @@ impl Once<'_> {
         replica: PreflistEntry,
         claims: &Self,
     ) -> Result<Option<PutDone>, KvFailure> {
-        let [claim, withdrawal] = receipt::claim(name, attempt, replica.partition);
-        let is_ours = |receipt: Receipt| {
-            let rivals = self.claimed(&receipt, update.is_repeatable);
+        let [claim, withdrawal] = receipt::claim(name, attempt, &replica);
+        let is_ours = |receipt: &Receipt| {
+            let rivals = self.claimed(receipt, update.is_repeatable);
             receipt.done.is_none()
                 && rivals.is_ok_and(|all| all.iter().all(|other| other.partition == replica.partition))
         };
 
-        let result = match claims.write_claim(claim).await.map(is_ours) {
-            Ok(true) => {
-                let runner = Runner::Only(replica.partition, replica.role);
-                self.run(runner, (update.command)(name.clone())).await.map(|outcome| outcome.done().ok())
+        let result = match claims.write_claim(claim).await {
+            Ok(receipt) if is_ours(&receipt) => {
+                let runner = if receipt.has_moved(&replica) { Runner::OnlyComplete } else { Runner::Only };
+                match self.run(runner(replica), (update.command)(name.clone())).await {
+                    Err(KvFailure::Refused(why)) if why == Refusal::Incomplete || why == moving() => Ok(None),
+                    ran => ran.map(|outcome| outcome.done().ok()),
+                }
             }
             lost => lost.map(|_| None),
         };

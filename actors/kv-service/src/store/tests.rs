@@ -341,8 +341,14 @@ fn a_repeated_removal_is_not_refused_while_its_receipt_is_late() {
         .await;
 
         let attempt = Operation::of(store.calls.core().node.stamp_above(HybridTime::default()));
-        let replica = store.calls.preflist(name.bytes(), 3)[0].partition;
-        let [claim, _] = receipt::claim(&name.receipt(key).unwrap(), &attempt, replica);
+        let replica = store.calls.preflist(name.bytes(), 3)[0];
+        let [claim, _] = receipt::claim(&name.receipt(key).unwrap(), &attempt, &replica);
+
+        let receipt = receipt::Receipt::of(&claim.object.context());
+        let mut new_holder = replica;
+        new_holder.possession.hop += 1;
+        assert!(receipt.has_moved(&new_holder) && !receipt.has_moved(&replica));
+
         store.calls.key(name.bytes()).merge(claim).await.unwrap();
         store.update(&request, removal).await.unwrap();
     });

@@ -22,6 +22,7 @@ use ringwork_core::module::outbox::Delivery;
 use ringwork_core::module::vnode::Vnode;
 use ringwork_core::mutant::{Mutant, planted};
 use ringwork_core::ring::KeyHash;
+use ringwork_core::routing::coordination::moving;
 use ringwork_core::routing::preflist::{PreflistEntry, Role};
 use ringwork_core::routing::quorum::{QuorumOptions, Refusal, Verdict};
 use ringwork_core::wire::blob::Blob;
@@ -40,6 +41,13 @@ pub struct ActorAt<'a, A: ActorModule> {
     options: QuorumOptions,
     within: Duration,
     degraded: Degraded,
+}
+
+/// The replica that is to handle a message, as it was just before.
+struct FirstReplica {
+    entry: PreflistEntry,
+    digest: u64,
+    is_complete: bool,
 }
 
 fn wrong(error: impl ToString) -> CallError {
@@ -278,16 +286,23 @@ impl<A: ActorModule> ActorAt<'_, A> {
         let mut round = 0;
         while round <= COMPARISONS_MAX && refusing.len() < self.request(deadline).writable()?.len() {
             head.fresh = freshness(&self.service.core().node, round);
-            let first = self.prepare(&mut head, &refusing, deadline).await.map_err(nothing_done)?;
+            let has_moved = refusal == moving();
+            let first =
+                self.prepare(&mut head, &refusing, has_moved, deadline).await.map_err(nothing_done)?;
 
-            let request = self.request(deadline).by(Runner::Only(first.partition, first.role));
+            let request = self.request(deadline).by(Runner::Only(first));
             let mut objections = Objections::default();
             let written = request.run_checked(command(head.clone()), &mut objections).await?;
             // An overloaded replica goes on writing, so no other one may take its place.
             if let Verdict::Refused(why) = &written.verdict
                 && *why != Refusal::Overloaded
             {
-                refusing.push(first.partition);
+                if *why == moving() {
+                    // The new holder is still the first replica, but it may lack what the old one had.
+                    round += 1;
+                } else {
+                    refusing.push(first.partition);
+                }
                 refusal = why.clone();
                 continue;
             }
@@ -306,8 +321,10 @@ impl<A: ActorModule> ActorAt<'_, A> {
         &self,
         head: &mut CallHead,
         except: &[Partition],
+        has_moved: bool,
         deadline: Moment,
     ) -> Result<PreflistEntry, CallError> {
+        let asked = self.request(deadline).replicas()?;
         let digest =
             command(CallHead::new(&head.key, Default::default(), Mode::Digest, head.id, head.now_ms));
         let quorum = answer_of(self.read_for(head, digest.clone(), deadline).await?)?;
@@ -319,21 +336,23 @@ impl<A: ActorModule> ActorAt<'_, A> {
         let is_candidate =
             |entry: &PreflistEntry| entry.role == Role::Primary && !except.contains(&entry.partition);
         let has_answered = |entry: &PreflistEntry| {
-            quorum.is_complete && (entry.partition == quorum.partition || planted(Mutant::CallUnreadReplica))
+            let is_same_holder = !has_moved && asked.contains(entry);
+            let is_its_answer = entry.partition == quorum.partition || planted(Mutant::CallUnreadReplica);
+            quorum.is_complete && is_same_holder && is_its_answer
         };
-        let (first, its_digest) =
-            match request.replicas()?.into_iter().find(is_candidate).filter(has_answered) {
-                Some(first) => (first, quorum.digest),
-                None => {
-                    let (first, reply) = request.first(&digest, except).await.map_err(CallError::Refused)?;
-                    (first, answer_of(reply)?.digest)
-                }
-            };
+        let first = match request.replicas()?.into_iter().find(is_candidate).filter(has_answered) {
+            Some(entry) => FirstReplica { entry, digest: quorum.digest, is_complete: true },
+            None => {
+                let (entry, reply) = request.first(&digest, except).await.map_err(CallError::Refused)?;
+                let Answer { digest, is_complete, .. } = answer_of(reply)?;
+                FirstReplica { entry, digest, is_complete }
+            }
+        };
 
-        if quorum.handled == Handled::Differs || its_digest != quorum.digest {
+        if quorum.handled == Handled::Differs || first.digest != quorum.digest {
             self.compare(head, Some(&first), deadline).await?;
         }
-        Ok(first)
+        Ok(first.entry)
     }
 
     /// A read of a quorum for this call.
@@ -359,7 +378,7 @@ impl<A: ActorModule> ActorAt<'_, A> {
     async fn compare(
         &self,
         head: &mut CallHead,
-        first: Option<&PreflistEntry>,
+        first: Option<&FirstReplica>,
         deadline: Moment,
     ) -> Result<(), CallError> {
         let mut after = None;
@@ -368,7 +387,11 @@ impl<A: ActorModule> ActorAt<'_, A> {
             let is_first = after.is_none();
             let list = EntriesCommand::List { key: head.key.clone(), after };
             let mut page = page_of(self.read_for(head, list.clone(), deadline).await?)?;
-            if let Some(first) = first.filter(|first| !page.partitions.contains(&first.partition)) {
+
+            // The page for an incomplete replica may have come from a node with its hints, or from its old holder.
+            let is_listed =
+                |first: &FirstReplica| first.is_complete && page.partitions.contains(&first.entry.partition);
+            if let Some(FirstReplica { entry: first, .. }) = first.filter(|first| !is_listed(first)) {
                 // If that replica does not answer, all entries count as differing.
                 let left = deadline.saturating_sub(self.service.core().node.clock.moment());
                 let own = self.service.sync_command(first, &list, left).await;

@@ -15,6 +15,7 @@ use ringwork_core::ids::{NodeId, Partition};
 use ringwork_core::knobs;
 use ringwork_core::module::vnode::Vnode;
 use ringwork_core::mutant::{Mutant, planted};
+use ringwork_core::routing::coordination::moving;
 use ringwork_core::routing::preflist::{Preflist, PreflistEntry, Role};
 use ringwork_core::routing::quorum::{ReadAnswer, ReadQuorum, ReadStep, Refusal};
 use smallvec::SmallVec;
@@ -385,7 +386,7 @@ impl<V: Vnode> ReadGather<V> {
                 if again {
                     return self.ask(replica);
                 }
-                ReadAnswer::Refused(Refusal::Unavailable("the partition is moving".to_owned()))
+                ReadAnswer::Refused(moving())
             }
             VnodeAnswer::Reply { reply, complete } => {
                 if let Some(place) = self.state().places.get_mut(replica) {

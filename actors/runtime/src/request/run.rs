@@ -33,8 +33,10 @@ pub enum Runner {
     First,
     /// This one if there is one, or another one if it refuses. The command never runs twice.
     Preferred(Option<Partition>),
-    /// This one in this role, or none.
-    Only(Partition, Role),
+    /// This one, or none. The command does not follow a partition that has moved.
+    Only(PreflistEntry),
+    /// The same, if that replica is complete.
+    OnlyComplete(PreflistEntry),
 }
 
 /// The order in which replicas are asked.
@@ -154,6 +156,13 @@ impl<'a, V: Vnode> Command<'a, V> {
         !matches!(self.asking, ReplicaOrder::ToRun(_))
     }
 
+    fn pinned(&self) -> Option<&PreflistEntry> {
+        match &self.asking {
+            ReplicaOrder::ToRun(Runner::Only(entry) | Runner::OnlyComplete(entry)) => Some(entry),
+            _ => None,
+        }
+    }
+
     fn again(&self) -> Option<&V::Command> {
         match self.asking {
             ReplicaOrder::ForQuickest | ReplicaOrder::ForFirst(_) => Some(self.first),
@@ -175,16 +184,15 @@ impl<'a, V: Vnode> Command<'a, V> {
         // Nodes differ about who is late. A command that cannot run twice often replaces what it has read, so all
         // nodes must send it to the same replica.
         let mut coordination = Coordination::new(preflist, |node| is_late(node) && self.hedges());
-        let mut prefer = |partition| {
-            preflist.iter().position(|entry| entry.partition == partition).map(|at| coordination.prefer(at))
-        };
 
         match self.asking {
-            ReplicaOrder::ToRun(Runner::Preferred(Some(partition))) => _ = prefer(partition),
-            ReplicaOrder::ToRun(Runner::Only(partition, role)) => {
-                prefer(partition);
-                coordination.restrict(|at| (preflist[at].partition, preflist[at].role) == (partition, role));
+            ReplicaOrder::ToRun(Runner::Preferred(Some(partition))) => {
+                if let Some(replica) = preflist.iter().position(|entry| entry.partition == partition) {
+                    coordination.prefer(replica);
+                }
             }
+            ReplicaOrder::ToRun(Runner::Only(entry)) => coordination.pin(preflist, &entry, false),
+            ReplicaOrder::ToRun(Runner::OnlyComplete(entry)) => coordination.pin(preflist, &entry, true),
             ReplicaOrder::ForFirst(except) => {
                 coordination.restrict(|at| !except.contains(&preflist[at].partition))
             }
@@ -363,7 +371,7 @@ impl<V: Vnode> KeyRequest<'_, V> {
                     _ => return Err(verdict),
                 },
                 CoordinationStep::Ask { replica, complete_only, again } => {
-                    let Some(entry) = preflist.get(replica) else { continue };
+                    let Some(entry) = command.pinned().or(preflist.get(replica)) else { continue };
                     let wait_max =
                         node.peers.command_latencies.command_hedge_delay(entry.node) + command.takes;
                     (last_asked, late_at) = (entry.node, node.clock.moment() + wait_max);
@@ -465,6 +473,10 @@ impl<V: Vnode> KeyRequest<'_, V> {
             let ran = self.service.run_at(&entry, asked, ask, command.deadline, command.sync).await;
 
             match ran {
+                Ran::Moved(ownership) if command.pinned().is_some() => {
+                    node.learn(entry.partition, ownership);
+                    return (entry, Ran::Moved(ownership));
+                }
                 Ran::Moved(ownership) if followed < MOVES_FOLLOWED_MAX => {
                     followed += 1;
                     entry = self.service.follow(&entry, ownership);

@@ -301,7 +301,10 @@ fn choose<M>(call: &CallHead, answers: &[&Answer<M>]) -> Option<Answer<M>> {
     } else if answers.iter().all(|answer| is_usable(answer) && answer.digest == first.digest) {
         Some(first)
     } else {
-        usable.find(|answer| call.compared.contains(&answer.partition))
+        // An incomplete replica may be on another node than the one that was compared for its partition.
+        let is_any_complete = answers.iter().any(|answer| answer.is_complete);
+        usable
+            .find(|answer| call.compared.contains(&answer.partition) && answer.is_complete == is_any_complete)
     };
 
     let latest = answers.iter().map(|answer| answer.latest).max()?;

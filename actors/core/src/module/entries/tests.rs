@@ -99,6 +99,7 @@ fn a_reply_counts_if_replicas_agree_or_were_compared() {
         let mut answer =
             Answer::<Plain<false>>::new(Partition(partition), Handled::Done(vec![digest].into()));
         answer.digest = digest.into();
+        answer.is_complete = partition < 3;
         EntriesReply::Answer(answer)
     };
     let handled = |compared: &[Partition], replies: &[_]| {
@@ -113,6 +114,7 @@ fn a_reply_counts_if_replicas_agree_or_were_compared() {
     assert_eq!(handled(&[], &[answer(1, 7), answer(2, 7)]), Handled::Done(vec![7].into()));
     assert_eq!(handled(&[], &[answer(1, 7), answer(2, 8)]), Handled::Differs);
     assert_eq!(handled(&[Partition(2)], &[answer(1, 7), answer(2, 8)]), Handled::Done(vec![8].into()));
+    assert_eq!(handled(&[Partition(3)], &[answer(1, 7), answer(3, 8)]), Handled::Differs);
 }
 
 #[test]
