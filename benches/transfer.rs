@@ -8,7 +8,7 @@ use ringwork::chat::{Chat, ChatConfig, ChatItem, Content, MessageId};
 use ringwork::core::clock::hybrid::HybridTime;
 use ringwork::core::ring::RingSize;
 use ringwork::core::routing::quorum::{Count, QuorumDefaults, Verdict};
-use ringwork::runtime::context::administration::{Administration, Change};
+use ringwork::runtime::cluster::administration::{Administration, Change};
 use ringwork::runtime::node::{ClusterOptions, DataLocation, Node, NodeOptions};
 use ringwork::runtime::platform::spawner::Placement;
 use ringwork::server::trial_options;

@@ -3,7 +3,7 @@
 
 use ringwork::chat::{Chat, ChatConfig};
 use ringwork::kv::{Kv, KvConfig};
-use ringwork::runtime::context::administration::{Administration, Availability};
+use ringwork::runtime::cluster::administration::{Administration, Availability};
 use ringwork::runtime::net::{Accepted, Dialling, GivenListener, GivenStream, GivenTransport, Transport};
 use ringwork::runtime::node::{ClusterOptions, Node, NodeOptions};
 use ringwork::runtime::platform::randomness::Randomness;

@@ -7,7 +7,7 @@ use crate::{eventually, options, run, stop};
 use futures_util::future::join_all;
 use ringwork_core::cluster::metadata::features::SHARED_SETTINGS;
 use ringwork_core::cluster::metadata::{Metadata, NamespaceName, Stage, features};
-use ringwork_runtime::context::administration::{AdministrationRefusal, Change, ClusterSetting};
+use ringwork_runtime::cluster::administration::{AdministrationRefusal, Change, ClusterSetting};
 use ringwork_runtime::context::metadata::{catch_up, change};
 use ringwork_runtime::node::{DataLocation, Node, NodeOptions};
 use ringwork_runtime::platform::spawner::Placement;

@@ -5,7 +5,7 @@ use ringwork::services::search::{Searcher, follow};
 use ringwork_core::clock::hybrid::HybridTime;
 use ringwork_core::cluster::metadata::At;
 use ringwork_core::module::item_module::OfItems;
-use ringwork_runtime::context::administration::AdministrationRefusal;
+use ringwork_runtime::cluster::administration::AdministrationRefusal;
 use ringwork_runtime::context::metadata::change;
 use ringwork_runtime::node::{Node, NodeCore};
 use ringwork_search::directory::create_index;

@@ -10,7 +10,7 @@ use ringwork_core::cluster::metadata::lifecycle::ActivationRefusal;
 use ringwork_node::front::access::Caller;
 use ringwork_node::front::changes::{answer, needed, nothing};
 use ringwork_node::front::{AppState, Problem, input, only_get, only_post};
-use ringwork_runtime::context::administration::AdministrationRefusal;
+use ringwork_runtime::cluster::administration::AdministrationRefusal;
 use serde::Deserialize;
 use serde_json::{Value, json};
 

@@ -40,7 +40,7 @@ pub use problem::Problem;
 
 use crate::security::Security;
 use actix_web::{HttpRequest, HttpResponse, web};
-use ringwork_runtime::context::administration::Administration;
+use ringwork_runtime::cluster::administration::Administration;
 use ringwork_runtime::node::{NodeCore, ServiceCensus};
 use std::any::{Any, TypeId};
 use std::collections::BTreeMap;

@@ -1,7 +1,7 @@
 //! Modules that are actix actors. [`ActorModule`] is what their author writes. One actor runs beside the vnode of each
 //! partition, which keeps an encoded copy of its entries ([`ringwork_core::module::entries`]).
 //!
-//! Reading order: `entries` (the state of an actor), `call` (what a handler gets), `calling` (the coordinator),
+//! Reading order: `entries` (the state of an actor), `call` (what a handler gets), `coordinator` (the caller),
 //! `supervision` (how an actor starts and ends), `dispatcher` (what happens inside of it), `starting` (the kinds of
 //! replies).
 
@@ -16,7 +16,6 @@ pub use call::{Call, VnodeHandle};
 pub use coordinator::ActorAt;
 pub use entries::Entries;
 
-use crate::partition::vnode::Actors;
 use actix::{Actor, Context, Handler, Message};
 use ringwork_core::module::entries::{EntryModule, JoinEncoded, Mode, OfEntries, decode, encode};
 use ringwork_core::module::item::order::Ordered;
@@ -165,8 +164,8 @@ impl<A: ActorModule> EntryModule for Hosted<A> {
     const JOIN: Option<JoinEncoded> = if A::JOIN.is_some() { Some(join_encoded::<A>) } else { None };
     type Config = ActorFactory<A>;
 
-    fn actors(factory: &ActorFactory<A>) -> Box<dyn Any + Send + Sync> {
-        Box::new(Box::new(factory.clone()) as Box<dyn Actors<OfActor<A>>>)
+    fn actors(_: &ActorFactory<A>) -> Box<dyn Any + Send + Sync> {
+        Box::new(supervision::actors::<A>())
     }
 }
 

@@ -10,6 +10,7 @@ use crate::context::modules::Reachable;
 use crate::context::node_core::NodeCore;
 use crate::partition::items::{decode_items, read_partition};
 use crate::partition::vnode::encode_item;
+use crate::platform::spawner::spawn;
 use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use ringwork_core::cluster::membership::Ownership;
@@ -156,7 +157,7 @@ pub(crate) fn answer(node: &Arc<NodeCore>) {
     node.calls.answer(NAME, move |question, answer| {
         let Some(node) = weak.upgrade() else { return };
         node.spawner.clone().on_handoff(move || {
-            actix_rt::spawn(async move {
+            spawn(async move {
                 let question = codec::decode(&question)?;
                 codec::encode(&Reply(carry_out(node, question).await)).map(answer)
             });

@@ -2,6 +2,7 @@
 //! which members are up. The other modules join or create a cluster, introduce members to each other, and carry out
 //! changes by operators.
 
+pub mod administration;
 pub(crate) mod claimant;
 pub(crate) mod founding;
 pub(crate) mod gossip_agent;

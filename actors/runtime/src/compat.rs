@@ -27,7 +27,7 @@ moved! {
     run_time_settings => context::run_time_settings;
     service_core => partition::service_core;
     spawner => platform::spawner;
-    start_error => context::start_error;
+    start_error => storage::start_error;
     store => storage::engine;
     telemetry => platform::telemetry;
     time => platform::time;
@@ -47,11 +47,11 @@ macro_rules! renamed {
 }
 
 renamed! {
-    administration => context::administration { HintedStatus as StrayStatus }
+    administration => cluster::administration { HintedStatus as StrayStatus }
     families => net::families { HINTED as STRAYS, OWNERSHIP_NOTICE as BEQUEST }
     metadata => context::metadata { PublishedMetadata as MetadataBoard }
     ring_manager => cluster::ring_manager { OwnershipNotice as Bequest }
-    strays => context::hinted { HintedPartitions as StrayTable }
+    strays => storage::hinted { HintedPartitions as StrayTable }
 }
 
 /// The same for a module whose parts have moved to several places.
@@ -69,8 +69,8 @@ pub mod antientropy {
 /// Likewise.
 #[deprecated(since = "0.1.1", note = "it is in ringwork_runtime::partition::vnode")]
 pub mod vnode {
-    pub use crate::context::incarnation::Incarnation;
     pub use crate::partition::vnode::*;
+    pub use crate::storage::incarnation::Incarnation;
 }
 
 pub(crate) use {moved, renamed};

@@ -8,7 +8,7 @@ mod sender;
 
 crate::compat::moved! {
     progress => context::handoff_monitor;
-    generations => context::generations;
+    generations => storage::generations;
     metrics => operator::handoff_metrics;
 }
 

@@ -6,11 +6,11 @@
 //! | folder | about |
 //! |---|---|
 //! | [`platform`] | time, randomness, threads, files, mailboxes |
-//! | [`storage`] | group commit, the storage engine |
-//! | [`net`] | connections between nodes |
+//! | [`storage`] | group commit, the storage engine, data generations |
+//! | [`net`] | connections between nodes, their response times and clocks |
 //! | [`context`] | state that all parts of a node share |
 //! | [`partition`] | vnodes, their masters, requests to them |
-//! | [`cluster`] | ring manager, gossip agent, joining, claimant |
+//! | [`cluster`] | ring manager, gossip agent, joining, claimant, what operators ask and see |
 //! | [`request`] | the coordinator: writes, reads, listings |
 //! | [`outbox`] | timers, messages between keys, effects |
 //! | [`actor`] | modules that are actix actors |

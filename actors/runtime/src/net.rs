@@ -10,18 +10,23 @@
 //! (how a connection is set up), `socket` (the only file that uses TCP), `tls` and [`certificates`] (who may connect).
 
 pub mod authority;
+pub(crate) mod awaited;
 mod carrier;
 pub mod certificates;
+pub(crate) mod cluster_clock;
+pub(crate) mod detours;
 mod error;
 pub mod families;
 mod greet;
 mod guest;
 mod handler;
 mod identify_peer;
+pub(crate) mod latencies;
 mod link;
 mod listener;
 pub mod network;
 mod peer;
+pub(crate) mod peer_state;
 mod pending;
 #[doc(hidden)]
 pub mod revocation;

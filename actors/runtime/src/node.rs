@@ -12,14 +12,13 @@ mod rebuild;
 mod starting;
 mod wiring;
 
+use crate::cluster::administration::Administration;
 use crate::cluster::gossip_agent::{AgentMessage, GossipAgent, HealthCheck};
 use crate::cluster::ring_manager::RingManager;
-use crate::context::administration::Administration;
 use crate::context::handoff_monitor::TransferPriority;
 use crate::context::modules::{Reachable, RunEffect};
 pub use crate::context::node_core::{Ending, NodeCore, NodeLimits};
 use crate::context::run_time_settings::RunTimeSetting;
-pub use crate::context::start_error::StartError;
 use crate::operator::cluster_administration::ClusterAdministration;
 pub use crate::partition::hosted::ServiceCensus;
 use crate::partition::hosted::{HostedService, Hosting, Services};
@@ -28,6 +27,7 @@ use crate::partition::vnode_master::VnodeMaster;
 use crate::platform::post::Postbox;
 use crate::repair::AntiEntropy;
 use crate::request::Service;
+pub use crate::storage::start_error::StartError;
 use identity::Identity;
 #[doc(hidden)]
 #[allow(deprecated)]

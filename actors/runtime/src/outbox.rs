@@ -13,6 +13,7 @@ use crate::partition::due_jobs::Duty;
 use crate::partition::items::{self, MergedItems, read_partition};
 use crate::partition::service_core::ServiceCore;
 use crate::platform::post::Later;
+use crate::platform::spawner::spawn;
 use crate::request::{
     Degraded, KeyRequest, Objections, Service, are_writes_ordered, done, freshness, of_majority,
 };
@@ -54,8 +55,12 @@ const READS_MAX: usize = 4;
 
 impl<V: Vnode> Reachable for ServiceCore<V> {
     fn deliver(self: Arc<Self>, delivery: Delivery) -> Later<Result<(), String>> {
+        // A constant condition keeps the rest from being compiled for a module without jobs.
+        if const { V::OUTBOX.is_none() } {
+            return Box::pin(async { Err("the module takes no messages".to_owned()) });
+        }
         if let Some(actors) = &self.actors {
-            return actors.deliver(self.clone(), delivery);
+            return (actors.deliver)(self.clone(), delivery);
         }
         Box::pin(async move {
             let deliver =
@@ -89,6 +94,9 @@ impl<V: Vnode> Reachable for ServiceCore<V> {
     }
 
     fn write(self: Arc<Self>, job: Job) -> Later<bool> {
+        if const { V::OUTBOX.is_none() } {
+            return Box::pin(async { false });
+        }
         Box::pin(async move {
             let (service, Some(outbox)) = (Service::new(self), V::OUTBOX) else { return false };
             let request = service.key(job.name().key()).within(WRITE_WITHIN);
@@ -115,7 +123,7 @@ impl<V: Vnode> Reachable for ServiceCore<V> {
     }
 
     fn start_jobs(self: Arc<Self>) {
-        if V::OUTBOX.is_none() {
+        if const { V::OUTBOX.is_none() } {
             return;
         }
 
@@ -131,7 +139,7 @@ impl<V: Vnode> Reachable for ServiceCore<V> {
                 self.due_jobs.note(held, 0);
             }
         }
-        actix_rt::spawn(run(self));
+        spawn(run(self));
     }
 }
 
@@ -154,7 +162,7 @@ async fn run<V: Vnode>(service: Arc<ServiceCore<V>>) {
                 partition,
                 duty,
             };
-            actix_rt::spawn(job_scan.run(from_ms));
+            spawn(job_scan.run(from_ms));
         }
         drop(service);
 
@@ -243,7 +251,7 @@ impl<V: Vnode> JobScan<V> {
         let Ok(written) = request.run_checked(outbox.command(claim), &mut objections).await else { return };
         if written.verdict == Verdict::Unknown || objections.declined.is_some() {
             let release = release(self.service.clone(), name, claimed_ms);
-            return drop(actix_rt::spawn(release.map(|()| drop(permit))));
+            return drop(spawn(release.map(|()| drop(permit))));
         }
         if written.verdict != Verdict::Done {
             return;
@@ -253,7 +261,7 @@ impl<V: Vnode> JobScan<V> {
             Some(job) if job.is_given_up() => note_failure(&core.node, V::SERVICE, &job),
             Some(job) => {
                 let attempt = attempt(core.node.clone(), V::SERVICE, core.clone(), job);
-                actix_rt::spawn(async move {
+                spawn(async move {
                     attempt.await;
                     drop((permit, turn));
                 });

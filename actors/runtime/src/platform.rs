@@ -6,6 +6,7 @@ pub mod files;
 #[doc(hidden)]
 pub mod metrics;
 pub mod open_files;
+pub(crate) mod pause_detector;
 pub mod post;
 #[doc(hidden)]
 pub mod process;

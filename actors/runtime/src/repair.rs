@@ -1,6 +1,7 @@
 //! Anti-entropy of one service on one node. This actor has missing hash trees built, asks core's [`Schedule`] which
 //! pairs of replicas are due, and runs a root comparison or core's [`Exchange`] for them. It decides nothing about
-//! trees or order; it sends questions to both replicas and passes on the answers. `answering` answers such questions,
+//! trees or order; it sends questions to both replicas and passes on the answers. `partition::anti_entropy` answers
+//! such questions,
 //! `comparing_roots` runs root comparisons, `vnode/trees` has the trees of a vnode, and
 //! [`crate::context::repair_monitor`] the status for operators.
 
@@ -10,21 +11,18 @@ use crate::context::node_core::NodeCore;
 use crate::context::repair_monitor::{RepairLine, RepairSettings};
 use crate::net::Channel;
 use crate::net::families;
-use crate::partition::anti_entropy::{self, moving, not_now};
+use crate::partition::anti_entropy::{self, Replicas, moving, not_now};
 use crate::partition::catching_up::CatchingUp;
-use crate::partition::hosted::Hosting;
 use crate::partition::remote::TreesAsked;
-use crate::partition::service_core::ServiceCore;
 use crate::partition::vnode::TreeTask;
 use crate::platform::post::{Permits, Postbox, Posted};
+use crate::platform::spawner::spawn;
 use actix::{Actor, ActorContext, ActorFutureExt, AsyncContext, Context, Handler, WrapFuture};
 use ringwork_core::cluster::membership::ClusterState;
 use ringwork_core::gossip::detector::Availability;
 use ringwork_core::ids::{NodeId, Partition};
-use ringwork_core::limits::SCAN_STEP_ITEMS_MAX;
 use ringwork_core::module::fingerprint::Fingerprints;
 use ringwork_core::module::store::KeyRange;
-use ringwork_core::module::vnode::Vnode;
 use ringwork_core::mutant::{Mutant, planted};
 use ringwork_core::repair::exchange::{Answer, Effect, Ending, Event, Exchange, Question, Repaired, Side};
 use ringwork_core::repair::hash_trees::TreeState;
@@ -36,7 +34,6 @@ use ringwork_core::repair::schedule::{
 use ringwork_core::routing::preflist::RingView;
 use ringwork_core::wire::codec;
 use std::collections::{BTreeMap, BTreeSet};
-use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -60,8 +57,8 @@ const BUILD_PAUSE: Duration = Duration::from_secs(30);
 const FAILED_BUILD_PAUSE: Duration = Duration::from_secs(5);
 
 /// The actor that builds the hash trees of a service and compares its replicas.
-pub(crate) struct AntiEntropy<V: Vnode> {
-    service: Arc<ServiceCore<V>>,
+pub(crate) struct AntiEntropy {
+    service: Arc<dyn Replicas>,
     schedule: Schedule,
     /// The partition whose trees are being built. There is only one at a time, because a scan occupies a pool thread.
     building: Option<Partition>,
@@ -105,9 +102,9 @@ struct Builds {
 /// The first message to the actor, which makes it check at once.
 struct Reconcile;
 
-impl<V: Vnode> AntiEntropy<V> {
+impl AntiEntropy {
     /// Starts the actor on the calling thread, which must be an actix thread.
-    pub(crate) fn start(service: Arc<ServiceCore<V>>) {
+    pub(crate) fn start(service: Arc<dyn Replicas>) {
         let (schedule, builds) = Default::default();
         let actor = Self {
             service,
@@ -127,14 +124,14 @@ impl<V: Vnode> AntiEntropy<V> {
     }
 
     fn now_ms(&self) -> u64 {
-        u64::try_from(self.service.node.clock.moment().as_millis()).unwrap_or(u64::MAX)
+        u64::try_from(self.service.node().clock.moment().as_millis()).unwrap_or(u64::MAX)
     }
 
     fn held(&mut self, state: &Arc<ClusterState>) -> Arc<BTreeSet<Partition>> {
         match &self.held {
             Some((of, held)) if Arc::ptr_eq(of, state) => held.clone(),
             _ => {
-                let held = Arc::new(state.held_set(self.service.node.id));
+                let held = Arc::new(state.held_set(self.service.node().id));
                 self.held = Some((state.clone(), held.clone()));
                 held
             }
@@ -143,7 +140,7 @@ impl<V: Vnode> AntiEntropy<V> {
 
     /// Starts the builds and comparisons that are due, and updates the status.
     fn reconcile(&mut self, ctx: &mut Context<Self>) {
-        let node = self.service.node.clone();
+        let node = self.service.node().clone();
         if node.is_stopping() && node.started.load().is_none() {
             return ctx.stop();
         }
@@ -153,27 +150,27 @@ impl<V: Vnode> AntiEntropy<V> {
         // stored.
         let serves = node.spawner.complete() && !node.is_stopping() && !node.is_outside();
         let settings = node.repair.settings();
-        let trees = self.service.trees.changes();
+        let trees = self.service.trees().changes();
         let failures = node.completeness.failures.load(Ordering::SeqCst);
         let around = Circumstances { view: view.clone(), trees, failures, settings, serves };
         let now_ms = self.now_ms();
         if self.resting.as_ref().is_some_and(|(until_ms, as_of)| now_ms < *until_ms && *as_of == around) {
-            return node.repair.grow_older(V::SERVICE, self.schedule.oldest_ms(now_ms));
+            return node.repair.grow_older(self.service.name(), self.schedule.oldest_ms(now_ms));
         }
 
         let held = self.held(view.state());
-        if self.service.catching_up.load().failures != failures {
+        if self.service.catching_up().load().failures != failures {
             // All partitions, because one that is on its way here may lack a write, too.
             let partitions = view.size().partitions().collect();
             self.schedule.compare_anew(&partitions);
-            self.service.catching_up.store(Arc::new(CatchingUp { failures, partitions }));
+            self.service.catching_up().store(Arc::new(CatchingUp { failures, partitions }));
         }
 
         if serves && view.state().was_ever_shared() {
             if node.repair.settings().compares() {
                 self.build_next(&held, ctx);
             }
-            self.schedule.compare_anew(&node.unverified.take_missed(V::SERVICE));
+            self.schedule.compare_anew(&node.unverified.take_missed(self.service.name()));
             self.begin_due(&held, ctx);
             self.verify(&held);
             self.note_refilled(view.state());
@@ -189,23 +186,23 @@ impl<V: Vnode> AntiEntropy<V> {
         if planted(Mutant::NeverCompare) {
             return;
         }
-        let node = self.service.node.clone();
+        let node = self.service.node().clone();
         let settings = node.repair.settings();
         let view = node.ring.load_full();
         let moving = moving(&node);
         let ready = held.iter().copied();
         let ready = ready
-            .filter(|partition| self.service.trees.standing(*partition) == Some(TreeState::Ready))
+            .filter(|partition| self.service.trees().standing(*partition) == Some(TreeState::Ready))
             .filter(|partition| not_now(&node, *partition, &moving).is_none())
             .collect();
         let holder = |partition| {
             let holder = view.state().holder(partition)?;
             let answers = view.availability(holder) == Availability::Up;
-            (holder == node.id || answers && view.can_be_asked(V::SERVICE, holder)).then_some(holder)
+            (holder == node.id || answers && view.can_be_asked(self.service.name(), holder)).then_some(holder)
         };
-        let catching_up = self.service.catching_up.load_full();
-        let mut unverified = node.unverified.of(V::SERVICE);
-        unverified.extend(node.refills.open(V::SERVICE, view.state(), node.id));
+        let catching_up = self.service.catching_up().load_full();
+        let mut unverified = node.unverified.of(self.service.name());
+        unverified.extend(node.refills.open(self.service.name(), view.state(), node.id));
         unverified.extend(&catching_up.partitions);
         let around = ScheduleInput {
             size: view.size(),
@@ -215,7 +212,7 @@ impl<V: Vnode> AntiEntropy<V> {
             holder: &holder,
             limit: settings.exchanges,
             interval_ms: milliseconds(settings.interval),
-            pressure: pressure(&self.service),
+            pressure: pressure(&*self.service),
         };
 
         if !catching_up.partitions.is_empty() {
@@ -223,7 +220,7 @@ impl<V: Vnode> AntiEntropy<V> {
             let open = catching_up.partitions.iter().filter(|partition| is_here(partition));
             let partitions =
                 open.copied().filter(|open| !self.schedule.is_caught_up(*open, &around)).collect();
-            self.service.catching_up.store(Arc::new(CatchingUp { partitions, ..*catching_up }));
+            self.service.catching_up().store(Arc::new(CatchingUp { partitions, ..*catching_up }));
         }
 
         let Decisions { surveys: root_comparisons, starts } = self.schedule.decide(self.now_ms(), &around);
@@ -245,26 +242,26 @@ impl<V: Vnode> AntiEntropy<V> {
 
     /// Records which unverified partitions have been compared with all other replicas.
     fn verify(&self, held: &BTreeSet<Partition>) {
-        let node = &self.service.node;
-        let mut open = node.unverified.of(V::SERVICE);
+        let node = &self.service.node();
+        let mut open = node.unverified.of(self.service.name());
         if open.is_empty() {
             return;
         }
         let size = node.ring.load().size();
         let n = node.quorum.n_val;
         open.retain(|partition| !held.contains(partition) || self.schedule.is_verified(size, n, *partition));
-        if node.unverified.compared(V::SERVICE, &open) {
+        if node.unverified.compared(self.service.name(), &open) {
             node.note_verified();
         }
     }
 
     /// Records which partitions of a service in memory have been compared with all other replicas.
     fn note_refilled(&self, state: &ClusterState) {
-        let node = &self.service.node;
-        let mut open = node.refills.open(V::SERVICE, state, node.id);
+        let node = &self.service.node();
+        let mut open = node.refills.open(self.service.name(), state, node.id);
         open.retain(|partition| self.schedule.is_verified(state.size(), node.quorum.n_val, *partition));
         if !open.is_empty() {
-            node.refills.compared(V::SERVICE, state, &open);
+            node.refills.compared(self.service.name(), state, &open);
             node.note_complete();
         }
     }
@@ -286,8 +283,8 @@ impl<V: Vnode> AntiEntropy<V> {
 
     /// Updates the status for operators.
     fn note(&self, pair: Pair, partner: NodeId, ending: &Ending) {
-        let node = &self.service.node;
-        node.repair.ended(V::SERVICE, ending, |problem| {
+        let node = &self.service.node();
+        node.repair.ended(self.service.name(), ending, |problem| {
             format!("group {} with node {}: {problem}", pair.group, node.name_of(partner))
         });
     }
@@ -303,13 +300,13 @@ impl<V: Vnode> AntiEntropy<V> {
     }
 
     fn ended(&mut self, pair: Pair, partner: NodeId, ending: &Ending, ctx: &mut Context<Self>) {
-        let node = self.service.node.clone();
+        let node = self.service.node().clone();
         let now_ms = self.now_ms();
         let consequence = self.schedule.ended(now_ms, pair, ending);
         self.note(pair, partner, ending);
         if let Ending::Repaired { repaired: Repaired { sent, fetched }, .. } = ending {
             tracing::info!(
-                service = V::SERVICE,
+                service = self.service.name(),
                 group = pair.group.0,
                 partner = %node.name_of(partner),
                 sent,
@@ -320,22 +317,16 @@ impl<V: Vnode> AntiEntropy<V> {
         self.reconcile_soon(ctx);
         if consequence == Consequence::Doubt {
             tracing::warn!(
-                service = V::SERVICE,
+                service = self.service.name(),
                 partition = pair.mine.0,
                 "hash trees differ although the items are equal; rebuilding them"
             );
             for partition in [Some(pair.mine), (partner == node.id).then_some(pair.theirs)] {
-                partition.into_iter().for_each(|partition| self.tell(partition, TreeTask::Invalidate));
+                partition
+                    .into_iter()
+                    .for_each(|partition| self.service.give(partition, TreeTask::Invalidate));
             }
         }
-    }
-
-    fn tell(&self, partition: Partition, task: TreeTask) {
-        self.service.routes.find(partition, |postbox| {
-            if let Some(postbox) = postbox {
-                postbox.post_control(task);
-            }
-        });
     }
 
     /// Builds the next trees that are missing, invalid or too old.
@@ -346,16 +337,16 @@ impl<V: Vnode> AntiEntropy<V> {
             return;
         }
 
-        let rebuild_ms = milliseconds(self.service.node.repair.settings().rebuild_interval);
+        let rebuild_ms = milliseconds(self.service.node().repair.settings().rebuild_interval);
         let mut due = None;
         for partition in held {
             let due_ms = old_at_ms(now_ms, rebuild_ms, *partition);
             let builds = self.builds.entry(*partition).or_insert(Builds { not_before_ms: 0, due_ms });
-            let standing = self.service.trees.standing(*partition);
+            let standing = self.service.trees().standing(*partition);
             let wanted = match standing {
                 None | Some(TreeState::InDoubt) => true,
                 Some(TreeState::Building) => false,
-                Some(TreeState::Ready) => builds.due_ms <= now_ms && pressure(&self.service) < 25,
+                Some(TreeState::Ready) => builds.due_ms <= now_ms && pressure(&*self.service) < 25,
             };
             if wanted && builds.not_before_ms <= now_ms {
                 due = Some((*partition, standing));
@@ -384,15 +375,15 @@ impl<V: Vnode> AntiEntropy<V> {
             }
 
             match outcome {
-                Ok(true) => actor.service.node.repair.built(V::SERVICE),
+                Ok(true) => actor.service.node().repair.built(actor.service.name()),
                 Ok(false) => {}
                 Err(why) => {
                     let problem = format!("the trees of partition {partition} could not be built: {why}");
-                    actor.service.node.repair.problem(V::SERVICE, problem);
+                    actor.service.node().repair.problem(actor.service.name(), problem);
                     // If the vnode could not be started, nothing was built, and trees that it finds at its next start
                     // are correct.
                     if standing.is_some() {
-                        actor.tell(partition, TreeTask::Invalidate);
+                        actor.service.give(partition, TreeTask::Invalidate);
                     }
                 }
             }
@@ -402,13 +393,13 @@ impl<V: Vnode> AntiEntropy<V> {
     }
 
     fn show(&mut self, held: &Arc<BTreeSet<Partition>>) {
-        let changes = self.service.trees.changes();
+        let changes = self.service.trees().changes();
         let counted = self.counted.take().filter(|(at, of, _)| *at == changes && Arc::ptr_eq(of, held));
-        let counts = counted.map_or_else(|| self.service.trees.count(held), |(_, _, counts)| counts);
+        let counts = counted.map_or_else(|| self.service.trees().count(held), |(_, _, counts)| counts);
         self.counted = Some((changes, held.clone(), counts));
         let [not_running, invalid, building, ready] = counts;
-        self.service.node.repair.show(
-            V::SERVICE,
+        self.service.node().repair.show(
+            self.service.name(),
             RepairLine {
                 pairs: self.schedule.pairs(),
                 never_equal: self.schedule.never_equal(),
@@ -423,15 +414,15 @@ impl<V: Vnode> AntiEntropy<V> {
     }
 }
 
-impl<V: Vnode> Actor for AntiEntropy<V> {
+impl Actor for AntiEntropy {
     type Context = Context<Self>;
 
     fn started(&mut self, ctx: &mut Self::Context) {
-        self.service.node.ticker.clone().each(RECONCILE_INTERVAL, ctx, Self::reconcile);
+        self.service.node().ticker.clone().each(RECONCILE_INTERVAL, ctx, Self::reconcile);
     }
 }
 
-impl<V: Vnode> Handler<Posted<Reconcile>> for AntiEntropy<V> {
+impl Handler<Posted<Reconcile>> for AntiEntropy {
     type Result = ();
 
     fn handle(&mut self, _: Posted<Reconcile>, ctx: &mut Self::Context) {
@@ -451,11 +442,11 @@ fn old_at_ms(now_ms: u64, rebuild_ms: u64, partition: Partition) -> u64 {
 }
 
 /// The fill level, in percent, of the fullest of the queues that requests and repairs share.
-fn pressure<V: Vnode>(service: &ServiceCore<V>) -> u8 {
-    let node = &service.node;
+fn pressure(service: &dyn Replicas) -> u8 {
+    let node = service.node();
     let limits = node.storage.limits();
     let (writes, bytes) = node.storage.waiting();
-    let (_, requests) = service.routes.census();
+    let requests = service.requests_waiting();
     let parts =
         [(writes, limits.writes_max), (bytes, limits.bytes_max), (requests, node.limits.vnode_in_flight_max)];
     let hundredths = parts.map(|(used, max)| used.saturating_mul(100) / max.max(1));
@@ -464,44 +455,30 @@ fn pressure<V: Vnode>(service: &ServiceCore<V>) -> u8 {
 
 /// Builds the trees of a vnode. A vnode that does not run is only started, and then reports whether it has trees.
 /// Returns whether trees were built.
-async fn build<V: Vnode>(
-    service: Arc<ServiceCore<V>>,
-    partition: Partition,
-    runs: bool,
-) -> Result<bool, String> {
+async fn build(service: Arc<dyn Replicas>, partition: Partition, runs: bool) -> Result<bool, String> {
     if !runs {
-        return match Hosting(service).run(partition).await {
+        return match service.start_vnode(partition).await {
             true => Ok(false),
             false => Err("the vnode does not start".to_owned()),
         };
     }
 
     let (done, begun) = oneshot::channel();
-    let post_task = |task| {
-        service.routes.find(partition, |postbox| match postbox {
-            Some(postbox) => postbox.post_control(task),
-            None => drop(task),
-        });
-    };
-    post_task(TreeTask::Build(done));
+    service.give(partition, TreeTask::Build(done));
     let (building, snapshot, groups) = begun.await.map_err(|_| "the vnode has ended".to_owned())?;
 
     let mut summing = Summing::new(snapshot, KeyRange::all(), groups);
     loop {
+        let module = service.clone();
         let step = move || {
-            let stepped = catch_unwind(AssertUnwindSafe(|| summing.step::<V>(SCAN_STEP_ITEMS_MAX)));
-            let stepped = match stepped {
-                Ok(Ok(more)) => Ok(more),
-                Ok(Err(error)) => Err(error.to_string()),
-                Err(_) => Err(format!("the module {} panicked while it was read", V::SERVICE)),
-            };
+            let stepped = anti_entropy::guarded(&*module, || module.sum(&mut summing));
             (summing, stepped)
         };
 
-        let stepped = service.node.spawner.on_pool_in_turn(step).await;
+        let stepped = service.node().spawner.on_pool_in_turn(step).await;
         let (after, more) = stepped.map_err(|_| "the worker pool is full".to_owned())?;
         summing = after;
-        if service.node.is_stopping() {
+        if service.node().is_stopping() {
             return Err("the node stops".to_owned());
         }
         if !more? {
@@ -509,17 +486,17 @@ async fn build<V: Vnode>(
         }
     }
 
-    post_task(TreeTask::Built(building, Some(summing.finish())));
+    service.give(partition, TreeTask::Built(building, Some(summing.finish())));
     Ok(true)
 }
 
 /// Runs one exchange.
-async fn exchange<V: Vnode>(service: Arc<ServiceCore<V>>, start: Start) -> Ending {
+async fn exchange(service: Arc<dyn Replicas>, start: Start) -> Ending {
     let Start { pair, partner, before } = start;
-    let node = service.node.clone();
+    let node = service.node().clone();
     let now_ms = || milliseconds(node.clock.moment());
     let begun_ms = now_ms();
-    let prints = Fingerprints::new(node.ring.load().state().cluster(), V::SERVICE);
+    let prints = Fingerprints::new(node.ring.load().state().cluster(), service.name());
     let mut exchange = Exchange::new(pair.group, prints, node.repair.settings().items_per_second, before);
 
     // The two replicas have only a few open questions each.
@@ -539,10 +516,10 @@ async fn exchange<V: Vnode>(service: Arc<ServiceCore<V>>, start: Start) -> Endin
                     let sender = sender.clone();
                     let group = pair.group;
                     let (partition, at) = match side {
-                        Side::Mine => (pair.mine, service.node.id),
+                        Side::Mine => (pair.mine, service.node().id),
                         Side::Theirs => (pair.theirs, partner),
                     };
-                    actix_rt::spawn(async move {
+                    spawn(async move {
                         let event = match ask(service, at, partition, group, question).await {
                             Ok(answer) => Event::Answered { number, answer },
                             Err(why) => Event::Failed { number, why },
@@ -565,22 +542,22 @@ async fn exchange<V: Vnode>(service: Arc<ServiceCore<V>>, start: Start) -> Endin
 }
 
 /// Sends a question to a vnode, on this node or on another one.
-async fn ask<V: Vnode>(
-    service: Arc<ServiceCore<V>>,
+async fn ask(
+    service: Arc<dyn Replicas>,
     at: NodeId,
     partition: Partition,
     group: Partition,
     question: Question,
 ) -> Result<Answer, String> {
-    if at == service.node.id {
+    if at == service.node().id {
         return anti_entropy::answer(service, partition, group, question).await;
     }
-    let node: &NodeCore = &service.node;
+    let node: &NodeCore = service.node();
     let name = node.name_of(at);
     let network = node.network().ok_or("this node has no network any more")?;
     let asked = TreesAsked {
-        service: V::SERVICE.to_owned(),
-        layout: anti_entropy::layout::<V>(),
+        service: service.name().to_owned(),
+        layout: service.layout(),
         partition,
         group,
         question,

@@ -30,7 +30,7 @@ pub(crate) use replicas::{done, done_or_aborted, of_majority};
 #[doc(hidden)]
 pub use run::Runner;
 
-use crate::context::awaited::LOOK_INTERVAL;
+use crate::net::awaited::LOOK_INTERVAL;
 use crate::partition::messages::{Lost, ReplyTo};
 use crate::partition::remote::Ask;
 use crate::partition::sealed_read::HINTS_MOVED;

@@ -13,10 +13,16 @@
 
 mod committer;
 pub mod engine;
+pub mod generations;
+pub mod hinted;
 pub(crate) mod in_memory;
+pub(crate) mod incarnation;
 mod mark;
 mod queue;
+pub(crate) mod refills;
+pub mod start_error;
 mod syncer;
+pub(crate) mod unverified;
 
 pub use mark::CommitMark;
 pub(crate) use mark::machine_went_on;
@@ -306,10 +312,14 @@ impl Storage {
         sync: bool,
         done: impl FnOnce(Result<Committed, StoreError>) + Send + 'static,
     ) {
+        self.submit_boxed(writes, sync, Box::new(done));
+    }
+
+    fn submit_boxed(&self, writes: Vec<Write>, sync: bool, done: Done) {
         let bytes = writes.iter().map(|w| w.key.len() + w.value.as_ref().map_or(0, Bytes::len)).sum();
         self.0.waiting.writes.fetch_add(writes.len(), Ordering::Relaxed);
         self.0.waiting.bytes.fetch_add(bytes, Ordering::Relaxed);
-        let entry = Entry { writes, bytes, sync, done: Some(Box::new(done)) };
+        let entry = Entry { writes, bytes, sync, done: Some(done) };
         if let Err(mut entry) = self.0.queue.push(entry) {
             if let Some(done) = entry.done.take() {
                 done(Err(stopped()));

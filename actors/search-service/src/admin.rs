@@ -15,7 +15,7 @@ use ringwork_node::front::changes::{answer, optional};
 use ringwork_node::front::{Problem, input, only_get};
 use ringwork_node::modules::Needed;
 use ringwork_node::percent;
-use ringwork_runtime::context::administration::AdministrationRefusal;
+use ringwork_runtime::cluster::administration::AdministrationRefusal;
 use ringwork_runtime::context::metadata::{catch_up, change};
 use ringwork_search::directory::{self, DirectoryError, IndexEntry};
 use ringwork_search::items::key;

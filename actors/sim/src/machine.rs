@@ -13,7 +13,7 @@ use crate::trace::Trace;
 use ringwork_core::mutant::{Mutant, planted};
 use ringwork_core::ring::RingSize;
 use ringwork_node::server::{trial_options, wait_for_members};
-use ringwork_runtime::context::administration::Administration;
+use ringwork_runtime::cluster::administration::Administration;
 use ringwork_runtime::context::handoff_monitor::HandoffSettings;
 use ringwork_runtime::context::repair_monitor::RepairSettings;
 use ringwork_runtime::net::Transport;

@@ -14,7 +14,7 @@ use crate::trace::Trace;
 use ringwork_core::gossip::detector::Availability as Detected;
 use ringwork_core::module::testing::Draw;
 use ringwork_core::ring::KeyHash;
-use ringwork_runtime::context::administration::{Administration, Availability, Change, ClusterStatus};
+use ringwork_runtime::cluster::administration::{Administration, Availability, Change, ClusterStatus};
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -299,7 +299,7 @@ impl World {
     pub async fn administer<T: 'static>(
         &self,
         number: u8,
-        what: impl FnOnce(Arc<dyn Administration>) -> ringwork_runtime::context::administration::Answering<T>
+        what: impl FnOnce(Arc<dyn Administration>) -> ringwork_runtime::cluster::administration::Answering<T>
         + 'static,
     ) -> Result<T, String> {
         let machine = self.machine(number);
@@ -354,7 +354,7 @@ impl World {
             if !status.ring_ready {
                 return Some(self.waits(*number, &status.waiting_for, &expected));
             }
-            let not_up = |member: &&ringwork_runtime::context::administration::MemberStatus| {
+            let not_up = |member: &&ringwork_runtime::cluster::administration::MemberStatus| {
                 member.available != Availability::Up && member.status != "down"
             };
             if let Some(member) = status.members.iter().find(not_up) {

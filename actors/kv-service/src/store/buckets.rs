@@ -5,7 +5,7 @@ use super::KvStore;
 use ringwork_core::cluster::metadata::{At, Metadata, Stage};
 use ringwork_core::ids::NodeId;
 use ringwork_kv::{BucketProps, DirectoryError, directory};
-use ringwork_runtime::context::administration::AdministrationRefusal;
+use ringwork_runtime::cluster::administration::AdministrationRefusal;
 use ringwork_runtime::context::metadata;
 use serde_json::{Map, Value};
 use std::sync::{Arc, Mutex, PoisonError};

@@ -5,7 +5,7 @@ use super::DevNode;
 use crate::command::client::CliError;
 use crate::operate::cluster::{ANSWER_TIMEOUT, understood};
 use awc::http::Method;
-use ringwork_runtime::context::administration::{ClusterStatus, StagedChange};
+use ringwork_runtime::cluster::administration::{ClusterStatus, StagedChange};
 use serde_json::{Value, json};
 use std::io::Write;
 use std::time::Duration;

@@ -8,7 +8,7 @@ use actix_web::http::header::{ALLOW, CONTENT_TYPE, HeaderName, RETRY_AFTER, UPGR
 use actix_web::{HttpResponse, ResponseError, web};
 use ringwork_core::listing::state::CoverageFailure;
 use ringwork_core::routing::quorum::{ImpossibleQuorum, Refusal, Verdict};
-use ringwork_runtime::context::administration::AdministrationRefusal;
+use ringwork_runtime::cluster::administration::AdministrationRefusal;
 use ringwork_runtime::request::{CallError, ReadFailure, WriteResult};
 use serde_json::{Map, Value, json};
 use std::borrow::Cow;

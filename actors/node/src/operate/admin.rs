@@ -9,7 +9,7 @@ use crate::modules::Buckets;
 use actix_web::web::Payload;
 use actix_web::{HttpRequest, HttpResponse, web};
 use ringwork_core::limits::{N_VAL_MAX, ROUTING_KEY_BYTES_MAX, SERVICE_NAME_BYTES_MAX};
-use ringwork_runtime::context::administration::{
+use ringwork_runtime::cluster::administration::{
     Administration, AdministrationRefusal, Change, PartitionStatus, PreflistStatus, StagedChange,
 };
 use serde::de::Deserializer;

@@ -5,7 +5,7 @@ use crate::command::client::{
     CliError, DEFAULT_NODE_URL, NodeArguments, NodeClient, explanation, json_line, write_line,
 };
 use crate::command::table::counted;
-use ringwork_runtime::context::administration::{ClusterStatus, PlanStatus, StagedChange};
+use ringwork_runtime::cluster::administration::{ClusterStatus, PlanStatus, StagedChange};
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use std::io::Write;

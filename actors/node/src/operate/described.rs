@@ -6,7 +6,7 @@ use super::{compact, health, outbox, overview};
 use crate::front::openapi::{Api, Described, number, text};
 use ringwork_core::limits::{N_VAL_MAX, ROUTING_KEY_BYTES_MAX, SERVICE_NAME_BYTES_MAX};
 use ringwork_runtime::backup::PAGE_BYTES_MAX;
-use ringwork_runtime::context::administration::{
+use ringwork_runtime::cluster::administration::{
     AntiEntropyStatus, ClusterSetting, ClusterStatus, HandoffStatus, PlanStatus, PreflistStatus, RingStatus,
 };
 use ringwork_runtime::outbox::failing::FailingJobs;

@@ -5,7 +5,7 @@ use super::cluster::understood;
 use super::overview::{Overview, Report};
 use crate::command::client::{CliError, NodeArguments, json_line, printable, write_line};
 use crate::command::table::{bytes, counted};
-use ringwork_runtime::context::administration::{Availability, RingStatus};
+use ringwork_runtime::cluster::administration::{Availability, RingStatus};
 use serde::Serialize;
 use serde_json::json;
 use std::collections::BTreeSet;

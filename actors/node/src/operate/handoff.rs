@@ -6,7 +6,7 @@ use crate::operate::cluster::{next_command, understood};
 use crate::settings::Rate;
 use awc::http::Method;
 use ringwork_core::limits::{HANDOFF_BYTES_PER_SECOND_MAX, HANDOFF_BYTES_PER_SECOND_MIN, HANDOFF_LIMIT_MAX};
-use ringwork_runtime::context::administration::HandoffStatus;
+use ringwork_runtime::cluster::administration::HandoffStatus;
 use serde_json::{Value, json};
 use std::io::Write;
 use std::time::Duration;

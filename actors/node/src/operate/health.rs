@@ -2,7 +2,7 @@
 
 use crate::front::AppState;
 use actix_web::{HttpResponse, web};
-use ringwork_runtime::context::administration::MemberStatus;
+use ringwork_runtime::cluster::administration::MemberStatus;
 use ringwork_runtime::node::ServiceCensus;
 use schemars::JsonSchema;
 use serde::Serialize;

@@ -2,7 +2,7 @@
 
 use crate::front::AppState;
 use actix_web::{HttpResponse, web};
-use ringwork_runtime::context::administration::Availability;
+use ringwork_runtime::cluster::administration::Availability;
 use ringwork_runtime::operator::handoff_metrics;
 use ringwork_runtime::outbox::failing;
 use ringwork_runtime::platform::metrics::Metrics;

@@ -10,7 +10,7 @@ use actix_web::{HttpRequest, HttpResponse, web};
 use futures_util::future::join_all;
 use ringwork_core::gossip::detector::Availability;
 use ringwork_core::wire::codec;
-use ringwork_runtime::context::administration::{ClusterStatus, TransferStatus};
+use ringwork_runtime::cluster::administration::{ClusterStatus, TransferStatus};
 use ringwork_runtime::platform::{open_files, process};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};

@@ -4,7 +4,7 @@ use crate::command::client::{CliError, NodeArguments, json_line, write_line};
 use crate::command::table::counted;
 use crate::operate::cluster::understood;
 use clap::{Args, Subcommand};
-use ringwork_runtime::context::administration::AntiEntropyStatus;
+use ringwork_runtime::cluster::administration::AntiEntropyStatus;
 use ringwork_runtime::context::repair_monitor::RepairLine;
 use std::io::Write;
 

@@ -4,7 +4,7 @@ use crate::command::client::{CliError, NodeArguments, explanation, json_line, qu
 use crate::command::table::{Align, Table, counted};
 use crate::operate::cluster::{self, Alike, claimant, ring_line, violations};
 use ringwork_core::limits::N_VAL_MAX;
-use ringwork_runtime::context::administration::{PartitionStatus, PreflistStatus, RingStatus};
+use ringwork_runtime::cluster::administration::{PartitionStatus, PreflistStatus, RingStatus};
 use serde_json::Value;
 use std::io::Write;
 

@@ -7,7 +7,7 @@ use crate::command::client::{
 use crate::command::table::{Align, Table};
 use crate::operate::cluster::understood;
 use awc::http::Method;
-use ringwork_runtime::context::administration::ClusterSetting;
+use ringwork_runtime::cluster::administration::ClusterSetting;
 use serde_json::{Value, json};
 use std::io::Write;
 

@@ -6,7 +6,7 @@ use crate::command::client::{
 };
 use crate::operate::cluster::{claimant, members_table, obstacles, ring_line};
 use awc::http::Method;
-use ringwork_runtime::context::administration::MemberStatus;
+use ringwork_runtime::cluster::administration::MemberStatus;
 use serde::Deserialize;
 use serde_json::{Value, json};
 use std::io::Write;

@@ -2,6 +2,7 @@
 //! kind of message. Core decides which reply counts, and which entries differ.
 
 use super::{ActorModule, Call, Hosted, OfActor, handles};
+use crate::platform::spawner::spawn;
 use crate::platform::time::Moment;
 use crate::request::{
     CallError, Degraded, KeyRequest, Objections, Runner, Service, done_or_aborted, freshness, of_majority,
@@ -207,7 +208,7 @@ impl<A: ActorModule> ActorAt<'_, A> {
             drop(ticket);
         };
         let shard = node.ring.load().size().partition_of(&self.hash()).0.into();
-        let has_begun = node.spawner.on_shard(shard, move || drop(actix_rt::spawn(call())));
+        let has_begun = node.spawner.on_shard(shard, move || drop(spawn(call())));
         has_begun.then_some(()).ok_or(CallError::Refused(Refusal::Stopping))
     }
 
@@ -290,18 +291,20 @@ impl<A: ActorModule> ActorAt<'_, A> {
             let first =
                 self.prepare(&mut head, &refusing, has_moved, deadline).await.map_err(nothing_done)?;
 
-            let request = self.request(deadline).by(Runner::Only(first));
+            // A replica that has become incomplete may have restarted, and lost what it had.
+            let runner = if first.is_complete { Runner::OnlyComplete } else { Runner::Only };
+            let request = self.request(deadline).by(runner(first.entry));
             let mut objections = Objections::default();
             let written = request.run_checked(command(head.clone()), &mut objections).await?;
             // An overloaded replica goes on writing, so no other one may take its place.
             if let Verdict::Refused(why) = &written.verdict
                 && *why != Refusal::Overloaded
             {
-                if *why == moving() {
-                    // The new holder is still the first replica, but it may lack what the old one had.
+                if *why == moving() || *why == Refusal::Incomplete {
+                    // It is still the first replica, but it has to be read again.
                     round += 1;
                 } else {
-                    refusing.push(first.partition);
+                    refusing.push(first.entry.partition);
                 }
                 refusal = why.clone();
                 continue;
@@ -323,7 +326,7 @@ impl<A: ActorModule> ActorAt<'_, A> {
         except: &[Partition],
         has_moved: bool,
         deadline: Moment,
-    ) -> Result<PreflistEntry, CallError> {
+    ) -> Result<FirstReplica, CallError> {
         let asked = self.request(deadline).replicas()?;
         let digest =
             command(CallHead::new(&head.key, Default::default(), Mode::Digest, head.id, head.now_ms));
@@ -352,7 +355,7 @@ impl<A: ActorModule> ActorAt<'_, A> {
         if quorum.handled == Handled::Differs || first.digest != quorum.digest {
             self.compare(head, Some(&first), deadline).await?;
         }
-        Ok(first.entry)
+        Ok(first)
     }
 
     /// A read of a quorum for this call.

@@ -15,7 +15,9 @@ use crate::partition::vnode::{Awaited, Notice};
 use actix::{ActorContext, ActorFuture, AsyncContext, Context};
 use awaiting::{Hold, SuspendedHandler};
 use ringwork_core::module::call_id::CallId;
-use ringwork_core::module::entries::{Answer, CallHead, EntriesCommand, Handled, Mode, Versions};
+use ringwork_core::module::entries::{
+    Answer, CallHead, EntriesCommand, EntriesReply, Handled, Mode, Versions,
+};
 use ringwork_core::module::item::order::Ordered;
 use ringwork_core::module::item::type_name;
 use ringwork_core::module::outbox::{JobName, Starter};
@@ -160,7 +162,7 @@ impl<A: ActorModule> Dispatcher<A> {
         }
     }
 
-    pub(super) fn pump(self: Rc<Self>) -> impl ActorFuture<A, Output = ()> {
+    pub(super) fn dispatch_loop(self: Rc<Self>) -> impl ActorFuture<A, Output = ()> {
         DispatchLoop(self)
     }
 
@@ -243,11 +245,14 @@ impl<A: ActorModule> Dispatcher<A> {
         if !self.versions.borrow().has(&head.needs) {
             answer.handled = Handled::Differs;
         }
+        if head.mode == Mode::Digest || answer.handled == Handled::Differs {
+            return awaited.reply(EntriesReply::Answer(answer));
+        }
 
         let is_replaced_by = |timers: &RefCell<Timers>| {
             head.timer.as_ref().is_some_and(|timer| has_later(&timers.borrow(), timer))
         };
-        if head.mode == Mode::Digest || answer.handled == Handled::Differs || is_replaced_by(&self.timers) {
+        if is_replaced_by(&self.timers) {
             return awaited.finish(EntriesCommand::reply(answer));
         }
         // An open call may still fail, so the timer that it replaces waits for its end.

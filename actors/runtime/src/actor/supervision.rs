@@ -2,18 +2,19 @@
 //! panics or stops by itself, the vnode ends too, so the vnode master starts both again.
 
 use super::dispatcher::{Dispatcher, REPLY_WITHIN};
-use super::{ActorFactory, ActorModule, Hosted, OfActor, VnodeHandle};
-use crate::partition::service_core::ServiceCore;
+use super::{ActorModule, Hosted, OfActor, VnodeHandle};
 use crate::partition::vnode::{ACTOR_ENDED, ActorLink, Actors, Awaited, Notice, Place, panic_text};
-use crate::platform::post::Later;
+use crate::platform::spawner::spawn;
 use crate::request::Service;
 use actix::{AsyncContext, Context};
 use futures_util::FutureExt;
 use ringwork_core::knobs;
 use ringwork_core::module::call_id::CallId;
-use ringwork_core::module::entries::{Answer, CallHead, EntriesCommand, Entry, EntryUpdate, Handled, Stored};
+use ringwork_core::module::entries::{
+    Answer, CallHead, EntriesCommand, EntriesReply, Entry, EntryUpdate, Handled, Stored,
+};
 use ringwork_core::module::keyspace::{KeyspaceHost, Snapshot};
-use ringwork_core::module::outbox::{Delivery, JobName};
+use ringwork_core::module::outbox::JobName;
 use ringwork_core::module::store::{Flow, KeyRange};
 use ringwork_core::module::vnode::{Item, Vnode};
 use ringwork_core::mutant::{Mutant, planted};
@@ -106,31 +107,24 @@ fn refuse<A: ActorModule>(work: Work<A>) {
     }
 }
 
-impl<A: ActorModule> Actors<OfActor<A>> for ActorFactory<A> {
-    fn actor_link(&self, place: Place<OfActor<A>>) -> Box<dyn ActorLink<OfActor<A>>> {
-        Box::new(Supervisor { factory: self.clone(), place, running: None, is_sending: false })
-    }
-
-    fn forward(&self, commit: &mut EntriesCommand<Hosted<A>>) {
-        if let EntriesCommand::Commit { is_forwarded, .. } = commit {
-            *is_forwarded = true;
-        }
-    }
-
-    fn deliver(
-        &self,
-        service: Arc<ServiceCore<OfActor<A>>>,
-        delivery: Delivery,
-    ) -> Later<Result<(), String>> {
-        Box::pin(
-            async move { Service::new(service).deliver(delivery).await.map_err(|error| error.to_string()) },
-        )
+pub(super) fn actors<A: ActorModule>() -> Actors<OfActor<A>> {
+    Actors {
+        link: |place| Box::new(Supervisor { place, running: None, is_sending: false }),
+        forward: |commit| {
+            if let EntriesCommand::Commit { is_forwarded, .. } = commit {
+                *is_forwarded = true;
+            }
+        },
+        deliver: |service, delivery| {
+            Box::pin(async move {
+                Service::new(service).deliver(delivery).await.map_err(|error| error.to_string())
+            })
+        },
     }
 }
 
 /// The vnode's side of its actor.
 struct Supervisor<A: ActorModule> {
-    factory: ActorFactory<A>,
     place: Place<OfActor<A>>,
     running: Option<RunningActor<A>>,
     is_sending: bool,
@@ -160,14 +154,13 @@ impl<A: ActorModule> Supervisor<A> {
                 Arc::new(Inbox { place: self.place.clone(), work, news_waiting, changed, is_dismissed });
 
             vnode.listen(true);
-            let factory = self.factory.clone();
             let own = inbox.clone();
             let snapshot = host.snapshot();
-            let life = move || live(factory, own, queue, dismissed, snapshot);
+            let life = move || live(own, queue, dismissed, snapshot);
             if A::BLOCKS {
                 self.place.service.node.spawner.on_new_thread(life);
             } else {
-                actix_rt::spawn(life());
+                spawn(life());
             }
             RunningActor { inbox, _alive }
         };
@@ -194,13 +187,13 @@ impl<A: ActorModule> ActorLink<OfActor<A>> for Supervisor<A> {
         host: &KeyspaceHost,
     ) {
         let EntriesCommand::Call(head) = command else { return };
-        let without_actor = |handled| EntriesCommand::reply(Answer::new(self.place.partition, handled));
+        let without_actor = |handled| Answer::new(self.place.partition, handled);
         if head.timer.as_ref().is_some_and(|timer| vnode.is_replaced(timer)) {
-            return awaited.finish(without_actor(Handled::Done(Default::default())));
+            return awaited.finish(EntriesCommand::reply(without_actor(Handled::Done(Default::default()))));
         }
         // Waiting for a slow actor does not count: no other replica takes the calls meanwhile.
         if head.fresh.is_over(self.place.service.node.clock.wall_ms(), head.body.len()) {
-            return awaited.finish(without_actor(Handled::Differs));
+            return awaited.reply(EntriesReply::Answer(without_actor(Handled::Differs)));
         }
 
         self.inbox(vnode, host).post(Work::Call(head, awaited));
@@ -239,7 +232,6 @@ impl<A: ActorModule> ActorLink<OfActor<A>> for Supervisor<A> {
 
 /// One run of an actor, on its thread.
 async fn live<A: ActorModule>(
-    factory: ActorFactory<A>,
     inbox: Arc<Inbox<A>>,
     queue: UnboundedReceiver<Work<A>>,
     dismissed: oneshot::Receiver<()>,
@@ -250,11 +242,11 @@ async fn live<A: ActorModule>(
     // The actor is dropped outside of the code that may panic. It runs `stopped` then, which may panic again.
     let mut running = None;
     let run = async {
-        let mut actor = factory.0(VnodeHandle(inbox.clone()));
+        let mut actor = inbox.place.service.config.0(VnodeHandle(inbox.clone()));
         load(&dispatcher, &mut actor, snapshot).await?;
 
         let mut context = Context::new();
-        context.spawn(dispatcher.clone().pump());
+        context.spawn(dispatcher.clone().dispatch_loop());
         running.insert(context.into_future(actor)).await;
         Ok::<_, String>(())
     };

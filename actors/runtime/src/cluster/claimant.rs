@@ -2,10 +2,10 @@
 //! own state to the claimant. The claimant merges that state, carries out the request, and replies with its state, so
 //! that the node that was asked sees the result. This module decides nothing about plans (core does).
 
-use crate::cluster::ring_manager::{Change, Changed, RingManager, RingMessage};
-use crate::context::administration::{
+use crate::cluster::administration::{
     AdministrationRefusal, PlanStatus, PlannedMove, PlannedShare, StagedChange,
 };
+use crate::cluster::ring_manager::{Change, Changed, RingManager, RingMessage};
 use crate::context::node_core::NodeCore;
 use crate::net::families;
 use crate::net::{CallError, Channel, Responder};

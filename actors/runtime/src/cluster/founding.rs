@@ -4,10 +4,10 @@
 //! cluster, it joins that with the data that it has stored meanwhile. This module decides which node creates a cluster,
 //! and which of two clusters joins the other. `joining` has the join itself.
 
+use crate::cluster::administration::AdministrationRefusal;
 use crate::cluster::joining::{JoinData, NotJoined, Why, enter, holds_everything, refuse_if_it_holds_data};
 use crate::cluster::ring_manager::RingManager;
 use crate::cluster::twin::{end_if_twin, twin_text};
-use crate::context::administration::AdministrationRefusal;
 use crate::context::founding::ADDRESS_BYTES_MAX;
 use crate::context::node_core::{Ending, NodeCore};
 use crate::net::families;

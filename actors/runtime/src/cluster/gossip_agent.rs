@@ -8,6 +8,7 @@ use crate::context::node_core::NodeCore;
 use crate::net::families;
 use crate::net::{Channel, Network};
 use crate::platform::post::{Postbox, Posted};
+use crate::platform::spawner::spawn;
 use actix::{Actor, Context, Handler};
 use bytes::Bytes;
 use ringwork_core::clock::hybrid::HybridTime;
@@ -251,7 +252,7 @@ impl GossipAgent {
                         self.node.telemetry.datagrams_dropped.increment();
                         continue; // the next exchange sends it again
                     }
-                    actix_rt::spawn(async move {
+                    spawn(async move {
                         if kept.await.is_ok() {
                             me.post_control(MergeNotice { from, versions });
                         }
@@ -284,7 +285,7 @@ impl GossipAgent {
         let node = self.node.clone();
         let network = self.network.clone();
         let ring_manager = self.ring_manager.clone();
-        actix_rt::spawn(introduce(node, network, ring_manager, to));
+        spawn(introduce(node, network, ring_manager, to));
     }
 
     fn state_changed(&mut self) {

@@ -3,9 +3,9 @@
 //! with the result. This module decides how often a member introduces itself to another. Core decides whose state is
 //! merged.
 
+use crate::cluster::administration::AdministrationRefusal;
 use crate::cluster::claimant::change;
 use crate::cluster::ring_manager::{RingManager, RingMessage};
-use crate::context::administration::AdministrationRefusal;
 use crate::context::node_core::NodeCore;
 use crate::net::families;
 use crate::net::{Network, Responder};

@@ -2,9 +2,9 @@
 //! node adopts that state in place of its own. This module decides what a joining node checks first, and which data it
 //! may bring. Core decides which nodes may join, and [`crate::cluster::founding`] which nodes are asked.
 
+use crate::cluster::administration::AdministrationRefusal;
 use crate::cluster::claimant::change;
 use crate::cluster::ring_manager::{RingManager, RingMessage};
-use crate::context::administration::AdministrationRefusal;
 use crate::context::node_core::NodeCore;
 use crate::net::families;
 use crate::net::{CallError, DialError, Network, RefusalReason, Responder};

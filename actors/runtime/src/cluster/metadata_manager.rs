@@ -5,7 +5,7 @@
 
 pub(crate) mod file;
 
-use crate::context::administration::AdministrationRefusal;
+use crate::cluster::administration::AdministrationRefusal;
 use crate::context::metadata::MetadataChange;
 use crate::context::metadata::exchange::{self, Awaited};
 use crate::context::node_core::{Ending, NodeCore};

@@ -9,9 +9,8 @@ mod own;
 mod passing;
 mod removed;
 
+use crate::cluster::administration::AdministrationRefusal;
 use crate::cluster::gossip_agent::{AgentMessage, GossipAgent, send_part};
-use crate::context::administration::AdministrationRefusal;
-use crate::context::generations::Claim;
 use crate::context::node_core::{Ending, NodeCore, RingNotice};
 use crate::net::families;
 use crate::net::{PeerSpec, Responder};
@@ -19,6 +18,7 @@ use crate::partition::hosted::Services;
 use crate::partition::switch;
 use crate::platform::files::FileError;
 use crate::platform::post::{Postbox, Posted};
+use crate::storage::generations::Claim;
 use actix::{Actor, ActorFutureExt, AsyncContext, Context, Handler, WrapFuture};
 use file::RingFile;
 use ringwork_core::cluster::completeness::Completeness;

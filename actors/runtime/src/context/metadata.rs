@@ -5,8 +5,8 @@
 pub(crate) mod exchange;
 pub(crate) mod lease;
 
-use crate::context::administration::AdministrationRefusal;
 use crate::context::node_core::NodeCore;
+use crate::context::refusal::AdministrationRefusal;
 use crate::context::run_time_settings::RunTimeSettings;
 use arc_swap::ArcSwap;
 use exchange::Awaited;

@@ -1,23 +1,19 @@
 //! State that all parts of a node share: its identity, time, the store, its view of the ring, the connections to other
 //! nodes. This module decides nothing. Every actor gets a reference to it, because there are no globals.
 
-use crate::context::cluster_clock::ClusterClock;
+use crate::context::completeness::CompletenessState;
 use crate::context::founding::Founding;
-use crate::context::generations::Generations;
 use crate::context::handoff_monitor::HandoffMonitor;
-use crate::context::hinted::HintedPartitions;
-use crate::context::incarnation::boot_write;
 use crate::context::metadata::{MetadataChange, PublishedMetadata};
 use crate::context::modules::Modules;
 use crate::context::node_calls::NodeCalls;
-use crate::context::pause_detector::PauseDetector;
-use crate::context::refills::Refills;
 use crate::context::repair_monitor::RepairMonitor;
 use crate::context::resting::Resting;
-use crate::context::shared_state::{CompletenessState, OldDataState, PeerState};
-use crate::context::unverified::Unverified;
 use crate::net::Network;
+use crate::net::cluster_clock::ClusterClock;
+use crate::net::peer_state::PeerState;
 use crate::net::{Responder, TransferStream};
+use crate::platform::pause_detector::PauseDetector;
 use crate::platform::post::Port;
 use crate::platform::randomness::Randomness;
 use crate::platform::spawner::Spawner;
@@ -25,6 +21,11 @@ use crate::platform::telemetry::Telemetry;
 use crate::platform::ticker::Ticker;
 use crate::platform::time::{Clock, HybridClock};
 use crate::storage::Storage;
+use crate::storage::generations::Generations;
+use crate::storage::hinted::HintedPartitions;
+use crate::storage::incarnation::{OldDataState, boot_write};
+use crate::storage::refills::Refills;
+use crate::storage::unverified::Unverified;
 use arc_swap::{ArcSwap, ArcSwapOption};
 use ringwork_core::clock::hybrid::{HybridTime, Stamp};
 use ringwork_core::cluster::membership::Ownership;

@@ -5,7 +5,6 @@
 
 use super::sender::{HandoffSender, SenderInput, forget};
 use crate::cluster::ring_manager::RingManager;
-use crate::context::generations::Generations;
 use crate::context::handoff_monitor::WaitingLine;
 use crate::context::node_core::{HandoffNotice, NodeCore, RingNotice};
 use crate::net::Network;
@@ -14,6 +13,7 @@ use crate::partition::items::{Filter, ScanRange, sealed_snapshot};
 use crate::partition::switch;
 use crate::platform::post::{Postbox, Posted};
 use crate::platform::time::Clock;
+use crate::storage::generations::Generations;
 use actix::{Actor, ActorFutureExt, AsyncContext, Context, Handler, SpawnHandle, WrapFuture};
 use ringwork_core::cluster::membership::ClusterState;
 use ringwork_core::gossip::detector::Availability;

@@ -10,6 +10,7 @@ use crate::net::{TransferReader, TransferWriter};
 use crate::partition::items::Collecting;
 use crate::partition::switch;
 use crate::platform::post::{Postbox, Posted};
+use crate::platform::spawner::spawn;
 use crate::platform::time::Clock;
 use actix::{Actor, ActorContext, ActorFutureExt, AsyncContext, Context, Handler, SpawnHandle, WrapFuture};
 use bytes::Bytes;
@@ -87,8 +88,8 @@ impl HandoffReceiver {
 
         let (out, outgoing) = mpsc::unbounded_channel();
         Postbox::start(IN_FLIGHT_MAX, |me| {
-            actix_rt::spawn(write(writer, outgoing, me.clone()));
-            actix_rt::spawn(read(reader, session, me, context.node.clock.clone()));
+            spawn(write(writer, outgoing, me.clone()));
+            spawn(read(reader, session, me, context.node.clock.clone()));
             Self {
                 context,
                 manager,

@@ -11,6 +11,7 @@ use crate::partition::items::{Filter, ScanRange, sealed_snapshot};
 use crate::partition::switch::{self, HeldPartition};
 use crate::partition::vnode::Fetched;
 use crate::platform::post::{Postbox, Posted};
+use crate::platform::spawner::spawn;
 use crate::platform::time::Clock;
 use actix::{Actor, ActorContext, ActorFutureExt, AsyncContext, Context, Handler, SpawnHandle, WrapFuture};
 use ringwork_core::handoff::message::ForReceiver;
@@ -116,8 +117,8 @@ impl HandoffSender {
         self.out = Some(out);
         let Some(me) = self.me.clone() else { return };
         let clock = self.context.node.clock.clone();
-        actix_rt::spawn(write(writer, outgoing, me.clone(), clock));
-        actix_rt::spawn(read(reader, plan.session, me));
+        spawn(write(writer, outgoing, me.clone(), clock));
+        spawn(read(reader, plan.session, me));
         let (machine, effects) = Sending::begin(SendingPlan { services, ..plan }, self.now_ms());
         self.machine = Some(machine);
         self.effects.extend(effects);

@@ -11,6 +11,7 @@ use super::peer::{Connection, PeerMessage};
 use super::socket::{Acceptor, Socket, secure_inbound};
 use super::transfer::TransferStream;
 use crate::platform::post::{Permit, Permits, Postbox, Posted};
+use crate::platform::spawner::spawn;
 use actix::{Actor, ActorContext, Context, Handler};
 use ringwork_core::wire::handshake::{
     Agreed, FEATURE_RENEWAL, FEATURES, HandshakeRefusal, Hello, Local, MemberCheck, PROTOCOL_MAX,
@@ -52,7 +53,7 @@ impl Actor for Listener {
 
     fn started(&mut self, _: &mut Self::Context) {
         if let Some(acceptor) = self.acceptor.take() {
-            self.accepting = Some(actix_rt::spawn(accept(self.inner.clone(), acceptor)));
+            self.accepting = Some(spawn(accept(self.inner.clone(), acceptor)));
         }
     }
 
@@ -95,7 +96,7 @@ async fn accept(inner: Arc<Inner>, mut acceptor: Acceptor) {
             (Some(handshake), Some(place)) => {
                 let inner = inner.clone();
                 let guests = guests.clone();
-                actix_rt::spawn(async move {
+                spawn(async move {
                     handle_connection(&inner, socket, from, place, &guests, handshake).await;
                 });
             }

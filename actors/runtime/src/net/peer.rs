@@ -13,6 +13,7 @@ use super::network::{Inner, PeerSpec};
 use super::socket::Socket;
 use crate::platform::delayed_warning::DelayedWarning;
 use crate::platform::post::{Permit, Postbox, Posted};
+use crate::platform::spawner::spawn;
 use crate::platform::time::Moment;
 use actix::{Actor, ActorContext, AsyncContext, Context, Handler, SpawnHandle};
 use arc_swap::ArcSwapOption;
@@ -281,7 +282,7 @@ impl Peer {
         let within = self.inner.context.limits.handshake_within;
         let transport = &self.inner.options.transport;
         let transport = if is_renewal { transport.only_secured() } else { transport.clone() };
-        self.line(channel).dialling = Some(actix_rt::spawn(async move {
+        self.line(channel).dialling = Some(spawn(async move {
             let dialled = greet::dial(&transport, &address, &hello, within).await;
             me.post_control(PeerMessage::Dialled(channel, dialled));
         }));
@@ -416,7 +417,7 @@ impl Peer {
         let slot = self.slot.clone();
         match channel {
             Channel::Control => {
-                actix_rt::spawn(Carrier::new(context, link, socket, buffer, Some((slot, notice)), place));
+                spawn(Carrier::new(context, link, socket, buffer, Some((slot, notice)), place));
             }
             Channel::Request => {
                 let portable = match socket.into_portable() {
@@ -429,7 +430,7 @@ impl Peer {
                 self.inner.spawner.on_shard(self.shard, move || match portable.adopt() {
                     Ok(socket) => {
                         let peer = Some((slot, notice));
-                        actix_rt::spawn(Carrier::new(context, link, socket, buffer, peer, place));
+                        spawn(Carrier::new(context, link, socket, buffer, peer, place));
                     }
                     Err(error) => notice.tell(LinkEnd::because(format!("it could not be moved: {error}"))),
                 });

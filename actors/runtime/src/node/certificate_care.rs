@@ -4,6 +4,7 @@
 use crate::context::node_core::NodeCore;
 use crate::net::Network;
 use crate::net::certificates::{AUTHORITY_FILE, Certificates, HTTPS_CERTIFICATE_FILE};
+use crate::platform::spawner::spawn;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -19,7 +20,7 @@ pub(super) fn start(core: &Arc<NodeCore>, network: Network) {
     let weak = Arc::downgrade(core);
     let ticker = core.ticker.clone();
     core.spawner.on_control(move || {
-        actix_rt::spawn(async move {
+        spawn(async move {
             let mut monitor = CertificateMonitor { certificates, network, trouble: None, warned: None };
             loop {
                 tokio::time::sleep(ticker.until_next(CHECK_EVERY)).await;

@@ -1,11 +1,11 @@
 //! Identity of a data directory and number of the present start. This module decides that only a first start may find
 //! files missing, and that no boot number is used twice. It does not know the other files of the directory.
 
-use crate::context::incarnation::{boot_write, kept_boot};
-use crate::context::start_error::StartError;
 use crate::node::options::NodeOptions;
 use crate::platform::files::{self, FileError};
 use crate::platform::randomness::Randomness;
+use crate::storage::incarnation::{boot_write, kept_boot};
+use crate::storage::start_error::StartError;
 use ringwork_core::cluster::membership::{Member, Status};
 use ringwork_core::ids::{Boot, NodeId};
 use ringwork_core::limits::BOOTS_MAX;

@@ -17,34 +17,34 @@ use crate::cluster::metadata_manager::{self, MetadataManager};
 use crate::cluster::ring_manager::file::{RingFile, load_or_create};
 use crate::cluster::ring_manager::{RingManager, SetAgent};
 use crate::cluster::twin::{is_twin, twin_text};
-use crate::context::cluster_clock::ClusterClock;
-use crate::context::generations::Generations;
-use crate::context::generations::renew_marks;
+use crate::context::completeness::CompletenessState;
 use crate::context::handoff_monitor::HandoffMonitor;
-use crate::context::hinted::HintedPartitions;
-use crate::context::incarnation::forget_incarnations;
 use crate::context::metadata::{Origin, PublishedMetadata};
 use crate::context::modules::RunEffect;
 use crate::context::node_calls::NodeCalls;
 use crate::context::node_core::{NodeCore, Started};
-use crate::context::refills::Refills;
 use crate::context::repair_monitor::{RepairMonitor, RepairSettings};
 use crate::context::run_time_settings::{self, RunTimeSettings};
-use crate::context::shared_state::{CompletenessState, OldDataState};
-use crate::context::start_error::StartError;
-use crate::context::unverified::Unverified;
 use crate::handoff::manager::{HandoffContext, HandoffManager};
+use crate::net::cluster_clock::ClusterClock;
 use crate::net::{Network, NetworkLimits, NetworkOptions};
 use crate::partition::hosted::Services;
 use crate::platform::files::NumberFile;
 use crate::platform::post::Postbox;
-use crate::platform::spawner::Spawner;
+use crate::platform::spawner::{Spawner, spawn};
 use crate::platform::telemetry::Telemetry;
 use crate::platform::ticker::Ticker;
 use crate::platform::time::{Clock, HybridClock};
 use crate::storage::engine::disk::{DiskOptions, DiskStore};
 use crate::storage::engine::rescue::{JournalRescue, with_rescue};
+use crate::storage::generations::Generations;
+use crate::storage::generations::renew_marks;
+use crate::storage::hinted::HintedPartitions;
 use crate::storage::in_memory::WithMemory;
+use crate::storage::incarnation::{OldDataState, forget_incarnations};
+use crate::storage::refills::Refills;
+use crate::storage::start_error::StartError;
+use crate::storage::unverified::Unverified;
 use crate::storage::{CommitMark, Durability, Storage, last_commit_ms, last_commit_number, machine_went_on};
 use arc_swap::ArcSwap;
 use ringwork_core::clock::hybrid::HybridTime;
@@ -134,7 +134,7 @@ impl NodeBuilder {
             agent = Some(start_gossip(&wiring, network.clone(), &ring_manager, self.checks).await?);
             certificate_care::start(&core, network.clone());
             let node = Arc::downgrade(&core);
-            spawner.on_control(move || drop(actix_rt::spawn(old_data.run(node))));
+            spawner.on_control(move || drop(spawn(old_data.run(node))));
             start_handoff(&core, services.hosted.clone(), ring_manager.clone(), network).await;
             for start_repair in services.repairing.into_iter().filter(|_| core.repair.settings().enabled) {
                 spawner.on_handoff(start_repair);
@@ -747,12 +747,12 @@ fn look_for_cluster(
         // A member that comes back after losing its data must not create a cluster.
         let founds = !core.generations.has_lost();
         spawner.on_control(move || {
-            actix_rt::spawn(find_cluster(core, manager, search, founds));
+            spawn(find_cluster(core, manager, search, founds));
         });
     } else if member {
         spawner.on_control(move || {
-            actix_rt::spawn(announce_address(core.clone(), manager.clone(), seeds, moved));
-            actix_rt::spawn(founding::go_on(core, manager, search));
+            spawn(announce_address(core.clone(), manager.clone(), seeds, moved));
+            spawn(founding::go_on(core, manager, search));
         });
     }
 }
@@ -771,7 +771,7 @@ fn start_jobs(core: &Arc<NodeCore>) {
             node.spawner.on_shard(number, move || service.start_jobs());
         }
     };
-    core.spawner.on_control(move || drop(actix_rt::spawn(start)));
+    core.spawner.on_control(move || drop(spawn(start)));
 }
 
 async fn run_on_control(spawner: &Spawner, start: Box<dyn FnOnce() + Send>) {

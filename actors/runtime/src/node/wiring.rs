@@ -20,6 +20,7 @@ use crate::partition::hosted::{HostedService, Services};
 use crate::partition::relay;
 use crate::partition::remote::{RootsAsked, TreesAsked, decode_head, decode_page_head, refuse, refuse_page};
 use crate::platform::post::Postbox;
+use crate::platform::spawner::spawn;
 use arc_swap::ArcSwapOption;
 use bytes::Bytes;
 use ringwork_core::cluster::membership::Status;
@@ -238,20 +239,18 @@ impl Wiring {
 
         match incoming.family {
             families::JOIN => {
-                actix_rt::spawn(async move { joining::serve(node, manager, &body, respond).await });
+                spawn(async move { joining::serve(node, manager, &body, respond).await });
             }
             families::STANDING => founding::serve_standing(&self.node, &body, respond),
             families::INTRODUCTION => {
                 let by = from.node;
-                actix_rt::spawn(async move { introduction::serve(node, manager, by, &body, respond).await });
+                spawn(async move { introduction::serve(node, manager, by, &body, respond).await });
             }
             families::GOING_OVER if !from.guest => {
-                actix_rt::spawn(
-                    async move { founding::serve_going_over(node, manager, &body, respond).await },
-                );
+                spawn(async move { founding::serve_going_over(node, manager, &body, respond).await });
             }
             families::ADMINISTRATION if !from.guest => {
-                actix_rt::spawn(async move { claimant::serve(node, manager, &body, respond).await });
+                spawn(async move { claimant::serve(node, manager, &body, respond).await });
             }
             families::CLOCK if !from.guest => {
                 let wall_ms = node.cluster_clock.machine_ms();

@@ -1,14 +1,14 @@
 //! Requests of operators to this node. They are answered from this node's view of the ring, or forwarded to the
 //! claimant. This module decides how the cluster is shown. Core has the rules.
 
-use crate::cluster::claimant::{Command, Outcome, administer, change, refuse_if_up, staged_changes};
-use crate::cluster::joining::join;
-use crate::cluster::ring_manager::RingManager;
-use crate::context::administration::{
+use crate::cluster::administration::{
     Administration, AdministrationRefusal, Answering, AntiEntropyStatus, Availability, Change,
     ClusterSetting, ClusterStatus, HandoffStatus, HintedStatus, MemberStatus, PartitionStatus, PlanStatus,
     PreflistPlace, PreflistStatus, RingStatus, StagedChange,
 };
+use crate::cluster::claimant::{Command, Outcome, administer, change, refuse_if_up, staged_changes};
+use crate::cluster::joining::join;
+use crate::cluster::ring_manager::RingManager;
 use crate::context::node_core::NodeCore;
 use crate::operator::handoff_status::handoff_status;
 use crate::operator::setting_administration;

@@ -1,7 +1,7 @@
 //! Converts the status of transfers for operators: nodes are shown by name, times as durations, and estimates are never
 //! less than what is done. This module decides how these values are computed.
 
-use crate::context::administration::{
+use crate::cluster::administration::{
     EndedTransfer, HandoffStatus, RepairSource, RepairStatus, TransferStatus, TransferTotals, WaitingTransfer,
 };
 use crate::context::handoff_monitor::{HandoffSnapshot, TransferLine, kind_word};

@@ -1,8 +1,8 @@
 //! Requests of operators about run-time settings. This module refuses unknown settings, invalid values, and changes
 //! while a member does not support shared settings. The metadata refuses entries that exceed its limits.
 
+use crate::cluster::administration::{AdministrationRefusal, ClusterSetting};
 use crate::cluster::metadata_manager::waited_for;
-use crate::context::administration::{AdministrationRefusal, ClusterSetting};
 use crate::context::metadata::change;
 use crate::context::node_core::NodeCore;
 use crate::context::run_time_settings::RunTimeSetting;

@@ -2,6 +2,7 @@
 //! other nodes. This module decides nothing; the vnode master, the vnodes and `items` do the work.
 
 use crate::net::Responder;
+use crate::partition::anti_entropy;
 use crate::partition::items::{self, Collecting, MergedItems, ScanRange, Scanned};
 use crate::partition::remote::{PageHead, RequestHead, RootsAsked, TreesAsked};
 use crate::partition::service_core::ServiceCore;
@@ -246,10 +247,10 @@ impl<V: Vnode> HostedService for Hosting<V> {
     }
 
     fn compare(&self, asked: TreesAsked, respond: Responder) {
-        self.0.compare(asked, respond);
+        anti_entropy::serve_question(self.0.clone(), asked, respond);
     }
 
     fn roots(&self, asked: RootsAsked, respond: Responder) {
-        self.0.roots(asked, respond);
+        anti_entropy::serve_roots(self.0.clone(), asked, respond);
     }
 }

@@ -2,11 +2,11 @@
 //! into a generation that is not served. This module decides how items are encoded, and what happens if one cannot be
 //! read.
 
-use crate::context::generations::Generations;
 use crate::partition::messages::{Asked, ReplyTo, Request, Sink, Task, VnodeAnswer};
 use crate::partition::service_core::ServiceCore;
 use crate::partition::vnode::encode_item;
 use crate::platform::post::Later;
+use crate::storage::generations::Generations;
 use bytes::Bytes;
 use ringwork_core::ids::{Generation, Partition};
 use ringwork_core::keyspace::{Keyspace, KeyspaceHost, Sequence, Snapshot};

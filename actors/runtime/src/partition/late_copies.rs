@@ -2,10 +2,11 @@
 //! to its fallback once that node is seen as down. So a node that returns is not complete before it has them. What does
 //! not fit here, or cannot be delivered in time, is left to the comparison of replicas.
 
-use crate::context::awaited::LOOK_INTERVAL;
+use crate::net::awaited::LOOK_INTERVAL;
 use crate::partition::messages::{ReplyTo, VnodeAnswer};
 use crate::partition::remote::Ask;
 use crate::partition::service_core::ServiceCore;
+use crate::platform::spawner::spawn;
 use crate::platform::time::Moment;
 use futures_util::future::join_all;
 use ringwork_core::ids::Partition;
@@ -134,7 +135,7 @@ impl<V: Vnode> ServiceCore<V> {
         let service = Arc::downgrade(self);
         let added = self.late_copies.added.clone();
         self.node.spawner.on_handoff(move || {
-            actix_rt::spawn(async move {
+            spawn(async move {
                 loop {
                     added.notified().await;
                     let Some(service) = service.upgrade() else { return };

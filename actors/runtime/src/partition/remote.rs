@@ -5,15 +5,15 @@ mod listing;
 
 use crate::net::Responder;
 use crate::net::families::VERSION;
-use crate::partition::anti_entropy;
 use crate::partition::messages::{Asked, ReplyTo, Request, Sink, Task, VnodeAnswer};
 use crate::partition::service_core::ServiceCore;
+use crate::platform::spawner::spawn;
 use crate::platform::time::Moment;
 use ringwork_core::cluster::membership::Ownership;
 use ringwork_core::ids::Partition;
 use ringwork_core::module::vnode::{Merged, Vnode};
-use ringwork_core::repair::exchange::{Answer, Question};
-use ringwork_core::repair::root_comparison::{RootReply, TreeOf, is_valid};
+use ringwork_core::repair::exchange::Question;
+use ringwork_core::repair::root_comparison::TreeOf;
 use ringwork_core::routing::preflist::Role;
 use ringwork_core::routing::quorum::Refusal;
 use ringwork_core::wire::handshake::FEATURE_SINGLE_UPDATES;
@@ -216,54 +216,13 @@ impl<V: Vnode> ServiceCore<V> {
     fn amended(self: &Arc<Self>, command: V::Command, sink: RemoteSink) -> ReplyTo<V> {
         let (reply, answer) = ReplyTo::channel();
         let service = self.clone();
-        actix_rt::spawn(async move {
+        spawn(async move {
             if let (Ok(Ok(answer)), Some(amend)) = (answer.await, service.amend_answer.get()) {
                 sink.answer(0, amend(service.clone(), command, answer).await);
             }
         });
         reply
     }
-
-    /// Answers a question of an exchange. If the question is out of bounds, no reply is sent.
-    pub(crate) fn compare(self: &Arc<Self>, asked: TreesAsked, respond: Responder) {
-        let size = self.node.ring.load().size();
-        let TreesAsked { layout, partition, group, question, .. } = asked;
-        if !size.contains(partition) || !size.contains(group) || !question.is_valid(size) {
-            self.node.telemetry.requests_unreadable.increment();
-            return;
-        }
-        let service = self.clone();
-        actix_rt::spawn(async move {
-            let answer: Result<Answer, String> = if layout == anti_entropy::layout::<V>() {
-                anti_entropy::answer(service, partition, group, question).await
-            } else {
-                Err(laid_out_differently::<V>())
-            };
-            let _ = respond.reply(VERSION, |out| codec::encode_into(&answer, out));
-        });
-    }
-
-    /// Answers a root comparison. If the question is out of bounds, no reply is sent.
-    pub(crate) fn roots(self: &Arc<Self>, asked: RootsAsked, respond: Responder) {
-        let RootsAsked { layout, trees, .. } = asked;
-        if !is_valid(&trees, self.node.ring.load().size()) {
-            self.node.telemetry.requests_unreadable.increment();
-            return;
-        }
-        let service = self.clone();
-        actix_rt::spawn(async move {
-            let response: Result<Vec<RootReply>, String> = if layout == anti_entropy::layout::<V>() {
-                Ok(anti_entropy::roots(service, trees).await)
-            } else {
-                Err(laid_out_differently::<V>())
-            };
-            let _ = respond.reply(VERSION, |out| codec::encode_into(&response, out));
-        });
-    }
-}
-
-fn laid_out_differently<V: Vnode>() -> String {
-    format!("items of {} are laid out differently there and here", V::SERVICE)
 }
 
 fn read_task<V: Vnode>(head: &RequestHead, payload: &[u8]) -> Result<Task<V>, WireError> {

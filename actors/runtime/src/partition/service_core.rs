@@ -61,7 +61,7 @@ pub struct ServiceCore<V: Vnode> {
     /// When the vnodes have timers, messages or effects to carry out.
     pub(crate) due_jobs: DueJobs,
     /// Set for an actor module.
-    pub(crate) actors: Option<Box<dyn Actors<V>>>,
+    pub(crate) actors: Option<Actors<V>>,
     /// Set by a module whose coordinators in earlier releases need help.
     pub(crate) amend_answer: OnceLock<AmendAnswer<V>>,
     pub(crate) master: OnceLock<Postbox<VnodeMaster<V>>>,

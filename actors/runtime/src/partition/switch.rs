@@ -3,9 +3,9 @@
 //! Transfers and the ring manager decide when a change is due.
 
 use super::hosted::Services;
-use crate::context::generations::{Claim, Generations};
 use crate::context::node_core::NodeCore;
 use crate::partition::vnode_master::HeldBack;
+use crate::storage::generations::{Claim, Generations};
 use ringwork_core::handoff::{GenerationId, Outbound};
 use ringwork_core::ids::Partition;
 use std::collections::BTreeMap;

@@ -41,7 +41,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::sync::oneshot;
 
-use crate::context::incarnation::Incarnation;
+use crate::storage::incarnation::Incarnation;
 pub(crate) use actor_link::{ACTOR_ENDED, ActorLink, Actors, Awaited, Notice, Place};
 pub(crate) use change_feed::{ChangeFeed, FeedTask};
 pub use change_feed::{FeedChanges, FeedState};
@@ -142,7 +142,7 @@ impl Host for TurnHost<'_> {
 
     fn dot(&mut self) -> Dot {
         self.minted = true;
-        self.incarnation.renew_if_alone(self.node);
+        self.incarnation.renew_if_alone(&self.node.old_data, &self.node.randomness);
         self.incarnation.counter += 1;
         Dot { actor: self.incarnation.actor, counter: self.incarnation.counter }
     }
@@ -221,7 +221,7 @@ impl<V: Vnode> VnodeActor<V> {
             partition: self.partition,
             ring_size: node.ring.load().size(),
         };
-        if let Err(error) = state.incarnation.renew_if_set_back(&node) {
+        if let Err(error) = state.incarnation.renew_if_set_back(&node.old_data, &node.randomness) {
             return Err(TurnFailure::Module(format!("no randomness: {error}")));
         }
 
@@ -644,7 +644,7 @@ impl<V: Vnode> Actor for VnodeActor<V> {
     fn started(&mut self, ctx: &mut Self::Context) {
         self.show_standing();
         self.report_found_changes();
-        self.start_beside();
+        self.link_actor();
         match self.turn(|vnode, turn| vnode.started(turn).map(|()| Outcome::Nothing)) {
             Ok(ended) => self.conclude(ended, ReplyTo::nobody(), false, None, ctx),
             Err(failure) => self.fail(failure, ReplyTo::nobody(), ctx),

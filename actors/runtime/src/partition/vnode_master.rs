@@ -5,7 +5,6 @@
 
 mod handoff;
 
-use crate::context::incarnation::{Incarnation, incarnation_key, random_actor};
 use crate::context::node_core::NodeCore;
 use crate::partition::messages::{Request, VnodeAnswer};
 use crate::partition::sealed_read::with_sealed;
@@ -13,6 +12,7 @@ use crate::partition::service_core::ServiceCore;
 use crate::partition::vnode::{ChangeFeed, Freeze, Opened, Stop, Thaw, Trees, VnodeActor};
 use crate::platform::post::{Permits, Postbox, Posted};
 use crate::platform::time::Moment;
+use crate::storage::incarnation::{Incarnation, incarnation_key, random_actor};
 use actix::{Actor, ActorFutureExt, AsyncContext, Context, Handler, WrapFuture};
 use arc_swap::ArcSwapOption;
 use ringwork_core::ids::{ActorId, Partition};

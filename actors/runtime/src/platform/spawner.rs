@@ -6,9 +6,11 @@
 use actix_rt::{Arbiter, ArbiterHandle};
 use crossbeam_channel::{Sender, TrySendError, bounded};
 use std::cell::{Cell, RefCell};
+use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tokio::sync::mpsc::UnboundedSender;
 use tokio::sync::oneshot;
+use tokio::task::JoinHandle;
 
 /// The pause between two attempts to find room on the pool, and the number of attempts: half a minute in all.
 const TURN_PAUSE: std::time::Duration = std::time::Duration::from_millis(10);
@@ -67,10 +69,24 @@ pub(crate) fn is_shard() -> bool {
 
 type Job = Box<dyn FnOnce() + Send>;
 
+/// Starts a task on this thread. tokio's code for a task is compiled for each type of future, so all get one type.
+pub(crate) fn spawn(task: impl Future<Output = ()> + 'static) -> JoinHandle<()> {
+    #[inline(never)]
+    fn boxed(task: Pin<Box<dyn Future<Output = ()>>>) -> JoinHandle<()> {
+        actix_rt::spawn(task)
+    }
+    boxed(Box::pin(task))
+}
+
 /// The queue of the worker pool is full. Nothing was run.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("the worker pool is full")]
 pub struct PoolFull;
+
+/// A panic does not reach the caller, as on a thread of the pool.
+fn run_here(job: Job) {
+    let _ = std::panic::catch_unwind(std::panic::AssertUnwindSafe(job));
+}
 
 fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
@@ -140,15 +156,18 @@ impl Spawner {
 
     /// Runs `start` on the shard for `number`. Consecutive numbers are spread evenly. Returns false if no shard runs.
     pub fn on_shard(&self, number: usize, start: impl FnOnce() + Send + 'static) -> bool {
+        self.on_shard_boxed(number, Box::new(start))
+    }
+
+    fn on_shard_boxed(&self, number: usize, start: Job) -> bool {
         if let Some(shard) = number.checked_rem(self.0.simulated_shards.len()) {
-            return self.0.simulated_shards[shard].send(Box::new(start)).is_ok();
+            return self.0.simulated_shards[shard].send(start).is_ok();
         }
         if self.0.placement == Placement::Here {
             start();
             return true;
         }
 
-        let mut start: Option<Job> = Some(Box::new(start));
         loop {
             let (place, handle) = {
                 let shards = locked(&self.0.shards);
@@ -161,7 +180,7 @@ impl Spawner {
             };
             // If an arbiter has ended, it drops the closure, so send it an empty one first.
             if handle.spawn_fn(|| ()) {
-                return start.take().is_some_and(|start| handle.spawn_fn(start));
+                return handle.spawn_fn(start);
             }
             let mut shards = locked(&self.0.shards);
             if place < shards.len() {
@@ -212,10 +231,10 @@ impl Spawner {
         start: impl FnOnce() -> F + Send + 'static,
     ) {
         if self.0.placement == Placement::Here {
-            return drop(actix_rt::spawn(start()));
+            return drop(spawn(start()));
         }
         Arbiter::new().spawn_fn(|| {
-            actix_rt::spawn(async move {
+            spawn(async move {
                 start().await;
                 Arbiter::current().stop();
             });
@@ -224,26 +243,21 @@ impl Spawner {
 
     /// Runs `job` on the worker pool, or at once if there is none. Never waits.
     pub fn on_pool(&self, job: impl FnOnce() + Send + 'static) -> Result<(), PoolFull> {
-        self.on(&self.0.pool, job)
+        self.on(&self.0.pool, Box::new(job))
     }
 
     /// The same on a pool with less priority, for work that may take seconds.
     pub fn on_background(&self, job: impl FnOnce() + Send + 'static) -> Result<(), PoolFull> {
-        self.on(&self.0.background, job)
+        self.on(&self.0.background, Box::new(job))
     }
 
-    fn on(
-        &self,
-        pool: &Mutex<Option<Sender<Job>>>,
-        job: impl FnOnce() + Send + 'static,
-    ) -> Result<(), PoolFull> {
+    fn on(&self, pool: &Mutex<Option<Sender<Job>>>, job: Job) -> Result<(), PoolFull> {
         if self.0.placement == Placement::Here {
-            // A panic does not reach the caller, as on a thread of the pool.
-            let _ = std::panic::catch_unwind(std::panic::AssertUnwindSafe(job));
+            run_here(job);
             return Ok(());
         }
         let sent = match &*locked(pool) {
-            Some(pool) => pool.try_send(Box::new(job)),
+            Some(pool) => pool.try_send(job),
             None => return Err(PoolFull),
         };
         sent.map_err(|error| match error {
@@ -270,28 +284,31 @@ impl Spawner {
         &self,
         job: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, PoolFull> {
-        let job = Arc::new(Mutex::new(Some(job)));
-        let is_half_full = |pool: &Sender<Job>| pool.capacity().is_some_and(|room| 2 * pool.len() >= room);
-        for _ in 0..TURN_TRIES {
-            if locked(&self.0.pool).as_ref().is_some_and(is_half_full) {
-                tokio::time::sleep(TURN_PAUSE).await;
-                continue;
-            }
+        let (sender, receiver) = oneshot::channel();
+        self.queue_in_turn(Box::new(move || drop(sender.send(job())))).await?;
+        receiver.await.map_err(|_| PoolFull)
+    }
 
-            let (sender, receiver) = oneshot::channel();
-            let taken = job.clone();
-            let queued = self.on_pool(move || {
-                let job = locked(&taken).take();
-                if let Some(job) = job {
-                    let _ = sender.send(job());
-                }
-            });
-            match queued {
-                Ok(()) => return receiver.await.map_err(|_| PoolFull),
-                Err(PoolFull) => tokio::time::sleep(TURN_PAUSE).await,
-            }
+    async fn queue_in_turn(&self, mut job: Job) -> Result<(), PoolFull> {
+        for _ in 0..TURN_TRIES {
+            let Err(unqueued) = self.queue_if_room(job) else { return Ok(()) };
+            job = unqueued;
+            tokio::time::sleep(TURN_PAUSE).await;
         }
         Err(PoolFull)
+    }
+
+    fn queue_if_room(&self, job: Job) -> Result<(), Job> {
+        if self.0.placement == Placement::Here {
+            run_here(job);
+            return Ok(());
+        }
+        match &*locked(&self.0.pool) {
+            Some(pool) if pool.capacity().is_none_or(|room| 2 * pool.len() < room) => {
+                pool.try_send(job).map_err(TrySendError::into_inner)
+            }
+            _ => Err(job),
+        }
     }
 
     /// Ends the threads that this spawner has started. Work on the pool is finished first.

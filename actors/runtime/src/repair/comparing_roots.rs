@@ -4,11 +4,9 @@
 use super::ANSWER_WITHIN;
 use crate::net::Channel;
 use crate::net::families;
-use crate::partition::anti_entropy;
+use crate::partition::anti_entropy::{self, Replicas};
 use crate::partition::remote::RootsAsked;
-use crate::partition::service_core::ServiceCore;
 use ringwork_core::ids::NodeId;
-use ringwork_core::module::vnode::Vnode;
 use ringwork_core::repair::root_comparison::{RootMatch, RootReply, TreeOf, compare, rooted};
 use ringwork_core::repair::schedule::{Pair, RootComparison};
 use ringwork_core::wire::codec;
@@ -17,8 +15,8 @@ use std::sync::Arc;
 /// Compares the roots of the pairs. The partner is asked first, because this node need not compute roots for pairs in
 /// which the partner takes no part. The result is `None` if either side does not answer in time, or answers about other
 /// trees, or if the partner is of an earlier release without root comparisons.
-pub(super) async fn run<V: Vnode>(
-    service: Arc<ServiceCore<V>>,
+pub(super) async fn run(
+    service: Arc<dyn Replicas>,
     root_comparison: RootComparison,
 ) -> (RootComparison, Option<Vec<RootMatch>>) {
     let both = async {
@@ -34,22 +32,19 @@ pub(super) async fn run<V: Vnode>(
     let sights = tokio::time::timeout(ANSWER_WITHIN, both).await;
     let sights = sights.unwrap_or_else(|_| Err(format!("no answer within {} s", ANSWER_WITHIN.as_secs())));
     let sights = sights.inspect_err(|why| {
-        let partner = service.node.name_of(root_comparison.partner);
-        tracing::debug!(service = V::SERVICE, %partner, why, "root comparison failed; comparing each pair by itself");
+        let partner = service.node().name_of(root_comparison.partner);
+        let service = service.name();
+        tracing::debug!(service, %partner, why, "root comparison failed; comparing each pair by itself");
     });
     (root_comparison, sights.ok())
 }
 
-async fn ask<V: Vnode>(
-    service: &Arc<ServiceCore<V>>,
-    at: NodeId,
-    trees: Vec<TreeOf>,
-) -> Result<Vec<RootReply>, String> {
-    if at == service.node.id {
+async fn ask(service: &Arc<dyn Replicas>, at: NodeId, trees: Vec<TreeOf>) -> Result<Vec<RootReply>, String> {
+    if at == service.node().id {
         return Ok(anti_entropy::roots(service.clone(), trees).await);
     }
-    let network = service.node.network().ok_or("this node has no network any more")?;
-    let asked = RootsAsked { service: V::SERVICE.to_owned(), layout: anti_entropy::layout::<V>(), trees };
+    let network = service.node().network().ok_or("this node has no network any more")?;
+    let asked = RootsAsked { service: service.name().to_owned(), layout: service.layout(), trees };
     let encode = |out: &mut Vec<u8>| codec::encode_into(&asked, out);
     let called =
         network.call(at, Channel::Request, families::ROOTS, families::VERSION, ANSWER_WITHIN, encode);

@@ -7,7 +7,7 @@
 //! what a digest contains and when it is sufficient.
 
 use super::{MOVES_FOLLOWED_MAX, ReadFailure, ReadResult, Service};
-use crate::context::awaited::LOOK_INTERVAL;
+use crate::net::awaited::LOOK_INTERVAL;
 use crate::partition::messages::{Lost, ReplyTo, Sink, VnodeAnswer};
 use crate::partition::remote::Ask;
 use crate::platform::time::Moment;

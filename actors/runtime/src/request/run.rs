@@ -3,9 +3,9 @@
 
 use super::write::{OnDecline, WriteGather};
 use super::{KeyRequest, MOVES_FOLLOWED_MAX, Objections, Service, WriteResult};
-use crate::context::awaited::LOOK_INTERVAL;
-use crate::context::latencies::time_of_bytes;
 use crate::net::Channel;
+use crate::net::awaited::LOOK_INTERVAL;
+use crate::net::latencies::time_of_bytes;
 use crate::partition::messages::{Asked, Lost, ReplyTo, VnodeAnswer};
 use crate::partition::remote::Ask;
 use crate::platform::time::Moment;

@@ -6,7 +6,7 @@ use crate::history::{METADATA_NAMESPACE, MetadataChange};
 use crate::world::World;
 use ringwork_core::cluster::metadata::NamespaceName;
 use ringwork_core::module::testing::Draw;
-use ringwork_runtime::context::administration::AdministrationRefusal;
+use ringwork_runtime::cluster::administration::AdministrationRefusal;
 use ringwork_runtime::context::metadata::change;
 use std::collections::BTreeMap;
 use std::rc::Rc;

@@ -6,7 +6,7 @@ use crate::operate::routes;
 use crate::security::Security;
 use actix_web::{App, HttpServer, web};
 use ringwork_chat::{Chat, ChatConfig};
-use ringwork_runtime::context::administration::{
+use ringwork_runtime::cluster::administration::{
     Administration, AdministrationRefusal, Answering, AntiEntropyStatus, Availability, Change,
     ClusterSetting, ClusterStatus, HandoffStatus, HintedStatus, MemberStatus, PartitionStatus, PlanStatus,
     PlannedMove, PlannedShare, PreflistPlace, PreflistStatus, RingStatus, StagedChange, TransferStatus,

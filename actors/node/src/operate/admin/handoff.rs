@@ -9,7 +9,7 @@ use crate::front::{AppState, only_post};
 use actix_web::web::Payload;
 use actix_web::{HttpRequest, HttpResponse, web};
 use ringwork_core::limits::RING_SIZE_MAX;
-use ringwork_runtime::context::administration::HandoffStatus;
+use ringwork_runtime::cluster::administration::HandoffStatus;
 use serde::de::Deserializer;
 use serde::{Deserialize, Serialize};
 

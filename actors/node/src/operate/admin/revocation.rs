@@ -6,7 +6,7 @@ use crate::front::input::Query;
 use crate::front::{AppState, Problem};
 use actix_web::web::Payload;
 use actix_web::{HttpRequest, HttpResponse, web};
-use ringwork_runtime::context::administration::AdministrationRefusal;
+use ringwork_runtime::cluster::administration::AdministrationRefusal;
 use ringwork_runtime::context::metadata;
 use ringwork_runtime::net::certificates::Role;
 use ringwork_runtime::net::revocation::{Revocation, Revocations, Shown};

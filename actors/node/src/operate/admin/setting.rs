@@ -10,7 +10,7 @@ use crate::security::{SECURITY_REQUIRED, has_administrator};
 use actix_web::web::Payload;
 use actix_web::{HttpRequest, HttpResponse, web};
 use ringwork_core::limits::SETTING_VALUE_BYTES_MAX;
-use ringwork_runtime::context::administration::ClusterSetting;
+use ringwork_runtime::cluster::administration::ClusterSetting;
 use serde::Deserialize;
 
 const EXAMPLE: &str = r#"{"value": "8", "of": "n3"}, where the optional "of" limits the setting to one node"#;
@@ -26,7 +26,7 @@ pub(in crate::operate) struct ValueBody {
 
 #[derive(serde::Serialize, schemars::JsonSchema)]
 pub(in crate::operate) struct AllSettings {
-    settings: Vec<ringwork_runtime::context::administration::ClusterSetting>,
+    settings: Vec<ringwork_runtime::cluster::administration::ClusterSetting>,
 }
 
 pub(super) fn routes(config: &mut web::ServiceConfig) {

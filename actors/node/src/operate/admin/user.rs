@@ -12,7 +12,7 @@ use crate::security::account::{
 use crate::security::{password, permission};
 use actix_web::web::Payload;
 use actix_web::{HttpRequest, HttpResponse, web};
-use ringwork_runtime::context::administration::AdministrationRefusal;
+use ringwork_runtime::cluster::administration::AdministrationRefusal;
 use ringwork_runtime::context::metadata;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;

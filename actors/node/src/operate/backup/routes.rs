@@ -13,7 +13,7 @@ use ringwork_core::ids::Partition;
 use ringwork_core::limits::{MESSAGE_BYTES_MAX, METADATA_JOINED_BYTES_MAX, STORE_KEY_BYTES_MAX};
 use ringwork_core::routing::quorum::Refusal;
 use ringwork_runtime::backup::{self, BackupError, PAGE_BYTES_MAX, PageSize, rows};
-use ringwork_runtime::context::administration::AdministrationRefusal;
+use ringwork_runtime::cluster::administration::AdministrationRefusal;
 use ringwork_runtime::context::metadata;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};

@@ -1,7 +1,7 @@
 //! Formats the cluster status: the member table, the summary below it, and the reasons why the cluster is not settled.
 
 use crate::command::table::{Align, Table, counted, percent};
-use ringwork_runtime::context::administration::{Availability, ClusterStatus, MemberStatus};
+use ringwork_runtime::cluster::administration::{Availability, ClusterStatus, MemberStatus};
 
 /// Maximum number of members listed by name in one line.
 const NAMED_MAX: usize = 8;

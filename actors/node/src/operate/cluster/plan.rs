@@ -5,7 +5,7 @@ use super::violations::{Alike, violations};
 use super::{change_line, explanation};
 use crate::command::client::{CliError, write_line};
 use crate::command::table::{Align, Table, counted, percent};
-use ringwork_runtime::context::administration::PlanStatus;
+use ringwork_runtime::cluster::administration::PlanStatus;
 use std::io::Write;
 
 pub(super) fn write(plan: &PlanStatus, output: &mut dyn Write) -> Result<(), CliError> {

@@ -4,7 +4,7 @@
 use super::*;
 use crate::operate::admin::fake_cluster::{FakeCluster, member, staged};
 use clap::Parser;
-use ringwork_runtime::context::administration::{AdministrationRefusal, Availability};
+use ringwork_runtime::cluster::administration::{AdministrationRefusal, Availability};
 use std::sync::Arc;
 
 #[derive(Debug, Parser)]

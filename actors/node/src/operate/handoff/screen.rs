@@ -3,7 +3,7 @@
 use crate::command::client::{CliError, NodeArguments, explanation, write_line};
 use crate::command::table::{Align, Table, bytes, counted};
 use crate::operate::cluster::next_command;
-use ringwork_runtime::context::administration::{
+use ringwork_runtime::cluster::administration::{
     EndedTransfer, HandoffStatus, RepairStatus, TransferStatus, WaitingTransfer,
 };
 use std::io::Write;

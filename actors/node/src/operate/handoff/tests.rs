@@ -4,7 +4,7 @@
 use super::*;
 use crate::operate::admin::fake_cluster::{FakeCluster, transfer};
 use clap::Parser;
-use ringwork_runtime::context::administration::{
+use ringwork_runtime::cluster::administration::{
     AdministrationRefusal, EndedTransfer, RepairSource, RepairStatus, TransferTotals, WaitingTransfer,
 };
 use ringwork_test_support::fake_node::FakeNode;

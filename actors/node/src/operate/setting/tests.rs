@@ -3,7 +3,7 @@
 use super::*;
 use crate::operate::admin::fake_cluster::FakeCluster;
 use clap::Parser;
-use ringwork_runtime::context::administration::AdministrationRefusal;
+use ringwork_runtime::cluster::administration::AdministrationRefusal;
 use std::sync::Arc;
 
 #[derive(Parser, Debug)]

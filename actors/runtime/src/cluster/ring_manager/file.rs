@@ -1,8 +1,8 @@
 //! The file of the cluster state. It is written completely or not at all, and the previous version is kept beside it.
 //! This module decides what a start reads, and how it reads the file of an older release.
 
-use crate::context::start_error::StartError;
 use crate::platform::files::{self, FileError};
+use crate::storage::start_error::StartError;
 use ringwork_core::cluster::membership::{ClusterState, Member};
 use ringwork_core::ids::{ClusterId, NodeId};
 use ringwork_core::limits::RING_SIZE_MAX;

@@ -3,10 +3,11 @@
 //! [`crate::cluster::joining`] has the join.
 
 use super::{Changed, RingManager, RingMessage};
+use crate::cluster::administration::AdministrationRefusal;
 use crate::cluster::twin::end_if_twin;
-use crate::context::administration::AdministrationRefusal;
-use crate::context::incarnation::removals;
 use crate::platform::randomness::Randomness;
+use crate::platform::spawner::spawn;
+use crate::storage::incarnation::removals;
 use actix::Context;
 use ringwork_core::cluster::membership::{ClusterState, Report, Status};
 use ringwork_core::ids::{Boot, Partition};
@@ -113,7 +114,7 @@ impl RingManager {
             let node = self.node.clone();
             let known = member.address.value().clone();
             let own = own.clone();
-            actix_rt::spawn(async move {
+            spawn(async move {
                 if !end_if_twin(&node, &known).await {
                     let id = node.id;
                     let name = node.name.clone();

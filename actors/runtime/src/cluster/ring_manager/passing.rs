@@ -6,6 +6,7 @@ use super::{OwnershipNotice, RingManager, RingMessage};
 use crate::context::node_core::{HandoffNotice, NodeCore};
 use crate::net::Channel;
 use crate::net::families;
+use crate::platform::spawner::spawn;
 use actix::Context;
 use ringwork_core::cluster::membership::{ClusterState, Ownership, StatePart};
 use ringwork_core::gossip::datagram::first_generation;
@@ -59,7 +60,7 @@ impl RingManager {
         let Some(me) = self.me.clone().filter(|_| !partitions.is_empty()) else { return };
         self.passing_on = true;
         let frozen: Vec<_> = self.services.iter().map(|service| service.freeze(partitions.clone())).collect();
-        actix_rt::spawn(async move {
+        spawn(async move {
             let asked: BTreeSet<Partition> = partitions.into_iter().collect();
             let mut empty = asked.clone();
             for frozen in frozen {
@@ -273,7 +274,7 @@ impl RingManager {
             }
             let network = network.clone();
             let me = me.clone();
-            actix_rt::spawn(async move {
+            spawn(async move {
                 let channel = Channel::Control;
                 let encode = |out: &mut Vec<u8>| codec::encode_into(&generation, out);
                 let answer = network
@@ -296,7 +297,7 @@ impl RingManager {
     pub(super) fn freeze_all(&mut self, done: oneshot::Sender<BTreeSet<Partition>>) {
         let partitions = self.all_partitions();
         let frozen: Vec<_> = self.services.iter().map(|service| service.freeze(partitions.clone())).collect();
-        actix_rt::spawn(async move {
+        spawn(async move {
             let mut filled = BTreeSet::new();
             for frozen in frozen {
                 let empty = frozen.await;

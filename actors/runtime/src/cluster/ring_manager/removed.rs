@@ -5,6 +5,7 @@
 
 use super::RingManager;
 use crate::cluster::claimant;
+use crate::platform::spawner::spawn;
 use std::time::Duration;
 
 /// Pause between two attempts.
@@ -31,7 +32,7 @@ impl RingManager {
         let node = self.node.clone();
         let claiming = self.claiming.clone();
         claiming.set(true);
-        actix_rt::spawn(async move {
+        spawn(async move {
             let claimed = claimant::claim_anew(&node, &postbox).await;
             match &claimed {
                 Ok(()) => {

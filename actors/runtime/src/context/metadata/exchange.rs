@@ -2,10 +2,11 @@
 //! it is made, so that of two changes in a row the second one sees the first, whichever nodes receive them.
 
 use super::change_here;
-use crate::context::administration::AdministrationRefusal;
-use crate::context::awaited::LOOK_INTERVAL;
 use crate::context::node_core::NodeCore;
+use crate::context::refusal::AdministrationRefusal;
 use crate::net::Channel;
+use crate::net::awaited::LOOK_INTERVAL;
+use crate::platform::spawner::spawn;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use ringwork_core::cluster::metadata::{MetadataDigest, MetadataPart, MetadataSection, SharedMetadata};
@@ -71,7 +72,7 @@ pub(crate) fn serve(node: &Arc<NodeCore>) {
     let weak = Arc::downgrade(node);
     node.calls.answer(SERVICE, move |question, answer| {
         let (Some(node), Ok(offer)) = (weak.upgrade(), codec::decode::<Offer>(&question)) else { return };
-        actix_rt::spawn(async move {
+        spawn(async move {
             if let Some((ours, sections)) = offer.accept(&node).await
                 && let Ok(bytes) = codec::encode(&Offer::of(&ours, &sections))
             {

@@ -2,8 +2,8 @@
 //! acknowledged change would be lost. A change takes a lease from a majority of the first three members. It asks them
 //! in order, so two changes never wait for each other. If no majority answers, the change goes on without a lease.
 
-use crate::context::administration::AdministrationRefusal;
 use crate::context::node_core::NodeCore;
+use crate::context::refusal::AdministrationRefusal;
 use crate::platform::time::Moment;
 use futures_util::future::join_all;
 use ringwork_core::gossip::detector::Availability;

@@ -9,6 +9,7 @@ use crate::handoff::sender::SenderInput;
 use crate::net::{TransferReader, TransferStream, TransferWriter};
 use crate::partition::switch;
 use crate::platform::post::Postbox;
+use crate::platform::spawner::spawn;
 use actix::{AsyncContext, Context, WrapFuture};
 use ringwork_core::cluster::membership::ClusterState;
 use ringwork_core::handoff::message::{ForReceiver, SenderSays};
@@ -67,7 +68,7 @@ impl HandoffManager {
                 InboundAction::Inherit => {
                     let node = node.clone();
                     let services = self.context.services.clone();
-                    actix_rt::spawn(async move { switch::take_over(&node, &services, partition).await });
+                    spawn(async move { switch::take_over(&node, &services, partition).await });
                 }
                 InboundAction::Seal => {
                     node.strays.mark(partition);
@@ -226,7 +227,7 @@ impl HandoffManager {
 
 fn refuse(offered: Offered, refusal: Refusal) {
     let Offered { session, connection: (reader, mut writer), .. } = offered;
-    actix_rt::spawn(async move {
+    spawn(async move {
         let told = ForSender { session, says: ReceiverSays::Refuse(refusal) };
         let encode = |out: &mut Vec<u8>| codec::encode_into(&told, out);
         if writer.write(OFFER_WITHIN, encode, || ()).await.is_ok() {

@@ -24,15 +24,17 @@ const FORWARDS_MAX: u8 = 3;
 /// How the text of a failure begins if the actor has ended during the call. Coordinators look for it.
 pub(crate) const ACTOR_ENDED: &str = "the actor has ";
 
-/// The actors of one service. [`Vnode::actors`] returns a box of this.
-pub(crate) trait Actors<V: Vnode>: Send + Sync {
+/// What a service needs of its actors. It gets this from [`Vnode::actors`] when it starts.
+pub(crate) struct Actors<V: Vnode> {
     /// Creates the link from one run of a vnode to its actor. The actor starts when it is needed.
-    fn actor_link(&self, place: Place<V>) -> Box<dyn ActorLink<V>>;
-    /// Marks a commit for a vnode whose actor has not made the changes itself.
-    fn forward(&self, commit: &mut V::Command);
-    /// Has an actor handle a timer or message.
-    fn deliver(&self, service: Arc<ServiceCore<V>>, delivery: Delivery) -> Later<Result<(), String>>;
+    pub(crate) link: fn(Place<V>) -> Box<dyn ActorLink<V>>,
+    /// Prepares a commit for a vnode whose actor has not made the changes itself.
+    pub(crate) forward: fn(&mut V::Command),
+    pub(crate) deliver: Deliver<V>,
 }
+
+/// Has an actor handle a timer or message.
+type Deliver<V> = fn(Arc<ServiceCore<V>>, Delivery) -> Later<Result<(), String>>;
 
 /// The actor of one vnode. Dropping this ends it, once it has replied to all calls.
 pub(crate) trait ActorLink<V: Vnode>: Send + Sync {
@@ -140,6 +142,14 @@ impl<V: Vnode> Awaited<V> {
         self.reply.answer(VnodeAnswer::Refused(refusal));
     }
 
+    /// Replies without the vnode. The reply must show no entry, because that may not be committed yet.
+    pub(crate) fn reply(self, reply: V::Reply) {
+        self.reply.answer(match self.reads {
+            Some(Complete(complete)) => VnodeAnswer::Reply { reply, complete },
+            None => VnodeAnswer::Ran { reply, touched: Vec::new(), durable: false },
+        });
+    }
+
     /// The actor has ended while it had the request.
     pub(crate) fn abort(self, why: &str) {
         debug_assert!(why.starts_with(ACTOR_ENDED));
@@ -178,7 +188,7 @@ impl<V: Vnode> Forward<V> {
         let sync = awaited.sync;
         let Some(possession) = service.node.ring.load().ownership(partition).max(moved) else { return };
         let entry = PreflistEntry { partition, node: possession.holder, role: Role::Primary, possession };
-        service.actors.iter().for_each(|actors| actors.forward(&mut commit));
+        service.actors.iter().for_each(|actors| (actors.forward)(&mut commit));
 
         let sink = Arc::new(Self(Mutex::new(Some((awaited, commit.clone()))), forwards + 1));
         let deadline = service.node.clock.moment() + REPLICATE_WITHIN;
@@ -206,9 +216,9 @@ impl<V: Vnode> Sink<V> for Forward<V> {
 }
 
 impl<V: Vnode> VnodeActor<V> {
-    pub(super) fn start_beside(&mut self) {
+    pub(super) fn link_actor(&mut self) {
         self.actor_link =
-            self.service.actors.as_ref().zip(self.place()).map(|(actors, place)| actors.actor_link(place));
+            self.service.actors.as_ref().zip(self.place()).map(|(actors, place)| (actors.link)(place));
         self.notice_if_held();
     }
 

@@ -3,10 +3,10 @@
 //! each of these is due.
 
 use super::{HeldMessage, Notice, TurnOutput, VnodeActor};
-use crate::context::generations::mark_prefix;
 use crate::context::node_core::NodeCore;
 use crate::partition::messages::{ReplyTo, Request, VnodeAnswer};
 use crate::platform::post::Posted;
+use crate::storage::generations::mark_prefix;
 use actix::{ActorContext, Context, Handler};
 use bytes::Bytes;
 use ringwork_core::handoff::dirty::Change;

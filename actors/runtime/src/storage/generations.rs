@@ -14,9 +14,9 @@ mod places;
 #[cfg(test)]
 mod tests;
 
-use crate::context::start_error::StartError;
 use crate::platform::randomness::Randomness;
 use crate::storage::Storage;
+use crate::storage::start_error::StartError;
 use bytes::Bytes;
 use census::Census;
 use found::find;
@@ -499,7 +499,7 @@ impl Generations {
             let named = matches!(&keyspace, KeyspaceId::Vnode { partition: of, generation, .. }
                 if *of == partition && *generation == number);
             if named {
-                let key = crate::context::incarnation::incarnation_key(&keyspace);
+                let key = crate::storage::incarnation::incarnation_key(&keyspace);
                 writes.push(Write { tree: self.slot, key, value: None });
                 self.store.drop_keyspace(&keyspace)?;
             }

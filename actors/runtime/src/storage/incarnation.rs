@@ -1,7 +1,6 @@
 //! Actor id and write counter of each vnode. This module decides when a vnode must take a new actor id: whenever its
 //! rows may be older than what other nodes have seen of it.
 
-use crate::context::node_core::NodeCore;
 use crate::platform::randomness::Randomness;
 use bytes::Bytes;
 use ringwork_core::ids::{ActorId, Boot};
@@ -9,7 +8,7 @@ use ringwork_core::module::store::{
     Direction, Flow, KeyRange, KeyspaceId, Store, StoreError, TreeSlot, Write,
 };
 use ringwork_core::mutant::{Mutant, planted};
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 /// Prefix of the keys in the node's keyspace under which vnodes store their actor ids.
 const INCARNATION_PREFIX: &str = "incarnation.";
@@ -28,6 +27,19 @@ pub(crate) fn kept_boot(store: &dyn Store) -> Result<Boot, StoreError> {
 pub(crate) fn boot_write(store: &dyn Store, boot: Boot) -> Result<Write, StoreError> {
     let value = Some(Bytes::copy_from_slice(&boot.0.to_be_bytes()));
     Ok(Write { tree: store.open(&KeyspaceId::Node)?.slot, key: Bytes::from_static(BOOT_KEY), value })
+}
+
+/// Shared by the checks for old data and by vnodes, which take new actor ids after a rollback.
+#[derive(Default)]
+pub(crate) struct OldDataState {
+    /// A check whether another process has this node's identity is running.
+    pub(crate) looks_for_twin: AtomicBool,
+    /// The cluster has shown since this start that the data directory is an old copy.
+    pub(crate) set_back: AtomicBool,
+    /// Set by every write that this node coordinates, and cleared while it sees a majority.
+    pub(crate) has_written: AtomicBool,
+    /// There are other members, and none has been reached since this start.
+    pub(crate) alone: AtomicBool,
 }
 
 /// A vnode's actor id, and how many writes it has counted under it. Stored in the node's keyspace, and written in the
@@ -59,20 +71,23 @@ impl Incarnation {
 
     /// Takes a new actor id if the vnode has one from before the node's start and the data directory has since proved
     /// to be an old copy.
-    pub(crate) fn renew_if_set_back(&mut self, node: &NodeCore) -> std::io::Result<()> {
-        let outdated =
-            self.kept && node.old_data.set_back.load(Ordering::Relaxed) && !planted(Mutant::ReuseActor);
-        if outdated { self.renew(&node.randomness) } else { Ok(()) }
+    pub(crate) fn renew_if_set_back(
+        &mut self,
+        old_data: &OldDataState,
+        randomness: &Randomness,
+    ) -> std::io::Result<()> {
+        let outdated = self.kept && old_data.set_back.load(Ordering::Relaxed) && !planted(Mutant::ReuseActor);
+        if outdated { self.renew(randomness) } else { Ok(()) }
     }
 
     /// Takes a new actor id for a write while no other member can tell whether the data directory is an old copy. If it
     /// is one, a write under the former id would pass for an earlier one that the others have seen, and would be lost.
     /// Reads and later writes do without, because each actor id makes version vectors longer.
-    pub(crate) fn renew_if_alone(&mut self, node: &NodeCore) {
+    pub(crate) fn renew_if_alone(&mut self, old_data: &OldDataState, randomness: &Randomness) {
         if self.kept
-            && node.old_data.alone.load(Ordering::Relaxed)
+            && old_data.alone.load(Ordering::Relaxed)
             && !planted(Mutant::ReuseActor)
-            && let Err(error) = self.renew(&node.randomness)
+            && let Err(error) = self.renew(randomness)
         {
             tracing::warn!(%error, "no randomness: a vnode keeps its actor id though it may be of an old copy");
         }

@@ -38,7 +38,7 @@ impl Census {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::context::generations::places::BirthMark;
+    use crate::storage::generations::places::BirthMark;
     use proptest::prelude::*;
     use ringwork_core::cluster::membership::Ownership;
     use ringwork_core::handoff::{GenerationId, Outbound, SessionId};

@@ -2,8 +2,8 @@
 
 use super::census::Census;
 use super::{BIRTH_KEY, Generations, Held, KeptBirth, find, mark, write_of};
-use crate::context::start_error::StartError;
 use crate::platform::randomness::Randomness;
+use crate::storage::start_error::StartError;
 use bytes::Bytes;
 use ringwork_core::handoff::GenerationId;
 use ringwork_core::ids::Partition;
