@@ -180,7 +180,6 @@ fn a_limit_counts_what_it_has_allowed_while_nodes_come_and_go() {
     // A limit of five admits five requests across all nodes. Retry, because the minute may roll over meanwhile.
     let limited = |user: &str| {
         let take = |round: usize| {
-            std::thread::sleep(Duration::from_millis(100));
             let path = format!("/limit/{user}?per_minute=5");
             cluster.ask(round % 4, "POST", &path, "").status == 204
         };
