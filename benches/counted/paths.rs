@@ -11,7 +11,7 @@ use futures_util::future::join_all;
 use ringwork::chat::{Chat, ChatCommand, ChatItem, ChatReply, Content, MessageId, PageQuery};
 use ringwork::core::clock::dotted::CausalContext;
 use ringwork::core::clock::hybrid::HybridTime;
-use ringwork::core::ids::{ActorId, Dot};
+use ringwork::core::ids::{Dot, ReplicaId};
 use ringwork::core::limits::MESSAGE_BYTES_MAX;
 use ringwork::core::module::store::memory::MemoryStore;
 use ringwork::core::module::vnode::{Item as _, Merged};
@@ -123,11 +123,11 @@ fn join_chat(operations: u64) -> Outcome {
 
 /// Joins two versions of an object, each with two of its three siblings.
 fn join_kv(operations: u64) -> Outcome {
-    let written = |actors: [u64; 2]| {
+    let written = |replica_ids: [u64; 2]| {
         let mut object = Object::new();
-        for actor in actors {
-            let dot = Dot { actor: ActorId(actor), counter: 1 };
-            let content = Value::of(text(actor).as_str());
+        for replica_id in replica_ids {
+            let dot = Dot { actor: ReplicaId(replica_id), counter: 1 };
+            let content = Value::of(text(replica_id).as_str());
             if !object.put(content, &CausalContext::default(), dot, Conflicts::Siblings) {
                 return Err("a value was not stored");
             }

@@ -197,7 +197,7 @@ async fn measure(suite: &Suite, table: &mut Table) -> Outcome {
     judge(table, &costs, &curves, resident_mb[0]);
 
     let Some((manual, heading)) = &suite.manual else { return Ok(()) };
-    table::write_between_marks(
+    table::write_between_delimiters(
         &manual.join("performance.md"),
         &format!("{heading}{}", markdown(&costs, resident_mb)),
     )?;

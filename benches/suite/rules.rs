@@ -1,5 +1,5 @@
-//! Measures two algorithms in isolation, in thread CPU time: the ring look-up of every request, and the claim of every
-//! plan.
+//! Measures two algorithms in isolation, in thread CPU time: the ring look-up of every request, and the placement of
+//! every plan.
 
 use crate::node::thread_cpu;
 use crate::table::{Bar, Table, median};
@@ -12,7 +12,7 @@ use std::hint::black_box;
 const LOOKUPS: u32 = 500_000;
 const ROUNDS: usize = 7;
 
-/// Measures the ring look-up and claim.
+/// Measures the ring look-up and placement.
 pub fn rules(_: &Suite, table: &mut Table) -> Outcome {
     let mut figures = Vec::new();
     for (q, nodes, down) in [(64, 5, 0), (64, 5, 1), (1024, 100, 10), (16_384, 100, 10)] {

@@ -110,7 +110,7 @@ pub fn heading(commit: &str, wall_ms: u64) -> String {
 }
 
 /// Replaces the text between the two markers in `file` with `text`.
-pub fn write_between_marks(file: &Path, text: &str) -> Outcome {
+pub fn write_between_delimiters(file: &Path, text: &str) -> Outcome {
     let old = std::fs::read_to_string(file)?;
     let missing =
         || format!("{} lacks the marks {BEGIN} and {END}, between which the table goes", file.display());

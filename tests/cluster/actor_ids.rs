@@ -1,4 +1,4 @@
-//! Actor ids: when a vnode keeps its id, and when it must take a new one.
+//! Replica ids: when a vnode keeps its id, and when it must take a new one.
 
 use super::max_register::{Ask, MaxRegister, MaxRegisterReply};
 use super::{options, run, start, stop};
@@ -11,7 +11,7 @@ use ringwork_runtime::request::Service;
 use std::sync::Arc;
 
 #[test]
-fn a_vnode_whose_counter_is_behind_its_seen_dots_takes_a_new_actor_id_and_keeps_it() {
+fn a_vnode_whose_counter_is_behind_its_seen_dots_takes_a_new_replica_id_and_keeps_it() {
     run(async {
         let store = MemoryStore::new();
         let (node, register) = start(options(Placement::Here, Arc::new(store.clone()))).await;
@@ -22,7 +22,7 @@ fn a_vnode_whose_counter_is_behind_its_seen_dots_takes_a_new_actor_id_and_keeps_
             .unwrap()
             .reply
         {
-            Some(MaxRegisterReply::Dot(actor, counter)) => (actor, counter),
+            Some(MaxRegisterReply::Dot(replica_id, counter)) => (replica_id, counter),
             other => panic!("{other:?}"),
         };
         let (before, _) = raise(&register, Ask::Raise("k2".into())).await;
@@ -38,39 +38,39 @@ fn a_vnode_whose_counter_is_behind_its_seen_dots_takes_a_new_actor_id_and_keeps_
 }
 
 #[test]
-fn a_vnode_whose_rows_are_gone_takes_a_new_actor_id() {
+fn a_vnode_whose_rows_are_gone_takes_a_new_replica_id() {
     run(async {
         let store = MemoryStore::new();
-        let mut actors = Vec::new();
+        let mut replica_ids = Vec::new();
         for life in 0..2 {
             let randomness = Randomness::seeded(100 + life);
             let options = NodeOptions { randomness, ..options(Placement::Here, Arc::new(store.clone())) };
             let (node, register) = start(options).await;
             let written = register.key(b"k2").run(Ask::Raise("k2".into())).await.unwrap();
-            actors.push(written.reply);
+            replica_ids.push(written.reply);
             stop(node).await;
             for keyspace in store.keyspaces().unwrap() {
-                // The actor ids are stored in the node's keyspace, which is kept.
+                // The replica ids are stored in the node's keyspace, which is kept.
                 if keyspace != KeyspaceId::Node {
                     store.drop_keyspace(&keyspace).unwrap();
                 }
             }
         }
-        let [Some(MaxRegisterReply::Dot(before, 1)), Some(MaxRegisterReply::Dot(after, 1))] = actors[..]
+        let [Some(MaxRegisterReply::Dot(before, 1)), Some(MaxRegisterReply::Dot(after, 1))] = replica_ids[..]
         else {
-            panic!("{actors:?}")
+            panic!("{replica_ids:?}")
         };
         assert_ne!(before, after);
     });
 }
 
-/// Changes the data directory between starts, and checks whether vnodes keep their actor ids.
+/// Changes the data directory between starts, and checks whether vnodes keep their replica ids.
 #[test]
-fn an_inconsistent_data_directory_makes_vnodes_take_new_actor_ids() {
+fn an_inconsistent_data_directory_makes_vnodes_take_new_replica_ids() {
     run(async {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().to_owned();
-        let mut actors = Vec::new();
+        let mut replica_ids = Vec::new();
         let store: Arc<dyn Store> = Arc::new(MemoryStore::new());
         let keep = || DataLocation::Given {
             store: store.clone(),
@@ -91,20 +91,20 @@ fn an_inconsistent_data_directory_makes_vnodes_take_new_actor_ids() {
             let other = options(Placement::Here, Arc::new(MemoryStore::new()));
             let options = NodeOptions { keep: keep(), randomness, ..other };
             let (node, register) = start(options).await;
-            let Some(MaxRegisterReply::Dot(actor, _)) =
+            let Some(MaxRegisterReply::Dot(replica_id, _)) =
                 register.key(b"k2").run(Ask::Raise("k2".into())).await.unwrap().reply
             else {
                 panic!()
             };
-            actors.push(actor);
+            replica_ids.push(replica_id);
             stop(node).await;
             if start_number == 2 {
                 std::fs::copy(file("identity"), file("identity.of-before")).unwrap();
             }
         }
-        assert_eq!(actors[0], actors[1], "a stop in peace");
-        assert_ne!(actors[1], actors[2], "no mark");
-        assert_eq!(actors[2], actors[3]);
-        assert_ne!(actors[3], actors[4], "an identity of another moment");
+        assert_eq!(replica_ids[0], replica_ids[1], "a stop in peace");
+        assert_ne!(replica_ids[1], replica_ids[2], "no mark");
+        assert_eq!(replica_ids[2], replica_ids[3]);
+        assert_ne!(replica_ids[3], replica_ids[4], "an identity of another moment");
     });
 }

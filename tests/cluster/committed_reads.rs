@@ -1,5 +1,5 @@
-//! A vnode sends only committed data, also during anti-entropy. With `sync` durability an actor id survives a crash, so
-//! a dot that reached another node but was lost locally would be issued twice.
+//! A vnode sends only committed data, also during anti-entropy. With `sync` durability a replica id survives a crash,
+//! so a dot that reached another node but was lost locally would be issued twice.
 
 use crate::harness::two_that_are_equal;
 use crate::max_register::{Ask, MaxRegister, MaxRegisterReply, NOW};

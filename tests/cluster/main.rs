@@ -340,7 +340,7 @@ fn a_coordinated_write_runs_once_and_reaches_the_other_replicas() {
 }
 
 #[test]
-fn dots_go_on_counting_after_a_restart_under_the_same_actor() {
+fn dots_go_on_counting_after_a_restart_under_the_same_replica_id() {
     run(async {
         let store = MemoryStore::new();
         let mut dots = Vec::new();

@@ -1,7 +1,7 @@
 //! A test module that keeps the largest number under each name, which is about the simplest mergeable state. Some of
 //! its commands panic on purpose.
 
-use ringwork_core::ids::{ActorId, Dot, Partition};
+use ringwork_core::ids::{Dot, Partition, ReplicaId};
 use ringwork_core::module::keyspace::{Keyspace, Snapshot};
 use ringwork_core::module::question::EveryItem;
 use ringwork_core::module::store::{Direction, Flow, KeyRange, StoreError};
@@ -72,7 +72,7 @@ impl<const RELEASE: u16> Item for Highest<RELEASE> {
 pub(crate) enum Ask {
     Get(String),
     GetOnThePool(String),
-    /// Adds one, under a dot that is new to a client that has seen the given actor up to the given counter.
+    /// Adds one, under a dot that is new to a client that has seen the given replica id up to the given counter.
     RaiseUnseen(String, u64, u64),
     /// Adds one, under a dot.
     Raise(String),
@@ -162,9 +162,10 @@ impl<const RELEASE: u16> Vnode for MaxRegister<RELEASE> {
                 assert!(turn.replicate(item));
                 Ok(Outcome::Reply(MaxRegisterReply::Dot(dot.actor.0, dot.counter)))
             }
-            Ask::RaiseUnseen(name, actor, counter) => {
+            Ask::RaiseUnseen(name, replica_id, counter) => {
                 let item = self.raise(&name)?;
-                let dot = turn.dot_unseen_by(&[Dot { actor: ActorId(actor), counter }].into_iter().collect());
+                let dot = turn
+                    .dot_unseen_by(&[Dot { actor: ReplicaId(replica_id), counter }].into_iter().collect());
                 assert!(turn.replicate(item));
                 Ok(Outcome::Reply(MaxRegisterReply::Dot(dot.actor.0, dot.counter)))
             }

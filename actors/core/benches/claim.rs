@@ -1,6 +1,6 @@
-//! Benchmark of claim for all ring sizes up to 1024 with up to 64 nodes: the number of moves compared with the bound,
-//! the windows with more repeats than necessary, and the time of single decisions. Fails if the result is not balanced,
-//! or if a window of nodes has an unnecessary repeat.
+//! Benchmark of placement for all ring sizes up to 1024 with up to 64 nodes: the number of moves compared with the
+//! bound, the windows with more repeats than necessary, and the time of single decisions. Fails if the result is not
+//! balanced, or if a window of nodes has an unnecessary repeat.
 //!
 //! Run: `cargo bench -p ringwork-core --bench claim` (some minutes; with `-- quick` only nodes and times).
 
@@ -152,11 +152,11 @@ fn main() -> Result<(), Box<dyn Error>> {
         (16_384, "1000,1001,900", 5),
     ] {
         walk(q, path, locations, 3, &mut |row, took| {
-            let (ms, claim) = (took.as_secs_f64() * 1000.0, &row.claim);
+            let (ms, placement) = (took.as_secs_f64() * 1000.0, &row.claim);
             let (from, to) = (row.from, row.to);
             let line = format!(
                 "{ms:.2} ms, {} of {}, exhausted: {}",
-                claim.moved, claim.moves_bound, claim.exhausted
+                placement.moved, placement.moves_bound, placement.exhausted
             );
             // A write error shows at the next line.
             let _ = writeln!(out, "Q={q} {from}→{to} L={locations}: {line}");

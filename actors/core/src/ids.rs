@@ -1,5 +1,5 @@
-//! Identifiers of nodes, partitions, generations and actors. They are separate types, so that no function takes a bare
-//! number. Random ids are made from random bytes that the caller passes in.
+//! Identifiers of nodes, partitions, generations and replica ids. They are separate types, so that no function takes a
+//! bare number. Random ids are made from random bytes that the caller passes in.
 
 use serde::{Deserialize, Serialize};
 use std::fmt;
@@ -83,9 +83,13 @@ pub struct Generation(pub u32);
 /// Identifies a writer in a vector clock: a random number that belongs to one generation of one vnode's store. It is
 /// never reused, because a dot (a, n) implies every earlier dot of a (riak_kv#679).
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub struct ActorId(pub u64);
+pub struct ReplicaId(pub u64);
 
-impl fmt::Debug for ActorId {
+#[doc(hidden)]
+#[deprecated(note = "use ReplicaId")]
+pub use ReplicaId as ActorId;
+
+impl fmt::Debug for ReplicaId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "a{:x}", self.0)
     }
@@ -94,8 +98,8 @@ impl fmt::Debug for ActorId {
 /// One event: the `counter`-th at `actor`. Counters begin at 1.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
 pub struct Dot {
-    /// The actor.
-    pub actor: ActorId,
+    /// The replica id.
+    pub actor: ReplicaId,
     /// The number of the event, from 1.
     pub counter: u64,
 }

@@ -2,15 +2,15 @@
 //! and uses no sockets, files or threads. Time and randomness are passed in, and decisions are returned as values, so a
 //! whole cluster can be simulated from one seed.
 //!
-//! A folder imports only from those listed before it. The cluster state comes before preference lists, and claim before
-//! the state, because each is a function of the one before.
+//! A folder imports only from those listed before it. The cluster state comes before preference lists, and placement
+//! before the state, because each is a function of the one before.
 //!
 //! | folder | about |
 //! |---|---|
 //! | [`limits`], [`ids`], [`ring`], [`latency`], [`clock`] | values that everything uses |
 //! | [`wire`] | binary formats: codec, frames, handshake |
 //! | [`module`] | the interface for modules; [`prelude`] has all of it in one import |
-//! | [`placement`] | claim: which node should hold which partition |
+//! | [`placement`] | which node should hold which partition |
 //! | [`gossip`] | failure detection, and how the state spreads |
 //! | [`cluster`] | the state that all nodes share |
 //! | [`listing`] | listing the data of all vnodes |

@@ -1,5 +1,5 @@
 //! A model of a whole cluster's data: three to five nodes on a ring of eight, a few keys, and clients that write with w
-//! = 2 and read with r = 2 through preference lists with fallbacks. Meanwhile members join, leave and claim partitions,
+//! = 2 and read with r = 2 through preference lists with fallbacks. Meanwhile members join, leave and get partitions,
 //! the network splits, processes are killed, machines lose unsynced data, and disks are lost. All decisions are made by
 //! the code that nodes use: [`crate::cluster::membership::ClusterState`] with its plans,
 //! [`crate::routing::preflist::RingView`], [`crate::routing::quorum`], [`crate::cluster::completeness::Completeness`],
@@ -319,10 +319,10 @@ impl World {
             return self.join(at, joiner);
         }
         let state = &mut self.nodes[at].state;
-        let claiming = state.members().filter(|(_, member)| member.status().claims()).count();
+        let eligible = state.members().filter(|(_, member)| member.status().can_own()).count();
         let node = id(chosen);
         match kind % 4 {
-            1 if claiming > 3 => drop(state.stage_leave(node, id(at))),
+            1 if eligible > 3 => drop(state.stage_leave(node, id(at))),
             2 => drop(state.stage_location(node, Some(format!("l{}", kind / 4 % 3)), id(at))),
             _ => state.stage_rebalance(id(at)),
         }
@@ -351,7 +351,7 @@ impl World {
     }
 
     /// A node that sees itself as the claimant commits the staged changes. If there are none, it changes the target of
-    /// one partition, as another claim algorithm might.
+    /// one partition, as another placement algorithm might.
     fn commit(&mut self, n: usize, partition: u16, owner: usize) {
         let node = &mut self.nodes[n];
         if !node.up || node.state.claimant() != Some(node.id) {
@@ -363,10 +363,10 @@ impl World {
                 node.state.commit(&plan, id(n)).unwrap();
             }
             Err(_) => {
-                let claims = node.state.status(id(owner)).is_some_and(Status::claims);
+                let can_own = node.state.status(id(owner)).is_some_and(Status::can_own);
                 let mut owners = node.state.target().owners().to_vec();
                 let place = usize::from(partition) % owners.len();
-                if !claims || owners[place] == id(owner) {
+                if !can_own || owners[place] == id(owner) {
                     return;
                 }
                 owners[place] = id(owner);

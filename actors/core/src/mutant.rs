@@ -16,7 +16,7 @@ pub enum Mutant {
     AcknowledgeBeforeCommit,
     /// After a restart a node does not look for its hinted partitions.
     ForgetStrays,
-    /// A partition whose store may have lost data keeps its actor id.
+    /// A partition whose store may have lost data keeps its replica id.
     ReuseActor,
     /// Of two ownerships with the same fence the older may win.
     IgnoreHop,

@@ -1,4 +1,4 @@
-//! Claim: which node should own which partition. The decision depends on the present owners, the nodes that may own
+//! Placement: which node should own which partition. The decision depends on the present owners, the nodes that may own
 //! partitions, and their locations. This module does not know why a node joins or leaves, nor how data is moved.
 //!
 //! Goals, each only as far as those before it allow: windows of n consecutive partitions are on distinct nodes, for n =
@@ -40,6 +40,22 @@ use problem::Problem;
 pub use bounds::{LeastViolations, least_violations, moves_bound};
 pub use check::{Violations, check};
 
+#[doc(hidden)]
+#[deprecated(note = "use Placement")]
+pub use Placement as Claim;
+#[doc(hidden)]
+#[deprecated(note = "use PlacementError")]
+pub use PlacementError as ClaimError;
+#[doc(hidden)]
+#[deprecated(note = "use PlacementNode")]
+pub use PlacementNode as ClaimNode;
+#[doc(hidden)]
+#[deprecated(note = "use PlacementRequest")]
+pub use PlacementRequest as ClaimRequest;
+#[doc(hidden)]
+#[deprecated(note = "use place")]
+pub use place as claim;
+
 /// The longest window of nodes.
 pub const TARGET_N_MAX: usize = 16;
 /// The longest window of locations.
@@ -54,23 +70,23 @@ pub const STEPS_DEFAULT: u64 = 10_000_000;
 
 /// A node that may own partitions.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct ClaimNode {
+pub struct PlacementNode {
     /// Its id.
     pub node: NodeId,
     /// Its location, such as a rack or a zone. A node without one counts as a location of its own.
     pub location: Option<String>,
 }
 
-/// The input of claim.
+/// The input of placement.
 #[derive(Clone, Copy, Debug)]
-pub struct ClaimRequest<'a> {
+pub struct PlacementRequest<'a> {
     /// The size of the ring, Q.
     pub size: RingSize,
     /// The present or last planned owner of each partition. Owners that are not among `nodes` are leaving, and get
     /// nothing.
     pub owners: &'a [Option<NodeId>],
     /// The nodes that may own partitions. Their order does not affect the result.
-    pub nodes: &'a [ClaimNode],
+    pub nodes: &'a [PlacementNode],
     /// How many consecutive partitions should be on distinct nodes.
     pub target_n: usize,
     /// How many consecutive partitions should be in distinct locations. Ignored if fewer than two locations are named.
@@ -79,9 +95,9 @@ pub struct ClaimRequest<'a> {
     pub steps_max: u64,
 }
 
-/// The result of claim.
+/// The result of placement.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Claim {
+pub struct Placement {
     /// The new owner of each partition.
     pub owners: Vec<NodeId>,
     /// The number of partitions that change their owner or get their first one.
@@ -99,7 +115,7 @@ pub struct Claim {
 
 /// The request is invalid.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-pub enum ClaimError {
+pub enum PlacementError {
     /// The number of owners does not match the ring.
     #[error("{owners} owners were given for a ring of {partitions} partitions; give one per partition")]
     Owners {
@@ -129,7 +145,7 @@ pub enum ClaimError {
 }
 
 /// Computes which node should own which partition.
-pub fn claim(request: &ClaimRequest<'_>) -> Result<Claim, ClaimError> {
+pub fn place(request: &PlacementRequest<'_>) -> Result<Placement, PlacementError> {
     let problem = Problem::new(request)?;
     let moves_bound = bounds::bound(&problem);
     let solution = search_state::solve(&problem, moves_bound, request.steps_max);
@@ -143,7 +159,7 @@ pub fn claim(request: &ClaimRequest<'_>) -> Result<Claim, ClaimError> {
     let owners: Vec<NodeId> =
         solution.found.owners.iter().map(|node| problem.ids[usize::from(*node)]).collect();
     let violations = check(request.size, &owners, request.nodes, request.target_n, request.location_n);
-    Ok(Claim {
+    Ok(Placement {
         moved: solution.found.score.moved,
         moves_bound,
         balance: (violations.owned_min, violations.owned_max),

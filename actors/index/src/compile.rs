@@ -15,7 +15,7 @@ use crate::deadline::{Deadline, Timed};
 use crate::excluded::Excluded;
 use crate::explain::{Description, Rarity, as_asked, described};
 use crate::frequencies::{Frequencies, Scored};
-use crate::highlight::Mark;
+use crate::highlight::SoughtPhrase;
 use crate::in_order::InOrder;
 use crate::slots::{Slot, SlotKind};
 use dismax::Spread;
@@ -65,7 +65,7 @@ pub(crate) struct Compiler<'a> {
     /// The number of words and nested queries so far, of the present query.
     pub(crate) words: Cell<usize>,
     /// What the queries so far search for, while that is wanted.
-    pub(crate) marks: RefCell<Option<Vec<Mark>>>,
+    pub(crate) sought_phrases: RefCell<Option<Vec<SoughtPhrase>>>,
 }
 
 /// What holds for a part of a query.
@@ -320,9 +320,9 @@ impl<'a> Compiler<'a> {
 
     /// Compiles what must not be found, or does not count: its words are not marked.
     pub(crate) fn unmarked<T>(&self, compile: impl FnOnce() -> T) -> T {
-        let marks = self.marks.take();
+        let sought_phrases = self.sought_phrases.take();
         let compiled = compile();
-        self.marks.replace(marks);
+        self.sought_phrases.replace(sought_phrases);
         compiled
     }
 

@@ -10,11 +10,11 @@ use ringwork_search::schema::{Field, Kind, Schema};
 use ringwork_search::value::text_of;
 use std::collections::BTreeMap;
 
-/// The most marks in one value. Each adds the tags of the request to the answer.
-const MARKS_MAX: usize = 10_000;
+/// The most highlights in one value. Each adds the tags of the request to the answer.
+const HIGHLIGHTS_MAX: usize = 10_000;
 
 /// Words or a phrase that a query searches for.
-pub(crate) struct Mark {
+pub(crate) struct SoughtPhrase {
     pub(crate) field: String,
     pub(crate) places: Places,
     pub(crate) slop: u32,
@@ -23,7 +23,7 @@ pub(crate) struct Mark {
 /// Marks the words of one query.
 pub(crate) struct Marker<'a> {
     pub(crate) schema: &'a Schema,
-    pub(crate) marks: Vec<Mark>,
+    pub(crate) sought_phrases: Vec<SoughtPhrase>,
     /// For each field the first one counts whose patterns match it.
     pub(crate) highlights: Vec<&'a Highlight>,
     pub(crate) details: &'a Details,
@@ -59,13 +59,15 @@ impl Marker<'_> {
         Ok(marked)
     }
 
-    /// The parts with the most marks, in the order of the text.
+    /// The parts with the most highlights, in the order of the text.
     fn best(&self, parts: Vec<(usize, String)>, most: usize) -> Vec<String> {
         let mut parts: Vec<_> = parts.into_iter().enumerate().collect();
         if !self.details.keeps_values {
-            let has_marks = parts.iter().any(|(_, (marks, _))| *marks > 0);
-            parts.retain(|(_, (marks, _))| *marks > 0 || !has_marks && self.details.summarises);
-            parts.sort_by_key(|(_, (marks, _))| std::cmp::Reverse(*marks));
+            let has_highlights = parts.iter().any(|(_, (highlighted, _))| *highlighted > 0);
+            parts.retain(|(_, (highlighted, _))| {
+                *highlighted > 0 || !has_highlights && self.details.summarises
+            });
+            parts.sort_by_key(|(_, (highlighted, _))| std::cmp::Reverse(*highlighted));
             parts.truncate(most);
             parts.sort_by_key(|(place, _)| *place);
         }
@@ -83,16 +85,18 @@ impl Marker<'_> {
         all.iter().for_each(|word| by_text.entry(&word.text).or_default().push(word));
 
         let mut found = Vec::new();
-        for mark in self.marks.iter().filter(|mark| !self.details.marks_own_field || mark.field == name) {
-            let Some(((first_offset, firsts), others)) = mark.places.split_first() else { continue };
+        for sought in
+            self.sought_phrases.iter().filter(|sought| !self.details.marks_own_field || sought.field == name)
+        {
+            let Some(((first_offset, firsts), others)) = sought.places.split_first() else { continue };
             for first in firsts.iter().filter_map(|text| by_text.get(text.as_str())).flatten() {
                 self.deadline.check()?;
                 let near = |(offset, texts): &(usize, Vec<String>)| {
                     let place = first.place + offset - first_offset;
                     let nearest = |same: &'_ Vec<&Word>| {
-                        let from = same.partition_point(|word| word.place + (mark.slop as usize) < place);
+                        let from = same.partition_point(|word| word.place + (sought.slop as usize) < place);
                         let near =
-                            same[from..].iter().take_while(|word| word.place <= place + mark.slop as usize);
+                            same[from..].iter().take_while(|word| word.place <= place + sought.slop as usize);
                         near.filter(|word| word.place != first.place)
                             .map(|word| (word.begins, word.ends))
                             .next()
@@ -112,7 +116,7 @@ impl Marker<'_> {
             earlier.1 = if overlaps { earlier.1.max(later.1) } else { earlier.1 };
             overlaps
         });
-        found.truncate(MARKS_MAX);
+        found.truncate(HIGHLIGHTS_MAX);
         Ok((all, found))
     }
 
@@ -151,7 +155,7 @@ fn whole() -> Analyzer {
     analyzer
 }
 
-/// Cuts a text between words into parts of about this length, each with its marks. No mark is cut.
+/// Cuts a text between words into parts of about this length, each with its highlights. No highlight is cut.
 fn cut<'a>(text: &str, words: &[Word], mut found: &'a [Span], characters: usize) -> Vec<(Span, &'a [Span])> {
     let (mut parts, mut begins, mut ends) = (Vec::new(), 0, 0);
     for word in words.iter().filter(|_| characters > 0) {

@@ -160,7 +160,7 @@ impl<'a> Run<'a> {
             describes: Default::default(),
             clauses: Default::default(),
             words: Default::default(),
-            marks: Default::default(),
+            sought_phrases: Default::default(),
         };
         Self { reading, search, compiler, partitions }
     }
@@ -258,7 +258,7 @@ impl<'a> Run<'a> {
     ) -> Result<(Compiled, Option<Marker<'b>>), SearchFailure> {
         let (compiler, search) = (&self.compiler, self.search);
         let highlights: Vec<_> = details.highlights.iter().chain(&search.highlight).collect();
-        compiler.marks.replace((!highlights.is_empty()).then(Vec::new));
+        compiler.sought_phrases.replace((!highlights.is_empty()).then(Vec::new));
         let own = || compiler.compile(&search.query);
         let own = || if with_scores { compiler.with_scores(own) } else { own() };
         let query = match &details.marked_query {
@@ -266,8 +266,13 @@ impl<'a> Run<'a> {
             None => own()?,
         };
         let (schema, deadline) = (compiler.schema, &compiler.deadline);
-        let marker =
-            compiler.marks.take().map(|marks| Marker { schema, marks, highlights, details, deadline });
+        let marker = compiler.sought_phrases.take().map(|sought_phrases| Marker {
+            schema,
+            sought_phrases,
+            highlights,
+            details,
+            deadline,
+        });
 
         if search.filters.is_empty() {
             return Ok((query, marker));
@@ -279,7 +284,7 @@ impl<'a> Run<'a> {
         Ok((compiler.joined(all), marker))
     }
 
-    /// Gives a result its document and its marks.
+    /// Gives a result its document and its highlights.
     fn fill(
         &self,
         hit: &mut Hit,

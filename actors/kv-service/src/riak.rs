@@ -95,7 +95,7 @@ impl Riak {
             return Err(Fault::bad_request(why));
         }
         ringwork_node::front::audit::note_body(request, &body);
-        Ok((body.slice_ref(input::without_mark(&body)), room))
+        Ok((body.slice_ref(input::without_bom(&body)), room))
     }
 
     /// Charges a response body to the memory budget.

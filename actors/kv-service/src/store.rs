@@ -46,7 +46,7 @@ use once::{KeyedUpdate, Once, preferring};
 use ringwork_core::clock::dotted::CausalContext;
 use ringwork_core::clock::hybrid::HybridTime;
 use ringwork_core::cluster::metadata::features::{KV_INDEXES_AND_TYPES, LONG_OBJECT_NAMES};
-use ringwork_core::ids::{ActorId, Dot, NodeId};
+use ringwork_core::ids::{Dot, NodeId, ReplicaId};
 use ringwork_core::mutant::{Mutant, planted};
 use ringwork_core::routing::quorum::{ImpossibleQuorum, QuorumOptions, Refusal, Verdict};
 use ringwork_runtime::platform::time::Moment;
@@ -264,7 +264,7 @@ impl KvStore {
                 )
             }
         };
-        vtag(Dot { actor: ActorId(first), counter: second }).into_bytes()
+        vtag(Dot { actor: ReplicaId(first), counter: second }).into_bytes()
     }
 
     /// Refuses a name that some member could not read.

@@ -148,10 +148,10 @@ mod tests {
     use crate::content::{Content, vtag};
     use crate::object::Conflicts;
     use ringwork_core::clock::hybrid::HybridTime;
-    use ringwork_core::ids::{ActorId, Dot};
+    use ringwork_core::ids::{Dot, ReplicaId};
 
     fn dot(counter: u64) -> Dot {
-        Dot { actor: ActorId(1), counter }
+        Dot { actor: ReplicaId(1), counter }
     }
 
     /// An object that was written at 5.9 s by event 1, and with `siblings` also at 7 s by event 2.

@@ -188,7 +188,7 @@ fn base62(number: u128) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use ringwork_core::ids::ActorId;
+    use ringwork_core::ids::ReplicaId;
 
     #[test]
     fn an_index_says_its_type_by_its_name() {
@@ -218,7 +218,7 @@ mod tests {
 
     #[test]
     fn a_tag_names_one_write() {
-        let dot = |actor, counter| Dot { actor: ActorId(actor), counter };
+        let dot = |replica_id, counter| Dot { actor: ReplicaId(replica_id), counter };
         assert_eq!(vtag(dot(0, 1)), "0000000000000000000001");
         assert_eq!(vtag(dot(u64::MAX, u64::MAX)).len(), 22);
         assert_ne!(vtag(dot(1, 2)), vtag(dot(2, 1)));

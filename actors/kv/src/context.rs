@@ -1,7 +1,7 @@
 //! Causal contexts as texts for clients, in the header `X-Riak-Vclock`. This module defines the encoding. Clients could
 //! send an invented context, so an object only uses the part that it has seen itself (see [`crate::object`]).
 //!
-//! The text is base 64 of: the version of the layout (1); for each actor its 8 bytes and its counter as a
+//! The text is base 64 of: the version of the layout (1); for each replica id its 8 bytes and its counter as a
 //! variable-length number, lowest seven bits first; and a CRC-32C of the object's name and the preceding bytes. Because
 //! the checksum includes the name, the context of one object is refused for another one. Otherwise it would be
 //! accepted, because counters belong to vnodes and not to keys.
@@ -11,7 +11,7 @@ use crate::name::ObjectName;
 use base64::Engine;
 use base64::engine::general_purpose::{STANDARD, STANDARD_NO_PAD};
 use ringwork_core::clock::dotted::CausalContext;
-use ringwork_core::ids::{ActorId, Dot};
+use ringwork_core::ids::{Dot, ReplicaId};
 
 const LAYOUT: u8 = 1;
 const CHECKSUM_BYTES: usize = 4;
@@ -50,8 +50,8 @@ pub fn to_bytes(context: &CausalContext, name: &ObjectName) -> Vec<u8> {
     // Most contexts have up to three dots.
     let mut bytes = Vec::with_capacity(48);
     bytes.push(LAYOUT);
-    for Dot { actor, counter } in context.dots() {
-        bytes.extend(actor.0.to_be_bytes());
+    for Dot { actor: replica_id, counter } in context.dots() {
+        bytes.extend(replica_id.0.to_be_bytes());
         write_number(counter, &mut bytes);
     }
     bytes.extend(checksum(name, &bytes));
@@ -78,9 +78,9 @@ pub fn from_bytes(bytes: &[u8], name: &ObjectName) -> Result<CausalContext, Cont
     }
     let mut dots = Vec::new();
     while !rest.is_empty() {
-        let (actor, after) = rest.split_first_chunk::<8>().ok_or(ContextError::Layout)?;
+        let (replica_id, after) = rest.split_first_chunk::<8>().ok_or(ContextError::Layout)?;
         let (counter, after) = read_number(after).ok_or(ContextError::Layout)?;
-        dots.push(Dot { actor: ActorId(u64::from_be_bytes(*actor)), counter });
+        dots.push(Dot { actor: ReplicaId(u64::from_be_bytes(*replica_id)), counter });
         rest = after;
     }
     Ok(dots.into_iter().collect())
@@ -131,7 +131,10 @@ mod tests {
 
     fn contexts() -> impl Strategy<Value = CausalContext> {
         btree_map(any::<u64>(), 1..u64::MAX, 0..20).prop_map(|counters| {
-            counters.into_iter().map(|(actor, counter)| Dot { actor: ActorId(actor), counter }).collect()
+            counters
+                .into_iter()
+                .map(|(replica_id, counter)| Dot { actor: ReplicaId(replica_id), counter })
+                .collect()
         })
     }
 
@@ -196,7 +199,7 @@ mod tests {
 
     #[test]
     fn the_text_does_not_change() {
-        let context = [Dot { actor: ActorId(0x0102), counter: 300 }].into_iter().collect();
+        let context = [Dot { actor: ReplicaId(0x0102), counter: 300 }].into_iter().collect();
         assert_eq!(to_text(&context, &name("k")), "AQAAAAAAAAECrAJJSEWd");
     }
 }

@@ -3,7 +3,7 @@
 //! joined, whatever their order in the object's history.
 //!
 //! The sums of a vnode are stored under the dot of its first addition. Only that vnode changes them, and only while it
-//! has the same actor id, so the larger of two states is the later one.
+//! has the same replica id, so the larger of two states is the later one.
 //!
 //! A delete adds an *opposite* to each entry, with the sums exchanged, and leaves that state in its tombstone. So a
 //! replica that adds to the counter before it learns of the delete brings back only its own addition.
@@ -11,7 +11,7 @@
 //! Earlier releases ask a second vnode if the first one is late. Such an addition has an entry of its own, named after
 //! the request. If the first vnode has counted it, too, and remembers that, this entry is cancelled.
 //!
-//! The bytes are the version of the layout (1), and for each entry the actor (8 bytes, highest first) and three
+//! The bytes are the version of the layout (1), and for each entry the replica id (8 bytes, highest first) and three
 //! numbers: the counter of the dot, the sum added and the sum subtracted.
 
 pub(crate) mod keyed;
@@ -21,7 +21,7 @@ use crate::context::{read_number, write_number};
 use crate::object::{Dvvs, Object};
 use crate::operation::Remembered;
 use keyed::KeyedAdditions;
-use ringwork_core::ids::{ActorId, Dot};
+use ringwork_core::ids::{Dot, ReplicaId};
 use std::collections::BTreeMap;
 
 /// The content type of counters, as in Riak.
@@ -80,7 +80,7 @@ impl Counter {
     pub(crate) fn cleared(mut self) -> Self {
         let entries = self.0.iter().filter(|(dot, _)| dot.counter & OPPOSITE == 0);
         let opposites = entries.map(|(dot, (added, taken))| {
-            (Dot { actor: ActorId(!dot.actor.0), counter: dot.counter | OPPOSITE }, (*taken, *added))
+            (Dot { actor: ReplicaId(!dot.actor.0), counter: dot.counter | OPPOSITE }, (*taken, *added))
         });
         self.join(&Self(opposites.collect()));
         self
@@ -145,7 +145,7 @@ impl Counter {
         self.0.values().map(|(added, taken)| i128::from(*added) - i128::from(*taken)).sum()
     }
 
-    /// Adds `amount` for the actor of `dot`, which is the dot of the next write.
+    /// Adds `amount` for the replica id of `dot`, which is the dot of the next write.
     pub fn add(&mut self, amount: i64, dot: Dot) -> Result<(), CountRefusal> {
         let own = self.0.keys().copied().rfind(|known| known.actor == dot.actor).unwrap_or(dot);
         let (added, taken) = self.0.get(&own).copied().unwrap_or_default();
@@ -173,11 +173,12 @@ impl Counter {
         let (&LAYOUT, mut rest) = bytes.split_first()? else { return None };
         let mut entries = BTreeMap::new();
         while !rest.is_empty() {
-            let (actor, after) = rest.split_first_chunk::<8>()?;
+            let (replica_id, after) = rest.split_first_chunk::<8>()?;
             let (counter, after) = read_number(after)?;
             let (added, after) = read_number(after)?;
             let (taken, after) = read_number(after)?;
-            entries.insert(Dot { actor: ActorId(u64::from_be_bytes(*actor)), counter }, (added, taken));
+            entries
+                .insert(Dot { actor: ReplicaId(u64::from_be_bytes(*replica_id)), counter }, (added, taken));
             rest = after;
         }
         Some(Self(entries))
@@ -192,7 +193,8 @@ mod tests {
     use proptest::prelude::*;
 
     fn counters() -> impl Strategy<Value = Counter> {
-        let dot = (0u64..3, 1u64..4).prop_map(|(actor, counter)| Dot { actor: ActorId(actor), counter });
+        let dot = (0u64..3, 1u64..4)
+            .prop_map(|(replica_id, counter)| Dot { actor: ReplicaId(replica_id), counter });
         btree_map(dot, (0u64..9, 0u64..9), 0..5).prop_map(Counter)
     }
 
@@ -236,7 +238,7 @@ mod tests {
             for (at, from, amount) in steps {
                 if at == from {
                     events[at] += 1;
-                    count(&mut replicas[at], amount, Dot { actor: ActorId(at as u64), counter: events[at] });
+                    count(&mut replicas[at], amount, Dot { actor: ReplicaId(at as u64), counter: events[at] });
                     sum += i128::from(amount);
                 } else {
                     let other = replicas[from].clone();
@@ -250,11 +252,11 @@ mod tests {
 
     #[test]
     fn a_counter_that_was_deleted_does_not_meet_its_former_self() {
-        let dot = |actor, counter| Dot { actor: ActorId(actor), counter };
+        let dot = |replica_id, counter| Dot { actor: ReplicaId(replica_id), counter };
         let (mut one, mut two) = (Object::new(), Object::new());
         count(&mut one, 10, dot(1, 1));
         two.join(&one);
-        // The other replica adds while this one deletes the counter and continues with the same actor id.
+        // The other replica adds while this one deletes the counter and continues with the same replica id.
         count(&mut two, 3, dot(2, 1));
         let seen = one.context();
         assert!(one.put(Content::tombstone(), &seen, dot(1, 2), Conflicts::Siblings));
@@ -271,7 +273,7 @@ mod tests {
 
     #[test]
     fn what_is_no_counter_is_not_counted() {
-        let dot = Dot { actor: ActorId(1), counter: 1 };
+        let dot = Dot { actor: ReplicaId(1), counter: 1 };
         let mut object = Object::new();
         assert!(object.put(Content::of("5"), &object.context(), dot, Conflicts::Siblings));
         assert_eq!(Counter::of(&object), Err(CountRefusal::NoCounter));
@@ -283,7 +285,7 @@ mod tests {
 
     #[test]
     fn the_bytes_do_not_change() {
-        let counter = Counter(BTreeMap::from([(Dot { actor: ActorId(258), counter: 1 }, (300, 2))]));
+        let counter = Counter(BTreeMap::from([(Dot { actor: ReplicaId(258), counter: 1 }, (300, 2))]));
         assert_eq!(&*counter.to_content().value, [1, 0, 0, 0, 0, 0, 0, 1, 2, 1, 0xac, 2, 2]);
     }
 }

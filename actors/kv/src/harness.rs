@@ -61,8 +61,8 @@ pub(crate) fn some(values: &[&str]) -> BTreeSet<Option<String>> {
 
 impl Harness {
     /// A vnode that also does updates which another one was asked for, as those of earlier releases do.
-    pub(crate) fn repeating(actor: u8) -> Self {
-        let mut harness = Self::with(KvConfig::default(), actor);
+    pub(crate) fn repeating(replica_id: u8) -> Self {
+        let mut harness = Self::with(KvConfig::default(), replica_id);
         harness.vnode.repeats_updates = true;
         harness
     }

@@ -88,7 +88,7 @@ pub enum KvError {
     /// A node of an earlier release has asked another vnode for this update before. Nothing was changed.
     #[error("another replica was asked for this update, and it must not be done twice")]
     AskedElsewhere,
-    /// The vnode's next dot is already in the object's history, and a new actor id did not help. Nothing was changed.
+    /// The vnode's next dot is already in the object's history, and a new replica id did not help. Nothing was changed.
     #[error("this vnode cannot name a new write of object {0:?}")]
     NoNewDot(ObjectName),
     /// A query or an update from another node cannot be read. Nothing was changed.
@@ -256,7 +256,7 @@ impl Kv {
         if is_repeated && !self.repeats_updates { Err(KvError::AskedElsewhere) } else { Ok(()) }
     }
 
-    /// Adds to a counter. The vnode uses its own actor id, and its own object contains all that it has added before.
+    /// Adds to a counter. The vnode uses its own replica id, and its own object contains all that it has added before.
     fn count(
         &mut self,
         name: ObjectName,
@@ -363,7 +363,7 @@ impl Kv {
 
     fn keep(&mut self, before: Option<&KvItem>, after: &KvItem) -> Result<(), KvError> {
         rows::keep(&self.store, before, Some(after))?;
-        // If this turn fails, the next sweep finds the mark missing.
+        // If this turn fails, the next sweep finds the flag missing.
         if std::mem::take(&mut self.is_new) {
             entries::mark_built(&self.store);
         }

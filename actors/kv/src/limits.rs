@@ -31,7 +31,7 @@ pub const ENTRY_NAME_BYTES_MAX: usize = 256;
 pub const SIBLINGS_WARN_DEFAULT: usize = 25;
 /// A write that adds a sibling beyond this number is refused, as in Riak.
 pub const SIBLINGS_MAX_DEFAULT: usize = 100;
-/// Length of a causal context as text. This is enough for some hundred actors; a key has a few in its lifetime.
+/// Length of a causal context as text. This is enough for some hundred replica ids; a key has a few in its lifetime.
 pub const CONTEXT_TEXT_BYTES_MAX: usize = 16 * 1024;
 /// Entity tags in a condition.
 pub const TAGS_MAX: usize = 100;

@@ -26,8 +26,8 @@ use serde::{Deserialize, Serialize};
 /// The dotted version vector set of `ringwork-core`, under its name in the papers. Its laws are tested there.
 pub type Dvvs<T> = DottedSet<T>;
 
-/// Size of an actor in an object's history.
-const ACTOR_BYTES: usize = 20;
+/// Size of a replica id in an object's history.
+const REPLICA_ID_BYTES: usize = 20;
 
 /// How a bucket handles values that were written concurrently.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
@@ -85,7 +85,7 @@ impl Object {
         self.latest
     }
 
-    /// The current values, including tombstones, sorted by actor and then from newest to oldest.
+    /// The current values, including tombstones, sorted by replica id and then from newest to oldest.
     pub fn siblings(&self) -> impl Iterator<Item = Sibling<'_>> {
         self.values.dotted().map(|(dot, content)| Sibling { dot, content })
     }
@@ -114,7 +114,7 @@ impl Object {
     /// Approximate size.
     pub fn bytes(&self) -> usize {
         let values: usize = self.values.values().map(Content::bytes).sum();
-        values + self.context().len() * ACTOR_BYTES
+        values + self.context().len() * REPLICA_ID_BYTES
     }
 
     /// Joins another replica's state of the same object.
@@ -127,7 +127,7 @@ impl Object {
     }
 
     /// Writes a value for a client that has seen `seen`. Returns false if the value was not stored, because `dot` is
-    /// not a new one of its actor (see [`Dvvs::put`]).
+    /// not a new one of its replica id (see [`Dvvs::put`]).
     ///
     /// Only the part of `seen` that this state includes is used. Otherwise a client could invent a context that deletes
     /// values before they are written. If a genuine context includes more, the caller must first join the states that
@@ -297,7 +297,7 @@ impl Object {
                     }
                 }
                 let [a, b, c, d] = sums.map(u64::from);
-                let stands = Dot { actor: ringwork_core::ids::ActorId(a << 32 | b), counter: c << 32 | d };
+                let stands = Dot { actor: ringwork_core::ids::ReplicaId(a << 32 | b), counter: c << 32 | d };
                 Some(vtag(stands))
             }
         }

@@ -15,7 +15,7 @@ use crate::content::Content;
 use crate::counter::{COUNTER_CONTENT_TYPE, keyed};
 use crate::kv::KvError;
 use ringwork_core::clock::hybrid::{HybridTime, Stamp};
-use ringwork_core::ids::{ActorId, Dot};
+use ringwork_core::ids::{Dot, ReplicaId};
 use ringwork_core::knobs;
 use serde::{Deserialize, Serialize};
 use siphasher::sip::SipHasher13;
@@ -93,14 +93,14 @@ impl Operation {
         if self.again && is_late { Err(KvError::TooLate) } else { Ok(()) }
     }
 
-    /// The entry in a counter for an addition that may also have been counted elsewhere. No vnode has this actor id.
+    /// The entry in a counter for an addition that may also have been counted elsewhere. No vnode has this replica id.
     pub(crate) fn entry(&self) -> Dot {
         entry_of(self.name)
     }
 }
 
 fn entry_of(name: u64) -> Dot {
-    Dot { actor: ActorId(name), counter: 1 }
+    Dot { actor: ReplicaId(name), counter: 1 }
 }
 
 /// A write that an object remembers.
@@ -141,7 +141,7 @@ fn sum_of(content: &Content) -> u64 {
 }
 
 impl Remembered {
-    /// A write or an addition that a vnode has done under its own actor id.
+    /// A write or an addition that a vnode has done under its own replica id.
     pub(crate) fn request(operation: &Operation) -> Self {
         Self { name: operation.name, sum: if operation.again { KEPT } else { seconds(operation.at) } }
     }

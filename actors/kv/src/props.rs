@@ -5,8 +5,8 @@
 //! have no effect:
 //!
 //! - `young_vclock`, `old_vclock`, `small_vclock`, `big_vclock` say when Riak prunes clocks. Here clocks are never
-//!   pruned. An actor is the store of a vnode, so an object's history has few of them, and a forgotten one would cause
-//!   false siblings.
+//!   pruned. A replica id names the store of a vnode, so an object's history has few of them, and a forgotten one would
+//!   cause false siblings.
 //! - `dvv_enabled`: here histories always have dots.
 //! - `chash_keyfun` and `linkfun` accept only Riak's default.
 //! - `repl` configures replication between clusters, which does not exist here.

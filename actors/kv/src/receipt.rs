@@ -7,7 +7,7 @@
 //!
 //! A receipt is a buried object, so lists, searches and exports pass over it. All that it says is in its history:
 //!
-//! | actor | counter |
+//! | replica id | counter |
 //! |---|---|
 //! | 40 bits that name an attempt, 8 of its replica's hop, and the partition | 1: claimed. 2: withdrawn |
 //! | that of a value which includes the write | that of the value, plus 2 |
@@ -20,7 +20,7 @@ use crate::object::{Conflicts, KvItem, Object};
 use crate::operation::Operation;
 use ringwork_core::clock::dotted::CausalContext;
 use ringwork_core::clock::hybrid::HybridTime;
-use ringwork_core::ids::{ActorId, Dot, Partition};
+use ringwork_core::ids::{Dot, Partition, ReplicaId};
 use ringwork_core::module::vnode::Turn;
 use ringwork_core::routing::preflist::PreflistEntry;
 use std::collections::BTreeSet;
@@ -67,15 +67,15 @@ fn hop_of(replica: &PreflistEntry) -> u8 {
 
 /// The claim of an attempt for a replica, and its withdrawal.
 pub fn claim(name: &ObjectName, attempt: &Operation, replica: &PreflistEntry) -> [KvItem; 2] {
-    let actor =
-        ActorId(attempt.name << 24 | u64::from(hop_of(replica)) << 16 | u64::from(replica.partition.0));
-    [CLAIMED, WITHDRAWN].map(|counter| item(name, [Dot { actor, counter }], attempt.at))
+    let replica_id =
+        ReplicaId(attempt.name << 24 | u64::from(hop_of(replica)) << 16 | u64::from(replica.partition.0));
+    [CLAIMED, WITHDRAWN].map(|counter| item(name, [Dot { actor: replica_id, counter }], attempt.at))
 }
 
 fn item(name: &ObjectName, dots: impl IntoIterator<Item = Dot>, modified: HybridTime) -> KvItem {
     let (mut object, tombstone) = (Object::new(), Content { modified, ..Content::tombstone() });
     for dot in dots {
-        // Of two dots of an actor the later one comes first, and includes the other.
+        // Of two dots of a replica id the later one comes first, and includes the other.
         let _ = object.put(tombstone.clone(), &CausalContext::new(), dot, Conflicts::Siblings);
     }
     object.bury();

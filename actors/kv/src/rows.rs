@@ -301,10 +301,10 @@ mod tests {
     use crate::content::Content;
     use proptest::prelude::*;
     use ringwork_core::clock::dotted::CausalContext;
-    use ringwork_core::ids::{ActorId, Dot};
+    use ringwork_core::ids::{Dot, ReplicaId};
 
     fn dot(counter: u64) -> Dot {
-        Dot { actor: ActorId(7), counter }
+        Dot { actor: ReplicaId(7), counter }
     }
 
     fn item() -> KvItem {
@@ -317,8 +317,8 @@ mod tests {
     #[test]
     fn the_layout_on_disk_does_not_change() {
         let row = write(&item()).unwrap();
-        // Layout; not dead; one actor; its counter; one value with counter 5: "v", "t", five empty fields, time, not
-        // deleted; the latest time.
+        // Layout; not dead; one replica id; its counter; one value with counter 5: "v", "t", five empty fields, time,
+        // not deleted; the latest time.
         assert_eq!(row, [1, 0, 1, 7, 5, 1, 5, 1, b'v', 1, b't', 0, 0, 0, 0, 0, 9, 0, 9]);
         assert_eq!(read(item().name.bytes(), &row), Ok(item()));
         assert_eq!(standing(&row), Some(Standing::Readable));

@@ -11,21 +11,24 @@
 //! Each batch also stores the number of the commit. A small file beside the database contains the number of the last
 //! commit. So a start detects whether the engine has silently cut the end of a damaged journal.
 
+mod commit_file;
 mod committer;
 pub mod engine;
 pub mod generations;
 pub mod hinted;
 pub(crate) mod in_memory;
 pub(crate) mod incarnation;
-mod mark;
 mod queue;
 pub(crate) mod refills;
 pub mod start_error;
 mod syncer;
 pub(crate) mod unverified;
 
-pub use mark::CommitMark;
-pub(crate) use mark::machine_went_on;
+pub use commit_file::LastCommitFile;
+#[doc(hidden)]
+#[deprecated(note = "use LastCommitFile")]
+pub use commit_file::LastCommitFile as CommitMark;
+pub(crate) use commit_file::machine_went_on;
 
 use crate::platform::spawner::{Placement, is_shard, start_thread};
 use crate::platform::telemetry::Telemetry;
@@ -200,7 +203,7 @@ impl Shared {
     }
 }
 
-/// Marks that this thread has scheduled a commit. Dropping it removes the mark, so that later writes schedule another
+/// Marks that this thread has scheduled a commit. Dropping it removes the flag, so that later writes schedule another
 /// commit. If the thread ends before the commit, the storage thread finds the writes, because it checks once a second.
 struct ScheduledCommit(Arc<Shared>);
 
@@ -252,7 +255,7 @@ struct Gauge {
 
 impl Storage {
     /// Starts committing to `store`: on a thread and the shards, or in a task of the current thread with
-    /// `Placement::Here`. `mark` records the number of each commit that survives the end of this process.
+    /// `Placement::Here`. `commit_file` records the number of each commit that survives the end of this process.
     pub fn start(
         store: Arc<dyn Store>,
         durability: Durability,
@@ -260,16 +263,16 @@ impl Storage {
         placement: Placement,
         (clock, hybrid): (Clock, Arc<HybridClock>),
         telemetry: Arc<Telemetry>,
-        mark: Option<CommitMark>,
+        commit_file: Option<LastCommitFile>,
     ) -> Result<Self, StoreError> {
         let node = store.open(&KeyspaceId::Node)?;
         let (number, latest_ms) = read_last_commit(&node)?;
-        let mut mark = mark;
-        if let Some(mark) = &mut mark {
-            mark.check(number)?;
+        let mut commit_file = commit_file;
+        if let Some(commit_file) = &mut commit_file {
+            commit_file.check(number)?;
         }
         let as_task = placement == Placement::Here;
-        let last = LastCommit { number, latest_ms, mark };
+        let last = LastCommit { number, latest_ms, commit_file };
         let mut committer = Committer::starting(store, node, last, durability, clock, hybrid, telemetry);
         let no_thread = |error| StoreError::Broken(format!("the storage thread cannot be started: {error}"));
         if !as_task {
@@ -715,15 +718,16 @@ mod tests {
     }
 
     #[test]
-    fn mark_follows_the_store_after_power_loss() {
+    fn commit_file_follows_the_store_after_power_loss() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("commit-mark");
-        let mark = |boot_unchanged| CommitMark::new(NumberFile::open(&path).unwrap(), boot_unchanged);
-        mark(true).advance(187).unwrap();
-        assert!(mark(true).check(185).is_err(), "on a machine that went on, nothing can be gone");
-        mark(false).check(185).unwrap(); // the machine was restarted, and two commits had not been synced
-        mark(true).check(185).unwrap(); // this run ended before its first commit
-        mark(true).advance(186).unwrap();
-        assert!(mark(true).check(185).is_err());
+        let commit_file =
+            |boot_unchanged| LastCommitFile::new(NumberFile::open(&path).unwrap(), boot_unchanged);
+        commit_file(true).advance(187).unwrap();
+        assert!(commit_file(true).check(185).is_err(), "on a machine that went on, nothing can be gone");
+        commit_file(false).check(185).unwrap(); // the machine was restarted, and two commits had not been synced
+        commit_file(true).check(185).unwrap(); // this run ended before its first commit
+        commit_file(true).advance(186).unwrap();
+        assert!(commit_file(true).check(185).is_err());
     }
 }

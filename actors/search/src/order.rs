@@ -76,7 +76,7 @@ pub fn compare(sort: &[SortBy], one: &[SortValue], other: &[SortValue]) -> Order
     pairs.find(|order| order.is_ne()).unwrap_or(Ordering::Equal)
 }
 
-/// The mark for the start of a list that is read page by page.
+/// The cursor for the start of a list that is read page by page.
 pub const CURSOR_START: &str = "*";
 
 /// What a cursor contains: the criteria, and the values of the last result.

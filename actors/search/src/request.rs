@@ -149,9 +149,9 @@ pub struct Details {
     pub marks_own_field: bool,
     /// Whether marked text is escaped for HTML.
     pub escapes_html: bool,
-    /// Whether a field without marks gives its beginning.
+    /// Whether a field without highlights gives its beginning.
     pub summarises: bool,
-    /// Whether all values of a field are returned, also those without marks.
+    /// Whether all values of a field are returned, also those without highlights.
     pub keeps_values: bool,
     /// Whether scores must be the same on all replicas to their last digit, which takes longer.
     #[serde(skip_serializing_if = "std::ops::Not::not")]

@@ -1,7 +1,7 @@
 //! One counter per key: a minimal service that shows how little the simulator requires. Each increment is a coordinated
 //! write, and an event (a dot) of the vnode that ran it.
 
-use ringwork_core::ids::{ActorId, Generation, Partition};
+use ringwork_core::ids::{Generation, Partition, ReplicaId};
 use ringwork_core::module::keyspace::{Keyspace, Snapshot};
 use ringwork_core::module::question::NoQuestion;
 use ringwork_core::module::store::memory::MemoryStore;
@@ -19,11 +19,11 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
-/// The count of each actor under one key. For one actor, the larger count is the newer.
+/// The count of each replica id under one key. For one replica id, the larger count is the newer.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub struct Tally {
     key: String,
-    counted: BTreeMap<ActorId, u64>,
+    counted: BTreeMap<ReplicaId, u64>,
 }
 
 impl Wire for Tally {
@@ -43,8 +43,8 @@ impl Item for Tally {
         if planted(Mutant::LastWriteWins) {
             return other;
         }
-        for (actor, count) in other.counted {
-            let ours = self.counted.entry(actor).or_default();
+        for (replica_id, count) in other.counted {
+            let ours = self.counted.entry(replica_id).or_default();
             *ours = (*ours).max(count);
         }
         self

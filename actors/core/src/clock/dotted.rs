@@ -2,7 +2,7 @@
 //! reader must return so that its write replaces exactly what it has read. It does not know what the values mean, who
 //! creates the dots, or which of several concurrent values is better.
 
-use crate::ids::{ActorId, Dot};
+use crate::ids::{Dot, ReplicaId};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::num::NonZeroU64;
@@ -16,7 +16,7 @@ use std::ops::Bound;
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct CausalContext {
-    counters: BTreeMap<ActorId, NonZeroU64>,
+    counters: BTreeMap<ReplicaId, NonZeroU64>,
 }
 
 impl CausalContext {
@@ -27,13 +27,13 @@ impl CausalContext {
 
     /// Whether every event that `other` has seen has been seen here; also true of equals.
     pub fn descends(&self, other: &Self) -> bool {
-        other.counters.iter().all(|(actor, theirs)| self.counters.get(actor) >= Some(theirs))
+        other.counters.iter().all(|(replica_id, theirs)| self.counters.get(replica_id) >= Some(theirs))
     }
 
-    /// Adds everything that `other` has seen: for each actor the larger counter.
+    /// Adds everything that `other` has seen: for each replica id the larger counter.
     pub fn merge(&mut self, other: &Self) {
-        for (&actor, &theirs) in &other.counters {
-            let ours = self.counters.entry(actor).or_insert(theirs);
+        for (&replica_id, &theirs) in &other.counters {
+            let ours = self.counters.entry(replica_id).or_insert(theirs);
             *ours = theirs.max(*ours);
         }
     }
@@ -43,21 +43,21 @@ impl CausalContext {
         dot.counter != 0 && self.counters.get(&dot.actor).is_some_and(|seen| dot.counter <= seen.get())
     }
 
-    /// What both have seen: for each actor the smaller counter. After a `meet` with the context of a set, a context
-    /// from outside claims nothing that the set has not seen, even if it was forged.
+    /// What both have seen: for each replica id the smaller counter. After a `meet` with the context of a set, a
+    /// context from outside claims nothing that the set has not seen, even if it was forged.
     pub fn meet(&self, other: &Self) -> Self {
-        let smaller = |(actor, ours): (&ActorId, &NonZeroU64)| {
-            other.counters.get(actor).map(|theirs| (*actor, *ours.min(theirs)))
+        let smaller = |(replica_id, ours): (&ReplicaId, &NonZeroU64)| {
+            other.counters.get(replica_id).map(|theirs| (*replica_id, *ours.min(theirs)))
         };
         Self { counters: self.counters.iter().filter_map(smaller).collect() }
     }
 
-    /// The last event that has been seen of each actor, by actor in ascending order.
+    /// The last event that has been seen of each replica id, by replica id in ascending order.
     pub fn dots(&self) -> impl Iterator<Item = Dot> + '_ {
-        self.counters.iter().map(|(&actor, counter)| Dot { actor, counter: counter.get() })
+        self.counters.iter().map(|(&replica_id, counter)| Dot { actor: replica_id, counter: counter.get() })
     }
 
-    /// The number of actors.
+    /// The number of replica ids.
     pub fn len(&self) -> usize {
         self.counters.len()
     }
@@ -68,7 +68,7 @@ impl CausalContext {
     }
 }
 
-/// The context that has seen these events and all earlier ones of their actors. A dot with counter 0 adds nothing.
+/// The context that has seen these events and all earlier ones of their replica ids. A dot with counter 0 adds nothing.
 impl FromIterator<Dot> for CausalContext {
     fn from_iter<I: IntoIterator<Item = Dot>>(dots: I) -> Self {
         let mut context = Self::new();
@@ -82,7 +82,7 @@ impl FromIterator<Dot> for CausalContext {
     }
 }
 
-/// What is known of one actor's events: that the first `counter` have been seen, and which of them wrote a
+/// What is known of one replica id's events: that the first `counter` have been seen, and which of them wrote a
 /// value that is still current. Invariant: no value's counter exceeds `counter`.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Serialize, Deserialize)]
 #[serde(try_from = "UncheckedColumn<T>")]
@@ -145,9 +145,9 @@ impl<T> Column<T> {
 /// often the replicas exchange them.
 ///
 /// It differs from the published set in two ways. There the dot of a value follows from its position in a list, which
-/// is correct only if an actor's dots under one key have no gaps. Here every value has its counter, because an actor
-/// may count the writes of all its keys together. And there are no anonymous values, which a client has sent but no
-/// server has counted: in ringwork a value gets its dot before it gets here.
+/// is correct only if a replica id's dots under one key have no gaps. Here every value has its counter, because a
+/// replica id may count the writes of all its keys together. And there are no anonymous values, which a client has sent
+/// but no server has counted: in ringwork a value gets its dot before it gets here.
 ///
 /// **Contract:** a dot identifies one write forever. If two sets have different values under one dot, joining them is
 /// not commutative. And a context includes everything that led to the events in it. That is the case for contexts that
@@ -157,7 +157,7 @@ impl<T> Column<T> {
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct DottedSet<T> {
-    columns: BTreeMap<ActorId, Column<T>>,
+    columns: BTreeMap<ReplicaId, Column<T>>,
 }
 
 impl<T> Default for DottedSet<T> {
@@ -175,7 +175,8 @@ impl<T> DottedSet<T> {
     /// Everything that this set has seen, whether or not its value is still here. A write with this context replaces
     /// all values that are in the set now.
     pub fn context(&self) -> CausalContext {
-        let counters = self.columns.iter().map(|(&actor, column)| (actor, column.counter)).collect();
+        let counters =
+            self.columns.iter().map(|(&replica_id, column)| (replica_id, column.counter)).collect();
         CausalContext { counters }
     }
 
@@ -183,14 +184,14 @@ impl<T> DottedSet<T> {
     /// remain as siblings. The set remembers the context, so these values cannot come back from an outdated replica.
     /// Returns whether the value was stored.
     ///
-    /// `dot` need not be the next one of its actor. The actor's counter becomes that of the dot, older values of the
-    /// actor keep their dots, and skipped events count as seen without a value. So only the replica where the actor
-    /// counts may call `put`. The others get the write by [`sync`](Self::sync); with `put`, a write that arrives before
-    /// an earlier one would lose that.
+    /// `dot` need not be the next one of its replica id. The replica id's counter becomes that of the dot, older values
+    /// of the replica id keep their dots, and skipped events count as seen without a value. So only the replica where
+    /// the replica id counts may call `put`. The others get the write by [`sync`](Self::sync); with `put`, a write that
+    /// arrives before an earlier one would lose that.
     ///
     /// Nothing changes if this set has seen the dot (a repeated write, whose value is either here or replaced), if the
     /// context has seen it (nobody can have read a value that is just being written, so the context is forged, or the
-    /// actor has lost count and must not be used again), or if its counter is 0, which is no event.
+    /// replica id has lost count and must not be used again), or if its counter is 0, which is no event.
     #[must_use = "where this is false the value was not stored"]
     pub fn put(&mut self, value: T, context: &CausalContext, dot: Dot) -> bool {
         let seen = context.contains(dot)
@@ -208,8 +209,8 @@ impl<T> DottedSet<T> {
     /// Removes the values that `context` has seen, and remembers the context, so that they cannot come back from an
     /// outdated replica.
     pub fn discard(&mut self, context: &CausalContext) {
-        for (&actor, &seen) in &context.counters {
-            let column = self.columns.entry(actor).or_insert(Column::seen_up_to(seen));
+        for (&replica_id, &seen) in &context.counters {
+            let column = self.columns.entry(replica_id).or_insert(Column::seen_up_to(seen));
             column.counter = column.counter.max(seen);
             column.values.retain(|counter, _| *counter > seen);
         }
@@ -230,27 +231,27 @@ impl<T> DottedSet<T> {
     where
         T: Clone,
     {
-        for (&actor, theirs) in &other.columns {
-            match self.columns.get_mut(&actor) {
+        for (&replica_id, theirs) in &other.columns {
+            match self.columns.get_mut(&replica_id) {
                 Some(ours) => ours.sync(theirs, &mut join),
-                None => _ = self.columns.insert(actor, theirs.clone()),
+                None => _ = self.columns.insert(replica_id, theirs.clone()),
             }
         }
     }
 
-    /// The current values: by actor in ascending order, and of one actor the newest first.
+    /// The current values: by replica id in ascending order, and of one replica id the newest first.
     pub fn values(&self) -> impl Iterator<Item = &T> {
         self.columns.values().flat_map(|column| column.values.values().rev())
     }
 
     /// The current values with the dots of their writes, in the order of [`values`](Self::values).
     pub fn dotted(&self) -> impl Iterator<Item = (Dot, &T)> {
-        self.columns.iter().flat_map(|(&actor, column)| {
+        self.columns.iter().flat_map(|(&replica_id, column)| {
             column
                 .values
                 .iter()
                 .rev()
-                .map(move |(counter, value)| (Dot { actor, counter: counter.get() }, value))
+                .map(move |(counter, value)| (Dot { actor: replica_id, counter: counter.get() }, value))
         })
     }
 
@@ -258,8 +259,10 @@ impl<T> DottedSet<T> {
     /// these. Replicas that have the same values and keep the same of them remain equal. A replica that has another
     /// value still has it after the join.
     pub fn retain(&mut self, mut stays: impl FnMut(Dot, &T) -> bool) {
-        for (&actor, column) in &mut self.columns {
-            column.values.retain(|counter, value| stays(Dot { actor, counter: counter.get() }, value));
+        for (&replica_id, column) in &mut self.columns {
+            column
+                .values
+                .retain(|counter, value| stays(Dot { actor: replica_id, counter: counter.get() }, value));
         }
     }
 
@@ -270,11 +273,11 @@ impl<T> DottedSet<T> {
 
     /// The same history with other values. The dots remain, so `make` must be deterministic.
     pub fn map<U>(&self, mut make: impl FnMut(Dot, &T) -> U) -> DottedSet<U> {
-        let columns = self.columns.iter().map(|(&actor, column)| {
+        let columns = self.columns.iter().map(|(&replica_id, column)| {
             let made = |(&counter, value): (&NonZeroU64, &T)| {
-                (counter, make(Dot { actor, counter: counter.get() }, value))
+                (counter, make(Dot { actor: replica_id, counter: counter.get() }, value))
             };
-            (actor, Column { counter: column.counter, values: column.values.iter().map(made).collect() })
+            (replica_id, Column { counter: column.counter, values: column.values.iter().map(made).collect() })
         });
         DottedSet { columns: columns.collect() }
     }
@@ -302,8 +305,11 @@ impl<T> DottedSet<T> {
 
     /// Whether joining `other` would change nothing.
     pub fn includes(&self, other: &Self) -> bool {
-        let ours = |actor| self.columns.get(actor);
-        other.columns.iter().all(|(actor, theirs)| ours(actor).is_some_and(|ours| ours.includes(theirs)))
+        let ours = |replica_id| self.columns.get(replica_id);
+        other
+            .columns
+            .iter()
+            .all(|(replica_id, theirs)| ours(replica_id).is_some_and(|ours| ours.includes(theirs)))
     }
 }
 

@@ -1,12 +1,13 @@
-//! Vector clocks. This module decides which of two histories has seen the other, or that neither has, and which actors
-//! of a long clock may be forgotten. It does not know what is versioned, the time, or who may count.
+//! Vector clocks. This module decides which of two histories has seen the other, or that neither has, and which replica
+//! ids of a long clock may be forgotten. It does not know what is versioned, the time, or who may count.
 
-use crate::ids::{ActorId, Dot};
+use crate::ids::{Dot, ReplicaId};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::num::NonZeroU64;
 
-/// The count of one actor. The derived order, counter before time, is the order in which [`merge`] prefers entries.
+/// The count of one replica id. The derived order, counter before time, is the order in which [`merge`] prefers
+/// entries.
 ///
 /// [`merge`]: VectorClock::merge
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
@@ -17,15 +18,15 @@ struct Entry {
     seconds: u64,
 }
 
-/// A summary of the past: for each actor the number of its events that have been seen, and the time of the last one.
-/// Having seen an actor's n-th event means having seen its first n (Fidge 1988, Mattern 1989).
+/// A summary of the past: for each replica id the number of its events that have been seen, and the time of the last
+/// one. Having seen a replica id's n-th event means having seen its first n (Fidge 1988, Mattern 1989).
 ///
 /// The time of an entry never affects which clock descends from which. It only tells [`prune`](Self::prune) which
 /// entries are old. So `==`, which also compares times, is stricter than [`same_history`](Self::same_history).
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct VectorClock {
-    entries: BTreeMap<ActorId, Entry>,
+    entries: BTreeMap<ReplicaId, Entry>,
 }
 
 /// The limits for [`VectorClock::prune`]. The defaults are those of Riak: a clock has at most 50 entries, except for
@@ -55,38 +56,38 @@ impl VectorClock {
         Self::default()
     }
 
-    /// Counts one more event of `actor`, at `seconds` of Unix time, and returns its dot. The clock then strictly
+    /// Counts one more event of `replica_id`, at `seconds` of Unix time, and returns its dot. The clock then strictly
     /// dominates its former value.
     ///
-    /// The dot is new only if this clock has seen all earlier events of `actor`. So neither an outdated copy nor a
-    /// clock from which [`prune`](Self::prune) has removed the actor may be incremented. After `u64::MAX` events, which
-    /// only forged input reaches, the same dot is returned again.
-    pub fn increment(&mut self, actor: ActorId, seconds: u64) -> Dot {
+    /// The dot is new only if this clock has seen all earlier events of `replica_id`. So neither an outdated copy nor a
+    /// clock from which [`prune`](Self::prune) has removed the replica id may be incremented. After `u64::MAX` events,
+    /// which only forged input reaches, the same dot is returned again.
+    pub fn increment(&mut self, replica_id: ReplicaId, seconds: u64) -> Dot {
         let counter =
-            self.entries.get(&actor).map_or(NonZeroU64::MIN, |entry| entry.counter.saturating_add(1));
-        self.entries.insert(actor, Entry { counter, seconds });
-        Dot { actor, counter: counter.get() }
+            self.entries.get(&replica_id).map_or(NonZeroU64::MIN, |entry| entry.counter.saturating_add(1));
+        self.entries.insert(replica_id, Entry { counter, seconds });
+        Dot { actor: replica_id, counter: counter.get() }
     }
 
-    /// Adds an event that was counted elsewhere at `seconds` of Unix time. All earlier events of its actor count as
-    /// seen from then on. A dot with counter 0 is no event and changes nothing.
+    /// Adds an event that was counted elsewhere at `seconds` of Unix time. All earlier events of its replica id count
+    /// as seen from then on. A dot with counter 0 is no event and changes nothing.
     pub fn observe(&mut self, dot: Dot, seconds: u64) {
         if let Some(counter) = NonZeroU64::new(dot.counter) {
             self.raise(dot.actor, Entry { counter, seconds });
         }
     }
 
-    /// Adds everything that `other` has seen: for each actor the larger counter with its time, or the later time if the
-    /// counters are equal. The result is the least clock that descends from both.
+    /// Adds everything that `other` has seen: for each replica id the larger counter with its time, or the later time
+    /// if the counters are equal. The result is the least clock that descends from both.
     pub fn merge(&mut self, other: &Self) {
-        for (&actor, &entry) in &other.entries {
-            self.raise(actor, entry);
+        for (&replica_id, &entry) in &other.entries {
+            self.raise(replica_id, entry);
         }
     }
 
     /// Whether this clock has seen every event that `other` has; also true of equals.
     pub fn descends(&self, other: &Self) -> bool {
-        other.entries.iter().all(|(&actor, entry)| self.counter(actor) >= entry.counter.get())
+        other.entries.iter().all(|(&replica_id, entry)| self.counter(replica_id) >= entry.counter.get())
     }
 
     /// Whether this clock has seen every event that `other` has, and at least one more.
@@ -104,9 +105,9 @@ impl VectorClock {
         !self.descends(other) && !other.descends(self)
     }
 
-    /// How many events of `actor` have been seen; 0 if it is unknown or was pruned.
-    pub fn counter(&self, actor: ActorId) -> u64 {
-        self.entries.get(&actor).map_or(0, |entry| entry.counter.get())
+    /// How many events of `replica_id` have been seen; 0 if it is unknown or was pruned.
+    pub fn counter(&self, replica_id: ReplicaId) -> u64 {
+        self.entries.get(&replica_id).map_or(0, |entry| entry.counter.get())
     }
 
     /// Whether this event has been seen. No event has counter 0, so such a dot never has.
@@ -114,12 +115,18 @@ impl VectorClock {
         dot.counter != 0 && dot.counter <= self.counter(dot.actor)
     }
 
-    /// The actors of whom at least one event has been seen, in ascending order.
-    pub fn actors(&self) -> impl Iterator<Item = ActorId> + '_ {
+    /// The replica ids of whom at least one event has been seen, in ascending order.
+    pub fn replica_ids(&self) -> impl Iterator<Item = ReplicaId> + '_ {
         self.entries.keys().copied()
     }
 
-    /// The number of actors.
+    #[doc(hidden)]
+    #[deprecated(note = "use replica_ids")]
+    pub fn actors(&self) -> impl Iterator<Item = ReplicaId> + '_ {
+        self.replica_ids()
+    }
+
+    /// The number of replica ids.
     pub fn len(&self) -> usize {
         self.entries.len()
     }
@@ -131,8 +138,8 @@ impl VectorClock {
 
     /// Removes the entries that have not counted for longest, by Riak's rule. Beginning with the oldest, entries are
     /// removed while there are more than `big` or the oldest is older than `old_seconds`. This ends as soon as `small`
-    /// are left or the oldest is younger than `young_seconds`. Of equally old entries the smaller actor goes first, so
-    /// that all replicas remove the same.
+    /// are left or the oldest is younger than `young_seconds`. Of equally old entries the smaller replica id goes
+    /// first, so that all replicas remove the same.
     ///
     /// `now_seconds` is Unix time. An entry with a later time has age 0, and is kept until then. The original descends
     /// from the result. Events that the original had seen may no longer be recognised: a clock that has them then looks
@@ -143,20 +150,20 @@ impl VectorClock {
             return;
         }
         let mut oldest_first: Vec<_> =
-            self.entries.iter().map(|(&actor, entry)| (entry.seconds, actor)).collect();
+            self.entries.iter().map(|(&replica_id, entry)| (entry.seconds, replica_id)).collect();
         oldest_first.sort_unstable();
-        for (seconds, actor) in oldest_first {
+        for (seconds, replica_id) in oldest_first {
             let age_seconds = now_seconds.saturating_sub(seconds);
             let too_many = self.len() > limits.big || age_seconds > limits.old_seconds;
             if self.len() <= limits.small || age_seconds < limits.young_seconds || !too_many {
                 return;
             }
-            self.entries.remove(&actor);
+            self.entries.remove(&replica_id);
         }
     }
 
-    fn raise(&mut self, actor: ActorId, seen: Entry) {
-        self.entries.entry(actor).and_modify(|entry| *entry = seen.max(*entry)).or_insert(seen);
+    fn raise(&mut self, replica_id: ReplicaId, seen: Entry) {
+        self.entries.entry(replica_id).and_modify(|entry| *entry = seen.max(*entry)).or_insert(seen);
     }
 }
 
@@ -169,8 +176,8 @@ mod tests {
 
     fn clock_of(events: impl IntoIterator<Item = (u64, (u64, u64))>) -> VectorClock {
         let mut clock = VectorClock::new();
-        for (actor, (counter, seconds)) in events {
-            clock.observe(Dot { actor: ActorId(actor), counter }, seconds);
+        for (replica_id, (counter, seconds)) in events {
+            clock.observe(Dot { actor: ReplicaId(replica_id), counter }, seconds);
         }
         clock
     }
@@ -181,7 +188,7 @@ mod tests {
         clock
     }
 
-    /// Few actors and small counters, so that equal, ordered and concurrent clocks are all frequent.
+    /// Few replica ids and small counters, so that equal, ordered and concurrent clocks are all frequent.
     fn clocks() -> impl Strategy<Value = VectorClock> {
         btree_map(0..4u64, (1..4u64, 0..3u64), 0..4).prop_map(clock_of)
     }
@@ -192,9 +199,10 @@ mod tests {
         })
     }
 
-    /// The entries of a clock as (seconds, actor), the oldest first.
-    fn by_age(clock: &VectorClock) -> Vec<(u64, ActorId)> {
-        let mut ages: Vec<_> = clock.entries.iter().map(|(&actor, entry)| (entry.seconds, actor)).collect();
+    /// The entries of a clock as (seconds, replica id), the oldest first.
+    fn by_age(clock: &VectorClock) -> Vec<(u64, ReplicaId)> {
+        let mut ages: Vec<_> =
+            clock.entries.iter().map(|(&replica_id, entry)| (entry.seconds, replica_id)).collect();
         ages.sort();
         ages
     }
@@ -212,11 +220,11 @@ mod tests {
             let both = merged(&x, &y);
             prop_assert!(both.descends(&x) && both.descends(&y));
             prop_assert!(!(z.descends(&x) && z.descends(&y)) || z.descends(&both));
-            for actor in (0..4).map(ActorId) {
-                prop_assert_eq!(both.counter(actor), x.counter(actor).max(y.counter(actor)));
+            for replica_id in (0..4).map(ReplicaId) {
+                prop_assert_eq!(both.counter(replica_id), x.counter(replica_id).max(y.counter(replica_id)));
             }
-            for (actor, entry) in &both.entries {
-                prop_assert!(x.entries.get(actor) == Some(entry) || y.entries.get(actor) == Some(entry));
+            for (replica_id, entry) in &both.entries {
+                prop_assert!(x.entries.get(replica_id) == Some(entry) || y.entries.get(replica_id) == Some(entry));
             }
         }
 
@@ -232,7 +240,7 @@ mod tests {
             let relations = [x.dominates(&y), y.dominates(&x), x.same_history(&y), x.concurrent(&y)];
             prop_assert_eq!(relations.iter().filter(|holds| **holds).count(), 1);
             let counters = |clock: &VectorClock| -> Vec<_> {
-                clock.actors().map(|actor| (actor, clock.counter(actor))).collect()
+                clock.replica_ids().map(|replica_id| (replica_id, clock.counter(replica_id))).collect()
             };
             prop_assert_eq!(x.same_history(&y), counters(&x) == counters(&y), "antisymmetry up to times");
         }
@@ -243,10 +251,10 @@ mod tests {
         }
 
         #[test]
-        fn increment_strictly_dominates_and_returns_a_new_dot(x in clocks(), actor in 0..4u64) {
+        fn increment_strictly_dominates_and_returns_a_new_dot(x in clocks(), replica_id in 0..4u64) {
             let mut next = x.clone();
-            let dot = next.increment(ActorId(actor), 7);
-            prop_assert_eq!(dot.counter, x.counter(ActorId(actor)) + 1);
+            let dot = next.increment(ReplicaId(replica_id), 7);
+            prop_assert_eq!(dot.counter, x.counter(ReplicaId(replica_id)) + 1);
             prop_assert!(next.dominates(&x) && next.contains(dot) && !x.contains(dot));
             let mut follower = x.clone();
             follower.observe(dot, 7);
@@ -254,10 +262,10 @@ mod tests {
         }
 
         #[test]
-        fn increments_from_one_clock_by_two_actors_are_concurrent(x in clocks()) {
+        fn increments_from_one_clock_by_two_replica_ids_are_concurrent(x in clocks()) {
             let (mut left, mut right) = (x.clone(), x);
-            left.increment(ActorId(0), 0);
-            right.increment(ActorId(1), 0);
+            left.increment(ReplicaId(0), 0);
+            right.increment(ReplicaId(1), 0);
             prop_assert!(left.concurrent(&right));
         }
 
@@ -269,7 +277,7 @@ mod tests {
             let mut pruned = clock.clone();
             pruned.prune(now, &limits);
             let (before, after) = (by_age(&clock), by_age(&pruned));
-            let young = |oldest: Option<&(u64, ActorId)>| {
+            let young = |oldest: Option<&(u64, ReplicaId)>| {
                 oldest.is_some_and(|(seconds, _)| now.saturating_sub(*seconds) < limits.young_seconds)
             };
             prop_assert!(clock.descends(&pruned));
@@ -302,9 +310,9 @@ mod tests {
     #[test]
     fn by_default_fifty_entries_stay_unless_the_surplus_is_fresh() {
         let left = |length: u64, age: u64| {
-            let mut clock = clock_of((0..length).map(|actor| (actor, (1, 100_000 - age))));
+            let mut clock = clock_of((0..length).map(|replica_id| (replica_id, (1, 100_000 - age))));
             clock.prune(100_000, &PruneLimits::default());
-            clock.actors().map(|actor| actor.0).collect::<Vec<_>>()
+            clock.replica_ids().map(|replica_id| replica_id.0).collect::<Vec<_>>()
         };
         assert_eq!(left(60, 20), (10..60).collect::<Vec<_>>(), "of equals the smaller actors go");
         assert_eq!(left(60, 19).len(), 60);
@@ -316,23 +324,27 @@ mod tests {
         let limits = PruneLimits { small: 1, big: 10, young_seconds: 20, old_seconds: 100 };
         let mut clock = clock_of([(1, (1, 100)), (2, (1, 899)), (3, (1, 900)), (4, (1, 2_000))]);
         clock.prune(1_000, &limits);
-        assert_eq!(clock.actors().collect::<Vec<_>>(), [ActorId(3), ActorId(4)], "100 s is not yet older");
+        assert_eq!(
+            clock.replica_ids().collect::<Vec<_>>(),
+            [ReplicaId(3), ReplicaId(4)],
+            "100 s is not yet older"
+        );
     }
 
     #[test]
     fn of_entries_not_yet_old_exactly_as_many_as_allowed_stay() {
         let limits = PruneLimits { small: 1, big: 3, young_seconds: 20, old_seconds: 100 };
-        let mut clock = clock_of((1..6).map(|actor| (actor, (1, 900 + actor))));
+        let mut clock = clock_of((1..6).map(|replica_id| (replica_id, (1, 900 + replica_id))));
         clock.prune(1_000, &limits);
-        assert_eq!(clock.actors().collect::<Vec<_>>(), [ActorId(3), ActorId(4), ActorId(5)]);
+        assert_eq!(clock.replica_ids().collect::<Vec<_>>(), [ReplicaId(3), ReplicaId(4), ReplicaId(5)]);
     }
 
     #[test]
     fn a_counter_of_zero_is_neither_observed_nor_contained_nor_read_from_bytes() {
-        let nothing = Dot { actor: ActorId(1), counter: 0 };
+        let nothing = Dot { actor: ReplicaId(1), counter: 0 };
         let mut clock = clock_of([(1, (0, 9))]);
         assert!(clock.is_empty() && !clock.contains(nothing));
-        clock.increment(ActorId(1), 9);
+        clock.increment(ReplicaId(1), 9);
         assert!(!clock.contains(nothing));
         let read =
             |counter| Entry::deserialize(SeqDeserializer::<_, Error>::new([counter, 9u64].into_iter()));

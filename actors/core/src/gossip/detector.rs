@@ -129,13 +129,13 @@ pub struct FailureDetector {
 
 /// What foca requests during one call.
 #[derive(Default)]
-struct Outbox {
+struct FocaOutput {
     packets: Vec<(Identity, Vec<u8>)>,
     timers: Vec<(Timer<Identity>, u64)>,
     renewed: bool,
 }
 
-impl foca::Runtime<Identity> for Outbox {
+impl foca::Runtime<Identity> for FocaOutput {
     fn notify(&mut self, notification: Notification<'_, Identity>) {
         // Other changes are read from the list of members, which also has suspicions.
         self.renewed |= matches!(notification, Notification::Rejoin(_));
@@ -222,23 +222,27 @@ impl FailureDetector {
         self.suspected_by.retain(|node, _| self.members.contains_key(node));
         self.lacking = self.members.values().filter(|known| known.availability == Availability::Down).count();
 
-        let mut outbox = Outbox::default();
-        let mut effects = self.forget(&gone, &mut outbox);
+        let mut output = FocaOutput::default();
+        let mut effects = self.forget(&gone, &mut output);
         if self.foca.set_config(config::of_foca(&self.config, self.members.len() + 1)).is_err() {
             self.irregularities += 1;
         }
         let new = new.into_iter().sample(&mut self.random, FIRST_ANNOUNCES_MAX);
-        self.announce(new, &mut outbox);
-        effects.extend(self.absorb(outbox, &[]));
+        self.announce(new, &mut output);
+        effects.extend(self.absorb(output, &[]));
         effects
     }
 
-    fn forget(&mut self, gone: &BTreeMap<NodeId, MemberView>, outbox: &mut Outbox) -> Vec<DetectorEffect> {
+    fn forget(
+        &mut self,
+        gone: &BTreeMap<NodeId, MemberView>,
+        output: &mut FocaOutput,
+    ) -> Vec<DetectorEffect> {
         let mut effects = Vec::new();
         for (node, known) in gone {
             let identity = Identity { node: *node, generation: known.generation };
-            let applied = self.foca.apply_many(std::iter::once(Member::down(identity)), false, &mut *outbox);
-            let removed = self.foca.handle_timer(Timer::RemoveDown(identity), &mut *outbox);
+            let applied = self.foca.apply_many(std::iter::once(Member::down(identity)), false, &mut *output);
+            let removed = self.foca.handle_timer(Timer::RemoveDown(identity), &mut *output);
             self.irregularities += u64::from(applied.is_err()) + u64::from(removed.is_err());
             if known.availability != Availability::Down {
                 let availability = Availability::Down;
@@ -289,9 +293,9 @@ impl FailureDetector {
             self.members.contains_key(&member.id().node)
         });
 
-        let mut outbox = Outbox::default();
+        let mut output = FocaOutput::default();
         if overtaken_by > me.generation {
-            self.renew_above(overtaken_by, &mut outbox);
+            self.renew_above(overtaken_by, &mut output);
         }
 
         let mut affected = vec![from];
@@ -304,30 +308,30 @@ impl FailureDetector {
         let of_another_life = datagram.header.dst.generation != self.foca.identity().generation
             && datagram.header.message != Message::Announce;
 
-        if self.foca.handle_data(&datagram.for_foca(), &mut outbox).is_err() {
+        if self.foca.handle_data(&datagram.for_foca(), &mut output).is_err() {
             self.irregularities += 1;
         }
-        if outbox.renewed && self.foca.apply_many(std::iter::empty(), false, &mut outbox).is_err() {
+        if output.renewed && self.foca.apply_many(std::iter::empty(), false, &mut output).is_err() {
             self.irregularities += 1; // otherwise foca would not probe until the next datagram
         }
-        if of_another_life || outbox.renewed {
+        if of_another_life || output.renewed {
             // The sender does not know this generation yet, and would find this node silent and then down.
-            self.announce(vec![from], &mut outbox);
+            self.announce(vec![from], &mut output);
         }
 
-        let mut effects = self.absorb_with(outbox, &affected, feed_members_max);
+        let mut effects = self.absorb_with(output, &affected, feed_members_max);
         self.pass_on(from, &mut effects);
         Ok(effects)
     }
 
-    fn renew_above(&mut self, generation: u64, outbox: &mut Outbox) {
+    fn renew_above(&mut self, generation: u64, output: &mut FocaOutput) {
         let above = Identity { node: self.foca.identity().node, generation };
         let Some(identity) = foca::Identity::renew(&above) else {
             self.irregularities += 1;
             return;
         };
-        outbox.renewed = true;
-        if self.foca.change_identity(identity, outbox).is_err() {
+        output.renewed = true;
+        if self.foca.change_identity(identity, output).is_err() {
             self.irregularities += 1;
         }
     }
@@ -340,9 +344,9 @@ impl FailureDetector {
             Availability::Up => Vec::new(),
             Availability::Suspect => self.accusation(node).into_iter().collect(),
             Availability::Down => {
-                let mut outbox = Outbox::default();
-                self.announce(vec![node], &mut outbox);
-                self.absorb(outbox, &[])
+                let mut output = FocaOutput::default();
+                self.announce(vec![node], &mut output);
+                self.absorb(output, &[])
             }
         }
     }
@@ -361,9 +365,9 @@ impl FailureDetector {
 
     fn probe_now(&mut self, node: NodeId) -> Vec<DetectorEffect> {
         // Any member replies to an announcement.
-        let mut outbox = Outbox::default();
-        self.announce(vec![node], &mut outbox);
-        self.absorb(outbox, &[])
+        let mut output = FocaOutput::default();
+        self.announce(vec![node], &mut output);
+        self.absorb(output, &[])
     }
 
     /// Something else than a datagram has arrived from `node`, so its silence, if there was any, has ended.
@@ -406,26 +410,26 @@ impl FailureDetector {
         let Some((id, incarnation)) = found.map(|member| (*member.id(), member.incarnation())) else {
             return Vec::new();
         };
-        let mut outbox = Outbox::default();
+        let mut output = FocaOutput::default();
         let suspect = Member::new(id, incarnation, State::Suspect);
-        let applied = self.foca.apply_many(std::iter::once(suspect), true, &mut outbox);
-        let gossiped = self.foca.gossip(&mut outbox);
+        let applied = self.foca.apply_many(std::iter::once(suspect), true, &mut output);
+        let gossiped = self.foca.gossip(&mut output);
         self.irregularities += u64::from(applied.is_err()) + u64::from(gossiped.is_err());
         let timer = Timer::ChangeSuspectToDown { member_id: id, incarnation, token: self.epoch };
-        outbox.timers.push((timer, self.config.suspicion_ms));
-        self.absorb(outbox, &[node])
+        output.timers.push((timer, self.config.suspicion_ms));
+        self.absorb(output, &[node])
     }
 
     /// The address of `node` refuses connections, and none to it is left, so its process has ended. Or requests have
     /// waited for it long enough. The node is down at once. Has no effect unless it is already suspect.
     pub fn process_ended(&mut self, node: NodeId) -> Vec<DetectorEffect> {
         let Some(suspect) = self.suspicion(node).filter(|_| !self.left) else { return Vec::new() };
-        let mut outbox = Outbox::default();
+        let mut output = FocaOutput::default();
         let down = Member::new(*suspect.id(), suspect.incarnation(), State::Down);
-        let applied = self.foca.apply_many(std::iter::once(down), true, &mut outbox);
-        let gossiped = self.foca.gossip(&mut outbox);
+        let applied = self.foca.apply_many(std::iter::once(down), true, &mut output);
+        let gossiped = self.foca.gossip(&mut output);
         self.irregularities += u64::from(applied.is_err()) + u64::from(gossiped.is_err());
-        self.absorb(outbox, &[node])
+        self.absorb(output, &[node])
     }
 
     /// Advances the time to the caller's `now_ms`, by at most `clock_step_ms_max`. To be called at
@@ -457,9 +461,9 @@ impl FailureDetector {
             self.announce_at_ms = until_ms + self.config.announce_interval_ms.max(1);
             let lacking = self.members.iter().filter(|(_, known)| known.availability == Availability::Down);
             let some = lacking.map(|(node, _)| *node).sample(&mut self.random, self.config.announces_max);
-            let mut outbox = Outbox::default();
-            self.announce(some, &mut outbox);
-            effects.extend(self.absorb(outbox, &[]));
+            let mut output = FocaOutput::default();
+            self.announce(some, &mut output);
+            effects.extend(self.absorb(output, &[]));
         }
         effects
     }
@@ -478,11 +482,11 @@ impl FailureDetector {
             Timer::ChangeSuspectToDown { member_id, .. } => Some(member_id.node),
             _ => None,
         };
-        let mut outbox = Outbox::default();
-        if self.foca.handle_timer(timer, &mut outbox).is_err() {
+        let mut output = FocaOutput::default();
+        if self.foca.handle_timer(timer, &mut output).is_err() {
             self.irregularities += 1;
         }
-        self.absorb(outbox, affected.as_slice())
+        self.absorb(output, affected.as_slice())
     }
 
     /// When the next tick is due in the caller's time. At least every half of `clock_step_ms_max`, so that the
@@ -500,37 +504,37 @@ impl FailureDetector {
         if self.left {
             return Vec::new();
         }
-        let mut outbox = Outbox::default();
-        if self.foca.leave_cluster(&mut outbox).is_err() {
+        let mut output = FocaOutput::default();
+        if self.foca.leave_cluster(&mut output).is_err() {
             self.irregularities += 1;
         }
         self.left = true;
         self.timers.clear();
-        self.absorb(outbox, &[])
+        self.absorb(output, &[])
     }
 
-    fn announce(&mut self, to: Vec<NodeId>, outbox: &mut Outbox) {
+    fn announce(&mut self, to: Vec<NodeId>, output: &mut FocaOutput) {
         for node in to {
             // An announcement is accepted whatever generation the receiver has.
             let generation = self.members.get(&node).map_or(0, |known| known.generation);
-            if self.foca.announce(Identity { node, generation }, &mut *outbox).is_err() {
+            if self.foca.announce(Identity { node, generation }, &mut *output).is_err() {
                 self.irregularities += 1;
             }
         }
     }
 
     /// Converts foca's requests to effects. Only the members in `affected` can have changed.
-    fn absorb(&mut self, outbox: Outbox, affected: &[NodeId]) -> Vec<DetectorEffect> {
-        self.absorb_with(outbox, affected, FEED_MEMBERS_MIN)
+    fn absorb(&mut self, output: FocaOutput, affected: &[NodeId]) -> Vec<DetectorEffect> {
+        self.absorb_with(output, affected, FEED_MEMBERS_MIN)
     }
 
     fn absorb_with(
         &mut self,
-        outbox: Outbox,
+        output: FocaOutput,
         affected: &[NodeId],
         feed_members_max: usize,
     ) -> Vec<DetectorEffect> {
-        for (timer, after_ms) in outbox.timers {
+        for (timer, after_ms) in output.timers {
             match &timer {
                 Timer::ProbeRandomMember(token) => self.epoch = *token,
                 Timer::SendIndirectProbe { probed_id, .. } => self.probed = Some(probed_id.node),
@@ -540,13 +544,13 @@ impl FailureDetector {
         }
 
         let mut effects = Vec::new();
-        if outbox.renewed {
+        if output.renewed {
             effects.push(DetectorEffect::Renewed { generation: self.generation() });
             self.suspect_anew(&mut effects);
         }
         self.report(affected, &mut effects);
 
-        for (to, packet) in outbox.packets {
+        for (to, packet) in output.packets {
             if let Some(known) = self.members.get(&to.node) {
                 let suspect = (known.availability == Availability::Suspect).then(|| self.suspicion(to.node));
                 let mut datagram =
@@ -589,13 +593,13 @@ impl FailureDetector {
     /// Marks all members as up in their first generation without having heard of them, so that a simulation of a large
     /// cluster need not begin with the start of all nodes.
     pub(super) fn assume_up(&mut self) {
-        let mut outbox = Outbox::default();
+        let mut output = FocaOutput::default();
         let nodes: Vec<NodeId> = self.members.keys().copied().collect();
         let up = nodes.iter().map(|node| Member::alive(Identity { node: *node, generation: 1 }));
-        if self.foca.apply_many(up, false, &mut outbox).is_err() {
+        if self.foca.apply_many(up, false, &mut output).is_err() {
             self.irregularities += 1;
         }
-        self.absorb(outbox, &nodes);
+        self.absorb(output, &nodes);
     }
 }
 

@@ -1,9 +1,9 @@
 //! Which keys of a vnode have changed since they were sent to the new owner. A key is *dirty* from a merge until the
 //! new owner has acknowledged data that was read after that merge. This module decides which keys must be read and sent
-//! again. The vnode must store each mark in the same batch as the change that it is for.
+//! again. The vnode must store each dirty key in the same batch as the change that it is for.
 //!
-//! Without marks, a transfer that resumes by key alone would lose a write to a key that was already sent (found by
-//! model checking, in 23 steps with one broken connection). Marks are on disk, and not only in memory, because a
+//! Without dirty keys, a transfer that resumes by key alone would lose a write to a key that was already sent (found by
+//! model checking, in 23 steps with one broken connection). Dirty keys are on disk, and not only in memory, because a
 //! transfer also resumes after the source was killed.
 
 use crate::knobs;
@@ -14,7 +14,7 @@ use std::collections::BTreeMap;
 pub type Change = u64;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
-struct Mark {
+struct DirtyKey {
     change: Change,
     fetched: Option<Change>,
 }
@@ -22,25 +22,25 @@ struct Mark {
 /// What a vnode must store for a change.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Marked {
-    /// The key was clean. Write its mark in the same batch as the change.
+    /// The key was clean. Store it as dirty in the same batch as the change.
     New,
-    /// The mark is already there.
+    /// The key is already dirty.
     Again,
-    /// There were too many marks, and all are dropped. Remove the marks and the record of the transfer in the same
-    /// batch as the change, and tell the sender ([`super::SendingEvent::MarksLost`]), which begins anew.
+    /// There were too many dirty keys, and all are dropped. Remove the dirty keys and the record of the transfer in the
+    /// same batch as the change, and tell the sender ([`super::SendingEvent::MarksLost`]), which begins anew.
     TooMany,
 }
 
 /// The keys of a vnode whose latest change the new owner has not acknowledged.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct DirtyKeys {
-    keys: BTreeMap<Vec<u8>, Mark>,
+    keys: BTreeMap<Vec<u8>, DirtyKey>,
     changes: Change,
     unfetched: usize,
 }
 
 impl DirtyKeys {
-    /// Restores the marks that an earlier run left on disk.
+    /// Restores the dirty keys that an earlier run left on disk.
     pub fn found(keys: impl IntoIterator<Item = Vec<u8>>) -> Self {
         Self::found_after(0, keys)
     }
@@ -59,11 +59,11 @@ impl DirtyKeys {
     pub fn mark(&mut self, key: Vec<u8>) -> Marked {
         self.changes += 1;
         let change = self.changes;
-        if let Some(mark) = self.keys.get_mut(&key) {
-            if mark.fetched == Some(mark.change) {
+        if let Some(entry) = self.keys.get_mut(&key) {
+            if entry.fetched == Some(entry.change) {
                 self.unfetched += 1;
             }
-            mark.change = change;
+            entry.change = change;
             return Marked::Again;
         }
         if self.keys.len() >= knobs::bound("dirty keys", DIRTY_KEYS_MAX) {
@@ -71,7 +71,7 @@ impl DirtyKeys {
             self.unfetched = 0;
             return Marked::TooMany;
         }
-        self.keys.insert(key, Mark { change, fetched: None });
+        self.keys.insert(key, DirtyKey { change, fetched: None });
         self.unfetched += 1;
         Marked::New
     }
@@ -79,8 +79,8 @@ impl DirtyKeys {
     /// Begins a session. Everything that an earlier session has read counts as not sent, because it may never have
     /// arrived.
     pub fn begin_session(&mut self) {
-        for mark in self.keys.values_mut() {
-            mark.fetched = None;
+        for entry in self.keys.values_mut() {
+            entry.fetched = None;
         }
         self.unfetched = self.keys.len();
     }
@@ -90,14 +90,14 @@ impl DirtyKeys {
         debug_assert!(self.unfetched <= self.keys.len(), "every unfetched key is dirty");
 
         let mut fetched = Vec::new();
-        for (key, mark) in &mut self.keys {
+        for (key, entry) in &mut self.keys {
             if fetched.len() >= keys_max || self.unfetched == 0 {
                 break;
             }
-            if mark.fetched != Some(mark.change) {
-                mark.fetched = Some(mark.change);
+            if entry.fetched != Some(entry.change) {
+                entry.fetched = Some(entry.change);
                 self.unfetched -= 1;
-                fetched.push((key.clone(), mark.change));
+                fetched.push((key.clone(), entry.change));
             }
         }
         fetched
@@ -105,22 +105,22 @@ impl DirtyKeys {
 
     /// The key was read at this change but not sent, because the batch was full.
     pub fn put_back(&mut self, key: &[u8], change: Change) {
-        if let Some(mark) = self.keys.get_mut(key)
-            && mark.change == change
-            && mark.fetched == Some(change)
+        if let Some(entry) = self.keys.get_mut(key)
+            && entry.change == change
+            && entry.fetched == Some(change)
         {
-            mark.fetched = None;
+            entry.fetched = None;
             self.unfetched += 1;
         }
     }
 
     /// The new owner has what was read of the key at this change. Returns whether the key is clean now, so that its
-    /// mark must be removed. It is not if it has changed since.
+    /// record must be removed. It is not if it has changed since.
     pub fn acknowledged(&mut self, key: &[u8], change: Change) -> bool {
-        let clean = self.keys.get(key).is_some_and(|mark| mark.change == change);
+        let clean = self.keys.get(key).is_some_and(|entry| entry.change == change);
         if clean
-            && let Some(mark) = self.keys.remove(key)
-            && mark.fetched != Some(change)
+            && let Some(entry) = self.keys.remove(key)
+            && entry.fetched != Some(change)
         {
             self.unfetched = self.unfetched.saturating_sub(1);
         }
@@ -181,7 +181,7 @@ mod tests {
     }
 
     #[test]
-    fn too_many_marks_are_forgotten_and_said_to_be() {
+    fn too_many_dirty_keys_are_forgotten_and_said_to_be() {
         let mut dirty = DirtyKeys::default();
         for n in 0..DIRTY_KEYS_MAX as u32 {
             assert_eq!(dirty.mark(key(n)), Marked::New);

@@ -84,7 +84,7 @@ pub struct OfferContext<'a> {
     pub live: Option<GenerationId>,
     /// The inbound generation of the partition, with the ownership that names it.
     pub inbound: Option<(Ownership, GenerationId)>,
-    /// An id for a new generation: the next number and a random mark.
+    /// An id for a new generation: the next number and a random nonce.
     pub fresh: GenerationId,
 }
 

@@ -91,7 +91,7 @@ pub struct Start {
 pub struct Decisions {
     /// End these transfers. This comes first, so that their slots are free.
     pub cancel: Vec<(SessionId, CancelReason)>,
-    /// Records of transfers that are no longer needed. Remove them with their marks.
+    /// Records of transfers that are no longer needed. Remove them with their dirty keys.
     pub forget: Vec<Partition>,
     /// Partitions with hinted data that are held here now. Merge the data into the live generation, sync, and drop the
     /// hints.

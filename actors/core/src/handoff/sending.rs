@@ -364,8 +364,8 @@ impl Sending {
         }
 
         let anew = match self.earlier().map(|outbound| outbound.receiver) {
-            // Neither the marks nor the receiver's position belong to these two generations. The next session gets a
-            // new id, so that the two cannot be confused.
+            // Neither the dirty keys nor the receiver's position belong to these two generations. The next session gets
+            // a new id, so that the two cannot be confused.
             Some(receiver) if receiver != generation => {
                 let mut effects = vec![SendingEffect::Forget];
                 effects.extend(self.end(Outcome::Cancelled(CancelReason::Anew)));

@@ -20,7 +20,7 @@ pub(super) struct Vault {
     pub(super) sealed: BTreeSet<GenerationId>,
     pub(super) inbound: Option<(Ownership, GenerationId)>,
     pub(super) outbound: Option<Outbound>,
-    pub(super) marks: BTreeSet<u8>,
+    pub(super) dirty_keys: BTreeSet<u8>,
     pub(super) records: BTreeMap<NodeId, Inbound>,
     /// The record that is written before a flip.
     pub(super) intent: Option<Outbound>,
@@ -35,19 +35,19 @@ pub(super) struct Disk {
     vaults: Vec<Vault>,
     /// The former vault for each write since the last sync.
     undo: Vec<(usize, Vault)>,
-    mark: u64,
+    nonce: u64,
 }
 
 impl Vault {
-    fn new(mark: u64) -> Self {
-        let live = GenerationId { number: Generation(0), mark };
+    fn new(nonce: u64) -> Self {
+        let live = GenerationId { number: Generation(0), mark: nonce };
         Self {
             generations: BTreeMap::from([(live, Items::new())]),
             live,
             sealed: BTreeSet::new(),
             inbound: None,
             outbound: None,
-            marks: BTreeSet::new(),
+            dirty_keys: BTreeSet::new(),
             records: BTreeMap::new(),
             intent: None,
             lost: false,
@@ -74,9 +74,9 @@ impl Vault {
 }
 
 impl Disk {
-    pub(super) fn new(partitions: usize, mark: u64) -> Self {
-        let vaults = (0..partitions as u64).map(|n| Vault::new(mark ^ n)).collect();
-        Self { vaults, undo: Vec::new(), mark }
+    pub(super) fn new(partitions: usize, nonce: u64) -> Self {
+        let vaults = (0..partitions as u64).map(|n| Vault::new(nonce ^ n)).collect();
+        Self { vaults, undo: Vec::new(), nonce }
     }
 
     pub(super) fn at(&self, partition: Partition) -> &Vault {
@@ -119,19 +119,19 @@ impl Disk {
     pub(super) fn wipe(&mut self) {
         self.undo.clear();
         for n in 0..self.vaults.len() {
-            let mark = self.next_mark();
-            self.vaults[n] = Vault { lost: true, ..Vault::new(mark) };
+            let nonce = self.next_nonce();
+            self.vaults[n] = Vault { lost: true, ..Vault::new(nonce) };
         }
     }
 
-    fn next_mark(&mut self) -> u64 {
-        self.mark = self.mark.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
-        self.mark
+    fn next_nonce(&mut self) -> u64 {
+        self.nonce = self.nonce.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
+        self.nonce
     }
 
     /// An id for a new generation.
     pub(super) fn fresh(&mut self, partition: Partition) -> GenerationId {
-        GenerationId { number: Generation(self.at(partition).next), mark: self.next_mark() }
+        GenerationId { number: Generation(self.at(partition).next), mark: self.next_nonce() }
     }
 
     /// Seals the live generation and returns it.

@@ -179,7 +179,7 @@ impl World {
             // A target that was marked as down while it waited to join needs another commit.
             let can = |partition: &Partition| {
                 let owner = node.state.target().owners()[usize::from(partition.0)];
-                node.state.status(owner).is_some_and(Status::claims)
+                node.state.status(owner).is_some_and(Status::can_own)
             };
             if let Some(partition) = node.state.pending().find(can) {
                 return Some(format!("{partition:?} is not where it is to be"));
@@ -200,7 +200,7 @@ impl World {
             if vault.generations.len() > 1 || (!holds && vault.is_filled(vault.live)) {
                 return Some(format!("n{n} has something of {partition:?} that belongs elsewhere"));
             }
-            if vault.outbound.is_some() || !vault.marks.is_empty() {
+            if vault.outbound.is_some() || !vault.dirty_keys.is_empty() {
                 return Some(format!("n{n} has marks of a transfer of {partition:?}"));
             }
         }

@@ -85,9 +85,9 @@ pub(super) struct Node {
 }
 
 impl Node {
-    pub(super) fn new(id: NodeId, state: ClusterState, mark: u64) -> Self {
+    pub(super) fn new(id: NodeId, state: ClusterState, nonce: u64) -> Self {
         let completeness = Completeness::new(id, &state);
-        let disk = Disk::new(state.size().count(), mark);
+        let disk = Disk::new(state.size().count(), nonce);
         let mut node = Self {
             id,
             up: true,
@@ -257,7 +257,7 @@ impl Node {
         let partitions: Vec<Partition> = self.state.size().partitions().collect();
         for partition in partitions {
             let vault = self.disk.at(partition);
-            let found = DirtyKeys::found(vault.marks.iter().map(|key| vec![*key]));
+            let found = DirtyKeys::found(vault.dirty_keys.iter().map(|key| vec![*key]));
             self.dirty.insert(partition, found);
             // Ownership was passed on, but the store has no seal yet. Nothing more may be merged into that generation.
             if self.passed_on(partition, vault.live).is_some() {
@@ -274,21 +274,21 @@ impl Node {
         intent.filter(|intent| intent.source == generation)?.passed_on(self.ownership(partition))
     }
 
-    /// A turn of a live vnode. The change and its mark are written in one batch.
+    /// A turn of a live vnode. The change and its dirty key are written in one batch.
     pub(super) fn merge(&mut self, partition: Partition, key: u8, bits: u64) {
         let vault = self.disk.at(partition);
         let before = vault.generations.get(&vault.live).and_then(|items| items.get(&key)).copied();
         if before.unwrap_or_default() | bits == before.unwrap_or_default() {
             return;
         }
-        let marks = vault.outbound.is_some();
+        let is_sending = vault.outbound.is_some();
         let dirty = self.dirty.entry(partition).or_default();
-        let marked = marks.then(|| dirty.mark(vec![key]));
+        let marked = is_sending.then(|| dirty.mark(vec![key]));
         self.disk.write(partition, |vault| {
             let live = vault.live;
             *vault.generations.entry(live).or_default().entry(key).or_default() |= bits;
             if marked == Some(Marked::New) {
-                vault.marks.insert(key);
+                vault.dirty_keys.insert(key);
             }
         });
     }
@@ -303,7 +303,7 @@ impl Node {
         self.dirty.remove(&partition);
         self.disk.write(partition, |vault| {
             vault.outbound = None;
-            vault.marks.clear();
+            vault.dirty_keys.clear();
         });
     }
 
@@ -480,7 +480,7 @@ impl Node {
                 for (key, change) in keys {
                     if self.dirty.entry(partition).or_default().acknowledged(&key, change) {
                         self.disk.write(partition, |vault| {
-                            vault.marks.remove(&key[0]);
+                            vault.dirty_keys.remove(&key[0]);
                         });
                     }
                 }

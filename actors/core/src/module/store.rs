@@ -18,7 +18,7 @@ pub type InlineKey = smallvec::SmallVec<[u8; 39]>;
 /// Names a keyspace of a node's database: a data generation of a vnode, or the node's own keyspace.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub enum KeyspaceId {
-    /// What the runtime stores besides the data: actor ids, the commit counter.
+    /// What the runtime stores besides the data: replica ids, the commit counter.
     Node,
     /// A vnode's data.
     Vnode {

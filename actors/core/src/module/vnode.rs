@@ -302,10 +302,10 @@ pub trait Host {
     /// A time later than `above` and than all times that this node has given or seen. If `above` is too far ahead to be
     /// plausible, the clock does not follow it, and the stamp is only unique.
     fn stamp_above(&mut self, above: HybridTime) -> Stamp;
-    /// The vnode's next event, under its current actor id. It is durable before the reply of the turn is sent, to the
+    /// The vnode's next event, under its current replica id. It is durable before the reply of the turn is sent, to the
     /// same degree as the reply.
     fn dot(&mut self) -> Dot;
-    /// Gives the vnode a new actor id from now on. Returns whether that was possible.
+    /// Gives the vnode a new replica id from now on. Returns whether that was possible.
     fn renew_actor(&mut self) -> bool {
         false
     }
@@ -396,8 +396,8 @@ impl<'a, V: Vnode> Turn<'a, V> {
     }
 
     /// The vnode's next event, which must not be in `seen` yet. If `seen` contains it, the vnode's store has lost
-    /// writes, and the next event numbers already name other writes (riak_kv#679); the vnode then takes a new actor id.
-    /// Writes to a set of [`crate::clock::dotted`] should use this method with the context of the set.
+    /// writes, and the next event numbers already name other writes (riak_kv#679); the vnode then takes a new replica
+    /// id. Writes to a set of [`crate::clock::dotted`] should use this method with the context of the set.
     pub fn dot_unseen_by(&mut self, seen: &CausalContext) -> Dot {
         let dot = self.host.dot();
         if seen.contains(dot) && self.host.renew_actor() { self.host.dot() } else { dot }

@@ -3,7 +3,7 @@
 
 use super::closed::ClosureProblem;
 use super::problem::Problem;
-use super::{ClaimError, ClaimNode, ClaimRequest, pattern, turns};
+use super::{PlacementError, PlacementNode, PlacementRequest, pattern, turns};
 use crate::ring::RingSize;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -39,7 +39,7 @@ pub struct LeastViolations {
 /// have more than necessary, longer ones can have fewer.
 pub fn least_violations(
     size: RingSize,
-    nodes: &[ClaimNode],
+    nodes: &[PlacementNode],
     target_n: usize,
     location_n: usize,
 ) -> LeastViolations {
@@ -135,8 +135,8 @@ pub(super) fn least_locations(problem: &Problem) -> Vec<usize> {
 /// windows of nodes as possible. It follows from the quotas: a node keeps at most its quota, and only Q mod S nodes
 /// have the larger one. If there are so few nodes that the best assignments are a known family (see the file
 /// `pattern.rs`), it is the fewest moves to a member of that family, which is exact if no locations are named. Returns
-/// the same errors as [`super::claim`].
-pub fn moves_bound(request: &ClaimRequest<'_>) -> Result<usize, ClaimError> {
+/// the same errors as [`super::place`].
+pub fn moves_bound(request: &PlacementRequest<'_>) -> Result<usize, PlacementError> {
     Ok(bound(&Problem::new(request)?))
 }
 

@@ -1,7 +1,7 @@
 //! Counts the violations in an assignment directly by their definition. This module shares no code with the algorithm,
 //! so that both cannot have the same error.
 
-use super::ClaimNode;
+use super::PlacementNode;
 use crate::ids::NodeId;
 use crate::ring::RingSize;
 use std::collections::{BTreeMap, BTreeSet};
@@ -45,7 +45,7 @@ impl Violations {
 pub fn check(
     size: RingSize,
     owners: &[NodeId],
-    nodes: &[ClaimNode],
+    nodes: &[PlacementNode],
     target_n: usize,
     location_n: usize,
 ) -> Violations {
@@ -105,9 +105,9 @@ fn repeating<T: Ord>(ring: &[T], k: usize) -> usize {
 mod tests {
     use super::*;
 
-    fn nodes(count: u8, locations: &[&str]) -> Vec<ClaimNode> {
+    fn nodes(count: u8, locations: &[&str]) -> Vec<PlacementNode> {
         (0..count)
-            .map(|i| ClaimNode {
+            .map(|i| PlacementNode {
                 node: NodeId([i; 16]),
                 location: locations.get(usize::from(i)).map(|name| (*name).to_owned()),
             })

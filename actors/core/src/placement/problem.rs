@@ -1,7 +1,7 @@
 //! A request in the form that the algorithm uses: nodes and locations are small indexes in the order of their ids and
 //! names, so that the order in the request has no effect.
 
-use super::{ClaimError, ClaimRequest, LOCATION_N_MAX, NODES_MAX, TARGET_N_MAX};
+use super::{LOCATION_N_MAX, NODES_MAX, PlacementError, PlacementRequest, TARGET_N_MAX};
 use crate::ids::NodeId;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -38,22 +38,22 @@ pub(super) fn clockwise(partition: usize, steps: usize, partitions: usize) -> us
 }
 
 impl Problem {
-    pub(super) fn new(request: &ClaimRequest<'_>) -> Result<Self, ClaimError> {
+    pub(super) fn new(request: &PlacementRequest<'_>) -> Result<Self, PlacementError> {
         let partitions = request.size.count();
         if request.owners.len() != partitions {
-            return Err(ClaimError::Owners { owners: request.owners.len(), partitions });
+            return Err(PlacementError::Owners { owners: request.owners.len(), partitions });
         }
         if request.nodes.is_empty() {
-            return Err(ClaimError::NoNodes);
+            return Err(PlacementError::NoNodes);
         }
         if request.nodes.len() > NODES_MAX {
-            return Err(ClaimError::TooManyNodes { nodes: request.nodes.len() });
+            return Err(PlacementError::TooManyNodes { nodes: request.nodes.len() });
         }
         if !(1..=TARGET_N_MAX).contains(&request.target_n) {
-            return Err(ClaimError::TargetN(request.target_n));
+            return Err(PlacementError::TargetN(request.target_n));
         }
         if !(1..=LOCATION_N_MAX).contains(&request.location_n) {
-            return Err(ClaimError::LocationN(request.location_n));
+            return Err(PlacementError::LocationN(request.location_n));
         }
 
         let by_id: BTreeMap<NodeId, Option<&str>> =
@@ -61,7 +61,7 @@ impl Problem {
         if by_id.len() != request.nodes.len() {
             let mut seen = BTreeSet::new();
             let twice = request.nodes.iter().find(|node| !seen.insert(node.node));
-            return Err(twice.map_or(ClaimError::NoNodes, |node| ClaimError::Twice(node.node)));
+            return Err(twice.map_or(PlacementError::NoNodes, |node| PlacementError::Twice(node.node)));
         }
 
         let ids: Vec<NodeId> = by_id.keys().copied().collect();

@@ -1,5 +1,5 @@
-//! The strategy of a claim: which starts are tried in which order, and when to stop. This module decides how the steps
-//! are used; [`super::assignment::Score`] decides which assignment is better.
+//! The strategy of a placement: which starts are tried in which order, and when to stop. This module decides how the
+//! steps are used; [`super::assignment::Score`] decides which assignment is better.
 
 use super::assignment::{Assignment, Weights};
 use super::bounded_search::RefineOptions;
@@ -38,7 +38,7 @@ const BLIND_SHARE: u64 = 4;
 /// More moves than this multiple of the bound count as many.
 const MANY_MOVES: usize = 2;
 
-/// The result of a claim.
+/// The result of a placement.
 pub(super) struct Solution {
     pub found: ScoredOwners,
     pub spent: u64,

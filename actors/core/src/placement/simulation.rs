@@ -1,9 +1,10 @@
-//! A simulation of claim without a cluster: a ring grows and shrinks along a path of node counts, and every step is
+//! A simulation of placement without a cluster: a ring grows and shrinks along a path of node counts, and every step is
 //! measured. Nodes are numbered, the last ones leave first, and node i is in location i mod L. It does not influence
-//! claim, it only shows the results.
+//! placement, it only shows the results.
 
 use super::{
-    Claim, ClaimError, ClaimNode, ClaimRequest, LeastViolations, NODES_MAX, claim, least_violations,
+    LeastViolations, NODES_MAX, Placement, PlacementError, PlacementNode, PlacementRequest, least_violations,
+    place,
 };
 use crate::ids::NodeId;
 use crate::ring::RingSize;
@@ -101,7 +102,7 @@ pub struct Simulation {
     pub target_n: usize,
     /// The length of the windows of locations.
     pub location_n: usize,
-    /// The maximum number of steps for each claim.
+    /// The maximum number of steps for each placement.
     pub steps_max: u64,
 }
 
@@ -112,18 +113,18 @@ pub struct SimulationRow {
     pub from: usize,
     /// The number of nodes after.
     pub to: usize,
-    /// The result of claim.
-    pub claim: Claim,
+    /// The result of placement.
+    pub claim: Placement,
     /// The lower bounds of violations.
     pub least: LeastViolations,
 }
 
 /// Node number `index`, with `locations` locations.
-pub fn numbered_node(index: usize, locations: usize) -> ClaimNode {
+pub fn numbered_node(index: usize, locations: usize) -> PlacementNode {
     let mut id = [0; 16];
     id[..8].copy_from_slice(&(index as u64).to_be_bytes());
     let location = (locations > 1).then(|| format!("location-{}", index % locations));
-    ClaimNode { node: NodeId(id), location }
+    PlacementNode { node: NodeId(id), location }
 }
 
 /// Runs the simulation and passes each step to `see` as soon as it is computed. Ends early if that returns false, or at
@@ -131,15 +132,16 @@ pub fn numbered_node(index: usize, locations: usize) -> ClaimNode {
 pub fn simulate(
     simulation: &Simulation,
     see: &mut dyn FnMut(SimulationRow) -> bool,
-) -> Result<(), ClaimError> {
+) -> Result<(), PlacementError> {
     let mut from = 1;
     let mut owners = vec![Some(numbered_node(0, 0).node); simulation.size.count()];
     for to in simulation.path.counts().iter().copied() {
         if to == from {
             continue;
         }
-        let nodes: Vec<ClaimNode> = (0..to).map(|index| numbered_node(index, simulation.locations)).collect();
-        let claim = claim(&ClaimRequest {
+        let nodes: Vec<PlacementNode> =
+            (0..to).map(|index| numbered_node(index, simulation.locations)).collect();
+        let placement = place(&PlacementRequest {
             size: simulation.size,
             owners: &owners,
             nodes: &nodes,
@@ -147,9 +149,9 @@ pub fn simulate(
             location_n: simulation.location_n,
             steps_max: simulation.steps_max,
         })?;
-        owners = claim.owners.iter().copied().map(Some).collect();
+        owners = placement.owners.iter().copied().map(Some).collect();
         let least = least_violations(simulation.size, &nodes, simulation.target_n, simulation.location_n);
-        if !see(SimulationRow { from, to, claim, least }) {
+        if !see(SimulationRow { from, to, claim: placement, least }) {
             break;
         }
         from = to;

@@ -1,4 +1,4 @@
-//! Properties of claim, sweeps over ring sizes and node counts, and cases in which other algorithms failed.
+//! Properties of placement, sweeps over ring sizes and node counts, and cases in which other algorithms failed.
 
 use super::simulation::{Path, Simulation, SimulationRow, numbered_node, simulate};
 use super::*;
@@ -37,50 +37,54 @@ fn walk(q: u32, locations: usize, location_n: usize, counts: &[usize]) -> Vec<Wa
 }
 
 /// Nodes with these numbers in each location. A node keeps its id when others are added.
-fn nodes_in(sizes: &[usize]) -> Vec<ClaimNode> {
+fn nodes_in(sizes: &[usize]) -> Vec<PlacementNode> {
     let mut nodes = Vec::new();
     for (location, count) in sizes.iter().enumerate() {
         for number in 0..*count {
             let mut id = [0; 16];
             (id[0], id[1]) = (number as u8, location as u8);
-            nodes.push(ClaimNode { node: NodeId(id), location: Some(location.to_string()) });
+            nodes.push(PlacementNode { node: NodeId(id), location: Some(location.to_string()) });
         }
     }
     nodes
 }
 
-fn request<'a>(size: RingSize, owners: &'a [Option<NodeId>], nodes: &'a [ClaimNode]) -> ClaimRequest<'a> {
-    ClaimRequest { size, owners, nodes, target_n: 4, location_n: 3, steps_max: 150_000 }
+fn request<'a>(
+    size: RingSize,
+    owners: &'a [Option<NodeId>],
+    nodes: &'a [PlacementNode],
+) -> PlacementRequest<'a> {
+    PlacementRequest { size, owners, nodes, target_n: 4, location_n: 3, steps_max: 150_000 }
 }
 
 #[test]
 fn long_windows_do_not_overflow_costs() {
     let nodes = nodes_in(&[8, 1]);
     let request = request(size(64), &[None; 64], &nodes);
-    assert!(claim(&ClaimRequest { target_n: 8, steps_max: STEPS_DEFAULT, ..request }).is_ok());
+    assert!(place(&PlacementRequest { target_n: 8, steps_max: STEPS_DEFAULT, ..request }).is_ok());
 }
 
 #[test]
 fn what_cannot_be_decided_is_refused_with_the_reason() {
-    let nodes: Vec<ClaimNode> = (0..3).map(|index| numbered_node(index, 0)).collect();
+    let nodes: Vec<PlacementNode> = (0..3).map(|index| numbered_node(index, 0)).collect();
     let owners = vec![None; 8];
     let good = request(size(8), &owners, &nodes);
-    assert!(claim(&good).is_ok());
-    let refused = |request: ClaimRequest<'_>| claim(&request).unwrap_err();
+    assert!(place(&good).is_ok());
+    let refused = |request: PlacementRequest<'_>| place(&request).unwrap_err();
     assert_eq!(
-        refused(ClaimRequest { owners: &owners[..7], ..good }),
-        ClaimError::Owners { owners: 7, partitions: 8 }
+        refused(PlacementRequest { owners: &owners[..7], ..good }),
+        PlacementError::Owners { owners: 7, partitions: 8 }
     );
-    assert_eq!(refused(ClaimRequest { nodes: &[], ..good }), ClaimError::NoNodes);
-    assert_eq!(refused(ClaimRequest { target_n: 0, ..good }), ClaimError::TargetN(0));
-    assert_eq!(refused(ClaimRequest { target_n: 17, ..good }), ClaimError::TargetN(17));
-    assert_eq!(refused(ClaimRequest { location_n: 0, ..good }), ClaimError::LocationN(0));
+    assert_eq!(refused(PlacementRequest { nodes: &[], ..good }), PlacementError::NoNodes);
+    assert_eq!(refused(PlacementRequest { target_n: 0, ..good }), PlacementError::TargetN(0));
+    assert_eq!(refused(PlacementRequest { target_n: 17, ..good }), PlacementError::TargetN(17));
+    assert_eq!(refused(PlacementRequest { location_n: 0, ..good }), PlacementError::LocationN(0));
     let twice = [nodes[0].clone(), nodes[1].clone(), nodes[0].clone()];
-    assert_eq!(refused(ClaimRequest { nodes: &twice, ..good }), ClaimError::Twice(nodes[0].node));
-    let many: Vec<ClaimNode> = (0..=NODES_MAX).map(|index| numbered_node(index, 0)).collect();
+    assert_eq!(refused(PlacementRequest { nodes: &twice, ..good }), PlacementError::Twice(nodes[0].node));
+    let many: Vec<PlacementNode> = (0..=NODES_MAX).map(|index| numbered_node(index, 0)).collect();
     assert_eq!(
-        refused(ClaimRequest { nodes: &many, ..good }),
-        ClaimError::TooManyNodes { nodes: NODES_MAX + 1 }
+        refused(PlacementRequest { nodes: &many, ..good }),
+        PlacementError::TooManyNodes { nodes: NODES_MAX + 1 }
     );
 }
 
@@ -97,10 +101,10 @@ fn with_more_nodes_than_partitions_some_own_one_and_the_others_none() {
 fn without_steps_there_is_an_answer_that_says_so() {
     let nodes = nodes_in(&[2, 2, 1]);
     let owners = vec![None; 64];
-    let found = claim(&ClaimRequest { steps_max: 0, ..request(size(64), &owners, &nodes) }).unwrap();
+    let found = place(&PlacementRequest { steps_max: 0, ..request(size(64), &owners, &nodes) }).unwrap();
     assert!(found.exhausted && found.violations.is_balanced());
     let easy = nodes_in(&[1, 1, 1, 1]);
-    let found = claim(&ClaimRequest { steps_max: 0, ..request(size(64), &owners, &easy) }).unwrap();
+    let found = place(&PlacementRequest { steps_max: 0, ..request(size(64), &owners, &easy) }).unwrap();
     assert!(!found.exhausted, "nothing had to be searched");
 }
 
@@ -125,7 +129,7 @@ fn the_cases_in_which_riak_s_claim_failed_are_clean() {
 }
 
 /// Rings in any state, with any owners, including unknown nodes and missing owners.
-fn ring() -> impl Strategy<Value = (u32, Vec<Option<NodeId>>, Vec<ClaimNode>)> {
+fn ring() -> impl Strategy<Value = (u32, Vec<Option<NodeId>>, Vec<PlacementNode>)> {
     let size = prop_oneof![(3u32..=6).prop_map(|exponent| 1 << exponent), 8u32..=66];
     (size, 1usize..=20, 0usize..=5, any::<u64>()).prop_flat_map(|(q, count, locations, seed)| {
         let owner = prop_oneof![1 => Just(None), 6 => (0..count + 3).prop_map(Some)];
@@ -139,7 +143,7 @@ fn ring() -> impl Strategy<Value = (u32, Vec<Option<NodeId>>, Vec<ClaimNode>)> {
                 NodeId(id)
             };
             let nodes = (0..count)
-                .map(|index| ClaimNode {
+                .map(|index| PlacementNode {
                     node: id(index),
                     location: numbered_node(index, locations).location,
                 })
@@ -154,7 +158,7 @@ proptest! {
 
     #[test]
     fn the_answer_is_balanced_counted_right_and_bounded((q, owners, nodes) in ring()) {
-        let found = claim(&request(size(q), &owners, &nodes)).unwrap();
+        let found = place(&request(size(q), &owners, &nodes)).unwrap();
         prop_assert!(found.violations.is_balanced());
         prop_assert_eq!(&found.violations, &check(size(q), &found.owners, &nodes, 4, 3));
         let moved = found.owners.iter().zip(&owners).filter(|(new, old)| Some(**new) != **old).count();
@@ -174,18 +178,18 @@ proptest! {
         (q, owners, nodes) in ring(),
         turn in 0usize..20,
     ) {
-        let found = claim(&request(size(q), &owners, &nodes)).unwrap();
+        let found = place(&request(size(q), &owners, &nodes)).unwrap();
         let mut turned = nodes.clone();
         turned.rotate_left(turn % nodes.len());
         turned.reverse();
-        prop_assert_eq!(claim(&request(size(q), &owners, &turned)).unwrap(), found);
+        prop_assert_eq!(place(&request(size(q), &owners, &turned)).unwrap(), found);
     }
 
     #[test]
     fn nothing_moves_when_all_is_well((q, owners, nodes) in ring()) {
-        let found = claim(&request(size(q), &owners, &nodes)).unwrap();
+        let found = place(&request(size(q), &owners, &nodes)).unwrap();
         let again: Vec<Option<NodeId>> = found.owners.iter().copied().map(Some).collect();
-        let second = claim(&request(size(q), &again, &nodes)).unwrap();
+        let second = place(&request(size(q), &again, &nodes)).unwrap();
         // A second run may find better locations than the first. Otherwise it must not move anything.
         let better = second.violations.locations < found.violations.locations;
         prop_assert!(second.moved == 0 || better, "{:?}, then {:?}", found.violations, second.violations);

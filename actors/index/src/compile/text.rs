@@ -5,7 +5,7 @@ use super::{Compiled, Compiler, Named, Outcome, Scope, occur, wrong};
 use crate::analysis::{Word, words};
 use crate::explain::{Description, Rarity, described};
 use crate::frequencies::Scored;
-use crate::highlight::Mark;
+use crate::highlight::SoughtPhrase;
 use crate::phrase::{Phrase, Places};
 use ringwork_search::limits::CLAUSES_MAX;
 use ringwork_search::query::{Clause, Query as Asked};
@@ -202,9 +202,9 @@ impl Compiler<'_> {
     }
 
     pub(super) fn mark(&self, named: &Named<'_>, what: impl FnOnce() -> (Places, u32)) {
-        if let Some(marks) = &mut *self.marks.borrow_mut() {
+        if let Some(sought_phrases) = &mut *self.sought_phrases.borrow_mut() {
             let (places, slop) = what();
-            marks.push(Mark { field: named.name.to_owned(), places, slop });
+            sought_phrases.push(SoughtPhrase { field: named.name.to_owned(), places, slop });
         }
     }
 

@@ -254,7 +254,7 @@ mod tests {
     use actix_web::http::header::{ACCEPT, HeaderMap, HeaderValue};
     use ringwork_core::clock::dotted::CausalContext;
     use ringwork_core::clock::hybrid::HybridTime;
-    use ringwork_core::ids::{ActorId, Dot};
+    use ringwork_core::ids::{Dot, ReplicaId};
     use ringwork_kv::{Conflicts, IndexEntry, Link};
 
     const MULTIPART: &str = "multipart/mixed, application/json, */*;q=0.5";
@@ -268,7 +268,7 @@ mod tests {
     fn object(contents: Vec<Content>) -> Object {
         let mut object = Object::new();
         for (content, counter) in contents.into_iter().zip(1..) {
-            let dot = Dot { actor: ActorId(1), counter };
+            let dot = Dot { actor: ReplicaId(1), counter };
             assert!(object.put(content, &CausalContext::new(), dot, Conflicts::Siblings));
         }
         object

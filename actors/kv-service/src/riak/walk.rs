@@ -132,7 +132,7 @@ mod tests {
     use super::super::path::Scheme;
     use super::*;
     use ringwork_core::clock::dotted::CausalContext;
-    use ringwork_core::ids::{ActorId, Dot};
+    use ringwork_core::ids::{Dot, ReplicaId};
     use ringwork_kv::{Conflicts, Content, Link};
 
     fn reached(key: &str, links: &[(&str, &str, &str)]) -> Reached {
@@ -144,7 +144,7 @@ mod tests {
         };
         let content = Content { links: links.iter().map(link).collect(), ..Content::of("v") };
         let mut object = Object::new();
-        let dot = Dot { actor: ActorId(1), counter: 1 };
+        let dot = Dot { actor: ReplicaId(1), counter: 1 };
         assert!(object.put(content, &CausalContext::new(), dot, Conflicts::Siblings));
         let name = ObjectName::new("default", b"b", key.as_bytes()).unwrap();
         Reached { bucket, name, object }

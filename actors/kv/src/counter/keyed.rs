@@ -5,7 +5,7 @@
 use super::Counter;
 use crate::content::Content;
 use crate::operation::Operation;
-use ringwork_core::ids::{ActorId, Dot};
+use ringwork_core::ids::{Dot, ReplicaId};
 use std::collections::BTreeSet;
 
 /// The metadata entry with the list. Each addition has its key, id and amount, in 16 hexadecimal digits each.
@@ -70,17 +70,17 @@ impl KeyedAdditions {
         // If this vnode was asked first, others count the request in that entry alone, and it never has to count.
         if !operation.again {
             counter.cancel(operation.entry());
-            counter.cancel(Dot { actor: ActorId(id_of(operation)), counter: 1 });
+            counter.cancel(Dot { actor: ReplicaId(id_of(operation)), counter: 1 });
         }
         true
     }
 
-    /// The entries that take back repeated additions, each with its sums. No vnode has their actor ids.
+    /// The entries that take back repeated additions, each with its sums. No vnode has their replica ids.
     pub(super) fn corrections(&self) -> impl Iterator<Item = (Dot, (u64, u64))> {
         let repeated = self.0.iter().zip(self.0.iter().skip(1)).filter(|(one, next)| one.key == next.key);
         repeated.map(|(_, Addition { id, amount, .. })| {
             let whole = amount.unsigned_abs();
-            (Dot { actor: ActorId(*id), counter: 1 }, if *amount < 0 { (whole, 0) } else { (0, whole) })
+            (Dot { actor: ReplicaId(*id), counter: 1 }, if *amount < 0 { (whole, 0) } else { (0, whole) })
         })
     }
 

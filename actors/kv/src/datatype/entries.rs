@@ -8,9 +8,10 @@
 //! Each increment of a counter is an entry, so a removal covers exactly the increments that were observed. When their
 //! names are forgotten, the vnode that wrote them adds them up into one. Until then they are stored `packed`.
 //!
-//! The bytes must not change. They are the layout (1), the number of actors, each actor (8 bytes) with its counter, and
-//! the entries: path, number of the actor, counter, request (8 bytes), data. Other numbers have a variable length, and
-//! path and data follow their lengths. The parts of a large value have the same layout, and only their entries count.
+//! The bytes must not change. They are the layout (1), the number of replica ids, each replica id (8 bytes) with its
+//! counter, and the entries: path, number of the replica id, counter, request (8 bytes), data. Other numbers have a
+//! variable length, and path and data follow their lengths. The parts of a large value have the same layout, and only
+//! their entries count.
 
 mod packed;
 
@@ -23,7 +24,7 @@ use crate::object::Object;
 use crate::props::Datatype;
 use ringwork_core::clock::dotted::CausalContext;
 use ringwork_core::clock::hybrid::HybridTime;
-use ringwork_core::ids::{ActorId, Dot};
+use ringwork_core::ids::{Dot, ReplicaId};
 use ringwork_core::module::item::order::Ordered;
 use ringwork_core::mutant::{Mutant, planted};
 use std::borrow::Cow;
@@ -161,21 +162,23 @@ impl<'a> Entries<'a> {
 
     fn from_bytes(bytes: &'a [u8]) -> Option<Self> {
         let (&LAYOUT, mut rest) = bytes.split_first()? else { return None };
-        let mut actors = Vec::new();
+        let mut replica_ids = Vec::new();
         for _ in 0..take_number(&mut rest)? {
-            actors.push(Dot { actor: ActorId(take_fixed(&mut rest)?), counter: take_number(&mut rest)? });
+            replica_ids
+                .push(Dot { actor: ReplicaId(take_fixed(&mut rest)?), counter: take_number(&mut rest)? });
         }
 
         let mut entries: Vec<Entry<'_>> = Vec::new();
         while !rest.is_empty() {
             let path = take_slice(&mut rest)?;
-            let actor = actors.get(usize::try_from(take_number(&mut rest)?).ok()?)?.actor;
-            let (dot, write) = (Dot { actor, counter: take_number(&mut rest)? }, take_fixed(&mut rest)?);
+            let replica_id = replica_ids.get(usize::try_from(take_number(&mut rest)?).ok()?)?.actor;
+            let (dot, write) =
+                (Dot { actor: replica_id, counter: take_number(&mut rest)? }, take_fixed(&mut rest)?);
             entries.push(Entry { path, dot, write, data: take_slice(&mut rest)?.into() });
         }
         Some(Self {
             entries: packed::unpack(entries)?,
-            context: actors.into_iter().collect(),
+            context: replica_ids.into_iter().collect(),
             writes: Vec::new(),
         })
     }
@@ -184,23 +187,23 @@ impl<'a> Entries<'a> {
     pub(super) fn to_bytes(&self, context: &CausalContext) -> Vec<u8> {
         let mut context = context.clone();
         context.merge(&self.context);
-        let actors: Vec<Dot> = context.dots().collect();
+        let replica_ids: Vec<Dot> = context.dots().collect();
 
         let entries = packed::pack(&self.entries);
         let entry_bytes = |entry: &Entry<'_>| entry.path.len() + entry.data.len() + 16;
         let mut bytes = Vec::with_capacity(64 + entries.iter().map(entry_bytes).sum::<usize>());
         bytes.push(LAYOUT);
-        write_number(actors.len() as u64, &mut bytes);
-        for dot in &actors {
+        write_number(replica_ids.len() as u64, &mut bytes);
+        for dot in &replica_ids {
             bytes.extend(dot.actor.0.to_be_bytes());
             write_number(dot.counter, &mut bytes);
         }
 
         for entry in entries.iter() {
-            let actor = actors.iter().position(|known| known.actor == entry.dot.actor);
-            debug_assert!(actor.is_some(), "a state has seen its own entries");
+            let replica_id = replica_ids.iter().position(|known| known.actor == entry.dot.actor);
+            debug_assert!(replica_id.is_some(), "a state has seen its own entries");
             put_slice(entry.path, &mut bytes);
-            write_number(actor.unwrap_or_default() as u64, &mut bytes);
+            write_number(replica_id.unwrap_or_default() as u64, &mut bytes);
             write_number(entry.dot.counter, &mut bytes);
             bytes.extend(entry.write.to_be_bytes());
             put_slice(&entry.data, &mut bytes);
@@ -390,7 +393,7 @@ mod tests {
 
     #[test]
     fn the_bytes_do_not_change() {
-        let dot = Dot { actor: ActorId(7), counter: 300 };
+        let dot = Dot { actor: ReplicaId(7), counter: 300 };
         let entry = Entry { path: b"a\0\0\0", dot, write: 9, data: Cow::Borrowed(&[]) };
         let state =
             Entries { entries: vec![entry], context: [dot].into_iter().collect(), writes: Vec::new() };
@@ -401,7 +404,7 @@ mod tests {
 
     #[test]
     fn a_sum_outlasts_a_dropped_repeat() {
-        let dot = |counter| Dot { actor: ActorId(7), counter };
+        let dot = |counter| Dot { actor: ReplicaId(7), counter };
         let sum = |count: u64| Entry {
             path: b"a\0\0\x01",
             dot: dot(count),

@@ -148,7 +148,7 @@ pub(crate) fn are_built(read: &dyn Read) -> Result<bool, StoreError> {
     Ok(read.get(PROGRESS)?.is_some_and(|progress| progress == BUILT) || !rows::has_objects(read)?)
 }
 
-/// Stages the mark that all objects have their rows.
+/// Stages the flag that all objects have their rows.
 pub(crate) fn mark_built(keyspace: &Keyspace) {
     keyspace.put(PROGRESS, BUILT);
 }

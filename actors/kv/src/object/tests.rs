@@ -5,7 +5,7 @@ use super::*;
 use proptest::collection::vec;
 use proptest::prelude::*;
 use proptest::sample::Index;
-use ringwork_core::ids::ActorId;
+use ringwork_core::ids::ReplicaId;
 use std::collections::BTreeSet;
 
 const REPLICAS: usize = 3;
@@ -43,7 +43,7 @@ fn run(steps: &[Step], conflicts: Conflicts) -> Vec<Object> {
                 at
             }
             Step::Put { at, context, deleted, late } => {
-                let dot = Dot { actor: ActorId(at as u64), counter: place };
+                let dot = Dot { actor: ReplicaId(at as u64), counter: place };
                 let modified = HybridTime(replicas[at].latest.0.max(10 + place - late) + 1);
                 let content = Content { deleted, modified, ..Content::of(place.to_string().as_str()) };
                 let seen = context.get(&contexts).clone();
@@ -91,8 +91,8 @@ fn content(text: &str, time: u64) -> Content {
     Content { modified: HybridTime(time), ..Content::of(text) }
 }
 
-fn dot(actor: u64, counter: u64) -> Dot {
-    Dot { actor: ActorId(actor), counter }
+fn dot(replica_id: u64, counter: u64) -> Dot {
+    Dot { actor: ReplicaId(replica_id), counter }
 }
 
 proptest! {
@@ -162,7 +162,7 @@ proptest! {
     fn a_made_up_context_erases_nothing_but_what_is_there(
         [x, y, _] in triples(), claimed in vec((0..12u64, 1..u64::MAX), 0..6),
     ) {
-        let forged: CausalContext = claimed.iter().map(|(actor, counter)| dot(*actor, *counter)).collect();
+        let forged: CausalContext = claimed.iter().map(|(replica_id, counter)| dot(*replica_id, *counter)).collect();
         let mut object = x.clone();
         prop_assert!(object.put(content("new", 99), &forged, dot(11, 1), Conflicts::Siblings));
         let concurrent = y.siblings().filter(|s| !x.context().contains(s.dot)).map(|s| s.content.value.to_vec());
@@ -213,14 +213,14 @@ fn a_write_by_a_clock_that_is_behind_replaces_what_is_there_only_where_the_last_
     assert_eq!(put(Conflicts::Latest), BTreeSet::from([b"before".to_vec()]));
 }
 
-/// Shows the problem of riak_kv#679: a store that has lost its rows must not continue with the same actor id.
+/// Shows the problem of riak_kv#679: a store that has lost its rows must not continue with the same replica id.
 #[test]
-fn an_actor_that_has_lost_its_rows_swallows_what_it_wrote_and_a_new_actor_does_not() {
+fn a_replica_id_that_has_lost_its_rows_swallows_what_it_wrote_and_a_new_replica_id_does_not() {
     let mut elsewhere = Object::new();
     assert!(elsewhere.put(content("acknowledged", 1), &CausalContext::new(), dot(1, 5), Conflicts::Siblings));
-    for (actor, survives) in [(1, false), (2, true)] {
+    for (replica_id, survives) in [(1, false), (2, true)] {
         let mut wiped = Object::new();
-        assert!(wiped.put(content("new", 2), &CausalContext::new(), dot(actor, 6), Conflicts::Siblings));
+        assert!(wiped.put(content("new", 2), &CausalContext::new(), dot(replica_id, 6), Conflicts::Siblings));
         wiped.join(&elsewhere);
         assert!(written(&wiped).contains(b"new".as_slice()));
         assert_eq!(written(&wiped).contains(b"acknowledged".as_slice()), survives);

@@ -32,8 +32,8 @@ fn what_four_sides_of_a_cut_network_wrote_is_joined_whatever_it_comes_to() {
     let more = here.put(sized("other", OBJECT_BYTES_MAX + 1));
     assert!(matches!(more, PutReply::Refused(PutRefusal::TooLarge { siblings: 1, .. })), "{more:?}");
     assert!(matches!(here.put(put("k", "x")), PutReply::Refused(PutRefusal::TooLarge { siblings: 2, .. })));
-    for actor in 2..=4 {
-        let mut there = Harness::with(large(), actor);
+    for replica_id in 2..=4 {
+        let mut there = Harness::with(large(), replica_id);
         there.stored(sized("k", OBJECT_BYTES_MAX));
         assert_eq!(here.merge(there.fold().remove(0)), Merged::Changed);
     }

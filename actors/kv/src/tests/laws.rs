@@ -10,27 +10,32 @@ use crate::object::{Conflicts, KvItem, Object};
 use crate::rows::Standing;
 use ringwork_core::clock::dotted::CausalContext;
 use ringwork_core::clock::hybrid::HybridTime;
-use ringwork_core::ids::{ActorId, Dot};
+use ringwork_core::ids::{Dot, ReplicaId};
 use ringwork_core::module::question::{Question, Seen};
 use ringwork_core::module::store::Flow;
 use ringwork_core::module::testing::{Draw, check_laws, check_listing_laws};
 
-/// States of few objects by few actors, so that all combinations occur. The content of a write is derived from its dot,
-/// because a dot identifies one write.
+/// States of few objects by few replica ids, so that all combinations occur. The content of a write is derived from its
+/// dot, because a dot identifies one write.
 fn any_item(draw: &mut Draw) -> KvItem {
     let bucket: &[u8] = draw.pick(&[b"b".as_slice(), b"b\0", b"c"]).copied().unwrap_or_default();
     let key: &[u8] = draw.pick(&[b"k".as_slice(), b"\0k", b"k\xff"]).copied().unwrap_or_default();
     let kind = draw.pick(&["default", "t"]).copied().unwrap_or_default();
     let mut object = Object::new();
-    for actor in 0..3u64 {
+    for replica_id in 0..3u64 {
         for counter in 1..=draw.below(4) {
             let seen = if draw.one_in(2) { object.context() } else { CausalContext::new() };
             let content = Content {
-                deleted: (actor + counter) % 3 == 0,
-                modified: HybridTime(actor * 7 + counter),
-                ..Content::of(format!("{actor}.{counter}").as_str())
+                deleted: (replica_id + counter) % 3 == 0,
+                modified: HybridTime(replica_id * 7 + counter),
+                ..Content::of(format!("{replica_id}.{counter}").as_str())
             };
-            assert!(object.put(content, &seen, Dot { actor: ActorId(actor), counter }, Conflicts::Siblings));
+            assert!(object.put(
+                content,
+                &seen,
+                Dot { actor: ReplicaId(replica_id), counter },
+                Conflicts::Siblings
+            ));
         }
     }
     if draw.one_in(4) {
@@ -82,7 +87,7 @@ fn what_is_listed_is_what_can_be_read() {
     let mut object = Object::new();
     for (deleted, time) in [(false, 5), (true, 9)] {
         let content = Content { deleted, modified: HybridTime(time), ..Content::of("v") };
-        let dot = Dot { actor: ActorId(7), counter: time };
+        let dot = Dot { actor: ReplicaId(7), counter: time };
         assert!(object.put(content, &CausalContext::new(), dot, Conflicts::Siblings));
     }
     harness.merge(KvItem { name: ObjectName::new("default", b"b", b"deleted last").unwrap(), object });

@@ -10,8 +10,8 @@ use std::time::Duration;
 
 const DAY_MS: u64 = 24 * 3600 * 1000;
 
-fn harness(delete_mode: DeleteMode, actor: u8) -> Harness {
-    let mut harness = Harness::with(KvConfig { delete_mode, ..KvConfig::default() }, actor);
+fn harness(delete_mode: DeleteMode, replica_id: u8) -> Harness {
+    let mut harness = Harness::with(KvConfig { delete_mode, ..KvConfig::default() }, replica_id);
     harness.start();
     harness
 }

@@ -222,7 +222,7 @@ fn keyed(key: u64, at_ms: u64) -> Operation {
 
 #[test]
 fn a_key_counts_once_at_several_vnodes() {
-    let mut all = [1, 2, 3].map(|actor| Harness::with(KvConfig::default(), actor));
+    let mut all = [1, 2, 3].map(|replica_id| Harness::with(KvConfig::default(), replica_id));
     (1..).zip(&mut all).for_each(|(at_ms, harness)| add(harness, -5, keyed(0, at_ms)));
 
     for (ones, (from, to)) in (0..).zip([(0, 1), (1, 2), (2, 0)]) {
@@ -235,9 +235,9 @@ fn a_key_counts_once_at_several_vnodes() {
 #[test]
 fn earlier_releases_read_a_key_once() {
     let mut joined = Counter::default();
-    for actor in 1..=3 {
-        let mut harness = Harness::with(KvConfig::default(), actor);
-        add(&mut harness, 5, Operation { again: actor == 3, ..keyed(0, actor.into()) });
+    for replica_id in 1..=3 {
+        let mut harness = Harness::with(KvConfig::default(), replica_id);
+        add(&mut harness, 5, Operation { again: replica_id == 3, ..keyed(0, replica_id.into()) });
         joined.join(&Counter::of(&harness.fold()[0].object).unwrap().unwrap());
     }
     assert_eq!(joined.value(), 5);
@@ -249,7 +249,7 @@ fn earlier_releases_read_a_key_once() {
 
 #[test]
 fn keys_without_receipts_leave_a_counter_small() {
-    let [mut full, mut empty] = [1, 2].map(|actor| Harness::with(KvConfig::default(), actor));
+    let [mut full, mut empty] = [1, 2].map(|replica_id| Harness::with(KvConfig::default(), replica_id));
     (0..1000).for_each(|key| add(&mut full, 1, keyed(key, key)));
     add(&mut full, 1, keyed(0, 1500));
     add(&mut empty, 1, Operation { again: true, ..keyed(998, 998) });
@@ -305,7 +305,7 @@ proptest! {
     /// Nodes of an earlier release have received one key twice, and each asks all vnodes.
     #[test]
     fn a_key_counts_once_during_an_upgrade(steps in vec((0usize..3, 0usize..5), 0..12)) {
-        let mut all = [1, 2, 3].map(|actor| Harness::with(KvConfig::default(), actor));
+        let mut all = [1, 2, 3].map(|replica_id| Harness::with(KvConfig::default(), replica_id));
         for (at, what) in steps.into_iter().chain([(0, 3), (0, 1), (0, 2)]) {
             match what {
                 0..3 => all[what].fold().into_iter().for_each(|item| _ = all[at].merge(item)),
@@ -358,7 +358,7 @@ proptest! {
     fn writes_that_several_vnodes_do_replace_what_their_writers_have_seen_and_nothing_else(
         steps in vec((0usize..4, 0usize..3, 0usize..3, 0usize..12), 1..40),
     ) {
-        let mut harnesses: Vec<Harness> = (1..4).map(|actor| Harness::with(KvConfig::default(), actor)).collect();
+        let mut harnesses: Vec<Harness> = (1..4).map(|id| Harness::with(KvConfig::default(), id)).collect();
         let mut asked: Vec<(KvCommand, BTreeSet<Option<String>>)> = Vec::new();
         let mut reads: Vec<Object> = Vec::new();
         for (what, at, other, number) in steps {

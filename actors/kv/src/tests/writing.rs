@@ -10,7 +10,7 @@ use proptest::collection::vec;
 use proptest::prelude::*;
 use ringwork_core::clock::dotted::CausalContext;
 use ringwork_core::clock::hybrid::HybridTime;
-use ringwork_core::ids::{ActorId, Dot};
+use ringwork_core::ids::{Dot, ReplicaId};
 use ringwork_core::module::vnode::{Merged, Vnode};
 use std::collections::BTreeSet;
 
@@ -85,7 +85,7 @@ fn what_a_made_up_context_claims_is_not_believed() {
     let mut harness = Harness::new();
     harness.stored(put("k", "a"));
     let forged: CausalContext =
-        (1..50).map(|actor| Dot { actor: ActorId(actor), counter: u64::MAX }).collect();
+        (1..50).map(|replica_id| Dot { actor: ReplicaId(replica_id), counter: u64::MAX }).collect();
     assert_eq!(harness.put(Put { seen: forged.clone(), ..put("k", "b") }), PutReply::Behind);
     let read = Some(harness.get("k"));
     harness.stored(Put { seen: forged, read, ..put("k", "b") });
@@ -147,13 +147,13 @@ fn siblings_and_sizes_are_bounded_and_a_write_that_replaces_them_is_taken() {
 }
 
 #[test]
-fn a_store_that_went_back_in_time_counts_as_a_new_actor_and_swallows_nothing() {
+fn a_store_that_went_back_in_time_counts_as_a_new_replica_id_and_swallows_nothing() {
     let (mut old, mut other) = (Harness::with(KvConfig::default(), 1), Harness::with(KvConfig::default(), 2));
     for value in ["a", "b", "c"] {
         old.stored(put("k", value));
     }
     other.merge(old.fold().pop().unwrap());
-    // The same actor without its data. Other replicas have already seen the dots that it counts now.
+    // The same replica id without its data. Other replicas have already seen the dots that it counts now.
     let mut back = Harness::with(KvConfig::default(), 1);
     back.merge(other.fold().pop().unwrap());
     back.stored(put("k", "new"));
@@ -284,7 +284,7 @@ proptest! {
     /// exactly the writes that no later writer had seen, and no deleted values.
     #[test]
     fn nothing_is_lost_nothing_comes_back_and_nobody_stands_beside_himself(steps in steps()) {
-        let mut harnesses: Vec<Harness> = (0..3).map(|actor| Harness::with(KvConfig::default(), actor)).collect();
+        let mut harnesses: Vec<Harness> = (0..3).map(|id| Harness::with(KvConfig::default(), id)).collect();
         let mut contexts = vec![CausalContext::new(); 3];
         // For each write, its dot, whether it was a delete, and what the writer had seen.
         let mut writes: Vec<(String, bool, CausalContext, CausalContext)> = Vec::new();
@@ -307,7 +307,7 @@ proptest! {
                     };
                     let PutReply::Stored(stored) = reply else { panic!("{reply:?}") };
                     let counted = harnesses[at].host.counted;
-                    let own = [Dot { actor: ActorId(at as u64), counter: counted }].into_iter().collect();
+                    let own = [Dot { actor: ReplicaId(at as u64), counter: counted }].into_iter().collect();
                     contexts[client].merge(&stored.object.unwrap().context());
                     writes.push((text, deletes, own, seen));
                 }

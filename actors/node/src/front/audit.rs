@@ -2,7 +2,7 @@
 
 use super::AppState;
 use super::access::Caller;
-use super::input::without_mark;
+use super::input::without_bom;
 use crate::security::Login;
 use actix_web::http::StatusCode;
 use actix_web::web::Bytes;
@@ -28,7 +28,7 @@ pub fn log_as(caller: &Caller, method: &str, path: &str, change: &str) {
 pub(crate) fn log(state: &AppState, request: &HttpRequest, status: StatusCode) {
     let extensions = request.extensions();
     let fields =
-        extensions.get().and_then(|Body(body)| serde_json::from_slice::<Map<_, _>>(without_mark(body)).ok());
+        extensions.get().and_then(|Body(body)| serde_json::from_slice::<Map<_, _>>(without_bom(body)).ok());
     let change = fields.map_or_else(
         || request.query_string().to_owned(),
         |mut fields| {

@@ -232,8 +232,12 @@ fn broken_off(error: &PayloadError) -> Problem {
     Problem::bad_request("bad-body", format!("the body could not be read: {why}"))
 }
 
+#[doc(hidden)]
+#[deprecated(note = "use without_bom")]
+pub use without_bom as without_mark;
+
 /// A JSON text without the byte order mark that some programs write before it.
-pub fn without_mark(bytes: &[u8]) -> &[u8] {
+pub fn without_bom(bytes: &[u8]) -> &[u8] {
     bytes.strip_prefix(b"\xef\xbb\xbf").unwrap_or(bytes)
 }
 
@@ -269,7 +273,7 @@ pub fn json<T: DeserializeOwned>(request: &HttpRequest, bytes: &[u8], example: &
     if !essence.eq_ignore_ascii_case("application/json") {
         return Err(Problem::media_type());
     }
-    let text = without_mark(bytes);
+    let text = without_bom(bytes);
     let wrong = |why: String| {
         let why = foreign_encoding(request, bytes).unwrap_or(why);
         Problem::bad_request("bad-body", format!("{why}; send {example}"))

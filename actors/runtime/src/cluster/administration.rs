@@ -438,7 +438,7 @@ pub enum Change {
         /// The new location; `None`: no location.
         location: Option<String>,
     },
-    /// Runs a new claim for all partitions.
+    /// Runs a new placement for all partitions.
     Rebalance,
     /// A member passes all its partitions to a replacement and leaves.
     Replace {

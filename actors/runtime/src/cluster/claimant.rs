@@ -392,9 +392,9 @@ fn down_target_warnings(state: &ClusterState, plan: &Plan, is_down: &dyn Fn(Node
     given.into_iter().map(warning).collect()
 }
 
-/// Computes a new claim for all partitions, because the target names removed members; see
+/// Computes a new placement for all partitions, because the target names removed members; see
 /// [`ClusterState::wishes_to_removed`]. After an error nothing was changed.
-pub(crate) async fn claim_anew(
+pub(crate) async fn place_anew(
     node: &Arc<NodeCore>,
     ring_manager: &Postbox<RingManager>,
 ) -> Result<(), AdministrationRefusal> {
@@ -502,26 +502,26 @@ fn by_nodes(
 
 fn warnings(state: &ClusterState, plan: &Plan) -> Vec<String> {
     let mut warnings = Vec::new();
-    let claiming = plan.statuses.values().filter(|status| status.claims()).count();
-    if claiming < 3 {
+    let eligible = plan.statuses.values().filter(|status| status.can_own()).count();
+    if eligible < 3 {
         warnings.push(format!(
-            "with {claiming} node{} that can hold data, three replicas cannot lie on three nodes",
-            if claiming == 1 { "" } else { "s" }
+            "with {eligible} node{} that can hold data, three replicas cannot lie on three nodes",
+            if eligible == 1 { "" } else { "s" }
         ));
     }
 
     let partitions = state.size().count();
-    if claiming > partitions {
+    if eligible > partitions {
         warnings.push(format!(
             "{} nodes get nothing: the ring has {partitions} partitions",
-            claiming - partitions
+            eligible - partitions
         ));
     }
 
     let places: Vec<&Option<String>> = plan
         .statuses
         .iter()
-        .filter(|(_, status)| status.claims())
+        .filter(|(_, status)| status.can_own())
         .filter_map(|(node, _)| plan.locations.get(node))
         .collect();
     let unnamed = places.iter().filter(|place| place.is_none()).count();

@@ -18,7 +18,7 @@ use crate::partition::hosted::Services;
 use crate::partition::switch;
 use crate::platform::files::FileError;
 use crate::platform::post::{Postbox, Posted};
-use crate::storage::generations::Claim;
+use crate::storage::generations::PartitionLock;
 use actix::{Actor, ActorFutureExt, AsyncContext, Context, Handler, WrapFuture};
 use file::RingFile;
 use ringwork_core::cluster::completeness::Completeness;
@@ -134,7 +134,7 @@ pub struct RingManager {
     /// Partitions that this process has passed on since the last published state.
     passed_on: BTreeSet<Partition>,
     /// Partitions that are held back while it is checked whether they are empty.
-    claims: Vec<Claim>,
+    locks: Vec<PartitionLock>,
     passing_on: bool,
     /// Whether there may be a partition to pass on. The check walks over the whole ring, so it is only repeated while
     /// there are some, or after the state has changed.
@@ -145,8 +145,8 @@ pub struct RingManager {
     /// The peers as last set in the network.
     peers: Vec<PeerSpec>,
     departed: bool,
-    /// A new claim is being computed; see [`removed`].
-    claiming: Rc<Cell<bool>>,
+    /// A new placement is being computed; see [`removed`].
+    placing: Rc<Cell<bool>>,
 }
 
 type StoreCallback = Box<dyn FnOnce(Result<Arc<ClusterState>, &FileError>)>;
@@ -160,7 +160,7 @@ impl RingManager {
         kept: u64,
         services: Services,
     ) -> Postbox<Self> {
-        let life = own::mark_of_life(&node.randomness);
+        let life = own::nonce_of_life(&node.randomness);
         let report = Report {
             sequence: own::first_sequence(node.clock.wall_ms(), life),
             services: services.iter().map(|service| service.name().to_owned()).collect(),
@@ -186,14 +186,14 @@ impl RingManager {
             life,
             filled: BTreeSet::new(),
             passed_on: BTreeSet::new(),
-            claims: Vec::new(),
+            locks: Vec::new(),
             passing_on: false,
             may_pass_on: true,
             asking_hinted: BTreeSet::new(),
             inherited: BTreeMap::new(),
             peers: Vec::new(),
             departed: false,
-            claiming: Rc::default(),
+            placing: Rc::default(),
         };
         if manager.state.stamp() == manager.kept {
             manager.publish();
@@ -678,7 +678,7 @@ impl Handler<Posted<RingMessage>> for RingManager {
             }
             RingMessage::Thawed => {
                 self.passing_on = false;
-                self.claims.clear();
+                self.locks.clear();
             }
             RingMessage::Inherited(from, ownership_notice) => self.inherit(from, ownership_notice, ctx),
             RingMessage::FreezeAll(done) => self.freeze_all(done),

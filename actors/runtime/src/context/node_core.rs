@@ -318,7 +318,7 @@ impl NodeCore {
                 // The next start then compares them once more.
                 Err(error) => tracing::warn!(%error, "cannot record that all partitions were compared"),
             }
-            // Another thread may have stored the mark just before it was removed.
+            // Another thread may have stored the flag just before it was removed.
             if !self.unverified.partitions().is_empty() {
                 self.store_unverified();
             }
@@ -336,7 +336,7 @@ impl NodeCore {
 
     fn store_unverified(&self) {
         match Unverified::mark(&*self.store) {
-            Ok(mark) => self.storage.submit(vec![mark], false, |_| {}),
+            Ok(flag) => self.storage.submit(vec![flag], false, |_| {}),
             Err(error) => tracing::warn!(%error, "cannot record that a partition has missed a write"),
         }
     }

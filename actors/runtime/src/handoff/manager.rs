@@ -457,7 +457,7 @@ impl HandoffManager {
         self.judge_crossed();
     }
 
-    /// Removes the mark from partitions that are marked as hinted but have no data left.
+    /// Removes the flag from partitions that are marked as hinted but have no data left.
     fn clear_hinted(&mut self, state: &ClusterState, ctx: &mut Context<Self>) {
         let node = self.context.node.clone();
         let sealed = self.generations().with_sealed();
@@ -550,11 +550,11 @@ async fn merge_generation(
     Ok(())
 }
 
-/// Removes the mark from a hinted partition if it has no data here. Requests are held back during the check. Returns
+/// Removes the flag from a hinted partition if it has no data here. Requests are held back during the check. Returns
 /// false if the check was not possible.
 async fn clear_hinted(context: &Arc<HandoffContext>, partition: Partition) -> bool {
     let node = &context.node;
-    let Some(claim) = node.generations.claim(partition) else { return false };
+    let Some(lock) = node.generations.lock(partition) else { return false };
     let mut empty = true;
     for service in context.services.iter() {
         empty &= service.freeze(vec![partition]).await.contains(&partition);
@@ -566,7 +566,7 @@ async fn clear_hinted(context: &Arc<HandoffContext>, partition: Partition) -> bo
     for service in context.services.iter() {
         service.thaw(vec![partition]);
     }
-    drop(claim);
+    drop(lock);
     context.ring_manager.post_control(RingNotice::HintedChanged);
     true
 }

@@ -417,7 +417,7 @@ async fn mark(
     }
 
     let kept = context.node.generations.update(partition, |held| {
-        // The marks of an earlier session may have been dropped meanwhile, because there were too many.
+        // The dirty keys of an earlier session may have been dropped meanwhile, because there were too many.
         let goes_on = anew || held.outbound.as_ref().is_some_and(|earlier| earlier.begun == outbound.begun);
         if goes_on {
             held.outbound = Some(Box::new(outbound));
@@ -456,7 +456,7 @@ async fn fetch(
     })
 }
 
-/// The event for a vnode's answer about its marks.
+/// The event for a vnode's answer about its dirty keys.
 fn from_vnode<T>(answer: Option<Option<T>>, event: impl FnOnce(T) -> SendingEvent) -> SendingEvent {
     match answer {
         Some(Some(answer)) => event(answer),
@@ -529,7 +529,7 @@ async fn scan(
     SendingEvent::Scanned { stream, items: Vec::new(), position: Position::End, unreadable }
 }
 
-/// Drops the record and the marks of a transfer that is given up.
+/// Drops the record and the dirty keys of a transfer that is given up.
 pub(crate) fn forget(context: &HandoffContext, partition: ringwork_core::ids::Partition) {
     context.node.generations.update(partition, |held| held.outbound = None);
     for service in context.services.iter() {
@@ -548,7 +548,7 @@ async fn freeze(
     for (name, stream) in plan.services.iter().zip(0u8..) {
         let place = context.services.iter().position(|service| service.name() == name);
         let marked = place.and_then(|place| held.waiting.get(&(place as u8)).copied().flatten());
-        // Without marks it is unknown what has changed.
+        // Without dirty keys it is unknown what has changed.
         let Some(marked) = marked else { return SendingEvent::MarksLost };
         waiting.insert(stream, marked);
     }

@@ -95,7 +95,7 @@ pub(super) struct Link {
     pub(super) from: Sender,
     pub(super) serial: u64,
     state: Mutex<State>,
-    outbox_bytes_max: usize,
+    send_queue_bytes_max: usize,
     /// The bound for messages that are sent in parts.
     parted_bytes_max: usize,
     /// Features that both sides have announced in the handshake.
@@ -116,7 +116,7 @@ impl Link {
         clock: Clock,
         telemetry: Arc<Telemetry>,
     ) -> Arc<Self> {
-        let (outbox_bytes_max, parted_bytes_max) = match from.channel {
+        let (send_queue_bytes_max, parted_bytes_max) = match from.channel {
             Channel::Control => (limits.control_outbox_bytes_max, limits.control_parted_bytes_max),
             Channel::Request => (limits.request_outbox_bytes_max, limits.request_parted_bytes_max),
         };
@@ -140,7 +140,7 @@ impl Link {
             from,
             serial,
             state,
-            outbox_bytes_max,
+            send_queue_bytes_max,
             parted_bytes_max,
             features,
             takes_parts: features & FEATURE_PARTS != 0,
@@ -215,7 +215,7 @@ impl Link {
 
         let before = state.queue.len();
         let waiting = before + state.carried_bytes;
-        if waiting >= self.outbox_bytes_max {
+        if waiting >= self.send_queue_bytes_max {
             return Err(self.full());
         }
 
@@ -225,7 +225,7 @@ impl Link {
         }
 
         // A single message may be larger than the bound, because otherwise it could never be sent.
-        let full = waiting > 0 && state.queue.len() + state.carried_bytes > self.outbox_bytes_max;
+        let full = waiting > 0 && state.queue.len() + state.carried_bytes > self.send_queue_bytes_max;
         if full || body_bytes > FRAME_BYTES_MAX {
             state.queue.truncate(before);
             return Err(if body_bytes > FRAME_BYTES_MAX {
@@ -279,7 +279,7 @@ impl Link {
 
     fn queue_own(&self, state: &mut State, header: &FrameHeader, body: &[u8]) {
         let waiting = state.queue.len() + state.carried_bytes;
-        if waiting > self.outbox_bytes_max.saturating_add(OWN_FRAMES_BYTES_MAX) {
+        if waiting > self.send_queue_bytes_max.saturating_add(OWN_FRAMES_BYTES_MAX) {
             return;
         }
         let written = encode_into(&mut state.queue, header, |out| {

@@ -38,14 +38,16 @@ use crate::platform::time::{Clock, HybridClock};
 use crate::storage::engine::disk::{DiskOptions, DiskStore};
 use crate::storage::engine::rescue::{JournalRescue, with_rescue};
 use crate::storage::generations::Generations;
-use crate::storage::generations::renew_marks;
+use crate::storage::generations::renew_nonces;
 use crate::storage::hinted::HintedPartitions;
 use crate::storage::in_memory::WithMemory;
 use crate::storage::incarnation::{OldDataState, forget_incarnations};
 use crate::storage::refills::Refills;
 use crate::storage::start_error::StartError;
 use crate::storage::unverified::Unverified;
-use crate::storage::{CommitMark, Durability, Storage, last_commit_ms, last_commit_number, machine_went_on};
+use crate::storage::{
+    Durability, LastCommitFile, Storage, last_commit_ms, last_commit_number, machine_went_on,
+};
 use arc_swap::ArcSwap;
 use ringwork_core::clock::hybrid::HybridTime;
 use ringwork_core::ids::{Boot, ClusterId};
@@ -366,8 +368,8 @@ impl DataDirectory {
     ) -> Result<NewRun, StartError> {
         let OpenedStore { store, rescue, may_have_lost } = opened;
         let telemetry = Arc::new(Telemetry::default());
-        let mark = match self.file("commit-mark") {
-            Some(path) => Some(CommitMark::new(NumberFile::open(&path)?, self.machine_went_on)),
+        let commit_file = match self.file("commit-mark") {
+            Some(path) => Some(LastCommitFile::new(NumberFile::open(&path)?, self.machine_went_on)),
             None => None,
         };
         let (boot, counted) = count_boot(&*store, self.identity.boot)?;
@@ -383,7 +385,9 @@ impl DataDirectory {
         // moments: it was restored from a copy, or opened after a data loss was accepted.
         let mixed = copied
             || self.before.as_ref().is_some_and(|before| before.boot != counted)
-            || mark.as_ref().is_some_and(|mark| mark.is_not_of(last_commit_number(&*store)));
+            || commit_file
+                .as_ref()
+                .is_some_and(|commit_file| commit_file.is_not_of(last_commit_number(&*store)));
         let hybrid = Arc::new(HybridClock::new(options.clock.clone()));
         // The wall clock may have been set back since. New ids must still sort after existing ones.
         if let Err(error) = hybrid.observe(HybridTime::at_ms(last_commit_ms(&*store)? + 1)) {
@@ -401,7 +405,7 @@ impl DataDirectory {
             options.placement,
             (options.clock.clone(), hybrid.clone()),
             telemetry.clone(),
-            mark,
+            commit_file,
         )
         .map_err(|error| with_rescue(error, rescue.as_ref()))?;
         if let Some(rescue) = rescue {
@@ -416,11 +420,11 @@ impl DataDirectory {
             !self.stopped_cleanly() && !planted(Mutant::IgnoreSnapshot) && !planted(Mutant::IgnoreOldCopy);
         if (may_have_lost || self.born && (mixed || may_be_snapshot)) && !planted(Mutant::ReuseActor) {
             // This must happen before the identity file records this start. If this start is interrupted, the next one
-            // may find that the machine kept running, and would then keep actor ids that have to be replaced.
+            // may find that the machine kept running, and would then keep replica ids that have to be replaced.
             forget_incarnations(&*store)?;
         }
         if self.born && mixed {
-            renew_marks(&*store, &options.randomness)?;
+            renew_nonces(&*store, &options.randomness)?;
         }
         if let Some(path) = &self.path {
             self.identity.keep(path)?;

@@ -17,7 +17,7 @@ use ringwork_core::cluster::membership::{ChangeRefusal, ClusterState};
 use ringwork_core::gossip::detector;
 use ringwork_core::ids::{NodeId, Partition};
 use ringwork_core::limits::{N_VAL_MAX, TARGET_N};
-use ringwork_core::placement::{ClaimNode, check};
+use ringwork_core::placement::{PlacementNode, check};
 use ringwork_core::ring::KeyHash;
 use ringwork_core::routing::preflist::{RingView, Role};
 use std::collections::BTreeSet;
@@ -205,10 +205,10 @@ impl Administration for ClusterAdministration {
         let state = view.state();
         let waiting_for = Self::waiting_for(state);
 
-        let nodes: Vec<ClaimNode> = state
+        let nodes: Vec<PlacementNode> = state
             .members()
-            .filter(|(_, member)| member.status().claims())
-            .map(|(node, member)| ClaimNode { node, location: member.location.value().clone() })
+            .filter(|(_, member)| member.status().can_own())
+            .map(|(node, member)| PlacementNode { node, location: member.location.value().clone() })
             .collect();
         let holders: Vec<NodeId> = state.ownership().iter().map(|ownership| ownership.holder).collect();
         let location_n = TARGET_N.min(state.locations().len()).max(1);

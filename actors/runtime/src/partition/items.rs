@@ -291,11 +291,11 @@ impl<V: Vnode> Collecting for GenerationCollector<V> {
                     }
 
                     let sealed = open.host.seal();
-                    let mark = open.committed.clone();
+                    let committed_through = open.committed.clone();
                     let written = sealed.sequence.0;
                     service.node.storage.submit(sealed.writes, false, move |result| {
                         if result.is_ok() && written > 0 {
-                            mark.store(written, std::sync::atomic::Ordering::Release);
+                            committed_through.store(written, std::sync::atomic::Ordering::Release);
                         }
                     });
                     Ok(())

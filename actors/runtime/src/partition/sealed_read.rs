@@ -7,7 +7,7 @@ use crate::partition::messages::{ReplyTo, Request, Sink, Task, VnodeAnswer};
 use crate::partition::service_core::ServiceCore;
 use ringwork_core::clock::hybrid::{HybridTime, Stamp};
 use ringwork_core::handoff::GenerationId;
-use ringwork_core::ids::{ActorId, Dot, Partition};
+use ringwork_core::ids::{Dot, Partition, ReplicaId};
 use ringwork_core::module::keyspace::{Keyspace, Snapshot};
 use ringwork_core::module::vnode::{After, Host, Outcome, Turn, TurnPlace, Vnode};
 use ringwork_core::routing::quorum::Refusal;
@@ -143,6 +143,6 @@ impl Host for Reader<'_> {
 
     fn dot(&mut self) -> Dot {
         // Nothing of this turn is kept, so no other vnode will see this dot.
-        Dot { actor: ActorId(0), counter: 0 }
+        Dot { actor: ReplicaId(0), counter: 0 }
     }
 }

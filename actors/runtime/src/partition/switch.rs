@@ -5,7 +5,7 @@
 use super::hosted::Services;
 use crate::context::node_core::NodeCore;
 use crate::partition::vnode_master::HeldBack;
-use crate::storage::generations::{Claim, Generations};
+use crate::storage::generations::{Generations, PartitionLock};
 use ringwork_core::handoff::{GenerationId, Outbound};
 use ringwork_core::ids::Partition;
 use std::collections::BTreeMap;
@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// The pause before trying again to hold a partition that another caller holds.
-const CLAIM_PAUSE: Duration = Duration::from_millis(5);
+const LOCK_PAUSE: Duration = Duration::from_millis(5);
 /// How many times to try. A vnode that is just being started cannot be held back, either.
 const HOLD_TRIES: usize = 200;
 
@@ -25,7 +25,7 @@ pub(crate) struct HeldPartition {
     pub(crate) waiting: BTreeMap<u8, Option<usize>>,
     reopened: bool,
     /// Dropped last, after all vnodes have been released.
-    _claim: Claim,
+    _lock: PartitionLock,
 }
 
 impl HeldPartition {
@@ -57,12 +57,12 @@ pub(crate) async fn hold(
     partition: Partition,
     running: bool,
 ) -> Option<HeldPartition> {
-    let claim = generations.claim(partition)?;
-    hold_claimed(claim, services, partition, running).await
+    let lock = generations.lock(partition)?;
+    hold_locked(lock, services, partition, running).await
 }
 
-async fn hold_claimed(
-    claim: Claim,
+async fn hold_locked(
+    lock: PartitionLock,
     services: &Services,
     partition: Partition,
     running: bool,
@@ -72,7 +72,7 @@ async fn hold_claimed(
         partition,
         waiting: BTreeMap::new(),
         reopened: false,
-        _claim: claim,
+        _lock: lock,
     };
     for (service, place) in services.iter().zip(0u8..) {
         let waiting = match service.hold(partition, running).await? {
@@ -94,7 +94,7 @@ async fn hold_in_turn(
         if let Some(held) = hold(generations, services, partition, false).await {
             return Some(held);
         }
-        tokio::time::sleep(CLAIM_PAUSE).await;
+        tokio::time::sleep(LOCK_PAUSE).await;
     }
     None
 }
@@ -112,7 +112,7 @@ pub(crate) async fn seal(
     if node.ring.load().state().holder(partition) == Some(node.id) {
         return Err("the partition is held here now".to_owned());
     }
-    // The partition is hinted until the data has been sent to the holder, so the mark must stay.
+    // The partition is hinted until the data has been sent to the holder, so the flag must stay.
     node.strays.mark(partition);
     let sealed = node.generations.seal_live(partition).map_err(|error| error.to_string())?;
     held.reopen().await;
@@ -134,7 +134,7 @@ pub(crate) async fn take_over(node: &Arc<NodeCore>, services: &Services, partiti
     false
 }
 
-/// Ownership was passed on: seals the generation that was sent. Its marks are no longer needed.
+/// Ownership was passed on: seals the generation that was sent. Its dirty keys are no longer needed.
 pub(crate) async fn pass_on_held(
     node: &Arc<NodeCore>,
     services: &Services,

@@ -45,7 +45,7 @@ use crate::storage::incarnation::Incarnation;
 pub(crate) use actor_link::{ACTOR_ENDED, ActorLink, Actors, Awaited, Notice, Place};
 pub(crate) use change_feed::{ChangeFeed, FeedTask};
 pub use change_feed::{FeedChanges, FeedState};
-use handoff::Marks;
+use handoff::StoredDirtyKeys;
 pub(crate) use handoff::{Fetched, HandoffTask, Marking, Retire, encode_item};
 pub(crate) use trees::{TreeTask, Trees};
 
@@ -90,7 +90,7 @@ pub struct VnodeActor<V: Vnode> {
     // The box is needed because an actor has to be Unpin, and a deque of commands need not be.
     held_back: Option<Box<VecDeque<HeldMessage<V>>>>,
     /// Set while the partition is being sent to its new owner.
-    marks: Option<Marks>,
+    dirty_keys: Option<StoredDirtyKeys>,
     /// Set while an index on this node follows the vnode.
     feed: Option<ChangeFeed>,
     /// Set for an actor module.
@@ -184,7 +184,10 @@ impl<V: Vnode> VnodeActor<V> {
         master: Postbox<VnodeMaster<V>>,
         mut opened: Opened<V>,
     ) -> Self {
-        let marks = opened.marked.take().map(|keys| Marks::found(&service.node, V::SERVICE, partition, keys));
+        let dirty_keys = opened
+            .marked
+            .take()
+            .map(|keys| StoredDirtyKeys::found(&service.node, V::SERVICE, partition, keys));
         let feed = opened.feed.take();
         Self {
             partition,
@@ -195,7 +198,7 @@ impl<V: Vnode> VnodeActor<V> {
             committed: Arc::default(),
             later_commands: 0,
             held_back: None,
-            marks,
+            dirty_keys,
             feed,
             actor_link: None,
             awaited: Arc::default(),
@@ -383,7 +386,7 @@ impl<V: Vnode> VnodeActor<V> {
 
     fn merge(&mut self, item: V::Item, reply: ReplyTo<V>, sync: bool, ctx: &mut Context<Self>) {
         let heard = self.service.watchers.interested_in(&item);
-        let key = self.marks.is_some().then(|| item.key());
+        let key = self.dirty_keys.is_some().then(|| item.key());
         let fed = self.fed_key(&item);
 
         match self.turn(|vnode, _| vnode.merge_or_object(item)) {
@@ -465,7 +468,7 @@ impl<V: Vnode> VnodeActor<V> {
         }
 
         let changed = effects.touched;
-        if self.marks.is_some() {
+        if self.dirty_keys.is_some() {
             self.mark(changed.iter().map(Item::key), &mut sealed.writes);
         }
         if self.feed.is_some() {

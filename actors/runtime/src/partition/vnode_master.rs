@@ -12,10 +12,10 @@ use crate::partition::service_core::ServiceCore;
 use crate::partition::vnode::{ChangeFeed, Freeze, Opened, Stop, Thaw, Trees, VnodeActor};
 use crate::platform::post::{Permits, Postbox, Posted};
 use crate::platform::time::Moment;
-use crate::storage::incarnation::{Incarnation, incarnation_key, random_actor};
+use crate::storage::incarnation::{Incarnation, incarnation_key, random_replica_id};
 use actix::{Actor, ActorFutureExt, AsyncContext, Context, Handler, WrapFuture};
 use arc_swap::ArcSwapOption;
-use ringwork_core::ids::{ActorId, Partition};
+use ringwork_core::ids::{Partition, ReplicaId};
 use ringwork_core::limits::RING_SIZE_MAX;
 use ringwork_core::module::keyspace::Keyspace;
 use ringwork_core::module::store::{Direction, Flow, KeyRange, KeyspaceId, OpenTree, StoreError};
@@ -526,12 +526,12 @@ fn open<V: Vnode>(service: &ServiceCore<V>, partition: Partition) -> Result<Open
         Some(Ok(bytes)) => {
             let (actor, counter) = bytes.split_at(8);
             let number = |half: &[u8]| u64::from_be_bytes(half.try_into().unwrap_or_default());
-            (ActorId(number(actor)), number(counter), true)
+            (ReplicaId(number(actor)), number(counter), true)
         }
-        // An actor id that cannot be read counts as lost, and so does one whose keyspace is empty. A new actor id is
+        // A replica id that cannot be read counts as lost, and so does one whose keyspace is empty. A new replica id is
         // always safe, because no vnode has used its dots.
         Some(Err(_)) | None => {
-            let actor = random_actor(&node.randomness).map_err(|e| format!("no randomness: {e}"))?;
+            let actor = random_replica_id(&node.randomness).map_err(|e| format!("no randomness: {e}"))?;
             (actor, 0, false)
         }
     };
@@ -543,7 +543,7 @@ fn open<V: Vnode>(service: &ServiceCore<V>, partition: Partition) -> Result<Open
 
     let held = node.generations.held(partition);
     let marked = match held.filter(|held| held.outbound.is_some()) {
-        Some(_) => Some(node.generations.marks(V::SERVICE, partition).map_err(text)?),
+        Some(_) => Some(node.generations.dirty_keys(V::SERVICE, partition).map_err(text)?),
         None => None,
     };
     let feed = ChangeFeed::found(node, V::SERVICE, partition, generation, &own).map_err(text)?;

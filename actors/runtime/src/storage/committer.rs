@@ -2,8 +2,8 @@
 //! submitters. This module decides the size of batches, and when to sync in the background. It does not know whether it
 //! runs on the storage thread, a shard, or in a task.
 
+use super::commit_file::LastCommitFile;
 use super::in_memory::is_in_memory;
-use super::mark::CommitMark;
 use super::queue::Queue;
 use super::syncer::Syncer;
 use super::{COMMIT_NUMBER_KEY, Committed, Durability, Entry, Shared};
@@ -28,7 +28,7 @@ pub(super) struct LastCommit {
     pub(super) number: u64,
     /// The latest hybrid time of any commit.
     pub(super) latest_ms: u64,
-    pub(super) mark: Option<CommitMark>,
+    pub(super) commit_file: Option<LastCommitFile>,
 }
 
 pub(super) struct Committer {
@@ -41,7 +41,7 @@ pub(super) struct Committer {
     durability: Durability,
     clock: Clock,
     telemetry: Arc<Telemetry>,
-    mark: Option<CommitMark>,
+    commit_file: Option<LastCommitFile>,
     syncer: Option<Syncer>,
     /// A commit may not be on the disk yet.
     unsynced: bool,
@@ -62,7 +62,7 @@ impl Committer {
         hybrid: Arc<HybridClock>,
         telemetry: Arc<Telemetry>,
     ) -> Self {
-        let LastCommit { number, latest_ms, mark } = last;
+        let LastCommit { number, latest_ms, commit_file } = last;
         let now = clock.moment();
         Self {
             store,
@@ -73,7 +73,7 @@ impl Committer {
             durability,
             clock,
             telemetry,
-            mark,
+            commit_file,
             syncer: None,
             unsynced: false,
             needs_sync: false,
@@ -228,8 +228,8 @@ impl Committer {
 
             self.number = number;
             (self.unsynced, self.needs_sync) = (true, true);
-            if let Some(mark) = &mut self.mark
-                && let Err(error) = mark.advance(number)
+            if let Some(commit_file) = &mut self.commit_file
+                && let Err(error) = commit_file.advance(number)
             {
                 return Err(self.fail(shared, error));
             }

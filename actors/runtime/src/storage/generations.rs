@@ -1,6 +1,6 @@
 //! The data generations of each partition on a node: the live one, into which items are merged; sealed ones, which wait
 //! to be sent to the holder; and the one that collects an ownership transfer. They are recorded in the node's own
-//! keyspace: the birth mark of the store, from which the first generation of every partition follows, a record for each
+//! keyspace: the nonce of the store, from which the first generation of every partition follows, a record for each
 //! partition to which something has happened since, and a record for each incoming transfer. This module decides how a
 //! change of generation is stored. It does not know when one is due.
 //!
@@ -20,8 +20,8 @@ use crate::storage::start_error::StartError;
 use bytes::Bytes;
 use census::Census;
 use found::find;
-pub(crate) use losses::renew_marks;
-use places::{BirthMark, Places};
+pub(crate) use losses::renew_nonces;
+use places::{Places, StoreNonce};
 use ringwork_core::cluster::membership::{ClusterState, Ownership};
 use ringwork_core::handoff::receiving::{InboundAction, fate_of};
 use ringwork_core::handoff::{GenerationId, Inbound, Outbound};
@@ -40,10 +40,10 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, Rw
 const HELD_PREFIX: &str = "held.";
 /// Records of incoming transfers.
 const INBOUND_PREFIX: &str = "inbound.";
-/// The birth mark of the store.
+/// The nonce of the store.
 const BIRTH_KEY: &[u8] = b"birth";
-/// Marks: keys that have changed since they were sent.
-const MARK_PREFIX: &str = "mark.";
+/// Dirty keys: keys that have changed since they were sent.
+const DIRTY_PREFIX: &str = "mark.";
 
 /// The record of one partition. Rare and large fields are boxed.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -78,7 +78,7 @@ impl Wire for KeptInbound {
     const VERSION: u16 = 1;
 }
 
-/// The stored form of [`BirthMark`].
+/// The stored form of [`StoreNonce`].
 #[derive(Serialize, Deserialize)]
 struct KeptBirth(u64);
 
@@ -104,21 +104,25 @@ pub struct Generations {
     sealed: AtomicUsize,
     /// Locked for reading while a sealed generation is read, for writing while keyspaces are removed.
     removal: RwLock<()>,
-    claims: Mutex<BTreeSet<Partition>>,
+    locks: Mutex<BTreeSet<Partition>>,
     /// Numbers each start of a vnode in this process.
     lives: AtomicU64,
 }
 
 /// The right to hold back a partition's vnodes in order to change their generation. Only one caller can have it at a
 /// time. Dropping it gives it back.
-pub struct Claim {
+pub struct PartitionLock {
     generations: Arc<Generations>,
     partition: Partition,
 }
 
-impl Drop for Claim {
+#[doc(hidden)]
+#[deprecated(note = "use PartitionLock")]
+pub use PartitionLock as Claim;
+
+impl Drop for PartitionLock {
     fn drop(&mut self) {
-        locked(&self.generations.claims).remove(&self.partition);
+        locked(&self.generations.locks).remove(&self.partition);
     }
 }
 
@@ -134,9 +138,9 @@ fn inbound_key(partition: Partition, sender: NodeId) -> Bytes {
     format!("{INBOUND_PREFIX}{:05}.{sender}", partition.0).into()
 }
 
-/// Prefix of the keys in the node's keyspace where the marks of a vnode are stored.
-pub(crate) fn mark_prefix(service: &str, partition: Partition) -> String {
-    format!("{MARK_PREFIX}{:05}.{service}.", partition.0)
+/// Prefix of the keys in the node's keyspace where the dirty keys of a vnode are stored.
+pub(crate) fn dirty_prefix(service: &str, partition: Partition) -> String {
+    format!("{DIRTY_PREFIX}{:05}.{service}.", partition.0)
 }
 
 impl Generations {
@@ -159,7 +163,7 @@ impl Generations {
         let birth = match found.birth {
             Some(birth) => birth,
             None => {
-                let birth = BirthMark(mark(&randomness)?);
+                let birth = StoreNonce(nonce(&randomness)?);
                 let value = stored(&KeptBirth(birth.0)).unwrap_or_default();
                 let key = Bytes::from_static(BIRTH_KEY);
                 writes.push(Write { tree: own.slot, key, value: Some(value.into()) });
@@ -187,8 +191,8 @@ impl Generations {
                 continue;
             }
 
-            let fresh = || mark(&randomness);
-            let mut now = before.clone().unwrap_or_else(|| first(keyspaces, birth.mark_of(partition)));
+            let fresh = || nonce(&randomness);
+            let mut now = before.clone().unwrap_or_else(|| first(keyspaces, birth.nonce_of(partition)));
             for (number, filled) in keyspaces.into_iter().flatten() {
                 if number.0 >= now.next.0 {
                     now.next = Generation(number.0 + 1);
@@ -264,7 +268,7 @@ impl Generations {
             table: Mutex::new(Table { census: Census::of(&held), held, inbound }),
             sealed: AtomicUsize::new(sealed),
             removal: RwLock::new(()),
-            claims: Mutex::default(),
+            locks: Mutex::default(),
             lives: AtomicU64::new(1),
         });
         for (partition, number) in removed {
@@ -376,8 +380,8 @@ impl Generations {
     /// The id for a new generation.
     pub(crate) fn fresh(&self, partition: Partition) -> Result<GenerationId, StoreError> {
         let next = self.held(partition).map(|held| held.next).unwrap_or_default();
-        let mark = mark(&self.randomness).map_err(|error| StoreError::Broken(error.to_string()))?;
-        Ok(GenerationId { number: next, mark })
+        let nonce = nonce(&self.randomness).map_err(|error| StoreError::Broken(error.to_string()))?;
+        Ok(GenerationId { number: next, mark: nonce })
     }
 
     /// Changes the record of a partition, and submits it to the storage thread. The order of the writes is that of the
@@ -441,9 +445,15 @@ impl Generations {
     }
 
     /// The right to hold back a partition's vnodes; `None` while another caller has it.
-    pub fn claim(self: &Arc<Self>, partition: Partition) -> Option<Claim> {
-        let free = locked(&self.claims).insert(partition);
-        free.then(|| Claim { generations: self.clone(), partition })
+    pub fn lock(self: &Arc<Self>, partition: Partition) -> Option<PartitionLock> {
+        let free = locked(&self.locks).insert(partition);
+        free.then(|| PartitionLock { generations: self.clone(), partition })
+    }
+
+    #[doc(hidden)]
+    #[deprecated(note = "use lock")]
+    pub fn claim(self: &Arc<Self>, partition: Partition) -> Option<PartitionLock> {
+        self.lock(partition)
     }
 
     /// To be held while a sealed generation is read. Its keyspaces are not removed meanwhile.
@@ -510,9 +520,9 @@ impl Generations {
         Ok(())
     }
 
-    /// The marks that a vnode has on disk: keys that have changed since they were sent.
-    pub(crate) fn marks(&self, service: &str, partition: Partition) -> Result<Vec<Vec<u8>>, StoreError> {
-        let prefix = mark_prefix(service, partition);
+    /// The dirty keys that a vnode has on disk: keys that have changed since they were sent.
+    pub(crate) fn dirty_keys(&self, service: &str, partition: Partition) -> Result<Vec<Vec<u8>>, StoreError> {
+        let prefix = dirty_prefix(service, partition);
         let mut keys = Vec::new();
         let mut checked = Ok(());
         let range = KeyRange::prefix(prefix.as_bytes());
@@ -524,7 +534,7 @@ impl Generations {
         checked.map(|()| keys)
     }
 
-    /// The keyspace into which marks are written.
+    /// The keyspace into which dirty keys are written.
     pub(crate) fn slot(&self) -> TreeSlot {
         self.slot
     }
@@ -539,10 +549,10 @@ impl Held {
             || self.dropping.contains(&number)
     }
 
-    fn seal(&mut self, mark: u64) -> GenerationId {
+    fn seal(&mut self, nonce: u64) -> GenerationId {
         let old = self.live;
         self.sealed.insert(old);
-        self.live = GenerationId { number: self.next, mark };
+        self.live = GenerationId { number: self.next, mark: nonce };
         self.next = Generation(self.next.0 + 1);
         old
     }
@@ -562,15 +572,15 @@ fn inherit(records: &mut BTreeMap<(Partition, NodeId), Inbound>, partition: Part
     }
 }
 
-fn mark(randomness: &Randomness) -> Result<u64, StartError> {
+fn nonce(randomness: &Randomness) -> Result<u64, StartError> {
     randomness.bytes::<8>().map(u64::from_be_bytes).map_err(StartError::Randomness)
 }
 
 /// The record of a partition that has none yet: its latest keyspace is the live generation.
-fn first(keyspaces: Option<&BTreeMap<Generation, bool>>, mark: u64) -> Held {
+fn first(keyspaces: Option<&BTreeMap<Generation, bool>>, nonce: u64) -> Held {
     let number = keyspaces.and_then(|all| all.keys().next_back().copied()).unwrap_or_default();
     Held {
-        live: GenerationId { number, mark },
+        live: GenerationId { number, mark: nonce },
         sealed: BTreeSet::new(),
         inbound: None,
         outbound: None,

@@ -1,6 +1,6 @@
 //! Hinted partitions: those of which this node has data without holding them. A partition is marked before such data is
-//! written. The marks are read when a member asks whether this node has hints for it. There is one bit for each
-//! partition, shared by all threads. A mark without data, as after a failed write, does no harm; data without a mark
+//! written. The flags are read when a member asks whether this node has hints for it. There is one bit for each
+//! partition, shared by all threads. A flag without data, as after a failed write, does no harm; data without a flag
 //! would.
 
 use ringwork_core::ids::Partition;
@@ -22,7 +22,7 @@ impl HintedPartitions {
         self.0.get(word).is_some_and(|word| word.fetch_or(bit, Ordering::SeqCst) & bit == 0)
     }
 
-    /// Removes the mark, because this node now holds the partition or has dropped the data.
+    /// Removes the flag, because this node now holds the partition or has dropped the data.
     pub fn clear(&self, partition: Partition) {
         let (word, bit) = place(partition);
         if let Some(word) = self.0.get(word) {
@@ -56,7 +56,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn marks_are_news_once_and_can_be_taken_away() {
+    fn flags_are_news_once_and_can_be_taken_away() {
         let table = HintedPartitions::new(100);
         assert!(table.mark(Partition(99)) && table.mark(Partition(64)) && table.mark(Partition(0)));
         assert!(!table.mark(Partition(64)));

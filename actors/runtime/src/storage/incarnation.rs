@@ -1,16 +1,16 @@
-//! Actor id and write counter of each vnode. This module decides when a vnode must take a new actor id: whenever its
+//! Actor id and write counter of each vnode. This module decides when a vnode must take a new replica id: whenever its
 //! rows may be older than what other nodes have seen of it.
 
 use crate::platform::randomness::Randomness;
 use bytes::Bytes;
-use ringwork_core::ids::{ActorId, Boot};
+use ringwork_core::ids::{Boot, ReplicaId};
 use ringwork_core::module::store::{
     Direction, Flow, KeyRange, KeyspaceId, Store, StoreError, TreeSlot, Write,
 };
 use ringwork_core::mutant::{Mutant, planted};
 use std::sync::atomic::{AtomicBool, Ordering};
 
-/// Prefix of the keys in the node's keyspace under which vnodes store their actor ids.
+/// Prefix of the keys in the node's keyspace under which vnodes store their replica ids.
 const INCARNATION_PREFIX: &str = "incarnation.";
 
 /// Key in the node's keyspace of the last boot number.
@@ -29,7 +29,7 @@ pub(crate) fn boot_write(store: &dyn Store, boot: Boot) -> Result<Write, StoreEr
     Ok(Write { tree: store.open(&KeyspaceId::Node)?.slot, key: Bytes::from_static(BOOT_KEY), value })
 }
 
-/// Shared by the checks for old data and by vnodes, which take new actor ids after a rollback.
+/// Shared by the checks for old data and by vnodes, which take new replica ids after a rollback.
 #[derive(Default)]
 pub(crate) struct OldDataState {
     /// A check whether another process has this node's identity is running.
@@ -42,15 +42,15 @@ pub(crate) struct OldDataState {
     pub(crate) alone: AtomicBool,
 }
 
-/// A vnode's actor id, and how many writes it has counted under it. Stored in the node's keyspace, and written in the
+/// A vnode's replica id, and how many writes it has counted under it. Stored in the node's keyspace, and written in the
 /// same batch as the turn that counted.
 pub struct Incarnation {
     /// The keyspace in which it is stored.
     pub slot: TreeSlot,
     /// Its key.
     pub key: Bytes,
-    /// The actor id, used with only one data generation.
-    pub actor: ActorId,
+    /// The replica id, used with only one data generation.
+    pub actor: ReplicaId,
     /// The counter of the last dot created.
     pub counter: u64,
     /// Whether it was read from the store, not created since the node's start.
@@ -63,13 +63,13 @@ impl Incarnation {
         Write { tree: self.slot, key: self.key.clone(), value: Some(value.into()) }
     }
 
-    /// Takes another actor id.
+    /// Takes another replica id.
     pub(crate) fn renew(&mut self, randomness: &Randomness) -> std::io::Result<()> {
-        (self.actor, self.counter, self.kept) = (random_actor(randomness)?, 0, false);
+        (self.actor, self.counter, self.kept) = (random_replica_id(randomness)?, 0, false);
         Ok(())
     }
 
-    /// Takes a new actor id if the vnode has one from before the node's start and the data directory has since proved
+    /// Takes a new replica id if the vnode has one from before the node's start and the data directory has since proved
     /// to be an old copy.
     pub(crate) fn renew_if_set_back(
         &mut self,
@@ -80,9 +80,9 @@ impl Incarnation {
         if outdated { self.renew(randomness) } else { Ok(()) }
     }
 
-    /// Takes a new actor id for a write while no other member can tell whether the data directory is an old copy. If it
-    /// is one, a write under the former id would pass for an earlier one that the others have seen, and would be lost.
-    /// Reads and later writes do without, because each actor id makes version vectors longer.
+    /// Takes a new replica id for a write while no other member can tell whether the data directory is an old copy. If
+    /// it is one, a write under the former id would pass for an earlier one that the others have seen, and would be
+    /// lost. Reads and later writes do without, because each replica id makes version vectors longer.
     pub(crate) fn renew_if_alone(&mut self, old_data: &OldDataState, randomness: &Randomness) {
         if self.kept
             && old_data.alone.load(Ordering::Relaxed)
@@ -94,17 +94,17 @@ impl Incarnation {
     }
 }
 
-/// A random actor id. With 64 random bits, no other vnode has it.
-pub(crate) fn random_actor(randomness: &Randomness) -> std::io::Result<ActorId> {
-    randomness.bytes().map(|bytes| ActorId(u64::from_be_bytes(bytes)))
+/// A random replica id. With 64 random bits, no other vnode has it.
+pub(crate) fn random_replica_id(randomness: &Randomness) -> std::io::Result<ReplicaId> {
+    randomness.bytes().map(|bytes| ReplicaId(u64::from_be_bytes(bytes)))
 }
 
-/// Key in the node's keyspace of the actor id for this keyspace.
+/// Key in the node's keyspace of the replica id for this keyspace.
 pub(crate) fn incarnation_key(keyspace: &KeyspaceId) -> Bytes {
     format!("{INCARNATION_PREFIX}{keyspace}").into()
 }
 
-/// The writes after which every vnode takes a new actor id when it is next opened.
+/// The writes after which every vnode takes a new replica id when it is next opened.
 pub(crate) fn removals(store: &dyn Store) -> Result<Vec<Write>, StoreError> {
     let own = store.open(&KeyspaceId::Node)?;
     let mut writes = Vec::new();
@@ -116,8 +116,8 @@ pub(crate) fn removals(store: &dyn Store) -> Result<Vec<Write>, StoreError> {
     Ok(writes)
 }
 
-/// Makes every vnode take a new actor id when it is next opened, because the store may have lost dots that other nodes
-/// have seen. The change is synced when this returns.
+/// Makes every vnode take a new replica id when it is next opened, because the store may have lost dots that other
+/// nodes have seen. The change is synced when this returns.
 pub(crate) fn forget_incarnations(store: &dyn Store) -> Result<(), StoreError> {
     let mut writes = removals(store)?;
     if writes.is_empty() {

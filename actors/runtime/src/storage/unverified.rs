@@ -35,7 +35,7 @@ enum Comparisons {
 
 impl Unverified {
     /// Marks all partitions in `held` as unverified if the store may have lost writes, now or before an earlier start.
-    /// The mark is durable when this returns.
+    /// The flag is durable when this returns.
     pub(crate) fn begin(
         store: &dyn Store,
         lost_writes: bool,
@@ -59,7 +59,7 @@ impl Unverified {
         Ok(Write { value: Some(Bytes::from_static(&[VERSION])), ..Self::end(store)? })
     }
 
-    /// The write that removes the mark. To be committed once no partition is unverified.
+    /// The write that removes the flag. To be committed once no partition is unverified.
     pub(crate) fn end(store: &dyn Store) -> Result<Write, StoreError> {
         let tree = store.open(&KeyspaceId::Node)?.slot;
         Ok(Write { tree, key: Bytes::from_static(KEY), value: None })

@@ -41,7 +41,7 @@ pub(super) async fn answer(
     }
     input::same_origin(request)?;
     let body = input::body(request, payload, FORM_BYTES_MAX, asking.within).await?;
-    let text = std::str::from_utf8(input::without_mark(&body)).map_err(|_| bad("the body is not UTF-8"))?;
+    let text = std::str::from_utf8(input::without_bom(&body)).map_err(|_| bad("the body is not UTF-8"))?;
 
     let commands = update::commands_of(text).map_err(bad)?.into_iter();
     let commands = commands.flat_map(|(name, json)| {

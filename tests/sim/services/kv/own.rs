@@ -352,7 +352,7 @@ impl Known {
     }
 
     /// Whether a missing value was legitimately replaced or deleted. Uses the values that reads returned, not dots: if
-    /// an actor issues a dot twice, a context can cover a value that no client saw.
+    /// a replica id issues a dot twice, a context can cover a value that no client saw.
     fn was_superseded(&self, one: usize, shown: &BTreeSet<usize>, history: &History) -> bool {
         let value = &self.attempts[one];
         let ends = |at: Option<Duration>| at.unwrap_or(Duration::MAX);

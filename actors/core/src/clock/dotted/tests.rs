@@ -12,8 +12,8 @@ use std::collections::BTreeSet;
 const REPLICAS: usize = 3;
 type Set = DottedSet<usize>;
 
-fn dot(actor: usize, counter: u64) -> Dot {
-    Dot { actor: ActorId(actor as u64), counter }
+fn dot(replica_id: usize, counter: u64) -> Dot {
+    Dot { actor: ReplicaId(replica_id as u64), counter }
 }
 
 fn joined(left: &Set, right: &Set) -> Set {
@@ -133,9 +133,9 @@ proptest! {
         prop_assert!(context.descends(&x.context()) && context.descends(&y.context()));
             prop_assert_eq!(x.context().descends(&y.context()), context == x.context());
         for (ours, theirs) in [(&x, &y), (&y, &x)] {
-            for (actor, column) in &ours.columns {
+            for (replica_id, column) in &ours.columns {
                 for (counter, value) in &column.values {
-                    let dot = Dot { actor: *actor, counter: counter.get() };
+                    let dot = Dot { actor: *replica_id, counter: counter.get() };
                     let stays = !theirs.context().contains(dot) || values(theirs).contains(value);
                     prop_assert_eq!(values(&both).contains(value), stays);
                 }
@@ -198,10 +198,10 @@ proptest! {
     fn a_context_met_with_a_sets_own_erases_only_what_the_set_holds(
         [x, y, _] in triples(), claimed in vec((0..REPLICAS + 2, 1..u64::MAX), 0..6),
     ) {
-        let forged: CausalContext = claimed.iter().map(|(actor, counter)| dot(*actor, *counter)).collect();
+        let forged: CausalContext = claimed.iter().map(|(replica_id, counter)| dot(*replica_id, *counter)).collect();
         let met = forged.meet(&x.context());
         let mut set = x.clone();
-        // By an actor that has not counted before, like that of a new store.
+        // By a replica id that has not counted before, like that of a new store.
         prop_assert!(set.put(usize::MAX, &met, dot(REPLICAS, 1)));
         // Values that another replica has and this one has not seen are still there after a join.
         let concurrent: BTreeSet<_> =
@@ -236,7 +236,7 @@ proptest! {
 
     #[test]
     fn a_dot_already_seen_changes_nothing([x, y, _] in triples(), at in 0..REPLICAS, back in 0..3u64) {
-        let seen = x.columns.get(&ActorId(at as u64)).map_or(0, |column| column.counter.get());
+        let seen = x.columns.get(&ReplicaId(at as u64)).map_or(0, |column| column.counter.get());
         let mut set = x.clone();
         prop_assert!(!set.put(usize::MAX, &y.context(), dot(at, seen.saturating_sub(back))));
         prop_assert_eq!(set, x);
@@ -284,7 +284,7 @@ impl IntoDeserializer<'_> for Part {
 }
 
 #[test]
-fn bytes_cannot_hold_a_value_outside_its_actors_history() {
+fn bytes_cannot_hold_a_value_outside_its_replica_ids_history() {
     let read = |counter, values: &[(u64, usize)]| {
         let parts = [Part::Counter(counter), Part::Values(values.to_vec())];
         Column::<usize>::deserialize(SeqDeserializer::new(parts.into_iter()))

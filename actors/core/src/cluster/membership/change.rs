@@ -218,7 +218,7 @@ impl ClusterState {
             }
             Some(Status::Joining | Status::Valid | Status::Down(_)) => {}
         }
-        let others = self.members().any(|(other, member)| other != node && member.status().claims());
+        let others = self.members().any(|(other, member)| other != node && member.status().can_own());
         if !others && self.status(node) != Some(Status::Joining) {
             return Err(ChangeRefusal::new(
                 "only-member",
@@ -247,7 +247,7 @@ impl ClusterState {
         Ok(())
     }
 
-    /// Stages a new claim of all partitions.
+    /// Stages a new placement of all partitions.
     pub fn stage_rebalance(&mut self, writer: NodeId) {
         self.staging.stage(writer, ChangeKind::Rebalance, ChangeDetail::Nothing, writer);
     }
@@ -366,9 +366,9 @@ impl ClusterState {
     pub fn pass_on(&mut self, me: NodeId, partition: Partition) -> Option<Ownership> {
         let place = usize::from(partition.0);
         let new_owner = *self.target.owners().get(place)?;
-        let claims = self.members.get(&new_owner).is_some_and(|member| member.status().claims());
+        let can_own = self.members.get(&new_owner).is_some_and(|member| member.status().can_own());
         let ownership = *self.ownership.get(place)?;
-        if ownership.holder != me || new_owner == me || !claims || ownership.is_unrepaired() {
+        if ownership.holder != me || new_owner == me || !can_own || ownership.is_unrepaired() {
             return None;
         }
         let now = ownership.passed_to(new_owner);

@@ -55,8 +55,14 @@ impl Status {
     }
 
     /// Whether partitions may be assigned to it.
-    pub fn claims(self) -> bool {
+    pub fn can_own(self) -> bool {
         matches!(self, Self::Valid | Self::Down(Before::Valid))
+    }
+
+    #[doc(hidden)]
+    #[deprecated(note = "use can_own")]
+    pub fn claims(self) -> bool {
+        self.can_own()
     }
 
     /// Whether the cluster waits for its answers: it may have data, and no operator has marked it as down.

@@ -1,6 +1,6 @@
 //! From staged changes to a new target: `plan` shows what a commit would do, and `commit` does exactly that or refuses.
-//! Both compute the whole plan from the state (claim is deterministic) and compare digests. So nothing has to be stored
-//! between them, and a change in between is always noticed. This module does not know which nodes are reachable.
+//! Both compute the whole plan from the state (placement is deterministic) and compare digests. So nothing has to be
+//! stored between them, and a change in between is always noticed. This module does not know which nodes are reachable.
 
 use super::change::ChangeRefusal;
 use super::member::{Before, Member, Status};
@@ -11,7 +11,7 @@ use super::target::Target;
 use crate::ids::{NodeId, Partition};
 use crate::limits::TARGET_N;
 use crate::placement::{
-    Claim, ClaimError, ClaimNode, ClaimRequest, STEPS_DEFAULT, check, claim, moves_bound,
+    Placement, PlacementError, PlacementNode, PlacementRequest, STEPS_DEFAULT, check, moves_bound, place,
 };
 use sha1::{Digest, Sha1};
 use std::collections::{BTreeMap, BTreeSet};
@@ -30,7 +30,7 @@ pub struct Plan {
     /// Each member's location after the commit.
     pub locations: BTreeMap<NodeId, Option<String>>,
     /// The new owners, the number of partitions that move, and the quality of the result.
-    pub claim: Claim,
+    pub claim: Placement,
     /// Partitions whose target changes, with the former and the new target.
     pub moves: Vec<(Partition, NodeId, NodeId)>,
     /// Partitions that are taken from holders that are lost or were removed before.
@@ -63,19 +63,19 @@ impl ClusterState {
         }
 
         self.refuse_same_names(&statuses)?;
-        let claim = self.claim_afterwards(&replacements, &statuses, &locations)?;
+        let placement = self.placement_afterwards(&replacements, &statuses, &locations)?;
         let moves = self
             .size
             .partitions()
-            .zip(self.target.owners().iter().zip(&claim.owners))
+            .zip(self.target.owners().iter().zip(&placement.owners))
             .filter(|(_, (before, after))| before != after)
             .map(|(partition, (before, after))| (partition, *before, *after))
             .collect();
 
-        let forced = self.forced_by(&statuses, &claim.owners);
-        let digest = self.plan_digest(&statuses, &locations, &replacements, &claim.owners, &forced);
+        let forced = self.forced_by(&statuses, &placement.owners);
+        let digest = self.plan_digest(&statuses, &locations, &replacements, &placement.owners, &forced);
         let epoch = self.target.key().epoch.saturating_add(1);
-        Ok(Plan { digest, epoch, changes, statuses, locations, claim, moves, forced })
+        Ok(Plan { digest, epoch, changes, statuses, locations, claim: placement, moves, forced })
     }
 
     fn statuses_afterwards(&self, replacements: &BTreeMap<NodeId, NodeId>) -> BTreeMap<NodeId, Status> {
@@ -108,17 +108,17 @@ impl ClusterState {
     }
 
     /// The new owners. A replacement gets all partitions of the node that it replaces, and no others move unless
-    /// another staged change requires a claim.
-    fn claim_afterwards(
+    /// another staged change requires a placement.
+    fn placement_afterwards(
         &self,
         replacements: &BTreeMap<NodeId, NodeId>,
         statuses: &BTreeMap<NodeId, Status>,
         locations: &BTreeMap<NodeId, Option<String>>,
-    ) -> Result<Claim, ChangeRefusal> {
-        let nodes: Vec<ClaimNode> = statuses
+    ) -> Result<Placement, ChangeRefusal> {
+        let nodes: Vec<PlacementNode> = statuses
             .iter()
-            .filter(|(_, status)| status.claims())
-            .map(|(node, _)| ClaimNode { node: *node, location: locations.get(node).cloned().flatten() })
+            .filter(|(_, status)| status.can_own())
+            .map(|(node, _)| PlacementNode { node: *node, location: locations.get(node).cloned().flatten() })
             .collect();
         let places: BTreeSet<&str> = nodes.iter().filter_map(|node| node.location.as_deref()).collect();
         let location_n = TARGET_N.min(places.len()).max(1);
@@ -127,17 +127,24 @@ impl ClusterState {
         let owners: Vec<NodeId> =
             before.iter().map(|owner| replacements.get(owner).copied().unwrap_or(*owner)).collect();
         // A target that another claimant has committed meanwhile may name nodes that are removed in this plan.
-        let all_own = owners.iter().all(|owner| statuses.get(owner).is_some_and(|status| status.claims()));
-        if all_own && !self.is_claim_staged(replacements) {
+        let all_own = owners.iter().all(|owner| statuses.get(owner).is_some_and(|status| status.can_own()));
+        if all_own && !self.is_placement_staged(replacements) {
             let moved = before.iter().zip(&owners).filter(|(before, after)| before != after).count();
             let violations = check(self.size, &owners, &nodes, TARGET_N, location_n);
             let balance = (violations.owned_min, violations.owned_max);
-            return Ok(Claim { owners, moved, moves_bound: moved, violations, balance, exhausted: false });
+            return Ok(Placement {
+                owners,
+                moved,
+                moves_bound: moved,
+                violations,
+                balance,
+                exhausted: false,
+            });
         }
 
-        let refused = |error: ClaimError| ChangeRefusal::new("no-claim", error.to_string());
+        let refused = |error: PlacementError| ChangeRefusal::new("no-claim", error.to_string());
         let present: Vec<Option<NodeId>> = owners.into_iter().map(Some).collect();
-        let request = ClaimRequest {
+        let request = PlacementRequest {
             size: self.size,
             owners: &present,
             nodes: &nodes,
@@ -145,20 +152,21 @@ impl ClusterState {
             location_n,
             steps_max: STEPS_DEFAULT,
         };
-        let mut claim = claim(&request).map_err(refused)?;
+        let mut placement = place(&request).map_err(refused)?;
 
         if !replacements.is_empty() {
             // Counted from the current target, not from the target with replacements applied.
             let present: Vec<Option<NodeId>> = before.iter().copied().map(Some).collect();
-            claim.moves_bound =
-                moves_bound(&ClaimRequest { owners: &present, ..request }).map_err(refused)?;
-            claim.moved = before.iter().zip(&claim.owners).filter(|(before, after)| before != after).count();
+            placement.moves_bound =
+                moves_bound(&PlacementRequest { owners: &present, ..request }).map_err(refused)?;
+            placement.moved =
+                before.iter().zip(&placement.owners).filter(|(before, after)| before != after).count();
         }
-        Ok(claim)
+        Ok(placement)
     }
 
-    /// Whether a staged change requires a claim, which replacements alone do not.
-    pub(super) fn is_claim_staged(&self, replacements: &BTreeMap<NodeId, NodeId>) -> bool {
+    /// Whether a staged change requires a placement, which replacements alone do not.
+    pub(super) fn is_placement_staged(&self, replacements: &BTreeMap<NodeId, NodeId>) -> bool {
         let takes_part = |node: &NodeId| {
             replacements.contains_key(node) || replacements.values().any(|replacement| replacement == node)
         };

@@ -58,7 +58,7 @@ impl ClusterState {
 
     fn check_force_remove(&self, node: NodeId) -> Result<(), ChangeRefusal> {
         self.refuse_no_member(node)?;
-        if self.members().any(|(other, member)| other != node && member.status().claims()) {
+        if self.members().any(|(other, member)| other != node && member.status().can_own()) {
             return Ok(());
         }
         Err(ChangeRefusal::new(
@@ -231,7 +231,7 @@ impl ClusterState {
         let statuses: BTreeMap<NodeId, Status> =
             self.members.iter().map(|(node, member)| (*node, member.status())).collect();
         let mut taken = self.forced_by(&statuses, self.target.owners());
-        taken.retain(|forced| statuses.get(&forced.possession.holder).is_some_and(|status| status.claims()));
+        taken.retain(|forced| statuses.get(&forced.possession.holder).is_some_and(|status| status.can_own()));
         if taken.is_empty() || !self.is_seen_by_all() {
             return Vec::new();
         }
@@ -241,10 +241,10 @@ impl ClusterState {
         taken
     }
 
-    /// Whether the claimant must run a new claim by itself, because the target names removed members for partitions,
-    /// which would then never have a holder. Two claimants that do not know of each other can cause that. True only
-    /// after all members have seen the same state, and not while a change is staged whose commit has the same effect.
-    /// Joins do not count: nodes that wait to join stage them again.
+    /// Whether the claimant must run a new placement by itself, because the target names removed members for
+    /// partitions, which would then never have a holder. Two claimants that do not know of each other can cause that.
+    /// True only after all members have seen the same state, and not while a change is staged whose commit has the same
+    /// effect. Joins do not count: nodes that wait to join stage them again.
     pub fn wishes_to_removed(&self, me: NodeId) -> bool {
         let lost = |owner: &NodeId| self.status(*owner).is_none_or(|status| status == Status::Removed);
         self.claimant() == Some(me)

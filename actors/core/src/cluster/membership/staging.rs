@@ -21,7 +21,7 @@ pub enum ChangeKind {
     Leave,
     /// A member gets another location.
     Location,
-    /// Partitions are claimed anew. It concerns the whole cluster and is stored under the node that requested it.
+    /// Partitions are placed anew. It concerns the whole cluster and is stored under the node that requested it.
     Rebalance,
     /// A member hands over all its partitions to another node and ends.
     Replace,

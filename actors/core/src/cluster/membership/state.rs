@@ -271,8 +271,8 @@ impl ClusterState {
     /// The new owner of one such partition; `None` if it is not to be passed on.
     pub fn ownership_notice(&self, me: NodeId, partition: Partition) -> Option<NodeId> {
         let new_owner = *self.target.owners().get(usize::from(partition.0))?;
-        let claims = || self.members.get(&new_owner).is_some_and(|member| member.status().claims());
-        (new_owner != me && self.can_pass_on(me, partition) && claims()).then_some(new_owner)
+        let can_own = || self.members.get(&new_owner).is_some_and(|member| member.status().can_own());
+        (new_owner != me && self.can_pass_on(me, partition) && can_own()).then_some(new_owner)
     }
 
     fn can_pass_on(&self, me: NodeId, partition: Partition) -> bool {
@@ -280,10 +280,10 @@ impl ClusterState {
         held.is_some_and(|held| held.holder == me && !held.is_unrepaired())
     }
 
-    /// The locations of all members that can own partitions. Claim considers locations if there is more than one.
+    /// The locations of all members that can own partitions. Placement considers locations if there is more than one.
     pub fn locations(&self) -> BTreeSet<&str> {
-        let claiming = self.members().filter(|(_, member)| member.status().claims());
-        claiming.filter_map(|(_, member)| member.location.value().as_deref()).collect()
+        let eligible = self.members().filter(|(_, member)| member.status().can_own());
+        eligible.filter_map(|(_, member)| member.location.value().as_deref()).collect()
     }
 
     /// Merges two states. Returns whether this one changed.

@@ -303,7 +303,7 @@ proptest! {
         let state = world.states.iter().flatten().next().unwrap();
         let stuck: Vec<_> = state
             .pending()
-            .filter(|p| state.status(state.target().owners()[p.0 as usize]).is_some_and(Status::claims))
+            .filter(|p| state.status(state.target().owners()[p.0 as usize]).is_some_and(Status::can_own))
             // Forced to a node that another claimant had removed. The next commit corrects that; see `forced`.
             .filter(|p| state.holder(*p).and_then(|holder| state.status(holder)) != Some(Status::Removed))
             .collect();

@@ -33,7 +33,7 @@ impl Stage {
 }
 
 /// A digest of one write of an entry, published by members that have it.
-fn mark(name: &NamespaceName, key: &str, dot: LifeDot) -> u64 {
+fn entry_hash(name: &NamespaceName, key: &str, dot: LifeDot) -> u64 {
     digest_of(&(name, key, dot))
 }
 
@@ -42,7 +42,7 @@ impl Metadata {
     /// same first ones, so that these can become ready and make room for others.
     pub fn having(&self) -> BTreeSet<u64> {
         self.created()
-            .map(|(name, key, dot)| mark(name, key, dot))
+            .map(|(name, key, dot)| entry_hash(name, key, dot))
             .take(super::statement::HAVING_MAX)
             .collect()
     }
@@ -67,23 +67,23 @@ impl Metadata {
         let Some((dot, _)) = latest.filter(|(_, version)| version.stage == Stage::Created) else {
             return Vec::new();
         };
-        let mark = mark(name, key, dot);
-        members.iter().copied().filter(|member| !self.has_published(*member, mark)).collect()
+        let entry_hash = entry_hash(name, key, dot);
+        members.iter().copied().filter(|member| !self.has_published(*member, entry_hash)).collect()
     }
 
-    fn has_published(&self, member: NodeId, mark: u64) -> bool {
-        self.said(member).is_some_and(|said| said.having.contains(&mark))
+    fn has_published(&self, member: NodeId, entry_hash: u64) -> bool {
+        self.said(member).is_some_and(|said| said.having.contains(&entry_hash))
     }
 
     /// Marks entries as ready that all of `members` have. Returns whether anything changed.
     pub fn note_ready(&mut self, members: &[NodeId]) -> bool {
         let statements: Vec<_> = members.iter().map(|member| self.said(*member)).collect();
-        let have_all = |mark: u64| {
-            statements.iter().all(|said| said.as_ref().is_some_and(|said| said.having.contains(&mark)))
+        let have_all = |entry_hash: u64| {
+            statements.iter().all(|said| said.as_ref().is_some_and(|said| said.having.contains(&entry_hash)))
         };
         let ready: Vec<_> = self
             .created()
-            .filter(|(name, key, dot)| !members.is_empty() && have_all(mark(name, key, *dot)))
+            .filter(|(name, key, dot)| !members.is_empty() && have_all(entry_hash(name, key, *dot)))
             .map(|(name, key, dot)| (name.clone(), key.to_owned(), dot))
             .collect();
         for (name, key, dot) in &ready {

@@ -121,7 +121,7 @@ pub enum SendingEvent {
         /// The number of dirty keys that are not read yet.
         waiting: usize,
     },
-    /// See [`crate::handoff::Marked::TooMany`]: the marks and the record were removed.
+    /// See [`crate::handoff::Marked::TooMany`]: the dirty keys and the record were removed.
     MarksLost,
     /// All vnodes of the partition hold back requests that would change it.
     Frozen {
@@ -166,13 +166,13 @@ pub enum SendingEffect {
     /// the seal, writes could be merged into a generation whose progress the receiver has already recorded.
     /// Answered by `Sealed`.
     Seal,
-    /// Store this record, drop all marks if `anew` is true, mark every change from now on, and begin a session of the
-    /// marks ([`crate::handoff::DirtyKeys::begin_session`]), all in one turn of each vnode. That turn also takes the
-    /// snapshot for scans. Answered by `Marking`.
+    /// Store this record, drop all dirty keys if `anew` is true, mark every change from now on, and begin a session of
+    /// the dirty keys ([`crate::handoff::DirtyKeys::begin_session`]), all in one turn of each vnode. That turn also
+    /// takes the snapshot for scans. Answered by `Marking`.
     Mark {
         /// The record.
         outbound: Outbound,
-        /// Whether existing marks are invalid.
+        /// Whether existing dirty keys are invalid.
         anew: bool,
     },
     /// Continue the fold. Answered by `Scanned`.
@@ -193,15 +193,15 @@ pub enum SendingEffect {
         /// The maximum size; a single item may exceed it.
         bytes_max: usize,
     },
-    /// The receiver has these keys. Call [`crate::handoff::DirtyKeys::acknowledged`], and remove the marks that are
-    /// clean now.
+    /// The receiver has these keys. Call [`crate::handoff::DirtyKeys::acknowledged`], and remove the dirty keys that
+    /// are clean now.
     Clean {
         /// The service.
         stream: u8,
         /// The keys.
         keys: Vec<(Vec<u8>, Change)>,
     },
-    /// Remove the record and all marks, and stop marking changes.
+    /// Remove the record and all dirty keys, and stop marking changes.
     Forget,
     /// Hold back everything that would change the partition, at all its vnodes: requests, and also merges of other data
     /// (hinted data of a third node, repairs, local hints). Answered by `Frozen` or `NotFrozen`.
@@ -212,7 +212,7 @@ pub enum SendingEffect {
     /// provided that it has not changed, that the target is still this new owner, and that the new owner is up. Store
     /// that, and seal the generation. Answered by `Flipped`.
     Flip(Outbound),
-    /// Drop this generation with its record and marks. Answered by `Dropped`.
+    /// Drop this generation with its record and dirty keys. Answered by `Dropped`.
     Drop(GenerationId),
     /// The transfer has ended: close the connection, and free its slot.
     Close(Outcome),

@@ -450,7 +450,7 @@ fn large_item_is_sent_alone_without_timing_out() {
 }
 
 #[test]
-fn an_offer_of_what_was_sent_forgets_the_marks_and_another_offer_keeps_them() {
+fn an_offer_of_what_was_sent_forgets_the_dirty_keys_and_another_offer_keeps_them() {
     for (offered, forgets) in [(generation(4), true), (generation(7), false)] {
         let mut sending = frozen();
         let effects = sending.on(1, SendingEvent::OfferFromReceiver(offered));

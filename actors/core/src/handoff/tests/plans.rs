@@ -140,7 +140,7 @@ fn hints_go_first_and_home_and_what_came_here_is_absorbed() {
 }
 
 #[test]
-fn a_transfer_to_the_wrong_place_is_ended_and_its_marks_forgotten() {
+fn a_transfer_to_the_wrong_place_is_ended_and_its_dirty_keys_forgotten() {
     let mut table = Table::new().target([2, 3, 1, 1, 1, 1, 1, 1]);
     let first = table.decide(&mut Schedule::default(), 0);
     table.run(&first.start);

@@ -7,7 +7,7 @@ fn id(n: usize) -> NodeId {
     NodeId([n as u8 + 1; 16])
 }
 
-/// Partitions that are distributed to nodes in turn, as by claim if possible. Some nodes are down.
+/// Partitions that are distributed to nodes in turn, as by placement if possible. Some nodes are down.
 #[derive(Clone, Debug)]
 struct Cluster {
     size: RingSize,

@@ -11,7 +11,7 @@ pub use extremes::{FromLeast, Least, Max, Min};
 use super::order::Ordered;
 use super::value;
 use crate::clock::hybrid::{HybridTime, Stamp};
-use crate::ids::ActorId;
+use crate::ids::ReplicaId;
 use crate::limits::CLOCK_DIFFERENCE_MS_MAX;
 use crate::wire::blob::Blob;
 use crate::wire::{WireError, codec};
@@ -263,16 +263,16 @@ impl<T: Plain> Field for Once<T> {
 /// A number that any replica can add to, and nothing is counted twice or lost. Each replica counts for itself.
 ///
 /// ```
-/// # use ringwork_core::{ids::ActorId, prelude::*};
+/// # use ringwork_core::{ids::ReplicaId, prelude::*};
 /// let (mut here, mut there) = (Counter::default(), Counter::default());
-/// here.add(ActorId(1), 2); // in a command: items.replica_id()
-/// there.add(ActorId(2), 3);
+/// here.add(ReplicaId(1), 2); // in a command: items.replica_id()
+/// there.add(ReplicaId(2), 3);
 /// here.join(there.clone());
 /// here.join(there);
 /// assert_eq!(here.total(), 5);
 /// ```
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct Counter(BTreeMap<ActorId, Max<u64>>);
+pub struct Counter(BTreeMap<ReplicaId, Max<u64>>);
 
 impl Counter {
     /// The sum of what all replicas have counted.
@@ -280,15 +280,16 @@ impl Counter {
         self.0.values().fold(0, |sum, counted| sum.saturating_add(counted.0))
     }
 
-    /// Adds to the count of the replica `actor`, which must be the one that runs this; see `SavedItems::actor`.
-    pub fn add(&mut self, actor: ActorId, amount: u64) {
-        let counted = self.0.entry(actor).or_default();
+    /// Adds to the count of the replica `replica_id`, which must be the one that runs this; see
+    /// `SavedItems::replica_id`.
+    pub fn add(&mut self, replica_id: ReplicaId, amount: u64) {
+        let counted = self.0.entry(replica_id).or_default();
         counted.0 = counted.0.saturating_add(amount);
     }
 }
 
 impl Field for Counter {
-    const RULE: Rule = <BTreeMap<ActorId, Max<u64>> as Field>::RULE;
+    const RULE: Rule = <BTreeMap<ReplicaId, Max<u64>> as Field>::RULE;
 
     fn join(&mut self, other: Self) {
         Field::join(&mut self.0, other.0);
@@ -504,7 +505,7 @@ mod tests {
             });
             lawful(&one, &other, &third)?;
             let [one, other, third] = maps.map(|map| {
-                let count = |(actor, count): (u8, u64)| (ActorId(u64::from(actor)), Max(count));
+                let count = |(replica_id, count): (u8, u64)| (ReplicaId(u64::from(replica_id)), Max(count));
                 BTreeMap::from([(7u8, Counter(map.into_iter().map(count).collect()))])
             });
             lawful(&one, &other, &third)?;

@@ -3,7 +3,7 @@
 //! same type.
 
 use crate::clock::hybrid::{HybridTime, Stamp};
-use crate::ids::{ActorId, Boot, Dot, NodeId};
+use crate::ids::{Boot, Dot, NodeId, ReplicaId};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 /// A value with an encoding that sorts as the value does.
@@ -241,7 +241,7 @@ impl Ordered for HybridTime {
     }
 }
 
-impl Ordered for ActorId {
+impl Ordered for ReplicaId {
     fn put(&self, out: &mut Vec<u8>) {
         out.extend_from_slice(&self.0.to_be_bytes());
     }

@@ -9,12 +9,12 @@ use serde::de::DeserializeOwned;
 use std::any::TypeId;
 
 /// Precedes JSON. No length and no variable-length number of the compact encoding begins with this byte.
-const JSON_MARK: &[u8] = b"\xff\0json\0";
+const JSON_PREFIX: &[u8] = b"\xff\0json\0";
 
 /// How deeply values may be nested, as in JSON.
 const NESTING_MAX: usize = 128;
 /// Precedes MessagePack, which has the names of fields.
-const NAMED_MARK: &[u8] = b"\xff\0pack\0";
+const NAMED_PREFIX: &[u8] = b"\xff\0pack\0";
 
 /// Whether all values of the type have exactly one compact encoding, which can be read back. These types are frequent
 /// and can be large, so they are not checked.
@@ -46,7 +46,7 @@ pub fn encode_named<T: Serialize + DeserializeOwned + 'static>(value: &T) -> Res
         return codec::encode(value);
     }
 
-    let mut bytes = NAMED_MARK.to_vec();
+    let mut bytes = NAMED_PREFIX.to_vec();
     let is_same = |read: T| match (codec::encode(&read), codec::encode(value)) {
         (Ok(read), Ok(value)) => have_same_bytes(read, value),
         _ => serialize_alike(&read, value),
@@ -59,12 +59,12 @@ pub fn encode_named<T: Serialize + DeserializeOwned + 'static>(value: &T) -> Res
 
 /// Whether a value was encoded with the names of its fields.
 pub(crate) fn is_named(bytes: &[u8]) -> bool {
-    bytes.starts_with(NAMED_MARK)
+    bytes.starts_with(NAMED_PREFIX)
 }
 
 /// Reads any of the encodings.
 pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, WireError> {
-    if let Some(named) = bytes.strip_prefix(NAMED_MARK) {
+    if let Some(named) = bytes.strip_prefix(NAMED_PREFIX) {
         let mut reader = rmp_serde::Deserializer::from_read_ref(named);
         reader.set_max_depth(NESTING_MAX);
         // A compact value may begin with the same bytes.
@@ -72,7 +72,7 @@ pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, WireError> {
         return named.or_else(|error| codec::decode(bytes).map_err(|_| error));
     }
 
-    let json = bytes.strip_prefix(JSON_MARK).and_then(|json| serde_json::from_slice(json).ok());
+    let json = bytes.strip_prefix(JSON_PREFIX).and_then(|json| serde_json::from_slice(json).ok());
     json.map_or_else(|| codec::decode(bytes), Ok)
 }
 
@@ -95,7 +95,7 @@ fn encode_checked<T: Serialize + DeserializeOwned + 'static>(
     let json = json.to_string();
 
     match serde_json::from_str(&json) {
-        Ok(read) if is_same(&read) => Ok([JSON_MARK, json.as_bytes()].concat()),
+        Ok(read) if is_same(&read) => Ok([JSON_PREFIX, json.as_bytes()].concat()),
         Ok(_) => Err(refused("it deserializes as another value".to_owned())),
         Err(error) => Err(refused(error.to_string())),
     }

@@ -4,7 +4,7 @@
 use super::listed::{LISTED_MAX, range_of};
 use super::{Command, ItemModule, OfItems};
 use crate::clock::hybrid::{HybridTime, Stamp};
-use crate::ids::{ActorId, Boot, Dot};
+use crate::ids::{Boot, Dot, ReplicaId};
 use crate::limits::{ROUTING_KEY_BYTES_MAX, STORE_KEY_BYTES_MAX, TURN_ITEMS_MAX};
 use crate::module::call_id::CallId;
 use crate::module::item::field::{Field, Latest, Plain};
@@ -380,18 +380,18 @@ impl<'a, 'b, M: ItemModule> SavedItems<'a, 'b, M> {
     }
 
     /// The replica that runs the command, for counters.
-    pub fn replica_id(&mut self) -> ActorId {
+    pub fn replica_id(&mut self) -> ReplicaId {
         self.dot().actor
     }
 
     #[doc(hidden)]
     #[deprecated(note = "use replica_id")]
-    pub fn actor(&mut self) -> ActorId {
+    pub fn actor(&mut self) -> ReplicaId {
         self.replica_id()
     }
 
-    /// The next event of this replica: no other replica has its actor, and its number grows.
+    /// The next event of this replica: no other replica has its replica id, and its number grows.
     pub fn dot(&mut self) -> Dot {
-        if self.is_trial { Dot { actor: ActorId(0), counter: 0 } } else { self.turn.dot() }
+        if self.is_trial { Dot { actor: ReplicaId(0), counter: 0 } } else { self.turn.dot() }
     }
 }

@@ -1,6 +1,6 @@
 //! Removal, expiry, and items that change from release to release.
 
-use crate::ids::ActorId;
+use crate::ids::ReplicaId;
 use crate::module::item::record::Record;
 use crate::module::item::stored_key;
 use crate::module::testing::commands::{call, save};
@@ -58,7 +58,7 @@ fn releases_with_other_fields_keep_what_they_do_not_know() {
     let mut new = TestHarness::<OfItems<Users<New>>>::new((), 2);
     let seen = |by: u64| {
         let mut seen = Counter::default();
-        seen.add(crate::ids::ActorId(by), by);
+        seen.add(crate::ids::ReplicaId(by), by);
         seen
     };
     old.run(save(Old { user: "ann".into(), size: Max(3), seen: seen(1) }));
@@ -284,7 +284,7 @@ fn a_command_that_another_replica_runs_again_does_not_replace_what_was_written_s
 #[test]
 fn the_format_of_items_does_not_change() {
     let mut seen = Counter::default();
-    seen.add(ActorId(2), 300);
+    seen.add(ReplicaId(2), 300);
     let old = Old { user: "ann".to_owned(), size: Max(7), seen };
     let bytes = codec::encode(&Record::new(old, HybridTime(5))).unwrap();
     let hex: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();

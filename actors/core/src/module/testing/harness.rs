@@ -5,7 +5,7 @@
 
 use super::told::{self, Told};
 use crate::clock::hybrid::{HybridTime, Stamp};
-use crate::ids::{ActorId, Boot, Dot, NodeId, Partition};
+use crate::ids::{Boot, Dot, NodeId, Partition, ReplicaId};
 use crate::module::keyspace::{Keyspace, KeyspaceHost};
 use crate::module::store::memory::MemoryStore;
 use crate::module::store::{Direction, Flow, KeyRange, KeyspaceId, Store};
@@ -43,11 +43,11 @@ pub struct TestHost {
     pub now_ms: u64,
     /// The node in stamps.
     pub node: NodeId,
-    /// The actor in dots.
-    pub actor: ActorId,
-    /// Dots made under this actor.
+    /// The replica id in dots.
+    pub actor: ReplicaId,
+    /// Dots made under this replica id.
     pub counted: u64,
-    /// How often the vnode got a new actor id.
+    /// How often the vnode got a new replica id.
     pub renewed: u64,
 }
 
@@ -67,7 +67,7 @@ impl Host for TestHost {
 
     fn renew_actor(&mut self) -> bool {
         self.renewed += 1;
-        self.actor = ActorId(self.actor.0 + 1000);
+        self.actor = ReplicaId(self.actor.0 + 1000);
         self.counted = 0;
         true
     }
@@ -92,7 +92,7 @@ impl<V: Vnode> TestHarness<V> {
                 clock: HybridTime(0),
                 now_ms: BEGINS_MS,
                 node: NodeId::from_random([replica; 16]),
-                actor: ActorId(u64::from(replica)),
+                actor: ReplicaId(u64::from(replica)),
                 counted: 0,
                 renewed: 0,
             },

@@ -2,14 +2,14 @@
 
 use super::{nodes_in, request, size};
 use crate::ids::NodeId;
-use crate::placement::{ClaimNode, check, claim, least_violations, moves_bound};
+use crate::placement::{PlacementNode, check, least_violations, moves_bound, place};
 
 type Owners = Vec<Option<NodeId>>;
 /// Windows of nodes, windows of locations, moves.
 type Best = (Vec<usize>, Vec<usize>, usize);
 
 /// The best of all balanced assignments of 8 partitions, for each of these present owners.
-fn best_of_all(presents: &[Owners], nodes: &[ClaimNode]) -> Vec<Best> {
+fn best_of_all(presents: &[Owners], nodes: &[PlacementNode]) -> Vec<Best> {
     let mut best: Vec<Option<Best>> = vec![None; presents.len()];
     for mut number in 0..nodes.len().pow(8) {
         let candidate: Vec<NodeId> = (0..8)
@@ -19,7 +19,7 @@ fn best_of_all(presents: &[Owners], nodes: &[ClaimNode]) -> Vec<Best> {
                 node
             })
             .collect();
-        let owned = |node: &ClaimNode| candidate.iter().filter(|owner| **owner == node.node).count();
+        let owned = |node: &PlacementNode| candidate.iter().filter(|owner| **owner == node.node).count();
         if !nodes.iter().all(|node| (8 / nodes.len()..=8usize.div_ceil(nodes.len())).contains(&owned(node))) {
             continue;
         }
@@ -56,7 +56,7 @@ fn on_the_smallest_ring_the_answer_is_the_best_of_all() {
             let best = best_of_all(&presents, &nodes);
             for (owners, (best_nodes, best_locations, best_moved)) in presents.iter().zip(best) {
                 let request = request(size(8), owners, &nodes);
-                let found = claim(&request).unwrap();
+                let found = place(&request).unwrap();
                 let context = format!("{sizes:?} {located} {owners:?}");
                 assert_eq!(found.violations.nodes, best_nodes, "{context}");
                 assert_eq!(found.violations.locations, best_locations, "{context}");

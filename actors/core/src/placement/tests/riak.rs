@@ -1,9 +1,9 @@
 //! Comparison with Riak's two algorithms (v2 and v4 of OpenRiak 3.2) on the same paths, as measured on a reference
-//! machine. Claim must reach the better of the two in each column.
+//! machine. Placement must reach the better of the two in each column.
 
 use super::{Walk, nodes_in, size, walk};
 use crate::ids::NodeId;
-use crate::placement::{ClaimNode, ClaimRequest, STEPS_DEFAULT, claim, least_violations};
+use crate::placement::{PlacementNode, PlacementRequest, STEPS_DEFAULT, least_violations, place};
 
 /// From, to, windows of 4 with a repeated node, highest number owned, moves.
 type Row = (usize, usize, usize, usize, usize);
@@ -251,9 +251,9 @@ const LOCATED: [(u32, [Located; 13]); 2] = [
     ),
 ];
 
-/// There are never more windows with repeats than with v4. If v4 has fewer of the longest length, this claim has none
-/// that are shorter, and the proven minimum of the longest. v4 has fewer because it places closer partitions in one
-/// location.
+/// There are never more windows with repeats than with v4. If v4 has fewer of the longest length, this placement has
+/// none that are shorter, and the proven minimum of the longest. v4 has fewer because it places closer partitions in
+/// one location.
 #[test]
 fn locations_are_never_worse_than_riak_s() {
     for (q, rows) in LOCATED {
@@ -262,8 +262,8 @@ fn locations_are_never_worse_than_riak_s() {
             let mut more = sizes.to_vec();
             more[0] += 1;
             for (sizes, windows) in [(sizes.to_vec(), fresh), (more, grown)] {
-                let nodes: Vec<ClaimNode> = nodes_in(&sizes);
-                let found = claim(&ClaimRequest {
+                let nodes: Vec<PlacementNode> = nodes_in(&sizes);
+                let found = place(&PlacementRequest {
                     size: size(q),
                     owners: &owners,
                     nodes: &nodes,

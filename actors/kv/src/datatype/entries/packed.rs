@@ -138,13 +138,18 @@ mod tests {
     use super::*;
     use proptest::collection::btree_map;
     use proptest::prelude::*;
-    use ringwork_core::ids::ActorId;
+    use ringwork_core::ids::ReplicaId;
 
     const PATHS: [&[u8]; 3] = [b"a\0\0\x01", b"b\0\0\x01", b"c\0\0\x01"];
 
-    fn increment(((path, actor, counter), amount): ((usize, u64, u64), i64)) -> Entry<'static> {
-        let dot = Dot { actor: ActorId(actor), counter };
-        Entry { path: PATHS[path], dot, write: (actor * 18 + counter) % 37, data: counted(1, amount.into()) }
+    fn increment(((path, replica_id, counter), amount): ((usize, u64, u64), i64)) -> Entry<'static> {
+        let dot = Dot { actor: ReplicaId(replica_id), counter };
+        Entry {
+            path: PATHS[path],
+            dot,
+            write: (replica_id * 18 + counter) % 37,
+            data: counted(1, amount.into()),
+        }
     }
 
     proptest! {
@@ -176,7 +181,7 @@ mod tests {
         // They do not unpack.
         let state = |(last, is_packed)| super::super::Entries {
             entries: if is_packed { pack(&counters(last)).into_owned() } else { counters(last) },
-            context: [Dot { actor: ActorId(0), counter: last }].into_iter().collect(),
+            context: [Dot { actor: ReplicaId(0), counter: last }].into_iter().collect(),
             writes: Vec::new(),
         };
         for other in

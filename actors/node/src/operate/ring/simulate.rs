@@ -1,5 +1,5 @@
-//! `ringwork ring simulate`: prints how the claim algorithm would change a ring as nodes join and leave. It needs no
-//! running node.
+//! `ringwork ring simulate`: prints how the placement algorithm would change a ring as nodes join and leave. It needs
+//! no running node.
 
 use crate::command::client::{CliError, json_line, write_line};
 use ringwork_core::limits::{N_VAL_DEFAULT, RING_SIZE_DEFAULT};
@@ -111,18 +111,18 @@ fn columns(texts: &[String; 6]) -> String {
 }
 
 fn line(ring_size: u32, row: &SimulationRow) -> String {
-    let claim = &row.claim;
-    let (owned_min, owned_max) = claim.balance;
+    let placement = &row.claim;
+    let (owned_min, owned_max) = placement.balance;
     let texts = [
         ring_size.to_string(),
         format!("{}→{}", row.from, row.to),
         format!("{owned_min}–{owned_max}"),
-        claim.moved.to_string(),
-        claim.moves_bound.to_string(),
-        windows(&claim.violations.nodes, &row.least.nodes),
+        placement.moved.to_string(),
+        placement.moves_bound.to_string(),
+        windows(&placement.violations.nodes, &row.least.nodes),
     ];
-    let locations = windows(&claim.violations.locations, &row.least.locations);
-    let more = if claim.exhausted { "  (step limit reached)" } else { "" };
+    let locations = windows(&placement.violations.locations, &row.least.locations);
+    let more = if placement.exhausted { "  (step limit reached)" } else { "" };
     format!("{}  {locations}{more}", columns(&texts))
 }
 
@@ -137,19 +137,19 @@ fn windows(found: &[usize], least: &[usize]) -> String {
 }
 
 fn object(ring_size: u32, row: &SimulationRow) -> Value {
-    let claim = &row.claim;
+    let placement = &row.claim;
     json!({
         "ring_size": ring_size,
         "from": row.from,
         "to": row.to,
-        "owned_min": claim.balance.0,
-        "owned_max": claim.balance.1,
-        "node_windows": claim.violations.nodes,
+        "owned_min": placement.balance.0,
+        "owned_max": placement.balance.1,
+        "node_windows": placement.violations.nodes,
         "node_windows_least": row.least.nodes,
-        "location_windows": claim.violations.locations,
+        "location_windows": placement.violations.locations,
         "location_windows_least": row.least.locations,
-        "moved": claim.moved,
-        "moves_bound": claim.moves_bound,
-        "exhausted": claim.exhausted,
+        "moved": placement.moved,
+        "moves_bound": placement.moves_bound,
+        "exhausted": placement.exhausted,
     })
 }

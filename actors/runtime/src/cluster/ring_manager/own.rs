@@ -22,7 +22,7 @@ use tokio::sync::oneshot;
 const LIFE_MASK: u64 = 0xf_ffff;
 
 /// Draws these bits.
-pub(super) fn mark_of_life(randomness: &Randomness) -> u64 {
+pub(super) fn nonce_of_life(randomness: &Randomness) -> u64 {
     // Never 0, because sequence numbers without these bits begin at 0.
     (randomness.bytes().map_or(1, u64::from_be_bytes) & LIFE_MASK).max(1)
 }
@@ -154,7 +154,7 @@ impl RingManager {
             Err(error) => tracing::warn!(%error, "cannot record that the vnodes need new actor ids"),
         }
         self.node.generations.lose_all(self.state.size());
-        // Partitions that were passed on since the copy was made have data here again. Marks on empty partitions are
+        // Partitions that were passed on since the copy was made have data here again. Flags on empty partitions are
         // removed later.
         for keyspace in self.node.store.keyspaces().unwrap_or_default() {
             if let KeyspaceId::Vnode { partition, generation, .. } = keyspace

@@ -51,8 +51,8 @@ impl RingManager {
             {
                 continue;
             }
-            if let Some(claim) = generations.claim(partition) {
-                self.claims.push(claim);
+            if let Some(lock) = generations.lock(partition) {
+                self.locks.push(lock);
                 partitions.push(partition);
             }
         }

@@ -24,17 +24,17 @@ impl RingManager {
         }
 
         let Some(postbox) =
-            self.me.clone().filter(|_| !self.claiming.get() && self.state.wishes_to_removed(me))
+            self.me.clone().filter(|_| !self.placing.get() && self.state.wishes_to_removed(me))
         else {
             return;
         };
 
         let node = self.node.clone();
-        let claiming = self.claiming.clone();
-        claiming.set(true);
+        let placing = self.placing.clone();
+        placing.set(true);
         spawn(async move {
-            let claimed = claimant::claim_anew(&node, &postbox).await;
-            match &claimed {
+            let placed = claimant::place_anew(&node, &postbox).await;
+            match &placed {
                 Ok(()) => {
                     tracing::warn!("removed members were to get partitions; a new claim has been computed")
                 }
@@ -47,8 +47,8 @@ impl RingManager {
                 }
             }
 
-            claiming.set(false);
-            if claimed.is_err() {
+            placing.set(false);
+            if placed.is_err() {
                 // Makes the ring manager check again, even if the state does not change.
                 let _ = claimant::change(&postbox, |_| Ok(())).await;
             }

@@ -83,12 +83,12 @@ fn record_key(service: &str, partition: Partition) -> Bytes {
     format!("feed.{:05}.{service}", partition.0).into()
 }
 
-fn mark_prefix(service: &str, partition: Partition) -> String {
+fn dirty_prefix(service: &str, partition: Partition) -> String {
     format!("fed.{:05}.{service}.", partition.0)
 }
 
 fn marked(own: &OpenTree, service: &str, partition: Partition) -> Result<Vec<Vec<u8>>, StoreError> {
-    let prefix = mark_prefix(service, partition);
+    let prefix = dirty_prefix(service, partition);
     let mut keys = Vec::new();
     own.tree.scan(&KeyRange::prefix(prefix.as_bytes()), Direction::Ascending, &mut |key, _| {
         keys.push(key.get(prefix.len()..).unwrap_or_default().to_vec());
@@ -115,7 +115,7 @@ impl ChangeFeed {
     }
 
     fn write(&self, key: &[u8], marked: bool) -> Write {
-        let key = [mark_prefix(self.service, self.partition).as_bytes(), key].concat();
+        let key = [dirty_prefix(self.service, self.partition).as_bytes(), key].concat();
         Write { tree: self.slot, key: key.into(), value: marked.then(Bytes::new) }
     }
 
@@ -233,7 +233,7 @@ impl<V: Vnode> VnodeActor<V> {
         let dirty = DirtyKeys::found_after(first, Vec::new());
         let feed =
             ChangeFeed { record, dirty, slot: own.slot, service: V::SERVICE, partition: self.partition };
-        // Marks of an earlier feed: all items are read anyway.
+        // Dirty keys of an earlier feed: all items are read anyway.
         let old = marked(&own, V::SERVICE, self.partition)?;
         let mut writes: Vec<Write> = old.iter().map(|key| feed.write(key, false)).collect();
         let key = record_key(V::SERVICE, self.partition);

@@ -18,7 +18,7 @@ impl<V: Vnode> VnodeActor<V> {
     }
 
     /// The same, but does nothing if the store fails. Another node must not get anything that this node can still lose:
-    /// with `sync` durability, an actor id stays in use after a crash, and the vnode would use a dot twice.
+    /// with `sync` durability, a replica id stays in use after a crash, and the vnode would use a dot twice.
     pub(super) fn once_seen_is_committed(&self, then: impl FnOnce() + Send + 'static) {
         self.after_what_is_seen(|result| {
             if result.is_ok() {

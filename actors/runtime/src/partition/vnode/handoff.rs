@@ -6,7 +6,7 @@ use super::{HeldMessage, Notice, TurnOutput, VnodeActor};
 use crate::context::node_core::NodeCore;
 use crate::partition::messages::{ReplyTo, Request, VnodeAnswer};
 use crate::platform::post::Posted;
-use crate::storage::generations::mark_prefix;
+use crate::storage::generations::dirty_prefix;
 use actix::{ActorContext, Context, Handler};
 use bytes::Bytes;
 use ringwork_core::handoff::dirty::Change;
@@ -25,20 +25,20 @@ use tokio::sync::oneshot;
 const CHANGES_PER_LIFE: u64 = 1 << 40;
 
 /// Keys that have changed since they were sent to the new owner.
-pub(crate) struct Marks {
+pub(crate) struct StoredDirtyKeys {
     dirty: DirtyKeys,
     slot: TreeSlot,
     prefix: String,
 }
 
-impl Marks {
-    /// The marks that an earlier run has left on disk.
+impl StoredDirtyKeys {
+    /// The dirty keys that an earlier run has left on disk.
     pub(super) fn found(node: &NodeCore, service: &str, partition: Partition, keys: Vec<Vec<u8>>) -> Self {
         let first = node.generations.next_life().wrapping_mul(CHANGES_PER_LIFE);
         Self {
             dirty: DirtyKeys::found_after(first, keys),
             slot: node.generations.slot(),
-            prefix: mark_prefix(service, partition),
+            prefix: dirty_prefix(service, partition),
         }
     }
 
@@ -76,7 +76,7 @@ pub(crate) enum HandoffTask {
     Hold(oneshot::Sender<Option<usize>>),
     /// Mark every change from now on, and begin a new session.
     Mark {
-        /// Remove existing marks first.
+        /// Remove existing dirty keys first.
         anew: bool,
         /// For the reply.
         done: oneshot::Sender<Marking>,
@@ -97,7 +97,7 @@ pub(crate) enum HandoffTask {
         /// For the reply.
         done: oneshot::Sender<Option<usize>>,
     },
-    /// Stop marking changes, and remove the marks.
+    /// Stop marking changes, and remove the dirty keys.
     Forget,
     /// This node has become the holder.
     Came,
@@ -117,9 +117,9 @@ impl<V: Vnode> VnodeActor<V> {
     /// Marks the keys that a turn has changed, in the same batch as the changes themselves.
     pub(super) fn mark(&mut self, keys: impl IntoIterator<Item = Vec<u8>>, writes: &mut Vec<Write>) {
         for key in keys {
-            let Some(marks) = &mut self.marks else { return };
-            match marks.dirty.mark(key.clone()) {
-                Marked::New => writes.push(marks.write(&key, true)),
+            let Some(dirty_keys) = &mut self.dirty_keys else { return };
+            match dirty_keys.dirty.mark(key.clone()) {
+                Marked::New => writes.push(dirty_keys.write(&key, true)),
                 Marked::Again => {}
                 Marked::TooMany => {
                     tracing::info!(
@@ -127,8 +127,9 @@ impl<V: Vnode> VnodeActor<V> {
                         partition = self.partition.0,
                         "too many keys have changed during a transfer; restarting it"
                     );
-                    // This must come before the change itself: a transfer record with missing marks would be trusted.
-                    self.marks = None;
+                    // This must come before the change itself: a transfer record with missing dirty keys would be
+                    // trusted.
+                    self.dirty_keys = None;
                     self.service.node.generations.update(self.partition, |held| held.outbound = None);
                 }
             }
@@ -139,7 +140,7 @@ impl<V: Vnode> VnodeActor<V> {
         match task {
             HandoffTask::Hold(done) => {
                 self.held_back.get_or_insert_default();
-                let _ = done.send(self.marks.as_ref().map(|marks| marks.dirty.unfetched()));
+                let _ = done.send(self.dirty_keys.as_ref().map(|dirty_keys| dirty_keys.dirty.unfetched()));
             }
             HandoffTask::Mark { anew, done } => self.begin_marking(anew, done),
             HandoffTask::Fetch { items_max, bytes_max, done } => {
@@ -151,13 +152,13 @@ impl<V: Vnode> VnodeActor<V> {
 
             HandoffTask::Clean { keys, done } => {
                 let mut writes = Vec::new();
-                let waiting = self.marks.as_mut().map(|marks| {
+                let waiting = self.dirty_keys.as_mut().map(|dirty_keys| {
                     for (key, change) in keys {
-                        if marks.dirty.acknowledged(&key, change) {
-                            writes.push(marks.write(&key, false));
+                        if dirty_keys.dirty.acknowledged(&key, change) {
+                            writes.push(dirty_keys.write(&key, false));
                         }
                     }
-                    marks.dirty.unfetched()
+                    dirty_keys.dirty.unfetched()
                 });
                 if !writes.is_empty() {
                     self.service.node.storage.submit(writes, false, |_| {});
@@ -166,8 +167,8 @@ impl<V: Vnode> VnodeActor<V> {
             }
 
             HandoffTask::Forget => {
-                self.marks = None;
-                self.remove_marks();
+                self.dirty_keys = None;
+                self.remove_dirty_keys();
                 if self.actor_link.is_some() && self.is_held() {
                     self.notice(Notice::Staying);
                 }
@@ -176,11 +177,12 @@ impl<V: Vnode> VnodeActor<V> {
         }
     }
 
-    /// Removes all marks. Marks without a transfer record have no effect, so marks that are not written yet do no harm.
-    fn remove_marks(&self) {
+    /// Removes all dirty keys. Dirty keys without a transfer record have no effect, so dirty keys that are not written
+    /// yet do no harm.
+    fn remove_dirty_keys(&self) {
         let generations = &self.service.node.generations;
-        let prefix = mark_prefix(V::SERVICE, self.partition);
-        let found = generations.marks(V::SERVICE, self.partition).unwrap_or_default();
+        let prefix = dirty_prefix(V::SERVICE, self.partition);
+        let found = generations.dirty_keys(V::SERVICE, self.partition).unwrap_or_default();
         let writes: Vec<Write> = found
             .into_iter()
             .map(|key| Write {
@@ -195,7 +197,7 @@ impl<V: Vnode> VnodeActor<V> {
     }
 
     fn begin_marking(&mut self, anew: bool, done: oneshot::Sender<Marking>) {
-        if !anew && self.marks.is_none() {
+        if !anew && self.dirty_keys.is_none() {
             // Marking has ended, or the session that wrote the record ended before it reached this vnode. This
             // session gets no reply. Without the record, the next one begins anew.
             self.service.node.generations.update(self.partition, |held| held.outbound = None);
@@ -203,27 +205,27 @@ impl<V: Vnode> VnodeActor<V> {
         }
         self.notice(Notice::Sending);
         if anew {
-            self.remove_marks();
+            self.remove_dirty_keys();
             let node = self.service.node.clone();
-            self.marks = Some(Marks::found(&node, V::SERVICE, self.partition, Vec::new()));
+            self.dirty_keys = Some(StoredDirtyKeys::found(&node, V::SERVICE, self.partition, Vec::new()));
         }
-        let Some((marks, state)) = self.marks.as_mut().zip(self.state.as_ref()) else { return };
-        marks.dirty.begin_session();
-        let marking = Marking { waiting: marks.dirty.unfetched(), snapshot: state.host.snapshot() };
+        let Some((dirty_keys, state)) = self.dirty_keys.as_mut().zip(self.state.as_ref()) else { return };
+        dirty_keys.dirty.begin_session();
+        let marking = Marking { waiting: dirty_keys.dirty.unfetched(), snapshot: state.host.snapshot() };
         self.once_seen_is_committed(move || {
             let _ = done.send(marking);
         });
     }
 
     fn fetch(&mut self, items_max: usize, bytes_max: usize) -> Option<Fetched> {
-        let (marks, state) = self.marks.as_mut().zip(self.state.as_ref())?;
+        let (dirty_keys, state) = self.dirty_keys.as_mut().zip(self.state.as_ref())?;
         let snapshot = state.host.snapshot();
 
         let mut fetched = Fetched::default();
         let mut bytes = 0;
-        for (key, change) in marks.dirty.fetch(items_max) {
+        for (key, change) in dirty_keys.dirty.fetch(items_max) {
             if bytes >= bytes_max {
-                marks.dirty.put_back(&key, change);
+                dirty_keys.dirty.put_back(&key, change);
                 continue;
             }
 
@@ -243,14 +245,14 @@ impl<V: Vnode> VnodeActor<V> {
                 Err(_) => Some(format!("the module {} panicked while it was read", V::SERVICE)),
             };
             if let Some(why) = failure {
-                marks.dirty.put_back(&key, change);
+                dirty_keys.dirty.put_back(&key, change);
                 fetched.failure.get_or_insert(why);
                 continue;
             }
 
             if let Some(item) = found {
                 if bytes + item.len() > bytes_max && !fetched.items.is_empty() {
-                    marks.dirty.put_back(&key, change);
+                    dirty_keys.dirty.put_back(&key, change);
                     bytes = bytes_max;
                     continue;
                 }
@@ -260,7 +262,7 @@ impl<V: Vnode> VnodeActor<V> {
             fetched.keys.push((key, change));
         }
 
-        fetched.waiting = marks.dirty.unfetched();
+        fetched.waiting = dirty_keys.dirty.unfetched();
         Some(fetched)
     }
 
@@ -277,7 +279,7 @@ impl<V: Vnode> VnodeActor<V> {
         let mut news = Vec::new();
         let watchers = self.service.watchers.clone();
         for item in items {
-            let key = self.marks.is_some().then(|| item.key());
+            let key = self.dirty_keys.is_some().then(|| item.key());
             let fed = self.fed_key(&item);
             let heard = watchers.interested_in(&item);
             match self.turn(|vnode, _| vnode.merge(item)) {

@@ -72,7 +72,8 @@ impl<V: Vnode> VnodeMaster<V> {
 
                 let replying = async move {
                     let held = receiver.await.ok();
-                    let _ = done.send(held.map(|marks| marks.map_or(HeldBack::Unmarked, HeldBack::Marked)));
+                    let _ = done
+                        .send(held.map(|dirty_keys| dirty_keys.map_or(HeldBack::Unmarked, HeldBack::Marked)));
                 };
                 ctx.spawn(replying.into_actor(self));
             }

@@ -1,6 +1,6 @@
 //! Damage to the files of the disk store, one kind after the other. Each stops the start with the file's name and a way
 //! out. What only looks like damage, because of a crash at a bad moment, does not. Journals are not tested here: the
-//! commit mark detects a lost end.
+//! last-commit file detects a lost end.
 
 use super::disk::{DiskOptions, DiskStore};
 use bytes::Bytes;

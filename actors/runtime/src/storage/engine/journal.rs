@@ -3,7 +3,7 @@
 //! so the journal is cut before the engine reads it. This module only finds the position, and changes nothing.
 //!
 //! A batch has a start (tag, number of entries, sequence number), its entries, and an end (tag, checksum of the
-//! entries, magic bytes). An entry is an item (tag, kind, compression, keyspace, lengths, key, value) or a mark that a
+//! entries, magic bytes). An entry is an item (tag, kind, compression, keyspace, lengths, key, value) or a note that a
 //! keyspace was cleared. Numbers are little-endian. The last batch is followed by zeros, because a journal is allocated
 //! with its maximum length.
 

@@ -1,6 +1,6 @@
 //! Copies the journals before the engine opens them. The engine cuts a journal, in place, at the first byte that it
 //! cannot read, and reports that only in its debug log. Whether that was an incomplete last write or damage in the
-//! middle is only detected afterwards (by the commit mark). The rest of the journal would be lost by then.
+//! middle is only detected afterwards (by the last-commit file). The rest of the journal would be lost by then.
 //!
 //! If the machine was restarted, or may have been, any page of a journal that was not synced may be missing, and the
 //! engine refuses to open some of these journals. So the journal is cut here at its first incomplete batch, and the

@@ -2,7 +2,7 @@
 //! reads them late or never, names no file in its errors, and deletes a keyspace without a `current` file as if its
 //! creation had been interrupted. A start only waits until a limited part of the tables is checked; the others are read
 //! once while the store is open. This module decides which files are checked, and what a difference means. `layout` has
-//! the formats. Journals are not checked here (the commit mark covers them).
+//! the formats. Journals are not checked here (the last-commit file covers them).
 
 mod layout;
 

@@ -38,7 +38,7 @@ impl Census {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::storage::generations::places::BirthMark;
+    use crate::storage::generations::places::StoreNonce;
     use proptest::prelude::*;
     use ringwork_core::cluster::membership::Ownership;
     use ringwork_core::handoff::{GenerationId, Outbound, SessionId};
@@ -74,7 +74,7 @@ mod tests {
             changes in prop::collection::vec((0usize..9, 0u8..16), 0..20),
         ) {
             let counted = |all: &[u8]| {
-                let mut places = Places::new(BirthMark(7), all.len());
+                let mut places = Places::new(StoreNonce(7), all.len());
                 all.iter().zip(0u16..).for_each(|(bits, n)| places.put(Partition(n), held(*bits)));
                 Census::of(&places)
             };

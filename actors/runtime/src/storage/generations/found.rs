@@ -1,7 +1,7 @@
 //! Reads what a store contains about generations when a node starts: records, and keyspaces, which may lack a record.
 //! This module decides nothing.
 
-use super::places::BirthMark;
+use super::places::StoreNonce;
 use super::{BIRTH_KEY, HELD_PREFIX, Held, INBOUND_PREFIX, KeptBirth, KeptInbound};
 use ringwork_core::handoff::Inbound;
 use ringwork_core::ids::{Generation, NodeId, Partition};
@@ -13,23 +13,23 @@ use std::collections::BTreeMap;
 /// What the store contains about partitions when a node starts.
 #[derive(Default)]
 pub(super) struct StoreInventory {
-    pub(super) birth: Option<BirthMark>,
+    pub(super) birth: Option<StoreNonce>,
     pub(super) held: BTreeMap<Partition, Held>,
     pub(super) inbound: BTreeMap<(Partition, NodeId), Inbound>,
     /// Numbers of the keyspaces of each partition, and whether they contain anything.
     pub(super) keyspaces: BTreeMap<Partition, BTreeMap<Generation, bool>>,
 }
 
-/// Reads the birth mark, the records of partitions and transfers, and the list of keyspaces.
+/// Reads the nonce, the records of partitions and transfers, and the list of keyspaces.
 pub(super) fn find(store: &dyn Store, own: &OpenTree) -> Result<StoreInventory, StoreError> {
     let mut found = StoreInventory::default();
     let damaged =
         |what: &str| StoreError::Damaged(format!("the store's own record of {what} cannot be read"));
 
     if let Some(value) = own.tree.get(BIRTH_KEY)? {
-        let KeptBirth(mark) =
+        let KeptBirth(nonce) =
             read_stored("the store's birth mark", &value)?.ok_or_else(|| damaged("its birth"))?;
-        found.birth = Some(BirthMark(mark));
+        found.birth = Some(StoreNonce(nonce));
     }
 
     let mut failed = None;

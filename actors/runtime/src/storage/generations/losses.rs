@@ -1,7 +1,7 @@
 //! Records which partitions of a node are lost and not yet rebuilt. Other modules detect a loss and repair it.
 
 use super::census::Census;
-use super::{BIRTH_KEY, Generations, Held, KeptBirth, find, mark, write_of};
+use super::{BIRTH_KEY, Generations, Held, KeptBirth, find, nonce, write_of};
 use crate::platform::randomness::Randomness;
 use crate::storage::start_error::StartError;
 use bytes::Bytes;
@@ -11,13 +11,13 @@ use ringwork_core::module::store::{KeyspaceId, Store, Write};
 use ringwork_core::ring::RingSize;
 use ringwork_core::wire::stored;
 
-/// Gives all generations of a store other marks before it is used, because it is an old copy. Receivers of transfers
+/// Gives all generations of a store other nonces before it is used, because it is an old copy. Receivers of transfers
 /// remember how much of a generation they have, and this store writes to a generation for the second time: they would
 /// leave out what is new in it.
-pub(crate) fn renew_marks(store: &dyn Store, randomness: &Randomness) -> Result<(), StartError> {
+pub(crate) fn renew_nonces(store: &dyn Store, randomness: &Randomness) -> Result<(), StartError> {
     let own = store.open(&KeyspaceId::Node)?;
     let found = find(store, &own)?;
-    let change = mark(randomness)?;
+    let change = nonce(randomness)?;
     let mut writes = Vec::new();
     if let Some(birth) = found.birth {
         let value = stored(&KeptBirth(birth.0 ^ change)).unwrap_or_default();
@@ -32,7 +32,7 @@ pub(crate) fn renew_marks(store: &dyn Store, randomness: &Randomness) -> Result<
 }
 
 impl Held {
-    /// Changes the marks of its generations.
+    /// Changes the nonces of its generations.
     fn renew(&mut self, change: u64) {
         self.live.mark ^= change;
         self.sealed = self.sealed.iter().map(|id| GenerationId { mark: id.mark ^ change, ..*id }).collect();
@@ -67,10 +67,10 @@ impl Generations {
 
     /// Marks all partitions as lost, because the store is an old copy. This includes partitions whose ownership this
     /// node has yet to learn about.
-    /// All generations get other marks: see [`renew_marks`].
+    /// All generations get other nonces: see [`renew_nonces`].
     pub(crate) fn lose_all(&self, size: RingSize) {
-        // Without random bytes the marks differ at least from the former ones.
-        let change = mark(&self.randomness).unwrap_or(u64::MAX);
+        // Without random bytes the nonces differ at least from the former ones.
+        let change = nonce(&self.randomness).unwrap_or(u64::MAX);
         for partition in size.partitions() {
             self.update(partition, |held| {
                 held.lost = true;

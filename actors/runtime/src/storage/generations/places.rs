@@ -1,5 +1,5 @@
 //! The records of partitions. In a large ring, nothing has happened to most partitions since a node's store was
-//! created. For these nothing is kept in memory or on disk: their record follows from the store's birth mark. This
+//! created. For these nothing is kept in memory or on disk: their record follows from the store's nonce. This
 //! module decides what that record is, and which partitions have another one. It does not know the store.
 
 use super::{Held, first};
@@ -7,33 +7,33 @@ use ringwork_core::ids::Partition;
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 
-/// A random number that is drawn once for a store and kept in it. The mark of a generation has to differ from those of
-/// other stores for the same partition and number, and it does as long as no two stores have the same birth mark.
+/// A random number that is drawn once for a store and kept in it. The nonce of a generation has to differ from those of
+/// other stores for the same partition and number, and it does as long as no two stores have the same nonce.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) struct BirthMark(pub(super) u64);
+pub(super) struct StoreNonce(pub(super) u64);
 
-impl BirthMark {
+impl StoreNonce {
     /// The record of a partition to which nothing has happened.
     pub(super) fn initial_record(self, partition: Partition) -> Held {
-        first(None, self.mark_of(partition))
+        first(None, self.nonce_of(partition))
     }
 
-    /// The mark of a partition's first generation.
-    pub(super) fn mark_of(self, partition: Partition) -> u64 {
+    /// The nonce of a partition's first generation.
+    pub(super) fn nonce_of(self, partition: Partition) -> u64 {
         self.0.wrapping_add(u64::from(partition.0))
     }
 }
 
 /// The records of all partitions, of which only the modified ones take memory.
 pub(super) struct Places {
-    birth: BirthMark,
+    birth: StoreNonce,
     partitions: usize,
     modified: BTreeMap<Partition, Held>,
 }
 
 impl Places {
     /// The records for a ring with this number of partitions, all in their initial state.
-    pub(super) fn new(birth: BirthMark, partitions: usize) -> Self {
+    pub(super) fn new(birth: StoreNonce, partitions: usize) -> Self {
         Self { birth, partitions, modified: BTreeMap::new() }
     }
 
@@ -76,11 +76,11 @@ mod tests {
     use ringwork_core::ids::Generation;
 
     #[test]
-    fn an_unmodified_partition_takes_no_room_and_has_its_own_mark() {
-        let (one, other) = (BirthMark(7), BirthMark(u64::MAX));
+    fn an_unmodified_partition_takes_no_room_and_has_its_own_nonce() {
+        let (one, other) = (StoreNonce(7), StoreNonce(u64::MAX));
         let mut places = Places::new(one, 4);
         assert_eq!(places.modified().count(), 0);
-        let of = |birth: BirthMark, number| birth.initial_record(Partition(number)).live;
+        let of = |birth: StoreNonce, number| birth.initial_record(Partition(number)).live;
         assert_eq!(places.get(Partition(3)).unwrap().live, of(one, 3));
         assert_ne!(of(one, 3).mark, of(one, 2).mark);
         assert_ne!(of(one, 3).mark, of(other, 3).mark);

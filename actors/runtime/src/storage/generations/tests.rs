@@ -78,7 +78,7 @@ fn a_lost_store_has_lost_the_partitions_of_the_ring_that_is_joined_too() {
     assert!(!lost.has_lost());
 }
 
-/// Receivers of transfers know a generation by its mark, and would not take what was written into it a second time.
+/// Receivers of transfers know a generation by its nonce, and would not take what was written into it a second time.
 #[test]
 fn the_generations_of_an_old_copy_are_others_than_before() {
     let generations = life(&Arc::new(MemoryStore::new()), 1, false);
@@ -163,7 +163,7 @@ fn replaced_store_marks_partitions_lost_until_rebuilt() {
 }
 
 #[test]
-fn a_store_from_before_birth_marks_keeps_its_records() {
+fn a_store_from_before_store_nonces_keeps_its_records() {
     let store = Arc::new(MemoryStore::new());
     let own = store.open(&KeyspaceId::Node).unwrap();
     let held = |n: u16| first(None, 1000 + u64::from(n));
@@ -182,7 +182,7 @@ fn a_store_that_was_put_back_has_other_generations() {
     settled(&before);
     let ids = |life: &Generations| [3, 4].map(|n| life.held(Partition(n)).unwrap().live);
     assert_eq!(ids(&life(&store, 2, false)), ids(&before));
-    losses::renew_marks(&*store, &Randomness::seeded(3)).unwrap();
+    losses::renew_nonces(&*store, &Randomness::seeded(3)).unwrap();
     let after = ids(&life(&store, 4, false));
     for (after, before) in after.iter().zip(ids(&before)) {
         assert!(after.number == before.number && after.mark != before.mark);

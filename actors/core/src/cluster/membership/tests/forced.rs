@@ -8,7 +8,7 @@ pub(super) fn what_a_commit_leaves(state: &ClusterState, plan: &Plan) {
     for ((partition, held), owner) in
         state.size().partitions().zip(state.ownership()).zip(state.target().owners())
     {
-        assert!(state.status(*owner).is_some_and(Status::claims), "{partition:?} is wished to nobody");
+        assert!(state.status(*owner).is_some_and(Status::can_own), "{partition:?} is wished to nobody");
         assert_ne!(state.status(held.holder), Some(Status::Removed), "{partition:?} is held by nobody");
         let forced = plan.forced.iter().find(|forced| forced.partition == partition);
         if let Some(forced) = forced {
@@ -84,7 +84,7 @@ fn a_replacement_gets_what_the_replaced_has_by_its_hand_and_nothing_else_moves()
     assert!(state.exit_when_empty(id(1), false) && state.remove_exited(id(0)));
 }
 
-/// An uneven distribution as two claimants can leave it. No claim would produce it, and none is requested here.
+/// An uneven distribution as two claimants can leave it. No placement would produce it, and none is requested here.
 #[test]
 fn a_replacement_takes_a_share_over_as_it_is_however_uneven() {
     let mut state = three_and_two();
@@ -137,7 +137,7 @@ fn the_claimant_can_be_replaced() {
 }
 
 #[test]
-fn what_else_is_staged_is_claimed_with_the_replaced_gone_and_the_replacement_there() {
+fn what_else_is_staged_is_placed_with_the_replaced_gone_and_the_replacement_there() {
     let mut state = three_and_two();
     let had = assigned(&state, 1);
     state.stage_replace(id(1), id(3), id(0)).unwrap();
@@ -151,7 +151,7 @@ fn what_else_is_staged_is_claimed_with_the_replaced_gone_and_the_replacement_the
 }
 
 #[test]
-fn a_location_of_one_of_the_two_asks_for_no_claim_and_anothers_does() {
+fn a_location_of_one_of_the_two_asks_for_no_placement_and_anothers_does() {
     let mut state = three_and_two();
     state.staging.changes.remove(&(id(4), ChangeKind::Join));
     state.stage_replace(id(1), id(3), id(0)).unwrap();
@@ -159,9 +159,9 @@ fn a_location_of_one_of_the_two_asks_for_no_claim_and_anothers_does() {
     let replaced = state.target().owners().iter().map(|owner| if *owner == id(1) { id(3) } else { *owner });
     assert_eq!(state.plan().unwrap().claim.owners, replaced.collect::<Vec<_>>());
     let map = BTreeMap::from([(id(1), id(3))]);
-    assert!(!state.is_claim_staged(&map));
+    assert!(!state.is_placement_staged(&map));
     state.stage_location(id(2), Some("r2".to_owned()), id(0)).unwrap();
-    assert!(state.is_claim_staged(&map));
+    assert!(state.is_placement_staged(&map));
 }
 
 #[test]
@@ -299,7 +299,7 @@ fn two_claimants_that_force_at_once_converge_and_the_next_commit_mends_the_rest(
 
 /// One side assigns partitions to a node that the other side removes. Neither plan alone does that, only their merge.
 #[test]
-fn partitions_that_two_claimants_assigned_to_removed_members_are_reclaimed_after_convergence() {
+fn partitions_that_two_claimants_assigned_to_removed_members_are_placed_anew_after_convergence() {
     let mut one = three_and_two();
     committed(&mut one, id(0));
     settle(&mut one);

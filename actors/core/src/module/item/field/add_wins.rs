@@ -1,7 +1,7 @@
 //! A set and a map with removal. A removal covers the changes that its replica has seen, so a concurrent one stays.
 
 use super::{Field, Max, Rule};
-use crate::ids::{ActorId, Dot};
+use crate::ids::{Dot, ReplicaId};
 use crate::module::item::order::Ordered;
 use crate::wire::WireError;
 use std::collections::BTreeMap;
@@ -52,8 +52,8 @@ impl<F: Field> Field for Change<F> {
 /// same time, it stays, with the whole value of that change. A removed key keeps some bytes until the item is removed.
 ///
 /// ```
-/// # use ringwork_core::{ids::{ActorId, Dot}, prelude::*};
-/// # let dot = |actor, counter| Dot { actor: ActorId(actor), counter };
+/// # use ringwork_core::{ids::{ReplicaId, Dot}, prelude::*};
+/// # let dot = |id, counter| Dot { actor: ReplicaId(id), counter };
 /// let mut here = AddWinsMap::<String, Max<u64>>::default();
 /// here.update("ann".into(), dot(1, 1), |score| score.raise(5)); // in a command: items.dot()
 /// let mut there = here.clone();
@@ -63,7 +63,7 @@ impl<F: Field> Field for Change<F> {
 /// assert_eq!(here.get(&"ann".into()), Some(Max(7)));
 /// ```
 #[derive(Clone, PartialEq, Debug)]
-pub struct AddWinsMap<K, F>(BTreeMap<K, BTreeMap<ActorId, Change<F>>>);
+pub struct AddWinsMap<K, F>(BTreeMap<K, BTreeMap<ReplicaId, Change<F>>>);
 
 impl<K, F> Default for AddWinsMap<K, F> {
     fn default() -> Self {
@@ -71,7 +71,7 @@ impl<K, F> Default for AddWinsMap<K, F> {
     }
 }
 
-fn joined<F: Field>(changes: &BTreeMap<ActorId, Change<F>>) -> Option<F> {
+fn joined<F: Field>(changes: &BTreeMap<ReplicaId, Change<F>>) -> Option<F> {
     changes.values().filter_map(|change| change.value.clone()).reduce(|mut all, value| {
         all.join(value);
         all
@@ -131,9 +131,9 @@ impl<K: Ordered + Ord + Clone + Debug + Send + Sync + 'static, F: Field> Field f
 /// stays. A removed member keeps some bytes until the item is removed.
 ///
 /// ```
-/// # use ringwork_core::{ids::{ActorId, Dot}, prelude::*};
+/// # use ringwork_core::{ids::{ReplicaId, Dot}, prelude::*};
 /// let mut here = AddWinsSet::<String>::default();
-/// here.insert("milk".into(), Dot { actor: ActorId(1), counter: 1 }); // in a command: items.dot()
+/// here.insert("milk".into(), Dot { actor: ReplicaId(1), counter: 1 }); // in a command: items.dot()
 /// let there = here.clone();
 /// here.remove(&"milk".into());
 /// here.join(there);
@@ -210,7 +210,7 @@ mod tests {
             for (counter, (at, what, key)) in (1..).zip(steps) {
                 match what {
                     3 => {
-                        let dot = Dot { actor: ActorId(at as u64), counter };
+                        let dot = Dot { actor: ReplicaId(at as u64), counter };
                         maps[at].update(key, dot, |values| _ = values.insert(counter as u8));
                         models[at].0.insert((key, counter));
                     }

@@ -6,34 +6,34 @@ use ringwork_core::module::store::StoreError;
 /// A file beside the database with the number of the last commit of this process. It is not synced: it survives the end
 /// of the process just like the unsynced end of the journal. After a power loss it may contain an older number, which
 /// only makes the check weaker. [`crate::platform::files`] has the format.
-pub struct CommitMark {
+pub struct LastCommitFile {
     file: crate::platform::files::NumberFile,
     boot_unchanged: bool,
 }
 
-impl CommitMark {
-    /// The mark in `file`. `boot_unchanged` means that the machine has not been restarted since the file was written,
-    /// so that even commits without a sync must exist.
+impl LastCommitFile {
+    /// The recorded number in `file`. `boot_unchanged` means that the machine has not been restarted since the file was
+    /// written, so that even commits without a sync must exist.
     pub fn new(file: crate::platform::files::NumberFile, boot_unchanged: bool) -> Self {
         Self { file, boot_unchanged }
     }
 
-    /// Whether the mark does not belong to the last run of a store whose last commit has this number: the store lacks
-    /// marked commits, or it has commits although no mark was ever written.
+    /// Whether the recorded number does not belong to the last run of a store whose last commit has this number: the
+    /// store lacks recorded commits, or it has commits although no number was ever written.
     pub(crate) fn is_not_of(&self, number: u64) -> bool {
         self.file.value().map_or(number > 0, |marked| number < marked)
     }
 
     pub(super) fn check(&mut self, number: u64) -> Result<(), StoreError> {
         match self.file.value() {
-            // After a restart of the machine, commits that were not synced may be lost for good. The mark is set back,
-            // so that the next start does not miss them, even if this run ends before its first commit.
+            // After a restart of the machine, commits that were not synced may be lost for good. The recorded number is
+            // set back, so that the next start does not miss them, even if this run ends before its first commit.
             //
-            // If each commit is synced before it is acknowledged, the mark is set between the commit and the sync. So
-            // the store may end one commit below the mark, and that one was not acknowledged. If it ends further below,
-            // the disk has lost writes that it had reported as synced. That does not stop a start either: a node that
-            // ends below the mark takes new actor ids, the other replicas have the writes, and for a single node there
-            // is no more to do than to log it.
+            // If each commit is synced before it is acknowledged, the recorded number is set between the commit and the
+            // sync. So the store may end one commit below the recorded number, and that one was not acknowledged. If it
+            // ends further below, the disk has lost writes that it had reported as synced. That does not stop a start
+            // either: a node that ends below the recorded number takes new replica ids, the other replicas have the
+            // writes, and for a single node there is no more to do than to log it.
             Some(marked) if !self.boot_unchanged && number < marked => {
                 tracing::warn!(
                     commit = number,
@@ -44,14 +44,14 @@ impl CommitMark {
             }
 
             Some(marked) if self.boot_unchanged && number < marked => {
-                let mark = self.file.path();
-                let data = mark.parent().unwrap_or(mark).display();
+                let commit_file = self.file.path();
+                let data = commit_file.parent().unwrap_or(commit_file).display();
                 Err(StoreError::Damaged(format!(
                     "the journal is damaged: the store ends at commit {number}, but commit {marked} was \
                      acknowledged. Way out: restore {data} from a backup; or, when other nodes hold replicas of \
                      its data, move {data}/store away and start the node with --rebuild, which fetches its data \
                      from them; or go on without what was written after the damage: remove {}",
-                    mark.display()
+                    commit_file.display()
                 )))
             }
             _ => Ok(()),
