@@ -4,7 +4,6 @@
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic)] // a test that cannot go on has failed
 #![allow(clippy::disallowed_methods)] // a slow store sleeps, and the tests' own threads are not the node's
 
-mod actor_ids;
 mod actors;
 mod committed_reads;
 mod feeds;
@@ -16,6 +15,7 @@ mod manual;
 mod max_register;
 mod metadata;
 mod releases;
+mod replica_ids;
 mod routes;
 mod skipping;
 mod stores;

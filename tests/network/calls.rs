@@ -28,7 +28,7 @@ fn requests_are_answered_in_both_directions_on_both_channels() {
         }
         let large: Vec<u8> = (0..5_000_000u32).map(|n| (n * 7 % 251) as u8).collect();
         assert_eq!(a.echo(2, Channel::Request, &large).await.unwrap(), large);
-        assert_eq!(b.echo(1, Channel::Control, &large).await.unwrap(), large, "larger than the outbox");
+        assert_eq!(b.echo(1, Channel::Control, &large).await.unwrap(), large, "larger than the send queue");
         assert_eq!(a.telemetry.links_opened.value(), 2, "one pair of connections for a pair of nodes");
         a.stop().await;
         b.stop().await;
@@ -193,7 +193,7 @@ fn send_errors_are_reported_immediately() {
 }
 
 #[test]
-fn the_outbox_is_bounded_when_the_other_side_does_not_read() {
+fn the_send_queue_is_bounded_when_the_other_side_does_not_read() {
     on_each_placement(async |placement| {
         let limits = NetworkLimits { request_outbox_bytes_max: 200_000, ..quick() };
         let b = start(2, placement, limits);
@@ -216,7 +216,7 @@ fn the_outbox_is_bounded_when_the_other_side_does_not_read() {
             let on_reply = move |reply: Result<_, LinkError>| outcome.lock().unwrap().push(reply.map(drop));
             b.network.request(id(1), Channel::Request, 1, 1, Duration::from_secs(60), encode, on_reply)
         };
-        // The sockets' own buffers take some megabytes before the outbox fills.
+        // The sockets' own buffers take some megabytes before the send queue fills.
         let mut sent = 0;
         eventually("it is full", async || {
             loop {

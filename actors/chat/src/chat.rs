@@ -342,16 +342,18 @@ impl Chat {
         }
 
         let mark = self.mark(user)?;
-        match layout::load_keyed(&self.store, user, key, mark)? {
-            LoadedKey::Found(item) => Ok(ChatReply::Aliased(Some(item))),
-            LoadedKey::Unreadable => Err(ChatError::KeyUnreadable { user: user.to_owned() }),
-            LoadedKey::Missing => Ok(match self.reservations.reserve(name, id, now_ms) {
-                Err(id) if !planted(Mutant::IgnoreReservation) => {
-                    ChatReply::Sent { id, new: false, conflicting: false }
-                }
-                _ => ChatReply::Aliased(None),
-            }),
-        }
+        let (item, is_free) = match layout::load_keyed(&self.store, user, key, mark)? {
+            // The send that has the key may still give its message another id.
+            LoadedKey::Found(item) => (Some(item), self.reservations.check(name, id, now_ms)),
+            LoadedKey::Missing => (None, self.reservations.reserve(name, id, now_ms)),
+            LoadedKey::Unreadable => return Err(ChatError::KeyUnreadable { user: user.to_owned() }),
+        };
+        Ok(match is_free {
+            Err(id) if !planted(Mutant::IgnoreReservation) => {
+                ChatReply::Sent { id, new: false, conflicting: false }
+            }
+            _ => ChatReply::Aliased(item),
+        })
     }
 
     fn last_page(&mut self, user: String) -> Result<PageReply, ChatError> {
@@ -553,9 +555,9 @@ impl Vnode for Chat {
                     _ => None,
                 });
 
-                let reply = match (found.reduce(Item::join), reserved_by.min()) {
-                    (None, Some(id)) => ChatReply::Sent { id, new: false, conflicting: false },
-                    (item, _) => ChatReply::Aliased(item),
+                let reply = match reserved_by.min() {
+                    Some(id) => ChatReply::Sent { id, new: false, conflicting: false },
+                    None => ChatReply::Aliased(found.reduce(Item::join)),
                 };
                 (!replies.is_empty()).then_some(Resolution { reply, repairs: Vec::new() })
             }

@@ -125,7 +125,6 @@ impl Chat {
     fn write_keyed(&mut self, before: Option<ChatItem>, after: ChatItem) -> Result<(), ChatError> {
         let ChatItem::Keyed { user, key, id, aliases, content } = after else { return Ok(()) };
         self.recent.forget(&user);
-        self.reservations.stored(&user, &key);
         for alias in &aliases {
             let row = layout::alias_key(&user, *alias);
             let known = layout::read_row::<StoredAlias>(&self.store, &row)?;

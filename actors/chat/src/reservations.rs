@@ -1,12 +1,12 @@
 //! Reservations of idempotency keys. Two replicas that get different sends with one new key would give it two ids. So a
-//! send first reserves its key at a majority, and the others wait for its message. Reservations are only in memory: if
+//! send first reserves its key at a majority, and the others wait until it ends. Reservations are only in memory: if
 //! one is lost, the join of the two items still leaves one message.
 
 use crate::id::MessageId;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// How long other sends wait for one that has not stored its message.
+/// How long other sends wait for one that does not end.
 pub const RESERVED_FOR: Duration = Duration::from_secs(4);
 /// The reservations of one vnode. A send that finds no room waits as for another one.
 const RESERVATIONS_MAX: usize = 4096;
@@ -14,6 +14,13 @@ const RESERVATIONS_MAX: usize = 4096;
 struct Reservation {
     sender: MessageId,
     since_ms: u64,
+}
+
+impl Reservation {
+    fn is_valid(&self, now_ms: u64) -> bool {
+        // The clock may have been set back.
+        now_ms.abs_diff(self.since_ms) < RESERVED_FOR.as_millis() as u64
+    }
 }
 
 /// The reserved keys of one vnode, by [`name_of`].
@@ -28,33 +35,28 @@ pub(crate) fn name_of(user: &str, key: &str) -> String {
 impl Reservations {
     /// Makes or renews a reservation. The error is the send that has to be waited for.
     pub(crate) fn reserve(&mut self, name: &str, sender: MessageId, now_ms: u64) -> Result<(), MessageId> {
-        // The clock may have been set back.
-        let is_valid = |held: &Reservation| now_ms.abs_diff(held.since_ms) < RESERVED_FOR.as_millis() as u64;
         if self.0.len() >= RESERVATIONS_MAX {
-            self.0.retain(|_, held| is_valid(held));
+            self.0.retain(|_, held| held.is_valid(now_ms));
         }
 
-        match self.0.get(name) {
-            Some(held) if held.sender != sender && is_valid(held) => Err(held.sender),
-            None if self.0.len() >= RESERVATIONS_MAX => Err(MessageId::SMALLEST),
-            _ => {
-                self.0.insert(name.to_owned(), Reservation { sender, since_ms: now_ms });
-                Ok(())
-            }
+        self.check(name, sender, now_ms)?;
+        if self.0.len() >= RESERVATIONS_MAX && !self.0.contains_key(name) {
+            return Err(MessageId::SMALLEST);
         }
+        self.0.insert(name.to_owned(), Reservation { sender, since_ms: now_ms });
+        Ok(())
+    }
+
+    /// The error is another send that has the key.
+    pub(crate) fn check(&self, name: &str, sender: MessageId, now_ms: u64) -> Result<(), MessageId> {
+        let other = self.0.get(name).filter(|held| held.sender != sender && held.is_valid(now_ms));
+        other.map_or(Ok(()), |held| Err(held.sender))
     }
 
     /// Ends a reservation if this send has it.
     pub(crate) fn release(&mut self, name: &str, sender: MessageId) {
         if self.0.get(name).is_some_and(|held| held.sender == sender) {
             self.0.remove(name);
-        }
-    }
-
-    /// The key has its message now.
-    pub(crate) fn stored(&mut self, user: &str, key: &str) {
-        if !self.0.is_empty() {
-            self.0.remove(&name_of(user, key));
         }
     }
 }

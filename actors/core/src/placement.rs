@@ -41,9 +41,6 @@ pub use bounds::{LeastViolations, least_violations, moves_bound};
 pub use check::{Violations, check};
 
 #[doc(hidden)]
-#[deprecated(note = "use Placement")]
-pub use Placement as Claim;
-#[doc(hidden)]
 #[deprecated(note = "use PlacementError")]
 pub use PlacementError as ClaimError;
 #[doc(hidden)]
@@ -52,6 +49,9 @@ pub use PlacementNode as ClaimNode;
 #[doc(hidden)]
 #[deprecated(note = "use PlacementRequest")]
 pub use PlacementRequest as ClaimRequest;
+#[doc(hidden)]
+#[deprecated(note = "use PlacementResult")]
+pub use PlacementResult as Claim;
 #[doc(hidden)]
 #[deprecated(note = "use place")]
 pub use place as claim;
@@ -97,7 +97,7 @@ pub struct PlacementRequest<'a> {
 
 /// The result of placement.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Placement {
+pub struct PlacementResult {
     /// The new owner of each partition.
     pub owners: Vec<NodeId>,
     /// The number of partitions that change their owner or get their first one.
@@ -145,7 +145,7 @@ pub enum PlacementError {
 }
 
 /// Computes which node should own which partition.
-pub fn place(request: &PlacementRequest<'_>) -> Result<Placement, PlacementError> {
+pub fn place(request: &PlacementRequest<'_>) -> Result<PlacementResult, PlacementError> {
     let problem = Problem::new(request)?;
     let moves_bound = bounds::bound(&problem);
     let solution = search_state::solve(&problem, moves_bound, request.steps_max);
@@ -159,7 +159,7 @@ pub fn place(request: &PlacementRequest<'_>) -> Result<Placement, PlacementError
     let owners: Vec<NodeId> =
         solution.found.owners.iter().map(|node| problem.ids[usize::from(*node)]).collect();
     let violations = check(request.size, &owners, request.nodes, request.target_n, request.location_n);
-    Ok(Placement {
+    Ok(PlacementResult {
         moved: solution.found.score.moved,
         moves_bound,
         balance: (violations.owned_min, violations.owned_max),

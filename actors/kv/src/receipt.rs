@@ -62,7 +62,8 @@ impl Receipt {
 }
 
 fn hop_of(replica: &PreflistEntry) -> u8 {
-    replica.possession.hop as u8
+    // A forced change begins at hop 0 again.
+    replica.possession.hop.wrapping_add(replica.possession.fence.wrapping_mul(101)) as u8
 }
 
 /// The claim of an attempt for a replica, and its withdrawal.

@@ -335,11 +335,15 @@ impl<V: Vnode> KeyRequest<'_, V> {
         }
     }
 
-    /// Sends all replicas a command that stores nothing, without waiting for replies.
+    /// Sends a command that stores nothing to all nodes that a read may ask, without waiting for replies.
     #[doc(hidden)]
     pub fn notify(&self, command: &V::Command) -> Result<(), ImpossibleQuorum> {
         let (rules, deadline) = self.begin()?;
-        for entry in &self.preflist(&rules) {
+        let preflist = self.preflist(&rules);
+        let partitions: Vec<_> = preflist.iter().map(|entry| entry.partition).collect();
+        let hinted = self.service.0.node.ring.load().hinted_of(V::SERVICE, &partitions);
+
+        for entry in preflist.iter().chain(&hinted) {
             self.service.0.ask(entry, entry.into(), &Ask::Read(command), ReplyTo::nobody(), deadline, false);
         }
         Ok(())

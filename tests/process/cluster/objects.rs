@@ -24,8 +24,8 @@ fn path(bucket: &str, key: &str) -> String {
     format!("/buckets/{bucket}/keys/{key}")
 }
 
-/// riak_kv#679: such a vnode restarted its counter under its old actor id, so the other replicas discarded its
-/// acknowledged writes as already superseded. Continuing the counter under the old actor id is also wrong: the first
+/// riak_kv#679: such a vnode restarted its counter under its old replica id, so the other replicas discarded its
+/// acknowledged writes as already superseded. Continuing the counter under the old replica id is also wrong: the first
 /// write would claim to have seen the lost ones.
 #[test]
 fn a_vnode_that_has_lost_its_rows_causes_no_lost_writes() {

@@ -11,6 +11,7 @@ use ringwork_core::cluster::metadata::features::KEY_LOOKUPS;
 use ringwork_core::module::vnode::Merged;
 use ringwork_core::routing::quorum::Verdict;
 use ringwork_node::front::{AppState, Problem};
+use ringwork_runtime::platform::time::Moment;
 use ringwork_runtime::request::{Objections, ReadFailure, are_writes_ordered, is_supported};
 use std::time::Duration;
 
@@ -26,17 +27,15 @@ pub(super) async fn send(
     bounds: Bounds,
 ) -> Result<Stored, Problem> {
     if !is_supported(&state.core, KEY_LOOKUPS, bounds.ends).await {
-        return store(state, user, key, content, bounds).await;
+        return store(state, user, key, content, bounds, Moment::MAX).await;
     }
 
     let sender = MessageId::from_stamp(state.core.stamp_above(HybridTime::default()));
-    let reservation = Reservation { state, user, key: &key, sender, bounds };
-    let sent = reservation.send(content).await;
-    if sent.is_err() {
-        // The client's next attempt need not wait.
-        reservation.release()?;
+    let mut reservation = Reservation { state, user, key: &key, sender, bounds, has_stored: false };
+    match reservation.send(content).await {
+        Err(_) if reservation.has_stored => Err(failed_send(&Verdict::Unknown, None)),
+        sent => sent,
     }
-    sent
 }
 
 /// The reservation of a key by one send.
@@ -46,12 +45,19 @@ struct Reservation<'a> {
     key: &'a str,
     sender: MessageId,
     bounds: Bounds,
+    has_stored: bool,
+}
+
+impl Drop for Reservation<'_> {
+    fn drop(&mut self) {
+        // It fails only where the reservation has failed, too.
+        let _ = self.release();
+    }
 }
 
 impl Reservation<'_> {
-    async fn send(&self, content: Content) -> Result<Stored, Problem> {
+    async fn send(&mut self, content: Content) -> Result<Stored, Problem> {
         let Self { state, user, key, bounds, .. } = *self;
-        let unknown = || failed_send(&Verdict::Unknown, None);
         let mut pause = PAUSE_MIN;
 
         while !bounds.left(state).is_zero() {
@@ -59,14 +65,13 @@ impl Reservation<'_> {
             match self.reserve().await? {
                 ChatReply::Aliased(Some(earlier)) => return self.confirm(earlier, &content).await,
                 ChatReply::Aliased(None) if state.core.clock.moment() < lapses => {
-                    let sent = store(state, user, key.to_owned(), content.clone(), bounds).await?;
+                    let sent = store(state, user, key.to_owned(), content.clone(), bounds, lapses).await?;
                     if state.core.clock.moment() < lapses {
                         return Ok(sent);
                     }
 
-                    // Another send may have taken over. Its id is the later one, and stays.
-                    let Ok(ChatReply::Aliased(Some(item))) = self.reserve().await else { break };
-                    return self.confirm(item, &content).await.map_err(|_| unknown());
+                    // Another send may have taken over, so the id is read again.
+                    self.has_stored = true;
                 }
                 // If several sends have reserved some of the replicas, the oldest keeps its part.
                 ChatReply::Sent { id: other, .. } if other < self.sender => self.release()?,
@@ -76,7 +81,7 @@ impl Reservation<'_> {
             tokio::time::sleep(pause.min(bounds.left(state))).await;
             pause = PAUSE_MAX.min(pause * 2);
         }
-        Err(unknown())
+        Err(failed_send(&Verdict::Unknown, None))
     }
 
     async fn reserve(&self) -> Result<ChatReply, Problem> {
@@ -112,17 +117,19 @@ impl Reservation<'_> {
     }
 }
 
-/// Has one replica store the message, unless it knows the key.
+/// Has one replica store the message, unless it knows the key. No id is proposed after the reservation `lapses`,
+/// because it would replace that of the next send.
 async fn store(
     state: &AppState,
     user: &str,
     key: String,
     content: Content,
     bounds: Bounds,
+    lapses: Moment,
 ) -> Result<Stored, Problem> {
     let is_ordered = are_writes_ordered(&state.core, bounds.ends).await;
     let (mut above, mut may_have_run) = (HybridTime::default(), false);
-    for attempt in 1..=MINT_ATTEMPTS_MAX {
+    for attempt in (1..=MINT_ATTEMPTS_MAX).take_while(|_| state.core.clock.moment() < lapses) {
         let command = {
             let (user, key, content) = (user.to_owned(), key.clone(), content.clone());
             let id = MessageId::from_stamp(state.core.stamp_above(above));
@@ -144,7 +151,7 @@ async fn store(
                 return Err(reused_key(*id));
             }
             (Verdict::Done, Some(ChatReply::Sent { id, new: true, .. })) if is_hidden => {
-                return move_above_mark(state, user, (key, *id), content, bounds).await;
+                return move_above_mark(state, user, key, *id, content, bounds, lapses).await;
             }
             (Verdict::Done, Some(ChatReply::Sent { id, .. })) => {
                 return stored(*id, written);
@@ -168,15 +175,17 @@ async fn store(
 async fn move_above_mark(
     state: &AppState,
     user: &str,
-    (key, hidden): (String, MessageId),
+    key: String,
+    hidden: MessageId,
     content: Content,
     bounds: Bounds,
+    lapses: Moment,
 ) -> Result<Stored, Problem> {
     let unknown = || failed_send(&Verdict::Unknown, None);
     let mark = read_page(state, newest(user, None, 1), bounds).await.map_err(|_| unknown())?.page.mark;
     let end = mark.unwrap_or(hidden).max(hidden);
     let id = MessageId::from_stamp(state.core.stamp_above(end.hybrid_time()));
-    if id <= end {
+    if id <= end || state.core.clock.moment() >= lapses {
         return Err(unknown());
     }
 

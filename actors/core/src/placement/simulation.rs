@@ -3,8 +3,8 @@
 //! placement, it only shows the results.
 
 use super::{
-    LeastViolations, NODES_MAX, Placement, PlacementError, PlacementNode, PlacementRequest, least_violations,
-    place,
+    LeastViolations, NODES_MAX, PlacementError, PlacementNode, PlacementRequest, PlacementResult,
+    least_violations, place,
 };
 use crate::ids::NodeId;
 use crate::ring::RingSize;
@@ -114,7 +114,7 @@ pub struct SimulationRow {
     /// The number of nodes after.
     pub to: usize,
     /// The result of placement.
-    pub claim: Placement,
+    pub claim: PlacementResult,
     /// The lower bounds of violations.
     pub least: LeastViolations,
 }

@@ -246,7 +246,8 @@ impl Once<'_> {
 
         let result = match claims.write_claim(claim).await {
             Ok(receipt) if is_ours(&receipt) => {
-                let runner = if receipt.has_moved(&replica) { Runner::OnlyComplete } else { Runner::Only };
+                let may_run_twice = !update.is_repeatable && receipt.has_moved(&replica);
+                let runner = if may_run_twice { Runner::OnlyComplete } else { Runner::Only };
                 match self.run(runner(replica), (update.command)(name.clone())).await {
                     Err(KvFailure::Refused(why)) if why == Refusal::Incomplete || why == moving() => Ok(None),
                     ran => ran.map(|outcome| outcome.done().ok()),

@@ -15,7 +15,7 @@ use ringwork_core::cluster::membership::Ownership;
 use ringwork_core::ids::{NodeId, Partition};
 use ringwork_core::module::vnode::Vnode;
 use ringwork_core::mutant::{self, Mutant, planted};
-use ringwork_core::routing::coordination::{Coordination, CoordinationStep};
+use ringwork_core::routing::coordination::{Coordination, CoordinationStep, moving};
 use ringwork_core::routing::preflist::{Preflist, PreflistEntry, Role};
 use ringwork_core::routing::quorum::{Answer, ImpossibleQuorum, Refusal, Verdict};
 use ringwork_core::wire::handshake::FEATURE_REPEATED_COMMANDS;
@@ -279,8 +279,11 @@ impl<V: Vnode> KeyRequest<'_, V> {
                 Err(verdict) => verdict,
             };
             may_have_run |= verdict == Verdict::Unknown;
+            // The caller of a pinned command reads again after these, and needs no other node for that.
+            let is_outdated = command.pinned().is_some()
+                && matches!(&verdict, Verdict::Refused(why) if *why == Refusal::Incomplete || *why == moving());
             // Nodes that replace lost ones may run the command, if it may run twice.
-            if !may_have_run || command.again().is_some() {
+            if !is_outdated && (!may_have_run || command.again().is_some()) {
                 let next = self
                     .replaced(&rules, &preflist, deadline, command.lost.swap(false, Ordering::Relaxed))
                     .await;

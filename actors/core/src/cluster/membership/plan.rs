@@ -11,7 +11,8 @@ use super::target::Target;
 use crate::ids::{NodeId, Partition};
 use crate::limits::TARGET_N;
 use crate::placement::{
-    Placement, PlacementError, PlacementNode, PlacementRequest, STEPS_DEFAULT, check, moves_bound, place,
+    PlacementError, PlacementNode, PlacementRequest, PlacementResult, STEPS_DEFAULT, check, moves_bound,
+    place,
 };
 use sha1::{Digest, Sha1};
 use std::collections::{BTreeMap, BTreeSet};
@@ -30,7 +31,7 @@ pub struct Plan {
     /// Each member's location after the commit.
     pub locations: BTreeMap<NodeId, Option<String>>,
     /// The new owners, the number of partitions that move, and the quality of the result.
-    pub claim: Placement,
+    pub claim: PlacementResult,
     /// Partitions whose target changes, with the former and the new target.
     pub moves: Vec<(Partition, NodeId, NodeId)>,
     /// Partitions that are taken from holders that are lost or were removed before.
@@ -114,7 +115,7 @@ impl ClusterState {
         replacements: &BTreeMap<NodeId, NodeId>,
         statuses: &BTreeMap<NodeId, Status>,
         locations: &BTreeMap<NodeId, Option<String>>,
-    ) -> Result<Placement, ChangeRefusal> {
+    ) -> Result<PlacementResult, ChangeRefusal> {
         let nodes: Vec<PlacementNode> = statuses
             .iter()
             .filter(|(_, status)| status.can_own())
@@ -132,7 +133,7 @@ impl ClusterState {
             let moved = before.iter().zip(&owners).filter(|(before, after)| before != after).count();
             let violations = check(self.size, &owners, &nodes, TARGET_N, location_n);
             let balance = (violations.owned_min, violations.owned_max);
-            return Ok(Placement {
+            return Ok(PlacementResult {
                 owners,
                 moved,
                 moves_bound: moved,
