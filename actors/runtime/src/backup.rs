@@ -158,8 +158,8 @@ pub(crate) fn answer(node: &Arc<NodeCore>) {
         let Some(node) = weak.upgrade() else { return };
         node.spawner.clone().on_handoff(move || {
             spawn(async move {
-                let question = codec::decode(&question)?;
-                codec::encode(&Reply(carry_out(node, question).await)).map(answer)
+                let Ok(question) = codec::decode(&question) else { return };
+                let _ = codec::encode(&Reply(carry_out(node, question).await)).map(answer);
             });
         });
     });

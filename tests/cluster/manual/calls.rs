@@ -154,6 +154,24 @@ fn nine_callers_claim_every_item_once() {
 }
 
 #[test]
+fn a_hundred_callers_get_an_item_each() {
+    on_nodes(3, async |cluster| {
+        for id in 0..100 {
+            cluster.at(0).save(thing(id)).await.unwrap();
+        }
+
+        let cluster = &*cluster;
+        let caller =
+            async |node| cluster.at(node).claim_next(worker, HOUR).await.unwrap().map(|next| next.item.id);
+        let mut claimed = join_all((0..100).map(caller)).await;
+
+        claimed.sort_unstable();
+        assert_eq!(claimed, Vec::from_iter((0..100).map(Some)));
+        assert_eq!(caller(0).await, None);
+    });
+}
+
+#[test]
 fn second_replica_runs_repeatable_command() {
     on_threads(3, async |cluster| {
         for (late, machine) in cluster.machines.iter().enumerate() {

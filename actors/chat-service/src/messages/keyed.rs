@@ -85,7 +85,7 @@ impl Reservation<'_> {
     }
 
     async fn reserve(&self) -> Result<ChatReply, Problem> {
-        let Self { state, user, key, sender, bounds } = *self;
+        let Self { state, user, key, sender, bounds, .. } = *self;
         let request = chat(state)?.key(user.as_bytes()).quorum(bounds.quorum).within(bounds.left(state));
         match request.before_write()?.read(ChatCommand::reserve(user, key, sender)).await? {
             Ok(result) => Ok(result.reply),
@@ -95,7 +95,7 @@ impl Reservation<'_> {
     }
 
     fn release(&self) -> Result<(), Problem> {
-        let Self { state, user, key, sender, bounds } = *self;
+        let Self { state, user, key, sender, bounds, .. } = *self;
         let request = chat(state)?.key(user.as_bytes()).quorum(bounds.quorum);
         Ok(request.notify(&ChatCommand::release(user, key, sender))?)
     }

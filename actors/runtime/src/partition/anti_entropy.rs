@@ -32,10 +32,16 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use tokio::sync::oneshot;
 
+/// Identifies how fingerprints are computed. Nodes whose items have different layouts cannot compare them.
+pub(crate) fn layout<V: Vnode>() -> u32 {
+    // 1 was SHA-1 of keys and items, without a key of the cluster.
+    const TREES: u32 = 2;
+    TREES << 16 | u32::from(V::Item::VERSION)
+}
+
 /// The replicas of a service on this node, without the module's type. So anti-entropy is compiled once for all modules.
 pub(crate) trait Replicas: Send + Sync {
     fn name(&self) -> &'static str;
-    /// Identifies how fingerprints are computed. Nodes whose items have different layouts cannot compare them.
     fn layout(&self) -> u32;
     fn node(&self) -> &Arc<NodeCore>;
     fn trees(&self) -> &TreeTable;
@@ -67,9 +73,7 @@ impl<V: Vnode> Replicas for ServiceCore<V> {
     }
 
     fn layout(&self) -> u32 {
-        // 1 was SHA-1 of keys and items, without a key of the cluster.
-        const TREES: u32 = 2;
-        TREES << 16 | u32::from(V::Item::VERSION)
+        layout::<V>()
     }
 
     fn node(&self) -> &Arc<NodeCore> {

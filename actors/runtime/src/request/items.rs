@@ -9,6 +9,7 @@ use ringwork_core::clock::hybrid::{HybridTime, Stamp};
 use ringwork_core::limits::{ROUTING_KEY_BYTES_MAX, STORE_KEY_BYTES_MAX};
 use ringwork_core::listing::state::CoverageFailure;
 use ringwork_core::module::item::field::Lease;
+use ringwork_core::module::item::order::Ordered;
 use ringwork_core::module::item::record::{ENDED_KEPT, Record};
 use ringwork_core::module::item::{ItemFields, stored_key};
 use ringwork_core::module::item_module::prepared::Prepared;
@@ -23,10 +24,12 @@ use ringwork_core::routing::quorum::{ImpossibleQuorum, QuorumOptions, Refusal, V
 use std::time::Duration;
 use writing::ItemWrite;
 
-/// Free items that are found at once.
-const CLAIM_PAGE: u32 = 8;
-/// How often one call looks for more of them, after others have claimed all.
-const CLAIM_PAGES_MAX: usize = 4;
+/// Among how many free items a caller chooses. The number grows while other callers are faster.
+const CLAIM_CHOICES_MIN: u32 = 8;
+const CLAIM_CHOICES_MAX: u32 = 128;
+/// The items that it tries before it lists the free ones again, and how often it does that.
+const CLAIMS_IN_A_ROUND: usize = 3;
+const CLAIM_ROUNDS_MAX: usize = 32;
 /// How long a vote for a claim binds a replica. Votes for a caller that has lost or failed are free again then.
 const VOTE_LASTS: Duration = Duration::from_secs(1);
 
@@ -380,7 +383,7 @@ impl<M: ItemModule> At<'_, M> {
     }
 
     /// Claims one of the items with this key that nobody has, one of the first in the order of their ids. `None`: there
-    /// is none, or other callers were faster with all that were tried.
+    /// is none. If other callers are faster until the time limit, the call is refused.
     ///
     /// Replicas look at all items with the key until they have found some that are free, so those that are done should
     /// expire soon.
@@ -389,22 +392,36 @@ impl<M: ItemModule> At<'_, M> {
         lease: fn(&mut M::Item) -> &mut Lease,
         time: Duration,
     ) -> Result<Option<Claimed<M::Item>>, CallError> {
+        let node = &self.service.core().node;
+        let deadline = node.clock.moment().saturating_add(self.within);
+        let mut choices = CLAIM_CHOICES_MIN;
+        let mut lost = Vec::new();
         let mut after = None;
-        for _ in 0..CLAIM_PAGES_MAX {
-            let mut free = self.listed(after, CLAIM_PAGE, true).await?;
+
+        for _ in (0..CLAIM_ROUNDS_MAX).take_while(|_| node.clock.moment() < deadline) {
+            let free = self.listed(after.clone(), choices, true).await?;
             let Some(last) = free.last() else { return Ok(None) };
-            after = Some(last.name().1);
-            // Callers that begin at different items seldom meet.
-            let stamp = self.service.core().node.stamp_above(HybridTime::default()).time.0;
-            let first = stamp as usize % free.len();
-            free.rotate_left(first);
-            for item in free {
-                if let Some(claimed) = self.claim(item.name().1, lease, time).await? {
+            let mut ids: Vec<_> =
+                free.iter().map(|item| item.name().1).filter(|id| !lost.contains(&id.ordered())).collect();
+            if ids.len() <= CLAIMS_IN_A_ROUND {
+                after = Some(last.name().1);
+            }
+
+            for _ in 0..CLAIMS_IN_A_ROUND.min(ids.len()) {
+                // Callers that choose different items seldom meet.
+                let time_now = node.stamp_above(HybridTime::default()).time.0;
+                let scattered = crc32fast::hash(&[&time_now.to_be_bytes()[..], &node.id.0].concat());
+                let choice = if lost.is_empty() { time_now as usize } else { scattered as usize };
+                let id = ids.remove(choice % ids.len());
+
+                lost.push(id.ordered());
+                if let Some(claimed) = self.claim(id, lease, time).await? {
                     return Ok(Some(claimed));
                 }
             }
+            choices = CLAIM_CHOICES_MAX.min(choices * 4);
         }
-        Ok(None)
+        Err(CallError::Refused(Refusal::Overloaded))
     }
 
     fn of_majority(&self) -> KeyRequest<'_, OfItems<M>> {

@@ -68,7 +68,9 @@ impl HandoffManager {
                 InboundAction::Inherit => {
                     let node = node.clone();
                     let services = self.context.services.clone();
-                    spawn(async move { switch::take_over(&node, &services, partition).await });
+                    spawn(async move {
+                        switch::take_over(&node, &services, partition).await;
+                    });
                 }
                 InboundAction::Seal => {
                     node.strays.mark(partition);
