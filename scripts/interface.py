@@ -33,6 +33,8 @@ CLOSED = ("lists", "requires")
 # Bounds that have changed since fb13881. All types that these fields could hold meet the new ones, which takes a
 # compiler to see: `fields_take_released_types` in tests/released.rs.
 WIDENED = re.compile(r"lost: ‹[\w:]*::field::(Max|Min)› (has|implements) .*(raise:|Default, |::Field›)")
+# rustdoc names an `impl Trait` parameter by its source text. Callers see only its bounds, which are compared.
+SOURCE_TEXT = re.compile(r"name\(impl .*?\) (?=kind\()")
 
 Json = Any
 # What a fact is about, its kind, and its content.
@@ -278,11 +280,12 @@ def differences(before: set[Fact], now: set[Fact]) -> set[str]:
 
     def translated(text: str) -> str:
         # A type without a public path is known by its last segment.
-        return re.sub(r"‹[^›]*?(\w+)›", lambda found: moved.get(found[0], found[1]), text)
+        return re.sub(r"‹[^›]*?(\w+)›", lambda found: moved.get(found[0], found[1]), SOURCE_TEXT.sub("", text))
 
     public = set(paths_now.values())
 
     def today(text: str) -> str:
+        text = SOURCE_TEXT.sub("", text)
         return re.sub(r"‹[^›]*?(\w+)›", lambda found: found[0] if found[0] in public else found[1], text)
 
     holds = {(today(subject), kind, today(content)) for subject, kind, content in now}

@@ -1,9 +1,9 @@
 //! Lists a bucket's keys, in one response and as a stream, while writes continue and a node is killed. A listing must
 //! be complete or report an error. `RINGWORK_TEST_SCALE=full` lists a million keys.
 
+use ringwork_test_support::client::{Client, chunk};
 use ringwork_test_support::cluster::Cluster;
 use ringwork_test_support::fill::scaled;
-use ringwork_test_support::http::{Client, chunk};
 use ringwork_test_support::wait::wait_until;
 use serde_json::Value;
 use std::collections::BTreeSet;

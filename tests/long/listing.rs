@@ -1,9 +1,9 @@
 //! Lists the chat users of a cluster: by page, as a stream, and while nodes are killed. A listing is complete or
 //! reports that it is not.
 
+use ringwork_test_support::client::{Answer, Client, JSON, ask, chunk};
 use ringwork_test_support::cluster::Cluster;
 use ringwork_test_support::fill::{scaled, send_to_all};
-use ringwork_test_support::http::{Answer, Client, JSON, ask, chunk};
 use ringwork_test_support::wait::wait_until;
 use serde_json::Value;
 use std::io::BufReader;

@@ -2,8 +2,8 @@
 //! acknowledged document must be found exactly once despite node failures and membership changes.
 
 use plain::{Corpus, QUERIES, documents};
+use ringwork_test_support::client::{Answer, ask};
 use ringwork_test_support::cluster::Cluster;
-use ringwork_test_support::http::{Answer, ask};
 use ringwork_test_support::node::RunningNode;
 use ringwork_test_support::steps::{commit, done, wait_home};
 use ringwork_test_support::wait::{wait_until, waited_for};

@@ -2,8 +2,8 @@
 
 use crate::modules::{SETTINGS, cluster_of, example, join, while_nodes_come_and_go};
 use ringwork_sim::runs::scaled;
+use ringwork_test_support::client::ask;
 use ringwork_test_support::cluster::{Cluster, launches};
-use ringwork_test_support::http::ask;
 use ringwork_test_support::load::SetOnDrop;
 use ringwork_test_support::node::Launch;
 use ringwork_test_support::steps::commit;

@@ -1,7 +1,7 @@
 //! Tests `ringwork dev`, whose nodes start and stop with the parent process. Tests use a single-node cluster unless the
 //! number of nodes matters.
 
-use ringwork_test_support::http::ask;
+use ringwork_test_support::client::ask;
 use ringwork_test_support::node::program;
 use ringwork_test_support::wait::wait_until;
 use std::io::{BufRead, BufReader, Read};

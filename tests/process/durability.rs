@@ -1,6 +1,6 @@
 //! After kill -9 during a stream of sends, every acknowledged message is present exactly once and in order.
 
-use ringwork_test_support::http::ask;
+use ringwork_test_support::client::ask;
 use ringwork_test_support::node::RunningNode;
 use ringwork_test_support::wait::wait_until;
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,6 +1,6 @@
 //! Shutdown (graceful after one signal, immediate after two), and conditions under which a node refuses to start.
 
-use ringwork_test_support::http::ask;
+use ringwork_test_support::client::ask;
 use ringwork_test_support::node::{Launch, RunningNode, program};
 use ringwork_test_support::wait::{PATIENCE, wait_until};
 use std::io::{Read, Write};

@@ -1,6 +1,6 @@
 //! When its log output fails or blocks, a node still serves, stops on request, and later reports the dropped lines.
 
-use ringwork_test_support::http::ask;
+use ringwork_test_support::client::ask;
 use ringwork_test_support::node::{Launch, RunningNode, program};
 use ringwork_test_support::wait::{PATIENCE, wait_until};
 use std::fs::{self, File};

@@ -1,8 +1,8 @@
 //! Runs programs with custom modules as three processes: a job queue and a rate limiter while one node is killed and
 //! another joins, and a module whose item type changes between releases.
 
+use ringwork_test_support::client::{Answer, ask};
 use ringwork_test_support::cluster::{Cluster, launches};
-use ringwork_test_support::http::{Answer, ask};
 use ringwork_test_support::load::SetOnDrop;
 use ringwork_test_support::node::Launch;
 use ringwork_test_support::steps::commit;

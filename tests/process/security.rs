@@ -3,8 +3,8 @@
 
 mod members;
 
+use ringwork_test_support::client::{Answer, ask};
 use ringwork_test_support::cluster::Cluster;
-use ringwork_test_support::http::{Answer, ask};
 use ringwork_test_support::node::{Launch, program};
 use ringwork_test_support::wait::wait_until;
 use serde_json::Value;

@@ -240,8 +240,8 @@ const LAYERS: [(&str, &[&str]); 4] = [
         "actors/runtime/src",
         &[
             "platform",
-            "storage",
             "net",
+            "storage",
             "context",
             "partition",
             "cluster",

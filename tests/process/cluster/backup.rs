@@ -1,7 +1,7 @@
 //! Backup, restore, export and import, between clusters of different sizes.
 
+use ringwork_test_support::client::ask;
 use ringwork_test_support::cluster::Cluster;
-use ringwork_test_support::http::ask;
 use ringwork_test_support::load::{Load, check_all_there};
 use ringwork_test_support::node::{RunningNode, program};
 use ringwork_test_support::wait::wait_until;

@@ -2,8 +2,8 @@
 //! acknowledged.
 
 use super::namespaces::Namespaces;
+use ringwork_test_support::client::ask;
 use ringwork_test_support::cluster::{Cluster, send, texts};
-use ringwork_test_support::http::ask;
 use ringwork_test_support::node::{Launch, text};
 use ringwork_test_support::wait::wait_until;
 use std::collections::BTreeSet;

@@ -2,8 +2,8 @@
 //! and accept new writes. scripts/stored-sample.py creates a sample and the list of its expected contents.
 
 use crate::modules::example;
+use ringwork_test_support::client::{Answer, ask};
 use ringwork_test_support::cluster::{Cluster, launches};
-use ringwork_test_support::http::{Answer, ask};
 use ringwork_test_support::node::{Launch, RunningNode};
 use ringwork_test_support::wait::{wait_until, waited_for};
 use serde_json::{Value, json};

@@ -2,8 +2,8 @@
 //! of either release join the other's cluster. scripts/upgrade.sh builds the earlier program and names it to these
 //! tests; without it they say that they have shown nothing.
 
+use ringwork_test_support::client::Client;
 use ringwork_test_support::cluster::{Cluster, launches, send, texts};
-use ringwork_test_support::http::Client;
 use ringwork_test_support::load::{Acknowledged, Load, check_all_there};
 use ringwork_test_support::node::Launch;
 use ringwork_test_support::steps::wait_home;

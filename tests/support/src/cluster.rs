@@ -2,7 +2,7 @@
 //! that no other local connection takes its ports while it is down.
 
 use crate::address::{CLUSTER_PORT, HTTP_PORT, own_loopback};
-use crate::http::{Answer, ask};
+use crate::client::{Answer, ask};
 use crate::node::{Launch, RunningNode, program_path};
 use crate::settled::{is_settled, is_whole};
 use crate::wait::{wait_until, waited_for};

@@ -1,6 +1,6 @@
 //! Loads many messages quickly over a few persistent connections and records which were acknowledged.
 
-use crate::http::{Answer, Client, JSON};
+use crate::client::{Answer, Client, JSON};
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Mutex;

@@ -1,8 +1,8 @@
 //! Reads and writes objects over HTTP. It returns responses, values and causal contexts; the tests decide what is
 //! correct.
 
+use crate::client::{Answer, Client};
 use crate::cluster::Cluster;
-use crate::http::{Answer, Client};
 
 /// The result of a read.
 #[derive(Clone, Debug)]

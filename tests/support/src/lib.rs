@@ -5,10 +5,10 @@
 #![allow(clippy::print_stdout, clippy::print_stderr)] // tests print measurements and logs
 
 pub mod address;
+pub mod client;
 pub mod cluster;
 pub mod fake_node;
 pub mod fill;
-pub mod http;
 pub mod kv_client;
 pub mod load;
 pub mod node;

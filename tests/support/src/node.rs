@@ -1,7 +1,7 @@
 //! Runs a node as a child process and sends HTTP requests to it.
 
 use crate::address::own_address;
-use crate::http::{Answer, ask};
+use crate::client::{Answer, ask};
 use crate::wait::{PATIENCE, wait_until, waited_for, waited_for_within};
 use serde_json::Value;
 use std::net::SocketAddr;
