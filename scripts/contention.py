@@ -299,6 +299,9 @@ class Client:
     async def send(
         self, record: Record, update: object, key: str | None = None, seconds: int = ANSWER_SECONDS, query: str = ""
     ) -> Answer:
+        if key:
+            # Both sides of a split network would take the increment, and compare only their last keys.
+            query += "&pw=quorum"
         path = f"{record.path}?timeout={UPDATE_TIMEOUT_MS}{query}"
         answer = await self.connection.ask("POST", path, update, key, seconds)
         if answer.outcome is not Outcome.ACKNOWLEDGED:

@@ -9,6 +9,7 @@ use futures_util::stream::unfold;
 use ringwork_chat::limits::PAGE_MESSAGES_DEFAULT;
 use ringwork_chat::{Chat, ChatItem, MessageId, PageQuery, SharedItem};
 use ringwork_core::limits::CLOCK_AHEAD_MS_MAX;
+use ringwork_core::ring::KeyHash;
 use ringwork_core::routing::quorum::{QuorumOptions, Refusal};
 use ringwork_node::front::AppState;
 use ringwork_node::front::event_stream::put_off;
@@ -52,7 +53,9 @@ struct Stream {
     shown: BTreeSet<MessageId>,
     /// The same ids in the order sent, which is the eviction order. The smallest id may belong to a late message that
     /// two more replicas are about to publish.
-    shown_in_order: VecDeque<MessageId>,
+    shown_in_order: VecDeque<(MessageId, Option<KeyHash>)>,
+    /// Their idempotency keys. A replica that runs a send late has the message under a second id for a moment.
+    shown_keys: BTreeSet<KeyHash>,
     failures: u32,
     greeted: bool,
     /// The time spent polling since the last keep-alive comment.
@@ -83,6 +86,7 @@ pub(super) async fn stream(state: web::Data<AppState>, request: HttpRequest) -> 
         ready: VecDeque::new(),
         shown: BTreeSet::new(),
         shown_in_order: VecDeque::new(),
+        shown_keys: BTreeSet::new(),
         failures: 0,
         greeted: false,
         silent: Duration::ZERO,
@@ -198,17 +202,28 @@ impl Stream {
         if id <= self.floor || !self.shown.insert(id) {
             return None;
         }
-        self.shown_in_order.push_back(id);
+
+        let key = if let ChatItem::Keyed { key, .. } = item {
+            Some(KeyHash::of("chat", key.as_bytes()))
+        } else {
+            None
+        };
+        let is_repeated = key.is_some_and(|key| !self.shown_keys.insert(key));
+        self.shown_in_order.push_back((id, key));
         if self.shown_in_order.len() > SHOWN_IDS_MAX
-            && let Some(oldest) = self.shown_in_order.pop_front()
+            && let Some((oldest, its_key)) = self.shown_in_order.pop_front()
         {
             self.shown.remove(&oldest);
+            if let Some(key) = its_key {
+                self.shown_keys.remove(&key);
+            }
             let below = self.shown.first().map_or(oldest, |smallest| oldest.min(*smallest));
             self.floor = self.floor.max(below);
         }
-        if known {
+        if known || is_repeated {
             return None;
         }
+
         let mut event = format!("id: {id}\ndata: ").into_bytes();
         push_message(&mut event, item, &mut Calendar::new());
         event.extend_from_slice(b"\n\n");

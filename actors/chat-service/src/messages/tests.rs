@@ -2,6 +2,7 @@
 
 use super::*;
 use actix_web::App;
+use actix_web::body::MessageBody;
 use actix_web::http::Method;
 use actix_web::middleware::from_fn;
 use actix_web::test::{TestRequest, call_service, init_service, read_body_json};
@@ -136,5 +137,29 @@ fn a_key_that_the_first_replica_missed_is_known() {
         let send = |text| super::keyed::send(&state, "anna", "k".into(), content(text), bounds);
         assert_eq!(send("other").await.err().map(|problem| problem.response().status().as_u16()), Some(409));
         assert_eq!(send("first").await.ok().map(|stored| stored.id), Some(id(1000)));
+    });
+}
+
+#[test]
+fn a_stream_shows_a_key_once() {
+    before_a_node_is_ready(async |state| {
+        let app = init_service(App::new().app_data(state.clone()).configure(crate::routes)).await;
+        let stream = call_service(&app, TestRequest::with_uri("/chat/users/anna/stream").to_request()).await;
+
+        let now_ms = state.core.clock.wall_ms();
+        let content = Content { text: "last".into(), from: None };
+        let last = ChatItem::Message { user: "anna".into(), id: id(now_ms + 2), content };
+        for item in [keyed(id(now_ms)), keyed(id(now_ms + 1)), last] {
+            let bounds = Bounds::new(&state, (Default::default(), Duration::from_secs(10)));
+            merge(&state, "anna", item, bounds).await.unwrap();
+        }
+
+        let mut body = stream.into_body();
+        let mut events = String::new();
+        while !events.contains("last") {
+            let piece = std::future::poll_fn(|cx| body.as_pin_mut().poll_next(cx)).await.unwrap().unwrap();
+            events += str::from_utf8(&piece).unwrap();
+        }
+        assert_eq!(events.matches("twice").count(), 1, "{events}");
     });
 }
