@@ -32,6 +32,13 @@ fn one_signal_stops_a_node_gracefully_and_keeps_its_data() {
     }
 }
 
+/// The log announces the stop a moment before requests are refused.
+fn wait_until_stopping(node: &RunningNode) {
+    wait_until("the node is stopping", || {
+        node.log().contains("stopping") && node.ask("GET", "/chat/users/ann/messages", "").status == 503
+    });
+}
+
 /// A partly sent request delays the graceful shutdown. A second signal ends the wait.
 #[test]
 fn a_second_signal_ends_a_node_at_once() {
@@ -47,7 +54,7 @@ fn a_second_signal_ends_a_node_at_once() {
         |node: &RunningNode| node.ask("GET", "/admin/status", "").json()["http_requests_inside"].as_u64();
     wait_until("the slow request is admitted", || inside(&node) == Some(2));
     node.signal("TERM");
-    wait_until("the node is stopping", || node.log().contains("stopping"));
+    wait_until_stopping(&node);
     let refused = ask(node.address, "POST", "/chat/users/ann/messages", &[], r#"{"text": "late"}"#).unwrap();
     assert_eq!(refused.status, 503, "{}", refused.body);
     assert!(refused.head.contains("retry-after") && refused.body.contains("shutting down"), "{refused:?}");
@@ -76,7 +83,7 @@ fn a_request_under_way_is_finished_before_the_end() {
         node.ask("GET", "/admin/status", "").json()["http_requests_inside"].as_u64() == Some(2)
     });
     node.signal("TERM");
-    wait_until("the node is stopping", || node.log().contains("stopping"));
+    wait_until_stopping(&node);
     (&slow).write_all(second.as_bytes()).unwrap();
     let mut answer = String::new();
     (&slow).read_to_string(&mut answer).unwrap();
