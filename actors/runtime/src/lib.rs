@@ -6,8 +6,8 @@
 //! | folder | about |
 //! |---|---|
 //! | [`platform`] | time, randomness, threads, files, mailboxes |
-//! | [`storage`] | group commit, the storage engine, data generations |
 //! | [`net`] | connections between nodes, their response times and clocks |
+//! | [`storage`] | group commit, the storage engine, data generations |
 //! | [`context`] | state that all parts of a node share |
 //! | [`partition`] | vnodes, their masters, requests to them |
 //! | [`cluster`] | ring manager, gossip agent, joining, claimant, what operators ask and see |
