@@ -76,7 +76,7 @@ pub struct WaitArguments {
 pub enum WaitFor {
     /// The node serves requests.
     Ready,
-    /// No transfer is pending in the cluster, as the node sees it.
+    /// The node serves requests, and sees no pending transfer in the cluster.
     Settled,
 }
 
@@ -200,6 +200,10 @@ async fn obstacle_to(client: &NodeClient, what: WaitFor) -> Option<String> {
         },
         WaitFor::Settled => match client.get("/admin/status").await {
             Ok(status) => match status.get("settled") {
+                // A node that has just started can know the cluster before it takes requests.
+                Some(Value::Bool(true)) if status["ready"] == false => {
+                    Some("it does not serve requests yet".to_owned())
+                }
                 Some(Value::Bool(true)) => None,
                 Some(_) => Some(match ClusterPart::deserialize(&status) {
                     Ok(cluster) => {

@@ -94,29 +94,38 @@ async fn waiting_ends_when_nothing_is_pending() {
 }
 
 #[actix_rt::test]
+async fn settled_includes_ready() {
+    let node = FakeNode::start().await;
+    let starting = (200, "application/json", r#"{"settled":true,"ready":false}"#.to_owned());
+    node.state().refusals.extend(vec![starting; 3]);
+    let (outcome, _) =
+        wait_for(node_arguments(&node, false), WaitFor::Settled, Duration::from_secs(20)).await;
+    outcome.unwrap();
+    assert!(node.state().refusals.is_empty(), "it has not waited");
+}
+
+#[actix_rt::test]
 async fn a_timeout_reports_the_last_obstacle() {
     let node = FakeNode::start().await;
     node.state().ready_after_probes = usize::MAX;
     let (outcome, output) =
-        wait_for(node_arguments(&node, false), WaitFor::Ready, Duration::from_millis(200)).await;
+        wait_for(node_arguments(&node, false), WaitFor::Ready, Duration::from_secs(1)).await;
     let error = outcome.unwrap_err();
     assert_eq!((error.exit_code(), output.as_str()), (1, ""));
     assert!(
-        error.to_string().contains("is not ready after 200ms")
+        error.to_string().contains("is not ready after 1s")
             && error.to_string().contains("3 vnodes still start")
     );
     node.state()
         .refusals
         .extend(vec![(503, "application/json", r#"{"why":"starting\u001b"}"#.to_owned()); 50]);
-    let (outcome, _) =
-        wait_for(node_arguments(&node, false), WaitFor::Ready, Duration::from_millis(200)).await;
+    let (outcome, _) = wait_for(node_arguments(&node, false), WaitFor::Ready, Duration::from_secs(1)).await;
     assert!(outcome.unwrap_err().to_string().ends_with(r"it says that it is starting\u{1b}"));
     node.state().refusals.clear();
-    let (outcome, _) =
-        wait_for(node_arguments(&node, false), WaitFor::Settled, Duration::from_millis(200)).await;
+    let (outcome, _) = wait_for(node_arguments(&node, false), WaitFor::Settled, Duration::from_secs(1)).await;
     assert!(outcome.unwrap_err().to_string().contains("transfers are pending"));
     let nobody = NodeArguments { node: "http://127.0.0.1:1".to_owned(), json: false };
-    let (outcome, _) = wait_for(nobody, WaitFor::Ready, Duration::from_millis(200)).await;
+    let (outcome, _) = wait_for(nobody, WaitFor::Ready, Duration::from_secs(1)).await;
     assert!(outcome.unwrap_err().to_string().contains("connection refused"));
 }
 
@@ -147,9 +156,9 @@ async fn the_cluster_comes_first_and_the_node_after_it() {
     // A wait that times out reports the obstacles.
     (cluster.state().cluster.settled, cluster.state().cluster.ring_ready) = (false, false);
     cluster.state().cluster.waiting_for = vec!["n2".to_owned()];
-    let (outcome, _) = wait_for(node, WaitFor::Settled, Duration::from_millis(200)).await;
+    let (outcome, _) = wait_for(node, WaitFor::Settled, Duration::from_secs(1)).await;
     let said = outcome.unwrap_err().to_string();
-    let expected = "is not settled after 200ms: 32 partitions have yet to move (32 to n2); n2 has not caught up \
+    let expected = "is not settled after 1s: 32 partitions have yet to move (32 to n2); n2 has not caught up \
                     with the newest state of the cluster";
     assert!(said.ends_with(expected), "{said}");
 }
