@@ -2,10 +2,12 @@
 //! them, and reads their resource use from `/proc`. It does not generate load.
 
 use crate::Outcome;
+use ringwork_test_support::client;
+use ringwork_test_support::settled::is_settled;
+use ringwork_test_support::wait::waited_for_at;
 use serde_json::Value;
 use std::fs::File;
-use std::io::{Read, Write};
-use std::net::{Ipv4Addr, SocketAddr, TcpStream};
+use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
@@ -22,7 +24,6 @@ pub struct Programs {
     pub beside_tantivy: PathBuf,
 }
 
-const ANSWER_WITHIN: Duration = Duration::from_secs(30);
 /// Timeout for a node to become ready, a cluster to settle, or handoff to finish.
 const EVENTUALLY: Duration = Duration::from_secs(120);
 /// Loopback addresses 127.0.77.1, …, which no outgoing connection uses as its source address.
@@ -61,31 +62,16 @@ pub fn thread_cpu() -> Duration {
 }
 
 /// Polls until the condition holds, and returns the time waited.
-pub fn until(what: &str, every: Duration, mut condition: impl FnMut() -> bool) -> Outcome<Duration> {
-    let begun = now();
-    while !condition() {
-        if now() - begun > EVENTUALLY {
-            return Err(format!("after {} s it is not so that {what}", EVENTUALLY.as_secs()).into());
-        }
-        pause(every);
-    }
-    Ok(now() - begun)
+pub fn until(what: &str, every: Duration, condition: impl FnMut() -> bool) -> Outcome<Duration> {
+    let waited = waited_for_at(every, EVENTUALLY, condition);
+    Ok(waited.map_err(|_| format!("after {} s it is not so that {what}", EVENTUALLY.as_secs()))?)
 }
 
 /// Sends a request on a new connection and returns the status and body.
 pub fn ask(at: SocketAddr, method: &str, path: &str) -> Outcome<(u16, String)> {
-    let mut stream = TcpStream::connect_timeout(&at, ANSWER_WITHIN)?;
-    stream.set_read_timeout(Some(ANSWER_WITHIN))?;
-    write!(
-        stream,
-        "{method} {path} HTTP/1.1\r\nhost: {at}\r\nconnection: close\r\ncontent-length: 0\r\n\r\n"
-    )?;
-    let mut bytes = Vec::new();
-    stream.read_to_end(&mut bytes)?;
-    let text = String::from_utf8_lossy(&bytes);
-    let (head, body) = text.split_once("\r\n\r\n").ok_or("an answer without an end of its head")?;
-    let status = head.split(' ').nth(1).and_then(|status| status.parse().ok());
-    Ok((status.ok_or("an answer without a status")?, body.to_owned()))
+    let answer = client::ask(at, method, path, &[], "")
+        .ok_or_else(|| format!("{at} does not answer {method} {path}"))?;
+    Ok((answer.status, answer.body))
 }
 
 /// A node or echo server process. It is killed when dropped.
@@ -263,14 +249,9 @@ impl<'a> Cluster<'a> {
             planned && ask(first, "POST", "/admin/cluster/commit").is_ok_and(|(status, _)| status == 200)
         })?;
         let took = until("the cluster is settled", Duration::from_millis(10), || {
-            (0..count).all(|number| {
-                let members = cluster.node(number).and_then(|node| node.get("/admin/members"));
-                members.is_ok_and(|members| {
-                    let up = |member: &&Value| member["available"] == "up";
-                    let all = members["members"].as_array().map_or(0, |m| m.iter().filter(up).count());
-                    members["settled"] == true && members["ring_ready"] == true && all == count
-                })
-            })
+            let views: Outcome<Vec<Value>> =
+                cluster.running().map(|node| node.get("/admin/members")).collect();
+            views.is_ok_and(|views| is_settled(&views))
         })?;
         for number in 0..count {
             cluster.wait_ready(number)?;

@@ -2,7 +2,6 @@
 //! changes nothing. Within [`crate::run`] they have threads and sockets, for tests that block one or race on them.
 
 use crate::max_register::MaxRegister;
-use crate::stores::{Gate, GatedStore};
 use crate::{eventually, options};
 use ringwork_core::cluster::metadata::features;
 use ringwork_core::module::store::memory::MemoryStore;
@@ -18,6 +17,7 @@ use ringwork_sim::network::{SimulatedNetwork, address_of};
 use ringwork_sim::trace::Trace;
 use ringwork_test_support::address::own_address;
 use ringwork_test_support::settled::{are_all_up, is_settled};
+use ringwork_test_support::stores::{Gate, GatedStore};
 use std::collections::BTreeSet;
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::net::SocketAddr;

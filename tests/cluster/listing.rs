@@ -1,15 +1,14 @@
 //! A listing reads one replica of each key. So it must not overtake a write that is on its way to that replica.
 
 use crate::{item, options, run, start, stop};
+use futures_util::FutureExt;
 use ringwork_core::module::question::EveryItem;
 use ringwork_core::module::store::memory::MemoryStore;
 use ringwork_runtime::platform::spawner::Placement;
+use ringwork_test_support::eventually;
+use std::pin::pin;
 use std::sync::{Arc, mpsc};
-use std::time::Duration;
 use tokio::sync::oneshot;
-
-/// Time for the other threads to get as far as they can. If it is too short, the test proves less, but still passes.
-const PAUSE: Duration = Duration::from_millis(200);
 
 /// Blocks the thread on which `run_there` runs its job, until the result is dropped.
 async fn block(run_there: impl FnOnce(Box<dyn FnOnce() + Send>) -> bool) -> mpsc::Sender<()> {
@@ -24,29 +23,40 @@ async fn block(run_there: impl FnOnce(Box<dyn FnOnce() + Send>) -> bool) -> mpsc
 
 #[test]
 fn a_listing_does_not_overtake_a_write_to_a_starting_vnode() {
-    run(async {
-        let (node, register) = start(options(Placement::Own(1), Arc::new(MemoryStore::new()))).await;
-        let spawner = &node.core().spawner;
+    run(eventually("the listing races with the write", list_behind_a_write));
+}
 
-        let shard = block(|job| spawner.on_shard(0, job)).await;
-        let writer = register.clone();
-        let writing = actix_rt::spawn(async move { writer.key(b"k2").merge(item("k2", 7)).await });
-        tokio::time::sleep(PAUSE).await;
+/// Returns whether the race took place: all replicas ran when the listing began, and none had the write.
+async fn list_behind_a_write() -> bool {
+    let (node, register) = start(options(Placement::Own(1), Arc::new(MemoryStore::new()))).await;
+    let spawner = &node.core().spawner;
 
-        // The vnodes start and publish their addresses, while the write still waits in their master.
-        let master = block(|job| spawner.on_control(job)).await;
-        drop(shard);
-        let listing = register.coverage(EveryItem).list().unwrap();
-        let listing = actix_rt::spawn(async move {
-            tokio::time::sleep(PAUSE).await;
-            listing.rows().await
-        });
-        tokio::time::sleep(2 * PAUSE).await;
+    // The write makes the master open three vnodes. They cannot start while their thread is blocked.
+    let shard = block(|job| spawner.on_shard(0, job)).await;
+    let writer = register.clone();
+    let writing = actix_rt::spawn(async move { writer.key(b"k2").merge(item("k2", 7)).await });
+    tokio::task::yield_now().await;
+    for _ in 0..10 {
+        drop(block(|job| spawner.on_control(job)).await);
+        node.core().storage.barrier(false).await.unwrap();
+        drop(block(|job| spawner.on_pool(job).is_ok()).await);
+    }
+
+    // The vnodes start and publish their addresses, while the write still waits in their master.
+    let master = block(|job| spawner.on_control(job)).await;
+    drop(shard);
+    drop(block(|job| spawner.on_shard(0, job)).await);
+    let is_race = node.census()()[0].vnodes_running == 3;
+
+    {
+        let mut rows = pin!(register.coverage(EveryItem).list().unwrap().rows());
+        assert!(rows.as_mut().now_or_never().is_none(), "the first poll only asks for pages");
         drop(master);
+        assert_eq!(rows.await.unwrap().len(), 1);
+    }
 
-        assert_eq!(listing.await.unwrap().unwrap().len(), 1);
-        writing.await.unwrap().unwrap();
-        drop(register);
-        stop(node).await;
-    });
+    writing.await.unwrap().unwrap();
+    drop(register);
+    stop(node).await;
+    is_race
 }

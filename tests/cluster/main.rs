@@ -18,7 +18,6 @@ mod releases;
 mod replica_ids;
 mod routes;
 mod skipping;
-mod stores;
 mod watch_notifications;
 
 use max_register::{Ask, Highest, MaxRegister, MaxRegisterReply};
@@ -40,11 +39,11 @@ use ringwork_runtime::platform::time::{Clock, TimeSource};
 use ringwork_runtime::request::{ReadFailure, ReadResult, Service};
 use ringwork_runtime::storage::{Durability, QueueLimits};
 use ringwork_test_support::eventually;
+use ringwork_test_support::stores::{FailingStore, GatedStore};
 use std::future::Future;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
-use stores::{FailingStore, SlowStore};
 
 fn options(placement: Placement, store: Arc<dyn Store>) -> NodeOptions {
     NodeOptions {
@@ -65,6 +64,11 @@ fn options(placement: Placement, store: Arc<dyn Store>) -> NodeOptions {
         randomness: Randomness::seeded(1),
         transport: Transport::tcp(),
     }
+}
+
+fn with_stopped_clock(store: Arc<dyn Store>) -> NodeOptions {
+    let clock = Clock::of(Arc::new(SetClock(AtomicU64::new(10_000_000))));
+    NodeOptions { clock, ..options(Placement::Own(1), store) }
 }
 
 async fn start(options: NodeOptions) -> (Node, Service<MaxRegister>) {
@@ -237,22 +241,26 @@ fn a_panic_costs_one_vnode_and_the_next_request_is_served_from_the_store() {
 #[test]
 fn a_restarted_vnode_sees_the_writes_that_were_under_way_when_it_died() {
     run(async {
-        let commit_ms = Arc::new(AtomicU64::new(0));
-        let slow = SlowStore { inner: MemoryStore::new(), commit_ms: commit_ms.clone() };
-        let (node, register) = start(options(Placement::Own(1), Arc::new(slow))).await;
+        let store = Arc::new(GatedStore::with_delay(0));
+        let (node, register) = start(options(Placement::Own(1), store.clone())).await;
         let one = QuorumOptions { n_val: Some(1), ..QuorumOptions::default() };
         register.key(b"k2").quorum(one).merge(item("k2", 1)).await.unwrap();
-        commit_ms.store(200, Ordering::Relaxed);
+        store.gate.close();
         let writing = actix_rt::spawn({
             let register = register.clone();
             async move { register.key(b"k2").quorum(one).merge(item("k2", 7)).await.unwrap().verdict }
         });
         eventually("a write waits", async || node.core().storage.waiting().0 > 0).await;
         let _ = register.key(b"k2").quorum(one).run(Ask::Panic).await.unwrap();
-        let read = register.key(b"k2").quorum(one).read(Ask::Get("k2".into())).await.unwrap();
+
+        // As long as the write is held, the successor must not answer.
+        let key = || register.key(b"k2").quorum(one);
+        let early = key().within(Duration::from_millis(200)).read(Ask::Get("k2".into())).await.unwrap();
+        assert!(early.is_err(), "{early:?}");
+        store.gate.open();
+        let read = key().read(Ask::Get("k2".into())).await.unwrap();
         assert_eq!(read, Ok(complete(MaxRegisterReply::Number(7))));
         assert_eq!(writing.await.unwrap(), Verdict::Done);
-        commit_ms.store(0, Ordering::Relaxed);
         stop(node).await;
     });
 }
@@ -283,7 +291,8 @@ fn a_reply_that_is_lost_says_refused_before_its_turn_and_unknown_after() {
 #[test]
 fn a_vnode_that_panics_repeatedly_backs_off_while_the_others_answer() {
     run(async {
-        let (node, register) = start(options(Placement::Own(1), Arc::new(MemoryStore::new()))).await;
+        // The vnode's pause does not end during the test.
+        let (node, register) = start(with_stopped_clock(Arc::new(MemoryStore::new()))).await;
         register.key(b"k2").merge(item("k2", 1)).await.unwrap();
         let one = QuorumOptions { n_val: Some(1), ..QuorumOptions::default() };
         for _ in 0..4 {
@@ -385,8 +394,7 @@ fn writes_from_vnode_timers_reach_replicas_and_watchers() {
     run(async {
         let (node, register) = start(options(Placement::Own(2), Arc::new(MemoryStore::new()))).await;
         let mut watch = register.watch(b"k2").unwrap();
-        let _ =
-            register.key(b"k2").within(Duration::from_millis(100)).run(Ask::RaiseTo("k2".into(), 5)).await;
+        let _ = register.key(b"k2").run(Ask::RaiseTo("k2".into(), 5)).await;
         eventually("five at all replicas", async || {
             let three = QuorumOptions { r: Some(Count::All), ..QuorumOptions::default() };
             register.key(b"k2").quorum(three).read(Ask::Get("k2".into())).await.unwrap()
@@ -408,10 +416,8 @@ fn writes_from_vnode_timers_reach_replicas_and_watchers() {
 #[test]
 fn a_slow_store_gives_refusals_not_a_growing_queue_and_all_is_well_afterwards() {
     run(async {
-        let commit_ms = Arc::new(AtomicU64::new(50));
-        let inner = MemoryStore::new();
-        let slow = SlowStore { inner: inner.clone(), commit_ms: commit_ms.clone() };
-        let mut options = options(Placement::Own(1), Arc::new(slow));
+        let store = Arc::new(GatedStore::with_delay(50));
+        let mut options = options(Placement::Own(1), store.clone());
         options.queue.writes_max = 64;
         let (node, register) = start(options).await;
         register.key(b"warm").merge(item("warm", 1)).await.unwrap();
@@ -444,7 +450,7 @@ fn a_slow_store_gives_refusals_not_a_growing_queue_and_all_is_well_afterwards() 
         }
         assert!(refused > 0, "an excess is refused");
         assert!(most <= 64 + 8, "the queue kept its bound, {most} writes waited");
-        commit_ms.store(0, Ordering::Relaxed);
+        store.gate.set_delay(0);
         for (name, number) in done {
             let Ok(ReadResult { reply: MaxRegisterReply::Number(found), .. }) = get(&register, &name).await
             else {
@@ -461,14 +467,14 @@ fn a_slow_store_gives_refusals_not_a_growing_queue_and_all_is_well_afterwards() 
 #[test]
 fn a_deadline_that_passes_is_unknown_and_the_write_may_still_appear() {
     run(async {
-        let commit_ms = Arc::new(AtomicU64::new(0));
-        let slow = SlowStore { inner: MemoryStore::new(), commit_ms: commit_ms.clone() };
-        let (node, register) = start(options(Placement::Own(1), Arc::new(slow))).await;
+        let store = Arc::new(GatedStore::with_delay(0));
+        // No vnode finds the request expired, however late it gets to it.
+        let (node, register) = start(with_stopped_clock(store.clone())).await;
         register.key(b"k2").merge(item("k2", 1)).await.unwrap();
-        commit_ms.store(300, Ordering::Relaxed);
+        store.gate.close();
         let hurried = register.key(b"k2").within(Duration::from_millis(30));
         assert_eq!(hurried.merge(item("k2", 2)).await.unwrap().verdict, Verdict::Unknown);
-        commit_ms.store(0, Ordering::Relaxed);
+        store.gate.open();
         eventually("it appears", async || {
             get(&register, "k2").await == Ok(complete(MaxRegisterReply::Number(2)))
         })

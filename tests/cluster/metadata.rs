@@ -53,22 +53,9 @@ fn shown(node: &Node, key: &str) -> (String, String) {
 
 async fn sees(node: &Node, key: &str, value: &str, source: &str) {
     let wanted = (value.to_owned(), source.to_owned());
-    for _ in 0..2000 {
-        if shown(node, key) == wanted {
-            return;
-        }
-        tokio::time::sleep(Duration::from_millis(5)).await;
-    }
-    let view = node.core().ring.load_full();
-    let status = node.administration().cluster_status();
-    let others: Vec<(String, String)> =
-        status.members.into_iter().map(|member| (member.name, format!("{:?}", member.available))).collect();
-    panic!(
-        "{} has {:?}, not {wanted:?}; it sees {others:?}, epoch {}",
-        node.core().name,
-        shown(node, key),
-        view.state().target().key().epoch
-    );
+    let what = format!("{} has {key} = {wanted:?}", node.core().name);
+    let seen = eventually(&what, async || shown(node, key) == wanted);
+    tokio::time::timeout(Duration::from_secs(10), seen).await.expect(&what);
 }
 
 async fn stop_all(nodes: Vec<Node>) {

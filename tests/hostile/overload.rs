@@ -3,8 +3,9 @@
 
 use crate::client::{Answer, Connection, send};
 use crate::rows::keyed;
-use crate::server::{DEADLINE, SlowStore, TestServer, Turn, open_files_max, run, settings, within};
+use crate::server::{DEADLINE, TestServer, Turn, open_files_max, run, settings, within};
 use ringwork::settings::Span;
+use ringwork_test_support::stores::GatedStore;
 use ringwork_test_support::wait::waited_for_within;
 use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader, Write};
@@ -101,7 +102,7 @@ impl Drop for NodeProcess {
 /// The child process of the test below. Run directly, it only checks that such a node starts and stops.
 #[test]
 fn the_node_that_is_overloaded() {
-    let store = SlowStore::new(20);
+    let store = GatedStore::with_delay(20);
     let mut settings = settings();
     settings.http.requests_in_flight_max = INSIDE_MAX as usize;
     settings.store.queue_writes_max = QUEUE_WRITES_MAX as usize;
@@ -113,7 +114,7 @@ fn the_node_that_is_overloaded() {
         let _ = writeln!(std::io::stdout(), "{ADDRESS_WORD}{}", server.address);
         for line in std::io::stdin().lines().map_while(Result::ok) {
             assert_eq!(line, "fast");
-            store.set_commit_delay(0);
+            store.gate.set_delay(0);
         }
     }
     run(server.assert_unharmed());

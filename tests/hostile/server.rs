@@ -2,18 +2,14 @@
 //! recorded.
 
 use crate::client::Connection;
-use ringwork::core::module::store::memory::MemoryStore;
-use ringwork::core::module::store::{KeyspaceId, OpenTree, Store, StoreError, Write};
+use ringwork::core::module::store::Store;
 use ringwork::modules::Modules;
 use ringwork::server::{Served, serve_given, serve_program};
 use ringwork::settings::{Engine, Settings};
 use serde_json::Value;
 use std::future::Future;
 use std::net::SocketAddr;
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{
-    Arc, Condvar, Mutex, MutexGuard, Once, OnceLock, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard,
-};
+use std::sync::{Arc, Mutex, Once, OnceLock, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use std::thread::JoinHandle;
 use std::time::Duration;
 use tokio::sync::oneshot;
@@ -208,62 +204,4 @@ pub(crate) async fn within<T>(what: &str, future: impl Future<Output = T>) -> T 
 /// Waits until a condition holds. The deadline also ends a check that hangs.
 pub(crate) async fn eventually(what: &str, holds: impl AsyncFnMut() -> bool) {
     within(what, ringwork_test_support::eventually(what, holds)).await;
-}
-
-/// An in-memory store that delays commits, like a disk under load, or blocks them until released.
-#[derive(Clone)]
-pub(crate) struct SlowStore {
-    inner: MemoryStore,
-    commit_ms: Arc<AtomicU64>,
-    held: Arc<(Mutex<bool>, Condvar)>,
-}
-
-impl SlowStore {
-    pub(crate) fn new(commit_ms: u64) -> Self {
-        Self {
-            inner: MemoryStore::new(),
-            commit_ms: Arc::new(AtomicU64::new(commit_ms)),
-            held: Arc::default(),
-        }
-    }
-
-    pub(crate) fn set_commit_delay(&self, commit_ms: u64) {
-        self.commit_ms.store(commit_ms, Ordering::SeqCst);
-    }
-
-    /// Blocks every commit, and its thread, until the store is released. The node's durability must be `sync` so that
-    /// the storage thread commits: a blocked shard would stall all its connections.
-    pub(crate) fn hold(&self) {
-        *self.held() = true;
-    }
-
-    pub(crate) fn release(&self) {
-        *self.held() = false;
-        self.held.1.notify_all();
-    }
-
-    fn held(&self) -> MutexGuard<'_, bool> {
-        self.held.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
-impl Store for SlowStore {
-    fn open(&self, keyspace: &KeyspaceId) -> Result<OpenTree, StoreError> {
-        self.inner.open(keyspace)
-    }
-    fn keyspaces(&self) -> Result<Vec<KeyspaceId>, StoreError> {
-        self.inner.keyspaces()
-    }
-    fn commit(&self, writes: &mut Vec<Write>) -> Result<(), StoreError> {
-        std::thread::sleep(Duration::from_millis(self.commit_ms.load(Ordering::SeqCst)));
-        // A failed test never releases the store, so time out to let its node stop.
-        drop(self.held.1.wait_timeout_while(self.held(), DEADLINE, |held| *held));
-        self.inner.commit(writes)
-    }
-    fn sync(&self) -> Result<(), StoreError> {
-        self.inner.sync()
-    }
-    fn drop_keyspace(&self, keyspace: &KeyspaceId) -> Result<(), StoreError> {
-        self.inner.drop_keyspace(keyspace)
-    }
 }

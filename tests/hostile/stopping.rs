@@ -2,16 +2,17 @@
 //! a restart.
 
 use crate::client::{Connection, request};
-use crate::server::{SlowStore, TestServer, eventually, run, settings};
+use crate::server::{TestServer, eventually, run, settings};
 use crate::stream::assert_retry_later;
 use ringwork::settings::Durability;
+use ringwork_test_support::stores::GatedStore;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use tokio::task::JoinSet;
 
 /// Restarts a node on `store` and counts how often each text occurs in the users' logs.
-async fn kept(store: &SlowStore, users: usize) -> BTreeMap<String, usize> {
-    store.set_commit_delay(0);
+async fn kept(store: &GatedStore, users: usize) -> BTreeMap<String, usize> {
+    store.gate.set_delay(0);
     let server = TestServer::start_over(settings(), Arc::new(store.clone()));
     let mut client = Connection::open(server.address).await;
     let mut kept = BTreeMap::new();
@@ -27,7 +28,7 @@ async fn kept(store: &SlowStore, users: usize) -> BTreeMap<String, usize> {
 fn a_stopping_node_finishes_requests_in_flight_and_refuses_new_ones() {
     const INSIDE: usize = 20;
     run(async {
-        let store = SlowStore::new(0);
+        let store = GatedStore::with_delay(0);
         let mut settings = settings();
         settings.store.durability = Durability::Sync;
         let mut server = TestServer::start_over(settings, Arc::new(store.clone()));
@@ -37,7 +38,7 @@ fn a_stopping_node_finishes_requests_in_flight_and_refuses_new_ones() {
             let user = format!("user{user}");
             assert_eq!(waiting.send(&user, &format!("before {user}")).await.status, 201);
         }
-        store.hold();
+        store.gate.close();
         let mut sends = JoinSet::new();
         for user in 0..INSIDE {
             let mut client = Connection::open(address).await;
@@ -64,7 +65,7 @@ fn a_stopping_node_finishes_requests_in_flight_and_refuses_new_ones() {
         assert!(refused.text("detail").ends_with("; nothing was written"), "{}", refused.text("detail"));
         assert_eq!(read_while_stopping(address).await, 503, "reads are refused, too");
         assert!(sends.try_join_next().is_none(), "what is not committed is not answered");
-        store.release();
+        store.gate.open();
         assert_eq!(sends.join_all().await, [201; INSIDE], "what was inside is finished");
         eventually("the node has ended", async || server.has_ended()).await;
         assert!(Connection::try_open(address).await.is_err(), "nobody listens any more");
@@ -94,7 +95,7 @@ async fn read_while_stopping(address: std::net::SocketAddr) -> u16 {
 fn sends_acknowledged_before_a_stop_under_load_are_stored_once() {
     const CLIENTS: usize = 100;
     run(async {
-        let store = SlowStore::new(2);
+        let store = GatedStore::with_delay(2);
         let mut server = TestServer::start_over(settings(), Arc::new(store.clone()));
         let address = server.address;
         let mut clients = JoinSet::new();

@@ -100,6 +100,7 @@ fn the_deadline_reaches_the_peer_and_ends_the_wait_and_a_late_reply_is_dropped()
         let call = a.network.call(id(2), Channel::Request, KEEP, 1, within, nothing);
         let call = tokio::time::timeout(Duration::from_secs(10), call).await.expect("the wait has an end");
         assert!(matches!(call, Err(CallError::Link(LinkError::Deadline))), "{call:?}");
+        eventually("it is asked", async || !b.stand.kept.lock().unwrap().is_empty()).await;
         let (incoming, respond) = b.stand.kept.lock().unwrap().pop().unwrap();
         assert_eq!((incoming.family, incoming.version, incoming.remaining), (KEEP, 1, Some(within)));
         let sender = b.stand.senders.lock().unwrap()[0].clone();

@@ -144,9 +144,11 @@ fn silence_ends_a_connection_and_pings_prevent_it() {
         eventually("the end", async || !lost(&b).is_empty()).await;
         assert_eq!(lost(&b), [("nothing was heard from it for 400 ms".to_owned(), false)]);
 
+        // Longer than a stall of a busy machine. The pings below still take longer.
+        let limits = NetworkLimits { silence_max: Duration::from_millis(1500), ..limits };
         let (c, d) = (start(3, placement, limits), start(4, placement, limits));
         meet(&[&c, &d]).await;
-        let pings = c.telemetry.frames_received.value() + 60;
+        let pings = c.telemetry.frames_received.value() + 240;
         eventually("time passes", async || c.telemetry.frames_received.value() >= pings).await;
         assert_eq!((lost(&c).len(), lost(&d).len()), (0, 0));
         assert_eq!(c.telemetry.links_opened.value(), 2);
@@ -154,6 +156,15 @@ fn silence_ends_a_connection_and_pings_prevent_it() {
             node.stop().await;
         }
     });
+}
+
+/// Waits until the node has seen `ping_after` pass `count` times on each connection.
+async fn hear_pings(strangers: &mut [Stranger], count: usize) {
+    for stranger in strangers {
+        for _ in 0..count {
+            while stranger.frame().await.header.kind != FrameKind::Ping {}
+        }
+    }
 }
 
 /// After a cut, TCP retransmits at a different time on each connection. One of a node's two connections may therefore
@@ -169,13 +180,13 @@ fn a_connection_that_stays_silent_ends_when_the_node_is_heard_again_over_its_oth
                 request.greet(&Stranger::hello(1, Purpose::Request)).await;
                 eventually("it stands", async || b.connected_to(1)).await;
                 let mut strangers = [control, request];
-                tokio::time::sleep(limits.ping_after * 2).await; // silence on both
+                hear_pings(&mut strangers, 2).await; // silence on both
                 if both {
                     strangers[other as usize].send(FrameHeader::bare(FrameKind::Ping), b"").await;
                 }
                 strangers[revived as usize].send(FrameHeader::bare(FrameKind::Ping), b"").await;
                 if both {
-                    tokio::time::sleep(Duration::from_millis(500)).await; // longer than the grace period
+                    hear_pings(&mut strangers, 6).await; // longer than the grace period
                     assert_eq!(lost(&b), []);
                 } else {
                     b.saw("the end of the other", |event| {

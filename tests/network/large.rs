@@ -11,7 +11,7 @@ use ringwork_core::wire::handshake::{FEATURE_PARTS, Hello, Purpose, Welcome};
 use ringwork_runtime::net::{Channel, Incoming, LinkError, NetworkLimits, PeerSpec, SendError};
 use ringwork_runtime::platform::spawner::Placement;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, mpsc};
 use std::time::Duration;
 
 const LARGE: usize = 40 * 1024 * 1024;
@@ -100,22 +100,40 @@ fn small_messages_pass_a_large_one() {
             let to = (id(2), Channel::Request);
             a.network.request(to.0, to.1, KEEP, 1, WITHIN, filled(length), on_reply).unwrap();
         };
+        let held = hold_shard(&a, placement);
         ask(LARGE);
         (0..10).for_each(ask);
+        drop(held);
         eventually("all were heard", async || b.stand.kept.lock().unwrap().len() == 11).await;
         let mut kept: Vec<_> = b.stand.kept.lock().unwrap().drain(..).collect();
         let heard: Vec<usize> = kept.iter().map(|(incoming, _)| incoming.body.len()).collect();
         assert_eq!(heard, (0..10).chain([LARGE]).collect::<Vec<_>>());
         // The large one is answered first.
         kept.reverse();
+        let held = hold_shard(&b, placement);
         for (incoming, respond) in kept {
             respond.reply(1, filled(incoming.body.len())).unwrap();
         }
+        drop(held);
         eventually("all are told", async || replies.lock().unwrap().len() == 11).await;
         assert_eq!(replies.lock().unwrap().last(), Some(&LARGE));
         a.stop().await;
         b.stop().await;
     });
+}
+
+/// Keeps a node from sending until the result is dropped. On the test's own thread it sends only when the test awaits.
+fn hold_shard(node: &Node, placement: Placement) -> mpsc::Sender<()> {
+    let (release, released) = mpsc::channel();
+    if placement != Placement::Here {
+        let (blocks, is_blocked) = mpsc::channel();
+        node.spawner.on_shard(0, move || {
+            blocks.send(()).unwrap();
+            let _ = released.recv();
+        });
+        is_blocked.recv().unwrap();
+    }
+    release
 }
 
 /// Several sequential small requests complete while a large message is sent and echoed.

@@ -111,8 +111,13 @@ fn open_connections_are_replaced_by_encrypted_ones_without_a_lost_request() {
         // Only the first node has a certificate, so the unencrypted connections stay.
         cluster.put(a_files.path(), &cluster.for_node(1));
         assert_eq!(certificates(&a).read_again(), Ok(true));
+        let refused = b.telemetry.handshakes_refused.value();
         a.network.renew_connections();
-        tokio::time::sleep(Duration::from_millis(50)).await;
+        eventually("both are refused", async || b.telemetry.handshakes_refused.value() >= refused + 2).await;
+        // The thread that dials reads these replies. By the second one it has seen its attempts fail.
+        for _ in 0..2 {
+            a.echo(2, Channel::Control, b"x").await.unwrap();
+        }
         assert!(a.connected_to(2) && !a.network.is_encrypted(id(2)));
         cluster.put(b_files.path(), &cluster.for_node(2));
         assert_eq!(certificates(&b).read_again(), Ok(true));
@@ -138,8 +143,8 @@ fn open_connections_are_replaced_by_encrypted_ones_without_a_lost_request() {
         // A renewed certificate is used soon, too.
         cluster.put(a_files.path(), &cluster.for_node(1));
         assert_eq!(certificates(&a).read_again(), Ok(true));
-        a.network.renew_connections();
         let opened = b.telemetry.links_opened.value();
+        a.network.renew_connections();
         eventually("new connections", async || b.telemetry.links_opened.value() == opened + 2).await;
         assert!(a.connected_to(2));
         a.stop().await;

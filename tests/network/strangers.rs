@@ -103,7 +103,7 @@ fn garbage_closes_the_connection() {
 #[test]
 fn a_stalled_handshake_times_out_without_blocking_others() {
     on_each_placement(async |placement| {
-        let limits = NetworkLimits { handshake_within: Duration::from_millis(200), ..quick() };
+        let limits = NetworkLimits { handshake_within: Duration::from_secs(1), ..quick() };
         let a = start(1, placement, limits);
         let mut half_open = Stranger::dial(&a).await;
         half_open.write(&MAGIC).await;

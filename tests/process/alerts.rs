@@ -32,6 +32,8 @@ fn troubles_of_a_cluster() {
         .map(|(name, labels)| of_first(&cluster, name, labels));
     assert_eq!(calm, [1.0, 1.0, 0.0]);
 
+    // Empty partitions move even while transfers are paused.
+    assert_eq!(cluster.ask(0, "PUT", "/buckets/b/keys/k?w=3", "1").status, 204);
     for command in
         [&["handoff", "pause"][..], &["cluster", "leave"], &["cluster", "plan"], &["cluster", "commit"]]
     {

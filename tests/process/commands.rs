@@ -76,7 +76,7 @@ fn a_dash_is_the_standard_input() {
     assert!(!node.log().contains("a large object"));
     let put = fed(&["kv", "put", "b", "large", "-"], &vec![b'v'; 5 * 1024 * 1024 + 1]);
     assert!(put.status.success(), "{}", stderr_of(&put));
-    assert!(node.log().contains("a large object"), "{}", node.log());
+    assert!(waited_for(|| node.log().contains("a large object")).is_ok(), "{}", node.log());
     node.stop();
 }
 

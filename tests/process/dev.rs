@@ -203,6 +203,9 @@ fn the_death_of_the_only_node_is_reported_with_the_end_of_its_log() {
     let directory = tempfile::tempdir().unwrap();
     let data = directory.path().join("dev");
     let dev = Dev::start(&data);
+    wait_until("the start is logged", || {
+        std::fs::read_to_string(data.join("n1.log")).unwrap().contains("ready at http://")
+    });
     signal(dev.node_process(), "KILL");
     let (code, said) = dev.end();
     assert_eq!(code, Some(1), "{said}");

@@ -59,6 +59,8 @@ fn killed_under_load(data: &Path, durability: &str) {
                 commits["counters"]["storage_writes"].as_u64().unwrap_or(0) > 1500
             };
             wait_until("enough is written", || enough(&node));
+            // A second message shows that the first one was acknowledged.
+            wait_until("each user has sent", || users.iter().all(|user| node.log_of(user).len() > 1));
             node.kill();
             stop.store(true, Ordering::Relaxed);
         });

@@ -124,7 +124,7 @@ fn a_log_file_is_rotated_when_full_and_recreated_when_removed() {
     wait_until("the file is moved away", || fs::rename(&file, &moved).is_ok());
     node.signal("HUP");
     wait_until("a new file is begun", || file.exists());
-    fs::remove_file(&file).unwrap();
+    wait_until("the file is removed", || fs::remove_file(&file).is_ok());
     serves(&node);
     wait_until("a removed file is begun anew", || read(&file).contains("/chat/users/ann/messages"));
     stops_gracefully(&mut node);

@@ -174,8 +174,9 @@ fn unauthorized_clients_are_rejected(cluster: &Cluster, password: &str, token: &
         "who was in before stays in"
     );
     assert_eq!(ask_as(cluster, 0, messages, &shop).status, 200);
-    let refusals = cluster.node(0).log().matches("the name, password or token is wrong").count();
-    assert!((1..=2).contains(&refusals), "logged once a minute, not {refusals} times");
+    let refusals = || cluster.node(0).log().matches("the name, password or token is wrong").count();
+    wait_until("a refusal is logged", || refusals() > 0);
+    assert!(refusals() <= 2, "logged once a minute, not {} times", refusals());
 }
 
 fn a_node_without_a_certificate_cannot_join(cluster: &Cluster, password: &str) {

@@ -1,6 +1,6 @@
 //! Solr's interface on a real node. The expected values are those of Solr 9.10; `scripts/beside-solr.py` compares more.
 
-use ringwork_test_support::node::RunningNode;
+use ringwork_test_support::node::{Launch, RunningNode};
 use ringwork_test_support::wait::wait_until;
 use serde_json::{Value, json};
 use std::io::{Read, Write};
@@ -353,16 +353,21 @@ fn a_file_and_a_new_field_are_added() {
 #[test]
 fn the_documents_of_a_deleted_index_go_also_after_a_crash() {
     let directory = tempfile::tempdir().unwrap();
-    let start = || RunningNode::start(&directory.path().join("data"), &["cluster.ring_size=8"]);
-    let node = start();
-    assert!(node.run(&["search", "index", "create", "shop"]).status.success());
-    let documents: Value = (0..2000).map(|id| json!({"id": id})).collect();
-    assert_eq!(node.ask("POST", "/solr/shop/update", &documents.to_string()).status, 200);
-    assert_eq!(node.ask("DELETE", "/search/index/shop", "").status, 204);
-    node.kill();
+    let launch = || Launch::new(&directory.path().join("data")).set(&["cluster.ring_size=8"]);
+    let deleted = "the documents of an index are deleted";
+    wait_until("a node is killed before it has deleted them", || {
+        let launch = launch();
+        let node = launch.attempt().unwrap();
+        assert!(node.run(&["search", "index", "create", "shop"]).status.success());
+        let documents: Value = (0..2000).map(|id| json!({"id": id})).collect();
+        assert_eq!(node.ask("POST", "/solr/shop/update", &documents.to_string()).status, 200);
+        assert_eq!(node.ask("DELETE", "/search/index/shop", "").status, 204);
+        node.kill();
+        !std::fs::read_to_string(launch.log()).unwrap().contains(deleted)
+    });
 
-    let node = start();
-    wait_until("they are deleted", || node.log().contains("the documents of an index are deleted"));
+    let node = launch().attempt().unwrap();
+    wait_until("they are deleted", || node.log().contains(deleted));
     node.stop();
 }
 

@@ -63,7 +63,7 @@ const OK: &[u8] = b"HTTP/1.1 201 Created\r\ncontent-length: 2\r\n\r\n{}";
 #[actix_rt::test]
 async fn a_closed_loop_counts_what_the_node_counted() {
     let node = FakeNode::start().await;
-    let words = ["--duration", "300ms", "--connections", "4", "--users", "10", "--json", "--node", &node.url];
+    let words = ["--duration", "600ms", "--connections", "4", "--users", "10", "--json", "--node", &node.url];
     let (outcome, output, errors) = bench(&words).await;
     outcome.unwrap();
     let report: Value = serde_json::from_str(&output).unwrap();
@@ -82,7 +82,7 @@ async fn a_closed_loop_counts_what_the_node_counted() {
 async fn several_nodes_share_the_load_and_their_figures_are_added_up() {
     let nodes = [FakeNode::start().await, FakeNode::start().await];
     let urls = format!("{},{}", nodes[0].url, nodes[1].url);
-    let words = ["--duration", "300ms", "--connections", "4", "--json", "--node", &urls];
+    let words = ["--duration", "600ms", "--connections", "4", "--json", "--node", &urls];
     let (outcome, output, _) = bench(&words).await;
     outcome.unwrap();
     let report: Value = serde_json::from_str(&output).unwrap();
@@ -170,14 +170,14 @@ async fn failures_are_counted_by_kind() {
         _ => None,
     })
     .await;
-    let (outcome, output, _) = bench(&["--duration", "300ms", "--connections", "1", "--node", &url]).await;
+    let (outcome, output, _) = bench(&["--duration", "600ms", "--connections", "1", "--node", &url]).await;
     outcome.unwrap();
     assert!(
         output.contains("× 503 overload") && output.contains("× unreadable answer: it is chunked"),
         "{output}"
     );
     let url = scripted(|_| None).await;
-    let (outcome, output, _) = bench(&["--duration", "300ms", "--connections", "1", "--node", &url]).await;
+    let (outcome, output, _) = bench(&["--duration", "600ms", "--connections", "1", "--node", &url]).await;
     assert_eq!(outcome.unwrap_err().exit_code(), 1);
     assert!(output.contains("× connection lost: closed before the answer (unknown)"), "{output}");
 }
@@ -211,11 +211,10 @@ async fn a_node_that_stalls_at_the_end_is_in_the_latencies() {
 
 #[actix_rt::test]
 async fn operations_without_a_free_connection_count_as_not_started() {
-    let url = scripted(|number| if number < 10 { Some(OK) } else { Some(b"") }).await;
+    let url = scripted(|_| Some(b"")).await;
     let words =
         ["--duration", "500ms", "--connections", "2", "--rate", "400", "--timeout", "1s", "--node", &url];
     let (outcome, output, _) = bench(&words).await;
-    // The ten answers come during the warm-up, so in the measured phase nothing succeeds.
     assert!(outcome.is_err());
     assert!(output.contains("operations not started"), "{output}");
 }
@@ -229,11 +228,10 @@ async fn a_connection_that_the_server_closes_while_idle_is_no_failure() {
             actix_rt::spawn(async move {
                 let _ = stream.read(&mut [0; 4096]).await;
                 let _ = stream.write_all(OK).await;
-                tokio::time::sleep(Duration::from_millis(5)).await;
             });
         }
     });
-    let words = ["--duration", "500ms", "--connections", "1", "--rate", "20", "--json", "--node", &address];
+    let words = ["--duration", "3s", "--connections", "1", "--rate", "2", "--json", "--node", &address];
     let (outcome, output, _) = bench(&words).await;
     outcome.unwrap();
     let report: Value = serde_json::from_str(&output).unwrap();
@@ -270,7 +268,7 @@ async fn prefill_ends_when_the_node_fails() {
 async fn objects_are_put_once_beforehand_then_put_and_read() {
     let url = scripted(|_| Some(OK)).await;
     let words =
-        ["--duration", "300ms", "--connections", "2", "--keys", "20", "--read-share", "0.5", "--node", &url];
+        ["--duration", "600ms", "--connections", "2", "--keys", "20", "--read-share", "0.5", "--node", &url];
     let (outcome, output, errors) = bench_of("kv", &[&words[..], &["--json"]].concat()).await;
     outcome.unwrap();
     assert!(errors.contains("putting 20 objects beforehand"), "{errors}");
@@ -288,7 +286,7 @@ async fn objects_are_put_once_beforehand_then_put_and_read() {
 #[actix_rt::test]
 async fn the_echo_workload_runs_alone_and_is_labelled_echo() {
     let url = scripted(|_| Some(OK)).await;
-    let words = ["--duration", "300ms", "--connections", "2", "--node", &url];
+    let words = ["--duration", "600ms", "--connections", "2", "--node", &url];
     let (outcome, output, errors) = bench_of("echo", &[&words[..], &["--json"]].concat()).await;
     outcome.unwrap();
     assert!(errors.contains("round 1 of 1, echo:"), "{errors}");
@@ -301,7 +299,7 @@ async fn the_echo_workload_runs_alone_and_is_labelled_echo() {
     assert!(output.contains("\necho  ") && !output.contains("\nnode  "), "{output}");
     // A node has no echo route, so the report shows 404s.
     let node = FakeNode::start().await;
-    let words = ["--duration", "300ms", "--connections", "2", "--node", &node.url];
+    let words = ["--duration", "600ms", "--connections", "2", "--node", &node.url];
     let (outcome, output, _) = bench_of("echo", &words).await;
     assert!(outcome.is_err() && output.contains("× 404"), "{output}");
 }

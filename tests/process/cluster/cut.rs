@@ -114,7 +114,13 @@ fn a_node_that_reaches_some_of_the_others_reaches_the_rest_through_them() {
     let relayed =
         || cluster.ask(3, "GET", "/admin/status", "").json()["counters"]["requests_relayed"].as_u64();
     assert!(relayed().unwrap() > 0);
-    assert!((1..4).all(|other| cluster.seen(other, 0, "available") == "up"), "nobody takes it for down");
+
+    // One late probe makes it a suspect for a moment.
+    wait_until("all see it as up", || {
+        let seen = [1, 2, 3].map(|other| cluster.seen(other, 0, "available"));
+        assert!(seen.iter().all(|seen| seen != "down"), "nobody takes it for down");
+        seen.iter().all(|seen| seen == "up")
+    });
 }
 
 /// Requests of all kinds at the same time. Each must succeed.

@@ -134,6 +134,8 @@ fn each_quorum_is_done_refused_or_unknown_as_the_nodes_that_are_up_allow() {
         wait_until("it answers in time again", || {
             cluster.ask(by, "GET", "/chat/users/ann/messages?pr=3&r=3", "").status == 200
         });
+        // If it was seen as down, replicas are incomplete for a moment.
+        cluster.wait_settled();
     }
     cluster.node(primaries[0]).signal("STOP");
     check(&cluster, by, "one primary stopped", ONE_PRIMARY_STOPPED);

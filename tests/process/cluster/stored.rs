@@ -316,6 +316,7 @@ fn check_cluster(release: &str) {
     let faster = ["set", "handoff.bytes_per_second", "64MiB"];
     wait_until("transfers are fast again", || cluster.node(0).run(&faster).status.success());
     cluster.wait_settled();
+    wait_until("all are ready", || (0..3).all(|n| cluster.ask(n, "GET", "/health/ready", "").status == 200));
     for number in 0..3 {
         check_found(cluster.address(number), &list);
     }

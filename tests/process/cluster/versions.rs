@@ -8,7 +8,7 @@ use ringwork_core::wire::frame::{Frame, FrameDecoder, FrameHeader, FrameKind, en
 use ringwork_core::wire::handshake::{Hello, MAGIC, Purpose};
 use ringwork_runtime::net::families;
 use ringwork_test_support::cluster::Cluster;
-use ringwork_test_support::wait::PATIENCE;
+use ringwork_test_support::wait::{PATIENCE, wait_until};
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
 
@@ -90,5 +90,6 @@ fn a_message_of_a_later_release_is_refused_with_its_version() {
     }
     let answer = Guest::greet(cluster.launches[0].cluster).ask(families::VNODE, 999);
     assert_eq!(answer.header.kind, FrameKind::Dropped, "guests get no more than before");
-    assert!(cluster.node(0).log().contains("999"), "{}", cluster.node(0).log());
+    let is_refusal = |line: &str| line.contains("does not know its version") && line.contains("999");
+    wait_until("the refusal is logged", || cluster.node(0).log().lines().any(is_refusal));
 }

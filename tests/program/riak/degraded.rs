@@ -2,17 +2,7 @@
 //! with 503.
 
 use super::*;
-use std::time::Duration;
-
-/// Polls until the condition holds.
-async fn eventually(what: &str, mut condition: impl AsyncFnMut() -> bool) {
-    let waiting = async {
-        while !condition().await {
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
-    };
-    assert!(tokio::time::timeout(Duration::from_secs(60), waiting).await.is_ok(), "{what}");
-}
+use ringwork_test_support::eventually;
 
 /// Starts a settled cluster of two nodes.
 async fn two() -> (Served, NodeClient, Served) {

@@ -14,6 +14,7 @@ pub mod load;
 pub mod node;
 pub mod settled;
 pub mod steps;
+pub mod stores;
 pub mod wait;
 
 pub use wait::eventually;

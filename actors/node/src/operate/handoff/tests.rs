@@ -253,11 +253,10 @@ async fn watch_retries_errors_except_on_the_first_request() {
     let ok = || (200, "application/json", status.to_string());
     node.state().refusals.push_back(ok());
     node.refuse(503, "stopping", "the node is about to end");
-    node.state().refusals.push_back(ok());
+    node.state().refusals.extend([ok(), ok()]);
     let (mut reader, mut errors) = (Reader { text: String::new(), left: 2 }, Vec::new());
     let watching = watch(&arguments, false, Duration::from_millis(5), &mut reader, &mut errors);
-    // After the scripted responses the node returns only errors, so the watch never ends by itself.
-    let _ = tokio::time::timeout(Duration::from_millis(500), watching).await;
+    assert!(matches!(watching.await, Err(CliError::OutputClosed)), "the third status ends it");
     assert_eq!(reader.text.matches("transfers of n1").count(), 2);
     let errors = String::from_utf8(errors).unwrap();
     assert!(errors.lines().next().unwrap().contains("503 stopping"), "{errors}");
