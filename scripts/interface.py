@@ -232,24 +232,13 @@ def namespace(item: Json) -> str:
     return "value" if kind in ("function", "constant", "static") else "type"
 
 
-def read_tree(tree: Path) -> Interface:
-    flags = "-Z unstable-options --output-format json --document-private-items --document-hidden-items"
-    target = Path(os.environ.get("CARGO_TARGET_DIR", ROOT / "target"))
+def read_tree(tree: Path, target: Path) -> Interface:
     cargo = ["cargo", "metadata", "--no-deps", "--format-version", "1"]
     packages = json.loads(subprocess.check_output(cargo, cwd=tree))["packages"]
     names = [one["name"] for package in packages for one in package["targets"] if {"lib", "proc-macro"} & {*one["kind"]}]
 
-    for name in names:
-        (target / "doc" / f"{name}.json").unlink(missing_ok=True)
-
-    # JSON output is unstable. Build scripts would run again if they saw this variable, so only rustdoc gets it.
-    with tempfile.TemporaryDirectory() as directory:
-        rustdoc = Path(directory) / "rustdoc"
-        rustdoc.write_text('#!/bin/sh\nRUSTC_BOOTSTRAP=1 exec rustdoc "$@"\n')
-        rustdoc.chmod(0o755)
-        variables = {"RUSTDOC": str(rustdoc), "RUSTDOCFLAGS": f"{flags} --cap-lints allow", "CARGO_TARGET_DIR": str(target)}
-        cargo = ["cargo", "doc", "--locked", "--workspace", "--lib", "--no-deps", "--quiet"]
-        subprocess.run(cargo, cwd=tree, env=os.environ | variables, check=True)
+    variables = {"CARGO_TARGET_DIR": str(target), "CARGO_TERM_QUIET": "true"}
+    subprocess.run([ROOT / "scripts" / "docs.sh"], cwd=tree, env=os.environ | variables, check=True)
     return Interface(Crate(json.loads((target / "doc" / f"{name}.json").read_text())) for name in names)
 
 
@@ -265,9 +254,8 @@ def read_release(commit: str) -> set[Fact]:
 def record(commit: str) -> None:
     with tempfile.TemporaryDirectory() as directory:
         archive = subprocess.check_output(["git", "archive", commit], cwd=ROOT)
-        # With the times of the commit, cargo would take the crates for unchanged.
-        subprocess.run(["tar", "--extract", "--touch", "-C", directory], input=archive, check=True)
-        facts = read_tree(Path(directory)).facts
+        subprocess.run(["tar", "--extract", "-C", directory], input=archive, check=True)
+        facts = read_tree(Path(directory), Path(directory) / "target").facts
     text = "".join("\t".join(fact) + "\n" for fact in sorted(facts))
     stored(commit).write_bytes(gzip.compress(text.encode(), mtime=0))
 
@@ -301,7 +289,8 @@ def differences(before: set[Fact], now: set[Fact]) -> set[str]:
 
 
 def check() -> bool:
-    interface, second = read_tree(ROOT), read_release(RELEASES[1])
+    interface = read_tree(ROOT, Path(os.environ.get("CARGO_TARGET_DIR", ROOT / "target")))
+    second = read_release(RELEASES[1])
     is_good = True
     for commit in RELEASES:
         release = read_release(commit)

@@ -156,8 +156,9 @@ fn ring() -> impl Strategy<Value = (u32, Vec<Option<NodeId>>, Vec<PlacementNode>
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(48))]
 
+    /// The properties share one placement, because finding it takes most of the time.
     #[test]
-    fn the_answer_is_balanced_counted_right_and_bounded((q, owners, nodes) in ring()) {
+    fn placements_are_balanced_and_stable((q, owners, nodes) in ring(), turn in 0usize..20) {
         let found = place(&request(size(q), &owners, &nodes)).unwrap();
         prop_assert!(found.violations.is_balanced());
         prop_assert_eq!(&found.violations, &check(size(q), &found.owners, &nodes, 4, 3));
@@ -171,23 +172,13 @@ proptest! {
         let least = least_violations(size(q), &nodes, 4, 3);
         prop_assert_eq!(&found.violations.nodes, &least.nodes, "no avoidable window");
         prop_assert!(found.violations.locations >= least.locations);
-    }
 
-    #[test]
-    fn the_answer_does_not_depend_on_the_order_of_the_nodes(
-        (q, owners, nodes) in ring(),
-        turn in 0usize..20,
-    ) {
-        let found = place(&request(size(q), &owners, &nodes)).unwrap();
+        // The order of the nodes does not matter.
         let mut turned = nodes.clone();
         turned.rotate_left(turn % nodes.len());
         turned.reverse();
-        prop_assert_eq!(place(&request(size(q), &owners, &turned)).unwrap(), found);
-    }
+        prop_assert_eq!(&place(&request(size(q), &owners, &turned)).unwrap(), &found);
 
-    #[test]
-    fn nothing_moves_when_all_is_well((q, owners, nodes) in ring()) {
-        let found = place(&request(size(q), &owners, &nodes)).unwrap();
         let again: Vec<Option<NodeId>> = found.owners.iter().copied().map(Some).collect();
         let second = place(&request(size(q), &again, &nodes)).unwrap();
         // A second run may find better locations than the first. Otherwise it must not move anything.
