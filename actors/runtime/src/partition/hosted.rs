@@ -96,9 +96,7 @@ pub(crate) struct Hosting<V: Vnode>(pub(crate) Arc<ServiceCore<V>>);
 
 impl<V: Vnode> Hosting<V> {
     fn tell(&self, message: MasterMessage<V>) {
-        if let Some(master) = self.0.master() {
-            master.post_control(message);
-        }
+        self.0.tell_master(message);
     }
 
     /// Starts the vnode of a partition if it does not run. Returns whether it runs.

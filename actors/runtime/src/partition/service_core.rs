@@ -14,7 +14,7 @@ use crate::partition::relay::{self, relay_to};
 use crate::partition::remote::{Ask, decode_answer, encode_request};
 use crate::partition::sealed_read::with_sealed;
 use crate::partition::tree_table::TreeTable;
-use crate::partition::vnode::Actors;
+use crate::partition::vnode::{Actors, FeedTask, VnodeActor};
 use crate::partition::vnode_master::{MasterMessage, Routes, VnodeMaster};
 use crate::partition::watch::Watchers;
 use crate::platform::post::{Full, Permit, Permits, Postbox};
@@ -65,6 +65,15 @@ pub struct ServiceCore<V: Vnode> {
     /// Set by a module whose coordinators in earlier releases need help.
     pub(crate) amend_answer: OnceLock<AmendAnswer<V>>,
     pub(crate) master: OnceLock<Postbox<VnodeMaster<V>>>,
+    senders: Senders<V>,
+}
+
+/// The functions that post to a service's actors. actix compiles a handler in each crate that sends its message.
+/// Through these pointers, only the crate that hosts the module does that.
+struct Senders<V: Vnode> {
+    request: fn(&Arc<ServiceCore<V>>, Partition, Request<V>),
+    master_message: fn(&Postbox<VnodeMaster<V>>, MasterMessage<V>),
+    feed_task: fn(&Postbox<VnodeActor<V>>, FeedTask),
 }
 
 /// Changes the answer to a command before it is sent to a coordinator of an earlier release.
@@ -139,6 +148,11 @@ impl<V: Vnode> ServiceCore<V> {
             late_copies: LateCopies::default(),
             amend_answer: OnceLock::new(),
             master: OnceLock::new(),
+            senders: Senders {
+                request: Self::post_to_vnode,
+                master_message: Postbox::post_control,
+                feed_task: Postbox::post_control,
+            },
             node,
         }
     }
@@ -209,9 +223,29 @@ impl<V: Vnode> ServiceCore<V> {
         self.master.get()
     }
 
+    /// Posts to the master, without a limit. The message is dropped if there is no master yet.
+    pub(crate) fn tell_master(&self, message: MasterMessage<V>) {
+        if let Some(master) = self.master() {
+            (self.senders.master_message)(master, message);
+        }
+    }
+
+    /// Posts to the change feed of a vnode. The task is dropped if the vnode does not run.
+    pub(crate) fn tell_feed(&self, partition: Partition, task: FeedTask) {
+        self.routes.find(partition, |vnode| {
+            if let Some(vnode) = vnode {
+                (self.senders.feed_task)(vnode, task);
+            }
+        });
+    }
+
     /// Posts a request to the vnode of a partition on this node. If that fails, the request is answered with the
     /// reason.
     pub(crate) fn post(self: &Arc<Self>, partition: Partition, request: Request<V>) {
+        (self.senders.request)(self, partition, request);
+    }
+
+    fn post_to_vnode(self: &Arc<Self>, partition: Partition, request: Request<V>) {
         let request = with_sealed(self, partition, request);
 
         let is_master_busy = || self.master().is_some_and(|master| master.depth() > 0);

@@ -42,7 +42,7 @@ impl<V: Vnode> Feed<'_, V> {
     /// Sends a task to the vnode, which is started if it does not run.
     async fn give<T>(&self, task: impl FnOnce(oneshot::Sender<T>) -> FeedTask) -> Option<T> {
         let (done, runs) = oneshot::channel();
-        self.service.0.master()?.post_control(MasterMessage::Run(self.partition, done));
+        self.service.0.tell_master(MasterMessage::Run(self.partition, done));
         runs.await.ok().filter(|runs| *runs)?;
         let (done, answer) = oneshot::channel();
         self.tell(task(done));
@@ -50,11 +50,7 @@ impl<V: Vnode> Feed<'_, V> {
     }
 
     fn tell(&self, task: FeedTask) {
-        self.service.0.routes.find(self.partition, |postbox| {
-            if let Some(postbox) = postbox {
-                postbox.post_control(task);
-            }
-        });
+        self.service.0.tell_feed(self.partition, task);
     }
 
     /// Continues with a feed that has begun before. Changes that were read and not confirmed are given again. The outer
