@@ -41,11 +41,11 @@ impl Search for SearchForKv {
         n_val: Option<usize>,
         timeout_ms: Option<u64>,
     ) -> SearchFuture<'a, bool> {
-        Box::pin(self.0.create_index(name, schema, n_val, timeout_ms))
+        self.0.create_index(name, schema, n_val, timeout_ms)
     }
 
     fn delete_index<'a>(&'a self, name: &'a str) -> SearchFuture<'a, ()> {
-        Box::pin(self.0.delete_index(name))
+        self.0.delete_index(name)
     }
 
     fn schema_text(&self, name: &str) -> Result<String, Problem> {
@@ -58,6 +58,6 @@ impl Search for SearchForKv {
         name: String,
         xml: &'a [u8],
     ) -> SearchFuture<'a, Vec<String>> {
-        Box::pin(self.0.put_schema(caller, name, xml))
+        self.0.put_schema(caller, name, xml)
     }
 }

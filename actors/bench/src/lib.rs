@@ -11,6 +11,7 @@ use ringwork_node::command::client::{
 };
 use rustls::pki_types::ServerName;
 use std::io::Write;
+use std::pin::Pin;
 use std::time::Duration;
 
 mod http;
@@ -213,6 +214,25 @@ pub async fn run(
     output: &mut dyn Write,
     errors: &mut dyn Write,
 ) -> Result<(), CliError> {
+    run_boxed(arguments, clock, output, errors).await
+}
+
+/// Boxed, so that the load generator is compiled beside the services, not in the program after them.
+fn run_boxed<'a>(
+    arguments: BenchArguments,
+    clock: Monotonic,
+    output: &'a mut dyn Write,
+    errors: &'a mut dyn Write,
+) -> Pin<Box<dyn Future<Output = Result<(), CliError>> + 'a>> {
+    Box::pin(run_workload(arguments, clock, output, errors))
+}
+
+async fn run_workload(
+    arguments: BenchArguments,
+    clock: Monotonic,
+    output: &mut dyn Write,
+    errors: &mut dyn Write,
+) -> Result<(), CliError> {
     match arguments.command {
         BenchCommand::Chat(ChatBenchArguments { load, value_size, users, read_share, limit, prefill }) => {
             let beforehand = prefill.unwrap_or(if read_share > 0.0 { limit } else { 0 });
@@ -323,13 +343,14 @@ async fn measure(
     }
     groups.push(nodes);
 
-    let spans = (arguments.warmup, arguments.duration);
+    let (warm_up, duration) = (arguments.warmup, arguments.duration);
     for round in 1..=u64::from(arguments.rounds) {
         for group in &mut groups {
             // Fetch the process ids in each round, because a node may have restarted.
             let processes = Processes::of(&group.clients).await;
             let mut phase =
-                load::measure(&load, &group.targets, &processes, group.mixture, spans, round).await?;
+                load::measure(&load, &group.targets, &processes, group.mixture, warm_up, duration, round)
+                    .await?;
             let figures = group.figures.add(&mut phase)?;
             let cpu =
                 figures.cpu_us_per_operation.map(|cpu| format!(", {cpu:.1} µs CPU each")).unwrap_or_default();

@@ -159,7 +159,8 @@ pub(super) async fn measure(
     targets: &[Target],
     processes: &Processes,
     mixture: Mixture,
-    (warm_up, duration): (Duration, Duration),
+    warm_up: Duration,
+    duration: Duration,
     seed: u64,
 ) -> Result<Phase, CliError> {
     let clock = load.clock;

@@ -354,7 +354,7 @@ async fn page_forward(
     let cursor = Cursor::Forward(step.position).to_string();
     let next = step.more.then(|| cursor.clone());
     let resume = before.is_none().then_some(unmoved.unwrap_or(cursor));
-    show(state, user, &step.items, (next, resume), degraded)
+    show(state, user, &step.items, next, resume, degraded)
 }
 
 async fn page_backward(
@@ -375,14 +375,15 @@ async fn page_backward(
     };
     let Page { page, degraded } = read_page(state, query, bounds).await?;
     let next = page.next_before().map(|before| Cursor::Backward { before }.to_string());
-    show(state, user, &page.items, (next, None), degraded)
+    show(state, user, &page.items, next, None, degraded)
 }
 
 fn show(
     state: &AppState,
     user: &str,
     items: &[SharedItem],
-    (next, resume): (Option<String>, Option<String>),
+    next: Option<String>,
+    resume: Option<String>,
     degraded: bool,
 ) -> Result<HttpResponse, Problem> {
     let texts: usize = items.iter().map(|item| WRITTEN_BYTES + item.text_bytes()).sum();

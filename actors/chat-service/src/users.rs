@@ -132,9 +132,10 @@ async fn stream(state: web::Data<AppState>, request: &HttpRequest) -> Result<Htt
     // Wait for the first batch, so that an immediate failure gets an HTTP error status.
     let first = listing.next().await.transpose().map_err(Problem::from)?;
     let (sender, receiver) = mpsc::channel(1);
-    let pump = Pump { listing, closing: state.closing.clone(), sender, users: 0, last: parameters.after };
+    let user_stream =
+        UserStream { listing, closing: state.closing.clone(), sender, users: 0, last: parameters.after };
     // Use a separate task, or a client that does not read would hold the listing and its slot forever.
-    actix_web::rt::spawn(pump.run(first));
+    actix_web::rt::spawn(user_stream.run(first));
     let body = unfold(Some(receiver), |receiver| async move {
         let mut receiver = receiver?;
         Some(match receiver.recv().await {
@@ -161,7 +162,7 @@ fn incomplete(code: &str, detail: &str, after: Option<&str>) -> web::Bytes {
 }
 
 /// Carries a listing to a client as fast as it reads.
-struct Pump {
+struct UserStream {
     listing: Listing<Chat>,
     closing: watch::Receiver<bool>,
     sender: mpsc::Sender<Piece>,
@@ -169,7 +170,7 @@ struct Pump {
     last: Option<String>,
 }
 
-impl Pump {
+impl UserStream {
     async fn run(mut self, first: Option<Vec<UserRow>>) {
         let mut batch = first.map(Ok);
         loop {

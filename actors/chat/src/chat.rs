@@ -288,7 +288,8 @@ impl Chat {
         user: String,
         key: String,
         content: Content,
-        (proposed, is_exact): (Option<MessageId>, bool),
+        proposed: Option<MessageId>,
+        is_exact: bool,
         turn: &mut Turn<'_, Self>,
     ) -> Result<ChatReply, ChatError> {
         limits::validate_user(&user)?;
@@ -386,12 +387,12 @@ impl Chat {
     fn run(&mut self, command: ChatCommand, turn: &mut Turn<'_, Self>) -> Result<Outcome<Self>, ChatError> {
         match command {
             ChatCommand::SendKeyed { user, key, content } => {
-                self.send_keyed(user, key, content, (None, false), turn).map(Outcome::Reply)
+                self.send_keyed(user, key, content, None, false, turn).map(Outcome::Reply)
             }
             ChatCommand::Send { user, key, content, mut id } => {
                 let is_exact = id.0[19] & EXACT != 0;
                 id.0[19] &= !EXACT;
-                self.send_keyed(user, key, content, (Some(id), is_exact), turn).map(Outcome::Reply)
+                self.send_keyed(user, key, content, Some(id), is_exact, turn).map(Outcome::Reply)
             }
             ChatCommand::Page(query) if query.limit <= PAGE_MESSAGES_INLINE => {
                 self.page(&query).map(|page| Outcome::Reply(ChatReply::Page(page)))

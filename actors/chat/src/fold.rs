@@ -15,7 +15,7 @@ struct Current {
 }
 
 /// The result of visiting a row.
-enum Shown {
+enum DecodedRow {
     Item(ChatItem),
     /// The row belongs to an item that is visited elsewhere, or to no item.
     Nothing,
@@ -57,9 +57,9 @@ fn visit_items(
         key,
         value,
     ) {
-        Ok(Shown::Item(item)) => visit(item),
-        Ok(Shown::Nothing) => Flow::Continue(()),
-        Ok(Shown::Unreadable) => {
+        Ok(DecodedRow::Item(item)) => visit(item),
+        Ok(DecodedRow::Nothing) => Flow::Continue(()),
+        Ok(DecodedRow::Unreadable) => {
             skipped();
             Flow::Continue(())
         }
@@ -77,9 +77,9 @@ fn item_of(
     current: &mut Option<Current>,
     key: &[u8],
     value: &[u8],
-) -> Result<Shown, StoreError> {
+) -> Result<DecodedRow, StoreError> {
     if layout::is_leftover(key) {
-        return Ok(Shown::Nothing);
+        return Ok(DecodedRow::Nothing);
     }
     if !current.as_ref().is_some_and(|current| key.starts_with(&current.prefix)) {
         *current = match layout::split_user(key) {
@@ -93,27 +93,27 @@ fn item_of(
     }
     let Some(Current { prefix, user, mark }) = current else {
         layout::count_unreadable();
-        return Ok(Shown::Unreadable);
+        return Ok(DecodedRow::Unreadable);
     };
-    let whole = |item: Option<ChatItem>| item.map_or(Shown::Unreadable, Shown::Item);
+    let whole = |item: Option<ChatItem>| item.map_or(DecodedRow::Unreadable, DecodedRow::Item);
     match key.get(prefix.len()..).and_then(layout::parse_row) {
         Some(Row::Mark) => {
             // An unreadable mark was already counted at the first row of the user.
             Ok(whole(mark.map(|through| ChatItem::Mark { user: user.clone(), through })))
         }
         Some(Row::Key(name)) => match layout::complete_keyed(read, user, name, value, *mark)? {
-            LoadedKey::Found(item) => Ok(Shown::Item(item)),
-            LoadedKey::Missing => Ok(Shown::Nothing),
-            LoadedKey::Unreadable => Ok(Shown::Unreadable),
+            LoadedKey::Found(item) => Ok(DecodedRow::Item(item)),
+            LoadedKey::Missing => Ok(DecodedRow::Nothing),
+            LoadedKey::Unreadable => Ok(DecodedRow::Unreadable),
         },
         Some(Row::Message { id, key: None }) if *mark < Some(id) => {
             let message = layout::decode_row::<StoredMessage>(value)?;
             Ok(whole(message.map(|m| ChatItem::Message { user: user.clone(), id, content: m.content })))
         }
-        Some(Row::Message { .. } | Row::Alias) => Ok(Shown::Nothing),
+        Some(Row::Message { .. } | Row::Alias) => Ok(DecodedRow::Nothing),
         None => {
             layout::count_unreadable();
-            Ok(Shown::Unreadable)
+            Ok(DecodedRow::Unreadable)
         }
     }
 }

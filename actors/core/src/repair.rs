@@ -5,7 +5,7 @@
 //!
 //! A *group* is the data that the replicas of one preference list share: all items whose keys hash to one partition k,
 //! which are in the vnodes k, k + 1, … k + n − 1. So a vnode keeps one [`tree`] for each group of which it has items
-//! ([`keeping`]). [`listing`] scans the items of a vnode, [`exchange`] compares two replicas, [`root_comparison`]
+//! ([`hash_trees`]). [`listing`] scans the items of a vnode, [`exchange`] compares two replicas, [`root_comparison`]
 //! compares the roots of many pairs at once, and [`schedule`] decides when.
 //!
 //! A tree depends only on what a fold returns: replicas whose folds are equal have equal trees, whatever their

@@ -262,7 +262,7 @@ impl<'a> Compiler<'a> {
             Asked::Fuzzy(_, text, edits) => self.fuzzy(named, text, *edits)?,
             Asked::Pattern(_, pieces) => self.wildcard(named, pieces)?,
             Asked::Regex(_, expression) => self.expanded(named, expression)?,
-            Asked::Range(_, from, to) => self.range(named, (from, to), scope)?,
+            Asked::Range(_, from, to) => self.range(named, from, to, scope)?,
             _ => term(Term::from_field_text(self.frequencies.slots.fixed.names, named.name)),
         };
         Ok(Some(
@@ -381,7 +381,8 @@ impl<'a> Compiler<'a> {
     fn range(
         &self,
         named: &Named<'_>,
-        (from, to): (&Edge, &Edge),
+        from: &Edge,
+        to: &Edge,
         scope: &Scope,
     ) -> Result<Compiled, SearchFailure> {
         let is_number = |edge: &Edge| match edge {

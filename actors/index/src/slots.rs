@@ -216,7 +216,7 @@ impl Slots {
     pub(crate) fn restore(&mut self, assigned: Assigned, schema: &ringwork_search::schema::Schema) {
         for (name, (kind, slot)) in assigned.0 {
             let analyzers = schema.field(&name).and_then(|field| field.analyzers.as_ref());
-            self.note(&name, (kind, slot), analyzers);
+            self.note(&name, kind, slot, analyzers);
         }
     }
 
@@ -249,10 +249,10 @@ impl Slots {
     /// Gives a new field the next slot.
     pub(crate) fn assign(&mut self, name: &str, kind: SlotKind, analyzers: Option<&Arc<Analyzers>>) {
         debug_assert!(self.has_room(kind) && self.own(name).is_none());
-        self.note(name, (kind, self.taken.get(&kind).copied().unwrap_or_default()), analyzers);
+        self.note(name, kind, self.taken.get(&kind).copied().unwrap_or_default(), analyzers);
     }
 
-    fn note(&mut self, name: &str, (kind, slot): (SlotKind, usize), analyzers: Option<&Arc<Analyzers>>) {
+    fn note(&mut self, name: &str, kind: SlotKind, slot: usize, analyzers: Option<&Arc<Analyzers>>) {
         if let (SlotKind::Text, Some(cell), Some(analyzers)) = (kind, self.analyzers.get(slot), analyzers) {
             let _ = cell.set(analyzers.clone());
         }

@@ -60,7 +60,8 @@ pub(crate) fn similar(
     words_max: usize,
 ) -> Result<BTreeMap<String, u64>, SearchFailure> {
     let mut counts = BTreeMap::new();
-    for word in similar_words(frequencies.searcher, slot, to, &frequencies.deadline)? {
+    let (original, edits) = to;
+    for word in similar_words(frequencies.searcher, slot, original, edits, &frequencies.deadline)? {
         if counts.len() == words_max {
             break;
         }

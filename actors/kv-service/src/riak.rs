@@ -242,10 +242,10 @@ async fn try_answer(
         Target::Counter(bucket, key) if get => counter::get(&riak, request, &bucket, &key).await,
         Target::Counter(bucket, key) if post => counter::add(&riak, request, payload, &bucket, &key).await,
         Target::Counter(..) => wrong_method("GET, HEAD, POST"),
-        Target::Walk(bucket, key, steps) if get => walk::get(&riak, request, (&bucket, &key), &steps).await,
+        Target::Walk(bucket, key, steps) if get => walk::get(&riak, request, &bucket, &key, &steps).await,
         Target::Walk(..) => wrong_method("GET, HEAD"),
         Target::Index(bucket, index, terms) if get => {
-            index::query(&riak, request, &bucket, (&index, &terms)).await
+            index::query(&riak, request, &bucket, &index, &terms).await
         }
         Target::Index(..) => wrong_method("GET, HEAD"),
         Target::Datatype(bucket, Some(key)) if get => datatype::get(&riak, request, &bucket, &key).await,

@@ -18,7 +18,7 @@ use crate::command::{Put, PutRefusal, PutReply};
 use crate::content::Content;
 use crate::counter::keyed::KeyedAdditions;
 use crate::counter::{COUNTER_CONTENT_TYPE, Counter};
-use crate::kv::{Kv, KvError};
+use crate::kv::{Kv, KvError, ReplyFlags};
 use crate::limits::OBJECT_BYTES_MAX;
 use crate::object::{Conflicts, KvItem, Object};
 use crate::operation::{Operation, OperationKey, Remembered};
@@ -201,7 +201,12 @@ impl Kv {
             if operation.again {
                 object.keep_write(&operation);
             }
-            return self.store_update(before, KvItem { name, object }, (return_object, existed), turn);
+            return self.store_update(
+                before,
+                KvItem { name, object },
+                ReplyFlags { return_object, existed },
+                turn,
+            );
         }
         self.check_first(&operation)?;
         if change.has_removals() && read.is_none() && !context.descends(&seen) {
@@ -225,7 +230,7 @@ impl Kv {
         if !object.put(content, &context, writer.dot, Conflicts::Siblings) {
             return Err(KvError::NoNewDot(name));
         }
-        self.store_update(before, KvItem { name, object }, (return_object, existed), turn)
+        self.store_update(before, KvItem { name, object }, ReplyFlags { return_object, existed }, turn)
     }
 
     /// The object in the reply is whole, and not yet [`Object::shown`].
@@ -233,7 +238,7 @@ impl Kv {
         &mut self,
         before: Option<KvItem>,
         mut after: KvItem,
-        (return_object, existed): (bool, bool),
+        flags: ReplyFlags,
         turn: &mut Turn<'_, Self>,
     ) -> Result<PutReply, KvError> {
         // The first part has all that was there before, and is too large to be sent again.
@@ -242,9 +247,10 @@ impl Kv {
         if after.object.siblings().all(|sibling| has_new_part(sibling.content)) {
             parts::read_newest(&self.store, &mut after, 1)?;
         }
-        let object = return_object.then(|| parts::whole(&self.store, after.clone())).transpose()?;
+        let object = flags.return_object.then(|| parts::whole(&self.store, after.clone())).transpose()?;
 
-        let mut reply = self.store(before, after, (Conflicts::Siblings, false, existed), turn)?;
+        let flags = ReplyFlags { return_object: false, ..flags };
+        let mut reply = self.store(before, after, Conflicts::Siblings, flags, turn)?;
         if let PutReply::Stored(stored) = &mut reply {
             stored.object = object.map(|item| item.object);
         }

@@ -119,6 +119,15 @@ pub struct Kv {
     pub(crate) repeats_updates: bool,
 }
 
+/// What the reply to a write includes.
+#[derive(Clone, Copy)]
+pub(crate) struct ReplyFlags {
+    /// Whether to return the stored object.
+    pub(crate) return_object: bool,
+    /// Whether the key had a value before the write.
+    pub(crate) existed: bool,
+}
+
 impl Kv {
     pub(crate) fn load(&self, name: &ObjectName) -> Result<Option<KvItem>, KvError> {
         self.load_abridged(name)?.map(|item| parts::whole(&self.store, item)).transpose()
@@ -163,8 +172,8 @@ impl Kv {
                 }
                 // This write was done before. The object is sent again, because the replicas may not have received it
                 // the first time.
-                let shows = (rules.conflicts, return_object, !object.is_dead_in(rules.conflicts));
-                return self.store(before, KvItem { name, object }, shows, turn);
+                let flags = ReplyFlags { return_object, existed: !object.is_dead_in(rules.conflicts) };
+                return self.store(before, KvItem { name, object }, rules.conflicts, flags, turn);
             }
         }
 
@@ -189,7 +198,8 @@ impl Kv {
             return self.store(
                 before,
                 KvItem { name, object },
-                (rules.conflicts, return_object, existed),
+                rules.conflicts,
+                ReplyFlags { return_object, existed },
                 turn,
             );
         }
@@ -211,8 +221,8 @@ impl Kv {
             Some(operation) => match object.time_of_write(operation.at, &seen, rules.conflicts) {
                 Ok(time) => time,
                 Err(latest) => {
-                    let shows = (rules.conflicts, return_object, existed);
-                    let stands = self.store(before, KvItem { name, object }, shows, turn)?;
+                    let flags = ReplyFlags { return_object, existed };
+                    let stands = self.store(before, KvItem { name, object }, rules.conflicts, flags, turn)?;
                     let PutReply::Stored(stored) = stands else { return Ok(stands) };
                     return Ok(PutReply::Overtaken { latest, stored });
                 }
@@ -247,7 +257,13 @@ impl Kv {
         if self.config.delete_mode == DeleteMode::Immediate {
             object.bury();
         }
-        self.store(before, KvItem { name, object }, (rules.conflicts, return_object, existed), turn)
+        self.store(
+            before,
+            KvItem { name, object },
+            rules.conflicts,
+            ReplyFlags { return_object, existed },
+            turn,
+        )
     }
 
     /// Refuses an update that another vnode may have done, unless a client's key identifies it.
@@ -275,10 +291,10 @@ impl Kv {
             && has_counted(&object, counter, operation)
         {
             if operation.again && existed && object.has_done(operation) && !counter.has(operation.entry()) {
-                self.settle_count(&mut object, counter.clone(), (amount, operation.entry()), modified, turn);
+                self.settle_count(&mut object, counter.clone(), amount, operation.entry(), modified, turn);
             }
-            let shows = (Conflicts::Siblings, true, existed);
-            return self.store(before, KvItem { name, object }, shows, turn);
+            let flags = ReplyFlags { return_object: true, existed };
+            return self.store(before, KvItem { name, object }, Conflicts::Siblings, flags, turn);
         }
         operation.iter().try_for_each(|operation| self.check_first(operation))?;
 
@@ -318,7 +334,13 @@ impl Kv {
         if !object.put(content, &seen, dot, Conflicts::Siblings) {
             return Err(KvError::NoNewDot(name));
         }
-        self.store(before, KvItem { name, object }, (Conflicts::Siblings, true, existed), turn)
+        self.store(
+            before,
+            KvItem { name, object },
+            Conflicts::Siblings,
+            ReplyFlags { return_object: true, existed },
+            turn,
+        )
     }
 
     /// Notes in a counter that it includes this addition, which another vnode may also be asked to do. If that vnode
@@ -327,7 +349,8 @@ impl Kv {
         &self,
         object: &mut Object,
         mut counter: Counter,
-        (amount, entry): (i64, Dot),
+        amount: i64,
+        entry: Dot,
         modified: HybridTime,
         turn: &mut Turn<'_, Self>,
     ) {
@@ -346,7 +369,8 @@ impl Kv {
         &mut self,
         before: Option<KvItem>,
         after: KvItem,
-        (conflicts, return_object, existed): (Conflicts, bool, bool),
+        conflicts: Conflicts,
+        flags: ReplyFlags,
         turn: &mut Turn<'_, Self>,
     ) -> Result<PutReply, KvError> {
         if before.as_ref() != Some(&after) {
@@ -354,11 +378,11 @@ impl Kv {
         }
         self.note_tombstone(&after, turn);
         let siblings = after.object.len();
-        let object = return_object.then(|| after.object.clone().shown(conflicts));
+        let object = flags.return_object.then(|| after.object.clone().shown(conflicts));
         // This is the only item of the turn, so the limit is not reached.
         let _ = turn.replicate(after);
         let many_siblings = siblings > self.config.siblings_warn;
-        Ok(PutReply::Stored(Stored { object, siblings, many_siblings, existed }))
+        Ok(PutReply::Stored(Stored { object, siblings, many_siblings, existed: flags.existed }))
     }
 
     fn keep(&mut self, before: Option<&KvItem>, after: &KvItem) -> Result<(), KvError> {
@@ -486,7 +510,7 @@ impl Vnode for Kv {
                 let Write { mut put, operation } = *write;
                 operation.check_age(turn.now_ms(), put.content.value.len())?;
                 let (receipt, name) = (put.name.take_receipt(), put.name.clone());
-                let reply = self.unless_done((&name, receipt), turn, |kv, turn| {
+                let reply = self.unless_done(&name, receipt, turn, |kv, turn| {
                     match Change::in_content(&put.content) {
                         Some(change) => kv.update(put, &change?, operation, turn),
                         None => kv.put(put, Some(operation), turn),
@@ -502,7 +526,7 @@ impl Vnode for Kv {
                 operation.check_age(turn.now_ms(), 0)?;
                 let receipt = name.take_receipt();
                 let has_receipt = receipt.is_some();
-                let reply = self.unless_done((&name, receipt), turn, |kv, turn| {
+                let reply = self.unless_done(&name, receipt, turn, |kv, turn| {
                     kv.count(name.clone(), amount, Some(operation), has_receipt, turn)
                 });
                 Ok(Outcome::Reply(KvReply::Put(reply?)))

@@ -87,7 +87,8 @@ impl Kv {
     /// Updates the object `name`, unless the receipt says that this was done before.
     pub(crate) fn unless_done(
         &mut self,
-        (name, receipt): (&ObjectName, Option<ObjectName>),
+        name: &ObjectName,
+        receipt: Option<ObjectName>,
         turn: &mut Turn<'_, Self>,
         update: impl FnOnce(&mut Self, &mut Turn<'_, Self>) -> Result<PutReply, KvError>,
     ) -> Result<PutReply, KvError> {

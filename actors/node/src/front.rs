@@ -72,7 +72,7 @@ pub struct AppState {
     pub address: SocketAddr,
     /// The durability of acknowledged writes, in a word.
     pub durability: &'static str,
-    /// The maximum size of a request body, except for kv objects.
+    /// The maximum size of a request body, unless a module sets its own limit.
     pub body_bytes_max: usize,
     /// The default request timeout.
     pub request_timeout: Duration,

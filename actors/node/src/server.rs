@@ -13,6 +13,7 @@ use crate::settings::resources::{MemoryShares, free_bytes_min};
 use crate::settings::{self, ClusterSettings, Engine, QuorumSetting, Settings};
 use actix_web::dev::ServerHandle;
 use actix_web::{App, web};
+use futures_util::future::LocalBoxFuture;
 use ringwork_core::cluster::metadata::Family;
 use ringwork_core::module::store::Store;
 use ringwork_core::ring::{RingSize, RingSizeError};
@@ -140,7 +141,18 @@ pub async fn serve_given(
     serve_over(settings, keep, false, Vec::new(), modules).await
 }
 
-async fn serve_over(
+/// The future is boxed, or each crate that awaits it would compile the node and its HTTP server again.
+fn serve_over(
+    settings: &Settings,
+    keep: DataLocation,
+    rebuild: bool,
+    run_time: Vec<RunTimeSetting>,
+    modules: Modules,
+) -> LocalBoxFuture<'_, Result<Served, ServeError>> {
+    Box::pin(start_serving(settings, keep, rebuild, run_time, modules))
+}
+
+async fn start_serving(
     settings: &Settings,
     keep: DataLocation,
     rebuild: bool,
@@ -189,8 +201,7 @@ async fn serve_over(
         space.limit(free_bytes_min(settings, space.usage().disk_bytes), memory.unflushed_bytes);
     }
 
-    let state =
-        AppState { modules: states, ..state_of(settings, &node, address, (closes.clone(), security)) };
+    let state = AppState { modules: states, ..state_of(settings, &node, address, closes.clone(), security) };
     let state = web::Data::new(state);
     follow_accounts(&node, &state.security, closes);
     operate::overview::answer_members(&state);
@@ -277,14 +288,15 @@ pub fn app_state(
     let hosted = modules.host(builder, &settings_of_own);
     let modules = hosted.map_or_else(|_| ModuleStates::default(), |(_, mut hosted)| hosted.states(node));
     let security = Arc::new(Security::new(None, Vec::new(), Clock::system()));
-    Ok(AppState { modules, ..state_of(settings, node, address, (closes, security)) })
+    Ok(AppState { modules, ..state_of(settings, node, address, closes, security) })
 }
 
 fn state_of(
     settings: &Settings,
     node: &Node,
     address: SocketAddr,
-    (closes, security): (watch::Receiver<bool>, Arc<Security>),
+    closes: watch::Receiver<bool>,
+    security: Arc<Security>,
 ) -> AppState {
     AppState {
         core: node.core().clone(),

@@ -1,6 +1,9 @@
 //! State that all parts of a node share, starting from [`node_core`]: the node's identity, its view of the cluster, its
 //! metadata, and the status that operators see. Any part may read it. This module knows no actors: messages to them
 //! leave through a [`Port`](crate::platform::post::Port).
+//!
+//! The monitors and the metadata live here because `NodeCore` holds them, and this layer may not import the higher
+//! ones that update them (`cluster`, `repair`, `handoff`).
 
 pub(crate) mod completeness;
 mod foreground;

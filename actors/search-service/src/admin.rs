@@ -5,6 +5,7 @@ use super::SearchNode;
 use super::schema_text::{UPLOAD_BYTES_MAX, compacted};
 use super::solr::directory_problem;
 use super::sources::MESSAGES_INDEX;
+use crate::SearchFuture;
 use actix_web::web::Payload;
 use actix_web::{HttpRequest, HttpResponse, web};
 use input::Query;
@@ -134,44 +135,49 @@ impl SearchNode {
     }
 
     /// Returns whether the index has become ready on all nodes in time.
-    pub async fn create_index(
-        &self,
-        name: &str,
+    pub fn create_index<'a>(
+        &'a self,
+        name: &'a str,
         schema: Option<String>,
         n_val: Option<usize>,
         timeout_ms: Option<u64>,
-    ) -> Result<bool, Problem> {
-        let replicas = self.core().quorum.n_val;
-        if let Some(other) = n_val.filter(|n_val| *n_val != replicas) {
-            let why =
-                format!("n_val={other}: documents of this cluster have {replicas} replicas; leave n_val out");
-            return Err(Problem::bad_request("bad-index", why));
-        }
+    ) -> SearchFuture<'a, bool> {
+        Box::pin(async move {
+            let replicas = self.core().quorum.n_val;
+            if let Some(other) = n_val.filter(|n_val| *n_val != replicas) {
+                let why = format!(
+                    "n_val={other}: documents of this cluster have {replicas} replicas; leave n_val out"
+                );
+                return Err(Problem::bad_request("bad-index", why));
+            }
 
-        let (schema, of) = (schema.unwrap_or_else(|| DEFAULT_NAME.to_owned()), name.to_owned());
-        changed(self, move |metadata, at| {
-            directory::create_index(metadata, &of, &schema, at).and_then(|_| check_chat(metadata))
+            let (schema, of) = (schema.unwrap_or_else(|| DEFAULT_NAME.to_owned()), name.to_owned());
+            changed(self, move |metadata, at| {
+                directory::create_index(metadata, &of, &schema, at).and_then(|_| check_chat(metadata))
+            })
+            .await?;
+            let within = Duration::from_millis(timeout_ms.unwrap_or(READY_WITHIN_MS).min(READY_WITHIN_MS));
+            Ok(self.cluster.wait_ready(name, within).await)
         })
-        .await?;
-        let within = Duration::from_millis(timeout_ms.unwrap_or(READY_WITHIN_MS).min(READY_WITHIN_MS));
-        Ok(self.cluster.wait_ready(name, within).await)
     }
 
-    pub async fn delete_index(&self, name: &str) -> Result<(), Problem> {
-        catch_up(self.core()).await;
-        let buckets = search_indexes(&self.core().metadata.current(), self.core().quorum);
-        if let Some(buckets) = buckets.get(name) {
-            let buckets = buckets.trim_end().replace('\n', ", ");
-            let why = format!("{buckets} has this index; set its search_index to _dont_index_ first");
-            return Err(Problem::conflict("index-in-use", why));
-        }
+    pub fn delete_index<'a>(&'a self, name: &'a str) -> SearchFuture<'a, ()> {
+        Box::pin(async move {
+            catch_up(self.core()).await;
+            let buckets = search_indexes(&self.core().metadata.current(), self.core().quorum);
+            if let Some(buckets) = buckets.get(name) {
+                let buckets = buckets.trim_end().replace('\n', ", ");
+                let why = format!("{buckets} has this index; set its search_index to _dont_index_ first");
+                return Err(Problem::conflict("index-in-use", why));
+            }
 
-        let of = name.to_owned();
-        changed(self, move |metadata, at| match directory::delete_index(metadata, &of)? {
-            Some(entry) => directory::note_deleted(metadata, &key(&of, entry.incarnation, ""), at),
-            None => Ok(()),
+            let of = name.to_owned();
+            changed(self, move |metadata, at| match directory::delete_index(metadata, &of)? {
+                Some(entry) => directory::note_deleted(metadata, &key(&of, entry.incarnation, ""), at),
+                None => Ok(()),
+            })
+            .await
         })
-        .await
     }
 
     pub fn schema_text(&self, name: &str) -> Result<String, Problem> {
@@ -180,30 +186,32 @@ impl SearchNode {
     }
 
     /// Returns notes on what the schema has that is not supported.
-    pub async fn put_schema(
-        &self,
-        caller: &Caller,
+    pub fn put_schema<'a>(
+        &'a self,
+        caller: &'a Caller,
         name: String,
-        xml: &[u8],
-    ) -> Result<Vec<String>, Problem> {
-        if xml.len() > UPLOAD_BYTES_MAX {
-            return Err(Problem::too_large(format!("a schema has at most {UPLOAD_BYTES_MAX} bytes")));
-        }
-        let text = String::from_utf8(xml.to_vec())
-            .map_err(|_| Problem::bad_request("bad-index", "the schema is not UTF-8"))?;
-        let text = compacted(text);
-        let notes = Schema::from_xml(&text).map(|schema| schema.notes().to_vec()).unwrap_or_default();
+        xml: &'a [u8],
+    ) -> SearchFuture<'a, Vec<String>> {
+        Box::pin(async move {
+            if xml.len() > UPLOAD_BYTES_MAX {
+                return Err(Problem::too_large(format!("a schema has at most {UPLOAD_BYTES_MAX} bytes")));
+            }
+            let text = String::from_utf8(xml.to_vec())
+                .map_err(|_| Problem::bad_request("bad-index", "the schema is not UTF-8"))?;
+            let text = compacted(text);
+            let notes = Schema::from_xml(&text).map(|schema| schema.notes().to_vec()).unwrap_or_default();
 
-        // Indexes can share a schema, and a grant on one of them must not change the others.
-        catch_up(self.core()).await;
-        for (index, _) in self.indexes(None).into_iter().filter(|(_, schema)| *schema == name) {
-            caller.require(|| Needed::new("search.admin", &[&percent::encode(index.as_bytes())]))?;
-        }
-        changed(self, move |metadata, at| {
-            directory::put_schema(metadata, &name, &text, at).and_then(|()| check_chat(metadata))
+            // Indexes can share a schema, and a grant on one of them must not change the others.
+            catch_up(self.core()).await;
+            for (index, _) in self.indexes(None).into_iter().filter(|(_, schema)| *schema == name) {
+                caller.require(|| Needed::new("search.admin", &[&percent::encode(index.as_bytes())]))?;
+            }
+            changed(self, move |metadata, at| {
+                directory::put_schema(metadata, &name, &text, at).and_then(|()| check_chat(metadata))
+            })
+            .await
+            .map(|()| notes)
         })
-        .await
-        .map(|()| notes)
     }
 }
 

@@ -26,10 +26,11 @@ pub use solr::flat::FlatPage;
 
 use actix_web::http::Method;
 use actix_web::web;
+use futures_util::future::LocalBoxFuture;
 use ringwork_core::module::item_module::OfItems;
 use ringwork_node::command::client::CliError;
 use ringwork_node::declare;
-use ringwork_node::front::{AppState, Http2Routes};
+use ringwork_node::front::{AppState, Http2Routes, Problem};
 use ringwork_node::modules::{Metric, Module, Modules, Needed, Permissions, Route};
 use ringwork_node::settings::{Engine, Settings};
 use ringwork_runtime::context::node_core::NodeCore;
@@ -45,6 +46,9 @@ use tokio::sync::Semaphore;
 
 /// The handle for calls to the module's vnodes.
 type Calls = Service<OfItems<Documents>>;
+
+/// Work that other crates await. It is boxed, or each of them would compile it again.
+type SearchFuture<'a, T> = LocalBoxFuture<'a, Result<T, Problem>>;
 
 /// State shared by the handlers of this module. kv uses it for Riak's other ways to search.
 #[doc(hidden)]

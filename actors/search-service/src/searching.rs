@@ -235,7 +235,7 @@ impl Searcher {
     }
 
     async fn ask(&self, node: NodeId, question: Question, ends: Moment) -> Result<Answer, String> {
-        ask(self.core(), node, (SERVICE, &question), ends).await
+        ask(self.core(), node, SERVICE, &question, ends).await
     }
 
     async fn ask_for(
@@ -248,7 +248,7 @@ impl Searcher {
         if *details == Details::default() {
             return self.ask(node, Question::Find(search), ends).await;
         }
-        ask(self.core(), node, (DETAILED_SERVICE, &Detailed::new(search, details)), ends).await
+        ask(self.core(), node, DETAILED_SERVICE, &Detailed::new(search, details), ends).await
     }
 
     /// Makes all data stored so far searchable on all nodes. Returns the number of nodes that did not confirm.
@@ -320,7 +320,8 @@ fn for_earlier_releases(mut details: Details) -> Result<Option<Highlight>, Searc
 async fn ask(
     core: &NodeCore,
     node: NodeId,
-    (service, question): (&str, &impl Wire),
+    service: &str,
+    question: &impl Wire,
     ends: Moment,
 ) -> Result<Answer, String> {
     let left = ends.saturating_sub(core.clock.moment());
@@ -338,7 +339,7 @@ pub(super) fn nodes(core: &NodeCore) -> BTreeSet<NodeId> {
 /// See [`Searcher::refresh`].
 pub(super) async fn refresh(core: &NodeCore, within: Duration) -> usize {
     let ends = core.clock.moment() + within;
-    let answers = nodes(core).into_iter().map(|node| ask(core, node, (SERVICE, &Question::Refresh), ends));
+    let answers = nodes(core).into_iter().map(|node| ask(core, node, SERVICE, &Question::Refresh, ends));
     let is_missing = |answer: &Result<Answer, String>| !matches!(answer, Ok(Answer::Refreshed));
     join_all(answers).await.iter().filter(|answer| is_missing(answer)).count()
 }

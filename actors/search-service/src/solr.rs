@@ -145,7 +145,7 @@ async fn try_answer(
         return Err(Problem::method(request.method().as_str(), "GET, HEAD, POST"));
     }
     if is_update {
-        return update::answer(node, (name, action), (request, payload), parameters).await;
+        return update::answer(node, name, action, request, payload, parameters).await;
     }
     if !is_read {
         return schema::answer(&SolrRequest::new(node, name, parameters)?, action, request, payload).await;

@@ -64,12 +64,12 @@ pub struct Machine {
 struct Process {
     host: Host,
     pace: Cell<Pace>,
-    shown: Rc<RefCell<Shown>>,
+    handles: Rc<RefCell<ProcessHandles>>,
 }
 
 /// The handles and state that a process publishes as they become available.
 #[derive(Default)]
-struct Shown {
+struct ProcessHandles {
     core: Option<Arc<NodeCore>>,
     administration: Option<Arc<dyn Administration>>,
     face: Option<Rc<dyn ServiceClient>>,
@@ -170,8 +170,8 @@ impl Machine {
         around.trace.note(&format!("{} starts", self.name()));
         self.started_at.borrow_mut().push(self.clock.moment());
         let builder = around.service.host(Node::builder(self.options(around, seeds)));
-        let shown: Rc<RefCell<Shown>> = Rc::default();
-        let (ours, service, rebuild) = (shown.clone(), around.service.clone(), self.rebuild.clone());
+        let handles: Rc<RefCell<ProcessHandles>> = Rc::default();
+        let (ours, service, rebuild) = (handles.clone(), around.service.clone(), self.rebuild.clone());
         let host = Host::start(async move {
             let node = match builder.start().await {
                 Ok(node) => node,
@@ -180,10 +180,10 @@ impl Machine {
             rebuild.set(false);
             let (stop, stopped) = oneshot::channel();
             {
-                let mut shown = ours.borrow_mut();
-                shown.core = Some(node.core().clone());
-                shown.administration = Some(node.administration());
-                shown.stop = Some(stop);
+                let mut handles = ours.borrow_mut();
+                handles.core = Some(node.core().clone());
+                handles.administration = Some(node.administration());
+                handles.stop = Some(stop);
             }
             wait_for_members(&node).await;
             let face = service.face(&node).await;
@@ -205,7 +205,7 @@ impl Machine {
             });
         });
         self.note_unwell(false);
-        *self.process.borrow_mut() = Some(Process { host, pace: Cell::new(Pace::Running), shown });
+        *self.process.borrow_mut() = Some(Process { host, pace: Cell::new(Pace::Running), handles });
     }
 
     /// Whether there is a process, running or not.
@@ -267,16 +267,16 @@ impl Machine {
 
     /// The node's shared state, once the node has started.
     pub fn core(&self) -> Option<Arc<NodeCore>> {
-        self.process.borrow().as_ref()?.shown.borrow().core.clone()
+        self.process.borrow().as_ref()?.handles.borrow().core.clone()
     }
 
     /// The node's operator interface.
     pub fn administration(&self) -> Option<Arc<dyn Administration>> {
-        self.process.borrow().as_ref()?.shown.borrow().administration.clone()
+        self.process.borrow().as_ref()?.handles.borrow().administration.clone()
     }
 
     fn face(&self) -> Option<Rc<dyn ServiceClient>> {
-        self.process.borrow().as_ref()?.shown.borrow().face.clone()
+        self.process.borrow().as_ref()?.handles.borrow().face.clone()
     }
 
     /// The handle through which a workload's clients call the module, while the node serves.
@@ -322,9 +322,9 @@ impl Machine {
         self.note_unwell(true);
         self.ended_at.borrow_mut().push(self.clock.moment());
         around.trace.note(&format!("{} is killed", self.name()));
-        let core = process.shown.borrow_mut().core.take();
+        let core = process.handles.borrow_mut().core.take();
         process.host.kill().await;
-        process.shown.take();
+        process.handles.take();
         if let Some(core) = core {
             core.abandon();
         }
@@ -364,13 +364,13 @@ impl Machine {
     /// Requests a graceful stop, as a single signal does.
     pub fn stop(&self) {
         if let Some(process) = &*self.process.borrow() {
-            let _ = process.shown.borrow_mut().stop.take().map(|stop| stop.send(()));
+            let _ = process.handles.borrow_mut().stop.take().map(|stop| stop.send(()));
         }
     }
 
     /// Why the process has ended by itself, if it has.
     pub fn ended(&self) -> Option<String> {
-        self.process.borrow().as_ref()?.shown.borrow().ended.clone()
+        self.process.borrow().as_ref()?.handles.borrow().ended.clone()
     }
 
     /// If the process has exited by itself, removes it and returns the reason.

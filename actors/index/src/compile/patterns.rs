@@ -86,7 +86,8 @@ impl<A: Automaton<State: Clone>> Automaton for After<'_, A> {
 pub(crate) fn similar_words(
     searcher: &Searcher,
     slot: &Slot,
-    (word, edits): (&str, u8),
+    word: &str,
+    edits: u8,
     deadline: &Deadline,
 ) -> Result<Vec<String>, SearchFailure> {
     if edits == 0 {

@@ -53,7 +53,7 @@ fn steps(named: &Named<'_>, text: &str) -> Result<Vec<Step>, SearchFailure> {
             texts.sort_unstable();
             ways.push(vec![(0, texts)]);
         } else {
-            follow(together, (first.place, None), &mut Vec::new(), &mut ways)?;
+            follow(together, first.place, None, &mut Vec::new(), &mut ways)?;
         }
         steps.push(Step { place: first.place, length: end - first.place, ways });
         rest = &rest[count..];
@@ -64,7 +64,8 @@ fn steps(named: &Named<'_>, text: &str) -> Result<Vec<Step>, SearchFailure> {
 /// Adds the ways that go on at a place, within one synonym.
 fn follow(
     words: &[Word],
-    (place, synonym): (usize, Option<usize>),
+    place: usize,
+    synonym: Option<usize>,
     way: &mut Places,
     ways: &mut Vec<Places>,
 ) -> Result<(), SearchFailure> {
@@ -78,7 +79,7 @@ fn follow(
     let at = way.last().map_or(0, |(before, _)| before + 1 + next - place);
     for word in words.iter().filter(fits).filter(|word| word.place == next) {
         way.push((at, vec![word.text.clone()]));
-        follow(words, (next + word.length, Some(word.synonym)), way, ways)?;
+        follow(words, next + word.length, Some(word.synonym), way, ways)?;
         way.pop();
     }
     Ok(())

@@ -56,7 +56,9 @@ pub(super) async fn list(arguments: BucketsArguments, output: &mut dyn Write) ->
         arguments.bucket_type.map(|named| format!("/types/{}", percent_encode(&named))).unwrap_or_default();
     keys::print_list(
         &arguments.node,
-        (&format!("{typed}/buckets"), "buckets", "bucket"),
+        &format!("{typed}/buckets"),
+        "buckets",
+        "bucket",
         arguments.timeout,
         output,
     )

@@ -15,13 +15,15 @@ const OBJECT_BYTES_MAX: usize = 16 * 1024 * 1024;
 pub(super) async fn run(arguments: KeysArguments, output: &mut dyn Write) -> Result<(), CliError> {
     let KeysArguments { bucket, bucket_type, timeout, node } = arguments;
     let path = format!("{}/keys", bucket_path(bucket_type.as_deref(), &bucket)?);
-    print_list(&node, (&path, "keys", "key"), timeout, output).await
+    print_list(&node, &path, "keys", "key", timeout, output).await
 }
 
 /// Prints a list of names as it arrives. `many` names the list in the route, and `one` an entry in a line of JSON.
 pub(super) async fn print_list(
     node: &super::NodeArguments,
-    (path, many, one): (&str, &'static str, &str),
+    path: &str,
+    many: &'static str,
+    one: &str,
     timeout: Option<Duration>,
     output: &mut dyn Write,
 ) -> Result<(), CliError> {

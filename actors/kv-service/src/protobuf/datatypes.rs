@@ -116,7 +116,7 @@ pub(super) async fn fetch(
     caller: &Caller,
     fetch: messages::Fetch,
 ) -> Result<messages::FetchAnswer, Failure> {
-    let target = Target::of(riak, (caller, Action::Get), (&fetch.bucket_type, &fetch.bucket, &fetch.key))?;
+    let target = Target::of(riak, caller, Action::Get, &fetch.bucket_type, &fetch.bucket, &fetch.key)?;
     let quorums = Quorums {
         r: count(fetch.r),
         pr: count(fetch.pr),
@@ -141,7 +141,7 @@ pub(super) async fn update(
 ) -> Result<Frame, Failure> {
     let new_key = given(&sent.key).is_none().then(|| Bytes::from(riak.store.new_key(None)));
     let key = new_key.as_deref().or(given(&sent.key)).unwrap_or_default();
-    let target = Target::of(riak, (caller, Action::Put), (&sent.bucket_type, &sent.bucket, key))?;
+    let target = Target::of(riak, caller, Action::Put, &sent.bucket_type, &sent.bucket, key)?;
 
     let (meant, update) = update_of(sent.operation.take().unwrap_or_default())?;
     let datatype = target.props.datatype.ok_or(KvFailure::NoDatatype)?;
@@ -191,7 +191,7 @@ pub(super) async fn counter(
     caller: &Caller,
     get: messages::GetCounter,
 ) -> Result<messages::Amount, Failure> {
-    let target = Target::of(riak, (caller, Action::Get), (&None, &get.bucket, &get.key))?;
+    let target = Target::of(riak, caller, Action::Get, &None, &get.bucket, &get.key)?;
     let (basic_quorum, notfound_ok) = (get.basic_quorum, get.notfound_ok);
     let quorums =
         Quorums { r: count(get.r), pr: count(get.pr), basic_quorum, notfound_ok, ..Quorums::default() };
@@ -203,7 +203,7 @@ pub(super) async fn add_to_counter(
     caller: &Caller,
     add: messages::AddToCounter,
 ) -> Result<messages::Amount, Failure> {
-    let target = Target::of(riak, (caller, Action::Put), (&None, &add.bucket, &add.key))?;
+    let target = Target::of(riak, caller, Action::Put, &None, &add.bucket, &add.key)?;
     let quorums = Quorums { w: count(add.w), dw: count(add.dw), pw: count(add.pw), ..Quorums::default() };
     let (request, begun) = (target.request(quorums, None), riak.store.now());
     let done = riak.store.count(&request, add.amount).await.map_err(|of| target.failure(of))?;

@@ -78,7 +78,7 @@ pub(super) async fn get(
     caller: &Caller,
     get: messages::Get,
 ) -> Result<messages::GetAnswer, Failure> {
-    let target = Target::of(riak, (caller, Action::Get), (&get.bucket_type, &get.bucket, &get.key))?;
+    let target = Target::of(riak, caller, Action::Get, &get.bucket_type, &get.bucket, &get.key)?;
     let quorums = Quorums {
         r: count(get.r),
         pr: count(get.pr),
@@ -126,7 +126,7 @@ fn quorums_of(put: &messages::Put) -> Result<Quorums, Failure> {
 pub(super) async fn put(riak: &Riak, caller: &Caller, mut put: messages::Put) -> Result<Frame, Failure> {
     let new_key = given(&put.key).is_none().then(|| Bytes::from(riak.store.new_key(None)));
     let key = new_key.as_deref().or(given(&put.key)).unwrap_or_default();
-    let target = Target::of(riak, (caller, Action::Put), (&put.bucket_type, &put.bucket, key))?;
+    let target = Target::of(riak, caller, Action::Put, &put.bucket_type, &put.bucket, key)?;
     if put.asis() {
         return Err(Failure::invalid("asis is not supported: a put always makes a new version"));
     }
@@ -164,8 +164,7 @@ pub(super) async fn put(riak: &Riak, caller: &Caller, mut put: messages::Put) ->
 
 /// As in Riak, deleting a missing object succeeds.
 pub(super) async fn delete(riak: &Riak, caller: &Caller, delete: messages::Delete) -> Result<(), Failure> {
-    let target =
-        Target::of(riak, (caller, Action::Delete), (&delete.bucket_type, &delete.bucket, &delete.key))?;
+    let target = Target::of(riak, caller, Action::Delete, &delete.bucket_type, &delete.bucket, &delete.key)?;
     let quorums = Quorums {
         rw: count(delete.rw),
         r: count(delete.r),
@@ -190,7 +189,7 @@ pub(super) fn preflist(
     caller: &Caller,
     get: messages::GetPreflist,
 ) -> Result<messages::Preflist, Failure> {
-    let target = Target::of(riak, (caller, Action::Preflist), (&get.bucket_type, &get.bucket, &get.key))?;
+    let target = Target::of(riak, caller, Action::Preflist, &get.bucket_type, &get.bucket, &get.key)?;
     let replicas =
         riak.preflist(&target.name, &target.props).into_iter().map(|(partition, node, primary)| {
             messages::Replica { partition: partition.into(), node: node.to_string().into(), primary }

@@ -66,8 +66,11 @@ impl Target {
     /// Checks the name and the permission.
     pub(super) fn of(
         riak: &Riak,
-        (caller, action): (&Caller, Action),
-        (of, bucket, key): (&Option<Bytes>, &[u8], &[u8]),
+        caller: &Caller,
+        action: Action,
+        of: &Option<Bytes>,
+        bucket: &[u8],
+        key: &[u8],
     ) -> Result<Self, Failure> {
         let of = bucket_type(of)?;
         let name = ObjectName::new(of, bucket, key)?;

@@ -63,7 +63,8 @@ pub(super) async fn query(
     riak: &web::Data<Riak>,
     request: &HttpRequest,
     bucket: &Bucket,
-    (index, terms): (&str, &[Vec<u8>]),
+    index: &str,
+    terms: &[Vec<u8>],
 ) -> Result<HttpResponse, Fault> {
     // A path that ends after the name asks for the empty term.
     let parameters = Parameters::of(request.query_string())?;

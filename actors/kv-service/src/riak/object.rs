@@ -5,7 +5,7 @@ use super::accept::Accept;
 use super::fault::Fault;
 use super::path::Bucket;
 use super::query::Parameters;
-use super::render::{Shown, View};
+use super::render::{ResponseParts, View};
 use super::{Riak, TIMEOUT_MAX, value};
 use crate::portable;
 use crate::store::{Deleted, PutRequest, Request, WITHIN_DEFAULT};
@@ -123,7 +123,7 @@ pub(super) async fn put(
     let done =
         riak.store.put_with_key(&wanted, put, once).await.map_err(|failure| Fault::of(failure, asked.n()))?;
     let many = Some(done.stored.siblings).filter(|_| done.stored.many_siblings);
-    let answer = |mut shown: Shown| {
+    let answer = |mut shown: ResponseParts| {
         if let Some(siblings) = many {
             shown.headers.push((SIBLINGS.to_owned(), siblings.to_string()));
         }
@@ -147,7 +147,11 @@ pub(super) async fn put(
             Err(_) => tracing::debug!(target: LOG_TARGET, "what was written cannot be shown in the answer"),
         }
     }
-    answer(Shown { status: StatusCode::NO_CONTENT, headers: Vec::new(), body: actix_web::web::Bytes::new() })
+    answer(ResponseParts {
+        status: StatusCode::NO_CONTENT,
+        headers: Vec::new(),
+        body: actix_web::web::Bytes::new(),
+    })
 }
 
 pub(super) async fn delete(
@@ -172,7 +176,7 @@ pub(super) fn client_key(request: &HttpRequest) -> Result<Option<String>, Fault>
     input::idempotency_key(request).map_err(|problem| Fault::bad_request(problem.detail()))
 }
 
-fn send(riak: &Riak, shown: Shown) -> Result<HttpResponse, Fault> {
+fn send(riak: &Riak, shown: ResponseParts) -> Result<HttpResponse, Fault> {
     let mut response = HttpResponse::build(shown.status);
     response.insert_header((VARY, "Accept"));
     for (name, value) in &shown.headers {

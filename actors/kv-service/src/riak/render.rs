@@ -25,7 +25,7 @@ const SIBLINGS_MULTIPART: &str = "multipart/mixed";
 
 /// The components of a response. Header names are lower case.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(super) struct Shown {
+pub(super) struct ResponseParts {
     pub(super) status: StatusCode,
     pub(super) headers: Vec<(String, String)>,
     pub(super) body: Bytes,
@@ -45,7 +45,7 @@ impl View<'_> {
     }
 
     /// The response to a read, or to a write that returns the object. `vtag` selects one sibling.
-    pub(super) fn show(&self, accept: &Accept, vtag: Option<&str>) -> Result<Shown, Fault> {
+    pub(super) fn show(&self, accept: &Accept, vtag: Option<&str>) -> Result<ResponseParts, Fault> {
         if self.object.is_dead() {
             return Ok(self.not_found());
         }
@@ -59,23 +59,23 @@ impl View<'_> {
     }
 
     /// 404, with the causal context where there is a tombstone.
-    pub(super) fn not_found(&self) -> Shown {
+    pub(super) fn not_found(&self) -> ResponseParts {
         let mut headers = vec![("content-type".to_owned(), "text/plain".to_owned())];
         if !self.object.is_empty() {
             headers.push(self.vclock());
             headers.push((DELETED.to_owned(), "true".to_owned()));
         }
-        Shown { status: StatusCode::NOT_FOUND, headers, body: Bytes::from_static(b"not found\n") }
+        ResponseParts { status: StatusCode::NOT_FOUND, headers, body: Bytes::from_static(b"not found\n") }
     }
 
     /// 304.
-    pub(super) fn not_modified(&self) -> Shown {
+    pub(super) fn not_modified(&self) -> ResponseParts {
         let mut headers = vec![self.vclock()];
         headers.extend(self.object.etag().map(|tag| ("etag".to_owned(), format!("\"{tag}\""))));
-        Shown { status: StatusCode::NOT_MODIFIED, headers, body: Bytes::new() }
+        ResponseParts { status: StatusCode::NOT_MODIFIED, headers, body: Bytes::new() }
     }
 
-    fn one(&self, sibling: &Sibling<'_>, accept: &Accept) -> Result<Shown, Fault> {
+    fn one(&self, sibling: &Sibling<'_>, accept: &Accept) -> Result<ResponseParts, Fault> {
         let content = sibling.content;
         if content.deleted {
             return Ok(self.not_found());
@@ -86,10 +86,10 @@ impl View<'_> {
         }
         let mut headers = vec![self.vclock(), ("etag".to_owned(), format!("\"{}\"", sibling.vtag()))];
         headers.extend(description(content, self.bucket));
-        Ok(Shown { status: StatusCode::OK, headers, body: content.value.0.clone() })
+        Ok(ResponseParts { status: StatusCode::OK, headers, body: content.value.0.clone() })
     }
 
-    fn several(&self, accept: &Accept) -> Result<Shown, Fault> {
+    fn several(&self, accept: &Accept) -> Result<ResponseParts, Fault> {
         let Some(form) = accept.best(&[SIBLINGS_TEXT, SIBLINGS_MULTIPART]) else {
             return Err(Fault::not_acceptable("several siblings, as multipart/mixed or as text/plain"));
         };
@@ -106,7 +106,7 @@ impl View<'_> {
             headers.push(("content-type".to_owned(), format!("{SIBLINGS_MULTIPART}; boundary={boundary}")));
             self.multipart(&boundary)
         };
-        Ok(Shown { status: StatusCode::MULTIPLE_CHOICES, headers, body })
+        Ok(ResponseParts { status: StatusCode::MULTIPLE_CHOICES, headers, body })
     }
 
     /// A multipart boundary that occurs in no value. The ETag is not secret, so a value can contain it. In that case a
@@ -274,13 +274,13 @@ mod tests {
         object
     }
 
-    fn show(object: &Object, accepted: &str, vtag: Option<&str>) -> Result<Shown, Fault> {
+    fn show(object: &Object, accepted: &str, vtag: Option<&str>) -> Result<ResponseParts, Fault> {
         let name = ObjectName::new("default", b"b", b"k").unwrap();
         let bucket = Bucket { scheme: Scheme::Buckets, bucket_type: "default".into(), name: b"b".to_vec() };
         View { object, name: &name, bucket: &bucket }.show(&accept(accepted), vtag)
     }
 
-    fn header<'a>(shown: &'a Shown, name: &str) -> Option<&'a str> {
+    fn header<'a>(shown: &'a ResponseParts, name: &str) -> Option<&'a str> {
         let mut found = shown.headers.iter().filter(|(known, _)| known == name);
         let value = found.next().map(|(_, value)| value.as_str());
         assert!(found.next().is_none(), "{name} stands twice");

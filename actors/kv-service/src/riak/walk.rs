@@ -67,7 +67,8 @@ fn part(reached: &[Reached]) -> Vec<u8> {
 pub(super) async fn get(
     riak: &Riak,
     request: &HttpRequest,
-    (bucket, key): (&Bucket, &[u8]),
+    bucket: &Bucket,
+    key: &[u8],
     steps: &[Step],
 ) -> Result<HttpResponse, Fault> {
     if steps.len() > STEPS_MAX {

@@ -62,7 +62,7 @@ impl<const N: usize> Events<N> {
     }
 
     /// Adds `name`, `name_total`, and the percentiles under `figures`.
-    fn show(&self, now: Moment, (name, figures): (&str, [&str; N]), shown: &mut Map<String, Value>) {
+    fn show(&self, now: Moment, name: &str, figures: [&str; N], shown: &mut Map<String, Value>) {
         let (number, recent) = (now.as_secs() / SLICE_SECONDS, locked(&self.0));
         let slices = || recent.slices.iter().flatten().filter(|slice| slice.number + SLICES as u64 > number);
         shown.insert(name.to_owned(), json!(slices().map(|slice| slice.count).sum::<u64>()));
@@ -157,8 +157,8 @@ impl Statistics {
     pub(crate) fn shown(&self, now: Moment) -> Map<String, Value> {
         let mut shown = Map::new();
         let of_gets = ["node_get_fsm_time", "node_get_fsm_siblings", "node_get_fsm_objsize"];
-        self.gets.show(now, ("node_gets", of_gets), &mut shown);
-        self.puts.show(now, ("node_puts", ["node_put_fsm_time"]), &mut shown);
+        self.gets.show(now, "node_gets", of_gets, &mut shown);
+        self.puts.show(now, "node_puts", ["node_put_fsm_time"], &mut shown);
         for (name, events) in [
             ("node_deletes", &self.deletes),
             ("list_create", &self.lists),
@@ -167,7 +167,7 @@ impl Statistics {
             ("pipeline_create", &self.jobs),
             ("pbc_connects", &self.connects),
         ] {
-            events.show(now, (name, []), &mut shown);
+            events.show(now, name, [], &mut shown);
         }
 
         let others = [

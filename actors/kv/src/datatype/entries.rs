@@ -344,17 +344,17 @@ impl<'a> Entries<'a> {
 
     /// The value of a set; `None` if these are not the entries of one.
     pub(super) fn to_set(&self) -> Option<Value> {
-        value_of(FieldType::Set, &self.entries, (0, 0))
+        value_of(FieldType::Set, &self.entries, 0, 0)
     }
 
     /// The same for a map.
     pub(super) fn to_map(&self) -> Option<Value> {
-        value_of(FieldType::Map, &self.entries, (0, 0))
+        value_of(FieldType::Map, &self.entries, 0, 0)
     }
 }
 
 /// The value of a field. All its entries begin with its path, which has `bytes` bytes and `depth` names.
-fn value_of(kind: FieldType, mut entries: &[Entry<'_>], (bytes, depth): (usize, usize)) -> Option<Value> {
+fn value_of(kind: FieldType, mut entries: &[Entry<'_>], bytes: usize, depth: usize) -> Option<Value> {
     let own = take_while(&mut entries, |path| path.len() == bytes);
     let (mut members, mut fields) = (Vec::new(), Vec::new());
     while let Some(first) = entries.first() {
@@ -366,7 +366,7 @@ fn value_of(kind: FieldType, mut entries: &[Entry<'_>], (bytes, depth): (usize, 
             MEMBER => members.push(name.into()),
             number => {
                 let kind = FieldType::numbered(number.into()).filter(|_| depth < MAP_DEPTH_MAX)?;
-                fields.push((Field::new(name, kind), value_of(kind, inner, (path.len(), depth + 1))?));
+                fields.push((Field::new(name, kind), value_of(kind, inner, path.len(), depth + 1)?));
             }
         }
     }

@@ -21,7 +21,7 @@ pub fn note_body(request: &HttpRequest, body: &Bytes) {
 
 /// Writes the line for a request in another protocol than HTTP, with the route that would do the same.
 pub fn log_as(caller: &Caller, method: &str, path: &str, change: &str) {
-    write(caller, (method, path), change, StatusCode::NO_CONTENT);
+    write(caller, method, path, change, StatusCode::NO_CONTENT);
 }
 
 /// Writes the line.
@@ -36,10 +36,10 @@ pub(crate) fn log(state: &AppState, request: &HttpRequest, status: StatusCode) {
             Value::Object(fields).to_string()
         },
     );
-    write(&Caller::of(state, request), (request.method().as_str(), request.path()), &change, status);
+    write(&Caller::of(state, request), request.method().as_str(), request.path(), &change, status);
 }
 
-fn write(caller: &Caller, (method, path): (&str, &str), change: &str, status: StatusCode) {
+fn write(caller: &Caller, method: &str, path: &str, change: &str, status: StatusCode) {
     let by = caller.login.as_ref().map_or("-", |Login(name)| name);
     let from = caller.from.map(|from| from.to_string()).unwrap_or_default();
     let path: String = path.chars().take(PATH_CHARACTERS_MAX).collect();

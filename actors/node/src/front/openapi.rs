@@ -66,7 +66,7 @@ pub fn number(least: u64, most: u64) -> Value {
 }
 
 impl Operation<'_> {
-    fn parameter(self, place: &str, name: &str, (schema, is_required): (Value, bool), about: &str) -> Self {
+    fn parameter(self, place: &str, name: &str, schema: Value, is_required: bool, about: &str) -> Self {
         let parameter = json!({
             "name": name, "in": place, "required": is_required, "description": about, "schema": schema,
         });
@@ -76,17 +76,17 @@ impl Operation<'_> {
 
     /// Adds a query parameter that may be left out.
     pub fn query(self, name: &str, schema: Value, about: &str) -> Self {
-        self.parameter("query", name, (schema, false), about)
+        self.parameter("query", name, schema, false, about)
     }
 
     /// Adds a query parameter that is required.
     pub fn needs(self, name: &str, schema: Value, about: &str) -> Self {
-        self.parameter("query", name, (schema, true), about)
+        self.parameter("query", name, schema, true, about)
     }
 
     /// Adds a header that may be left out.
     pub fn header(self, name: &str, schema: Value, about: &str) -> Self {
-        self.parameter("header", name, (schema, false), about)
+        self.parameter("header", name, schema, false, about)
     }
 
     /// Sets the type of the body.

@@ -123,7 +123,7 @@ impl Traffic {
     ) {
         let verb = VERBS.iter().position(|verb| method.as_str() == *verb).unwrap_or(VERBS.len() - 1);
         let (outcome, request) = (outcome_of(response) as usize, response.request());
-        let observe = |segment: &Segment| self.observe(segment, (verb, outcome), took);
+        let observe = |segment: &Segment| self.observe(segment, verb, outcome, took);
 
         let name = first_segment(request.match_info().as_str());
         if let Some(known) = self.segments.load().iter().find(|known| known.name == name) {
@@ -137,9 +137,9 @@ impl Traffic {
     pub(super) fn note_other(&self, module: &str, verb: &str, outcome: Outcome, took: Duration) {
         let verb = VERBS.iter().position(|known| *known == verb).unwrap_or(VERBS.len() - 1);
         match self.segments.load().iter().find(|known| known.module == module) {
-            Some(known) => self.observe(known, (verb, outcome as usize), took),
+            Some(known) => self.observe(known, verb, outcome as usize, took),
             // No segment of a path has a slash.
-            None => self.observe(&self.add_segment("/", module.to_owned()), (verb, outcome as usize), took),
+            None => self.observe(&self.add_segment("/", module.to_owned()), verb, outcome as usize, took),
         }
     }
 
@@ -149,7 +149,7 @@ impl Traffic {
         segment
     }
 
-    fn observe(&self, segment: &Segment, (verb, outcome): (usize, usize), took: Duration) {
+    fn observe(&self, segment: &Segment, verb: usize, outcome: usize, took: Duration) {
         let series = || self.seconds.with_label_values(&[&segment.module, VERBS[verb], OUTCOMES[outcome]]);
         segment.series[verb][outcome].get_or_init(series).observe(took.as_secs_f64());
     }

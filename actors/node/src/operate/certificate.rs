@@ -281,7 +281,7 @@ pub async fn run(arguments: CertificateArguments, output: &mut dyn Write) -> Res
             if forget_old_authorities {
                 forget_old(&out)?;
             }
-            create(&out, &nodes, cluster.as_deref(), (days, new_authority), output)
+            create(&out, &nodes, cluster.as_deref(), days, new_authority, output)
         }
         CertificateCommand::Show { path } => show(&path, output),
         CertificateCommand::Revoke { path, older, node } => {
@@ -352,7 +352,8 @@ fn create(
     out: &Path,
     nodes: &[NodeHosts],
     cluster: Option<&str>,
-    (days, new_authority): (u32, bool),
+    days: u32,
+    new_authority: bool,
     output: &mut dyn Write,
 ) -> Result<(), CliError> {
     let is_known = out.join(AUTHORITY_FILE).exists();
@@ -441,7 +442,7 @@ mod tests {
     fn create_for(out: &Path, nodes: &[&str], new_authority: bool) -> String {
         let nodes: Vec<_> = nodes.iter().map(|text| NodeHosts::read(text).unwrap()).collect();
         let mut output = Vec::new();
-        create(out, &nodes, None, (30, new_authority), &mut output).unwrap();
+        create(out, &nodes, None, 30, new_authority, &mut output).unwrap();
         String::from_utf8(output).unwrap()
     }
 

@@ -68,9 +68,8 @@ section! {
         /// `http.body_bytes_max` it bounds the memory for requests: the defaults allow 256 MiB. A value far
         /// above what the disk can handle within `http.request_timeout` only adds latency.
         requests_in_flight_max: usize = 4096, Kind::Count { min: 1, max: 1_048_576 };
-        /// Maximum size of a request body; a larger one gets 413. Must exceed `chat.text_bytes_max`, because
-        /// text grows in JSON: a quotation mark takes two bytes, a control character six. The default is four
-        /// times the longest chat text.
+        /// Maximum size of a request body; a larger one gets 413. Leave room for text to grow in JSON: a
+        /// quotation mark takes two bytes, a control character six.
         body_bytes_max: Size = Size::from_bytes(64 * KIB),
             Kind::Size { min: Size::from_bytes(32 * KIB), max: Size::from_bytes(16 * MIB) };
         /// How long a client may take to send the head of a request. A shorter timeout rejects slow networks;

@@ -11,7 +11,7 @@ use super::starting::Started;
 use super::supervision::{Inbox, Work};
 use super::{ActorModule, Call, Hosted, OfActor, name_of};
 use crate::context::node_core::NodeCore;
-use crate::partition::vnode::{Awaited, Notice};
+use crate::partition::vnode::{Notice, PendingCall};
 use actix::{ActorContext, ActorFuture, AsyncContext, Context};
 use awaiting::{Hold, SuspendedHandler};
 use ringwork_core::module::call_id::CallId;
@@ -74,7 +74,7 @@ struct Open<A: ActorModule> {
     shared: Arc<Shared>,
     mode: Mode,
     answer: Answer<Hosted<A>>,
-    awaited: Awaited<OfActor<A>>,
+    awaited: PendingCall<OfActor<A>>,
 }
 
 /// Timers with their versions.
@@ -219,7 +219,13 @@ impl<A: ActorModule> Dispatcher<A> {
         }
     }
 
-    fn call(&self, head: Box<CallHead>, awaited: Awaited<OfActor<A>>, actor: &mut A, ctx: &mut Context<A>) {
+    fn call(
+        &self,
+        head: Box<CallHead>,
+        awaited: PendingCall<OfActor<A>>,
+        actor: &mut A,
+        ctx: &mut Context<A>,
+    ) {
         if awaited.is_expired() {
             self.node().telemetry.requests_expired.increment();
             return awaited.refuse(Refusal::Expired);

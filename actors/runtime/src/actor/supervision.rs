@@ -3,7 +3,7 @@
 
 use super::dispatcher::{Dispatcher, REPLY_WITHIN};
 use super::{ActorModule, Hosted, OfActor, VnodeHandle};
-use crate::partition::vnode::{ACTOR_ENDED, ActorLink, Actors, Awaited, Notice, Place, panic_text};
+use crate::partition::vnode::{ACTOR_ENDED, ActorLink, Actors, Notice, PendingCall, Place, panic_text};
 use crate::platform::spawner::spawn;
 use crate::request::Service;
 use actix::{AsyncContext, Context};
@@ -36,7 +36,7 @@ const LOADED_BYTES_MAX: usize = 1024 * 1024;
 
 /// What an actor has to do. The vnode limits the calls and the news; the others are few.
 pub(super) enum Work<A: ActorModule> {
-    Call(Box<CallHead>, Awaited<OfActor<A>>),
+    Call(Box<CallHead>, PendingCall<OfActor<A>>),
     /// The handler of the open call with this number can go on.
     Woken(u64),
     News(Vec<EntryUpdate>),
@@ -182,7 +182,7 @@ impl<A: ActorModule> ActorLink<OfActor<A>> for Supervisor<A> {
     fn take(
         &mut self,
         command: EntriesCommand<Hosted<A>>,
-        awaited: Awaited<OfActor<A>>,
+        awaited: PendingCall<OfActor<A>>,
         vnode: &mut OfActor<A>,
         host: &KeyspaceHost,
     ) {

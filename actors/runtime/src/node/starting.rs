@@ -377,7 +377,7 @@ impl DataDirectory {
         let last_run = (!may_have_lost && !self.rebuild).then(|| (counted, last_commit_number(&*store)));
         let copied = self.born && self.place.as_ref().is_some_and(DirectoryIdentity::is_copy);
         if copied {
-            tracing::info!("the data directory is a copy: its vnodes take new actor ids");
+            tracing::info!("the data directory is a copy: its vnodes take new replica ids");
         }
         let origin = self.origin_of_metadata(options, copied)?;
 

@@ -42,7 +42,7 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 
 use crate::storage::incarnation::Incarnation;
-pub(crate) use actor_link::{ACTOR_ENDED, ActorLink, Actors, Awaited, Notice, Place};
+pub(crate) use actor_link::{ACTOR_ENDED, ActorLink, Actors, Notice, PendingCall, Place};
 pub(crate) use change_feed::{ChangeFeed, FeedTask};
 pub use change_feed::{FeedChanges, FeedState};
 use handoff::StoredDirtyKeys;
@@ -156,7 +156,7 @@ impl Host for TurnHost<'_> {
             ?was,
             is = ?self.incarnation.actor,
             "other nodes have seen later writes of a vnode than its store has: the store is an old copy. The vnode \
-             takes a new actor id"
+             takes a new replica id"
         );
         self.minted = true;
         true

@@ -528,7 +528,7 @@ impl Generations {
         let range = KeyRange::prefix(prefix.as_bytes());
         self.own.tree.scan(&range, Direction::Ascending, &mut |key, value| {
             keys.push(key.get(prefix.len()..).unwrap_or_default().to_vec());
-            checked = StoreError::check_unversioned("the mark of a change during a transfer", value, 0);
+            checked = StoreError::check_unversioned("a dirty key of a transfer", value, 0);
             if checked.is_ok() { Flow::Continue(()) } else { Flow::Break(()) }
         })?;
         checked.map(|()| keys)

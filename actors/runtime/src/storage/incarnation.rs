@@ -1,5 +1,5 @@
-//! Actor id and write counter of each vnode. This module decides when a vnode must take a new replica id: whenever its
-//! rows may be older than what other nodes have seen of it.
+//! Replica id and write counter of each vnode. This module decides when a vnode must take a new replica id: whenever
+//! its rows may be older than what other nodes have seen of it.
 
 use crate::platform::randomness::Randomness;
 use bytes::Bytes;
@@ -89,7 +89,7 @@ impl Incarnation {
             && !planted(Mutant::ReuseActor)
             && let Err(error) = self.renew(randomness)
         {
-            tracing::warn!(%error, "no randomness: a vnode keeps its actor id though it may be of an old copy");
+            tracing::warn!(%error, "no randomness: a vnode keeps its replica id though it may be of an old copy");
         }
     }
 }

@@ -4,8 +4,8 @@
 use super::output::{Entries, Output};
 use super::request::SolrRequest;
 use super::{Parameters, select};
+use crate::SearchFuture;
 use crate::SearchNode;
-use ringwork_node::front::Problem;
 
 /// Some of the documents that a search has found.
 #[doc(hidden)]
@@ -21,31 +21,37 @@ pub struct FlatPage {
 
 impl SearchNode {
     /// Runs a search. The caller checks the permission.
-    pub async fn select(&self, index: &str, parameters: Vec<(&str, String)>) -> Result<FlatPage, Problem> {
-        // With JSON, the documents of Riak Search 1 would be wrapped.
-        let all = parameters.into_iter().chain([("wt", "xml".to_owned())]);
-        let parameters = Parameters(all.map(|(name, value)| (name.to_owned(), value)).collect());
-        let asking = SolrRequest::new(self, index, &parameters)?;
-        let found = select::answer(&asking, false).await?;
+    pub fn select<'a>(
+        &'a self,
+        index: &'a str,
+        parameters: Vec<(&'a str, String)>,
+    ) -> SearchFuture<'a, FlatPage> {
+        Box::pin(async move {
+            // With JSON, the documents of Riak Search 1 would be wrapped.
+            let all = parameters.into_iter().chain([("wt", "xml".to_owned())]);
+            let parameters = Parameters(all.map(|(name, value)| (name.to_owned(), value)).collect());
+            let asking = SolrRequest::new(self, index, &parameters)?;
+            let found = select::answer(&asking, false).await?;
 
-        let flatten = |document: Entries| {
-            let mut fields = Vec::new();
-            for (name, value) in document {
-                let values = if let Output::List(values) = value { values } else { vec![value] };
-                fields.extend(values.iter().map(|value| (name.clone(), value.as_text())));
-            }
+            let flatten = |document: Entries| {
+                let mut fields = Vec::new();
+                for (name, value) in document {
+                    let values = if let Output::List(values) = value { values } else { vec![value] };
+                    fields.extend(values.iter().map(|value| (name.clone(), value.as_text())));
+                }
 
-            // Clients of Riak Search 1 know an object by its `id`.
-            let key = fields.iter().find(|(name, _)| name == "_yz_rk").map(|(_, key)| key.clone());
-            if let Some(key) = key.filter(|_| asking.index.is_immediate) {
-                fields.retain(|(name, _)| name != "id");
-                fields.push(("id".to_owned(), key));
-            }
-            fields
-        };
-        let next_mark =
-            found.more.iter().find(|(name, _)| name == "nextCursorMark").map(|(_, mark)| mark.as_text());
-        let documents = found.page.documents.into_iter().map(flatten).collect();
-        Ok(FlatPage { total: found.page.total, best_score: found.page.best_score, documents, next_mark })
+                // Clients of Riak Search 1 know an object by its `id`.
+                let key = fields.iter().find(|(name, _)| name == "_yz_rk").map(|(_, key)| key.clone());
+                if let Some(key) = key.filter(|_| asking.index.is_immediate) {
+                    fields.retain(|(name, _)| name != "id");
+                    fields.push(("id".to_owned(), key));
+                }
+                fields
+            };
+            let next_mark =
+                found.more.iter().find(|(name, _)| name == "nextCursorMark").map(|(_, mark)| mark.as_text());
+            let documents = found.page.documents.into_iter().map(flatten).collect();
+            Ok(FlatPage { total: found.page.total, best_score: found.page.best_score, documents, next_mark })
+        })
     }
 }

@@ -67,7 +67,7 @@ impl Format {
             (Self::Xml, _) => ("application/xml; charset=UTF-8", xml(body)?),
             (Self::Javabin, _) => ("application/octet-stream", javabin::write(body)),
             (Self::Csv { separator, value_separator, has_header, columns }, Some(page)) => {
-                ("text/csv; charset=UTF-8", csv(page, (*separator, *value_separator), *has_header, columns)?)
+                ("text/csv; charset=UTF-8", csv(page, *separator, *value_separator, *has_header, columns)?)
             }
             (Self::Json(pairs), _) => ("application/json", serde_json::to_vec(&AsJson(&body[..], *pairs))?),
             (Self::Csv { .. }, None) => Self::Json(PairsAs::Flat).write(body)?,
@@ -197,12 +197,7 @@ fn element(writer: &mut Writer<Vec<u8>>, name: Option<&str>, value: &Output) -> 
     .map(drop)
 }
 
-fn csv(
-    page: &Page,
-    (separator, between): (u8, char),
-    has_header: bool,
-    named: &[String],
-) -> io::Result<Vec<u8>> {
+fn csv(page: &Page, separator: u8, between: char, has_header: bool, named: &[String]) -> io::Result<Vec<u8>> {
     let mut columns: Vec<&str> = named.iter().map(|name| name.split(':').next().unwrap_or(name)).collect();
     let mut known: std::collections::BTreeSet<&str> = columns.iter().copied().collect();
     let all = page.documents.iter().flatten().map(|(name, _)| name.as_str());

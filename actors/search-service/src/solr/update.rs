@@ -103,8 +103,10 @@ struct Body {
 
 pub(super) async fn answer(
     node: &SearchNode,
-    (name, action): (&str, &str),
-    (request, payload): (&HttpRequest, Payload),
+    name: &str,
+    action: &str,
+    request: &HttpRequest,
+    payload: Payload,
     parameters: &mut Parameters,
 ) -> Result<Entries, Problem> {
     input::same_origin(request)?;
@@ -312,7 +314,7 @@ impl Body {
                     return Ok(());
                 }
                 Command::Add { document, edits, overwrite } => {
-                    self.added((document, edits), overwrite, usual_version, now_ms)?
+                    self.added(document, edits, overwrite, usual_version, now_ms)?
                 }
                 Command::Delete { id, version, root } => {
                     let root =
@@ -338,7 +340,8 @@ impl Body {
 
     fn added(
         &self,
-        (mut document, edits): (Nested, Vec<Edit>),
+        mut document: Nested,
+        edits: Vec<Edit>,
         overwrite: Option<bool>,
         version: i64,
         now_ms: u64,

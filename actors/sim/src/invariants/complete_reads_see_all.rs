@@ -33,7 +33,7 @@ impl Invariant for CompleteReadsSeeAll {
         let (writes, forgets) = (history.writes_where(|key| keys.contains(key)), history.forgets());
         for read in reads {
             let whole = world.all_up_since().is_some_and(|since| since <= read.begun);
-            if let Some(what) = lacks(&history, read, (&writes, &forgets), whole, read.begun) {
+            if let Some(what) = lacks(&history, read, &writes, &forgets, whole, read.begun) {
                 return Err(what);
             }
         }
@@ -46,11 +46,13 @@ impl Invariant for CompleteReadsSeeAll {
 pub(crate) fn lacks(
     history: &History,
     read: &Record,
-    (writes, forgets): (&BTreeMap<u64, WriteFacts>, &[Forget<'_>]),
+    writes: &BTreeMap<u64, WriteFacts>,
+    forgets: &[Forget<'_>],
     whole: bool,
     before: Duration,
 ) -> Option<String> {
-    let (Operation::Read { key, r, .. }, Some(Outcome::Read { seen, .. })) = (&read.operation, &read.outcome) else {
+    let (Operation::Read { key, r, .. }, Some(Outcome::Read { seen, .. })) = (&read.operation, &read.outcome)
+    else {
         return None;
     };
     let must = writes.iter().filter(|(_, facts)| {

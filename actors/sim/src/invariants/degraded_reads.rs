@@ -17,7 +17,8 @@ struct DegradedReads {
 }
 
 fn all_are_connected(world: &World) -> bool {
-    let cores = || world.machines.iter().filter(|machine| machine.serves()).filter_map(|machine| machine.core());
+    let cores =
+        || world.machines.iter().filter(|machine| machine.serves()).filter_map(|machine| machine.core());
     cores().all(|core| {
         let Some(network) = core.network() else { return false };
         let mut others = cores().filter(|other| other.id != core.id);
@@ -57,7 +58,7 @@ impl Invariant for DegradedReads {
         let (writes, forgets) = (history.writes_where(|key| keys.contains(key)), history.forgets());
         for read in reads {
             let before = read.begun.saturating_sub(KNOWN_AFTER);
-            if let Some(what) = lacks(&history, read, (&writes, &forgets), true, before) {
+            if let Some(what) = lacks(&history, read, &writes, &forgets, true, before) {
                 return Err(what);
             }
         }

@@ -1,5 +1,5 @@
 //! After healing and a read of every key, the holders of a key have identical items. (Convergence without reads, by
-//! anti-entropy, is checked in `last_look`.)
+//! anti-entropy, is checked in `final_check`.)
 
 use super::{Invariant, Promise};
 use crate::final_check::End;
@@ -17,7 +17,8 @@ impl Invariant for ReplicasEqual {
     }
 
     fn held(&mut self, world: &World, end: &End) -> Result<(), String> {
-        let mends = |text: Option<&String>| text.is_none_or(|text| world.around.service.is_mended_by_reads(text));
+        let mends =
+            |text: Option<&String>| text.is_none_or(|text| world.around.service.is_mended_by_reads(text));
         for (key, replicas) in &end.replicas {
             for pair in replicas.windows(2) {
                 let ((one, ours), (other, theirs)) = (&pair[0], &pair[1]);

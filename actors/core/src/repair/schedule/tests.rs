@@ -94,7 +94,7 @@ fn at_the_defaults_every_pair_of_three_nodes_meets_within_twenty_seconds() {
 }
 
 /// The number of pairs of one node that begin within a time span, if each is found equal at once.
-fn begun(schedule: &mut Schedule, (from_ms, to_ms): (u64, u64), interval_ms: u64) -> usize {
+fn begun(schedule: &mut Schedule, from_ms: u64, to_ms: u64, interval_ms: u64) -> usize {
     let size = size(64);
     let ready = size.partitions().filter(|p| owner(*p, 3) == node(0)).collect();
     let holder = |partition| Some(owner(partition, 3));
@@ -121,12 +121,12 @@ fn begun(schedule: &mut Schedule, (from_ms, to_ms): (u64, u64), interval_ms: u64
 #[test]
 fn another_interval_counts_at_once_for_pairs_that_wait_already() {
     let mut schedule = Schedule::default();
-    let pairs = begun(&mut schedule, (0, 10_000), 60_000);
+    let pairs = begun(&mut schedule, 0, 10_000, 60_000);
     assert_eq!((pairs, schedule.never_equal()), (schedule.pairs(), 0));
     let mut longer = schedule.clone();
-    assert_eq!(begun(&mut schedule.clone(), (10_000, 20_000), 60_000), 0);
-    assert!(begun(&mut schedule, (10_000, 20_000), 10_000) >= pairs);
-    assert_eq!(begun(&mut longer, (10_000, 80_000), 600_000), 0);
+    assert_eq!(begun(&mut schedule.clone(), 10_000, 20_000, 60_000), 0);
+    assert!(begun(&mut schedule, 10_000, 20_000, 10_000) >= pairs);
+    assert_eq!(begun(&mut longer, 10_000, 80_000, 600_000), 0);
 }
 
 #[test]

@@ -112,7 +112,8 @@ struct Lines<'a> {
 impl Lines<'_> {
     async fn write(
         &mut self,
-        (module, prefix): (&str, &[u8]),
+        module: &str,
+        prefix: &[u8],
         entries: &[Entry],
         items: &mut Items<'_>,
     ) -> Result<(), CliError> {
@@ -159,7 +160,7 @@ pub(crate) async fn export(arguments: ExportArguments, output: &mut dyn Write) -
             chain.iter().try_for_each(|one| directory.verify(one, is_needed, &mut lines.progress))?;
             for (module, prefix) in &prefixes {
                 let mut items = Items::Stored(directory.items(&chain, module, prefix)?);
-                lines.write((module, prefix), &entries, &mut items).await?;
+                lines.write(module, prefix, &entries, &mut items).await?;
             }
             warn_of_missing(&manifest.missing);
         }
@@ -167,11 +168,12 @@ pub(crate) async fn export(arguments: ExportArguments, output: &mut dyn Write) -
             let client = arguments.node.client()?.for_large_items().with_answer_timeout(ANSWER_TIMEOUT);
             let (cluster, mut missing) = (contents(&client).await?, BTreeSet::new());
             for (module, prefix) in wanted(&arguments.only, &cluster.services, &cluster.metadata)?.prefixes {
-                let start = (prefix.clone().into(), std::mem::take(&mut missing));
+                let (from, known_missing) = (prefix.clone().into(), std::mem::take(&mut missing));
                 let mut items = Items::Live(
-                    Replicas::open(&client, (&cluster, module), start, &mut lines.progress).await?,
+                    Replicas::open(&client, &cluster, module, from, known_missing, &mut lines.progress)
+                        .await?,
                 );
-                lines.write((module, &prefix), &cluster.metadata, &mut items).await?;
+                lines.write(module, &prefix, &cluster.metadata, &mut items).await?;
                 if let Items::Live(replicas) = items {
                     missing = replicas.missing;
                 }

@@ -55,8 +55,10 @@ fn can_be_left_out(is_left_out: &[bool], copies: usize, partition: usize) -> boo
 impl<'a> Replicas<'a> {
     pub(super) async fn open(
         client: &'a NodeClient,
-        (cluster, service): (&Contents, &'a str),
-        (from, missing): (Bytes, BTreeSet<String>),
+        cluster: &Contents,
+        service: &'a str,
+        from: Bytes,
+        missing: BTreeSet<String>,
         progress: &mut Progress,
     ) -> Result<Self, CliError> {
         let (replicas, queue) =

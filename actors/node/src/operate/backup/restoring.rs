@@ -175,12 +175,14 @@ pub(super) async fn restore(client: &NodeClient, arguments: &RestoreArguments) -
     }
     let mut restored = Restored { number: manifest.number, items: 0, metadata_entries: wanted.entries.len() };
     for (module, prefix) in &wanted.prefixes {
-        let items = (directory.items(&chain, module, prefix)?, &prefix[..]);
-        send_items(client, module, items, &mut restored.items, &mut progress).await.map_err(|error| {
-            CliError::Failed(format!(
-                "{error}. The restore is not finished; run it again when all nodes are up"
-            ))
-        })?;
+        let items = directory.items(&chain, module, prefix)?;
+        send_items(client, module, items, prefix, &mut restored.items, &mut progress).await.map_err(
+            |error| {
+                CliError::Failed(format!(
+                    "{error}. The restore is not finished; run it again when all nodes are up"
+                ))
+            },
+        )?;
     }
     Ok(restored)
 }
@@ -219,7 +221,8 @@ async fn send(client: &NodeClient, path: &str, content_type: &str, body: Bytes) 
 async fn send_items(
     client: &NodeClient,
     module: &str,
-    (mut items, prefix): (Layers, &[u8]),
+    mut items: Layers,
+    prefix: &[u8],
     count: &mut u64,
     progress: &mut Progress,
 ) -> Result<(), CliError> {

@@ -40,12 +40,12 @@ pub(super) async fn take(client: &NodeClient, arguments: &BackupArguments) -> Re
         directory.begin(&manifest)?;
     }
 
-    let mut taking = Taking { client, cluster: &cluster, directory, earlier, manifest, progress, items: 0 };
-    taking.finish().await.map_err(|error| match error {
+    let mut run = BackupRun { client, cluster: &cluster, directory, earlier, manifest, progress, items: 0 };
+    run.finish().await.map_err(|error| match error {
         CliError::Usage(_) | CliError::OutputClosed => error,
         error => CliError::Failed(format!("{error}. The backup is not finished; continue it with --resume")),
     })?;
-    Ok(taking.manifest)
+    Ok(run.manifest)
 }
 
 fn interrupted(directory: &Directory, cluster: &Contents) -> Result<Manifest, CliError> {
@@ -92,7 +92,7 @@ fn next(directory: &Directory, cluster: &Contents, is_full: bool) -> Result<Mani
     })
 }
 
-struct Taking<'a> {
+struct BackupRun<'a> {
     client: &'a NodeClient,
     cluster: &'a Contents,
     directory: Directory,
@@ -104,7 +104,7 @@ struct Taking<'a> {
     items: u64,
 }
 
-impl Taking<'_> {
+impl BackupRun<'_> {
     async fn finish(&mut self) -> Result<(), CliError> {
         for service in &self.cluster.services {
             if !self.manifest.modules.entry(service.clone()).or_default().is_finished {
@@ -124,9 +124,10 @@ impl Taking<'_> {
         let last_part = self.manifest.modules.get(service).and_then(|module| module.parts.last());
         let from = Bytes::from(last_part.map(|part| [part.through(), vec![0]].concat()).unwrap_or_default());
         let mut earlier = self.directory.items(&self.earlier, service, &from)?;
-        let start = (from, self.manifest.missing.clone());
+        let known_missing = self.manifest.missing.clone();
         let mut replicas =
-            Replicas::open(self.client, (self.cluster, service), start, &mut self.progress).await?;
+            Replicas::open(self.client, self.cluster, service, from, known_missing, &mut self.progress)
+                .await?;
 
         let (mut old, mut new) = (earlier.next()?, replicas.next(&mut self.progress).await?);
         let (mut part, mut through) = (None, Bytes::new());

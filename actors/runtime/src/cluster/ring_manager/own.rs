@@ -147,11 +147,11 @@ impl RingManager {
         let what = if later.is_some() { "a later start" } else { "later writes" };
         tracing::warn!(
             "the cluster has seen {what} of this node than its data directory has recorded: an old copy was put \
-             back. Its vnodes take new actor ids, and its data is fetched from the other replicas"
+             back. Its vnodes take new replica ids, and its data is fetched from the other replicas"
         );
         match removals(&*self.node.store) {
             Ok(writes) => self.node.storage.submit(writes, true, |_| {}),
-            Err(error) => tracing::warn!(%error, "cannot record that the vnodes need new actor ids"),
+            Err(error) => tracing::warn!(%error, "cannot record that the vnodes need new replica ids"),
         }
         self.node.generations.lose_all(self.state.size());
         // Partitions that were passed on since the copy was made have data here again. Flags on empty partitions are

@@ -8,6 +8,7 @@ use crate::net::Channel;
 use crate::net::awaited::LOOK_INTERVAL;
 use crate::platform::spawner::spawn;
 use futures_util::StreamExt;
+use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use ringwork_core::cluster::metadata::{MetadataDigest, MetadataPart, MetadataSection, SharedMetadata};
 use ringwork_core::gossip::detector::Availability;
@@ -83,23 +84,26 @@ pub(crate) fn serve(node: &Arc<NodeCore>) {
 }
 
 /// Exchanges metadata with all members that are connected.
-pub(crate) async fn with_members(node: &NodeCore, awaited: Awaited) {
-    let state = node.ring.load().state().clone();
-    let counts = |id: NodeId| state.status(id).is_some_and(|status| status.is_waited_for());
-    let majority = state.members().filter(|(id, _)| counts(*id)).count() / 2 + 1;
-    let others = state.members().map(|(id, _)| id).filter(|id| *id != node.id);
-    let mut pending: FuturesUnordered<_> =
-        others.map(|id| async move { with_member(node, id).await.is_some() && counts(id) }).collect();
+pub(crate) fn with_members(node: &NodeCore, awaited: Awaited) -> BoxFuture<'_, ()> {
+    // Boxed, or each crate that changes metadata would compile the exchange again.
+    Box::pin(async move {
+        let state = node.ring.load().state().clone();
+        let counts = |id: NodeId| state.status(id).is_some_and(|status| status.is_waited_for());
+        let majority = state.members().filter(|(id, _)| counts(*id)).count() / 2 + 1;
+        let others = state.members().map(|(id, _)| id).filter(|id| *id != node.id);
+        let mut pending: FuturesUnordered<_> =
+            others.map(|id| async move { with_member(node, id).await.is_some() && counts(id) }).collect();
 
-    let began = node.clock.moment();
-    let mut done = usize::from(counts(node.id));
-    while done < majority || awaited == Awaited::All {
-        let ends = began + if done < majority { MAJORITY_WITHIN } else { ALL_WITHIN };
-        match tokio::time::timeout(ends.saturating_sub(node.clock.moment()), pending.next()).await {
-            Ok(Some(is_done)) => done += usize::from(is_done),
-            Ok(None) | Err(_) => return,
+        let began = node.clock.moment();
+        let mut done = usize::from(counts(node.id));
+        while done < majority || awaited == Awaited::All {
+            let ends = began + if done < majority { MAJORITY_WITHIN } else { ALL_WITHIN };
+            match tokio::time::timeout(ends.saturating_sub(node.clock.moment()), pending.next()).await {
+                Ok(Some(is_done)) => done += usize::from(is_done),
+                Ok(None) | Err(_) => return,
+            }
         }
-    }
+    })
 }
 
 /// `None` if the member has not answered.

@@ -41,7 +41,7 @@ pub(crate) trait ActorLink<V: Vnode>: Send + Sync {
     /// Whether the command is for the actor.
     fn takes(&self, command: &V::Command) -> bool;
     /// Passes a command on.
-    fn take(&mut self, command: V::Command, awaited: Awaited<V>, vnode: &mut V, host: &KeyspaceHost);
+    fn take(&mut self, command: V::Command, awaited: PendingCall<V>, vnode: &mut V, host: &KeyspaceHost);
     /// Tells the actor what has happened to its partition.
     fn notice(&mut self, notice: Notice, vnode: &mut V, host: &KeyspaceHost);
     /// Passes on what a turn has changed.
@@ -82,10 +82,10 @@ impl<V: Vnode> Clone for Place<V> {
 
 impl<V: Vnode> Place<V> {
     /// For changes that the actor has made without a call.
-    pub(crate) fn unasked(&self) -> Awaited<V> {
+    pub(crate) fn unasked(&self) -> PendingCall<V> {
         let reply = ReplyTo::nobody();
         let _counted = self.awaited.upgrade();
-        Awaited {
+        PendingCall {
             place: self.clone(),
             asked: None,
             deadline: Moment::MAX,
@@ -115,7 +115,7 @@ pub(super) struct ActorRequest<V: Vnode> {
 }
 
 /// A request that an actor is handling. If this is dropped, the request ends as *unknown*.
-pub(crate) struct Awaited<V: Vnode> {
+pub(crate) struct PendingCall<V: Vnode> {
     place: Place<V>,
     /// The role and ownership of the request, and whether the replica was complete when it arrived.
     asked: Option<(Asked, bool)>,
@@ -128,7 +128,7 @@ pub(crate) struct Awaited<V: Vnode> {
     guard: Option<Box<dyn Send>>,
 }
 
-impl<V: Vnode> Awaited<V> {
+impl<V: Vnode> PendingCall<V> {
     pub(crate) fn is_expired(&self) -> bool {
         self.place.service.node.clock.moment() > self.deadline
     }
@@ -168,7 +168,7 @@ impl<V: Vnode> Awaited<V> {
 }
 
 /// A commit on its way to the vnode. If the vnode has ended, it goes to the holder of the partition.
-pub(crate) struct Finish<V: Vnode>(Option<(Awaited<V>, V::Command)>);
+pub(crate) struct Finish<V: Vnode>(Option<(PendingCall<V>, V::Command)>);
 
 impl<V: Vnode> Drop for Finish<V> {
     fn drop(&mut self) {
@@ -179,10 +179,10 @@ impl<V: Vnode> Drop for Finish<V> {
 }
 
 /// A commit that was sent to the holder of its partition, and how often it has been.
-struct Forward<V: Vnode>(Mutex<Option<(Awaited<V>, V::Command)>>, u8);
+struct Forward<V: Vnode>(Mutex<Option<(PendingCall<V>, V::Command)>>, u8);
 
 impl<V: Vnode> Forward<V> {
-    fn send(awaited: Awaited<V>, mut commit: V::Command, moved: Option<Ownership>, forwards: u8) {
+    fn send(awaited: PendingCall<V>, mut commit: V::Command, moved: Option<Ownership>, forwards: u8) {
         let service = awaited.place.service.clone();
         let partition = awaited.place.partition;
         let sync = awaited.sync;
@@ -270,7 +270,7 @@ impl<V: Vnode> VnodeActor<V> {
         if let Some(((actor_link, state), place)) =
             self.actor_link.as_mut().zip(self.state.as_mut()).zip(place)
         {
-            let awaited = Awaited {
+            let awaited = PendingCall {
                 place,
                 asked: Some((asked, is_complete)),
                 deadline,

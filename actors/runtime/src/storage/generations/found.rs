@@ -28,7 +28,7 @@ pub(super) fn find(store: &dyn Store, own: &OpenTree) -> Result<StoreInventory, 
 
     if let Some(value) = own.tree.get(BIRTH_KEY)? {
         let KeptBirth(nonce) =
-            read_stored("the store's birth mark", &value)?.ok_or_else(|| damaged("its birth"))?;
+            read_stored("the store's birth nonce", &value)?.ok_or_else(|| damaged("its birth"))?;
         found.birth = Some(StoreNonce(nonce));
     }
 

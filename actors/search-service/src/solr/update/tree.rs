@@ -94,12 +94,13 @@ pub(in super::super) fn add(
     rules: Rules<'_>,
 ) -> Result<Command, String> {
     let (mut document, mut edits) = (Nested::default(), Vec::new());
-    fill((&mut document, &mut edits), "", tree, rules)?;
+    fill(&mut document, &mut edits, "", tree, rules)?;
     Ok(Command::Add { document, edits, overwrite })
 }
 
 fn fill(
-    (document, edits): (&mut Nested, &mut Vec<Edit>),
+    document: &mut Nested,
+    edits: &mut Vec<Edit>,
     outer: &str,
     tree: Tree,
     rules: Rules<'_>,
@@ -122,7 +123,7 @@ fn fill(
                     );
                 }
                 inner if rules.1 && name != CHILDREN => {
-                    fill((document, edits), &format!("{name}."), inner, rules)?
+                    fill(document, edits, &format!("{name}."), inner, rules)?
                 }
                 inner => {
                     let label =
