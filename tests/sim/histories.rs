@@ -3,6 +3,7 @@
 mod busy_actors;
 mod busy_kv;
 mod chat_keys;
+mod lagging_replicas;
 mod of_kv;
 mod pipelines;
 
@@ -70,6 +71,8 @@ pub fn run(module: &str, seed: u64, readable: bool) -> Report {
         "busy-items" => contention::run(seed, BusyItems, readable),
         "busy-chat" => contention::run(seed, BusyChat::default(), readable),
         "chat-keys" => chat_keys::run(seed),
+        "late-copies" => lagging_replicas::late_copies(seed),
+        "missing-parts" => lagging_replicas::missing_parts(seed),
         "chat" => order::run(seed, Messages::default(), readable),
         "kv" => order::run(seed, Objects, readable),
         "batches" => order::run(seed, of_kv::Batches::default(), readable),

@@ -127,6 +127,8 @@ pub enum Mutant {
     HideDegradedRead,
     /// A chat send goes on although another one has reserved its idempotency key.
     IgnoreReservation,
+    /// A node that returns is told that no hints are left, although late copies still wait for it.
+    IgnoreLateCopies,
 }
 
 impl Mutant {
@@ -142,7 +144,7 @@ impl Mutant {
         (Self::RemoveNewerVersion, "search"),
         (Self::KeepRemovedMembers, "datatypes"),
         (Self::UpdateTwice, "datatypes"),
-        (Self::IgnoreMissingParts, "datatypes"),
+        (Self::IgnoreMissingParts, "missing-parts"),
         (Self::KeepIndexEntries, "indexes"),
         (Self::SkipMergedEntries, "indexes"),
         (Self::OverlapSameKey, "batches"),
@@ -158,6 +160,7 @@ impl Mutant {
         (Self::HideDegradedRead, "busy-actors"),
         (Self::HideDegradedRead, "busy-items"),
         (Self::IgnoreReservation, "chat-keys"),
+        (Self::IgnoreLateCopies, "late-copies"),
     ];
 
     /// All other faults.

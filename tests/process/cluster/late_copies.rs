@@ -17,11 +17,6 @@ fn a_node_that_returns_has_every_write() {
     }
     cluster.kill(2);
     cluster.wait_seen(2, "down");
-    wait_until("the copies have become hints", || {
-        cluster.ask(0, "GET", "/admin/ring", "").json()["strays"]
-            .as_array()
-            .is_some_and(|all| !all.is_empty())
-    });
 
     cluster.start_again(2);
     cluster.wait_settled();

@@ -18,6 +18,7 @@ use crate::partition::hosted::Services;
 use crate::partition::switch;
 use crate::platform::files::FileError;
 use crate::platform::post::{Postbox, Posted};
+use crate::platform::time::Moment;
 use crate::storage::generations::PartitionLock;
 use actix::{Actor, ActorFutureExt, AsyncContext, Context, Handler, WrapFuture};
 use file::RingFile;
@@ -140,6 +141,8 @@ pub struct RingManager {
     /// there are some, or after the state has changed.
     may_pass_on: bool,
     asking_hinted: BTreeSet<NodeId>,
+    /// The members whose report of hints waits for late copies: in which of their lives, and since when.
+    delayed_reports: BTreeMap<NodeId, (u64, Moment)>,
     /// Partitions for which this node has received an ownership notice, with the life in which it was sent.
     inherited: BTreeMap<Partition, u64>,
     /// The peers as last set in the network.
@@ -190,6 +193,7 @@ impl RingManager {
             passing_on: false,
             may_pass_on: true,
             asking_hinted: BTreeSet::new(),
+            delayed_reports: BTreeMap::new(),
             inherited: BTreeMap::new(),
             peers: Vec::new(),
             departed: false,
@@ -550,11 +554,31 @@ impl RingManager {
         let seen = self.availability.get(&node).is_some_and(|(known, _)| *known >= generation);
         let asked = self.asks_for_all_its_services(node, generation);
         let settled = published && !self.keeping && self.report.strays == self.node.strays.marked();
-        let part = (settled && asked && seen && self.is_up(node)).then(|| {
+        let is_final = settled && asked && seen && self.is_up(node);
+        if !asked || !self.is_up(node) {
+            self.delayed_reports.remove(&node);
+        }
+
+        let part = (is_final && !self.waits_for_late_copies(node, generation)).then(|| {
             let sections = Section::all().filter(|section| matches!(section, Section::Reports(_)));
             self.node.ring.load().state().part(sections)
         });
         let _ = respond.reply(families::VERSION, |out| codec::encode_into(&part, out));
+    }
+
+    /// Whether a member still lacks late copies from before it asked. Later ones do not count, or a node under load
+    /// might never become complete.
+    fn waits_for_late_copies(&mut self, node: NodeId, generation: u64) -> bool {
+        let since = match self.delayed_reports.remove(&node) {
+            Some((asked_in, since)) if asked_in == generation => since,
+            _ => self.node.clock.moment(),
+        };
+
+        let waits = self.services.iter().any(|service| service.has_late_copies(node, since));
+        if waits {
+            self.delayed_reports.insert(node, (generation, since));
+        }
+        waits && !planted(Mutant::IgnoreLateCopies)
     }
 
     fn merge_hinted(&mut self, node: NodeId, round: u64, part: Option<StatePart>, ctx: &mut Context<Self>) {

@@ -13,7 +13,7 @@ use crate::platform::time::Moment;
 use bytes::Bytes;
 use ringwork_core::cluster::membership::Ownership;
 use ringwork_core::handoff::dirty::Change;
-use ringwork_core::ids::{Generation, Partition};
+use ringwork_core::ids::{Generation, NodeId, Partition};
 use ringwork_core::module::keyspace::Snapshot;
 use ringwork_core::module::vnode::Vnode;
 use serde::Serialize;
@@ -43,6 +43,8 @@ pub(crate) trait HostedService: Send + Sync {
     fn census(&self) -> ServiceCensus;
     /// Stops all vnodes cleanly.
     fn stop(&self) -> Later<()>;
+    /// Whether a replica on `holder` still lacks a late copy that was queued up to this time.
+    fn has_late_copies(&self, holder: NodeId, up_to: Moment) -> bool;
 
     /// Returns those partitions that are empty, and holds back requests to them until `thaw`.
     fn freeze(&self, partitions: Vec<Partition>) -> Later<BTreeSet<Partition>>;
@@ -135,6 +137,10 @@ impl<V: Vnode> HostedService for Hosting<V> {
     fn census(&self) -> ServiceCensus {
         let (vnodes_running, requests_waiting) = self.0.routes.census();
         ServiceCensus { service: V::SERVICE, vnodes_running, requests_waiting }
+    }
+
+    fn has_late_copies(&self, holder: NodeId, up_to: Moment) -> bool {
+        self.0.has_late_copies(holder, up_to)
     }
 
     fn stop(&self) -> Later<()> {

@@ -1,6 +1,6 @@
 //! Copies of acknowledged writes that a replica has not confirmed. They are sent again: to the same node, or as hints
-//! to its fallback once that node is seen as down. So a node that returns is not complete before it has them. What does
-//! not fit here, or cannot be delivered in time, is left to the comparison of replicas.
+//! to its fallback once that node is seen as down. A node that returns is not complete while some wait for it. What
+//! does not fit here, or cannot be delivered in time, is left to the comparison of replicas.
 
 use crate::net::awaited::LOOK_INTERVAL;
 use crate::partition::messages::{ReplyTo, VnodeAnswer};
@@ -9,7 +9,7 @@ use crate::partition::service_core::ServiceCore;
 use crate::platform::spawner::spawn;
 use crate::platform::time::Moment;
 use futures_util::future::join_all;
-use ringwork_core::ids::Partition;
+use ringwork_core::ids::{NodeId, Partition};
 use ringwork_core::knobs;
 use ringwork_core::module::vnode::{Item, Vnode};
 use ringwork_core::ring::KeyHash;
@@ -26,6 +26,8 @@ const BYTES_MAX: usize = 64 << 20;
 const IN_FLIGHT_MAX: usize = 128;
 /// How long a copy is tried. A node that has failed is seen as down well before.
 const KEPT_FOR: Duration = Duration::from_secs(20);
+/// The longest pause between attempts. A node that has returned stays incomplete meanwhile.
+const PAUSE_MAX: Duration = Duration::from_secs(2);
 /// The time limit of one attempt.
 const ATTEMPT_WITHIN: Duration = Duration::from_secs(2);
 
@@ -35,6 +37,7 @@ struct LateCopy<I> {
     /// The replica that lacks it, and the number of replicas of its key.
     partition: Partition,
     n: usize,
+    queued_at: Moment,
     due: Moment,
     until: Moment,
     /// The pause after the next failure of the replica. It doubles each time.
@@ -43,6 +46,8 @@ struct LateCopy<I> {
 
 struct Queue<I> {
     copies: VecDeque<LateCopy<I>>,
+    /// The replicas of the copies that are on their way, and when each was queued.
+    in_flight: Vec<(Partition, Moment)>,
     bytes: usize,
     given_up: usize,
 }
@@ -56,7 +61,12 @@ pub(crate) struct LateCopies<V: Vnode> {
 impl<V: Vnode> Default for LateCopies<V> {
     fn default() -> Self {
         Self {
-            queue: Mutex::new(Queue { copies: VecDeque::new(), bytes: 0, given_up: 0 }),
+            queue: Mutex::new(Queue {
+                copies: VecDeque::new(),
+                in_flight: Vec::new(),
+                bytes: 0,
+                given_up: 0,
+            }),
             added: Arc::default(),
         }
     }
@@ -89,6 +99,8 @@ impl<I> Queue<I> {
                 break;
             }
         }
+
+        self.in_flight = due.iter().map(|copy| (copy.partition, copy.queued_at)).collect();
         due
     }
 }
@@ -124,10 +136,33 @@ impl<V: Vnode> ServiceCore<V> {
             }
             let mut queue = self.late_copy_queue();
             for partition in partitions.iter().copied() {
-                queue.push(LateCopy { item: item.clone(), bytes, partition, n, due, until, pause });
+                queue.push(LateCopy {
+                    item: item.clone(),
+                    bytes,
+                    partition,
+                    n,
+                    queued_at: now,
+                    due,
+                    until,
+                    pause,
+                });
             }
         }
         self.late_copies.added.notify_one();
+    }
+
+    /// Whether a replica on `holder` still lacks a copy that was queued up to this time.
+    pub(crate) fn has_late_copies(&self, holder: NodeId, up_to: Moment) -> bool {
+        let view = self.node.ring.load();
+        if !view.can_be_asked(V::SERVICE, holder) {
+            return false;
+        }
+
+        let queue = self.late_copy_queue();
+        let waiting = queue.copies.iter().map(|copy| (copy.partition, copy.queued_at));
+        waiting.chain(queue.in_flight.iter().copied()).any(|(partition, queued_at)| {
+            queued_at <= up_to && view.state().holder(partition) == Some(holder)
+        })
     }
 
     /// Starts the task that sends the copies. It does not keep the service alive while it has nothing to do.
@@ -155,12 +190,14 @@ impl<V: Vnode> ServiceCore<V> {
             let attempts = join_all(due.iter().map(|copy| self.attempt(copy))).await;
             let now = self.node.clock.moment();
             let mut queue = self.late_copy_queue();
+            queue.in_flight.clear();
             for (copy, attempt) in due.into_iter().zip(attempts) {
                 match attempt {
                     Attempt::Delivered => {}
                     Attempt::NoTaker => queue.push(LateCopy { due: now + LOOK_INTERVAL * 2, ..copy }),
                     Attempt::Failed => {
-                        queue.push(LateCopy { due: now + copy.pause, pause: copy.pause * 2, ..copy });
+                        let pause = PAUSE_MAX.min(copy.pause * 2);
+                        queue.push(LateCopy { due: now + copy.pause, pause, ..copy });
                     }
                 }
             }
@@ -204,6 +241,7 @@ mod tests {
             bytes,
             partition: Partition(0),
             n: 3,
+            queued_at: Duration::ZERO,
             due,
             until,
             pause: Duration::ZERO,
@@ -212,7 +250,7 @@ mod tests {
 
     #[test]
     fn the_queue_is_bounded_in_bytes_and_time() {
-        let mut queue = Queue { copies: VecDeque::new(), bytes: 0, given_up: 0 };
+        let mut queue = Queue { copies: VecDeque::new(), in_flight: Vec::new(), bytes: 0, given_up: 0 };
         queue.push(copy(BYTES_MAX - 1, 5));
         queue.push(copy(1, 1));
         queue.push(copy(1, 1));
