@@ -162,7 +162,7 @@ async fn start_serving(
     let wanted = settings.http.address;
     let refused = |source| ServeError::Listen { address: wanted, source };
     // Before anything else: a second node on this address must not touch the first one's data.
-    let listener = listener::listen(wanted).map_err(refused)?;
+    let listener = listener::listen_when_free(wanted).await.map_err(refused)?;
     let address = listener.local_addr().map_err(refused)?;
     let workers = settings.http.workers_on(std::thread::available_parallelism().map_or(1, usize::from));
     let for_operators = settings.http.operators_address.parse().ok();

@@ -25,6 +25,9 @@ use tokio::net::{TcpSocket, TcpStream};
 
 /// The accept queue length, sized for many clients reconnecting after a restart. This is Linux's default maximum.
 const BACKLOG: u32 = 4096;
+/// Together, how long a start waits for its address.
+const BIND_RETRIES_MAX: u32 = 10;
+const BIND_PAUSE: Duration = Duration::from_millis(100);
 /// How long to drain a closing connection, so that the client receives the response.
 pub(super) const CLOSE_WITHIN: Duration = Duration::from_secs(5);
 
@@ -49,6 +52,17 @@ pub(crate) fn listen(address: SocketAddr) -> io::Result<TcpListener> {
     socket.set_reuseaddr(true)?;
     socket.bind(address)?;
     socket.listen(BACKLOG)?.into_std()
+}
+
+/// The same, but waits a moment for an address that is in use: a killed node keeps it until its process is gone.
+pub(crate) async fn listen_when_free(address: SocketAddr) -> io::Result<TcpListener> {
+    for _ in 0..BIND_RETRIES_MAX {
+        match listen(address) {
+            Err(error) if error.kind() == io::ErrorKind::AddrInUse => tokio::time::sleep(BIND_PAUSE).await,
+            result => return result,
+        }
+    }
+    listen(address)
 }
 
 /// Where a server listens.
@@ -96,7 +110,7 @@ where
     });
 
     let application = map_config(application, move |()| {
-        // The library has no other constructor for this; its own test server uses it too.
+        #[allow(deprecated)] // actix-web 4.18 has no other constructor for this
         AppConfig::__priv_test_new(false, address.to_string(), address)
     });
 
@@ -209,5 +223,19 @@ mod tests {
             }
         };
         tokio::time::timeout(Duration::from_secs(30), connect).await.expect("nobody waits for another");
+    }
+
+    #[actix_rt::test]
+    async fn a_start_waits_for_its_address() {
+        // No other test uses this host, so the port stays free.
+        let host = if cfg!(target_os = "linux") { [127, 0, 0, 254] } else { [127, 0, 0, 1] };
+        let earlier = listen((host, 0).into()).unwrap();
+        let address = earlier.local_addr().unwrap();
+        assert_eq!(listen_when_free(address).await.unwrap_err().kind(), io::ErrorKind::AddrInUse);
+
+        let mut listening = Box::pin(listen_when_free(address));
+        assert!(listening.as_mut().now_or_never().is_none());
+        drop(earlier);
+        assert_eq!(listening.await.unwrap().local_addr().unwrap(), address);
     }
 }
