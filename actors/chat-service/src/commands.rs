@@ -102,6 +102,7 @@ pub enum ChatCommand {
     /// List the users that have messages.
     Users(UsersArguments),
     /// Find messages by their words, the newest first.
+    #[command(hide = true)] // the search module serves it, and shows it
     Search(SearchArguments),
 }
 

@@ -72,4 +72,17 @@ async function browse() {
 
 onSubmit("browse", "#objects-error", browse);
 onOpen("objects", "#objects-error", browse);
-servicesWithBuckets.add("kv");
+
+const probedBucket = Object.assign(document.createElement("input"), { name: "bucket", placeholder: "bucket or type/bucket", autocapitalize: "none" });
+const probedBucketLabel = Object.assign(make("label", "", "Bucket ", probedBucket), { hidden: true });
+find("#probe .wide").before(probedBucketLabel);
+
+probeHooks.push((query) => {
+  probedBucketLabel.hidden = query.get("service") !== "kv";
+  if (probedBucketLabel.hidden) return true;
+
+  const slash = probedBucket.value.indexOf("/");
+  query.set("bucket", probedBucket.value.slice(slash + 1));
+  if (slash > 0) query.set("type", probedBucket.value.slice(0, slash));
+  return probedBucket.value !== "";
+});

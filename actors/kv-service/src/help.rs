@@ -1,7 +1,9 @@
-//! What the module adds to the dashboard, and to the help of the node's commands.
+//! What the module adds to the dashboard, to the OpenAPI description, and to the help of the node's commands.
 
+use ringwork_core::limits::ROUTING_KEY_BYTES_MAX;
 use ringwork_node::declare;
-use ringwork_node::modules::{CommandHelp, DashboardView};
+use ringwork_node::front::openapi::{Extended, text};
+use ringwork_node::modules::{CommandHelp, DashboardView, ShownInHelp};
 
 const ONLY: &str =
     "kv: --only bucket:NAME or bucket:TYPE/NAME selects a bucket. Bucket types are definitions.";
@@ -25,3 +27,10 @@ declare!(CommandHelp::new(
     "kv: the resource is TYPE or TYPE/BUCKET. Riak's names of permissions are understood, too.
   ringwork user grant bob kv.get,kv.put --on default/fruit"
 ));
+
+declare!(ShownInHelp::new("ring preflist", "bucket"));
+declare!(ShownInHelp::new("ring preflist", "type"));
+declare!(Extended::new("GET /admin/ring/preflist", |route| {
+    let route = route.query("bucket", text(1, ROUTING_KEY_BYTES_MAX), "Required for a module with buckets");
+    route.query("type", text(1, 320), "The type of the bucket")
+}));

@@ -27,7 +27,7 @@ pub use crate::front::for_modules::{LoggedIn, events};
 pub use crate::front::{AppState, Metric, Problem};
 pub use crate::security::permission::{Needed, Permissions, Route};
 #[doc(hidden)]
-pub use declarations::{CommandHelp, DashboardView};
+pub use declarations::{CommandHelp, DashboardView, ShownInHelp};
 pub use ringwork_runtime::actor::{ActorAt, ActorFactory};
 pub use ringwork_runtime::request::Service;
 pub use ringwork_runtime::request::{At, CallError, Claimed, Following, FollowingAll};

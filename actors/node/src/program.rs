@@ -3,7 +3,7 @@
 use crate::command::client::{CliError, conclude, conclude_in_json};
 use crate::config::{self, ConfigCommand, ConfigCommandError};
 use crate::dev::{self, DevArguments};
-use crate::modules::{CommandHelp, Modules, OwnCommand};
+use crate::modules::{CommandHelp, Modules, OwnCommand, ShownInHelp};
 use crate::operate::backup::{self, BackupArguments, ExportArguments, ImportArguments, RestoreArguments};
 use crate::operate::certificate::{self, CertificateArguments};
 use crate::operate::cluster::{self, ClusterArguments};
@@ -122,7 +122,12 @@ pub fn command_line(modules: &Modules) -> clap::Command {
     let program = Command::augment_subcommands(clap::Command::new("ringwork"));
     let program = WATCHED.into_iter().fold(program, |program, path| changed(program, path, &with_watch));
     let program = BTreeSet::from_iter(inventory::iter::<CommandHelp>).into_iter().fold(program, with_help);
-    program.subcommands(modules.commands()).subcommand_required(true).arg_required_else_help(true)
+    let program = program.subcommands(modules.commands());
+    inventory::iter::<ShownInHelp>
+        .into_iter()
+        .fold(program, with_shown)
+        .subcommand_required(true)
+        .arg_required_else_help(true)
 }
 
 /// Changes the subcommand at `path`.
@@ -149,6 +154,13 @@ fn with_help(program: clap::Command, help: &CommandHelp) -> clap::Command {
     changed(program, &Vec::from_iter(help.command.split(' ')), &|command| {
         let before = command.get_after_help().map(|before| format!("{before}\n\n")).unwrap_or_default();
         command.after_help(before + help.text)
+    })
+}
+
+fn with_shown(program: clap::Command, shown: &ShownInHelp) -> clap::Command {
+    changed(program, &Vec::from_iter(shown.command.split(' ')), &|command| {
+        changed(command, &[shown.name], &|inner| inner.hide(false))
+            .mut_args(|flag| if flag.get_long() == Some(shown.name) { flag.hide(false) } else { flag })
     })
 }
 
@@ -295,8 +307,8 @@ mod tests {
         }
         served.stop().await.unwrap();
 
-        let is_module =
-            |word: &str| ["chat", "kv", "search", "riak", "solr"].contains(&&*word.to_lowercase());
+        let of_modules = ["chat", "kv", "search", "riak", "solr", "bucket", "buckets"];
+        let is_module = |word: &str| of_modules.contains(&&*word.to_lowercase());
         let naming = shown.lines().filter(|line| line.split(|c: char| !c.is_alphabetic()).any(is_module));
         assert_eq!(Vec::from_iter(naming), [""; 0]);
     }

@@ -1,7 +1,7 @@
 //! What the module adds to the dashboard, and to the help of the node's commands.
 
 use ringwork_node::declare;
-use ringwork_node::modules::{CommandHelp, DashboardView};
+use ringwork_node::modules::{CommandHelp, DashboardView, ShownInHelp};
 
 const ONLY: &str = "search: --only index:NAME selects an index. Indexes and schemas are definitions.";
 
@@ -15,3 +15,4 @@ declare!(CommandHelp::new("export", ONLY));
 declare!(CommandHelp::new("restore", ONLY));
 declare!(CommandHelp::new("import", "search: indexes have to exist."));
 declare!(CommandHelp::new("user", "search: the resource is an index."));
+declare!(ShownInHelp::new("chat", "search"));

@@ -14,6 +14,18 @@ pub struct Described(pub fn(&mut Api));
 
 inventory::collect!(Described);
 
+/// Adds to a route of the node, such as `GET /admin/ring/preflist`, for [`declare!`](crate::declare).
+#[doc(hidden)]
+pub struct Extended(&'static str, fn(Operation<'_>) -> Operation<'_>);
+
+inventory::collect!(Extended);
+
+impl Extended {
+    pub const fn new(route: &'static str, extend: fn(Operation<'_>) -> Operation<'_>) -> Self {
+        Self(route, extend)
+    }
+}
+
 /// The description, while it is put together.
 pub struct Api {
     paths: Value,
@@ -146,6 +158,12 @@ fn document() -> Value {
     for described in inventory::iter::<Described> {
         api.tag = None;
         described.0(&mut api);
+    }
+    for Extended(route, extend) in inventory::iter::<Extended> {
+        let (method, path) = route.split_once(' ').unwrap_or_default();
+        let operation = &mut api.paths[path][method.to_lowercase()];
+        debug_assert!(operation.is_object(), "{route} is not described");
+        extend(Operation { operation, requests: &mut api.requests, answers: &mut api.answers });
     }
 
     // The form of `Problem::response`. Some problems have further fields.

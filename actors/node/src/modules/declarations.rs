@@ -37,3 +37,18 @@ impl CommandHelp {
         Self { command, text }
     }
 }
+
+/// A flag or a subcommand that is hidden unless the module that serves it is part of the program.
+pub struct ShownInHelp {
+    pub(crate) command: &'static str,
+    pub(crate) name: &'static str,
+}
+
+inventory::collect!(ShownInHelp);
+
+impl ShownInHelp {
+    /// `name` is a subcommand of `command`, or one of its flags without the dashes.
+    pub const fn new(command: &'static str, name: &'static str) -> Self {
+        Self { command, name }
+    }
+}

@@ -56,8 +56,6 @@ fn membership(api: &mut Api) {
         .needs("service", service(), "The module")
         .needs("key", text(1, ROUTING_KEY_BYTES_MAX), "The key")
         .query("n", number(1, N_VAL_MAX as u64), "The number of replicas")
-        .query("bucket", text(1, ROUTING_KEY_BYTES_MAX), "Required for a module with buckets")
-        .query("type", name(), "The type of the bucket")
         .answers::<PreflistStatus>(200);
 
     use admin::Staged;

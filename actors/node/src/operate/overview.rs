@@ -31,7 +31,7 @@ pub(crate) struct Overview {
     pub(crate) replicas: usize,
     /// The time at the asked node, in milliseconds since 1970.
     pub(crate) now_ms: u64,
-    /// The upper ends of the buckets in `modules`.
+    /// The upper ends of the latency ranges in `modules`.
     pub(crate) latency_bounds_seconds: Vec<f64>,
     /// The reports by the names of the members. Members that are down, slow or of an earlier release have none.
     pub(crate) reports: BTreeMap<String, Report>,

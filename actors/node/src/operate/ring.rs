@@ -76,10 +76,10 @@ pub struct PreflistArguments {
     /// The key.
     pub key: String,
     /// The bucket, for a module with buckets.
-    #[arg(long, value_name = "BUCKET")]
+    #[arg(long, value_name = "BUCKET", hide = true)]
     pub bucket: Option<String>,
     /// The bucket type, if any.
-    #[arg(long = "type", value_name = "TYPE", requires = "bucket")]
+    #[arg(long = "type", value_name = "TYPE", requires = "bucket", hide = true)]
     pub bucket_type: Option<String>,
     /// Length of the list; by default the service's number of replicas.
     #[arg(short, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=N_VAL_MAX as i64))]

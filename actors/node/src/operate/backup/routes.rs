@@ -41,7 +41,7 @@ pub(crate) struct Contents {
     pub(super) metadata: Vec<Entry>,
 }
 
-/// An entry of the metadata, such as a user or a bucket type.
+/// An entry of the metadata, such as a user.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Entry {
@@ -49,7 +49,7 @@ pub(crate) struct Entry {
     pub(super) key: String,
     /// In base64.
     pub(super) value: String,
-    /// False for a bucket type that was created and not activated.
+    /// False for a definition that was created and not activated.
     pub(super) active: bool,
 }
 

@@ -71,7 +71,7 @@ function rates(span, names, module) {
 }
 
 /**
- * Interpolates within a bucket, as Prometheus does.
+ * Interpolates within a range, as Prometheus does.
  * @param {Traffic} traffic @param {number[]} bounds @param {number} share @returns {string}
  */
 function quantile({ requests, within }, bounds, share) {

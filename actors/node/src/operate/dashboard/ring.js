@@ -61,23 +61,20 @@ function showReplicas(replicas) {
   show("#replicas", make("ol", "", ...replicas.map(line)));
 }
 
-/** The script of such a module adds it. @type {Set<string>} */
-const servicesWithBuckets = new Set();
+/**
+ * Modules whose keys have several parts add them to the query, and return false while one is missing.
+ * @type {((query: URLSearchParams) => boolean)[]}
+ */
+const probeHooks = [];
 
 async function probe() {
-  const [service, key, bucket] = ["service", "key", "bucket"].map((name) => field("probe", name).value);
+  const [service, key] = ["service", "key"].map((name) => field("probe", name).value);
   const query = new URLSearchParams({ service, key });
-  const hasBuckets = servicesWithBuckets.has(service);
-  /** @type {HTMLElement} */ (field("probe", "bucket").parentElement).hidden = !hasBuckets;
-  if (hasBuckets) {
-    const slash = bucket.indexOf("/");
-    query.set("bucket", bucket.slice(slash + 1));
-    if (slash > 0) query.set("type", bucket.slice(0, slash));
-  }
+  const isComplete = probeHooks.map((hook) => hook(query)).every(Boolean);
 
   const number = ++probes;
   try {
-    const replicas = key && (bucket || !hasBuckets) ? (await get(`/admin/ring/preflist?${query}`)).places : [];
+    const replicas = key && isComplete ? (await get(`/admin/ring/preflist?${query}`)).places : [];
     if (number === probes) showReplicas(replicas);
   } catch (error) {
     if (number !== probes) return;
