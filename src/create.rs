@@ -72,6 +72,12 @@ pub fn run(arguments: NewArguments, output: &mut impl Write) -> Result<(), CliEr
             return Err(CliError::Usage(why));
         }
     };
+
+    // The project begins with the versions that ringwork was tested with. Cargo drops those that it does not need.
+    let lock_file = ringwork.join("Cargo.lock");
+    let versions = fs::read_to_string(&lock_file)
+        .map_err(|error| CliError::Failed(format!("{} cannot be read: {error}", lock_file.display())))?;
+
     let directory = Path::new(&name);
     let failed = |error: std::io::Error| CliError::Failed(format!("{name} cannot be created: {error}"));
     fs::create_dir(directory).map_err(failed)?;
@@ -81,6 +87,7 @@ pub fn run(arguments: NewArguments, output: &mut impl Write) -> Result<(), CliEr
     let clients = actor.then(|| (directory.join("src/clients.rs"), ACTOR_CLIENTS.to_owned()));
     let files = [
         (directory.join("Cargo.toml"), manifest(&name, &ringwork)),
+        (directory.join("Cargo.lock"), versions),
         (directory.join("src/main.rs"), code),
         (directory.join(".gitignore"), "/target\n/dev-data\n".to_owned()),
         (script.clone(), format!("#!/bin/sh\n# Three nodes on this machine; Ctrl-C stops them.\n{SCRIPT}")),

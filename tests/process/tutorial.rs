@@ -9,6 +9,7 @@ const PREAMBLE: &str = r#"
 ringwork() { "$RINGWORK" "$@"; }
 cargo() {
   diff <(tail -n +2 src/main.rs) <(tail -n +2 "$CHECKOUT/examples/notes.rs")
+  diff -Nq Cargo.lock "$CHECKOUT/Cargo.lock"
   mkdir -p target/debug && ln -s "$NOTES" target/debug/notes
 }
 "#;
