@@ -5,7 +5,6 @@ use futures_util::FutureExt;
 use ringwork_core::module::question::EveryItem;
 use ringwork_core::module::store::memory::MemoryStore;
 use ringwork_runtime::platform::spawner::Placement;
-use ringwork_test_support::eventually;
 use std::pin::pin;
 use std::sync::{Arc, mpsc};
 use tokio::sync::oneshot;
@@ -23,7 +22,14 @@ async fn block(run_there: impl FnOnce(Box<dyn FnOnce() + Send>) -> bool) -> mpsc
 
 #[test]
 fn a_listing_does_not_overtake_a_write_to_a_starting_vnode() {
-    run(eventually("the listing races with the write", list_behind_a_write));
+    run(async {
+        for _ in 0..50 {
+            if list_behind_a_write().await {
+                return;
+            }
+        }
+        panic!("the listing never raced with the write");
+    });
 }
 
 /// Returns whether the race took place: all replicas ran when the listing began, and none had the write.

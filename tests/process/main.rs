@@ -16,6 +16,5 @@ mod endings;
 mod logs;
 mod modules;
 mod operating;
-mod security;
 mod solr;
 mod tutorial;

@@ -1,7 +1,7 @@
 //! Solr's interface on a real node. The expected values are those of Solr 9.10; `scripts/beside-solr.py` compares more.
 
 use ringwork_test_support::node::{Launch, RunningNode};
-use ringwork_test_support::wait::wait_until;
+use ringwork_test_support::wait::{PATIENCE, wait_until, waited_for_within};
 use serde_json::{Value, json};
 use std::io::{Read, Write};
 
@@ -352,23 +352,27 @@ fn a_file_and_a_new_field_are_added() {
 
 #[test]
 fn the_documents_of_a_deleted_index_go_also_after_a_crash() {
-    let directory = tempfile::tempdir().unwrap();
-    let launch = || Launch::new(&directory.path().join("data")).set(&["cluster.ring_size=8"]);
     let deleted = "the documents of an index are deleted";
-    wait_until("a node is killed before it has deleted them", || {
-        let launch = launch();
-        let node = launch.attempt().unwrap();
+    // An attempt shows nothing if the documents are gone before the kill. The log may lack that line, too.
+    wait_until("a node deletes them after its restart", || {
+        let directory = tempfile::tempdir().unwrap();
+        let launch = || Launch::new(&directory.path().join("data")).set(&["cluster.ring_size=8"]);
+        let first = launch();
+        let node = first.attempt().unwrap();
         assert!(node.run(&["search", "index", "create", "shop"]).status.success());
         let documents: Value = (0..2000).map(|id| json!({"id": id})).collect();
         assert_eq!(node.ask("POST", "/solr/shop/update", &documents.to_string()).status, 200);
         assert_eq!(node.ask("DELETE", "/search/index/shop", "").status, 204);
         node.kill();
-        !std::fs::read_to_string(launch.log()).unwrap().contains(deleted)
-    });
+        if std::fs::read_to_string(first.log()).unwrap().contains(deleted) {
+            return false;
+        }
 
-    let node = launch().attempt().unwrap();
-    wait_until("they are deleted", || node.log().contains(deleted));
-    node.stop();
+        let node = launch().attempt().unwrap();
+        let waited = waited_for_within(PATIENCE / 3, || node.log().contains(deleted));
+        node.stop();
+        waited.is_ok()
+    });
 }
 
 #[test]

@@ -115,11 +115,13 @@ fn a_node_that_reaches_some_of_the_others_reaches_the_rest_through_them() {
         || cluster.ask(3, "GET", "/admin/status", "").json()["counters"]["requests_relayed"].as_u64();
     assert!(relayed().unwrap() > 0);
 
-    // One late probe makes it a suspect for a moment.
-    wait_until("all see it as up", || {
+    // One late probe makes it a suspect for a moment. The looks span several probes, so that must be the exception.
+    let mut looks_in_a_row = 0;
+    wait_until("all keep seeing it as up", || {
         let seen = [1, 2, 3].map(|other| cluster.seen(other, 0, "available"));
         assert!(seen.iter().all(|seen| seen != "down"), "nobody takes it for down");
-        seen.iter().all(|seen| seen == "up")
+        looks_in_a_row = if seen.iter().all(|seen| seen == "up") { looks_in_a_row + 1 } else { 0 };
+        looks_in_a_row == 100
     });
 }
 

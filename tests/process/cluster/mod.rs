@@ -16,6 +16,7 @@ mod quorums;
 mod replacement;
 mod restart;
 mod search;
+mod security;
 mod settings;
 mod stored;
 mod upgrade;
