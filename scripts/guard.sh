@@ -6,7 +6,7 @@
 #   scripts/guard.sh send get          some of them
 #   scripts/guard.sh --record          renews the record; say in the commit why it changed
 #
-# What is counted is the code that scripts/sim.sh has compiled anyway; a release build would
+# What is counted is the code that .ci/run compiles for the clients anyway; a release build would
 # cost minutes more. Without valgrind it reports that it was skipped.
 set -euo pipefail
 cd "$(dirname "$0")/.."
