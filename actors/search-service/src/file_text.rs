@@ -1,10 +1,14 @@
 //! Finds the text in a file. The content decides what kind of file it is, because uploads often have the wrong type.
-//! `archive` reads ZIP, `open_xml` Microsoft's office files, `sheet` their cells, and `pdf` calls `pdftotext`.
+//! `archive` reads ZIP, which contains `epub`, `open_document` and `open_xml`. The last has its cells in `sheet`, and
+//! its other text in `paragraphs`. `pdf` calls `pdftotext`.
 
 mod archive;
 mod encoding;
+mod epub;
 mod html;
+mod open_document;
 mod open_xml;
+mod paragraphs;
 mod pdf;
 mod sheet;
 #[cfg(test)]
@@ -13,7 +17,8 @@ mod xml;
 
 use ringwork_runtime::platform::time::{Clock, Moment};
 use ringwork_search::limits::DOCUMENT_BYTES_MAX;
-use std::collections::BTreeMap;
+use ringwork_search::value::shown;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 /// What a file says about its kind and its encoding is within so many bytes of its start.
@@ -22,6 +27,11 @@ const HEAD_BYTES: usize = 1024;
 const METADATA_BYTES_MAX: usize = 4096;
 /// The clock is read once for so many tags.
 const TAGS_BETWEEN_CHECKS: usize = 1024;
+/// A warning names so many of the files that were not read.
+const NAMED_FILES_MAX: usize = 10;
+/// It only marks where a line may end, and would keep its word from being found.
+const SOFT_HYPHEN: char = '\u{ad}';
+const NO_RESULTS: &str = "some formulas have no stored result; save the file with a spreadsheet program";
 /// Markup that has one of these near its start is HTML.
 const SIGNS_OF_HTML: [&str; 12] = [
     "<!doctype html",
@@ -45,9 +55,9 @@ pub(super) struct FileText {
     /// By the names that the fields have in Solr's sample schema.
     pub(super) metadata: BTreeMap<&'static str, String>,
     /// The files in an archive that have no text that can be read.
-    pub(super) skipped: Vec<String>,
+    skipped: BTreeSet<String>,
     /// Why the text may be wrong or incomplete.
-    pub(super) doubt: Option<String>,
+    doubts: BTreeSet<String>,
 }
 
 /// Why a file has no [`FileText`].
@@ -110,9 +120,21 @@ impl FileText {
         file.metadata.insert("content_type", content_type);
         file.text = file.text.trim().to_owned();
         if file.text.is_empty() {
-            file.doubt.get_or_insert_with(|| "the file has no text; words in images are not read".to_owned());
+            file.warn("the file has no text; words in images are not read");
         }
         Ok(file)
+    }
+
+    /// What was not read, and what may be wrong.
+    pub(super) fn warnings(&self) -> Vec<String> {
+        let names = self.skipped.iter().take(NAMED_FILES_MAX).map(|name| format!("{:?}", shown(name)));
+        let (count, names) = (self.skipped.len(), names.collect::<Vec<_>>().join(", "));
+        let skipped = format!("{count} of the files in the archive cannot be read, such as {names}");
+        (count > 0).then_some(skipped).into_iter().chain(self.doubts.iter().cloned()).collect()
+    }
+
+    fn warn(&mut self, why: &str) {
+        self.doubts.insert(why.to_owned());
     }
 
     /// Adds the text of a file that is within `depth` archives. Returns its content type.
@@ -126,7 +148,7 @@ impl FileText {
         if bytes.starts_with(b"PK\x03\x04") {
             return archive::read(self, bytes, allowance, depth);
         }
-        if bytes.trim_ascii_start().starts_with(b"%PDF-") {
+        if pdf::is_pdf(bytes) {
             return pdf::read(self, bytes, allowance).map(|()| "application/pdf".to_owned());
         }
 
@@ -148,8 +170,10 @@ impl FileText {
         let is_html = head.starts_with('<') && signs.iter().any(|sign| head.contains(sign));
         let content_type = if is_html || announced.contains("html") {
             html::read(self, &text, allowance).map(|()| "text/html")
+        } else if is_xml && head.contains("<office:document ") {
+            open_document::read_flat(self, &text, allowance).map(|()| "application/xml")
         } else if is_xml {
-            xml::read(self, &text, xml::Words::EndAtTags, allowance).map(|()| "application/xml")
+            xml::read(self, &text, allowance).map(|()| "application/xml")
         } else {
             self.push(&text).map(|()| "text/plain")
         };
@@ -178,7 +202,7 @@ impl FileText {
         if self.text.len() + text.len() > DOCUMENT_BYTES_MAX {
             return Err(too_much_text());
         }
-        self.text.push_str(text);
+        self.text.extend(text.split(SOFT_HYPHEN));
         Ok(())
     }
 

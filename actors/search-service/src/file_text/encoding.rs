@@ -32,9 +32,9 @@ pub(super) fn decoded<'a>(
 
     let (text, _, has_errors) = encoding.decode(bytes);
     if has_errors {
-        file.doubt = Some(format!("some bytes are not {} and were replaced", encoding.name()));
+        file.warn(&format!("some bytes are not {} and were replaced", encoding.name()));
     } else if named.is_none() && encoding != UTF_8 {
-        file.doubt = Some(format!("the text names no known encoding and was read as {}", encoding.name()));
+        file.warn(&format!("the text names no known encoding and was read as {}", encoding.name()));
     }
     Ok(text)
 }

@@ -1,19 +1,40 @@
 //! PDF is read by Poppler's `pdftotext`. In a process of its own, a hostile file cannot take the node's memory, and its
 //! time can be limited.
 
-use super::{Allowance, FileError, FileText, html, too_much_text, too_slow};
+use super::{Allowance, FileError, FileText, HEAD_BYTES, html, too_much_text, too_slow};
+use memchr::memmem::find;
 use ringwork_search::limits::DOCUMENT_BYTES_MAX;
 use std::io::{BufRead, BufReader, ErrorKind, Read, Write};
 use std::process::{Child, Command, Stdio};
 use std::sync::mpsc::channel;
 
+const PAGE_END: char = '\x0c';
+
+/// Other bytes may come before the header. A text that only mentions the header lacks the objects or the end.
+pub(super) fn is_pdf(bytes: &[u8]) -> bool {
+    let Some(start) = find(&bytes[..bytes.len().min(HEAD_BYTES)], b"%PDF-") else { return false };
+    let tail = &bytes[bytes.len().saturating_sub(HEAD_BYTES)..];
+    matches!(bytes[..start].trim_ascii(), b"" | b"\xef\xbb\xbf")
+        || find(tail, b"%%EOF").is_some() && find(bytes, b"endobj").is_some()
+}
+
 pub(super) fn read(file: &mut FileText, bytes: &[u8], allowance: &Allowance) -> Result<(), FileError> {
-    let (text, has_complained) = convert(bytes, &["-nopgbrk"], allowance)?;
-    file.push(&text)?;
+    let (text, has_complained) = convert(bytes, &[], allowance)?;
+    for page in text.split_terminator(PAGE_END) {
+        file.push(page)?;
+        if page.trim().is_empty() {
+            file.warn("some pages of the PDF have no text; words in images are not read");
+        }
+    }
+
+    // An attached file is a stream, and the type of a stream is never compressed.
+    if find(bytes, b"/EmbeddedFile").is_some() {
+        file.warn("the files that are attached to the PDF are not read");
+    }
 
     // Many files have harmless faults, so this is no reason to refuse one.
     if has_complained {
-        file.doubt = Some("the PDF has errors, so some text may be wrong or missing".to_owned());
+        file.warn("the PDF has errors, so some text may be wrong or missing");
     }
 
     // Only this form has the metadata, but some versions do not escape the text in it.

@@ -1,7 +1,7 @@
 //! The cells of `.xlsx`. A cell has only the number of its text, and only its format shows that a number is a date.
 
 use super::xml::walk;
-use super::{Allowance, FileError, FileText, too_much_text};
+use super::{Allowance, FileError, FileText, NO_RESULTS, too_much_text};
 use ringwork_search::limits::DOCUMENT_BYTES_MAX;
 use ringwork_search::value::date_text;
 use std::collections::BTreeMap;
@@ -11,7 +11,7 @@ const DAY_SECONDS: f64 = 86_400.0;
 const DAY_OF_1970: f64 = 25_569.0;
 const DAY_OF_1970_FROM_1904: f64 = 24_107.0;
 /// The days up to the year 9999.
-const DAYS: std::ops::Range<f64> = 0.0..2_957_000.0;
+const DAYS: std::ops::Range<f64> = 0.0..2_958_466.0;
 
 /// What the sheets of a file share.
 #[derive(Default)]
@@ -71,34 +71,61 @@ impl Workbook {
         })
     }
 
-    /// Adds a line for each cell of a sheet.
+    /// Adds a line for each cell of a sheet, and for what is printed around it.
     pub(super) fn read_sheet(
         &self,
         file: &mut FileText,
         xml: &str,
         allowance: &Allowance,
     ) -> Result<(), FileError> {
-        let (mut kind, mut is_date) = (String::new(), false);
-        walk(xml, true, allowance, |tag| match (tag.name, tag.is_start()) {
-            ("c", true) => {
-                let style = tag.attribute("s").and_then(|style| style.parse().ok()).unwrap_or(0);
-                is_date = self.date_styles.get(style) == Some(&true);
-                kind = tag.attribute("t").unwrap_or_default();
-                file.end_line();
-                Ok(())
+        let (mut kind, mut is_date, mut lacks_result) = (String::new(), false, false);
+        walk(xml, true, allowance, |tag| {
+            match (tag.name, tag.is_start()) {
+                ("c", true) => {
+                    let style = tag.attribute("s").and_then(|style| style.parse().ok()).unwrap_or(0);
+                    is_date = self.date_styles.get(style) == Some(&true);
+                    kind = tag.attribute("t").unwrap_or_default();
+                    file.end_line();
+                }
+                ("t", false) => file.push_words(&unescaped(tag.text_before))?,
+                ("v", false) => {
+                    // Only a text can be an empty result.
+                    lacks_result &= tag.text_before.is_empty() && kind != "str";
+                    self.push_value(file, tag.text_before.trim(), &kind, is_date)?;
+                }
+
+                // Libraries write a formula without computing it.
+                ("f", false) => lacks_result = true,
+                ("c", false) if std::mem::take(&mut lacks_result) => file.warn(NO_RESULTS),
+
+                ("dataValidation", true) => {
+                    tag.push_attributes(file, &["promptTitle", "prompt", "errorTitle", "error"])?;
+                }
+                (name, false) if name.ends_with("Header") || name.ends_with("Footer") => {
+                    file.push_line(&without_codes(&unescaped(tag.text_before)))?;
+                }
+                _ => {}
             }
-            ("t", false) => file.push_words(&unescaped(tag.text_before)),
-            ("v", false) => match (&*kind, tag.text_before.trim()) {
-                (_, "") => Ok(()),
-                ("s", number) => file.push_line(self.text(number).ok_or_else(no_text)?),
-                ("b", value) => file.push_line(if value == "0" { "FALSE" } else { "TRUE" }),
-                ("" | "n", value) => file.push_line(&self.number_text(value, is_date)),
-                (_, value) => file.push_line(&unescaped(value)),
-            },
-            _ => Ok(()),
+            Ok(())
         })?;
         file.end_line();
         Ok(())
+    }
+
+    fn push_value(
+        &self,
+        file: &mut FileText,
+        value: &str,
+        kind: &str,
+        is_date: bool,
+    ) -> Result<(), FileError> {
+        match kind {
+            _ if value.is_empty() => Ok(()),
+            "s" => file.push_line(self.text(value).ok_or_else(no_text)?),
+            "b" => file.push_line(if value == "0" { "FALSE" } else { "TRUE" }),
+            "" | "n" => file.push_line(&self.number_text(value, is_date)),
+            _ => file.push_line(&unescaped(value)),
+        }
     }
 
     fn text(&self, number: &str) -> Option<&str> {
@@ -154,6 +181,23 @@ fn shows_date(format: &str) -> bool {
         }
     }
     false
+}
+
+/// The text of a header or footer. An `&` begins the code of a font, a size, a color, a style, a position or a field.
+fn without_codes(header: &str) -> String {
+    let (mut text, mut letters) = (String::new(), header.chars().peekable());
+    while let Some(letter) = letters.next() {
+        match letters.next_if(|_| letter == '&') {
+            None | Some('&') => text.push(letter),
+            Some('"') => drop(letters.find(|letter| *letter == '"')),
+            // A size rarely has three digits, but a year can follow it directly.
+            Some('0'..='9') => drop(letters.next_if(char::is_ascii_digit)),
+            Some('K') => drop(letters.nth("RRGGBB".len() - 1)),
+            Some('B' | 'E' | 'H' | 'I' | 'O' | 'S' | 'U' | 'X' | 'Y') => {}
+            Some(_) => text.push(' '),
+        }
+    }
+    text
 }
 
 /// Control characters are written like `_x000D_`.

@@ -1,5 +1,7 @@
 //! Tests of reading files.
 
+mod office;
+
 use super::*;
 use std::io::{Cursor, Write};
 
@@ -47,12 +49,12 @@ fn a_guess_comes_with_a_warning() {
     ] {
         let file = read(&encoding.encode(text).0).unwrap();
         assert_eq!(file.text, text);
-        assert!(file.doubt.unwrap().contains(encoding.name()));
+        assert!(file.warnings()[0].contains(encoding.name()));
     }
 
     let file = read(&[russian.as_bytes(), b"\xff"].concat()).unwrap();
-    assert_eq!((file.text, file.doubt.is_some()), (format!("{russian}\u{fffd}"), true));
-    assert_eq!(read(russian.as_bytes()).unwrap().doubt, None);
+    assert_eq!((file.text, file.doubts.len()), (format!("{russian}\u{fffd}"), 1));
+    assert!(read(russian.as_bytes()).unwrap().warnings().is_empty());
     assert!(FileText::of(b"a", "text/plain; charset=cp850", &mut allowance()).is_err());
 }
 
@@ -65,7 +67,7 @@ fn cells_have_what_is_shown() {
         <c t='inlineStr'><is><t>in</t><t>line</t></is></c><oddHeader>&amp;C</oddHeader></r>";
     let parts: [(&str, &[u8]); 7] = [
         TYPES,
-        ("xl/workbook.xml", b"<w><sheet name='Stock' r:id='a'/></w>"),
+        ("xl/workbook.xml", b"<workbook><sheet name='Stock' r:id='a'/></workbook>"),
         ("xl/_rels/workbook.xml.rels", b"<r><Relationship Id='a' Target='/xl/cells.xml'/></r>"),
         ("xl/styles.xml", styles.as_bytes()),
         ("xl/cells.xml", cells.as_bytes()),
@@ -82,7 +84,10 @@ fn cells_have_what_is_shown() {
 fn slides_come_in_their_order() {
     let parts: [(&str, &[u8]); 5] = [
         TYPES,
-        ("ppt/presentation.xml", b"<p><sldId id='1' r:id='b'/><sldId id='2' r:id='a'/><sldId id='1'/></p>"),
+        (
+            "ppt/presentation.xml",
+            b"<presentation><sldId id='1' r:id='b'/><sldId id='2' r:id='a'/><sldId id='1'/></presentation>",
+        ),
         ("ppt/_rels/presentation.xml.rels", b"<r><R Id='a' Target='1.xml'/><R Id='b' Target='2.xml'/></r>"),
         ("ppt/1.xml", b"<s><a:t>last</a:t><a:tableStyleId>7</a:tableStyleId></s>"),
         ("ppt/2.xml", b"<s><a:t>first</a:t></s>"),
@@ -99,7 +104,23 @@ fn html_has_only_what_is_shown() {
     assert_eq!(file.text, "word two\nthree\nfive");
     assert_eq!((&*file.metadata["title"], &*file.metadata["author"]), ("A & B", "Ann"));
     assert_eq!(read(b"<html><title/><script src='a'/><p>word").unwrap().text, "word");
-    assert!(read(b"<html><img src='a'>").unwrap().doubt.is_some());
+    assert!(read(b"<html><img src='a'>").unwrap().warnings()[0].contains("no text"));
+}
+
+#[test]
+fn html_has_text_in_other_places() {
+    let html = "<html><svg><title>logo</title></svg><p>hy&shy;ph<ins>en</ins><img alt=cat><input value=Ann>
+        <input type=Hidden value=secret><noscript><p>plain</p></noscript><p><![CDATA[a & b]]><iframe srcdoc=x>";
+    let file = read(html.as_bytes()).unwrap();
+    assert_eq!(file.text.replace('\n', "|"), "logo|hyphen|cat|Ann|plain|a & b");
+    assert!(file.warnings()[0].contains("srcdoc") && !file.metadata.contains_key("title"));
+}
+
+#[test]
+fn each_doubt_has_its_warning() {
+    let files = zipped(&[("a", b"caf\xe9"), ("b", b"\xef\xbb\xbf\xff"), ("c", b"\0"), ("d", b"\0")]);
+    let warnings = read(&files).unwrap().warnings();
+    assert!(warnings.len() == 3 && warnings[0].ends_with(r#""c", "d""#), "{warnings:?}");
 }
 
 #[test]
@@ -108,7 +129,8 @@ fn office_files_have_whole_words() {
         TYPES,
         (
             "word/document.xml",
-            b"<d><w:p><w:t>wo</w:t><w:delText>x</w:delText><w:t>rd</w:t></w:p><w:p><w:t>R&amp;D</w:t></w:p></d>",
+            b"<document><w:p><w:t>wo</w:t><w:delText>x</w:delText><w:t>rd</w:t></w:p>
+            <w:p><w:t>R&amp;D</w:t></w:p></document>",
         ),
         ("word/styles.xml", b"<s>unseen</s>"),
         ("docProps/core.xml", b"<c><dc:creator>Ann</dc:creator></c>"),
@@ -117,7 +139,7 @@ fn office_files_have_whole_words() {
     assert_eq!((&*file.text, &*file.metadata["author"]), ("word\nR&D", "Ann"));
 
     let file = read(&zipped(&[("a.docx", &letter), ("b.png", b"\x89PNG\0")])).unwrap();
-    assert_eq!((&*file.text, file.skipped), ("a.docx\nword\nR&D\nb.png", vec!["b.png".to_owned()]));
+    assert_eq!((&*file.text, file.skipped), ("a.docx\nword\nR&D\nb.png", ["b.png".to_owned()].into()));
     assert!(!file.metadata.contains_key("author"));
 }
 
@@ -142,7 +164,7 @@ fn other_files_are_unreadable() {
 #[test]
 fn no_changed_byte_causes_a_panic() {
     let html = b"<html><meta charset=utf-8><title>a</title><p>b &amp; c";
-    let xml = b"<?xml version='1.0'?><a t='s'><![CDATA[b]]>&#99;</a>";
+    let xml = b"<?xml version='1.0'?><document t='s'><![CDATA[b]]>&#99;</document>";
     let files = [html.to_vec(), xml.to_vec(), zipped(&[TYPES, ("word/document.xml", xml)])];
 
     let mut unreadable = 0;
@@ -196,6 +218,19 @@ fn a_pdf_is_read_if_poppler_is_installed() {
     }
     let file = read(pdf.as_bytes()).unwrap();
     assert_eq!((&*file.text, &*file.metadata["title"]), ("Do not <b>", "Guide"));
-    assert!(read(pdf.replace("Tj", "Tj Xy").as_bytes()).unwrap().doubt.is_some());
+    assert!(read(pdf.replace("Tj", "Tj Xy").as_bytes()).unwrap().warnings().concat().contains("errors"));
     assert!(matches!(read(b"%PDF-1.4 nothing"), Err(FileError::Unreadable(_))));
+
+    for late in [format!("\u{feff}{pdf}"), format!("Notice: undefined index\n{pdf}\n%%EOF\n")] {
+        assert_eq!(read(late.as_bytes()).unwrap().text, "Do not <b>");
+    }
+    assert_eq!(read(b"From %PDF-1.4 to %%EOF").unwrap().metadata["content_type"], "text/plain");
+
+    let more =
+        "6 0 obj <</Type /Page /Parent 2 0 R>> endobj\n7 0 obj <</Type /EmbeddedFile>> endobj\ntrailer";
+    let scanned = pdf.replace("R] /Count 1", "R 6 0 R] /Count 2").replace("trailer", more);
+    let warnings = read(scanned.as_bytes()).unwrap().warnings().concat();
+    for word in ["pages", "attached"] {
+        assert!(warnings.contains(word) && !file.warnings().concat().contains(word), "{warnings}");
+    }
 }

@@ -1,4 +1,4 @@
-//! The text of XML, including that of office files. No tree is built.
+//! Walks through XML, and reads its text or the metadata of an office file. No tree is built.
 
 use super::{Allowance, FileError, FileText, too_much_text};
 use quick_xml::XmlVersion;
@@ -6,40 +6,11 @@ use quick_xml::escape::resolve_predefined_entity;
 use quick_xml::events::{BytesRef, BytesStart, Event};
 use ringwork_search::limits::DOCUMENT_BYTES_MAX;
 use ringwork_search::value::shown;
+use std::collections::BTreeMap;
 
 const DEPTH_MAX: usize = 1000;
-/// The elements of office formats that end a word: paragraphs, headings, spaces, comments and values of charts.
-const ENDING_WORDS: [&str; 15] = [
-    "p",
-    "h",
-    "br",
-    "cr",
-    "tab",
-    "ptab",
-    "rt",
-    "s",
-    "line-break",
-    "note-citation",
-    "creator",
-    "date",
-    "comment",
-    "cm",
-    "pt",
-];
-/// The elements of office formats whose text is deleted, or repeats other text.
-const HIDDEN: [&str; 4] = ["tracked-changes", "moveFrom", "Fallback", "rPh"];
-
-/// Which text of XML counts, and where its words end.
-#[derive(Clone, Copy, PartialEq)]
-pub(super) enum Words {
-    EndAtTags,
-    /// Office programs also put tags inside words.
-    OfOpenDocument,
-    /// The same. Besides, most elements hold settings and not text.
-    OfOpenXml,
-    /// The elements are the metadata of an office file.
-    AreMetadata,
-}
+/// The elements of office formats whose text is deleted, repeats other text, or is an encoded picture.
+const HIDDEN: [&str; 5] = ["del", "moveFrom", "Fallback", "rPh", "binary-data"];
 
 /// The start or end of an element.
 pub(super) struct Tag<'a> {
@@ -47,6 +18,8 @@ pub(super) struct Tag<'a> {
     pub(super) name: &'a str,
     /// The text since the tag before.
     pub(super) text_before: &'a str,
+    /// The number of elements around it.
+    pub(super) depth: usize,
     /// `None` at the end of an element.
     start: Option<&'a BytesStart<'a>>,
 }
@@ -56,9 +29,19 @@ impl Tag<'_> {
         self.start.is_some()
     }
 
+    /// The attribute with this name and any prefix.
     pub(super) fn attribute(&self, name: &str) -> Option<String> {
-        let attribute = self.start?.try_get_attribute(name).ok()??;
+        let mut attributes = self.start?.attributes();
+        let attribute = attributes.with_checks(false).map_while(Result::ok).find(|attribute| {
+            attribute.key.local_name().into_inner() == name && attribute.key.as_namespace_binding().is_none()
+        })?;
         attribute.normalized_value(XmlVersion::Implicit1_0).ok().map(Into::into)
+    }
+
+    /// Adds a line for each of these attributes that it has.
+    pub(super) fn push_attributes(&self, file: &mut FileText, names: &[&str]) -> Result<(), FileError> {
+        let mut texts = names.iter().filter_map(|name| self.attribute(name)).filter(|text| !text.is_empty());
+        texts.try_for_each(|text| file.push_line(&text))
     }
 
     /// The attribute `r:id`, with any prefix. In an office file it stands for another part.
@@ -95,7 +78,7 @@ pub(super) fn walk(
             Event::Start(start) => {
                 let name = start.local_name().into_inner();
                 if hidden_from.is_none() {
-                    visit(Tag { name, text_before: &text, start: Some(&start) })?;
+                    visit(Tag { name, text_before: &text, depth, start: Some(&start) })?;
                     hidden_from = (is_office && HIDDEN.contains(&name)).then_some(depth);
                 }
                 depth += 1;
@@ -104,11 +87,17 @@ pub(super) fn walk(
             Event::End(end) => {
                 depth = depth.saturating_sub(1);
                 if hidden_from.is_none() {
-                    visit(Tag { name: end.local_name().into_inner(), text_before: &text, start: None })?;
+                    visit(Tag {
+                        name: end.local_name().into_inner(),
+                        text_before: &text,
+                        depth,
+                        start: None,
+                    })?;
                 }
                 hidden_from = hidden_from.filter(|from| *from < depth);
                 text.clear();
             }
+            Event::Text(_) if hidden_from.is_some() => {}
             Event::Text(part) => append(&mut text, &part)?,
             Event::CData(part) => append(&mut text, &part)?,
             Event::GeneralRef(reference) => append(&mut text, &resolved(&reference)?)?,
@@ -138,24 +127,38 @@ fn resolved(reference: &BytesRef<'_>) -> Result<String, FileError> {
     })
 }
 
-pub(super) fn read(
-    file: &mut FileText,
-    xml: &str,
-    words: Words,
-    allowance: &Allowance,
-) -> Result<(), FileError> {
-    walk(xml, words != Words::EndAtTags, allowance, |tag| {
-        match (words, tag.name) {
-            (Words::AreMetadata, "creator" | "initial-creator") => file.note("author", tag.text_before),
-            (Words::AreMetadata, "keyword") => file.note("keywords", tag.text_before),
-            (Words::AreMetadata, name) => file.note(name, tag.text_before),
-            (Words::OfOpenXml, "t" | "text" | "v") if !tag.is_start() => file.push_words(tag.text_before)?,
-            (Words::OfOpenXml, _) => {}
-            (Words::EndAtTags | Words::OfOpenDocument, _) => file.push_words(tag.text_before)?,
-        }
-        if words == Words::EndAtTags || ENDING_WORDS.contains(&tag.name) {
-            file.end_line();
+/// Adds the text of XML whose format is not known, so each tag ends a word.
+pub(super) fn read(file: &mut FileText, xml: &str, allowance: &Allowance) -> Result<(), FileError> {
+    walk(xml, false, allowance, |tag| file.push_line(tag.text_before))
+}
+
+/// Notes the metadata of an office file or a book. An element can be repeated, as for each keyword.
+pub(super) fn read_metadata(file: &mut FileText, xml: &str, allowance: &Allowance) -> Result<(), FileError> {
+    /// Each element with its field. OpenDocument calls the last editor the creator, so the first one comes first.
+    const FIELDS: [(&str, &str); 7] = [
+        ("initial-creator", "author"),
+        ("creator", "author"),
+        ("title", "title"),
+        ("subject", "subject"),
+        ("description", "description"),
+        ("keywords", "keywords"),
+        ("keyword", "keywords"),
+    ];
+    /// Deeper elements belong to the body of a flat OpenDocument file.
+    const METADATA_DEPTH_MAX: usize = 3;
+
+    let mut values = BTreeMap::<&str, String>::new();
+    walk(xml, true, allowance, |tag| {
+        let (known, text) = (FIELDS.iter().find(|(element, _)| *element == tag.name), tag.text_before.trim());
+        if let Some((element, _)) = known.filter(|_| tag.depth <= METADATA_DEPTH_MAX && !text.is_empty()) {
+            let value = values.entry(element).or_default();
+            value.extend([if value.is_empty() { "" } else { ", " }, text]);
         }
         Ok(())
-    })
+    })?;
+
+    for (element, field) in FIELDS {
+        file.note(field, values.get(element).map_or("", String::as_str));
+    }
+    Ok(())
 }

@@ -82,12 +82,8 @@ impl Upload {
         let (read, _) = read.await.map_err(|_| Problem::failed("reading the file has failed"))?;
 
         let (mut file, warnings) = match read {
-            Ok(mut file) => {
-                let skipped = file.skipped.first().map(|first| {
-                    let (count, first) = (file.skipped.len(), shown(first));
-                    format!("{count} of the files in the archive cannot be read, such as {first:?}")
-                });
-                let warnings = skipped.into_iter().chain(file.doubt.take()).collect();
+            Ok(file) => {
+                let warnings = file.warnings();
                 (file, warnings)
             }
             Err(FileError::Unreadable(why)) if parameters.flag("ignoreTikaException") => {
