@@ -97,6 +97,26 @@ async fn an_object_is_the_same_in_both_schemes_and_deleted_once() {
 }
 
 #[actix_rt::test]
+async fn an_empty_answer_has_a_type() {
+    let (served, client) = served().await;
+    for (method, path, body, expected) in [
+        (Method::PUT, "/riak/b/k", "1", JSON),
+        (Method::POST, "/riak/b", "1", JSON),
+        (Method::PUT, "/riak/b", r#"{"props":{}}"#, JSON),
+        (Method::PUT, "/search/index/books", "{}", TEXT),
+        (Method::DELETE, "/riak/b/k", "", TEXT),
+    ] {
+        let answer = ask(&client, method, path, if body.is_empty() { &[] } else { &[JSON] }, body).await;
+        assert_eq!(
+            (text(&answer), answer.header("content-type")),
+            (String::new(), Some(expected.1)),
+            "{path}"
+        );
+    }
+    served.stop().await.unwrap();
+}
+
+#[actix_rt::test]
 async fn a_write_returns_the_object_on_request() {
     let (served, client) = served().await;
     let path = "/buckets/b/keys/k?returnbody=true";

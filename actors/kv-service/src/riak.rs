@@ -30,6 +30,7 @@ use super::permissions::Action;
 use super::service::TIMEOUT_MAX;
 use super::store::WITHIN_DEFAULT;
 use actix_web::http::Method;
+use actix_web::http::header::{CONTENT_SECURITY_POLICY, CONTENT_TYPE, HeaderValue};
 use actix_web::web::{Bytes, Payload};
 use actix_web::{HttpRequest, HttpResponse, web};
 use fault::Fault;
@@ -174,15 +175,24 @@ pub fn routes(config: &mut web::ServiceConfig) {
 
 /// A browser runs a stored page as if it came from another site, so it cannot use the viewer's login here.
 fn sandboxed(mut response: HttpResponse) -> HttpResponse {
-    use actix_web::http::header::{CONTENT_SECURITY_POLICY, HeaderValue};
     let policy = HeaderValue::from_static("sandbox allow-scripts allow-forms allow-popups allow-downloads");
     response.headers_mut().insert(CONTENT_SECURITY_POLICY, policy);
     response
 }
 
+/// As in Riak, a success has a type even without a body, because some clients always parse that header.
+fn with_content_type(mut response: HttpResponse, request: &HttpRequest) -> HttpResponse {
+    if response.status().is_success() && !response.headers().contains_key(CONTENT_TYPE) {
+        let sent = request.headers().get(CONTENT_TYPE).cloned();
+        response.headers_mut().insert(CONTENT_TYPE, sent.unwrap_or(HeaderValue::from_static("text/plain")));
+    }
+    response
+}
+
 async fn answer(riak: web::Data<Riak>, request: HttpRequest, payload: Payload) -> HttpResponse {
     let begun = riak.app.core.clock.moment();
-    let failed = match try_answer(riak.clone(), &request, payload).await {
+    let answered = try_answer(riak.clone(), &request, payload).await;
+    let failed = match answered.map(|response| with_content_type(response, &request)) {
         Ok(response) => return if riak.app.security.is_required() { sandboxed(response) } else { response },
         Err(fault) => fault,
     };

@@ -215,6 +215,11 @@ impl SearchNode {
     }
 }
 
+/// Some of Riak's clients always parse the content type.
+fn no_content() -> HttpResponse {
+    HttpResponse::NoContent().content_type("text/plain").finish()
+}
+
 async fn create(search: web::Data<SearchNode>, request: HttpRequest, payload: Payload) -> HttpResponse {
     let created = async {
         let name = name_of(&request)?;
@@ -222,7 +227,7 @@ async fn create(search: web::Data<SearchNode>, request: HttpRequest, payload: Pa
         search.create_index(&name, schema, n_val, timeout).await
     };
     match created.await {
-        Ok(true) => HttpResponse::NoContent().finish(),
+        Ok(true) => no_content(),
         // The index exists, but is not ready on all nodes yet.
         Ok(false) => HttpResponse::Accepted().finish(),
         Err(problem) => problem.response(),
@@ -234,7 +239,7 @@ async fn delete(search: web::Data<SearchNode>, request: HttpRequest) -> HttpResp
         input::same_origin(&request)?;
         search.delete_index(&name_of(&request)?).await
     };
-    deleted.await.map_or_else(|problem| problem.response(), |()| HttpResponse::NoContent().finish())
+    deleted.await.map_or_else(|problem| problem.response(), |()| no_content())
 }
 
 async fn list_schemas(search: web::Data<SearchNode>) -> HttpResponse {
@@ -261,7 +266,7 @@ async fn put_schema(search: web::Data<SearchNode>, request: HttpRequest, payload
         Ok(notes) if request.query_string() == "report=true" => {
             HttpResponse::Ok().json(json!({ "notes": notes }))
         }
-        Ok(_) => HttpResponse::NoContent().finish(),
+        Ok(_) => no_content(),
         Err(problem) => problem.response(),
     }
 }
@@ -272,7 +277,7 @@ async fn delete_schema(search: web::Data<SearchNode>, request: HttpRequest) -> H
         let name = name_of(&request)?;
         changed(&search, move |metadata, _| directory::delete_schema(metadata, &name)).await
     };
-    deleted.await.map_or_else(|problem| problem.response(), |_| HttpResponse::NoContent().finish())
+    deleted.await.map_or_else(|problem| problem.response(), |_| no_content())
 }
 
 async fn status(search: web::Data<SearchNode>, request: HttpRequest) -> HttpResponse {

@@ -7,7 +7,7 @@ use crate::service::Riak;
 use crate::store::{Fetched, KvFailure, UpdateRequest};
 use bytes::Bytes;
 use ringwork_kv::datatype::{Change, Field, FieldType, Update, Value};
-use ringwork_kv::{Blob, Datatype, Object, Quorums};
+use ringwork_kv::{Blob, Conflicts, DEFAULT_TYPE, Datatype, Object, Quorums};
 use ringwork_node::front::access::Caller;
 
 /// In the order of their numbers, from 1.
@@ -111,16 +111,30 @@ fn shown(
     Ok((Some(messages::TypedValue { counter, set, map, hll, gset }), context))
 }
 
+/// In the type `default`, the messages for data types reach the counters of Riak 1.4.
+fn with_old_counters(mut target: Target) -> Result<Target, Failure> {
+    if target.name.bucket_type() == DEFAULT_TYPE {
+        // With a data type, every bucket would count as one that keeps siblings.
+        if target.props.conflicts() != Conflicts::Siblings {
+            return Err(KvFailure::NeedsSiblings.into());
+        }
+        target.props.datatype.get_or_insert(Datatype::Counter);
+    }
+    Ok(target)
+}
+
 pub(super) async fn fetch(
     riak: &Riak,
     caller: &Caller,
     fetch: messages::Fetch,
 ) -> Result<messages::FetchAnswer, Failure> {
-    let target = Target::of(riak, caller, Action::Get, &fetch.bucket_type, &fetch.bucket, &fetch.key)?;
+    let target = Target::of(riak, caller, Action::Get, &fetch.bucket_type, &fetch.bucket, &fetch.key)
+        .and_then(with_old_counters)?;
     let quorums = Quorums {
         r: count(fetch.r),
         pr: count(fetch.pr),
         n_val: number(fetch.n_val),
+        node_confirms: number(fetch.node_confirms),
         basic_quorum: fetch.basic_quorum,
         notfound_ok: fetch.notfound_ok,
         sloppy: fetch.sloppy_quorum,
@@ -141,7 +155,8 @@ pub(super) async fn update(
 ) -> Result<Frame, Failure> {
     let new_key = given(&sent.key).is_none().then(|| Bytes::from(riak.store.new_key(None)));
     let key = new_key.as_deref().or(given(&sent.key)).unwrap_or_default();
-    let target = Target::of(riak, caller, Action::Put, &sent.bucket_type, &sent.bucket, key)?;
+    let target = Target::of(riak, caller, Action::Put, &sent.bucket_type, &sent.bucket, key)
+        .and_then(with_old_counters)?;
 
     let (meant, update) = update_of(sent.operation.take().unwrap_or_default())?;
     let datatype = target.props.datatype.ok_or(KvFailure::NoDatatype)?;
@@ -150,6 +165,7 @@ pub(super) async fn update(
     }
     let mut update = UpdateRequest::of(update);
     (update.seen, update.return_value) = (target.seen(&sent.context)?, sent.return_body());
+    update.adds_first = true;
 
     let quorums = Quorums {
         w: count(sent.w),
@@ -193,8 +209,14 @@ pub(super) async fn counter(
 ) -> Result<messages::Amount, Failure> {
     let target = Target::of(riak, caller, Action::Get, &None, &get.bucket, &get.key)?;
     let (basic_quorum, notfound_ok) = (get.basic_quorum, get.notfound_ok);
-    let quorums =
-        Quorums { r: count(get.r), pr: count(get.pr), basic_quorum, notfound_ok, ..Quorums::default() };
+    let quorums = Quorums {
+        r: count(get.r),
+        pr: count(get.pr),
+        node_confirms: number(get.node_confirms),
+        basic_quorum,
+        notfound_ok,
+        ..Quorums::default()
+    };
     amount(&riak.store.get(&target.request(quorums, None)).await.map_err(|of| target.failure(of))?.object)
 }
 
@@ -204,7 +226,13 @@ pub(super) async fn add_to_counter(
     add: messages::AddToCounter,
 ) -> Result<messages::Amount, Failure> {
     let target = Target::of(riak, caller, Action::Put, &None, &add.bucket, &add.key)?;
-    let quorums = Quorums { w: count(add.w), dw: count(add.dw), pw: count(add.pw), ..Quorums::default() };
+    let quorums = Quorums {
+        w: count(add.w),
+        dw: count(add.dw),
+        pw: count(add.pw),
+        node_confirms: number(add.node_confirms),
+        ..Quorums::default()
+    };
     let (request, begun) = (target.request(quorums, None), riak.store.now());
     let done = riak.store.count(&request, add.amount).await.map_err(|of| target.failure(of))?;
 

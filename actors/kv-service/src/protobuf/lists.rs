@@ -4,7 +4,7 @@
 use super::options::{bucket_type, given, text, within};
 use super::{Connection, Failure, messages};
 use crate::permissions::Action;
-use crate::service::{LIST_WITHIN, LIST_WITHIN_MAX, WHOLE_BYTES_MAX};
+use crate::service::{LIST_WITHIN, LIST_WITHIN_MAX, WHOLE_BYTES_MAX, has_own_terms};
 use crate::store::Paging;
 use bytes::Bytes;
 use ringwork_core::routing::quorum::Refusal;
@@ -115,6 +115,8 @@ pub(super) async fn query(
     let paging = Paging { results_max: sent.max_results.map(|most| most as usize), continuation };
 
     // The entries are always sorted. As in Riak, an exact query returns no terms.
+    let has_terms =
+        sent.return_terms() && sent.kind == 1 && has_own_terms(&String::from_utf8_lossy(&sent.index));
     let mut matches = riak.store.query(query, &paging, within(sent.timeout, LIST_WITHIN, LIST_WITHIN_MAX))?;
     let (mut answer, mut whole) =
         (messages::QueryAnswer::default(), Whole { bytes: 0, room: riak.reserve(0)? });
@@ -124,7 +126,7 @@ pub(super) async fn query(
             whole.add(entries.iter().map(|entry| entry.key.len() + entry.term.text().len()))?;
         }
         for entry in entries {
-            match sent.return_terms() && sent.kind == 1 {
+            match has_terms {
                 true => answer
                     .results
                     .push(messages::Pair { key: entry.term.text().into(), value: Some(entry.key.into()) }),

@@ -234,6 +234,7 @@ messages! {
         5 dw: Option<u32> = (uint32, optional),
         6 pw: Option<u32> = (uint32, optional),
         7 return_value: Option<bool> = (bool, optional),
+        8 node_confirms: Option<u32> = (uint32, optional),
     }
     GetCounter {
         1 bucket: Bytes = (bytes = "bytes", required),
@@ -242,6 +243,7 @@ messages! {
         4 pr: Option<u32> = (uint32, optional),
         5 basic_quorum: Option<bool> = (bool, optional),
         6 notfound_ok: Option<bool> = (bool, optional),
+        7 node_confirms: Option<u32> = (uint32, optional),
     }
     Amount {
         1 amount: Option<i64> = (sint64, optional),
@@ -277,6 +279,7 @@ messages! {
         9 sloppy_quorum: Option<bool> = (bool, optional),
         10 n_val: Option<u32> = (uint32, optional),
         11 include_context: Option<bool> = (bool, optional),
+        12 node_confirms: Option<u32> = (uint32, optional),
     }
     FetchAnswer {
         1 context: Option<Bytes> = (bytes = "bytes", optional),

@@ -52,6 +52,13 @@ impl Client {
         self.receive().await
     }
 
+    async fn keep_siblings(&mut self) {
+        let props = Some(messages::Props { allow_mult: Some(true), ..Default::default() });
+        self.ask::<()>(21, &messages::SetBucket { bucket: "b".into(), props, bucket_type: None })
+            .await
+            .unwrap();
+    }
+
     async fn error(&mut self, code: u8, request: &impl Message) -> String {
         self.ask::<()>(code, request).await.unwrap_err()
     }
@@ -115,11 +122,7 @@ async fn a_refused_frame_leaves_the_connection_usable() {
 #[actix_rt::test]
 async fn metadata_cannot_add_headers_to_an_http_answer() {
     let (served, mut client, http) = served().await;
-    let props = Some(messages::Props { allow_mult: Some(true), ..Default::default() });
-    client
-        .ask::<()>(21, &messages::SetBucket { bucket: "b".into(), props, bucket_type: None })
-        .await
-        .unwrap();
+    client.keep_siblings().await;
     let metadata = vec![Pair { key: "note".into(), value: Some("a\r\nEvil: 1".into()) }];
     let put = Put { content: Some(Content { metadata, ..Default::default() }), ..put("") };
 
@@ -158,6 +161,107 @@ async fn a_pipeline_keeps_the_order_of_each_key() {
         client.receive::<()>().await.unwrap();
         assert!(client.receive::<()>().await.unwrap_err().contains("damaged"));
         assert_eq!(client.receive::<GetAnswer>().await.unwrap().contents[0].value, number.to_string());
+    }
+    served.stop().await.unwrap();
+}
+
+fn update(bucket_type: &'static str, operation: messages::Operation) -> messages::Update {
+    messages::Update {
+        bucket_type: Some(bucket_type.into()),
+        bucket: "b".into(),
+        key: Some("k".into()),
+        operation: Some(operation),
+        return_body: Some(true),
+        ..Default::default()
+    }
+}
+
+#[actix_rt::test]
+async fn old_counters_take_all_messages_and_options() {
+    let (served, mut client, _) = served().await;
+    let counter = Some(messages::Amount { amount: Some(3) });
+    let increment = update("default", messages::Operation { counter, ..Default::default() });
+    assert!(client.error(82, &increment).await.contains("allow_mult"));
+
+    client.keep_siblings().await;
+    let add = messages::AddToCounter { bucket: "b".into(), key: "k".into(), amount: 5, ..Default::default() };
+    let read = messages::GetCounter { bucket: "b".into(), key: "k".into(), ..Default::default() };
+    let fetch = messages::Fetch { bucket: "b".into(), key: "k".into(), ..Default::default() };
+    client.ask::<()>(50, &add).await.unwrap();
+    assert_eq!(client.ask::<messages::UpdateAnswer>(82, &increment).await.unwrap().counter, Some(8));
+    assert_eq!(client.ask::<messages::Amount>(52, &read).await.unwrap().amount, Some(8));
+    assert_eq!(
+        client.ask::<messages::FetchAnswer>(80, &fetch).await.unwrap().value.unwrap().counter,
+        Some(8)
+    );
+
+    // One node cannot confirm twice.
+    let node_confirms = Some(2);
+    let refused = client.error(9, &Get { node_confirms, ..get() }).await;
+    assert_eq!(client.error(50, &messages::AddToCounter { node_confirms, ..add }).await, refused);
+    assert_eq!(client.error(52, &messages::GetCounter { node_confirms, ..read }).await, refused);
+    assert_eq!(client.error(80, &messages::Fetch { node_confirms, ..fetch }).await, refused);
+    served.stop().await.unwrap();
+}
+
+#[actix_rt::test]
+async fn a_removal_without_a_context_comes_last() {
+    let (served, mut client, http) = served().await;
+    let props = json!({ "props": { "datatype": "map" } }).to_string();
+    for (method, path, body) in [(Method::PUT, "", props), (Method::POST, "/activate", "{}".to_owned())] {
+        let (path, headers) =
+            (format!("/admin/bucket-types/maps{path}"), [("content-type", "application/json")]);
+        assert!(http.request_with(method, &path, &headers, Some(body.into())).await.unwrap().is_success());
+    }
+
+    let set = Some(messages::Members { add: vec!["a".into(), "b".into()], remove: vec!["b".into()] });
+    let field = Some(messages::Field { name: "tags".into(), kind: 2 });
+    let fields = vec![messages::FieldUpdate { field, set, ..Default::default() }];
+    let map = Some(messages::Fields { update: fields, remove: Vec::new() });
+    let mut change = update("maps", messages::Operation { map, ..Default::default() });
+
+    let first: messages::UpdateAnswer = client.ask(82, &change).await.unwrap();
+    assert_eq!(first.map[0].set, ["a"]);
+    change.context = first.context;
+    assert_eq!(client.ask::<messages::UpdateAnswer>(82, &change).await.unwrap().map[0].set, ["a", "b"]);
+    served.stop().await.unwrap();
+}
+
+#[actix_rt::test]
+async fn siblings_come_oldest_first() {
+    let (served, mut client, http) = served().await;
+    let values = ["first", "second", "third"];
+    client.keep_siblings().await;
+    for value in values {
+        client.ask::<()>(11, &put(value)).await.unwrap();
+    }
+
+    let found: GetAnswer = client.ask(9, &get()).await.unwrap();
+    assert_eq!(Vec::from_iter(found.contents.into_iter().map(|content| content.value)), values);
+    let parts = http.request(Method::GET, "/buckets/b/keys/k", &[("accept", "multipart/mixed")], None).await;
+    let parts = String::from_utf8_lossy(&parts.unwrap().body).into_owned();
+    assert_eq!(Vec::from_iter(parts.lines().filter(|line| values.contains(line))), values);
+    served.stop().await.unwrap();
+}
+
+#[actix_rt::test]
+async fn a_range_of_keys_has_no_terms() {
+    let (served, mut client, http) = served().await;
+    client.ask::<()>(11, &Put { w: Some(3), ..put("v") }).await.unwrap();
+
+    let query = messages::Query {
+        bucket: "b".into(),
+        index: "$key".into(),
+        kind: 1,
+        first: Some("a".into()),
+        last: Some("z".into()),
+        return_terms: Some(true),
+        ..Default::default()
+    };
+    assert_eq!(client.ask::<messages::QueryAnswer>(25, &query).await.unwrap().keys, ["k"]);
+    for (end, expected) in [("", json!({ "keys": ["k"] })), ("/", json!({ "results": [{ "k": "k" }] }))] {
+        let path = format!("/buckets/b/index/$key/a/z{end}?return_terms=true");
+        assert_eq!(http.get(&path).await.unwrap(), expected);
     }
     served.stop().await.unwrap();
 }

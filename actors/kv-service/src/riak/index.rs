@@ -5,7 +5,7 @@ use super::fault::Fault;
 use super::path::Bucket;
 use super::query::Parameters;
 use super::stream::{self, Pieces, Whole};
-use crate::service::{LIST_WITHIN, LIST_WITHIN_MAX};
+use crate::service::{LIST_WITHIN, LIST_WITHIN_MAX, has_own_terms};
 use crate::store::{Matches, Paging};
 use actix_web::{HttpRequest, HttpResponse, web};
 use ringwork_kv::index::{IndexMatch, IndexQuery};
@@ -72,10 +72,13 @@ pub(super) async fn query(
     let query = IndexQuery::range(&bucket.bucket_type, &bucket.name, index, first, last)?;
     let query = parameters.get("term_regex").into_iter().try_fold(query, IndexQuery::matching)?;
 
+    // `ringwork kv query` ends its path with a slash, and its released versions read only terms with keys.
+    let knows_terms = has_own_terms(index) || request.path().ends_with('/');
+
     // The entries are always sorted. As in Riak, an exact query returns no terms, and 0 is no limit for the time.
     parameters.is("pagination_sort")?;
     let (has_terms, is_streamed) =
-        (parameters.is("return_terms")? && terms.len() == 2, parameters.is("stream")?);
+        (parameters.is("return_terms")? && terms.len() == 2 && knows_terms, parameters.is("stream")?);
     let within = match parameters.get("timeout") {
         Some("0" | "infinity") => LIST_WITHIN_MAX,
         _ => parameters.timeout(LIST_WITHIN, LIST_WITHIN_MAX)?,

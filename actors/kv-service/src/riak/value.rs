@@ -60,8 +60,8 @@ pub(super) fn content(headers: &HeaderMap, body: Bytes) -> Result<Content, Fault
                 return Err(twice(name));
             }
         } else if let Some(field) = name.strip_prefix(INDEX) {
-            for term in terms(text(name, value)?) {
-                content.indexes.insert(IndexEntry::parse(field, term.as_bytes())?);
+            for term in terms(value.as_bytes()) {
+                content.indexes.insert(IndexEntry::parse(field, term)?);
             }
         }
     }
@@ -83,20 +83,20 @@ pub(super) fn description_bytes(headers: &HeaderMap) -> Result<usize, Fault> {
 
 /// Splits a header into index terms. As in Riak, the separator is a comma followed by white space, so a term may
 /// contain a comma.
-fn terms(text: &str) -> impl Iterator<Item = &str> {
+fn terms(text: &[u8]) -> impl Iterator<Item = &[u8]> {
     let mut is_behind_comma = false;
-    let split = text.split(move |letter: char| {
+    let split = text.split(move |letter| {
         let is_end = is_behind_comma && letter.is_ascii_whitespace();
-        is_behind_comma = letter == ',';
+        is_behind_comma = *letter == b',';
         is_end
     });
-    let pieces: Vec<&str> = split.collect();
+    let pieces: Vec<&[u8]> = split.collect();
     let last = pieces.len().saturating_sub(1);
     let whole = pieces.into_iter().enumerate().map(move |(place, piece)| match place {
-        place if place < last => piece.strip_suffix(',').unwrap_or(piece),
+        place if place < last => piece.strip_suffix(b",").unwrap_or(piece),
         _ => piece,
     });
-    whole.map(str::trim).filter(|term| !term.is_empty())
+    whole.map(<[u8]>::trim_ascii).filter(|term| !term.is_empty())
 }
 
 /// Splits a content type into the media type and the charset.
@@ -218,7 +218,8 @@ mod tests {
 
     #[test]
     fn a_term_may_have_a_comma() {
-        let found = |text| terms(text).map(str::to_owned).collect::<Vec<_>>();
+        let found =
+            |text: &'static str| terms(text.as_bytes()).map(String::from_utf8_lossy).collect::<Vec<_>>();
         for (sent, meant) in [
             ("a,b", vec!["a,b"]),
             ("Berlin,DE, Paris,FR,  Rome", vec!["Berlin,DE", "Paris,FR", "Rome"]),
@@ -232,6 +233,16 @@ mod tests {
         }
         let refused = read(&[("content-type", "text/plain"), ("x-riak-index-a_int", "1,2")]).unwrap_err();
         assert!(refused.contains("whole numbers"), "{refused}");
+    }
+
+    #[test]
+    fn a_term_need_not_be_utf8() {
+        let mut sent = headers(&[("content-type", "text/plain")]);
+        sent.insert(
+            HeaderName::from_static("x-riak-index-a_bin"),
+            HeaderValue::from_bytes(b"Malm\xf6").unwrap(),
+        );
+        assert_eq!(content(&sent, Bytes::new()).unwrap().indexes.first().unwrap().term.text(), b"Malm\xf6");
     }
 
     #[test]

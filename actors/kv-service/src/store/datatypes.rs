@@ -13,6 +13,7 @@ use ringwork_core::routing::preflist::Role;
 use ringwork_core::routing::quorum::{Count, QuorumOptions};
 use ringwork_runtime::platform::time::Moment;
 use ringwork_runtime::request::Degraded;
+use std::collections::BTreeSet;
 
 /// The result of reading a data type.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -39,12 +40,14 @@ pub struct UpdateRequest {
     pub return_value: bool,
     /// See [`KvStore::count_with_key`].
     pub key: Option<OperationKey>,
+    /// Whether a removal without a context also covers what this update adds to the same set.
+    pub(crate) adds_first: bool,
 }
 
 impl UpdateRequest {
     /// An update without options.
     pub fn of(update: Update) -> Self {
-        Self { update, seen: None, return_value: false, key: None }
+        Self { update, seen: None, return_value: false, key: None, adds_first: false }
     }
 }
 
@@ -60,6 +63,23 @@ pub struct Updated {
 
 fn fetched(datatype: Datatype, object: &Object, degraded: bool) -> Result<Fetched, KvFailure> {
     Ok(Fetched { value: datatype.value_of(object)?, context: object.context(), degraded })
+}
+
+/// The update without the additions of members that it also removes.
+fn without_undone(update: &Update) -> Update {
+    match update {
+        Update::Members { add, remove } => {
+            let removed: BTreeSet<_> = remove.iter().collect();
+            let add = add.iter().filter(|member| !removed.contains(member)).cloned().collect();
+            Update::Members { add, remove: remove.clone() }
+        }
+        Update::Fields { update, remove } => {
+            let update =
+                update.iter().map(|(field, update)| (field.clone(), without_undone(update))).collect();
+            Update::Fields { update, remove: remove.clone() }
+        }
+        other => other.clone(),
+    }
 }
 
 impl KvStore {
@@ -79,7 +99,13 @@ impl KvStore {
                 self.count_with_key(request, *amount, update.key).await
             }
             _ => {
-                let change = Change::new(datatype, &update.update, request.props.hll_precision)?;
+                let net =
+                    (update.adds_first && update.seen.is_none()).then(|| without_undone(&update.update));
+                let change = Change::new(
+                    datatype,
+                    net.as_ref().unwrap_or(&update.update),
+                    request.props.hll_precision,
+                )?;
                 let done = self.run_change(request, datatype, &change, update).await;
                 self.statistics.note_put((begun, self.now()), false);
                 done
@@ -103,7 +129,7 @@ impl KvStore {
         request: &Request<'_>,
         datatype: Datatype,
         change: &Change,
-        UpdateRequest { update, seen, return_value, key }: UpdateRequest,
+        UpdateRequest { update, seen, return_value, key, .. }: UpdateRequest,
     ) -> Result<PutDone, KvFailure> {
         self.check_upgraded()?;
         self.check_name(request.name)?;
