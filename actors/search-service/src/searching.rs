@@ -99,7 +99,7 @@ impl Searcher {
         let sort = search.order();
         let needs_scores =
             search.with_scores || search.results_max > 0 && sort.iter().any(|by| by.field.is_none());
-        let mut is_first = true;
+        let (mut is_first, mut has_waited) = (true, false);
         loop {
             let (asked, uncovered) = self.plan(&each, &wanted, &passed_over);
             if asked.len() > 1 || !uncovered.is_empty() || !is_first {
@@ -140,16 +140,15 @@ impl Searcher {
             }
             let now = core.clock.moment();
             if now >= ends {
-                return Err(SearchFailure::TooSlow);
+                return Err(if has_waited { not_ready() } else { SearchFailure::TooSlow });
             }
             if !self.plan(&each, &wanted, &passed_over).1.is_empty() {
                 if now >= begun + READY_WITHIN {
-                    let why = "no node can search all documents now: a node has just started or joined, or the index \
-                               is being built; 'ringwork search status' shows how far it is";
-                    return Err(SearchFailure::Unavailable(why.to_owned()));
+                    return Err(not_ready());
                 }
                 tokio::time::sleep(ASK_AGAIN).await;
                 passed_over.clear();
+                has_waited = true;
             }
         }
     }
@@ -303,6 +302,12 @@ impl NodeSearch {
     }
 }
 
+fn not_ready() -> SearchFailure {
+    let why = "no node can search all documents now: a node has just started or joined, or the index is being built; \
+               'ringwork search status' shows how far it is";
+    SearchFailure::Unavailable(why.to_owned())
+}
+
 /// What nodes of earlier releases can do of the details: mark words in one way. They send all fields, no unused
 /// values of facets, and nothing for debugging.
 fn for_earlier_releases(mut details: Details) -> Result<Option<Highlight>, SearchFailure> {
@@ -342,4 +347,32 @@ pub(super) async fn refresh(core: &NodeCore, within: Duration) -> usize {
     let answers = nodes(core).into_iter().map(|node| ask(core, node, SERVICE, &Question::Refresh, ends));
     let is_missing = |answer: &Result<Answer, String>| !matches!(answer, Ok(Answer::Refreshed));
     join_all(answers).await.iter().filter(|answer| is_missing(answer)).count()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use ringwork_runtime::context::metadata::change;
+    use ringwork_runtime::node::Node;
+    use ringwork_runtime::platform::spawner::Placement;
+    use ringwork_search::directory::create_index;
+    use ringwork_search::schema::DEFAULT_NAME;
+
+    #[actix_rt::test]
+    async fn waiting_for_an_index_is_no_slow_search() {
+        // This node never builds the index.
+        let options = ringwork_node::server::trial_options(Placement::Here);
+        let node =
+            Node::builder(options).service::<ringwork_chat::Chat>(Default::default()).start().await.unwrap();
+        let created = change(node.core(), |metadata, at| {
+            create_index(metadata, "books", DEFAULT_NAME, at).unwrap();
+            Ok(())
+        });
+        created.await.unwrap();
+
+        let within_ms = READY_WITHIN.as_millis() as u64 / 4;
+        let search = Search { index: "books".into(), within_ms, ..Search::default() };
+        assert_eq!(Searcher::new(node.core().clone()).find(search).await, Err(not_ready()));
+        node.stop(Duration::from_secs(60)).await.unwrap();
+    }
 }

@@ -19,7 +19,8 @@ const TURN_TRIES: usize = 3000;
 /// Niceness of the thread that runs transfers: when all processors are busy, threads that serve requests have priority.
 /// The pool keeps its normal priority, because reads and the opening of vnodes wait for it.
 const HANDOFF_NICENESS: i32 = 15;
-/// Niceness of the background pool: behind requests, and before the merging of indexes.
+/// Niceness of the background pool and of indexing. They come after requests, but searches wait for both. On a busy
+/// machine they get about a tenth of a processor.
 const BACKGROUND_NICENESS: i32 = 10;
 
 /// The threads on which a node's actors run.
@@ -213,14 +214,14 @@ impl Spawner {
         }
     }
 
-    /// Runs `start` on a thread that it has for itself and may block, with the priority of transfers. For an index that
-    /// follows vnodes.
+    /// Runs `start` on a thread that it has for itself and may block, with the priority of the background pool. For an
+    /// index that follows vnodes.
     pub fn on_own_thread(&self, start: impl FnOnce() + Send + 'static) {
         if self.0.placement == Placement::Here {
             return start();
         }
         let arbiter = Arbiter::new();
-        arbiter.spawn_fn(|| lower_priority(HANDOFF_NICENESS));
+        arbiter.spawn_fn(|| lower_priority(BACKGROUND_NICENESS));
         arbiter.spawn_fn(start);
         locked(&self.0.own).push(arbiter);
     }
@@ -360,6 +361,21 @@ pub(crate) fn start_thread(name: &str, body: impl FnOnce() + Send + 'static) -> 
 mod tests {
     use super::*;
     use futures_util::future::join_all;
+
+    #[cfg(target_os = "linux")]
+    #[actix_rt::test]
+    async fn indexing_has_the_priority_of_searches() {
+        let niceness = || rustix::process::getpriority_process(Some(rustix::thread::gettid())).unwrap();
+        let spawner = Spawner::start(Placement::Adopted(1), 1, 8).unwrap();
+        let (sender, receiver) = oneshot::channel();
+        spawner.on_own_thread(move || sender.send(niceness()).unwrap());
+
+        // The tests themselves may run with less priority.
+        assert!(
+            [BACKGROUND_NICENESS, niceness().max(BACKGROUND_NICENESS)].contains(&receiver.await.unwrap())
+        );
+        spawner.stop();
+    }
 
     #[actix_rt::test]
     async fn waiting_work_leaves_room_for_requests() {
