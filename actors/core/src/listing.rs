@@ -5,6 +5,8 @@
 //! The coordinator requests one page after the other. Vnodes keep nothing between two pages, so there is nothing to
 //! cancel. If a vnode fails, another one continues after the last key that was received.
 
+#[doc(hidden)]
+pub mod agreement;
 pub mod plan;
 pub mod state;
 

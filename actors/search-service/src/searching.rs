@@ -33,6 +33,9 @@ const ANSWER_WITHIN: Duration = Duration::from_secs(5);
 /// A partition that remains to be searched, with the position of its service in the list of sources.
 type Part = (usize, Partition);
 
+/// What nodes could not search a moment ago, with the position of its service.
+type PassedOver = BTreeSet<(usize, NodeId, Partition)>;
+
 /// A part of a search for one node.
 struct NodeSearch {
     source: usize,
@@ -101,7 +104,7 @@ impl Searcher {
             search.with_scores || search.results_max > 0 && sort.iter().any(|by| by.field.is_none());
         let (mut is_first, mut has_waited) = (true, false);
         loop {
-            let (asked, uncovered) = self.plan(&each, &wanted, &passed_over);
+            let (mut asked, mut uncovered) = self.plan(&each, &wanted, &passed_over);
             if asked.len() > 1 || !uncovered.is_empty() || !is_first {
                 // A node's top results and most frequent facet values can differ from those of the whole cluster.
                 each.iter_mut().for_each(|search| search.facets.values_max = 0);
@@ -109,23 +112,31 @@ impl Searcher {
                     each.iter_mut().for_each(|search| search.without_text = 0);
                 }
                 if is_first && needs_scores {
-                    let statistics = self.count(&each, &asked, ends).await;
+                    let statistics = self.count(&each, &wanted, &mut passed_over, ends).await;
+                    (asked, uncovered) = self.plan(&each, &wanted, &passed_over);
                     each.iter_mut().for_each(|search| search.statistics.clone_from(&statistics));
                 }
             }
             is_first = false;
             let left_ms = ends.saturating_sub(core.clock.moment()).as_millis() as u64;
             each.iter_mut().for_each(|search| search.within_ms = left_ms);
-            let answers = asked.iter().map(|part| self.ask_for(part.node, part.of(&each), &details, ends));
+            let answers = asked.iter().map(|part| {
+                let answer = self.ask_for(part.node, part.of(&each), &details, ends);
+                self.unless_silent(answer, part, &each, &passed_over)
+            });
+            let answers = join_all(answers).await;
+
             wanted = uncovered;
-            for (part, answer) in asked.iter().zip(join_all(answers).await) {
+            for (part, answer) in asked.iter().zip(answers) {
                 let left = match answer {
-                    Ok(Answer::Found(mut one)) => {
+                    Some(Ok(Answer::Found(mut one))) => {
                         let left = std::mem::take(&mut one.unready);
                         found.join(*one, &sort, search.results_max);
                         left
                     }
-                    Ok(Answer::Failed(failure @ (SearchFailure::Wrong(_) | SearchFailure::TooSlow))) => {
+                    Some(Ok(Answer::Failed(
+                        failure @ (SearchFailure::Wrong(_) | SearchFailure::TooSlow),
+                    ))) => {
                         return Err(failure);
                     }
                     _ => part.partitions.clone(),
@@ -180,8 +191,7 @@ impl Searcher {
     pub(super) async fn frequencies(&self, search: Search) -> Statistics {
         let ends = self.core().clock.moment() + Duration::from_millis(search.within_ms);
         let (each, wanted) = self.parts(&search);
-        let (asked, _) = self.plan(&each, &wanted, &BTreeSet::new());
-        self.count(&each, &asked, ends).await.unwrap_or_default()
+        self.count(&each, &wanted, &mut PassedOver::new(), ends).await.unwrap_or_default()
     }
 
     /// Assigns the parts to nodes. Also returns the parts that no node can search.
@@ -189,7 +199,7 @@ impl Searcher {
         &self,
         each: &[Search],
         wanted: &[Part],
-        passed_over: &BTreeSet<(usize, NodeId, Partition)>,
+        passed_over: &PassedOver,
     ) -> (Vec<NodeSearch>, Vec<Part>) {
         let core = self.core();
         let (mut asked, mut uncovered) = (Vec::new(), Vec::new());
@@ -210,15 +220,36 @@ impl Searcher {
     }
 
     /// Collects the cluster-wide term frequencies of a search, so that all nodes give a document the same score.
-    async fn count(&self, each: &[Search], asked: &[NodeSearch], ends: Moment) -> Option<Statistics> {
+    /// Adds the parts of silent nodes to `passed_over`.
+    async fn count(
+        &self,
+        each: &[Search],
+        wanted: &[Part],
+        passed_over: &mut PassedOver,
+        ends: Moment,
+    ) -> Option<Statistics> {
         let query = Query::of(each);
         let begun = self.core.clock.moment();
         if let Some(kept) = query.as_ref().and_then(|query| self.kept.get(query, begun)) {
             return Some(kept);
         }
-        let answers = asked.iter().map(|part| self.ask(part.node, Question::Count(part.of(each)), ends));
+
+        // Each further round passes over more, until no node can be replaced.
+        let answers = loop {
+            let (asked, _) = self.plan(each, wanted, passed_over);
+            let answers = asked.iter().map(|part| {
+                let answer = self.ask(part.node, Question::Count(part.of(each)), ends);
+                self.unless_silent(answer, part, each, passed_over)
+            });
+            let answers = join_all(answers).await;
+            match asked.iter().zip(&answers).find(|(_, answer)| answer.is_none()) {
+                Some((silent, _)) => passed_over.extend(silent.passed_over()),
+                None => break answers,
+            }
+        };
+
         let (mut all, mut have_all_answered) = (Statistics::default(), true);
-        for answer in join_all(answers).await {
+        for answer in answers.into_iter().flatten() {
             match answer {
                 Ok(Answer::Counted(counted)) => all.add(*counted),
                 _ => have_all_answered = false,
@@ -231,6 +262,28 @@ impl Searcher {
             self.kept.keep(query, begun, all.clone());
         }
         Some(all)
+    }
+
+    /// Waits for the answer to a part; `None` if its node falls silent and others can search the part.
+    async fn unless_silent<T>(
+        &self,
+        answer: impl Future<Output = T>,
+        part: &NodeSearch,
+        each: &[Search],
+        passed_over: &PassedOver,
+    ) -> Option<T> {
+        let can_be_replaced = async {
+            self.core.until_silent(part.node).await;
+            let wanted: Vec<Part> =
+                part.partitions.iter().map(|partition| (part.source, *partition)).collect();
+            let without = passed_over.iter().copied().chain(part.passed_over()).collect();
+            self.plan(each, &wanted, &without).1.is_empty()
+        };
+        tokio::select! {
+            biased;
+            answer = answer => Some(answer),
+            true = can_be_replaced => None,
+        }
     }
 
     async fn ask(&self, node: NodeId, question: Question, ends: Moment) -> Result<Answer, String> {
@@ -296,6 +349,10 @@ impl Searcher {
 }
 
 impl NodeSearch {
+    fn passed_over(&self) -> impl Iterator<Item = (usize, NodeId, Partition)> {
+        self.partitions.iter().map(|partition| (self.source, self.node, *partition))
+    }
+
     fn of(&self, each: &[Search]) -> Box<Search> {
         let search = each.get(self.source).cloned().unwrap_or_default();
         Box::new(Search { partitions: self.partitions.clone(), ..search })

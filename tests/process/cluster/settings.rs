@@ -36,9 +36,11 @@ fn a_setting_is_changed_while_nodes_run_and_kept() {
             status["features"]
                 == serde_json::json!([
                     "chat-digests",
+                    "compared-pages",
                     "key-lookups",
                     "kv-indexes-and-types",
                     "long-object-names",
+                    "member-lookups",
                     "ordered-writes",
                     "search-details",
                     "shared-settings"

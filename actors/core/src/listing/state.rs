@@ -9,8 +9,10 @@
 //! A part that fails keeps the rows that it has received. Its keys become a part without a vnode, for which a new plan
 //! is made. The new vnodes continue after the last key that the old one has covered, so no row is missing and none
 //! appears twice.
+//!
+//! The same happens to the parts of a node that is late, but only if other nodes can list all their keys.
 
-use super::plan::{Holders, Part, plan};
+use super::plan::{Holders, Part, Plan, plan};
 use crate::ids::{NodeId, Partition};
 use crate::limits::{
     LISTING_BYTES_MAX, LISTING_PAGE_BYTES_MAX, LISTING_PAGE_BYTES_MIN, LISTING_PAGE_ROWS_MAX,
@@ -29,6 +31,12 @@ pub const PAGE_WITHIN: Duration = Duration::from_secs(4);
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// How long a vnode is avoided after a failure.
 const PASSED_OVER: Duration = Duration::from_secs(1);
+/// Many obstacles last only a moment. For [`PASSED_OVER`] after a listing has met its first one, it pauses only this
+/// long, and counts no failures.
+const FIRST_PAUSE: Duration = Duration::from_millis(100);
+/// When a page is late. This time doubles whenever parts have moved, so a listing also ends if all nodes are slow.
+#[doc(hidden)]
+pub const LATE_AFTER: Duration = Duration::from_millis(100);
 /// How often in a row a part may fail. With the pauses that takes more than ten seconds, which is longer than a
 /// starting node is incomplete.
 const FAILURES_MAX: u8 = 12;
@@ -166,6 +174,8 @@ struct Stretch<R> {
 struct PendingPage {
     ask: u64,
     bounds: PageBounds,
+    /// `None` if a delay says nothing about the part's node.
+    late_at: Option<Duration>,
 }
 
 /// The state machine of one listing: it requests pages from vnodes and merges their rows in key order.
@@ -185,6 +195,14 @@ pub struct ListingState<R> {
     busy: BTreeMap<NodeId, usize>,
     passed_over: BTreeMap<(NodeId, Partition), Duration>,
     polled_at: Duration,
+    first_obstacle_at: Option<Duration>,
+    /// The nodes that were late when parts last moved.
+    late: BTreeSet<NodeId>,
+    /// Those, and nodes that were late before. Plans do without them if they can.
+    avoided: BTreeSet<NodeId>,
+    late_after: Duration,
+    /// When to look for late pages again.
+    next_look_at: Duration,
     page_bytes: u32,
     page_rows: u32,
     /// The key of the last row that was returned.
@@ -214,6 +232,11 @@ impl<R: Row> ListingState<R> {
             busy: BTreeMap::new(),
             passed_over: BTreeMap::new(),
             polled_at: now,
+            first_obstacle_at: None,
+            late: BTreeSet::new(),
+            avoided: BTreeSet::new(),
+            late_after: LATE_AFTER,
+            next_look_at: now + LATE_AFTER,
             page_bytes: LISTING_PAGE_BYTES_MAX,
             page_rows: LISTING_PAGE_ROWS_MAX,
             last: None,
@@ -235,6 +258,45 @@ impl<R: Row> ListingState<R> {
     /// The size of all buffered rows.
     pub fn waiting_bytes(&self) -> usize {
         self.stretches.values().map(|stretch| stretch.bytes).sum()
+    }
+
+    /// Whether it needs no further page.
+    #[doc(hidden)]
+    pub fn has_all_pages(&self) -> bool {
+        self.has_enough() || self.stretches.values().all(|stretch| stretch.ended)
+    }
+
+    fn has_enough(&self) -> bool {
+        self.options.rows_max.is_some_and(|max| self.counts.rows >= max as u64)
+    }
+
+    /// Drops all buffered rows and open requests. The next step goes on after the last row that was returned.
+    #[doc(hidden)]
+    pub fn drop_pages(&mut self, now: Duration) {
+        let after = self.last.take().or(self.options.after.take());
+        let fresh = Self::begin(self.size, ListingOptions { after, ..self.options.clone() }, now);
+        *self = Self { next_ask: self.next_ask, counts: self.counts, ..fresh };
+    }
+
+    /// Prefers other nodes to these, which were late for other listings.
+    #[doc(hidden)]
+    pub fn avoid(&mut self, nodes: BTreeSet<NodeId>) {
+        self.avoided = nodes;
+    }
+
+    /// The nodes that were late when parts last moved.
+    #[doc(hidden)]
+    pub fn late_nodes(&self) -> &BTreeSet<NodeId> {
+        &self.late
+    }
+
+    /// Notes that the answer to a request will come from several replicas. Returns the partitions whose keys it is for,
+    /// unless the request has ended.
+    #[doc(hidden)]
+    pub fn widen(&mut self, ask: u64) -> Option<Vec<Partition>> {
+        let stretch = self.stretches.get_mut(&self.asks.get(&ask)?.0)?;
+        stretch.asked.as_mut()?.late_at = None;
+        stretch.place.map(|part| part.keys.of(self.size, part.partition).collect())
     }
 
     /// Processes an answer. It has no effect after the request has ended.
@@ -269,11 +331,15 @@ impl<R: Row> ListingState<R> {
 
     /// The next step. `holders` is called when a vnode must be found.
     pub fn step(&mut self, now: Duration, holders: &dyn Fn() -> Holders) -> Step<R> {
+        if self.has_enough() {
+            self.end.get_or_insert(Ok(()));
+        }
         self.expire_requests(now, holders);
         if self.end.is_none() && now >= self.options.deadline {
             self.end = Some(Err(CoverageFailure::Deadline));
         }
         if self.end.is_none() {
+            self.leave_late_nodes(now, holders);
             self.place(now, holders);
         }
         if self.end.is_none() {
@@ -284,8 +350,7 @@ impl<R: Row> ListingState<R> {
             if !rows.is_empty() {
                 return Step::Rows(rows);
             }
-            let enough = self.options.rows_max.is_some_and(|max| self.counts.rows >= max as u64);
-            if enough || self.stretches.is_empty() {
+            if self.stretches.is_empty() {
                 self.end = Some(Ok(()));
             }
         }
@@ -321,6 +386,75 @@ impl<R: Row> ListingState<R> {
         }
     }
 
+    /// Takes the parts of late nodes from them, where other nodes can list all their keys.
+    fn leave_late_nodes(&mut self, now: Duration, holders: &dyn Fn() -> Holders) {
+        if now < self.next_look_at {
+            return;
+        }
+        self.next_look_at = now + LATE_AFTER / 4;
+
+        let late_node = |(id, _): &(StretchId, Duration)| {
+            let stretch = self.stretches.get(id)?;
+            (stretch.asked.as_ref()?.late_at? <= now).then_some(stretch.place?.node)
+        };
+        let late: BTreeSet<NodeId> = self.asks.values().filter_map(late_node).collect();
+        if late.is_empty() {
+            return;
+        }
+
+        let holders = holders();
+        let has_other_replica = |first| {
+            let mut replicas = (0..self.options.n).map(|step| self.size.clockwise(first, step));
+            replicas.any(|partition| self.eligible(&holders, partition, &late, now).is_some())
+        };
+        let can_move = |part: Part| {
+            late.contains(&part.node) && part.keys.of(self.size, part.partition).all(has_other_replica)
+        };
+        let open = self.stretches.iter().filter(|(_, stretch)| !stretch.ended);
+        let moving: Vec<StretchId> =
+            open.filter(|(_, stretch)| stretch.place.is_some_and(can_move)).map(|(id, _)| *id).collect();
+        if moving.is_empty() {
+            return;
+        }
+
+        for id in moving {
+            self.forget_ask(id);
+            self.unplace(now, id);
+        }
+        self.late_after = PAGE_WITHIN.min(self.late_after * 2);
+        self.avoided.extend(&late);
+        self.late = late;
+    }
+
+    /// The node to ask for a vnode, unless it is one of `without`.
+    fn eligible(
+        &self,
+        holders: &Holders,
+        partition: Partition,
+        without: &BTreeSet<NodeId>,
+        now: Duration,
+    ) -> Option<NodeId> {
+        let node = holders.complete_node(partition).filter(|node| !without.contains(node))?;
+        self.passed_over.get(&(node, partition)).is_none_or(|until| *until <= now).then_some(node)
+    }
+
+    /// A plan for the keys of these partitions. It has a late node only if it needs one.
+    fn plan(&self, holders: &Holders, keys: &[Partition], rotation: u64, now: Duration) -> Plan {
+        let without = |nodes: &BTreeSet<NodeId>| {
+            let eligible = |partition| self.eligible(holders, partition, nodes, now);
+            plan(self.size, self.options.n, keys, &eligible, rotation)
+        };
+        let mut preferred =
+            [&self.avoided, &self.late].into_iter().filter(|nodes| !nodes.is_empty()).map(without);
+        preferred.find(|plan| plan.uncovered.is_empty()).unwrap_or_else(|| without(&BTreeSet::new()))
+    }
+
+    /// The pause after an obstacle, and as how many failures it counts.
+    fn setback(&mut self, now: Duration) -> (Duration, u8) {
+        let is_early = now < *self.first_obstacle_at.get_or_insert(now) + PASSED_OVER;
+        if is_early { (FIRST_PAUSE, 0) } else { (PASSED_OVER, 1) }
+    }
+
     /// Finds vnodes for stretches that have none.
     fn place(&mut self, now: Duration, holders: &dyn Fn() -> Holders) {
         let due = |id: &StretchId| self.stretches.get(id).is_some_and(|stretch| stretch.rests_until <= now);
@@ -336,13 +470,7 @@ impl<R: Row> ListingState<R> {
             let keys = std::mem::take(&mut stretch.keys);
             let floor = stretch.floor.clone();
             let failures = stretch.failures;
-
-            let passed_over = &self.passed_over;
-            let eligible = |partition| {
-                holders.complete_node(partition).filter(|node| !passed_over.contains_key(&(*node, partition)))
-            };
-            let rotation = self.options.rotation.wrapping_add(id);
-            let planned = plan(self.size, self.options.n, &keys, &eligible, rotation);
+            let planned = self.plan(&holders, &keys, self.options.rotation.wrapping_add(id), now);
 
             // Retry only if a holder is up: it may be incomplete or avoided just for now.
             let hopeless: Vec<Partition> = planned
@@ -372,10 +500,12 @@ impl<R: Row> ListingState<R> {
                 self.change(id, |stretch| stretch.ended = true);
             } else if failures >= FAILURES_MAX {
                 return self.uncovered(planned.uncovered);
-            } else if let Some(stretch) = self.stretches.get_mut(&id) {
+            } else {
+                let (pause, failures) = self.setback(now);
+                let Some(stretch) = self.stretches.get_mut(&id) else { continue };
                 stretch.keys = planned.uncovered;
-                stretch.failures += 1;
-                stretch.rests_until = now + PASSED_OVER;
+                stretch.failures += failures;
+                stretch.rests_until = now + pause;
             }
         }
 
@@ -416,7 +546,8 @@ impl<R: Row> ListingState<R> {
         let ask = self.next_ask;
         let until = (now + PAGE_WITHIN).min(self.options.deadline);
         self.next_ask += 1;
-        stretch.asked = Some(PendingPage { ask, bounds: bounds.clone() });
+        stretch.asked =
+            Some(PendingPage { ask, bounds: bounds.clone(), late_at: Some(now + self.late_after) });
         self.low.remove(&id);
         if self.asks.is_empty() {
             self.polled_at = now;
@@ -456,7 +587,9 @@ impl<R: Row> ListingState<R> {
         let rested = resting.map(|stretch| stretch.rests_until).filter(|until| *until > now);
         let next_poll = (!self.asks.is_empty()).then_some(self.polled_at + POLL_INTERVAL);
         let answers = self.asks.values().map(|(_, until)| *until);
-        rested.chain(next_poll).chain(answers).fold(self.options.deadline, Duration::min)
+        let first_late = self.stretches.values().filter_map(|stretch| stretch.asked.as_ref()?.late_at).min();
+        let next_look = first_late.map(|late_at| late_at.max(self.next_look_at));
+        rested.chain(next_poll).chain(next_look).chain(answers).fold(self.options.deadline, Duration::min)
     }
 
     fn overloaded(&mut self, now: Duration, id: StretchId) {
@@ -474,22 +607,33 @@ impl<R: Row> ListingState<R> {
         self.give_to_others(now, id, why, 1);
     }
 
-    fn give_to_others(&mut self, now: Duration, id: StretchId, why: String, failures: u8) {
-        let Some(stretch) = self.stretches.get_mut(&id) else { return };
-        let Some(part) = stretch.place.take() else { return };
-        stretch.keys = part.keys.of(self.size, part.partition).collect();
-        stretch.failures += failures;
-        stretch.overloads = 0;
-        stretch.rests_until = now;
+    fn give_to_others(&mut self, now: Duration, id: StretchId, why: String, failures_max: u8) {
+        let Some(part) = self.unplace(now, id) else { return };
+        let (pause, failures) = self.setback(now);
         self.why = Some(why);
-        self.passed_over.insert((part.node, part.partition), now + PASSED_OVER);
-        self.counts.replaced += 1;
+        self.passed_over.insert((part.node, part.partition), now + pause);
+
+        let Some(stretch) = self.stretches.get_mut(&id) else { return };
+        stretch.failures += failures.min(failures_max);
         if stretch.failures > FAILURES_MAX {
             let keys = stretch.keys.clone();
-            return self.uncovered(keys);
+            self.uncovered(keys);
         }
+    }
+
+    /// Takes a stretch from its vnode, and returns that.
+    fn unplace(&mut self, now: Duration, id: StretchId) -> Option<Part> {
+        let stretch = self.stretches.get_mut(&id)?;
+        debug_assert!(stretch.asked.is_none(), "its request would still count for the old node");
+        let part = stretch.place.take()?;
+        stretch.keys = part.keys.of(self.size, part.partition).collect();
+        stretch.overloads = 0;
+        stretch.rests_until = now;
+
+        self.counts.replaced += 1;
         self.low.remove(&id);
         self.unplaced.insert(id);
+        Some(part)
     }
 
     fn uncovered(&mut self, partitions: Vec<Partition>) {

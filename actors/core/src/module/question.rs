@@ -57,9 +57,9 @@ pub trait Question<V: Vnode>: Wire + Clone + PartialEq + Debug {
         visit: &mut dyn FnMut(Seen<'_, Self::Row>) -> Flow,
     ) -> Result<(), V::Error>;
 
-    /// Whether the list must wait after a node has failed, until the replicas have compared their items. The failed
-    /// node may have acknowledged a write that has not reached all of them. By default the list does not wait, and may
-    /// lack such a write for some seconds.
+    /// Whether the list must have the last writes of a node that has failed. That node may have acknowledged a write
+    /// that has not reached all replicas. Until they have compared their items, the list then waits at each row on
+    /// which no majority agrees. By default it does not wait, and may lack such a write for some seconds.
     fn waits_for_repair(&self) -> bool {
         false
     }

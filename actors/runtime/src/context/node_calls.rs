@@ -12,6 +12,9 @@ use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
 use tokio::sync::oneshot;
 
+/// How often a node is probed while a question waits for it, and how much longer than usual it may take to reply.
+const PROBE_INTERVAL: Duration = Duration::from_millis(100);
+
 /// Receives the answer. If it is dropped, there is none.
 pub type Answer = Box<dyn FnOnce(Vec<u8>) + Send>;
 
@@ -56,6 +59,25 @@ impl NodeCalls {
 pub(crate) type Sent = (String, Blob);
 
 impl NodeCore {
+    /// Completes when another node does not even tell the time. A question that another node could answer should then
+    /// wait no longer. A node that only needs long for the question is not silent.
+    #[doc(hidden)]
+    pub async fn until_silent(&self, node: NodeId) {
+        let Some(network) = self.network().filter(|_| node != self.id) else {
+            return std::future::pending().await;
+        };
+        loop {
+            tokio::time::sleep(PROBE_INTERVAL).await;
+
+            let within = PROBE_INTERVAL + self.peers.latencies.patience_with([node].into_iter());
+            let probe =
+                network.call(node, Channel::Control, families::CLOCK, families::VERSION, within, |_| Ok(()));
+            if !matches!(tokio::time::timeout(within, probe).await, Ok(Ok(_))) {
+                return;
+            }
+        }
+    }
+
     /// Asks a node, which can be this one. The other node may go on with the question although there is no answer in
     /// time.
     pub async fn ask_node<Q: Wire, A: Wire>(

@@ -3,7 +3,7 @@
 //! [`crate::repair`]. This module records which have not been compared yet.
 //!
 //! These replicas still count as complete. A read asks a quorum and so finds the write, and it must not depend on a
-//! comparison. Only listings that ask for it wait.
+//! comparison. Listings that ask for it get their pages from a majority meanwhile, or wait.
 
 use crate::partition::service_core::ServiceCore;
 use ringwork_core::ids::Partition;

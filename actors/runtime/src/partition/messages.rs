@@ -151,6 +151,8 @@ impl<V: Vnode> From<Lost> for VnodeAnswer<V> {
 pub struct ReplyTo<V: Vnode> {
     to: Option<(Arc<dyn Sink<V>>, usize)>,
     begun: bool,
+    /// The receiver compares the page with those of other replicas, so it may lack a write.
+    pub(crate) is_compared: bool,
     /// The refusal that is sent if this is dropped before the turn. `None` stands for "the vnode ended".
     if_dropped: Option<Refusal>,
     /// The client's request, if it is traced.
@@ -164,6 +166,7 @@ impl<V: Vnode> ReplyTo<V> {
             to: Some((sink, replica)),
             begun: false,
             if_dropped: None,
+            is_compared: false,
             request: crate::platform::trace::current(),
         }
     }
@@ -176,7 +179,7 @@ impl<V: Vnode> ReplyTo<V> {
 
     /// A handle for a request whose reply is not needed.
     pub fn nobody() -> Self {
-        Self { to: None, begun: false, if_dropped: None, request: None }
+        Self { to: None, begun: false, if_dropped: None, is_compared: false, request: None }
     }
 
     pub(crate) fn request(&self) -> Option<ringwork_core::ids::RequestId> {

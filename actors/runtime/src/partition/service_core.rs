@@ -9,6 +9,7 @@ use crate::partition::catching_up::CatchingUp;
 use crate::partition::changed_feeds::ChangedFeeds;
 use crate::partition::due_jobs::DueJobs;
 use crate::partition::late_copies::LateCopies;
+use crate::partition::listings::Listings;
 use crate::partition::messages::{Asked, Lost, ReplyTo, Request, Task, VnodeAnswer};
 use crate::partition::relay::{self, relay_to};
 use crate::partition::remote::{Ask, decode_answer, encode_request};
@@ -17,7 +18,7 @@ use crate::partition::tree_table::TreeTable;
 use crate::partition::vnode::{Actors, FeedTask, VnodeActor};
 use crate::partition::vnode_master::{MasterMessage, Routes, VnodeMaster};
 use crate::partition::watch::Watchers;
-use crate::platform::post::{Full, Permit, Permits, Postbox};
+use crate::platform::post::{Full, Postbox};
 use crate::platform::time::Moment;
 use arc_swap::ArcSwap;
 use futures_util::future::LocalBoxFuture;
@@ -30,7 +31,6 @@ use ringwork_core::routing::preflist::{Judgement, PreflistEntry};
 use ringwork_core::routing::quorum::{Count, QuorumDefaults, Refusal};
 use ringwork_core::wire::WireError;
 use ringwork_core::wire::handshake::FEATURE_REQUEST_IDS;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -99,29 +99,6 @@ fn word(count: Count) -> String {
         Count::One => "one".to_owned(),
         Count::Quorum => "quorum".to_owned(),
         Count::All => "all".to_owned(),
-    }
-}
-
-/// Listings of one service that a node runs at a time. Each may buffer some megabytes of rows.
-const LISTINGS_MAX: usize = 32;
-
-/// The listings of one service that run on this node.
-pub(crate) struct Listings {
-    permits: Arc<Permits>,
-    begun: AtomicU64,
-}
-
-impl Default for Listings {
-    fn default() -> Self {
-        Self { permits: Permits::new(LISTINGS_MAX), begun: AtomicU64::new(0) }
-    }
-}
-
-impl Listings {
-    /// A permit for one more listing, and the number of listings begun before; `None` if too many run.
-    pub(crate) fn begin(&self) -> Option<(Permit, u64)> {
-        let permit = self.permits.take()?;
-        Some((permit, self.begun.fetch_add(1, Ordering::Relaxed)))
     }
 }
 

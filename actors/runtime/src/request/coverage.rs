@@ -3,13 +3,21 @@
 //!
 //! Pages are only requested while the stream is polled. Dropping the stream ends the listing.
 
+mod majority;
+
 use super::Service;
 use crate::partition::catching_up::CATCHING_UP;
+use crate::partition::listings::Slot;
 use crate::partition::messages::{PageAsk, ReplyTo, Sink, VnodeAnswer};
-use crate::platform::post::Permit;
+use crate::partition::service_core::ServiceCore;
 use crate::platform::time::Moment;
 use futures_core::Stream;
-use ringwork_core::ids::Partition;
+use futures_util::future::BoxFuture;
+use futures_util::stream::{FuturesUnordered, StreamExt};
+use majority::MajorityPage;
+use ringwork_core::cluster::metadata::features::COMPARED_PAGES;
+use ringwork_core::ids::{NodeId, Partition};
+use ringwork_core::limits::LISTING_PAGE_BYTES_MAX;
 use ringwork_core::listing::state::{
     CoverageFailure, ListingOptions, ListingState, PageFailure, PageRequest, Step,
 };
@@ -18,7 +26,7 @@ use ringwork_core::module::question::Question;
 use ringwork_core::module::vnode::Vnode;
 use ringwork_core::routing::preflist::{PreflistEntry, Role};
 use ringwork_core::routing::quorum::Refusal;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Waker};
@@ -29,6 +37,9 @@ use tokio::time::Sleep;
 const WITHIN: Duration = Duration::from_secs(600);
 
 type RowOf<V> = <<V as Vnode>::Question as Question<V>>::Row;
+type PageResult<V> = Result<Page<RowOf<V>>, PageFailure>;
+/// Yields the number of a request, and its page.
+type LaterPage<V> = BoxFuture<'static, (u64, PageResult<V>)>;
 
 /// A listing of a service, before it begins.
 pub struct Covering<'a, V: Vnode> {
@@ -72,13 +83,14 @@ impl<'a, V: Vnode> Covering<'a, V> {
 
     /// Starts the listing: rows in ascending order of their keys, each once. The list is complete if the stream ends
     /// without an error. Each key is read from one replica, so a write that this replica has missed may not appear.
+    /// If many listings run, it waits for its turn within its time limit.
     pub fn list(self) -> Result<Listing<V>, Refusal> {
         let core = self.service.core();
         let node = &core.node;
         if let Some(refusal) = self.service.not_serving() {
             return Err(refusal);
         }
-        let Some((permit, begun)) = core.listings.begin() else { return Err(Refusal::Overloaded) };
+        let Some((slot, begun)) = core.listings.begin() else { return Err(Refusal::Overloaded) };
         node.telemetry.listings.increment();
         let now = node.clock.moment();
         let options = ListingOptions {
@@ -91,6 +103,8 @@ impl<'a, V: Vnode> Covering<'a, V> {
             deadline: now + self.within,
         };
         Ok(Listing {
+            replicas: options.n,
+            deadline: options.deadline,
             state: ListingState::begin(node.ring.load().size(), options, now),
             service: self.service.clone(),
             question: self.question,
@@ -98,7 +112,9 @@ impl<'a, V: Vnode> Covering<'a, V> {
             inbox: Arc::new(Inbox(Mutex::default())),
             timer: None,
             ended: false,
-            _permit: permit,
+            slot,
+            majority_pages: Mutex::default(),
+            reported_late: BTreeSet::new(),
         })
     }
 }
@@ -141,12 +157,18 @@ pub struct Listing<V: Vnode> {
     service: Service<V>,
     question: V::Question,
     state: ListingState<RowOf<V>>,
-    /// The partition of each request under way.
-    asked: BTreeMap<u64, Partition>,
+    /// The number of replicas that each key has at least.
+    replicas: usize,
+    deadline: Moment,
+    /// The requests under way.
+    asked: BTreeMap<u64, PageRequest>,
+    /// The mutex only keeps the listing `Sync`.
+    majority_pages: Mutex<FuturesUnordered<LaterPage<V>>>,
+    reported_late: BTreeSet<NodeId>,
     inbox: Arc<Inbox<V>>,
     timer: Option<(Moment, Pin<Box<Sleep>>)>,
     ended: bool,
-    _permit: Permit,
+    slot: Slot,
 }
 
 /// No field is pinned.
@@ -163,46 +185,83 @@ impl<V: Vnode> Listing<V> {
     }
 
     fn ask(&mut self, request: PageRequest) {
-        let core = self.service.core();
-        let PageRequest { ask, partition, node, bounds, until } = request;
-        self.asked.insert(ask, partition);
-        let reply = ReplyTo::new(self.inbox.clone(), ask as usize);
-        let Some(ownership) = core.node.ring.load().ownership(partition) else { return };
-        let entry = PreflistEntry { partition, node, role: Role::Primary, possession: ownership };
-        core.ask_page(&entry, PageAsk { question: self.question.clone(), bounds }, reply, until);
+        let reply = ReplyTo::new(self.inbox.clone(), request.ask as usize);
+        ask_page(self.service.core(), &self.question, &request, reply);
+        self.asked.insert(request.ask, request);
     }
 
-    fn take_answers(&mut self, now: Moment) {
+    fn take_answers(&mut self, cx: &mut Context<'_>, now: Moment) {
+        let core = self.service.core();
+        let majority_pages = self.majority_pages.get_mut().unwrap_or_else(PoisonError::into_inner);
+        let pass_on = |state: &mut ListingState<_>, ask, page: PageResult<V>| match page {
+            Err(PageFailure::Unavailable(why)) if why.contains(CATCHING_UP) => state.postponed(now, ask, why),
+            page => state.answered(now, ask, page),
+        };
+
         let answers = std::mem::take(&mut self.inbox.lock().answers);
         for (ask, answer) in answers {
-            let partition = self.asked.remove(&ask);
-            match self.understand(partition, answer) {
-                Err(PageFailure::Unavailable(why)) if why.contains(CATCHING_UP) => {
-                    self.state.postponed(now, ask, why)
-                }
-                answer => self.state.answered(now, ask, answer),
+            let Some(request) = self.asked.remove(&ask) else { continue };
+            let page = understand(core, request.partition, answer);
+            if matches!(&page, Err(PageFailure::Unavailable(why)) if why.contains(CATCHING_UP))
+                && core.node.metadata.is_active(COMPARED_PAGES)
+                && let Some(keys) = self.state.widen(ask)
+            {
+                let question = self.question.clone();
+                let page =
+                    MajorityPage { core: core.clone(), question, request, keys, replicas: self.replicas };
+                majority_pages.push(Box::pin(async move { (ask, page.read().await) }));
+            } else {
+                pass_on(&mut self.state, ask, page);
+            }
+        }
+
+        while let Poll::Ready(Some((ask, page))) = majority_pages.poll_next_unpin(cx) {
+            pass_on(&mut self.state, ask, page);
+        }
+    }
+
+    /// Whether the listing may run. If not, the task is woken when it may.
+    fn has_slot(&mut self, cx: &mut Context<'_>, now: Moment) -> bool {
+        if self.service.core().listings.is_overdue(&mut self.slot, now) {
+            self.prolong(now);
+        }
+        if self.slot.is_waiting() && self.slot.poll(cx, now).is_ready() {
+            self.state.avoid(self.service.core().listings.avoided(now));
+        }
+        !self.slot.is_waiting()
+    }
+
+    fn prolong(&mut self, now: Moment) {
+        self.service.core().listings.prolong(&mut self.slot);
+
+        // A listing that waits must take no memory.
+        if self.slot.is_waiting() {
+            self.state.drop_pages(now);
+            self.asked.clear();
+            self.majority_pages = Mutex::default();
+            self.inbox = Arc::new(Inbox(Mutex::default()));
+            if self.state.has_all_pages() {
+                self.slot.release();
             }
         }
     }
 
-    fn understand(
-        &self,
-        partition: Option<Partition>,
-        answer: VnodeAnswer<V>,
-    ) -> Result<Page<RowOf<V>>, PageFailure> {
-        let node = &self.service.core().node;
-        match answer {
-            VnodeAnswer::Page(page) => Ok(page),
-            VnodeAnswer::Moved(ownership) => {
-                if let Some(partition) = partition {
-                    node.learn(partition, ownership);
-                }
-                Err(PageFailure::Unavailable("the partition has moved".to_owned()))
-            }
-            VnodeAnswer::Refused(Refusal::Overloaded) => Err(PageFailure::Overloaded),
-            VnodeAnswer::Refused(refusal) => Err(PageFailure::Unavailable(refusal.to_string())),
-            VnodeAnswer::Failed(why) => Err(PageFailure::Unavailable(why)),
-            _ => Err(PageFailure::Unavailable("it answered something else".to_owned())),
+    /// The reader may take any time until it polls again, so the listing must not keep a slot for short ones.
+    fn leave_short_slot(&mut self, now: Moment) {
+        if self.slot.short_until().is_none() {
+            return;
+        }
+        if self.state.has_all_pages() && self.state.waiting_bytes() <= LISTING_PAGE_BYTES_MAX as usize {
+            self.slot.release();
+        } else {
+            self.prolong(now);
+        }
+    }
+
+    fn report_late_nodes(&mut self, now: Moment) {
+        if *self.state.late_nodes() != self.reported_late {
+            self.reported_late.clone_from(self.state.late_nodes());
+            self.service.core().listings.note_late(&self.reported_late, now);
         }
     }
 
@@ -220,6 +279,7 @@ impl<V: Vnode> Listing<V> {
     }
 
     fn end(&mut self) {
+        self.slot.release();
         let counts = self.state.counts();
         let telemetry = &self.service.core().node.telemetry;
         if !std::mem::replace(&mut self.ended, true) {
@@ -227,6 +287,41 @@ impl<V: Vnode> Listing<V> {
             telemetry.listing_parts_replaced.add(counts.replaced);
             telemetry.listing_rows.add(counts.rows);
         }
+    }
+}
+
+fn ask_page<V: Vnode>(
+    core: &Arc<ServiceCore<V>>,
+    question: &V::Question,
+    request: &PageRequest,
+    reply: ReplyTo<V>,
+) {
+    let &PageRequest { partition, node, until, .. } = request;
+    let Some(ownership) = core.node.ring.load().ownership(partition) else { return };
+    let entry = PreflistEntry { partition, node, role: Role::Primary, possession: ownership };
+    core.ask_page(
+        &entry,
+        PageAsk { question: question.clone(), bounds: request.bounds.clone() },
+        reply,
+        until,
+    );
+}
+
+fn understand<V: Vnode>(
+    core: &ServiceCore<V>,
+    partition: Partition,
+    answer: VnodeAnswer<V>,
+) -> PageResult<V> {
+    match answer {
+        VnodeAnswer::Page(page) => Ok(page),
+        VnodeAnswer::Moved(ownership) => {
+            core.node.learn(partition, ownership);
+            Err(PageFailure::Unavailable("the partition has moved".to_owned()))
+        }
+        VnodeAnswer::Refused(Refusal::Overloaded) => Err(PageFailure::Overloaded),
+        VnodeAnswer::Refused(refusal) => Err(PageFailure::Unavailable(refusal.to_string())),
+        VnodeAnswer::Failed(why) => Err(PageFailure::Unavailable(why)),
+        _ => Err(PageFailure::Unavailable("it answered something else".to_owned())),
     }
 }
 
@@ -242,10 +337,21 @@ impl<V: Vnode> Stream for Listing<V> {
 
         loop {
             let now = core.node.clock.moment();
-            this.take_answers(now);
+            // After the deadline, the next step ends the listing.
+            if now < this.deadline && !this.has_slot(cx, now) {
+                if this.is_due(cx, now, this.deadline) {
+                    continue;
+                }
+                return Poll::Pending;
+            }
+
+            this.take_answers(cx, now);
             match this.state.step(now, &|| core.node.ring.load().listing_holders(V::SERVICE)) {
                 Step::Ask(request) => this.ask(request),
-                Step::Rows(rows) => return Poll::Ready(Some(Ok(rows))),
+                Step::Rows(rows) => {
+                    this.leave_short_slot(now);
+                    return Poll::Ready(Some(Ok(rows)));
+                }
                 Step::Done => {
                     this.end();
                     return Poll::Ready(None);
@@ -256,6 +362,8 @@ impl<V: Vnode> Stream for Listing<V> {
                     return Poll::Ready(Some(Err(failure)));
                 }
                 Step::Wait(until) => {
+                    this.report_late_nodes(now);
+                    let until = this.slot.short_until().map_or(until, |leaves| leaves.min(until));
                     {
                         let mut inbox = this.inbox.lock();
                         if !inbox.answers.is_empty() {

@@ -30,6 +30,12 @@ pub const KV_INDEXES_AND_TYPES: &str = "kv-indexes-and-types";
 /// Idempotency keys are looked up at a quorum: kv has receipts for them, and chat reads a message by its key.
 pub const KEY_LOOKUPS: &str = "key-lookups";
 
+/// A replica that may lack a write gives pages to a listing that compares them with those of other replicas.
+pub const COMPARED_PAGES: &str = "compared-pages";
+
+/// Members of kv's large sets are looked up and removed without reading the whole set.
+pub const MEMBER_LOOKUPS: &str = "member-lookups";
+
 /// The features of commit fb13881; [`own`] has all. A release must not remove one that a member may still rely on.
 pub const FEATURES: [&str; 3] = [SHARED_SETTINGS, CHAT_DIGESTS, LONG_OBJECT_NAMES];
 
@@ -37,10 +43,11 @@ pub const FEATURES: [&str; 3] = [SHARED_SETTINGS, CHAT_DIGESTS, LONG_OBJECT_NAME
 pub const FEATURES_BEFORE: [&str; 0] = [];
 
 const _: () = {
+    assert!(COMPARED_PAGES.len() <= FEATURE_NAME_BYTES_MAX && MEMBER_LOOKUPS.len() <= FEATURE_NAME_BYTES_MAX);
     assert!(
         KV_INDEXES_AND_TYPES.len() <= FEATURE_NAME_BYTES_MAX && KEY_LOOKUPS.len() <= FEATURE_NAME_BYTES_MAX
     );
-    assert!(FEATURES.len() + 4 <= FEATURES_MAX && ORDERED_WRITES.len() <= FEATURE_NAME_BYTES_MAX);
+    assert!(FEATURES.len() + 6 <= FEATURES_MAX && ORDERED_WRITES.len() <= FEATURE_NAME_BYTES_MAX);
     assert!(SHARED_SETTINGS.len() <= FEATURE_NAME_BYTES_MAX && CHAT_DIGESTS.len() <= FEATURE_NAME_BYTES_MAX);
     assert!(
         LONG_OBJECT_NAMES.len() <= FEATURE_NAME_BYTES_MAX && SEARCH_DETAILS.len() <= FEATURE_NAME_BYTES_MAX
@@ -52,6 +59,7 @@ pub fn own() -> BTreeSet<String> {
     FEATURES
         .iter()
         .chain(&[ORDERED_WRITES, SEARCH_DETAILS, KV_INDEXES_AND_TYPES, KEY_LOOKUPS])
+        .chain(&[COMPARED_PAGES, MEMBER_LOOKUPS])
         .map(|name| (*name).to_owned())
         .collect()
 }

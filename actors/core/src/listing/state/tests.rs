@@ -122,6 +122,18 @@ fn a_reader_that_takes_no_rows_is_not_read_ahead_for() {
 }
 
 #[test]
+fn a_silent_node_delays_a_list_only_briefly() {
+    let mut harness = Harness::new(1, 60, 3, 3, 500);
+    for node in 0..3 {
+        let began = harness.now;
+        harness.dies = [(node, began)].into();
+        let options = ListingOptions { rotation: 0, ..harness.options() };
+        assert_eq!(harness.run(options), (whole(&harness), Ok(())));
+        assert!(harness.now < began + 2 * LATE_AFTER, "{:?}", harness.now - began);
+    }
+}
+
+#[test]
 fn what_nobody_has_is_said_at_once() {
     let harness = &mut Harness::new(1, 8, 1, 2, 50);
     harness.dies.insert(1, Duration::ZERO);

@@ -20,6 +20,9 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 type RowOf<V> = <<V as Vnode>::Question as Question<V>>::Row;
 
+/// Follows the question if the page will be compared with those of other replicas.
+const COMPARED: &[u8] = &[1];
+
 /// The head of the request. The encoded question follows.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct PageHead {
@@ -111,6 +114,7 @@ impl<V: Vnode> ServiceCore<V> {
             bounds: ask.bounds,
         };
         let question = ask.question;
+        let suffix = if reply.is_compared { COMPARED } else { &[] };
 
         // If the request cannot be sent, it is dropped with its reply handle, which then gives this reason.
         let reply = reply.or_if_dropped(Refusal::Overloaded);
@@ -122,7 +126,9 @@ impl<V: Vnode> ServiceCore<V> {
             deadline.saturating_sub(self.node.clock.moment()),
             |out| {
                 codec::encode_into(&head, out)?;
-                codec::encode_into(&question, out)
+                codec::encode_into(&question, out)?;
+                out.extend(suffix);
+                Ok(())
             },
             move |answer| match answer {
                 Ok(incoming) => reply.answer(decode_page(&incoming.body)),
@@ -152,24 +158,32 @@ impl<V: Vnode> ServiceCore<V> {
         deadline: Moment,
         respond: Responder,
     ) {
-        let question = match read_question::<V>(&head, payload) {
-            Ok(question) => question,
+        let (question, is_compared) = match read_question::<V>(&head, payload) {
+            Ok(read) => read,
             Err(why) => {
                 self.node.telemetry.requests_unreadable.increment();
                 return refuse_page(respond, format!("the request for a page cannot be read: {why}"));
             }
         };
-        let reply = ReplyTo::new(Arc::new(PageSink(Mutex::new(Some(respond)))), 0);
+        let mut reply = ReplyTo::new(Arc::new(PageSink(Mutex::new(Some(respond)))), 0);
+        reply.is_compared = is_compared;
         let ask = PageAsk { question, bounds: head.bounds };
         self.post_page(head.partition, head.ownership, ask, reply, deadline);
     }
 }
 
-fn read_question<V: Vnode>(head: &PageHead, payload: &[u8]) -> Result<V::Question, String> {
+/// The question, and whether its page will be compared.
+fn read_question<V: Vnode>(head: &PageHead, payload: &[u8]) -> Result<(V::Question, bool), String> {
     let known = [(head.question_version, V::Question::VERSION), (head.row_version, RowOf::<V>::VERSION)];
     if let Some((other, _)) = known.into_iter().find(|(theirs, ours)| theirs != ours) {
         return Err(WireError::Version(other).to_string());
     }
     head.bounds.check().map_err(|error| error.to_string())?;
-    codec::decode(payload).map_err(|error| error.to_string())
+
+    let (question, length) = codec::decode_front(payload).map_err(|error| error.to_string())?;
+    match payload.get(length..) {
+        Some([]) => Ok((question, false)),
+        Some(COMPARED) => Ok((question, true)),
+        _ => Err(WireError::Length { expected: length, found: payload.len() }.to_string()),
+    }
 }

@@ -25,7 +25,7 @@ impl<V: Vnode> VnodeActor<V> {
         if !is_whole && !planted(Mutant::ListIncomplete) {
             return reply.answer(VnodeAnswer::Refused(Refusal::Incomplete));
         }
-        if ask.question.waits_for_repair() && service.is_catching_up(partition) {
+        if !reply.is_compared && ask.question.waits_for_repair() && service.is_catching_up(partition) {
             return reply.answer(VnodeAnswer::Refused(Refusal::Unavailable(CATCHING_UP.to_owned())));
         }
 
