@@ -1,6 +1,6 @@
 //! Parses a request head to find where the request ends and whether the HTTP library will accept it. Invalid heads get
-//! a specific error. Two unambiguous cases are corrected instead: unencoded characters in the target, and offers to
-//! upgrade to an unsupported protocol.
+//! a specific error. Three unambiguous cases are corrected instead: unencoded characters in the target, offers to
+//! upgrade to an unsupported protocol, and an empty POST in HTTP/1.0 without a length.
 
 use crate::front::problem::{Problem, quoted};
 use actix_web::http::{StatusCode, Uri};
@@ -91,7 +91,23 @@ pub(super) fn read(bytes: &[u8]) -> Result<Reading, Problem> {
             quoted(target)
         )));
     }
-    let instead = (offers || typed.is_some()).then(|| written(method, read, minor, request.headers, offers));
+
+    // nginx passes on an empty POST in this form, which the HTTP library refuses. Bytes after it were meant as its
+    // body.
+    let lacks_length = minor == 0 && method == "POST" && framing.length.is_none();
+    if lacks_length && (!bytes[length..].trim_ascii().is_empty() || request.headers.len() == HEADERS_MAX) {
+        return Err(wrong("an HTTP/1.0 POST with a body needs a Content-Length header"));
+    }
+
+    let instead = (offers || typed.is_some() || lacks_length).then(|| {
+        let mut headers = request.headers.to_vec();
+        if lacks_length {
+            // The connection closes, so that a body that comes later cannot be taken for a request.
+            headers.retain(|header| !header.name.eq_ignore_ascii_case("connection"));
+            headers.push(Header { name: "content-length", value: b"0" });
+        }
+        written(method, read, minor, &headers, offers)
+    });
     if instead.as_ref().is_some_and(|head| head.len() >= HEAD_BYTES_MAX) {
         return Err(too_large("the head of the request is too long once its target is percent-encoded"));
     }
@@ -192,9 +208,6 @@ impl Framing {
             _ if self.hosts > 1 => Err(wrong("the header Host is given more than once")),
             _ if self.hosts == 0 && minor > 0 => Err(wrong("an HTTP/1.1 request needs a Host header")),
             (Some(_), true) => Err(wrong("Content-Length and Transfer-Encoding exclude each other")),
-            (None, _) if minor == 0 && method == "POST" => {
-                Err(wrong("an HTTP/1.0 POST needs a Content-Length header"))
-            }
             (None, false) if method == "CONNECT" => Ok(Body::Endless),
             // Custom routes may implement WebSocket.
             (None, false) if method == "GET" && self.websocket && self.websocket_key => Ok(Body::Endless),
@@ -306,6 +319,12 @@ mod tests {
     }
 
     #[test]
+    fn a_post_without_a_length_is_empty() {
+        let read = instead("POST / HTTP/1.0\r\nConnection: keep-alive\r\n\r\n");
+        assert_eq!(read.unwrap(), "POST / HTTP/1.0\r\ncontent-length: 0\r\n\r\n");
+    }
+
+    #[test]
     fn unencoded_characters_in_the_target_are_encoded() {
         let sent = |target: &str| format!("GET {target} HTTP/1.1\r\nHost: n\r\n\r\n");
         for (typed, meant) in [
@@ -333,7 +352,7 @@ mod tests {
             (format!("{host}Content-Length:\r\n\r\n"), 400, "Content-Length"),
             (format!("{host}Transfer-Encoding: gzip, chunked\r\n\r\n"), 400, "chunked"),
             (format!("{host}Content-Length: 1\r\nTransfer-Encoding: chunked\r\n\r\n"), 400, "exclude"),
-            ("POST / HTTP/1.0\r\n\r\n".to_owned(), 400, "Content-Length"),
+            ("POST / HTTP/1.0\r\n\r\nbody".to_owned(), 400, "Content-Length"),
             (format!("{host}a b: c\r\n\r\n"), 400, "name"),
             (format!("{host}a: \0\r\n\r\n"), 400, "value"),
             (format!("{host}{}\r\n", "a: b\r\n".repeat(HEADERS_MAX)), 431, "96 headers"),
