@@ -26,7 +26,8 @@ pub(crate) type Target = fn(&[u8]);
 
 /// All targets.
 #[allow(dead_code)] // each program of the fuzzer uses one of them
-pub(crate) const ALL: [(&str, Target); 5] = [
+pub(crate) const ALL: [(&str, Target); 6] = [
+    ("erlang", erlang),
     ("node_messages", node_messages),
     ("protobuf", protobuf),
     ("requests", requests),
@@ -160,4 +161,9 @@ pub(crate) fn protobuf(data: &[u8]) {
         let _ =
             Update::from_json(datatype, json.clone()).map(|(update, _)| Change::new(datatype, &update, 14));
     }
+}
+
+/// What Riak's Erlang client sends as a MapReduce job, after the byte with the version.
+pub(crate) fn erlang(data: &[u8]) {
+    fuzzing::read_erlang(&[b"\x83", data].concat());
 }

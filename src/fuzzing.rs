@@ -23,3 +23,8 @@ pub fn read_login(header: &[u8]) {
 pub fn read_protobuf(code: u8, message: &[u8]) {
     kv::read_protobuf(code, message);
 }
+
+/// Reads a MapReduce job that is an Erlang term.
+pub fn read_erlang(bytes: &[u8]) {
+    ringwork_kv_service::read_erlang(bytes);
+}

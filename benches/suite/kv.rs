@@ -1,12 +1,13 @@
 //! Measures kv's secondary indexes, sets and protocol buffers. Each figure compares the CPU time of two kinds of
 //! requests, in alternating rounds.
 
-use crate::node::{Cluster, PROTOBUF_PORT, Process, ask};
+use crate::node::{Cluster, PROTOBUF_PORT, Process, ask, now, pause};
 use crate::table::{Bar, Table, median};
 use crate::{Outcome, Suite};
 use serde_json::json;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpStream};
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
@@ -91,13 +92,22 @@ struct Requests<'a> {
     cluster: &'a Cluster<'a>,
     is_protobuf: bool,
     connections: usize,
+    /// How many of the nodes get requests.
+    nodes: usize,
     next: AtomicU64,
     send: &'a (dyn Fn(&mut Client, u64) -> Sent + Sync),
 }
 
 impl<'a> Requests<'a> {
     fn new(cluster: &'a Cluster<'a>, send: &'a (dyn Fn(&mut Client, u64) -> Sent + Sync)) -> Self {
-        Self { cluster, is_protobuf: false, connections: CONNECTIONS, next: AtomicU64::new(0), send }
+        Self {
+            cluster,
+            is_protobuf: false,
+            connections: CONNECTIONS,
+            nodes: usize::MAX,
+            next: AtomicU64::new(0),
+            send,
+        }
     }
 
     /// Sends requests as long as `goes_on` holds for the next number. Returns the nodes' CPU time for each, in µs.
@@ -123,7 +133,8 @@ impl<'a> Requests<'a> {
                     move || client(address)
                 })
             };
-            let threads: Vec<_> = addresses.iter().cycle().take(self.connections).map(spawn).collect();
+            let threads: Vec<_> =
+                addresses.iter().take(self.nodes).cycle().take(self.connections).map(spawn).collect();
             threads
                 .into_iter()
                 .map(|thread| thread.join().unwrap_or_else(|_| Err(std::io::Error::other("panic"))))
@@ -159,7 +170,7 @@ fn compare(
     Ok(())
 }
 
-/// Puts with index entries, gets over protocol buffers, and additions to large sets, on three nodes.
+/// Puts with index entries, gets over protocol buffers, and changes of large sets, on three nodes.
 pub fn requests(suite: &Suite, table: &mut Table) -> Outcome {
     let (cluster, _) = Cluster::start(&suite.programs, &suite.directory.path().join("kv"), 3, &[])?;
     cluster.open(KEYS)?;
@@ -205,7 +216,101 @@ fn sets(suite: &Suite, table: &mut Table, cluster: &Cluster<'_>) -> Outcome {
     });
     let alone = |send| Requests { connections: 1, ..Requests::new(cluster, send) };
     let what = ("CPU of an addition to a set of 100 000 members, over one to 100", Bar::Most(2.0, 2.0));
+    compare(suite, table, what, &alone(&large), &alone(&small))?;
+
+    let [small, large] = SET_MEMBERS.map(|size| {
+        move |client: &mut Client, number: u64| {
+            client
+                .http(&format!("GET {}?member={}", path(size), member(number * 7919 % size)), "", "")
+                .map(drop)
+        }
+    });
+    let what = ("CPU of a test for one of 100 000 members, over one of 100", Bar::Most(3.0, 2.0));
+    compare(suite, table, what, &alone(&large), &alone(&small))?;
+
+    // The removals have no context, so they also test for the member. One in 51 requests adds the members again.
+    let [small, large] = SET_MEMBERS.map(|size| {
+        let removed = AtomicU64::new(0);
+        move |client: &mut Client, _| {
+            let (count, nth) = (removed.fetch_add(1, Ordering::Relaxed) + 1, |nth| member(nth * 7919 % size));
+            client.post(&path(size), json!({ "remove": nth(count) }))?;
+            if !count.is_multiple_of(50) {
+                return Ok(());
+            }
+            client.post(&path(size), json!({ "add_all": Vec::from_iter((count - 49..=count).map(nth)) }))
+        }
+    });
+    let what = ("CPU of a removal from a set of 100 000 members, over one from 100", Bar::Most(3.0, 2.0));
     compare(suite, table, what, &alone(&large), &alone(&small))
+}
+
+/// Queries for ten keys on three nodes: from many clients, and while one node pauses. A refusal or a wrong answer ends
+/// the suite.
+pub fn queries(suite: &Suite, table: &mut Table) -> Outcome {
+    let (cluster, _) = Cluster::start(&suite.programs, &suite.directory.path().join("queries"), 3, &[])?;
+    Requests::new(&cluster, &|client, number| client.put("b", number, Some(number / 10)))
+        .run(|number| number < KEYS)?;
+    pause(ROUND);
+
+    let times = Mutex::new(Vec::new());
+    let query = |client: &mut Client, number: u64| {
+        let begun = now();
+        let found = client.http(&format!("GET /buckets/b/index/n_int/{}", number % (KEYS / 10)), "", "")?;
+        times.lock().iter_mut().for_each(|times| times.push(now() - begun));
+        let is_whole = found.split(|byte| *byte == b',').count() == 10;
+        if is_whole { Ok(()) } else { Err(std::io::Error::other("a query lacks keys")) }
+    };
+    let tail = || -> Outcome<(f64, String)> {
+        let mut times = std::mem::take(&mut *times.lock().map_err(|_| "a client has panicked")?);
+        times.sort();
+        let remark =
+            format!("{} queries, the slowest {:.2?}", times.len(), times.last().ok_or("no queries")?);
+        Ok((times[times.len() * 99 / 100].as_secs_f64() * 1e3, remark))
+    };
+
+    let (first, ends) = (cluster.node(0)?, now() + ROUND * suite.rounds);
+    let (before_mb, most_mb) = (first.resident_mb(), AtomicU64::new(0));
+    Requests { connections: 500, nodes: 1, ..Requests::new(&cluster, &query) }.run(|number| {
+        if number.is_multiple_of(100) {
+            most_mb.fetch_max(first.resident_mb() as u64, Ordering::Relaxed);
+        }
+        now() < ends
+    })?;
+    let grown_mb = most_mb.into_inner() as f64 - before_mb;
+    table.row(
+        "memory that 500 clients take who query at one node",
+        Bar::Most(256.0, 64.0),
+        grown_mb,
+        "MB",
+        tail()?.1,
+    );
+
+    // The clients rest between queries. Otherwise the many quick ones would hide those that meet a pause.
+    let write_and_query = |client: &mut Client, number| {
+        pause(Duration::from_millis(100));
+        client.put("log", number, None).and_then(|()| query(client, number))
+    };
+    let clients = Requests { connections: 16, nodes: 2, ..Requests::new(&cluster, &write_and_query) };
+    let third = cluster.node(2)?;
+    std::thread::scope(|scope| -> Outcome {
+        let pauses = scope.spawn(|| {
+            (0..suite.rounds).try_for_each(|_| {
+                pause(Duration::from_millis(700));
+                third.suspend(Duration::from_millis(1300))
+            })
+        });
+        clients.run(|_| !pauses.is_finished())?;
+        Ok(pauses.join().map_err(|_| "the pauses have panicked")??)
+    })?;
+    let (p99_ms, remark) = tail()?;
+    table.row(
+        "p99 of queries while another node pauses for 1.3 s every 2 s",
+        Bar::Most(500.0, 200.0),
+        p99_ms,
+        "ms",
+        remark,
+    );
+    cluster.stop()
 }
 
 /// Ranges of an index among few and many objects. Each size has a node of its own, with one copy of each object.

@@ -84,7 +84,7 @@ pub struct Suite {
 type Part = (&'static str, fn(&Suite, &mut Table) -> Outcome);
 
 /// The parts, in the order of the table.
-const PARTS: [Part; 15] = [
+const PARTS: [Part; 16] = [
     ("sends", requests::sends),
     ("three", requests::three_nodes),
     ("tail", requests::tail),
@@ -97,6 +97,7 @@ const PARTS: [Part; 15] = [
     ("timers", actors::waiting_timers),
     ("kv", kv::requests),
     ("ranges", kv::ranges),
+    ("queries", kv::queries),
     ("search", search::search),
     ("security", security::security),
     ("rules", rules::rules),

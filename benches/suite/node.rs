@@ -153,6 +153,18 @@ impl Process {
         Ok(serde_json::from_str(&body)?)
     }
 
+    /// Lets the process stand still for this time.
+    pub fn suspend(&self, time: Duration) -> std::io::Result<()> {
+        let signal = |name| {
+            let status =
+                Command::new("sh").args(["-c", &format!("kill -{name} {}", self.child.id())]).status()?;
+            if status.success() { Ok(()) } else { Err(std::io::Error::other("no signal was sent")) }
+        };
+        signal("STOP")?;
+        pause(time);
+        signal("CONT")
+    }
+
     /// Kills the process with SIGKILL.
     pub fn kill(mut self) -> Outcome {
         self.child.kill()?;

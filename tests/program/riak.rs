@@ -2,6 +2,7 @@
 
 mod batches;
 mod degraded;
+mod options;
 mod queries;
 mod statuses;
 
@@ -316,6 +317,7 @@ async fn links_are_walked_step_by_step() {
         (2, vec!["1".into(), "2".into()], vec!["the end".into()])
     );
     assert!(both[1][0].contains("Location: /riak/b/end%20s\r\n"));
+    assert_eq!(walked("/buckets/b/keys/start/_,_,0").await.len(), 1);
     assert_eq!(walked("/buckets/b/keys/start/_,_,0/_,_,0").await, [[""; 0]; 0]);
     assert_eq!(walked("/buckets/b/keys/start/other,_,_").await, [[""; 0]], "a step that came to nothing");
     let long = format!("/buckets/b/keys/start{}", "/_,_,_".repeat(9));

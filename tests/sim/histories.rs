@@ -5,6 +5,7 @@ mod busy_kv;
 mod chat_keys;
 mod lagging_replicas;
 mod of_kv;
+mod paused_queries;
 mod pipelines;
 
 use crate::services::chat::ChatService;
@@ -72,6 +73,7 @@ pub fn run(module: &str, seed: u64, readable: bool) -> Report {
         "busy-chat" => contention::run(seed, BusyChat::default(), readable),
         "chat-keys" => chat_keys::run(seed),
         "late-copies" => lagging_replicas::late_copies(seed),
+        "paused-queries" => paused_queries::run(seed),
         "missing-parts" => lagging_replicas::missing_parts(seed),
         "chat" => order::run(seed, Messages::default(), readable),
         "kv" => order::run(seed, Objects, readable),

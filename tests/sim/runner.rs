@@ -57,7 +57,12 @@ fn wanted() -> Result<Option<Wanted>, String> {
             continue;
         }
         if name == "--history" {
-            let all = [&MODULES[..], &BUSY, &["busy", "chat-keys", "late-copies", "missing-parts"]].concat();
+            let all = [
+                &MODULES[..],
+                &BUSY,
+                &["busy", "chat-keys", "late-copies", "missing-parts", "paused-queries"],
+            ]
+            .concat();
             let module = given.or_else(|| arguments.next()).filter(|name| all.contains(&name.as_str()));
             wanted.history = Some(module.ok_or(format!("--history wants one of {}", all.join(", ")))?);
             ours = true;

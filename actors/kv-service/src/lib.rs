@@ -4,6 +4,7 @@
 pub mod bucket_type_commands;
 mod bucket_types;
 pub mod commands;
+mod erlang;
 mod help;
 mod permissions;
 mod portable;
@@ -18,7 +19,7 @@ pub mod store;
 mod tests;
 
 #[doc(hidden)]
-pub use protobuf::read_request as read_protobuf;
+pub use {erlang::read_erlang, protobuf::read_request as read_protobuf};
 
 use actix_web::web;
 use riak::Riak;

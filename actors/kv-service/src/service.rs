@@ -1,7 +1,7 @@
 //! The store as clients of any protocol get it: with the node's limits, its memory budget, and the permissions that
 //! depend on the content of a request. [`super::riak`] and `protobuf` translate to it.
 
-use super::store::mapreduce::Job;
+use super::store::mapreduce::{Inputs, Job};
 use super::store::{
     AskedProps, Asker, BucketProps, Content, JobFailure, KvFailure, KvInputError, KvStore, RunningJob,
 };
@@ -140,11 +140,17 @@ impl Riak {
             .collect()
     }
 
-    /// Starts a client's MapReduce job.
-    pub(super) fn run_job(&self, caller: Caller, json: &[u8]) -> Result<RunningJob, JobFailure> {
-        let job = Job::parse(json).map_err(KvFailure::from)?;
-        self.store
-            .run_job_for(job, Some(Asker { caller, search: self.search.clone(), room: self.reserve(0)? }))
+    /// Starts a client's MapReduce job. Its memory counts toward the budget while it waits.
+    pub(super) fn run_job(
+        &self,
+        caller: Caller,
+        job: Job,
+        request_bytes: usize,
+    ) -> Result<RunningJob, JobFailure> {
+        let pattern_bytes =
+            if let Inputs::Bucket { filter, .. } = &job.inputs { filter.pattern_bytes_max() } else { 0 };
+        let room = self.reserve(request_bytes + pattern_bytes)?;
+        self.store.run_job_for(job, Some(Asker { caller, search: self.search.clone(), room }))
     }
 
     /// Completes when the node begins to shut down.

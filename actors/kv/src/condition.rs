@@ -14,8 +14,8 @@ use serde::{Deserialize, Serialize};
 pub enum Tags {
     /// `*`: any object.
     Any,
-    /// One of these tags, without quotes. An object with siblings matches with its own tag ([`Object::etag`]) and with
-    /// that of each sibling.
+    /// One of these tags, without quotes. An object with siblings matches only with its own tag ([`Object::etag`]): a
+    /// client that has the tag of one sibling has not seen the others.
     OneOf(Vec<String>),
 }
 
@@ -23,13 +23,7 @@ impl Tags {
     fn match_any_of(&self, object: &Object) -> bool {
         match self {
             Self::Any => true,
-            Self::OneOf(tags) => {
-                let own = object.etag();
-                let is_there = |tag: &String| {
-                    Some(tag) == own.as_ref() || object.siblings().any(|sibling| sibling.vtag() == *tag)
-                };
-                tags.iter().any(is_there)
-            }
+            Self::OneOf(tags) => object.etag().is_some_and(|own| tags.contains(&own)),
         }
     }
 
@@ -182,8 +176,8 @@ mod tests {
         let table = [
             (none.clone(), [Ok(()); 4]),
             (matches(Some(Tags::Any)), [Err(Match), Ok(()), Ok(()), Err(Match)]),
-            (matches(one_of(vtag(dot(1)))), [Err(Match), Ok(()), Ok(()), Err(Match)]),
-            (matches(one_of(vtag(dot(2)))), [Err(Match), Err(Match), Ok(()), Err(Match)]),
+            (matches(one_of(vtag(dot(1)))), [Err(Match), Ok(()), Err(Match), Err(Match)]),
+            (matches(one_of(vtag(dot(2)))), [Err(Match); 4]),
             (matches(one_of(own.clone())), [Err(Match), Err(Match), Ok(()), Err(Match)]),
             (none_matches(Some(Tags::Any)), [Ok(()), Err(NoneMatch), Err(NoneMatch), Ok(())]),
             (none_matches(one_of(own)), [Ok(()), Ok(()), Err(NoneMatch), Ok(())]),

@@ -1,7 +1,7 @@
 //! Riak's data types: counters, sets, grow-only sets, maps and HyperLogLogs. A data type is an ordinary object whose
 //! value is its whole state. An update joins the siblings, changes the result and replaces them with it. A read joins
 //! them, too. So replication, repair and backup need not know about data types. A large set or map is kept in `parts`:
-//! an update that only adds members leaves the older parts alone, and any other update writes the whole state anew.
+//! an update that only adds or removes members leaves the older parts alone, and any other writes the whole state anew.
 //!
 //! Reading order: `update` (what clients ask for), `entries` (the state of sets and maps), `sketch` (that of a
 //! HyperLogLog), `json`. Counters are those of [`crate::counter`].
@@ -11,6 +11,9 @@ mod json;
 mod sketch;
 mod update;
 
+pub(crate) use entries::lookup::cut_part;
+#[doc(hidden)]
+pub use update::Lookup;
 pub use update::{Change, Field, FieldType, Update};
 
 use crate::Blob;
@@ -20,9 +23,10 @@ use crate::counter::keyed::KeyedAdditions;
 use crate::counter::{COUNTER_CONTENT_TYPE, Counter};
 use crate::kv::{Kv, KvError, ReplyFlags};
 use crate::limits::OBJECT_BYTES_MAX;
+use crate::name::ObjectName;
 use crate::object::{Conflicts, KvItem, Object};
 use crate::operation::{Operation, OperationKey, Remembered};
-use crate::parts;
+use crate::parts::{self, StoredPart};
 use crate::props::Datatype;
 use entries::{Entries, Writer};
 use ringwork_core::clock::dotted::CausalContext;
@@ -160,11 +164,29 @@ pub(crate) fn note_deletion(tombstone: &mut Content, object: &Object, seen: &Cau
 }
 
 /// The value that an update can add to without its parts: the only one, of a set or map that has some and has room.
-fn extensible<'a>(object: &'a Object, change: &Change, bytes_max: usize) -> Option<&'a Content> {
+fn extensible<'a>(
+    object: &'a Object,
+    change: &Change,
+    lookup: Option<Lookup>,
+    bytes_max: usize,
+) -> Option<&'a Content> {
     let only = object.siblings().next().filter(|_| object.len() == 1)?.content;
-    let has_room = only.parts_bytes() + only.value.len() + change.added_bytes()? <= bytes_max;
-    let has_parts = (1..knobs::bound("parts of a set", PARTS_MAX)).contains(&only.parts().count());
-    (has_room && has_parts && Datatype::with_entries(only) == Some(change.datatype)).then_some(only)
+    let bytes = only.parts_bytes() + only.value.len() + change.added_bytes(lookup)?;
+    let first_bytes = only.part_lengths().next()?;
+
+    // Removals take room until the parts are merged, and each read pays for that.
+    let has_room = bytes <= bytes_max
+        && only.parts().count() < knobs::bound("parts of a set", PARTS_MAX)
+        && (!change.has_removals() || bytes <= 2 * first_bytes);
+    let is_suited = has_room || lookup == Some(Lookup::Test);
+    (is_suited && Datatype::with_entries(only) == Some(change.datatype)).then_some(only)
+}
+
+/// A value whose parts stay as they are.
+struct Extended {
+    content: Content,
+    /// What the parts have of the members that the update removes.
+    found: Vec<Vec<u8>>,
 }
 
 impl Kv {
@@ -186,7 +208,9 @@ impl Kv {
 
         let max = self.config.object_bytes_max.min(OBJECT_BYTES_MAX);
         let extended = before.as_ref().filter(|_| read.is_none() && !operation.again);
-        let extended = extended.and_then(|item| extensible(&item.object, change, max)).cloned();
+        let lookup = Lookup::in_content(&content);
+        let extended = extended.and_then(|item| extensible(&item.object, change, lookup, max));
+        let extended = extended.map(|content| self.look_up(&name, content, change)).transpose()?;
         if extended.is_none() {
             before = before.map(|item| parts::whole(&self.store, item)).transpose()?;
         }
@@ -213,8 +237,12 @@ impl Kv {
             return Ok(PutReply::Behind);
         }
 
+        let entries = match entries_before(&object, extended.as_ref(), change, &seen, lookup) {
+            Ok(entries) => entries,
+            Err(refusal) => return Ok(PutReply::Refused(refusal)),
+        };
         let writer = Writer { dot: turn.dot_unseen_by(&context), write, at: operation.at };
-        let Some(mut content) = updated(&object, extended, change, &seen, writer) else {
+        let Some(mut content) = updated(&object, entries, extended.as_ref(), change, &seen, writer) else {
             return Ok(PutReply::Refused(PutRefusal::NoCounter));
         };
         // A set that joins have made too large can still shrink.
@@ -231,6 +259,14 @@ impl Kv {
             return Err(KvError::NoNewDot(name));
         }
         self.store_update(before, KvItem { name, object }, ReplyFlags { return_object, existed }, turn)
+    }
+
+    fn look_up(&self, name: &ObjectName, content: &Content, change: &Change) -> Result<Extended, KvError> {
+        let found = match change.removals() {
+            [] => Vec::new(),
+            paths => entries::lookup::find(&StoredPart::all_of(&self.store, name, content)?, paths)?,
+        };
+        Ok(Extended { content: content.clone(), found })
     }
 
     /// The object in the reply is whole, and not yet [`Object::shown`].
@@ -258,31 +294,58 @@ impl Kv {
     }
 }
 
+/// The entries that an update works on: all, or those outside the parts of `extended`. The latter already note what it
+/// removes from the parts.
+fn entries_before<'a>(
+    object: &'a Object,
+    extended: Option<&'a Extended>,
+    change: &Change,
+    seen: &CausalContext,
+    lookup: Option<Lookup>,
+) -> Result<Entries<'a>, PutRefusal> {
+    let Steps::Entries(steps) = &change.steps else { return Ok(Entries::default()) };
+    let check = |known: &Entries<'_>| match lookup {
+        None | Some(Lookup::Remove) => Ok(()),
+        _ if !known.has_all(steps, |_| true) => Err(Lookup::ABSENT),
+        Some(Lookup::RemovePresent) if known.has_all(steps, |dot| seen.contains(dot)) => Ok(()),
+        Some(Lookup::RemovePresent) => Err(Lookup::UNSEEN),
+        Some(Lookup::Test) => Err(Lookup::PRESENT),
+    };
+
+    let Some(Extended { content, found }) = extended else {
+        let all = Entries::of(object, change.datatype).ok_or(PutRefusal::NoCounter)?;
+        return check(&all).map(|()| all.without_repeats());
+    };
+
+    let mut outside = Entries::outside_parts(content).ok_or(PutRefusal::NoCounter)?;
+    if change.has_removals() {
+        let known = outside.clone().with_found(found).ok_or(PutRefusal::NoCounter)?;
+        check(&known)?;
+        outside.note_removals(known, steps, seen);
+    }
+    Ok(outside)
+}
+
 /// The value after an update; `None` if the object has another kind of value. The parts of `extended` stay.
 fn updated(
     object: &Object,
-    extended: Option<Content>,
+    entries: Entries<'_>,
+    extended: Option<&Extended>,
     change: &Change,
     seen: &CausalContext,
     writer: Writer,
 ) -> Option<Content> {
     let mut context = object.context();
     context.merge(&[writer.dot].into_iter().collect());
-    let state = match (&change.steps, &extended) {
-        (Steps::Hashes { precision, hashes }, _) => {
+    let state = match &change.steps {
+        Steps::Hashes { precision, hashes } => {
             Sketch::with(Sketch::of(object)?, *precision, hashes).after_deletes_of(object).to_bytes()
         }
-        (Steps::Entries(steps), Some(content)) => {
-            Entries::outside_parts(content)?.after(steps, seen, writer).to_bytes(&context)
-        }
-        (Steps::Entries(steps), None) => Entries::of(object, change.datatype)?
-            .without_repeats()
-            .after(steps, seen, writer)
-            .to_bytes(&context),
+        Steps::Entries(steps) => entries.after(steps, seen, writer).to_bytes(&context),
     };
 
-    let (content_type, links) =
-        (change.datatype.content_type().to_owned(), extended.unwrap_or_default().links);
+    let content_type = change.datatype.content_type().to_owned();
+    let links = extended.map(|extended| extended.content.links.clone()).unwrap_or_default();
     let mut content = Content { content_type, links, ..Content::of(state) };
     if change.datatype.has_entries() && content.value.len() >= PART_BYTES_MIN {
         content.seal_part(writer.dot);

@@ -2,7 +2,8 @@
 //! `entries`. The runtime merges the rows of all vnodes, as for any listing.
 //!
 //! A row is the term in an encoding that keeps its order, followed by the key. It does not depend on the vnode, so the
-//! last row of a page says where the next page begins, whichever nodes answer then.
+//! last row of a page says where the next page begins, whichever nodes answer then. A long entry has a shortened form
+//! for that purpose, and its row has both.
 
 pub(crate) mod entries;
 
@@ -11,7 +12,9 @@ use crate::content::IndexTerm;
 use crate::context::{from_base64, to_base64};
 use crate::keys::{KvList, KvRow};
 use crate::kv::KvError;
-use crate::limits::{self, ENTRY_NAME_BYTES_MAX, KvInputError, QUERY_TEXT_BYTES_MAX, quoted};
+use crate::limits::{
+    self, DESCRIPTION_BYTES_MAX, ENTRY_NAME_BYTES_MAX, KvInputError, QUERY_TEXT_BYTES_MAX, quoted,
+};
 use crate::name::{ObjectName, bucket_prefix};
 use crate::object::Conflicts;
 use crate::rows::{self, Standing};
@@ -77,14 +80,20 @@ impl IndexTerm {
     }
 }
 
+/// The part of a row that gives its position in a listing.
+pub(crate) fn position(row: &[u8]) -> &[u8] {
+    if row.len() > STORE_KEY_BYTES_MAX { &row[..entries::POSITION_BYTES_MAX] } else { row }
+}
+
 fn wrong(why: impl Into<String>) -> KvInputError {
     KvInputError::Query(why.into())
 }
 
 /// Parses a term, with Riak's texts for errors.
 fn term_of(index: &str, text: &[u8]) -> Result<IndexTerm, KvInputError> {
-    if text.len() > QUERY_TEXT_BYTES_MAX {
-        return Err(wrong(format!("a term has at most {QUERY_TEXT_BYTES_MAX} bytes")));
+    let bytes_max = if index == KEY { QUERY_TEXT_BYTES_MAX } else { DESCRIPTION_BYTES_MAX };
+    if text.len() > bytes_max {
+        return Err(wrong(format!("a term has at most {bytes_max} bytes")));
     }
     if index == KEY || index.ends_with("_bin") {
         return Ok(IndexTerm::Binary(text.into()));
@@ -165,6 +174,10 @@ impl IndexQuery {
 
     /// The entry in a row; `None` if it is no row of this query.
     pub fn entry_of(&self, mut row: &[u8]) -> Option<IndexMatch> {
+        if let whole @ [_, ..] = &row[position(row).len()..] {
+            row = whole;
+        }
+
         let term = if self.has_keys_as_terms() {
             IndexTerm::Binary(row.into())
         } else if self.has_integers() {
@@ -179,6 +192,7 @@ impl IndexQuery {
 
     /// The text with which a client asks for the entries after this row.
     pub fn continuation(&self, row: &[u8]) -> String {
+        let row = position(row);
         // Not all clients encode a `+` or a `/` in a URL.
         to_base64(&[&[CONTINUATION_LAYOUT], row, &self.checksum(row)].concat())
             .replace('+', "-")
@@ -214,8 +228,10 @@ impl IndexQuery {
                 range.end = Bound::Included(stored(&last.text()));
             }
             Some((first, last)) => {
-                range.start = Bound::Included(stored(&first.sortable()));
-                range.end = KeyRange::prefix(&stored(&last.sortable())).end;
+                // Rows are in order only as far as this. So the range may have some entries too many.
+                let sorted = |term: Vec<u8>| stored(&term[..term.len().min(entries::SORTED_BYTES_MAX)]);
+                range.start = Bound::Included(sorted(first.sortable()));
+                range.end = KeyRange::prefix(&sorted(last.sortable())).end;
             }
             None => {}
         }
@@ -241,28 +257,33 @@ impl IndexQuery {
         let (bucket_bytes, has_keys_as_terms) = (name.len(), self.has_keys_as_terms());
         let prefix = if has_keys_as_terms {
             name.clone()
-        } else {
-            self.check_complete(snapshot, pattern.as_ref())?;
+        } else if entries::are_built(snapshot)? {
             entries::prefix(&name, &self.index)
+        } else {
+            return Err(KvError::IndexesUnbuilt);
+        };
+        let is_wanted = |IndexMatch { term, .. }: &IndexMatch| {
+            self.range.as_ref().is_none_or(|(first, last)| first <= term && term <= last)
+                && matches(pattern.as_ref(), term)
         };
 
         let mut visited_bytes = 0;
         Ok(snapshot.scan(&self.rows_within(&prefix, after), Direction::Ascending, &mut |stored, value| {
-            let row = stored.get(prefix.len()..).unwrap_or_default();
+            let position = stored.get(prefix.len()..).unwrap_or_default();
+            let row = [position, if has_keys_as_terms { &[] } else { entries::long_entry(value) }].concat();
             let is_shown = if has_keys_as_terms {
                 rows::standing(value).is_some_and(|standing| standing.is_readable_in(self.conflicts))
             } else {
                 entries::is_shown(value, self.conflicts)
             };
-            let flow =
-                match self.entry_of(row).filter(|entry| is_shown && matches(pattern.as_ref(), &entry.term)) {
-                    Some(entry) => {
-                        name.truncate(bucket_bytes);
-                        name.extend(entry.key);
-                        visit(Seen::Row { routing_key: &name, row: KvRow(row.into(), Standing::Readable) })
-                    }
-                    None => visit(Seen::Nothing { key: row }),
-                };
+            let flow = match self.entry_of(&row).filter(|entry| is_shown && is_wanted(entry)) {
+                Some(entry) => {
+                    name.truncate(bucket_bytes);
+                    name.extend(entry.key);
+                    visit(Seen::Row { routing_key: &name, row: KvRow(row.into(), Standing::Readable) })
+                }
+                None => visit(Seen::Nothing { key: position }),
+            };
 
             visited_bytes += value.len();
             if visited_bytes < VISITED_BYTES_MAX || flow.is_break() {
@@ -271,19 +292,6 @@ impl IndexQuery {
             visited_bytes = 0;
             visit(Seen::Enough)
         })?)
-    }
-
-    /// Fails if the rows of this vnode lack an entry that the query would return.
-    fn check_complete(&self, snapshot: &Snapshot, pattern: Option<&Regex>) -> Result<(), KvError> {
-        if !entries::are_built(snapshot)? {
-            return Err(KvError::IndexesUnbuilt);
-        }
-
-        let is_in_range =
-            |term: &IndexTerm| self.range.as_ref().is_none_or(|(low, high)| low <= term && term <= high);
-        let is_wanted = |term: &IndexTerm| is_in_range(term) && matches(pattern, term);
-        let long = entries::find_too_long(snapshot, self.bucket(), &self.index, self.conflicts, &is_wanted)?;
-        long.map_or(Ok(()), |name| Err(KvError::EntryTooLong(name)))
     }
 }
 

@@ -9,7 +9,7 @@
 //! are many, it continues after the bucket's last name ([`crate::name::last_of_bucket`]).
 
 use crate::Blob;
-use crate::index::IndexQuery;
+use crate::index::{self, IndexQuery};
 use crate::kv::{Kv, KvError};
 use crate::name::{ObjectName, names_of_bucket, names_of_type};
 use crate::rows::{self, Standing};
@@ -60,7 +60,11 @@ impl Wire for KvRow {
 
 impl Row for KvRow {
     fn key(&self) -> &[u8] {
-        &self.0
+        index::position(&self.0)
+    }
+
+    fn bytes(&self) -> usize {
+        self.0.len() + 32
     }
 }
 

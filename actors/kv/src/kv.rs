@@ -100,7 +100,7 @@ pub enum KvError {
     /// The vnode has objects of an earlier release whose index entries it has not written yet.
     #[error("the secondary indexes are still being built after an upgrade; try again later")]
     IndexesUnbuilt,
-    /// A query would have to return an entry that is too long for the index.
+    /// No longer returned: entries of any length are indexed.
     #[error(
         "object {0:?} has a matching index entry that is too long: term and key may have {INDEXED_BYTES_MAX} bytes"
     )]
@@ -604,7 +604,7 @@ impl Vnode for Kv {
 
     fn started(&mut self, turn: &mut Turn<'_, Self>) -> Result<(), KvError> {
         turn.later(self.config.sweep_interval, KvCommand::Sweep);
-        if !entries::are_built(&self.store)? {
+        if entries::restart_if_incomplete(&self.store)? || !entries::are_built(&self.store)? {
             turn.later(Duration::ZERO, KvCommand::Reap);
         }
         Ok(())

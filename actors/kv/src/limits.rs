@@ -37,10 +37,12 @@ pub const CONTEXT_TEXT_BYTES_MAX: usize = 16 * 1024;
 pub const TAGS_MAX: usize = 100;
 /// Length of an entity tag.
 pub const TAG_BYTES_MAX: usize = 128;
-/// Length of an index term and its key together, if queries are to find them. NUL bytes in the term count twice.
+/// Length of an index term and its key together that fit into the key of a row. NUL bytes in the term count twice.
 pub const INDEXED_BYTES_MAX: usize = 4080;
-/// Length of a regular expression, and of a term in a query.
+/// Length of a regular expression, and of a key in a query.
 pub const QUERY_TEXT_BYTES_MAX: usize = 8 * 1024;
+/// Size of a compiled regular expression.
+pub(crate) const PATTERN_BYTES_MAX: usize = 1024 * 1024;
 /// Members and fields that one update of a data type changes.
 pub const UPDATE_STEPS_MAX: usize = 100_000;
 /// Size of these, each with the names of the maps around it.
@@ -158,7 +160,7 @@ pub(crate) fn pattern(text: &str) -> Result<regex::bytes::Regex, String> {
     }
 
     // As in Riak, it matches bytes.
-    let built = regex::bytes::RegexBuilder::new(text).unicode(false).size_limit(1024 * 1024).build();
+    let built = regex::bytes::RegexBuilder::new(text).unicode(false).size_limit(PATTERN_BYTES_MAX).build();
     built.map_err(|error| {
         let why = error.to_string();
         let why = why.lines().last().unwrap_or_default().trim_start_matches("error: ");

@@ -2,6 +2,8 @@
 //!
 //! `filter` has the filters for keys, and `functions` the functions that phases can name.
 
+#[doc(hidden)]
+pub mod binary;
 mod filter;
 mod functions;
 
@@ -125,7 +127,13 @@ impl Job {
         }
         let job: Value =
             serde_json::from_slice(bytes).map_err(|error| wrong(format!("the job is not JSON: {error}")))?;
-        let job = object_with(&job, "a job", &["inputs", "query", "timeout"])?;
+        Self::from_json(&job)
+    }
+
+    /// Checks a job whose size is known to be within the limit.
+    #[doc(hidden)]
+    pub fn from_json(job: &Value) -> Result<Self, KvInputError> {
+        let job = object_with(job, "a job", &["inputs", "query", "timeout"])?;
 
         let (Some(inputs), Some(Value::Array(query))) = (job.get("inputs"), job.get("query")) else {
             return Err(wrong(r#"a job needs "inputs", and a list of phases in "query""#));
@@ -150,19 +158,21 @@ impl Job {
 }
 
 /// A bucket, or its type and name.
-fn bucket_of(value: &Value) -> Option<(&str, &str)> {
+fn bucket_of(value: &Value) -> Option<(&str, Vec<u8>)> {
     match value.as_array().map(Vec::as_slice) {
-        Some([bucket_type, bucket]) => bucket_type.as_str().zip(bucket.as_str()),
-        _ => Some((DEFAULT_TYPE, value.as_str()?)),
+        Some([bucket_type, bucket]) => bucket_type.as_str().zip(binary::from_value(bucket)),
+        _ => Some((DEFAULT_TYPE, binary::from_value(value)?)),
     }
 }
 
 /// Parses the input of a map or link phase: `[BUCKET, KEY]`, then perhaps data for the function, then perhaps the type.
 pub fn input_of(value: &Value) -> Result<(ObjectName, Value), KvInputError> {
     let parts = match value.as_array().map(Vec::as_slice) {
-        Some([bucket, Value::String(key), rest @ ..]) => match (bucket_of(bucket), rest) {
-            (Some(bucket), [] | [_] | [_, Value::Null]) => Some((bucket, key, rest.first())),
-            (Some((_, bucket)), [data, Value::String(of)]) => Some(((of.as_str(), bucket), key, Some(data))),
+        Some([bucket, key, rest @ ..]) => match (bucket_of(bucket).zip(binary::from_value(key)), rest) {
+            (Some((bucket, key)), [] | [_] | [_, Value::Null]) => Some((bucket, key, rest.first())),
+            (Some(((_, bucket), key)), [data, Value::String(of)]) => {
+                Some(((of.as_str(), bucket), key, Some(data)))
+            }
             _ => None,
         },
         _ => None,
@@ -170,16 +180,16 @@ pub fn input_of(value: &Value) -> Result<(ObjectName, Value), KvInputError> {
     let ((bucket_type, bucket), key, data) = parts.ok_or_else(|| {
         wrong(format!("{} is no input for a map or link phase; expected [BUCKET, KEY]", shown(value)))
     })?;
-    Ok((ObjectName::new(bucket_type, bucket.as_bytes(), key.as_bytes())?, data.cloned().unwrap_or_default()))
+    Ok((ObjectName::new(bucket_type, &bucket, &key)?, data.cloned().unwrap_or_default()))
 }
 
 /// The reverse of [`input_of`].
 pub fn input_to_json(name: &ObjectName, data: Value) -> Value {
-    let bucket = json!(String::from_utf8_lossy(&name.bucket()));
+    let bucket = binary::to_value(&name.bucket());
     let bucket =
         if name.bucket_type() == DEFAULT_TYPE { bucket } else { json!([name.bucket_type(), bucket]) };
     let data = Some(data).filter(|data| !data.is_null());
-    [bucket, json!(String::from_utf8_lossy(name.key()))].into_iter().chain(data).collect()
+    [bucket, binary::to_value(name.key())].into_iter().chain(data).collect()
 }
 
 impl Inputs {
@@ -202,9 +212,9 @@ impl Inputs {
         }
     }
 
-    fn of_bucket((bucket_type, bucket): (&str, &str), filter: KeyFilter) -> Result<Self, KvInputError> {
-        ObjectName::new(bucket_type, bucket.as_bytes(), b"k")?;
-        Ok(Self::Bucket { bucket_type: bucket_type.to_owned(), bucket: bucket.into(), filter })
+    fn of_bucket((bucket_type, bucket): (&str, Vec<u8>), filter: KeyFilter) -> Result<Self, KvInputError> {
+        ObjectName::new(bucket_type, &bucket, b"k")?;
+        Ok(Self::Bucket { bucket_type: bucket_type.to_owned(), bucket, filter })
     }
 
     fn of_search(
@@ -245,15 +255,14 @@ impl Inputs {
         };
 
         let term = |name: &str| {
-            all.get(name).map(|term| term.as_str().map_or_else(|| term.to_string(), str::to_owned))
+            all.get(name).map(|term| binary::from_value(term).unwrap_or_else(|| term.to_string().into()))
         };
         let (first, last) = match (term("key"), term("start"), term("end")) {
             (Some(term), None, None) => (term.clone(), term),
             (None, Some(first), Some(last)) => (first, last),
             _ => return Err(wrong(r#"a query of an index has "key", or "start" and "end""#)),
         };
-        IndexQuery::range(bucket.0, bucket.1.as_bytes(), index, first.as_bytes(), last.as_bytes())
-            .map(Self::Index)
+        IndexQuery::range(bucket.0, &bucket.1, index, &first, &last).map(Self::Index)
     }
 }
 

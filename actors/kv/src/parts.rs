@@ -1,18 +1,23 @@
 //! Large values in parts that never change, so that a write can add to a value without reading, storing or sending all
-//! of it. Sets and maps use them. This module does not know what is in a part.
+//! of it. Sets and maps use them. This module does not know what is in a part, only where it may be cut.
 //!
 //! A value lists its parts as links with a tag that clients cannot use: the id of a part is the link's bucket, and its
 //! bytes are the key. An object is *whole* if it has the bytes of all its parts, and *abridged* if it has only the ids.
 //! Its row is abridged, and each part has a row of its own. Reads and folds return whole objects.
+//!
+//! A large part is stored in *slices*, so that a lookup reads only some of it. Its own row then has a NUL, the number
+//! of slices and what comes before the first. The key of a slice is that of the part, and its number.
 //!
 //! A write may send an object without the bytes of older parts. A replica that lacks one of them stores nothing and
 //! objects, and the write is sent again whole. So a replica never has an object without its parts.
 
 use crate::Blob;
 use crate::content::{Content, Link};
+use crate::datatype::cut_part;
 use crate::kv::KvError;
 use crate::name::ObjectName;
 use crate::object::{KvItem, Object};
+use bytes::Bytes;
 use ringwork_core::ids::Dot;
 use ringwork_core::module::keyspace::{Keyspace, Read};
 use sha1::{Digest, Sha1};
@@ -20,6 +25,71 @@ use std::collections::BTreeSet;
 
 const TAG: &str = "\0part";
 const ROWS: &[u8] = b"\0p";
+/// No part begins with this byte.
+const SLICED: u8 = 0;
+const SLICE_BYTES_MIN: usize = 8 * 1024;
+
+/// A stored part, of which slices can be read.
+pub(crate) struct StoredPart<'a> {
+    read: &'a dyn Read,
+    name: &'a ObjectName,
+    key: Vec<u8>,
+    /// What comes before the first slice. Without slices that is all.
+    pub(crate) head: Bytes,
+    pub(crate) slices: u8,
+}
+
+impl<'a> StoredPart<'a> {
+    fn open(read: &'a dyn Read, name: &'a ObjectName, id: &[u8]) -> Result<Self, KvError> {
+        let key = row_key(name, id);
+        let row = read.get(&key)?.ok_or_else(|| KvError::MissingPart(name.clone()))?;
+        let (head, slices) = match *row {
+            [SLICED, slices, ..] => (row.slice(2..), slices),
+            _ => (row, 0),
+        };
+        Ok(Self { read, name, key, head, slices })
+    }
+
+    /// The parts of a stored value.
+    pub(crate) fn all_of(
+        read: &'a dyn Read,
+        name: &'a ObjectName,
+        content: &Content,
+    ) -> Result<Vec<Self>, KvError> {
+        content
+            .links
+            .iter()
+            .filter(|link| is_part(link))
+            .map(|part| Self::open(read, name, &part.bucket))
+            .collect()
+    }
+
+    pub(crate) fn slice(&self, number: u8) -> Result<Bytes, KvError> {
+        self.read.get(&slice_key(&self.key, number))?.ok_or_else(|| KvError::MissingPart(self.name.clone()))
+    }
+
+    fn whole(self) -> Result<Blob, KvError> {
+        if self.slices == 0 {
+            return Ok(Blob(self.head));
+        }
+        let pieces =
+            [Ok(self.head.clone())].into_iter().chain((0..self.slices).map(|number| self.slice(number)));
+        Ok(pieces.collect::<Result<Vec<_>, _>>()?.concat().into())
+    }
+}
+
+fn slice_key(part_key: &[u8], number: u8) -> Vec<u8> {
+    [part_key, &[number]].concat()
+}
+
+fn length_in(id: &[u8]) -> usize {
+    id.last_chunk().map_or(0, |length| u32::from_be_bytes(*length) as usize)
+}
+
+/// At most how many slices a part has. Its removal relies on this, so it must never get lower.
+fn slices_max(id: &[u8]) -> u8 {
+    u8::try_from(length_in(id) / SLICE_BYTES_MIN).unwrap_or(u8::MAX)
+}
 
 fn is_part(link: &Link) -> bool {
     link.tag == TAG
@@ -33,9 +103,12 @@ impl Content {
 
     /// The size of its parts, also if it is abridged.
     pub(crate) fn parts_bytes(&self) -> usize {
-        let lengths =
-            self.links.iter().filter(|link| is_part(link)).filter_map(|link| link.bucket.last_chunk());
-        lengths.map(|length| u32::from_be_bytes(*length) as usize).sum()
+        self.part_lengths().sum()
+    }
+
+    /// The size of each.
+    pub(crate) fn part_lengths(&self) -> impl Iterator<Item = usize> {
+        self.links.iter().filter(|link| is_part(link)).map(|link| length_in(&link.bucket))
     }
 
     /// Makes the value its last part. The id is the dot of this write, and the length.
@@ -99,10 +172,9 @@ pub(crate) fn read_newest(read: &dyn Read, item: &mut KvItem, count: usize) -> R
     item.object.change_values(|content| {
         let parts = content.links.iter_mut().rev().filter(|link| is_part(link)).take(count);
         for part in parts.filter(|part| part.key.is_empty()) {
-            match read.get(&row_key(name, &part.bucket)) {
-                Ok(Some(bytes)) => part.key = Blob(bytes),
-                Ok(None) => outcome = Err(KvError::MissingPart(name.clone())),
-                Err(error) => outcome = Err(error.into()),
+            match StoredPart::open(read, name, &part.bucket).and_then(StoredPart::whole) {
+                Ok(bytes) => part.key = bytes,
+                Err(error) => outcome = Err(error),
             }
         }
     });
@@ -121,7 +193,23 @@ pub(crate) fn keep(keyspace: &Keyspace, before: Option<&KvItem>, after: Option<&
         after.into_iter().flat_map(|after| parts_of(&after.object)).filter(|part| !old.contains(&part.bucket))
     {
         debug_assert!(!part.key.is_empty(), "a new part comes with its bytes");
-        keyspace.put(row_key(name, &part.bucket), part.key.0.clone());
+        put(keyspace, row_key(name, &part.bucket), &part.key.0, slices_max(&part.bucket));
     }
-    old.difference(&ids_of(after)).for_each(|id| keyspace.remove(row_key(name, id)));
+
+    for id in old.difference(&ids_of(after)) {
+        let key = row_key(name, id);
+        (0..slices_max(id)).for_each(|number| keyspace.remove(slice_key(&key, number)));
+        keyspace.remove(key);
+    }
+}
+
+fn put(keyspace: &Keyspace, key: Vec<u8>, part: &Bytes, slices_max: u8) {
+    let pieces = (slices_max > 1).then(|| cut_part(part, part.len().div_ceil(slices_max.into()))).flatten();
+    let Some([head, slices @ ..]) = pieces.as_deref() else { return keyspace.put(key, part.clone()) };
+    debug_assert!(slices.len() <= slices_max.into(), "a slice would outlast its part");
+
+    for (number, slice) in (0..slices_max).zip(slices) {
+        keyspace.put(slice_key(&key, number), slice.to_vec());
+    }
+    keyspace.put(key, [&[SLICED, slices.len() as u8], *head].concat());
 }

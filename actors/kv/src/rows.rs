@@ -7,7 +7,7 @@
 //! | NUL `t`, time, name | empty: the object is dead and has tombstones; the time is that of its latest write |
 //! | NUL `g`, time, name | empty: the object is buried |
 //! | NUL `h` | the horizon: dead objects up to this millisecond have been forgotten |
-//! | NUL `p`, SHA-1 of a name, id | a part of a large value: see `parts` |
+//! | NUL `p`, SHA-1 of a name, id | a part of a large value, or with one more byte a slice of it: see `parts` |
 //! | NUL `i`, NUL `l`, NUL `x` | secondary indexes: see [`crate::index`] |
 //!
 //! Numbers have eight bytes, highest first. No name begins with a NUL.

@@ -8,11 +8,11 @@ ringwork_node::declare!(Function::map("test:length", |input, _| {
     Ok(input.contents().map(|content| json!(content.value.len())).collect())
 }));
 
-async fn post(client: &NodeClient, path: &str, body: Value) -> Answer {
+pub(super) async fn post(client: &NodeClient, path: &str, body: Value) -> Answer {
     ask(client, Method::POST, path, &[JSON], &body.to_string()).await
 }
 
-async fn create_type(client: &NodeClient, name: &str, props: Value) {
+pub(super) async fn create_type(client: &NodeClient, name: &str, props: Value) {
     let (path, props) = (format!("/admin/bucket-types/{name}"), json!({ "props": props }).to_string());
     assert!(ask(client, Method::PUT, &path, &[JSON], &props).await.is_success());
     assert!(post(client, &format!("{path}/activate"), json!({})).await.is_success());

@@ -74,7 +74,7 @@ async fn add_to_large_set(world: Rc<World>) {
     }
 }
 
-fn calls_at(world: &World, node: u8) -> Calls<Kv> {
+pub(super) fn calls_at(world: &World, node: u8) -> Calls<Kv> {
     Rc::unwrap_or_clone(world.machine(node).calls().unwrap().downcast().ok().unwrap())
 }
 

@@ -3,6 +3,7 @@
 
 use super::options::{bucket_type, given, text, within};
 use super::{Connection, Failure, messages};
+use crate::erlang;
 use crate::permissions::Action;
 use crate::service::{LIST_WITHIN, LIST_WITHIN_MAX, WHOLE_BYTES_MAX, has_own_terms};
 use crate::store::Paging;
@@ -10,6 +11,7 @@ use bytes::Bytes;
 use ringwork_core::routing::quorum::Refusal;
 use ringwork_kv::ObjectName;
 use ringwork_kv::index::IndexQuery;
+use ringwork_kv::mapreduce::{Job, binary};
 use ringwork_node::front::access::Caller;
 use ringwork_node::front::budget::Reserved;
 
@@ -147,15 +149,25 @@ pub(super) async fn job(
     caller: &Caller,
     sent: messages::Job,
 ) -> Result<(), Failure> {
-    if sent.content_type != "application/json" {
-        return Err(Failure::invalid(
-            "a job must have the content type application/json; Erlang terms are not read",
-        ));
-    }
+    let (job, as_terms) = match &*sent.content_type {
+        b"application/json" => (Job::parse(&sent.request)?, None),
+        b"application/x-erlang-binary" => {
+            erlang::read_job(&sent.request).map(|(job, results)| (job, Some(results)))?
+        }
+        _ => {
+            return Err(Failure::invalid(
+                "a job has the content type application/json or application/x-erlang-binary",
+            ));
+        }
+    };
 
-    let mut job = connection.riak.run_job(caller.clone(), &sent.request)?;
-    while let (Some((phase, values)), _) = connection.next_part(job.next()).await? {
-        let response = Some(format!("[{}]", values.join(",")).into());
+    let mut job = connection.riak.run_job(caller.clone(), job, sent.request.len())?;
+    while let (Some((phase, values)), _) = connection.next_part(job.next_exact()).await? {
+        let response = Some(match &as_terms {
+            Some(results) => results.encode(phase, &values)?.into(),
+            None => format!("[{}]", Vec::from_iter(values.into_iter().map(binary::to_plain_json)).join(","))
+                .into(),
+        });
         connection.send(24, &messages::JobAnswer { phase: Some(phase as u32), response, done: None }).await?;
     }
     connection.send(24, &messages::JobAnswer { done: Some(true), ..Default::default() }).await

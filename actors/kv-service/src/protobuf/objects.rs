@@ -89,7 +89,9 @@ pub(super) async fn get(
         sloppy: get.sloppy_quorum,
         ..Quorums::default()
     };
-    let (request, known) = (target.request(quorums, get.timeout), target.seen(&get.if_modified)?);
+    // A context from elsewhere is not the current one.
+    let (request, known) =
+        (target.request(quorums, get.timeout), target.seen(&get.if_modified).ok().flatten());
     let object = riak.store.get(&request).await.map_err(|failure| target.failure(failure))?.object;
 
     let (mut answer, context) = (messages::GetAnswer::default(), object.context());
@@ -158,7 +160,7 @@ pub(super) async fn put(riak: &Riak, caller: &Caller, mut put: messages::Put) ->
     let Some(object) = done.stored.object.filter(|_| return_object) else {
         return Frame::of(riak, 12, &bare);
     };
-    let (contents, vclock) = (contents(&object, put.return_body()), Some(target.shown(&object.context())));
+    let (contents, vclock) = (contents(&object, !put.return_head()), Some(target.shown(&object.context())));
     Frame::of_write(riak, 12, &messages::PutAnswer { contents, vclock, ..bare.clone() }, &bare)
 }
 

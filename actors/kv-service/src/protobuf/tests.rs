@@ -1,5 +1,7 @@
 //! Tests of the protocol buffers against a running node: what the suite of Riak's Python client does not try.
 
+mod fields;
+
 use super::messages::{self, Content, ErrorAnswer, Get, GetAnswer, Pair, Put};
 use awc::http::Method;
 use prost::Message;
@@ -165,6 +167,16 @@ async fn a_pipeline_keeps_the_order_of_each_key() {
     served.stop().await.unwrap();
 }
 
+/// Creates a bucket type such as `maps`.
+async fn create_type(http: &NodeClient, datatype: &str) {
+    let props = json!({ "props": { "datatype": datatype } }).to_string();
+    for (method, path, body) in [(Method::PUT, "", props), (Method::POST, "/activate", "{}".to_owned())] {
+        let (path, headers) =
+            (format!("/admin/bucket-types/{datatype}s{path}"), [("content-type", "application/json")]);
+        assert!(http.request_with(method, &path, &headers, Some(body.into())).await.unwrap().is_success());
+    }
+}
+
 fn update(bucket_type: &'static str, operation: messages::Operation) -> messages::Update {
     messages::Update {
         bucket_type: Some(bucket_type.into()),
@@ -207,12 +219,7 @@ async fn old_counters_take_all_messages_and_options() {
 #[actix_rt::test]
 async fn a_removal_without_a_context_comes_last() {
     let (served, mut client, http) = served().await;
-    let props = json!({ "props": { "datatype": "map" } }).to_string();
-    for (method, path, body) in [(Method::PUT, "", props), (Method::POST, "/activate", "{}".to_owned())] {
-        let (path, headers) =
-            (format!("/admin/bucket-types/maps{path}"), [("content-type", "application/json")]);
-        assert!(http.request_with(method, &path, &headers, Some(body.into())).await.unwrap().is_success());
-    }
+    create_type(&http, "map").await;
 
     let set = Some(messages::Members { add: vec!["a".into(), "b".into()], remove: vec!["b".into()] });
     let field = Some(messages::Field { name: "tags".into(), kind: 2 });

@@ -13,7 +13,7 @@ use actix_web::{HttpRequest, HttpResponse};
 use ringwork_kv::datatype::Update;
 use ringwork_kv::limits::UPDATE_BYTES_MAX;
 use ringwork_kv::{Datatype, OperationKey, context};
-use serde_json::json;
+use serde_json::{Value, json};
 
 /// The data type of the bucket, and whether an answer includes the context.
 fn options(asked: &ObjectRequest) -> Result<(Datatype, bool), Fault> {
@@ -29,7 +29,7 @@ fn show(riak: &Riak, asked: &ObjectRequest, fetched: &Fetched) -> Result<HttpRes
 
     let mut shown = json!({ "type": datatype.word() });
     shown["value"] = value.to_json();
-    if has_context {
+    if has_context && !fetched.context.is_empty() {
         shown["context"] = json!(context::to_text(&fetched.context, &asked.name));
     }
     stream::answer(riak, shown.to_string())
@@ -42,9 +42,34 @@ pub(super) async fn get(
     key: &[u8],
 ) -> Result<HttpResponse, Fault> {
     let asked = ObjectRequest::of(riak, request, bucket, key)?;
-    let fetched =
-        riak.store.fetch(&asked.request()?).await.map_err(|failure| Fault::of(failure, asked.n()))?;
+    let fetched = match asked.parameters.get("member") {
+        Some(member) => Box::pin(riak.store.fetch_member(&asked.request()?, member.as_bytes())).await,
+        None => riak.store.fetch(&asked.request()?).await,
+    };
+    let fetched = fetched.map_err(|failure| Fault::of(failure, asked.n()))?;
     Ok(marked(show(riak, &asked, &fetched), fetched.degraded))
+}
+
+/// Whether the parser has dropped a name, because it came again. Each name in the text has one colon after it.
+fn has_repeated_name(text: &[u8], parsed: &Value) -> bool {
+    fn names(value: &Value) -> usize {
+        match value {
+            Value::Object(all) => all.len() + all.values().map(names).sum::<usize>(),
+            Value::Array(all) => all.iter().map(names).sum(),
+            _ => 0,
+        }
+    }
+
+    let (mut bytes, mut is_quoted, mut colons) = (text.iter(), false, 0);
+    while let Some(byte) = bytes.next() {
+        match byte {
+            b'\\' => _ = bytes.next(),
+            b'"' => is_quoted = !is_quoted,
+            b':' if !is_quoted => colons += 1,
+            _ => {}
+        }
+    }
+    colons > names(parsed)
 }
 
 /// Generates a key if none is given.
@@ -63,6 +88,11 @@ pub(super) async fn update(
     let (body, _room) = riak.json(request, payload, UPDATE_BYTES_MAX).await?;
     let json = serde_json::from_slice(&body);
     let json = json.map_err(|error| Fault::bad_request(format!("the update is not JSON: {error}")))?;
+    if has_repeated_name(&body, &json) {
+        return Err(Fault::bad_request(
+            "an object in the update has a name twice; use add_all or remove_all",
+        ));
+    }
     let (mut update, seen) = Update::from_json(datatype, json)?;
     if request.headers().get(PERCENT_ENCODED).is_some_and(|is| is == "true") {
         update.decode(|text| decode_leniently(&String::from_utf8_lossy(text)));

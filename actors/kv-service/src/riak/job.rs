@@ -7,7 +7,7 @@ use super::stream::{self, Pieces, Whole};
 use crate::store::RunningJob;
 use actix_web::web::Payload;
 use actix_web::{HttpRequest, HttpResponse, web};
-use ringwork_kv::mapreduce::JOB_BYTES_MAX;
+use ringwork_kv::mapreduce::{JOB_BYTES_MAX, Job};
 use ringwork_node::front::access::Caller;
 
 impl Pieces for RunningJob {
@@ -24,7 +24,7 @@ pub(super) async fn run(
 ) -> Result<HttpResponse, Fault> {
     let is_streamed = Parameters::of(request.query_string())?.is("chunked")?;
     let (body, _room) = riak.json(request, payload, JOB_BYTES_MAX).await?;
-    let mut job = riak.run_job(Caller::of(&riak.app, request), &body)?;
+    let mut job = riak.run_job(Caller::of(&riak.app, request), Job::parse(&body)?, body.len())?;
     if is_streamed {
         return Ok(stream::start(riak, job));
     }

@@ -13,7 +13,7 @@ use actix_web::http::StatusCode;
 use actix_web::http::header::{HeaderName, HeaderValue, LOCATION, VARY};
 use actix_web::web::Payload;
 use actix_web::{HttpRequest, HttpResponse};
-use ringwork_kv::{BucketProps, ObjectName, OperationKey, ReadJudgement};
+use ringwork_kv::{BucketProps, ObjectName, OperationKey, ReadJudgement, Tags};
 use ringwork_node::front::input;
 use std::str::FromStr;
 
@@ -43,7 +43,10 @@ impl ObjectRequest {
     }
 
     pub(super) fn request(&self) -> Result<Request<'_>, Fault> {
-        let within = self.parameters.timeout(WITHIN_DEFAULT, TIMEOUT_MAX)?;
+        let within = match self.parameters.get("timeout") {
+            Some("0") if self.props.datatype.is_some() => TIMEOUT_MAX,
+            _ => self.parameters.timeout(WITHIN_DEFAULT, TIMEOUT_MAX)?,
+        };
         Ok(Request { quorums: self.parameters.quorums()?, within, ..Request::new(&self.name, &self.props) })
     }
 
@@ -59,8 +62,19 @@ pub(super) async fn get(
     key: &[u8],
 ) -> Result<HttpResponse, Fault> {
     let asked = ObjectRequest::of(riak, request, bucket, key)?;
-    let conditions = value::conditions(request.headers(), &asked.name, riak.now_ms())?;
+    let mut conditions = value::conditions(request.headers(), &asked.name, riak.now_ms())?;
     let got = riak.store.get(&asked.request()?).await.map_err(|failure| Fault::of(failure, asked.n()))?;
+
+    // If one sibling is asked for, its tag stands for the object.
+    let chosen = asked.parameters.get("vtag").filter(|tag| got.object.siblings().any(|of| of.vtag() == *tag));
+    for tags in [&mut conditions.if_match, &mut conditions.if_none_match] {
+        if let Some(Tags::OneOf(tags)) = tags
+            && tags.iter().any(|tag| Some(tag.as_str()) == chosen)
+        {
+            tags.extend(got.object.etag());
+        }
+    }
+
     let view = View { object: &got.object, name: &asked.name, bucket };
     let judged = if got.object.is_dead() { ReadJudgement::Show } else { conditions.judge_read(&got.object) };
     let shown = match judged {
@@ -101,6 +115,9 @@ pub(super) async fn put(
     let key = key.unwrap_or_else(|| riak.store.new_key(once.as_deref()));
     let asked = ObjectRequest::of(riak, request, bucket, &key)?;
     let wanted = asked.request()?;
+    if asked.parameters.is("asis")? {
+        return Err(Fault::bad_request("asis is not supported: a put always makes a new version"));
+    }
     let return_object = asked.parameters.is("returnbody")?;
     let accept = Accept::of(request.headers());
     let headers = request.headers();

@@ -224,6 +224,8 @@ fn description(content: &Content, bucket: &Bucket) -> Vec<(String, String)> {
 
 /// A name that was not written over HTTP may have characters that a header cannot have. It is percent-encoded then.
 fn header_name(prefix: &str, name: &str) -> String {
+    // Riak stores the names of metadata with the prefix, so copies from there have it.
+    let name = name.strip_prefix("X-Riak-Meta-").unwrap_or(name);
     match HeaderName::from_bytes(name.as_bytes()) {
         Ok(_) => format!("{prefix}{name}"),
         Err(_) => format!("{prefix}{}", percent::encode(name.as_bytes())),

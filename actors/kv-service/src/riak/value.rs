@@ -60,7 +60,8 @@ pub(super) fn content(headers: &HeaderMap, body: Bytes) -> Result<Content, Fault
                 return Err(twice(name));
             }
         } else if let Some(field) = name.strip_prefix(INDEX) {
-            for term in terms(value.as_bytes()) {
+            let empty_term = (value.is_empty() && field.ends_with("_bin")).then_some(&[][..]);
+            for term in terms(value.as_bytes()).chain(empty_term) {
                 content.indexes.insert(IndexEntry::parse(field, term)?);
             }
         }
@@ -157,7 +158,9 @@ fn tags(headers: &HeaderMap, name: &str) -> Result<Option<Tags>, Fault> {
             found.push(tag.strip_prefix("W/").unwrap_or(tag).trim_matches('"').to_owned());
         }
     }
-    Ok(if found.is_empty() { None } else { Some(Tags::OneOf(found)) })
+    // An empty `If-Match` must not make a write unconditional.
+    let is_given = !found.is_empty() || name == header::IF_MATCH.as_str() && headers.contains_key(name);
+    Ok(is_given.then_some(Tags::OneOf(found)))
 }
 
 fn second(date: Option<&str>) -> Option<u64> {

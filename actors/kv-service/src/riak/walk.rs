@@ -46,10 +46,10 @@ fn followed(step: &Step, from: &[Reached]) -> Vec<(Vec<u8>, Vec<u8>)> {
         .collect()
 }
 
-/// Whether the results of a step are returned.
+/// Whether the results of a step are returned. As in Riak, those of a single step always are.
 fn is_shown(place: usize, steps: &[Step]) -> bool {
     let last = place + 1 == steps.len();
-    steps.get(place).is_some_and(|step| step.keep.unwrap_or(last))
+    steps.len() == 1 || steps.get(place).is_some_and(|step| step.keep.unwrap_or(last))
 }
 
 /// Renders the results of a step as one part of the response, with a nested part for each value.

@@ -1,19 +1,24 @@
 //! Reads and updates of data types. This file decides what an update has to read first. The
 //! [module](ringwork_kv::datatype) defines their values.
 
-use super::datatype::{Change, OtherValue, Update, Value};
+use super::datatype::{Change, Lookup, OtherValue, Update, Value};
 use super::once::{KeyedUpdate, Once, preferring};
 use super::{
-    Conditions, Datatype, KvCommand, KvFailure, KvStore, Object, Operation, OperationKey, Outcome, Put,
-    PutDone, PutRefusal, Request, Write, uncertain,
+    Blob, Conditions, Datatype, KvCommand, KvFailure, KvReply, KvStore, Object, Operation, OperationKey,
+    Outcome, Put, PutDone, PutRefusal, PutReply, Request, Write, uncertain,
 };
 use ringwork_core::clock::dotted::CausalContext;
 use ringwork_core::clock::hybrid::HybridTime;
+use ringwork_core::cluster::metadata::features::MEMBER_LOOKUPS;
 use ringwork_core::routing::preflist::Role;
 use ringwork_core::routing::quorum::{Count, QuorumOptions};
 use ringwork_runtime::platform::time::Moment;
 use ringwork_runtime::request::Degraded;
 use std::collections::BTreeSet;
+use std::time::Duration;
+
+/// How long the test for a member waits for one replica, before it reads the set from a quorum.
+const TEST_WITHIN: Duration = Duration::from_millis(200);
 
 /// The result of reading a data type.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -82,12 +87,96 @@ fn without_undone(update: &Update) -> Update {
     }
 }
 
+/// The members that must be there for an update without a context.
+fn required_members(update: &Update) -> Vec<&Blob> {
+    match update {
+        Update::Members { add, remove } => {
+            let added: BTreeSet<_> = add.iter().collect();
+            remove.iter().filter(|member| !added.contains(member)).collect()
+        }
+        Update::Fields { update, .. } => {
+            update.iter().flat_map(|(_, update)| required_members(update)).collect()
+        }
+        _ => Vec::new(),
+    }
+}
+
+fn not_present(name: &[u8]) -> KvFailure {
+    KvFailure::NotPresent(String::from_utf8_lossy(name).chars().take(200).collect())
+}
+
+fn put_of(request: &Request<'_>, change: &Change, seen: CausalContext) -> Result<Put, KvFailure> {
+    Ok(Put {
+        name: request.name.clone(),
+        content: change.to_content()?,
+        seen,
+        read: None,
+        conditions: Conditions::default(),
+        rules: request.props.put_rules(),
+        return_object: false,
+    })
+}
+
 impl KvStore {
     /// Reads an object of a bucket with a data type.
     pub async fn fetch(&self, request: &Request<'_>) -> Result<Fetched, KvFailure> {
         let datatype = request.props.datatype.ok_or(KvFailure::NoDatatype)?;
         let (object, degraded) = self.get_stored(request).await?;
         fetched(datatype, &object, degraded)
+    }
+
+    /// Reads a set as if it had no other member than this one. The result has no context.
+    pub(crate) async fn fetch_member(
+        &self,
+        request: &Request<'_>,
+        member: &[u8],
+    ) -> Result<Fetched, KvFailure> {
+        let Some(datatype @ (Datatype::Set | Datatype::GrowOnlySet)) = request.props.datatype else {
+            return Err(super::KvInputError::Update(
+                "only a set or gset can be asked for a member".to_owned(),
+            )
+            .into());
+        };
+        let ends = self.ends(request.within);
+        let result = |is_there: Option<bool>, degraded| {
+            let value = is_there.map(|is_there| Value::Set(Vec::from_iter(is_there.then(|| member.into()))));
+            Ok(Fetched { value, context: CausalContext::new(), degraded })
+        };
+
+        let head = self.head(request).await?;
+        if head.outline.is_dead() {
+            return result(None, head.degraded);
+        }
+
+        // One replica can answer if it has all that the quorum has seen.
+        let once = Once { store: self, request, options: request.quorums.read(request.props)?.first, ends };
+        if self.has_lookups()
+            && let Some(replica) = once.first().await
+        {
+            let mut put = put_of(request, &Change::test(datatype, member)?, head.outline.context())?;
+            Lookup::Test.ask_in(&mut put.content);
+            let test = KvCommand::Write(Box::new(Write {
+                put,
+                operation: self.operation_after(HybridTime::default()),
+            }));
+            let reply = self.calls.sync_command(&replica, &test, self.left(ends).min(TEST_WITHIN)).await;
+            if let Ok(KvReply::Put(PutReply::Refused(found @ (Lookup::PRESENT | Lookup::ABSENT)))) = reply {
+                return result(Some(found == Lookup::PRESENT), head.degraded);
+            }
+        }
+
+        let whole = self.fetch(&Request { within: self.left(ends), ..*request }).await?;
+        let has_member = |value| matches!(value, Value::Set(members) if members.contains(&member.into()));
+        result(whole.value.map(has_member), whole.degraded)
+    }
+
+    fn has_lookups(&self) -> bool {
+        self.calls.core().node.metadata.is_active(MEMBER_LOOKUPS)
+    }
+
+    fn operation_after(&self, latest: HybridTime) -> Operation {
+        let stamp = self.calls.core().node.stamp_above(latest);
+        Operation { at: stamp.time.max(latest.successor()), ..Operation::of(stamp) }
     }
 
     /// Updates an object of a bucket with a data type, or creates it.
@@ -129,7 +218,7 @@ impl KvStore {
         request: &Request<'_>,
         datatype: Datatype,
         change: &Change,
-        UpdateRequest { update, seen, return_value, key, .. }: UpdateRequest,
+        asked: UpdateRequest,
     ) -> Result<PutDone, KvFailure> {
         self.check_upgraded()?;
         self.check_name(request.name)?;
@@ -137,6 +226,17 @@ impl KvStore {
         let (options, before) =
             (request.quorums.write(request.props)?, request.quorums.read(request.props)?.first);
         let once = Once { store: self, request, options, ends };
+
+        // A fallback has none of the parts of a large set, so it needs the whole object.
+        let replicas = self.calls.preflist(name.bytes(), request.props.n_val);
+        let has_fallback = replicas.iter().any(|entry| entry.role != Role::Primary);
+        if !has_fallback
+            && change.lookups().is_some()
+            && let Some(done) = Box::pin(self.remove_by_lookup(once, change, &asked, before)).await?
+        {
+            return Ok(done);
+        }
+        let UpdateRequest { update, seen, return_value, key, .. } = asked;
 
         // The vnode may have missed the first attempt with this key, or the delete of a HyperLogLog.
         let reads_first = key.is_some() || datatype == Datatype::HyperLogLog;
@@ -152,7 +252,7 @@ impl KvStore {
             // An earlier attempt may have removed it. Only its replica knows.
             && !Box::pin(once.was_tried(key)).await?
         {
-            return Err(KvFailure::NotPresent(String::from_utf8_lossy(&missing).chars().take(200).collect()));
+            return Err(not_present(&missing));
         }
 
         // An assignment must be later than those that were acknowledged before, whichever clock they came from.
@@ -161,31 +261,55 @@ impl KvStore {
             None if change.has_assignments() => once.outline_before(name, Degraded::Allowed).await?.latest(),
             None => HybridTime::default(),
         };
-        let stamp = self.calls.core().node.stamp_above(latest);
-        let operation = Operation { key, at: stamp.time.max(latest.successor()), ..Operation::of(stamp) };
+        let operation = Operation { key, ..self.operation_after(latest) };
 
-        let mut put = Put {
-            name: name.clone(),
-            content: change.to_content()?,
-            seen: seen.or_else(|| read.as_ref().map(Object::context)).unwrap_or_default(),
-            read,
-            conditions: Conditions::default(),
-            rules: request.props.put_rules(),
-            return_object: return_value,
-        };
+        let seen = seen.or_else(|| read.as_ref().map(Object::context)).unwrap_or_default();
+        let mut put = Put { read, return_object: return_value, ..put_of(request, change, seen)? };
         if change.has_removals() && put.read.as_ref().is_some_and(|read| !read.context().descends(&put.seen))
         {
             put.read = Some(self.read_observed(request, &put.seen, before, ends).await?);
         }
-        // A fallback has none of the parts of a large set, so it needs the whole object.
-        let replicas = self.calls.preflist(name.bytes(), request.props.n_val);
-        if !change.has_removals() && replicas.iter().any(|entry| entry.role != Role::Primary) {
+        if !change.has_removals() && has_fallback {
             put.read.get_or_insert_default();
         }
         self.send_change(once, change, Write { put, operation }, before).await
     }
 
-    /// Sends an update, and once more if the replica has not done it.
+    /// Removes members without reading the whole value. `None` if nothing was done, because that must be read after
+    /// all.
+    async fn remove_by_lookup(
+        &self,
+        once: Once<'_>,
+        change: &Change,
+        asked: &UpdateRequest,
+        before: QuorumOptions,
+    ) -> Result<Option<PutDone>, KvFailure> {
+        if asked.key.is_some() || change.has_assignments() || !self.has_lookups() {
+            return Ok(None);
+        }
+
+        let required = required_members(&asked.update);
+        let (lookup, seen, latest) = match &asked.seen {
+            Some(seen) => (Lookup::Remove, seen.clone(), HybridTime::default()),
+            None if change.lookups() != Some(required.len()) => return Ok(None),
+            None => match self.outline(once.request.name, before, once.ends).await? {
+                read if read.degraded => return Err(uncertain()),
+                read => (Lookup::RemovePresent, read.outline.context(), read.outline.latest()),
+            },
+        };
+        let mut put = Put { return_object: asked.return_value, ..put_of(once.request, change, seen)? };
+        lookup.ask_in(&mut put.content);
+
+        let write = Write { put, operation: self.operation_after(latest) };
+        match (self.send_change(once, change, write, before).await, required.as_slice()) {
+            (Err(KvFailure::Declined(Lookup::ABSENT)), [only]) => Err(not_present(only)),
+            // Only a read tells which member is missing, or whether one is.
+            (Err(KvFailure::Declined(Lookup::ABSENT | Lookup::UNSEEN)), _) => Ok(None),
+            (done, _) => done.map(Some),
+        }
+    }
+
+    /// Sends an update, and again if the replica has not done it.
     async fn send_change(
         &self,
         once: Once<'_>,
@@ -204,14 +328,16 @@ impl KvStore {
         let is_first = nearest == once.calls().replicas()?.first().copied();
         let is_marked =
             !is_first && tried.put.read.is_none() && change.mark_only_for_small(&mut tried.put.content);
-        match once.run(preferring(nearest), KvCommand::Write(Box::new(tried))).await? {
-            Outcome::Behind if is_marked => nearest = once.first().await,
-            Outcome::Behind => {
-                write.put.read =
-                    Some(self.read_observed(once.request, &write.put.seen, before, once.ends).await?);
-            }
-            outcome => return outcome.done(),
+        let mut outcome = once.run(preferring(nearest), KvCommand::Write(Box::new(tried))).await?;
+        if is_marked && matches!(outcome, Outcome::Behind) {
+            nearest = once.first().await;
+            outcome = once.run(preferring(nearest), KvCommand::Write(Box::new(write.clone()))).await?;
         }
+        if !matches!(outcome, Outcome::Behind) {
+            return outcome.done();
+        }
+
+        write.put.read = Some(self.read_observed(once.request, &write.put.seen, before, once.ends).await?);
         once.run(preferring(nearest), KvCommand::Write(Box::new(write))).await?.done()
     }
 

@@ -3,9 +3,9 @@
 //! `mapping` runs map and link phases.
 
 use super::mapping::{Item, MapFailure};
-use super::mapreduce::{Inputs, Job, KeyFilter, Phase, Work, input_of, input_to_json};
+use super::mapreduce::{Inputs, Job, KeyFilter, Phase, Work, binary, input_of, input_to_json};
 use super::statistics::Active;
-use super::{Keys, KvFailure, KvStore, Matches, ObjectName, Paging, WITHIN_DEFAULT};
+use super::{Keys, KvFailure, KvStore, Matches, ObjectName, Paging, Request, WITHIN_DEFAULT};
 use crate::permissions::Action;
 use crate::search::{Search, SearchPage};
 use ringwork_core::ids::NodeId;
@@ -15,7 +15,7 @@ use ringwork_node::front::Problem;
 use ringwork_node::front::access::Caller;
 use ringwork_node::front::budget::Reserved;
 use ringwork_node::modules::Needed;
-use ringwork_node::percent::encode;
+use ringwork_node::percent::{decode, encode};
 use ringwork_runtime::platform::time::Moment;
 use serde_json::Value;
 use std::cell::RefCell;
@@ -23,9 +23,12 @@ use std::collections::{BTreeSet, VecDeque};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 /// The jobs that a node runs at a time.
-const JOBS_MAX: u64 = 16;
+const JOB_SLOTS: usize = 16;
+/// Those, and the jobs that wait for their turn.
+const JOBS_MAX: u64 = 1024;
 const WITHIN_MAX: Duration = Duration::from_secs(3600);
 /// The inputs that a map or link phase takes at a time.
 const BATCH_INPUTS_MAX: usize = 256;
@@ -75,6 +78,15 @@ pub(crate) struct Asker {
     pub(crate) room: Reserved,
 }
 
+/// Limits the jobs that run on a node.
+pub(super) struct JobSlots(Arc<Semaphore>);
+
+impl Default for JobSlots {
+    fn default() -> Self {
+        Self(Arc::new(Semaphore::new(JOB_SLOTS)))
+    }
+}
+
 enum Source {
     Ended,
     Keys(Box<Keys>, KeyFilter, (String, Vec<u8>)),
@@ -102,6 +114,7 @@ pub struct RunningJob {
     waiting_bytes: usize,
     passed_over: RefCell<BTreeSet<NodeId>>,
     ends: Moment,
+    slot: Option<OwnedSemaphorePermit>,
     _active: Active,
 }
 
@@ -140,6 +153,7 @@ impl KvStore {
             _active: active.ok_or(KvFailure::Refused(Refusal::Overloaded))?,
             store: self.clone(),
             asker,
+            slot: None,
             source: Source::Ended,
             waiting: (0..job.phases.len().max(1)).map(|_| Waiting::default()).collect(),
             waiting_bytes: 0,
@@ -163,6 +177,12 @@ impl RunningJob {
 
     /// The next results, each as JSON, with the number of their phase; `None` at the end.
     pub async fn next(&mut self) -> Result<Option<(usize, Vec<String>)>, JobFailure> {
+        let results = self.next_exact().await?;
+        Ok(results.map(|(phase, values)| (phase, values.into_iter().map(binary::to_plain_json).collect())))
+    }
+
+    /// The same, but bytes that are not UTF-8 stay as [`binary`] writes them.
+    pub(crate) async fn next_exact(&mut self) -> Result<Option<(usize, Vec<String>)>, JobFailure> {
         let left = self.store.left(self.ends);
         let results = tokio::time::timeout(left, self.work()).await.unwrap_or(Err(JobFailure::Deadline));
         if self.store.left(self.ends).is_zero() && !matches!(results, Ok(None)) {
@@ -206,7 +226,7 @@ impl RunningJob {
                 self.require(|| Needed::new("search.query", &[&encode(index.as_bytes())]))?;
                 let node = self.asker.as_ref().and_then(|asker| asker.search.clone());
                 let node = node.ok_or_else(|| JobFailure::Wrong("this job cannot use search".to_owned()))?;
-                let mut parameters = vec![("q", query), ("fl", "_yz_rt,_yz_rb,_yz_rk".to_owned())];
+                let mut parameters = vec![("q", query), ("fl", "_yz_id,_yz_rt,_yz_rb,_yz_rk".to_owned())];
                 parameters.extend([("rows", SEARCH_ROWS.to_string()), ("sort", "_yz_id asc".to_owned())]);
                 parameters.extend(filter.map(|filter| ("fq", filter)));
                 Ok(Source::Search { node, index, parameters, mark: "*".to_owned() })
@@ -253,6 +273,11 @@ impl RunningJob {
     }
 
     async fn work(&mut self) -> Result<Option<(usize, Vec<String>)>, JobFailure> {
+        if self.slot.is_none() {
+            // The semaphore is never closed.
+            self.slot = self.store.statistics.job_slots.0.clone().acquire_owned().await.ok();
+        }
+
         loop {
             let unfinished =
                 || (0..self.waiting.len()).find(|of| self.is_reduce(*of) && !self.waiting[*of].is_finished);
@@ -311,7 +336,7 @@ impl RunningJob {
                 let parameters = parameters.iter().cloned().chain([("cursorMark", mark.clone())]).collect();
                 let page = node.select(index, parameters).await.map_err(JobFailure::Problem)?;
                 *mark = page.next_mark.clone().unwrap_or_default();
-                (!page.documents.is_empty()).then(|| objects_in(&page)).transpose()?
+                Some(self.store.objects_in(&page).await?).filter(|names| !names.is_empty())
             }
         };
 
@@ -369,13 +394,43 @@ impl RunningJob {
     }
 }
 
-/// The objects that the documents of a page stand for.
-fn objects_in(page: &SearchPage) -> Result<Vec<ObjectName>, JobFailure> {
-    let name = |document: &Vec<(String, String)>| {
-        let field = |wanted| document.iter().find(|(name, _)| name == wanted).map(|(_, value)| value);
-        ObjectName::new(field("_yz_rt")?, field("_yz_rb")?.as_bytes(), field("_yz_rk")?.as_bytes()).ok()
-    };
-    let names: Option<Vec<_>> = page.documents.iter().map(name).collect();
-    let why = "the search has found a document that is no object of kv, or whose _yz_* fields are not stored";
-    names.ok_or_else(|| JobFailure::Wrong(why.to_owned()))
+impl KvStore {
+    /// The objects that the documents of a page stand for.
+    async fn objects_in(&self, page: &SearchPage) -> Result<Vec<ObjectName>, JobFailure> {
+        let mut names = Vec::new();
+        for document in &page.documents {
+            let field = |wanted| document.iter().find(|(name, _)| name == wanted).map(|(_, value)| value);
+            let (Some(of), Some(bucket), Some(key)) = (field("_yz_rt"), field("_yz_rb"), field("_yz_rk"))
+            else {
+                let why = "the search has found a document that is no object of kv, or whose _yz_* \
+                           fields are not stored";
+                return Err(JobFailure::Wrong(why.to_owned()));
+            };
+
+            // U+FFFD may stand for other bytes. The id then ends in the exact name, unless an earlier release wrote it.
+            let may_differ = [bucket, key].iter().any(|text| text.contains(char::REPLACEMENT_CHARACTER));
+            let suffix = || field("_yz_id")?.strip_prefix(&format!("1*{of}*{bucket}*{key}*"));
+            if may_differ
+                && let Some(exact) = suffix().and_then(|name| ObjectName::from_bytes(&decode(name, false)))
+            {
+                names.push(exact);
+                continue;
+            }
+
+            let name = ObjectName::new(of, bucket.as_bytes(), key.as_bytes()).map_err(KvFailure::from)?;
+            if may_differ && !self.exists(&name).await? {
+                let why = format!(
+                    "the index lacks the exact name of {name:?}, which is not UTF-8; write the object again"
+                );
+                return Err(JobFailure::Wrong(why));
+            }
+            names.push(name);
+        }
+        Ok(names)
+    }
+
+    async fn exists(&self, name: &ObjectName) -> Result<bool, KvFailure> {
+        let props = self.bucket_props(name.bucket_type(), &name.bucket())?;
+        Ok(!self.head(&Request::new(name, &props)).await?.outline.is_dead())
+    }
 }

@@ -173,10 +173,18 @@ impl KvStore {
         let within = self.left(ends).min(BATCH_WITHIN);
         let ask = async |(node, inputs): (NodeId, Vec<_>)| {
             let mut batch = Batch { task: task.clone(), inputs, within_ms: within.as_millis() as u64 };
-            let answer =
-                if node == core.id { None } else { core.ask_node(node, CALLS, &batch, within).await.ok() };
+            let answer = if node == core.id {
+                None
+            } else {
+                tokio::select! {
+                    biased;
+                    answer = core.ask_node(node, CALLS, &batch, within) => answer.ok(),
+                    () = core.until_silent(node) => None,
+                }
+            };
             let (done, results) = match answer {
-                Some(Mapped { outcome: outcome @ (Ok((1.., _)) | Err(MapFailure::Wrong(_))) }) => outcome?,
+                Some(Mapped { outcome: Ok(mapped @ (1.., _)) }) => mapped,
+                // Also after an error of the function: a node of an earlier release may not have it.
                 _ => {
                     passed_over.borrow_mut().extend(Some(node).filter(|node| *node != core.id));
                     self.map_here(Batch { within_ms: self.left(ends).as_millis() as u64, ..batch.clone() })

@@ -92,7 +92,8 @@ pub(crate) struct Statistics {
     pub(super) lists: Events<0>,
     pub(super) queries: Events<0>,
     pub(super) jobs: Events<0>,
-    /// The jobs that are running.
+    pub(super) job_slots: super::jobs::JobSlots,
+    /// The jobs that run or wait.
     pub(super) jobs_active: Arc<AtomicU64>,
     /// Connections for protocol buffers.
     pub(crate) connects: Events<0>,

@@ -173,6 +173,54 @@ fn keys_and_buckets_are_listed_each_once_and_in_order() {
 }
 
 #[test]
+fn many_lists_and_jobs_wait_for_their_turn() {
+    on_a_node(KvConfig::default(), async |store| {
+        let props = BucketProps { w: Count::All, ..store.bucket_props("default", b"b").unwrap() };
+        store.put(&Request::new(&name("k"), &props), returning("x")).await.unwrap();
+        let job = || store.run_job(mapreduce::Job::parse(br#"{"inputs":[["b","k"]],"query":[]}"#).unwrap());
+        let list = || store.keys("default", b"b", 10 * WITHIN_DEFAULT);
+
+        let lists = Vec::from_iter(std::iter::from_fn(|| list().ok()));
+        let jobs = Vec::from_iter(std::iter::from_fn(|| job().ok()));
+        assert_eq!((lists.len(), jobs.len(), list().err()), (4096, 1024, Some(Refusal::Overloaded)));
+
+        let client = async |(mut list, mut job): (Keys, RunningJob)| {
+            assert_eq!(list.next().await.unwrap().unwrap(), [b"k"]);
+            assert_eq!(job.next().await.unwrap().unwrap().1, [r#"["b","k"]"#]);
+        };
+        futures_util::future::join_all(lists.into_iter().zip(jobs).take(100).map(&client)).await;
+    });
+}
+
+#[test]
+fn slow_readers_block_no_short_list() {
+    on_a_node(KvConfig::default(), async |store| {
+        let props = BucketProps { w: Count::All, ..store.bucket_props("default", b"b").unwrap() };
+        let expected = Vec::from_iter((0..700).map(|number| format!("{number:500}")));
+        for key in &expected {
+            store.put(&Request::new(&name(key), &props), returning("x")).await.unwrap();
+        }
+
+        // On a busy machine the short lists would count as long ones.
+        tokio::time::pause();
+        let mut readers = Vec::new();
+        for _ in 0..40 {
+            let mut keys = store.keys("default", b"b", WITHIN_DEFAULT).unwrap();
+            readers.push((keys.next().await.unwrap().unwrap(), keys));
+        }
+        assert!(keys_of(&store, "default", b"other").await.is_empty());
+
+        // The last ones have dropped their pages, and read them again.
+        for (mut found, mut keys) in readers {
+            while let Some(batch) = keys.next().await.unwrap() {
+                found.extend(batch);
+            }
+            assert!(found.iter().eq(expected.iter().map(String::as_bytes)));
+        }
+    });
+}
+
+#[test]
 fn buckets_and_types_are_changed_and_invalid_properties_are_named() {
     on_a_node(KvConfig::default(), async |store| {
         let asked = |document: serde_json::Value| document.as_object().unwrap().clone();

@@ -12,7 +12,11 @@
 //! counter, and the entries: path, number of the replica id, counter, request (8 bytes), data. Other numbers have a
 //! variable length, and path and data follow their lengths. The parts of a large value have the same layout, and only
 //! their entries count.
+//!
+//! Parts never change. If a member in one is removed, the value gets a copy of its entry with the data [`REMOVED`],
+//! until the parts are merged. Bytes with such an entry have the layout 2.
 
+pub(super) mod lookup;
 mod packed;
 
 use super::Value;
@@ -31,6 +35,9 @@ use std::borrow::Cow;
 use std::collections::BTreeSet;
 
 const LAYOUT: u8 = 1;
+const LAYOUT_WITH_REMOVALS: u8 = 2;
+/// The data of an entry that cancels the one with the same path and dot.
+const REMOVED: &[u8] = &[0];
 /// The request of an entry that is the sum of several increments.
 const SUMMED: u64 = 0;
 
@@ -58,6 +65,8 @@ pub(super) struct Writer {
 #[derive(Clone, PartialEq, Debug, Default)]
 pub(super) struct Entries<'a> {
     entries: Vec<Entry<'a>>,
+    /// The entries that cancel those in parts.
+    removed: Vec<Entry<'a>>,
     context: CausalContext,
     /// The requests that it remembers, the newest last.
     writes: Vec<u64>,
@@ -80,6 +89,22 @@ fn take_slice<'a>(bytes: &mut &'a [u8]) -> Option<&'a [u8]> {
     length = usize::try_from(take_number(bytes)?).ok()?;
     (slice, *bytes) = bytes.split_at_checked(length)?;
     Some(slice)
+}
+
+/// Takes what comes before the entries, and returns the context in it.
+fn take_head(bytes: &mut &[u8]) -> Option<Vec<Dot>> {
+    bytes.split_off_first().filter(|layout| [LAYOUT, LAYOUT_WITH_REMOVALS].contains(layout))?;
+    let count = take_number(bytes)?;
+    (0..count)
+        .map(|_| Some(Dot { actor: ReplicaId(take_fixed(bytes)?), counter: take_number(bytes)? }))
+        .collect()
+}
+
+fn take_entry<'a>(bytes: &mut &'a [u8], context: &[Dot]) -> Option<Entry<'a>> {
+    let path = take_slice(bytes)?;
+    let replica_id = context.get(usize::try_from(take_number(bytes)?).ok()?)?.actor;
+    let dot = Dot { actor: replica_id, counter: take_number(bytes)? };
+    Some(Entry { path, dot, write: take_fixed(bytes)?, data: take_slice(bytes)?.into() })
 }
 
 fn put_slice(slice: &[u8], bytes: &mut Vec<u8>) {
@@ -125,9 +150,9 @@ impl<'a> Entries<'a> {
                 false => return None,
             };
             for part in content.parts() {
-                state.entries.append(&mut Self::from_bytes(part)?.entries);
+                state.append(Self::from_bytes(part)?);
             }
-            state.entries.sort();
+            state.cancel_removed();
 
             joined = Some(match joined {
                 Some(joined) => joined.join(&state),
@@ -145,6 +170,53 @@ impl<'a> Entries<'a> {
         })
     }
 
+    fn append(&mut self, mut part: Self) {
+        self.entries.append(&mut part.entries);
+        self.removed.append(&mut part.removed);
+    }
+
+    /// Sorts the entries from several parts, and drops those that were removed.
+    fn cancel_removed(&mut self) {
+        self.entries.sort();
+        self.removed.sort();
+        let mut removed = self.removed.drain(..).map(|entry| (entry.path, entry.dot)).peekable();
+        self.entries.retain(|entry| {
+            let place = (entry.path, entry.dot);
+            while removed.next_if(|next| *next < place).is_some() {}
+            removed.peek() != Some(&place)
+        });
+    }
+
+    /// Adds the result of [`lookup::find`] to a state without its parts.
+    pub(super) fn with_found(mut self, found: &'a [Vec<u8>]) -> Option<Self> {
+        for bytes in found {
+            self.append(Self::from_bytes(bytes)?);
+        }
+        self.cancel_removed();
+        Some(self)
+    }
+
+    /// Whether each member that an update removes has an entry whose dot counts.
+    pub(super) fn has_all(&self, steps: &EntrySteps, counts: impl Fn(Dot) -> bool) -> bool {
+        steps.removals.iter().all(|path| {
+            let mut rest = &self.entries[self.entries.partition_point(|entry| entry.path < &**path)..];
+            take_while(&mut rest, |of| of == &**path).iter().any(|entry| counts(entry.dot))
+        })
+    }
+
+    /// Notes in a state without its parts what an update removes from them. `known` has all entries of those members.
+    pub(super) fn note_removals(&mut self, known: Self, steps: &EntrySteps, seen: &CausalContext) {
+        let mut kept = known.clone();
+        kept.remove(steps, seen);
+
+        for entry in known.entries.into_iter().filter(|entry| kept.entries.binary_search(entry).is_err()) {
+            match self.entries.binary_search(&entry) {
+                Ok(outside_parts) => _ = self.entries.remove(outside_parts),
+                Err(_) => self.removed.push(Entry { data: REMOVED.into(), ..entry }),
+            }
+        }
+    }
+
     /// An addition cannot replace the member's entries in older parts. This drops them, if the same vnode wrote them,
     /// and the later request is too old to be done twice.
     pub(super) fn without_repeats(mut self) -> Self {
@@ -160,24 +232,16 @@ impl<'a> Entries<'a> {
         self
     }
 
-    fn from_bytes(bytes: &'a [u8]) -> Option<Self> {
-        let (&LAYOUT, mut rest) = bytes.split_first()? else { return None };
-        let mut replica_ids = Vec::new();
-        for _ in 0..take_number(&mut rest)? {
-            replica_ids
-                .push(Dot { actor: ReplicaId(take_fixed(&mut rest)?), counter: take_number(&mut rest)? });
-        }
-
-        let mut entries: Vec<Entry<'_>> = Vec::new();
-        while !rest.is_empty() {
-            let path = take_slice(&mut rest)?;
-            let replica_id = replica_ids.get(usize::try_from(take_number(&mut rest)?).ok()?)?.actor;
-            let (dot, write) =
-                (Dot { actor: replica_id, counter: take_number(&mut rest)? }, take_fixed(&mut rest)?);
-            entries.push(Entry { path, dot, write, data: take_slice(&mut rest)?.into() });
+    fn from_bytes(mut bytes: &'a [u8]) -> Option<Self> {
+        let replica_ids = take_head(&mut bytes)?;
+        let (mut entries, mut removed) = (Vec::new(), Vec::new());
+        while !bytes.is_empty() {
+            let entry = take_entry(&mut bytes, &replica_ids)?;
+            if entry.data == REMOVED { &mut removed } else { &mut entries }.push(entry);
         }
         Some(Self {
             entries: packed::unpack(entries)?,
+            removed,
             context: replica_ids.into_iter().collect(),
             writes: Vec::new(),
         })
@@ -189,10 +253,15 @@ impl<'a> Entries<'a> {
         context.merge(&self.context);
         let replica_ids: Vec<Dot> = context.dots().collect();
 
-        let entries = packed::pack(&self.entries);
+        let mut entries = packed::pack(&self.entries);
+        if !self.removed.is_empty() {
+            entries.to_mut().extend_from_slice(&self.removed);
+            entries.to_mut().sort_by_key(|entry| entry.path);
+        }
+
         let entry_bytes = |entry: &Entry<'_>| entry.path.len() + entry.data.len() + 16;
         let mut bytes = Vec::with_capacity(64 + entries.iter().map(entry_bytes).sum::<usize>());
-        bytes.push(LAYOUT);
+        bytes.push(if self.removed.is_empty() { LAYOUT } else { LAYOUT_WITH_REMOVALS });
         write_number(replica_ids.len() as u64, &mut bytes);
         for dot in &replica_ids {
             bytes.extend(dot.actor.0.to_be_bytes());
@@ -396,10 +465,17 @@ mod tests {
         let dot = Dot { actor: ReplicaId(7), counter: 300 };
         let entry = Entry { path: b"a\0\0\0", dot, write: 9, data: Cow::Borrowed(&[]) };
         let state =
-            Entries { entries: vec![entry], context: [dot].into_iter().collect(), writes: Vec::new() };
+            Entries { entries: vec![entry], context: [dot].into_iter().collect(), ..Entries::default() };
         let bytes = b"\x01\x01\0\0\0\0\0\0\0\x07\xac\x02\x04a\0\0\0\0\xac\x02\0\0\0\0\0\0\0\x09\0";
         assert_eq!(state.to_bytes(&CausalContext::new()), bytes);
-        assert_eq!(Entries::from_bytes(bytes), Some(state));
+        assert_eq!(Entries::from_bytes(bytes).as_ref(), Some(&state));
+
+        let removed = vec![Entry { data: REMOVED.into(), ..state.entries[0] }];
+        let state = Entries { entries: Vec::new(), removed, ..state };
+        assert_eq!(
+            state.to_bytes(&CausalContext::new()),
+            [&[2], &bytes[1..bytes.len() - 1], &[1, 0]].concat()
+        );
     }
 
     #[test]
@@ -414,7 +490,7 @@ mod tests {
         let state = |entry| Entries {
             entries: vec![entry],
             context: [dot(10)].into_iter().collect(),
-            writes: Vec::new(),
+            ..Entries::default()
         };
         assert_eq!(state(sum(9)).join(&state(sum(10))).entries, [sum(10)]);
         assert_eq!(state(sum(10)).join(&state(sum(9))).entries, [sum(10)]);

@@ -24,7 +24,8 @@ impl Replicas {
     /// A request by a client that has just read from replica `at`.
     fn request(&mut self, at: usize, update: Json) -> Write {
         let (update, _) = Update::from_json(self.datatype, update).unwrap();
-        let content = Change::new(self.datatype, &update, 14).unwrap().to_content().unwrap();
+        let mut content = Change::new(self.datatype, &update, 14).unwrap().to_content().unwrap();
+        Lookup::Remove.ask_in(&mut content);
         self.requests += 1;
         let time = HybridTime(HybridTime::at_ms(self.vnodes[at].host.now_ms).0 + self.requests);
         let operation = Operation { at: time, name: self.requests, again: false, key: None };
@@ -40,6 +41,13 @@ impl Replicas {
     fn update(&mut self, at: usize, update: Json) {
         let write = self.request(at, update);
         assert!(matches!(self.run(at, &write, false), PutReply::Stored(_)));
+    }
+
+    fn has(&mut self, at: usize, member: &str) -> bool {
+        let mut write = self.request(at, json!({ "remove": member }));
+        Lookup::Test.ask_in(&mut write.put.content);
+        let PutReply::Refused(refusal) = self.run(at, &write, false) else { panic!("a test has written") };
+        refusal == Lookup::PRESENT
     }
 
     fn send(&mut self, from: usize, to: usize) {
@@ -306,6 +314,69 @@ fn additions_to_a_large_set_send_little() {
         replicas.vnodes[2].rows().iter().all(|row| !row.starts_with(b"\0p")),
         "the parts go with the set"
     );
+}
+
+#[test]
+fn removals_from_a_large_set_send_little() {
+    let mut replicas = Replicas::new(Datatype::Set);
+    let mut model: BTreeSet<String> = (0..20_000).step_by(2).map(|number| format!("{number:30}")).collect();
+    replicas.update(0, json!({ "add_all": model }));
+    assert!(replicas.replicate(0, 1));
+
+    // Members come up again while they are outside the parts, in a small part, and after the parts were merged.
+    let mut draw = ringwork_core::module::testing::Draw::from_seed(1);
+    let mut sent_bytes = 0;
+    for _ in 0..1000 {
+        let members = [0; 8].map(|_| format!("{:30}", draw.below(700) * 29));
+        assert_eq!(replicas.has(1, &members[0]), model.contains(&members[0]));
+
+        let (removed, added) = members.split_at(4);
+        replicas.update(0, json!({ "remove_all": removed, "add_all": added }));
+        removed.iter().for_each(|member| _ = model.remove(member));
+        model.extend(added.iter().cloned());
+        sent_bytes += replicas.vnodes[0].replicated.last().unwrap().object.bytes();
+        assert!(replicas.replicate(0, 1));
+    }
+    assert!(sent_bytes / 1000 < 8000, "{sent_bytes}");
+    assert_eq!(replicas.value(1), json!(model));
+}
+
+#[test]
+fn a_removal_from_a_part_spares_unseen_additions() {
+    let mut replicas = Replicas::new(Datatype::Set);
+    replicas.update(0, json!({ "add_all": Vec::from_iter((0..2000).map(|number| number.to_string())) }));
+    replicas.send(0, 1);
+
+    let removal = replicas.request(0, json!({ "remove_all": ["1", "2", "3"] }));
+    replicas.update(0, json!({ "add": "1" }));
+    replicas.update(1, json!({ "add": "2" }));
+    let mut early = replicas.request(0, json!({ "remove": "new" }));
+    Lookup::RemovePresent.ask_in(&mut early.put.content);
+    replicas.update(0, json!({ "add": "new" }));
+    assert_eq!(replicas.run(0, &early, false), PutReply::Refused(Lookup::UNSEEN));
+
+    replicas.run(0, &removal, false);
+    assert_eq!(["1", "2", "3"].map(|member| replicas.has(0, member)), [true, false, false]);
+    replicas.send(0, 1);
+    assert_eq!(["1", "2", "3"].map(|member| replicas.has(1, member)), [true, true, false]);
+}
+
+#[test]
+fn each_member_is_found_with_and_without_slices() {
+    let mut replicas = Replicas::new(Datatype::Set);
+    let members = Vec::from_iter((0..200).map(|number| format!("{number:300}")));
+    replicas.update(0, json!({ "add_all": members }));
+    assert!(members.iter().all(|member| replicas.has(0, member)) && !replicas.has(0, ""));
+
+    // The third release has stored a part in one row.
+    let vnode = &mut replicas.vnodes[0];
+    let part = vnode.get("k").siblings().next().unwrap().content.parts().next().unwrap().0.clone();
+    let rows = Vec::from_iter(vnode.rows().into_iter().filter(|row| row.starts_with(b"\0p")));
+    assert!(rows.len() > 5);
+    rows.iter().for_each(|row| vnode.vnode.store.remove(row.clone()));
+    vnode.vnode.store.put(rows[0].clone(), part);
+    vnode.end_turn();
+    assert!(members.iter().all(|member| replicas.has(0, member)) && !replicas.has(0, "z"));
 }
 
 #[test]

@@ -6,6 +6,8 @@
 
 use super::{Value, sketch};
 use crate::Blob;
+use crate::command::PutRefusal;
+use crate::condition::ConditionFailure;
 use crate::content::Content;
 use crate::kv::KvError;
 use crate::limits::{KvInputError, MAP_DEPTH_MAX, UPDATE_BYTES_MAX, UPDATE_STEPS_MAX, quoted};
@@ -20,6 +22,10 @@ use std::collections::BTreeMap;
 const CHANGE_CONTENT_TYPE: &str = "\0update";
 /// The metadata entry of such a write if it is only for a small object.
 const ONLY_FOR_SMALL: &str = "\0small";
+/// The metadata entry with its [`Lookup`].
+const LOOKUP: &str = "\0lookup";
+/// For more removals than this, reading the whole value costs less than looking them up.
+const LOOKUPS_MAX: usize = 1000;
 /// The type of a member in a path.
 pub(super) const MEMBER: u8 = 0;
 
@@ -162,6 +168,47 @@ pub struct Change {
     pub(super) steps: Steps,
 }
 
+/// What a vnode does with the members that a change removes. It looks them up, without reading all of a large value.
+/// All nodes need the feature `member-lookups`.
+#[doc(hidden)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub enum Lookup {
+    /// It removes them.
+    Remove,
+    /// The same, but it refuses with [`Self::ABSENT`] or [`Self::UNSEEN`] if that holds for one of them.
+    RemovePresent,
+    /// It changes nothing, and refuses with [`Self::PRESENT`] or [`Self::ABSENT`].
+    Test,
+}
+
+impl Lookup {
+    /// A member is not there.
+    pub const ABSENT: PutRefusal = PutRefusal::Condition(ConditionFailure::Match);
+    /// A member is there, but only by additions that the context does not cover.
+    pub const UNSEEN: PutRefusal = PutRefusal::Condition(ConditionFailure::Modified);
+    /// All members are there.
+    pub const PRESENT: PutRefusal = PutRefusal::Condition(ConditionFailure::NoneMatch);
+
+    fn word(self) -> &'static str {
+        ["remove", "present", "test"][self as usize]
+    }
+
+    /// Asks for it in the content of a change.
+    pub fn ask_in(self, content: &mut Content) {
+        content.metadata.insert(LOOKUP.to_owned(), self.word().to_owned());
+        if self == Self::Test {
+            // An earlier release would remove the member. With one byte more, it cannot read the change.
+            content.value = [&*content.value, &[0]].concat().into();
+        }
+    }
+
+    pub(super) fn in_content(content: &Content) -> Option<Self> {
+        let word = content.metadata.get(LOOKUP)?;
+        [Self::Remove, Self::RemovePresent, Self::Test].into_iter().find(|known| known.word() == word)
+    }
+}
+
 fn wrong(why: impl Into<String>) -> KvInputError {
     KvInputError::Update(why.into())
 }
@@ -209,14 +256,32 @@ impl Change {
         matches!(&self.steps, Steps::Entries(steps) if !steps.removals.is_empty())
     }
 
-    /// At most how much it adds to the state, if it only adds members.
-    pub(super) fn added_bytes(&self) -> Option<usize> {
+    /// A change for [`Lookup::Test`] in a set or a grow-only set.
+    #[doc(hidden)]
+    pub fn test(datatype: Datatype, member: &[u8]) -> Result<Self, KvInputError> {
+        let removal = Update::Members { add: Vec::new(), remove: vec![member.into()] };
+        Ok(Self { datatype, ..Self::new(Datatype::Set, &removal, 0)? })
+    }
+
+    /// The number of members that it removes, if it is suited for a [`Lookup`].
+    #[doc(hidden)]
+    pub fn lookups(&self) -> Option<usize> {
+        let removals = self.removals();
+        let are_members = removals.iter().all(|path| path.last() == Some(&MEMBER));
+        Some(removals.len()).filter(|count| are_members && (1..=LOOKUPS_MAX).contains(count))
+    }
+
+    pub(super) fn removals(&self) -> &[Blob] {
+        if let Steps::Entries(steps) = &self.steps { &steps.removals } else { &[] }
+    }
+
+    /// About how much it adds to the state at most, if it can leave the parts alone.
+    pub(super) fn added_bytes(&self, lookup: Option<Lookup>) -> Option<usize> {
         const ENTRY_BYTES_MAX: usize = 64;
         let Steps::Entries(EntrySteps { removals, additions }) = &self.steps else { return None };
-        let bytes = |(path, addition): (&Blob, _)| {
-            (addition == &Addition::Exists).then(|| path.len() + ENTRY_BYTES_MAX)
-        };
-        additions.iter().map(bytes).sum::<Option<usize>>().filter(|_| removals.is_empty())
+        let leaves_parts = additions.values().all(|addition| *addition == Addition::Exists)
+            && (removals.is_empty() || lookup.and(self.lookups()).is_some());
+        leaves_parts.then(|| additions.keys().chain(removals).map(|path| path.len() + ENTRY_BYTES_MAX).sum())
     }
 
     /// Whether it sets a register.
@@ -231,11 +296,11 @@ impl Change {
         Ok(Content { content_type: CHANGE_CONTENT_TYPE.to_owned(), ..Content::of(bytes) })
     }
 
-    /// Marks the content of a change that only adds members. If the object has parts, the reply is then
-    /// [`crate::PutReply::Behind`]. Such additions are cheap only as long as one replica does them all.
+    /// Marks the content of a change that can leave the parts alone. If the object has parts, the reply is then
+    /// [`crate::PutReply::Behind`]. Such changes are cheap only as long as one replica does them all.
     #[doc(hidden)]
     pub fn mark_only_for_small(&self, content: &mut Content) -> bool {
-        self.added_bytes()
+        self.added_bytes(Lookup::in_content(content))
             .map(|_| content.metadata.insert(ONLY_FOR_SMALL.to_owned(), String::new()))
             .is_some()
     }
@@ -245,7 +310,11 @@ impl Change {
     }
 
     pub(crate) fn in_content(content: &Content) -> Option<Result<Self, KvError>> {
-        let decode = || codec::decode(&content.value).map_err(|error| KvError::Unreadable(error.to_string()));
+        let decode = || {
+            let extra_bytes = usize::from(Lookup::in_content(content) == Some(Lookup::Test));
+            codec::decode(&content.value[..content.value.len().saturating_sub(extra_bytes)])
+                .map_err(|error| KvError::Unreadable(error.to_string()))
+        };
         (content.content_type == CHANGE_CONTENT_TYPE).then(decode)
     }
 }

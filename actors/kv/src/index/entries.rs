@@ -4,21 +4,19 @@
 //! | key | value |
 //! |---|---|
 //! | NUL `i`, index, term, key | layout (1), and a bit for each handling of conflicts in which readers see the entry |
-//! | NUL `l`, index, key | the same for all entries of the object that are too long for a row |
-//! | NUL `w` | nothing: there are or were NUL `l` rows |
+//! | NUL `i`, index, the first 4062 bytes of a longer term and key, their SHA-1 | the same, then all of term and key |
+//! | NUL `l`, index, key | release 0.1.1 has left out long entries of this object |
+//! | NUL `w` | nothing; it is no longer read |
 //! | NUL `x` | 1 if all objects have their rows; else 0 and the last name that has them |
 //!
 //! The index is twelve bytes of a hash of type, bucket and name, so that the longest key still fits.
 
-use crate::content::IndexTerm;
-use crate::kv::KvError;
 use crate::limits::INDEXED_BYTES_MAX;
-use crate::name::{ObjectName, bucket_prefix};
 use crate::object::{Conflicts, KvItem};
 use crate::rows;
 use bytes::Bytes;
 use ringwork_core::limits::STORE_KEY_BYTES_MAX;
-use ringwork_core::module::keyspace::{Keyspace, Read, Snapshot};
+use ringwork_core::module::keyspace::{Keyspace, Read};
 use ringwork_core::module::store::{Direction, Flow, KeyRange, StoreError};
 use ringwork_core::mutant::{Mutant, planted};
 use sha1::{Digest, Sha1};
@@ -27,13 +25,16 @@ use std::ops::Bound;
 use std::time::Duration;
 
 const ENTRY: u8 = b'i';
-const TOO_LONG: u8 = b'l';
-/// This row says that there are or were entries that are too long. Looking it up is much cheaper than a scan for them.
-const HAD_TOO_LONG: &[u8] = b"\0w";
+const LEFT_OUT: &[u8] = b"\0l";
 const PROGRESS: &[u8] = b"\0x";
 const BUILT: &[u8] = &[1];
+const UNBUILT: &[u8] = &[0];
 const LAYOUT: u8 = 1;
 const HASH_BYTES: usize = 12;
+/// The most bytes of term and key in the key of a row, with the two that end a term.
+pub(super) const POSITION_BYTES_MAX: usize = INDEXED_BYTES_MAX + 2;
+/// A longer entry is sorted by this many bytes, and then by its SHA-1.
+pub(super) const SORTED_BYTES_MAX: usize = POSITION_BYTES_MAX - 20;
 /// In the order of their bits.
 const HANDLINGS: [Conflicts; 4] =
     [Conflicts::Siblings, Conflicts::Latest, Conflicts::Overwrite, Conflicts::First];
@@ -43,7 +44,7 @@ const BUILT_BYTES_PER_TURN_MAX: usize = 4 * 1024 * 1024;
 /// The pause between two such turns, so that requests are served in between.
 pub(crate) const BUILD_PAUSE: Duration = Duration::from_millis(50);
 
-const _: () = assert!(2 + HASH_BYTES + INDEXED_BYTES_MAX <= STORE_KEY_BYTES_MAX);
+const _: () = assert!(2 + HASH_BYTES + POSITION_BYTES_MAX <= STORE_KEY_BYTES_MAX);
 
 /// How the rows of an index begin. `bucket` is the common prefix of the bucket's names.
 pub(super) fn prefix(bucket: &[u8], index: &str) -> Vec<u8> {
@@ -56,11 +57,16 @@ fn bit(conflicts: Conflicts) -> u8 {
 
 /// Whether readers of a bucket see the entry with this value. As in lists of keys, an unknown layout counts as seen.
 pub(super) fn is_shown(value: &[u8], conflicts: Conflicts) -> bool {
-    !matches!(value, [LAYOUT, bits] if bits & bit(conflicts) == 0)
+    !matches!(value, [LAYOUT, bits, ..] if bits & bit(conflicts) == 0)
 }
 
-/// The rows of an object, with their bits.
-fn rows_of(item: Option<&KvItem>) -> BTreeMap<Vec<u8>, u8> {
+/// The term and key in the value of a long entry. Empty for other entries.
+pub(super) fn long_entry(value: &[u8]) -> &[u8] {
+    value.get(2..).unwrap_or_default()
+}
+
+/// The rows of an object, with their values.
+fn rows_of(item: Option<&KvItem>) -> BTreeMap<Vec<u8>, Vec<u8>> {
     let mut rows = BTreeMap::new();
     let has_entries =
         |item: &&KvItem| item.object.siblings().any(|sibling| !sibling.content.indexes.is_empty());
@@ -76,33 +82,29 @@ fn rows_of(item: Option<&KvItem>) -> BTreeMap<Vec<u8>, u8> {
         };
 
         for entry in &sibling.content.indexes {
-            let (mut row, term) = (prefix(bucket, &entry.field), entry.term.sortable());
-            if is_too_long(&term, key) {
-                row[1] = TOO_LONG;
+            let mut whole = entry.term.sortable();
+            whole.extend(key);
+
+            let (mut row, mut value) = (prefix(bucket, &entry.field), vec![LAYOUT, 0]);
+            if whole.len() > POSITION_BYTES_MAX {
+                row.extend(&whole[..SORTED_BYTES_MAX]);
+                row.extend(Sha1::digest(&whole));
+                value.extend(whole);
             } else {
-                row.extend(term);
+                row.extend(whole);
             }
-            row.extend(key);
-            *rows.entry(row).or_default() |= bits;
+            rows.entry(row).or_insert(value)[1] |= bits;
         }
     }
     rows
 }
 
-fn is_too_long(term: &[u8], key: &[u8]) -> bool {
-    // The two bytes that end a term do not count.
-    term.len() + key.len() > INDEXED_BYTES_MAX + 2
-}
-
 /// Stages the rows that differ between two states of an object.
 pub(crate) fn keep(keyspace: &Keyspace, before: Option<&KvItem>, after: Option<&KvItem>) {
     let mut old = rows_of(before);
-    for (row, bits) in rows_of(after) {
-        if old.remove(&row) != Some(bits) {
-            if row[1] == TOO_LONG {
-                keyspace.put(HAD_TOO_LONG, Vec::new());
-            }
-            keyspace.put(row, vec![LAYOUT, bits]);
+    for (row, value) in rows_of(after) {
+        if old.remove(&row).as_ref() != Some(&value) {
+            keyspace.put(row, value);
         }
     }
     if !planted(Mutant::KeepIndexEntries) {
@@ -110,37 +112,21 @@ pub(crate) fn keep(keyspace: &Keyspace, before: Option<&KvItem>, after: Option<&
     }
 }
 
-/// An object with a wanted entry that has no row of its own.
-pub(super) fn find_too_long(
-    snapshot: &Snapshot,
-    (bucket_type, bucket): (&str, &[u8]),
-    index: &str,
-    conflicts: Conflicts,
-    is_wanted: &dyn Fn(&IndexTerm) -> bool,
-) -> Result<Option<ObjectName>, KvError> {
-    if snapshot.get(HAD_TOO_LONG)?.is_none() {
-        return Ok(None);
+/// Begins the build anew if an earlier release has left out long entries. Returns whether it has. Each call removes
+/// some of the rows that say so.
+pub(crate) fn restart_if_incomplete(keyspace: &Keyspace) -> Result<bool, StoreError> {
+    let mut found = Vec::new();
+    keyspace.scan(&KeyRange::prefix(LEFT_OUT), Direction::Ascending, &mut |row, _| {
+        found.push(row.to_vec());
+        if found.len() < BUILT_PER_TURN_MAX { Flow::Continue(()) } else { Flow::Break(()) }
+    })?;
+    if found.is_empty() {
+        return Ok(false);
     }
 
-    let mut start = prefix(&bucket_prefix(bucket_type, bucket), index);
-    start[1] = TOO_LONG;
-    let find = |key: &[u8]| -> Result<Option<ObjectName>, KvError> {
-        let Ok(name) = ObjectName::new(bucket_type, bucket, key) else { return Ok(None) };
-        let Some(row) = snapshot.get(name.bytes())? else { return Ok(None) };
-        let object = rows::read_named(&name, &row)?.object.shown(conflicts);
-        let mut entries = object.siblings().flat_map(|sibling| &sibling.content.indexes);
-        let has_one = entries.any(|entry| {
-            entry.field == index && is_too_long(&entry.term.sortable(), key) && is_wanted(&entry.term)
-        });
-        Ok(has_one.then_some(name))
-    };
-
-    let mut found = Ok(None);
-    snapshot.scan(&KeyRange::prefix(&start), Direction::Ascending, &mut |row, _| {
-        found = find(row.get(start.len()..).unwrap_or_default());
-        if matches!(found, Ok(None)) { Flow::Continue(()) } else { Flow::Break(()) }
-    })?;
-    found
+    found.into_iter().for_each(|row| keyspace.remove(row));
+    keyspace.put(PROGRESS, UNBUILT);
+    Ok(true)
 }
 
 /// Whether all objects have their rows. Earlier releases have written none.
@@ -159,9 +145,12 @@ pub(crate) fn build_some(keyspace: &Keyspace) -> Result<bool, StoreError> {
     if are_built(keyspace)? {
         return Ok(false);
     }
+    if restart_if_incomplete(keyspace)? {
+        return Ok(true);
+    }
 
     let done =
-        keyspace.get(PROGRESS)?.filter(|progress| !progress.is_empty()).map(|progress| progress.slice(1..));
+        keyspace.get(PROGRESS)?.filter(|progress| progress.len() > 1).map(|progress| progress.slice(1..));
     let range = KeyRange { start: done.map_or(Bound::Unbounded, Bound::Excluded), end: Bound::Unbounded };
     let (mut found, mut objects, mut bytes, mut last) = (BTreeMap::new(), 0, 0, None);
     keyspace.scan(&rows::names_within(&range), Direction::Ascending, &mut |name, row| {
@@ -175,7 +164,7 @@ pub(crate) fn build_some(keyspace: &Keyspace) -> Result<bool, StoreError> {
         Flow::Break(())
     })?;
 
-    found.into_iter().for_each(|(row, bits)| keyspace.put(row, vec![LAYOUT, bits]));
+    found.into_iter().for_each(|(row, value)| keyspace.put(row, value));
     keyspace.put(PROGRESS, last.clone().unwrap_or(Bytes::from_static(BUILT)));
     Ok(last.is_some())
 }

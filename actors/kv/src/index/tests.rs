@@ -99,14 +99,40 @@ fn keys_and_patterns_can_be_queried() {
 }
 
 #[test]
-fn an_entry_that_is_too_long_fails_the_queries_that_need_it() {
-    let (mut vnode, longest) = (Harness::new(), vec![b'm'; INDEXED_BYTES_MAX - 1]);
-    vnode.stored(indexed("k", &[("t_bin", &longest)]));
-    assert_eq!(keys(&vnode, &range("t_bin", b"a", b"z")).unwrap(), ["k"]);
+fn long_entries_are_found() {
+    let mut vnode = Harness::new();
+    let lengths = [1, INDEXED_BYTES_MAX - 1, INDEXED_BYTES_MAX, INDEXED_BYTES_MAX + 1, 200_000];
+    let terms = lengths.map(|length| vec![b'm'; length]);
+    for (key, term) in terms.iter().enumerate() {
+        vnode.stored(indexed(&key.to_string(), &[("t_bin", term)]));
+    }
 
-    vnode.stored(indexed("kk", &[("t_bin", &longest), ("t_bin", b"b")]));
-    assert!(matches!(keys(&vnode, &range("t_bin", b"a", b"z")), Err(KvError::EntryTooLong(_))));
-    assert_eq!(keys(&vnode, &range("t_bin", b"a", b"c")).unwrap(), ["kk"]);
+    for (first, last) in (0..terms.len()).flat_map(|last| (0..=last).map(move |first| (first, last))) {
+        let mut found =
+            find(&vnode, &range("t_bin", &terms[first], &terms[last]), Conflicts::Siblings).unwrap();
+        found.sort();
+        let entry = |key: usize| (IndexTerm::Binary(terms[key].clone().into()), key.to_string().into_bytes());
+        assert!(found.into_iter().eq((first..=last).map(entry)), "{first} to {last}");
+    }
+
+    let seen = vnode.get("4").context();
+    vnode.stored(delete("4", seen));
+    assert_eq!(keys(&vnode, &range("t_bin", b"a", b"z")).unwrap().len(), 4);
+}
+
+#[test]
+fn long_entries_of_the_third_release_are_indexed() {
+    let (mut vnode, query) = (Harness::new(), range("t_bin", b"a", b"z"));
+    vnode.stored(indexed("k", &[("t_bin", &[b'm'; 5000])]));
+    let rows = vnode.rows();
+    vnode.vnode.store.remove(rows[0].clone());
+    vnode.vnode.store.put([b"\0l", &rows[0][2..14], b"k"].concat(), vec![1, 15]);
+    vnode.end_turn();
+
+    vnode.start();
+    assert!(matches!(keys(&vnode, &query), Err(KvError::IndexesUnbuilt)));
+    vnode.pass(1000);
+    assert_eq!((keys(&vnode, &query).unwrap(), vnode.rows()), (vec!["k".to_owned()], rows));
 }
 
 #[test]

@@ -101,6 +101,18 @@ impl KeyFilter {
         self.0.is_empty() || self.passes(Term::Text(key.to_vec()))
     }
 
+    /// At most how much memory its regular expressions take.
+    #[doc(hidden)]
+    pub fn pattern_bytes_max(&self) -> usize {
+        let of_step = |step: &Step| match step {
+            Step::Matches(_) => limits::PATTERN_BYTES_MAX,
+            Step::All(filters) | Step::Any(filters) => filters.iter().map(Self::pattern_bytes_max).sum(),
+            Step::Not(filter) => filter.pattern_bytes_max(),
+            _ => 0,
+        };
+        self.0.iter().map(of_step).sum()
+    }
+
     fn passes(&self, term: Term) -> bool {
         self.0.iter().try_fold(term, |term, step| step.apply(term)).is_some()
     }

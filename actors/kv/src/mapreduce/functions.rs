@@ -1,7 +1,7 @@
 //! The functions of map and reduce phases: those that a program registers, and Riak's built-in ones, which are written
 //! in Rust here under their Erlang and JavaScript names.
 
-use super::{shown, wrong};
+use super::{binary, shown, wrong};
 use crate::content::Content;
 use crate::datatype;
 use crate::limits::{KvInputError, quoted};
@@ -90,12 +90,9 @@ impl MapInput {
     /// What Riak's JavaScript functions return for a missing object.
     fn not_found(&self) -> Value {
         let data = if self.data.is_null() { json!("undefined") } else { self.data.clone() };
-        json!({ "not_found": { "bucket": lossy(&self.name.bucket()), "key": lossy(self.name.key()), "keydata": data } })
+        let (bucket, key) = (binary::to_value(&self.name.bucket()), binary::to_value(self.name.key()));
+        json!({ "not_found": { "bucket": bucket, "key": key, "keydata": data } })
     }
-}
-
-fn lossy(bytes: &[u8]) -> String {
-    String::from_utf8_lossy(bytes).into_owned()
 }
 
 /// A function that jobs can name. A program registers one with `declare!`, the same on all nodes.
@@ -158,10 +155,14 @@ impl Function {
     }
 }
 
-static BUILT_IN: [Function; 21] = [
+static BUILT_IN: [Function; 22] = [
     Function::map("riak_kv_mapreduce:map_identity", map_identity),
     Function::map("riak_kv_mapreduce:map_object_value", |input, argument| {
         Ok(input.text()?.map_or_else(|| for_missing(input, argument), |value| vec![value]))
+    }),
+    Function::map("ringwork:map_object_bytes", |input, argument| {
+        let value = if input.typed.is_some() { input.text()? } else { input.only()?.map(binary::to_value) };
+        Ok(value.map_or_else(|| for_missing(input, argument), |value| vec![value]))
     }),
     Function::map("riak_kv_mapreduce:map_object_value_list", |input, argument| match input.json()? {
         Some(Value::Array(values)) => Ok(values),
@@ -234,14 +235,14 @@ fn map_identity(input: &MapInput, _: &Value) -> Results {
     let value = |content: &Content| {
         let metadata = json!({ "content-type": content.content_type, "X-Riak-Meta": content.metadata });
         let data =
-            input.typed.as_ref().map_or_else(|| json!(lossy(&content.value)), datatype::Value::to_json);
+            input.typed.as_ref().map_or_else(|| binary::to_value(&content.value), datatype::Value::to_json);
         json!({ "metadata": metadata, "data": data })
     };
     let count = if input.typed.is_some() { 1 } else { usize::MAX };
     Ok(vec![json!({
         "bucket_type": input.name.bucket_type(),
-        "bucket": lossy(&input.name.bucket()),
-        "key": lossy(input.name.key()),
+        "bucket": binary::to_value(&input.name.bucket()),
+        "key": binary::to_value(input.name.key()),
         "vclock": crate::context::to_text(&input.object.context(), &input.name),
         "values": input.contents().take(count).map(value).collect::<Vec<_>>(),
     })])
@@ -289,9 +290,9 @@ fn compare(one: &Value, other: &Value) -> Ordering {
     let rank = |value: &Value| match value {
         Value::Number(_) => 0,
         Value::Bool(_) | Value::Null => 1,
-        Value::Object(_) => 2,
+        Value::Object(_) if binary::from_value(value).is_none() => 2,
         Value::Array(_) => 3,
-        Value::String(_) => 4,
+        Value::String(_) | Value::Object(_) => 4,
     };
     match (one, other) {
         (Value::Number(one), Value::Number(other)) => {
@@ -304,6 +305,9 @@ fn compare(one: &Value, other: &Value) -> Ordering {
                 one.iter().zip(other).map(|(one, other)| compare(one, other)).find(|order| order.is_ne());
             differing.unwrap_or(one.len().cmp(&other.len()))
         }
-        _ => rank(one).cmp(&rank(other)).then_with(|| one.to_string().cmp(&other.to_string())),
+        _ => rank(one)
+            .cmp(&rank(other))
+            .then_with(|| binary::from_value(one).cmp(&binary::from_value(other)))
+            .then_with(|| one.to_string().cmp(&other.to_string())),
     }
 }

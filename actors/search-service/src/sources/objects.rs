@@ -65,7 +65,11 @@ impl Source for Objects {
             let mut add =
                 |name: &str, value: String| _ = fields.insert(name.to_owned(), Value::String(value));
             tags(&content.metadata).for_each(|(name, value)| add(name, value.clone()));
-            let id = format!("1*{}", place.join("*"));
+            let mut id = format!("1*{}", place.join("*"));
+            // Names that are not UTF-8 can look the same. Jobs need the exact one.
+            if id.contains(char::REPLACEMENT_CHARACTER) {
+                id = format!("{id}*{}", ringwork_node::percent::encode(key));
+            }
             for (name, value) in ["_yz_rt", "_yz_rb", "_yz_rk"].into_iter().zip(&place) {
                 add(name, value.clone());
             }

@@ -182,7 +182,7 @@ mod tests {
         let state = |(last, is_packed)| super::super::Entries {
             entries: if is_packed { pack(&counters(last)).into_owned() } else { counters(last) },
             context: [Dot { actor: ReplicaId(0), counter: last }].into_iter().collect(),
-            writes: Vec::new(),
+            ..Default::default()
         };
         for other in
             [(60, false), (131, false), (132, false), (133, false), (200, false), (131, true), (133, true)]
