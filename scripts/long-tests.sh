@@ -2,7 +2,7 @@
 # The checks that take too long for .ci/run, in the optimized build of scripts/sim.sh. Run them before a release, and
 # after a change to replication, handoff or storage.
 #
-#   scripts/long-tests.sh                                     many seeds, upgrades, and the clusters of tests/long
+#   scripts/long-tests.sh                                     many seeds, upgrades, all clients, and tests/long
 #   RINGWORK_TEST_SCALE=full scripts/long-tests.sh moving     only these clusters, with the sizes of docs/measurements.md
 set -euo pipefail
 cd "$(dirname "$0")/.."
@@ -14,5 +14,9 @@ if [ $# -eq 0 ]; then
   scripts/sim.sh --mutants
   scripts/released-programs.sh
   for release in 53a7b6e fb13881 ae17ef0; do RINGWORK_OLD= scripts/upgrade.sh "$release"; done
+  cargo build --workspace --profile test --config .cargo/optimized.toml --bin ringwork
+  tests/clients/node --install
+  tests/clients/node
+  tests/clients/nginx
 fi
 RUST_TEST_THREADS="${RUST_TEST_THREADS:-1}" cargo test --workspace --config .cargo/optimized.toml --test long -- "$@"

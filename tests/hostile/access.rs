@@ -262,6 +262,23 @@ fn only_the_last_answer_of_a_pipeline_closes() {
 }
 
 #[test]
+fn the_search_hook_needs_a_grant_on_the_index() {
+    run(async {
+        let node = Secured::start();
+        let bob = node.add_user("kv.set_bucket", "default/fruit").await;
+        let headers = [("authorization", bob.as_str()), ("content-type", "application/json")];
+        for (hooks, status) in
+            [(json!([]), 204), (json!([{ "mod": "riak_search_kv_hook", "fun": "precommit" }]), 403)]
+        {
+            let props = json!({ "props": { "precommit": hooks } }).to_string();
+            let put = request("PUT", "/buckets/fruit/props", &headers, props.as_bytes());
+            let answer = Connection::open(node.server.address).await.exchange(&put, false).await;
+            assert_eq!(answer.unwrap().status, status);
+        }
+    });
+}
+
+#[test]
 fn grant_on_index_changes_no_shared_schema() {
     run(async {
         let node = Secured::start();

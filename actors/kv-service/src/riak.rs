@@ -157,13 +157,22 @@ pub(super) fn permission(route: &Route) -> Option<Needed> {
 
 /// Adds Riak's routes. Handlers find [`Riak`] as `web::Data`.
 pub fn routes(config: &mut web::ServiceConfig) {
-    for path in ["/buckets", "/buckets/{rest:.*}", "/types/{rest:.*}", "/riak", "/riak/{rest:.*}", "/mapred"]
-    {
+    for path in [
+        "/buckets",
+        "/buckets/{rest:.*}",
+        "/types/{rest:.*}",
+        "/riak",
+        "/riak/{rest:.*}",
+        "/mapred",
+        "/mapred/",
+    ] {
         config.service(web::resource(path).default_service(web::to(answer)));
     }
     // The search module serves these routes if it is enabled.
     for path in ["/search/{rest:.*}", "/solr/{rest:.*}"] {
-        let off = || async { Fault::no_search().response() };
+        let off = |riak: web::Data<Riak>| async move {
+            if riak.search.is_some() { Fault::not_found() } else { Fault::no_search() }.response()
+        };
         config.service(web::resource(path).default_service(web::to(off)));
     }
     config

@@ -125,8 +125,9 @@ impl Riak {
         {
             require(Some(index.as_bytes()))?;
         }
-        // With `search`, the index has the name of the bucket.
-        let searches = asked.get("search").is_some_and(|search| search != false && search != "false");
+        // With `search` or its hook, the index has the name of the bucket.
+        let searches = asked.get("search").is_some_and(|search| search != false && search != "false")
+            || asked.get("precommit").is_some_and(|hooks| hooks.get(0).is_some());
         if searches && !search_before { require(bucket) } else { Ok(()) }
     }
 

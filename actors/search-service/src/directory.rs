@@ -51,6 +51,13 @@ pub(super) fn indexes(metadata: &Metadata, n_val: usize) -> BTreeMap<String, Ind
             index.schema_text = DEFAULT_XML.replace("</fields>", FIELDS_OF_DATATYPES);
         }
     }
+
+    // Riak Search 1 does not split `ann@example.com`, so a search for it must not find every `com`.
+    for index in all.values_mut().filter(|index| index.is_immediate && index.schema_text == DEFAULT_XML) {
+        let text_type = r#"class="solr.TextField""#;
+        index.schema_text =
+            DEFAULT_XML.replace(text_type, &format!(r#"{text_type} autoGeneratePhraseQueries="true""#));
+    }
     all
 }
 

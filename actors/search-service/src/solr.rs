@@ -108,9 +108,18 @@ async fn answer(node: web::Data<SearchNode>, request: HttpRequest, payload: Payl
         body.insert(0, (HEADER.to_owned(), Output::Map(head)));
     }
     match Format::of(&parameters).unwrap_or(Format::Json(PairsAs::Flat)).write(&body) {
+        Ok(("application/json", bytes)) if is_riak_search_2(&node, &request) => {
+            response.content_type("application/json; charset=UTF-8").body(bytes)
+        }
         Ok((kind, bytes)) => response.content_type(kind).body(bytes),
         Err(error) => Problem::failed(error.to_string()).response(),
     }
+}
+
+/// Riak's client riak-js reads such an answer only with a charset, and one of Riak Search 1 only without.
+fn is_riak_search_2(node: &SearchNode, request: &HttpRequest) -> bool {
+    let name = request.path().strip_prefix("/search/query/");
+    name.and_then(|name| node.cluster.index(name).ok()).is_some_and(|(index, _)| !index.is_immediate)
 }
 
 /// A route adds to the header by ending its answer with this entry.

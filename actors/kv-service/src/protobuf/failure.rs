@@ -86,7 +86,10 @@ impl From<Problem> for Failure {
     fn from(problem: Problem) -> Self {
         let detail = problem.detail();
         match problem.status() {
-            StatusCode::FORBIDDEN => Self::invalid(format!("Permission denied: {detail}")),
+            // Clients look for Riak's name of the permission. Grants take that name, too.
+            StatusCode::FORBIDDEN => {
+                Self::invalid(format!("Permission denied: {}", detail.replace("needs kv.", "needs riak_kv.")))
+            }
             StatusCode::SERVICE_UNAVAILABLE => Self::Told(Outcome::Refused, detail.to_owned()),
             StatusCode::GATEWAY_TIMEOUT => Self::Told(Outcome::Unknown, format!("timeout: {detail}")),
             status if status.is_server_error() => Self::Told(Outcome::Failed, detail.to_owned()),

@@ -330,6 +330,13 @@ impl Overrides {
                 Err(wrong) => problems.add(name, wrong),
             }
         }
+
+        // Older clients switch Riak Search 1 on and off by its hook.
+        if after.precommit.is_empty() != now.precommit.is_empty() && after.search == now.search {
+            after.search = !after.precommit.is_empty();
+            given.0.insert("search".to_owned(), after.search.into());
+        }
+
         check_together(asked, now, &after, n_val_max, &mut problems);
         check_immutable(now, &after, target, &mut problems);
         if problems.0.is_empty() { Ok(given) } else { Err(problems) }
@@ -353,7 +360,10 @@ fn check_together(
     let indexed = after.search || after.search_index.is_some();
     if indexed
         && n < n_val_max
-        && (asked.contains_key("search_index") || asked.contains_key("search") || n != now.n_val)
+        && (asked.contains_key("search_index")
+            || asked.contains_key("search")
+            || after.search != now.search
+            || n != now.n_val)
     {
         let expected = format!("objects with a search index have n_val = {n_val_max}, as the index");
         problems

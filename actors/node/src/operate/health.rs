@@ -65,7 +65,8 @@ struct TransferCounts {
 }
 
 pub(super) async fn ping() -> HttpResponse {
-    HttpResponse::Ok().content_type("text/plain; charset=utf-8").body("OK")
+    // With a charset, Riak's client nodiak does not take it for text.
+    HttpResponse::Ok().content_type("text/plain").body("OK")
 }
 
 pub(super) async fn live() -> HttpResponse {
