@@ -236,7 +236,8 @@ fn an_excess_is_refused_and_what_was_acknowledged_is_there_once() {
         .await;
         let count = |status: u16| outcomes.get(&status).map_or(0, Vec::len);
         let seen = format!("{peaks:?}, 201: {}, 503: {}, 504: {}", count(201), count(503), count(504));
-        assert!(count(201) > 0 && count(503) > 0 && peaks.looks > 5, "this was no overload: {seen}");
+        assert!(count(201) > 0 && count(503) > 0, "this was no overload: {seen}");
+        assert!(peaks.inside > 1, "the watcher has seen only its own request: {seen}");
         assert!(peaks.inside <= INSIDE_MAX, "{seen}");
         assert!(peaks.queue <= QUEUE_WRITES_MAX + QUEUE_WRITES_OVER_MAX, "{seen}");
         let (per_client, work) = ((connected - idle) / clients, peaks.resident.saturating_sub(connected));
