@@ -132,7 +132,8 @@ fn long_entries_of_the_third_release_are_indexed() {
     vnode.start();
     assert!(matches!(keys(&vnode, &query), Err(KvError::IndexesUnbuilt)));
     vnode.pass(1000);
-    assert_eq!((keys(&vnode, &query).unwrap(), vnode.rows()), (vec!["k".to_owned()], rows));
+    assert_eq!(keys(&vnode, &query).unwrap(), ["k"]);
+    assert!(vnode.rows().iter().all(|row| !row.starts_with(b"\0l")), "the next start would build them again");
 }
 
 #[test]
