@@ -10,11 +10,13 @@ fn acknowledged_writes_survive_killing_all_nodes_at_once() {
     let addresses: Vec<_> = (0..3).map(|number| cluster.address(number)).collect();
     let load = Load::run(&addresses, "before", |load| {
         load.go_on_for(Duration::from_secs(3));
+        ringwork_test_support::wait::wait_until("writes are acknowledged", || {
+            load.acknowledged().len() > 100
+        });
         for number in 0..3 {
             cluster.kill(number);
         }
     });
-    assert!(load.acknowledged().len() > 100);
     for number in 0..3 {
         cluster.spawn_again(number);
     }
