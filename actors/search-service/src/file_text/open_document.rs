@@ -98,6 +98,14 @@ impl Document {
         let (mut hidden_from, mut open_paragraphs) = (None, 0_usize);
         walk(xml, true, allowance, |tag| {
             self.note_links(&tag)?;
+            match tag.name {
+                "list-level-style-number" | "outline-level-style" => {
+                    tag.check_list_label(file, &["num-prefix", "num-suffix"])
+                }
+                // The name of a trend line is in its style.
+                "chart-properties" if section == BODY => tag.push_attributes(file, &["regression-name"])?,
+                _ => {}
+            }
             if let Some(from) = hidden_from {
                 hidden_from = (from < tag.depth).then_some(from);
                 return Ok(());

@@ -18,7 +18,8 @@ const METADATA: Kind = ("core-properties", &["core"]);
 const CELL_TEXTS: Kind = ("sharedStrings", &["sharedStrings"]);
 const STYLES: Kind = ("styles", &["styles"]);
 /// The other parts with text. Each kind comes after those that lead to it.
-const TEXTS: [Kind; 14] = [
+const TEXTS: [Kind; 15] = [
+    ("numbering", &[]),
     ("header", &["header"]),
     ("footer", &["footer"]),
     ("footnotes", &["footnotes"]),
@@ -78,6 +79,16 @@ pub(super) fn read(file: &mut FileText, archive: &mut Archive<'_>) -> Result<Str
             package.archive.read_file(package.file, &name)?;
         }
     }
+    for relationship in &package.relationships {
+        match &*relationship.kind {
+            "control" | "ctrlProp" => {
+                package.file.warn("the labels and values of some form controls are not read")
+            }
+            "rdRichValue" => package.file.warn("pictures and linked data inside cells are not read"),
+            _ => {}
+        }
+    }
+
     for name in package.find(METADATA) {
         let part = package.open(&name)?;
         read_metadata(package.file, &part, package.archive.allowance)?;

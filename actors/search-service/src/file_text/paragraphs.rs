@@ -88,6 +88,7 @@ impl Reader {
                 self.is_described = tag.name == "docPr" && tag.attribute("descr").is_some();
                 tag.push_attributes(file, &["title", "descr"])?;
             }
+            ("lvlText", true) => tag.check_list_label(file, &["val"]),
             ("ddList", true) => self.entries_before = Some(0),
             ("result", true) => {
                 self.entries_before = tag.attribute("val").and_then(|number| number.parse().ok())

@@ -2,7 +2,7 @@
 //! time can be limited.
 
 use super::{Allowance, FileError, FileText, HEAD_BYTES, html, too_much_text, too_slow};
-use memchr::memmem::find;
+use memchr::memmem::{find, find_iter};
 use ringwork_search::limits::DOCUMENT_BYTES_MAX;
 use std::io::{BufRead, BufReader, ErrorKind, Read, Write};
 use std::process::{Child, Command, Stdio};
@@ -32,6 +32,14 @@ pub(super) fn read(file: &mut FileText, bytes: &[u8], allowance: &Allowance) -> 
         file.warn("the files that are attached to the PDF are not read");
     }
 
+    // These can also be compressed, and are then not noticed.
+    if has_value(bytes, b"/Contents", b"(<") {
+        file.warn("the comments of the PDF are not read");
+    }
+    if has_value(bytes, b"/Outlines", b"123456789") {
+        file.warn("the bookmarks of the PDF are not read");
+    }
+
     // Many files have harmless faults, so this is no reason to refuse one.
     if has_complained {
         file.warn("the PDF has errors, so some text may be wrong or missing");
@@ -40,6 +48,12 @@ pub(super) fn read(file: &mut FileText, bytes: &[u8], allowance: &Allowance) -> 
     // Only this form has the metadata, but some versions do not escape the text in it.
     let (page, _) = convert(bytes, &["-htmlmeta", "-l", "1"], allowance)?;
     html::read(file, page.split("<body>").next().unwrap_or_default(), allowance)
+}
+
+/// Whether the name has a value that begins with one of these bytes: a text with a bracket, a reference with a digit.
+fn has_value(bytes: &[u8], name: &[u8], first_bytes: &[u8]) -> bool {
+    let mut values = find_iter(bytes, name).map(|at| bytes[at + name.len()..].trim_ascii_start());
+    values.any(|value| value.first().is_some_and(|first| first_bytes.contains(first)))
 }
 
 /// Returns what the program has written, and whether it has reported an error.

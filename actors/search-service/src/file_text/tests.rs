@@ -221,6 +221,15 @@ fn a_pdf_is_read_if_poppler_is_installed() {
     assert!(read(pdf.replace("Tj", "Tj Xy").as_bytes()).unwrap().warnings().concat().contains("errors"));
     assert!(matches!(read(b"%PDF-1.4 nothing"), Err(FileError::Unreadable(_))));
 
+    assert!(!file.warnings().concat().contains("not read"));
+    for (entry, expected) in
+        [("/Contents (note) /Title", "comments"), ("/Outlines 9 0 R /Title", "bookmarks")]
+    {
+        assert!(
+            read(pdf.replace("/Title", entry).as_bytes()).unwrap().warnings().concat().contains(expected)
+        );
+    }
+
     for late in [format!("\u{feff}{pdf}"), format!("Notice: undefined index\n{pdf}\n%%EOF\n")] {
         assert_eq!(read(late.as_bytes()).unwrap().text, "Do not <b>");
     }

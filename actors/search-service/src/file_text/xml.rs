@@ -44,6 +44,14 @@ impl Tag<'_> {
         texts.try_for_each(|text| file.push_line(&text))
     }
 
+    /// Warns if it defines a label for list items that has a word, such as "Article 1".
+    pub(super) fn check_list_label(&self, file: &mut FileText, names: &[&str]) {
+        let has_word = |label: String| label.chars().filter(|letter| letter.is_alphabetic()).count() > 1;
+        if names.iter().filter_map(|name| self.attribute(name)).any(has_word) {
+            file.warn("the words in the labels of lists are not read");
+        }
+    }
+
     /// The attribute `r:id`, with any prefix. In an office file it stands for another part.
     pub(super) fn relation(&self) -> Option<String> {
         let mut attributes = self.start?.attributes();

@@ -74,6 +74,26 @@ fn inserted_files_are_read_or_named() {
 }
 
 #[test]
+fn labels_and_controls_give_warnings() {
+    for (kind, label, warnings) in
+        [("numbering", "o", 0), ("numbering", "Article %1", 1), ("control", "", 1), ("rdRichValue", "", 1)]
+    {
+        let file = read_parts(&[
+            OPEN_XML,
+            ("word/document.xml", "<document><t>a</t></document>"),
+            ("word/_rels/document.xml.rels", &relationships(&[(kind, "part")])),
+            ("word/part", &format!("<n><lvlText w:val='{label}'/></n>")),
+        ]);
+        assert_eq!(file.unwrap().warnings().len(), warnings, "{kind}");
+    }
+
+    let styles = "<d><automatic-styles><list-level-style-number num-prefix='Article '/>\
+                  <chart-properties regression-name='Trend'/></automatic-styles></d>";
+    let file = read_parts(&[OPEN_DOCUMENT, ("content.xml", styles)]).unwrap();
+    assert_eq!((&*file.text, file.warnings().len()), ("Trend", 1));
+}
+
+#[test]
 fn slides_show_their_layout() {
     let file = read_parts(&[
         OPEN_XML,
