@@ -164,6 +164,12 @@ fn function(term: &Term) -> Result<Value, KvInputError> {
 
 /// A list of properties, such as `[reduce_phase_only_1]`, becomes an object.
 fn argument(term: &Term) -> Result<Value, KvInputError> {
+    match (atom_of(term), tagged(term)) {
+        (Some(word @ ("include_notfound" | "include_keydata")), _) => return Ok(json!(word)),
+        (_, (Some("sub"), [_, value])) => return Ok(json!({ "sub": to_value(value)? })),
+        _ => {}
+    }
+
     let property = |term| match (atom_of(term), tagged(term)) {
         (Some("true" | "false" | "null"), _) => None,
         (Some(name), _) => Some(Ok((name, json!(true)))),

@@ -126,7 +126,7 @@ impl Job {
             return Err(wrong(format!("a job has at most {JOB_BYTES_MAX} bytes")));
         }
         let job: Value =
-            serde_json::from_slice(bytes).map_err(|error| wrong(format!("the job is not JSON: {error}")))?;
+            binary::from_plain_json(bytes).map_err(|error| wrong(format!("the job is not JSON: {error}")))?;
         Self::from_json(&job)
     }
 

@@ -153,8 +153,9 @@ pub(super) fn from_value(value: &Value) -> Term {
             (_, Value::Array(fields), _) => tuple(all(fields)),
             (.., Some(exact)) => bytes(&exact),
             _ => {
-                let pairs =
-                    pairs.iter().map(|(name, value)| tuple(vec![bytes(name.as_bytes()), from_value(value)]));
+                let pairs = pairs.iter().map(|(name, value)| {
+                    tuple(vec![bytes(binary::plain_name(name).as_bytes()), from_value(value)])
+                });
                 tuple(vec![atom("struct"), list(pairs.collect())])
             }
         },

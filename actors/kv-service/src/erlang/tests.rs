@@ -58,6 +58,12 @@ fn names_come_back_as_in_riak() {
 }
 
 #[test]
+fn options_can_be_atoms() {
+    assert_eq!(argument(&atom("include_keydata")), Ok(json!("include_keydata")));
+    assert_eq!(argument(&pair(atom("sub"), binary(b"x"))), Ok(json!({ "sub": "x" })));
+}
+
+#[test]
 fn hostile_terms_are_refused() {
     let many = [&b"i"[..], &(TERMS_MAX as u32).to_be_bytes(), &vec![b'j'; TERMS_MAX]].concat();
     let deep = [b"h\x01".repeat(DEPTH_MAX + 1), b"j".to_vec()].concat();

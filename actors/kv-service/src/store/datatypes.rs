@@ -15,10 +15,6 @@ use ringwork_core::routing::quorum::{Count, QuorumOptions};
 use ringwork_runtime::platform::time::Moment;
 use ringwork_runtime::request::Degraded;
 use std::collections::BTreeSet;
-use std::time::Duration;
-
-/// How long the test for a member waits for one replica, before it reads the set from a quorum.
-const TEST_WITHIN: Duration = Duration::from_millis(200);
 
 /// The result of reading a data type.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -151,7 +147,7 @@ impl KvStore {
         // One replica can answer if it has all that the quorum has seen.
         let once = Once { store: self, request, options: request.quorums.read(request.props)?.first, ends };
         if self.has_lookups()
-            && let Some(replica) = once.first().await
+            && let Some(replica) = once.first_even_if_late().await
         {
             let mut put = put_of(request, &Change::test(datatype, member)?, head.outline.context())?;
             Lookup::Test.ask_in(&mut put.content);
@@ -159,8 +155,8 @@ impl KvStore {
                 put,
                 operation: self.operation_after(HybridTime::default()),
             }));
-            let reply = self.calls.sync_command(&replica, &test, self.left(ends).min(TEST_WITHIN)).await;
-            if let Ok(KvReply::Put(PutReply::Refused(found @ (Lookup::PRESENT | Lookup::ABSENT)))) = reply {
+            let reply = once.ask_patiently(&replica, &test).await;
+            if let Some(KvReply::Put(PutReply::Refused(found @ (Lookup::PRESENT | Lookup::ABSENT)))) = reply {
                 return result(Some(found == Lookup::PRESENT), head.degraded);
             }
         }
@@ -330,7 +326,7 @@ impl KvStore {
             !is_first && tried.put.read.is_none() && change.mark_only_for_small(&mut tried.put.content);
         let mut outcome = once.run(preferring(nearest), KvCommand::Write(Box::new(tried))).await?;
         if is_marked && matches!(outcome, Outcome::Behind) {
-            nearest = once.first().await;
+            nearest = Box::pin(once.first_even_if_late()).await;
             outcome = once.run(preferring(nearest), KvCommand::Write(Box::new(write.clone()))).await?;
         }
         if !matches!(outcome, Outcome::Behind) {

@@ -27,6 +27,9 @@ const MAJORITY_AWAITED: Duration = Duration::from_secs(1);
 /// The time limit for withdrawing a claim. It is also done when the request has no time left.
 const WITHDRAWN_WITHIN: Duration = Duration::from_secs(1);
 
+/// How long a replica is waited for that is busy with a large set, on a node that is not silent.
+const BUSY_AWAITED: Duration = Duration::from_secs(5);
+
 const UNKNOWN: KvFailure = KvFailure::Unknown { acks: 0 };
 
 /// The requests of one write.
@@ -76,6 +79,33 @@ impl Once<'_> {
             return first;
         }
         Box::pin(self.calls().quickest(&KvCommand::Head(self.request.name.clone()))).await
+    }
+
+    /// The first replica that answers, even if it is late. A second one that updates a large set makes siblings.
+    /// Joining those is slow, so replicas would be late from then on.
+    pub(super) async fn first_even_if_late(&self) -> Option<PreflistEntry> {
+        let head = KvCommand::Head(self.request.name.clone());
+        for replica in self.calls().replicas().ok()?.into_iter().filter(|entry| entry.role == Role::Primary) {
+            if Some(replica) == self.local() || self.ask_patiently(&replica, &head).await.is_some() {
+                return Some(replica);
+            }
+        }
+        None
+    }
+
+    /// Sends one replica a command that changes nothing. `None` if it fails, or its node is silent.
+    pub(super) async fn ask_patiently(
+        &self,
+        replica: &PreflistEntry,
+        command: &KvCommand,
+    ) -> Option<KvReply> {
+        let calls = &self.store.calls;
+        let within = BUSY_AWAITED.min(self.store.left(self.ends) / 2);
+        tokio::select! {
+            biased;
+            reply = calls.sync_command(replica, command, within) => reply.ok(),
+            () = calls.core().node.until_silent(replica.node) => None,
+        }
     }
 
     pub(super) async fn nearest(&self) -> Option<PreflistEntry> {

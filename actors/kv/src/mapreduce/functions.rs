@@ -83,7 +83,7 @@ impl MapInput {
             return Ok(Some(typed.to_json()));
         }
         let parse =
-            |bytes: &[u8]| serde_json::from_slice(bytes.strip_prefix(b"\xef\xbb\xbf").unwrap_or(bytes));
+            |bytes: &[u8]| binary::from_plain_json(bytes.strip_prefix(b"\xef\xbb\xbf").unwrap_or(bytes));
         self.only()?.map(parse).transpose().map_err(|error| format!("it is not JSON: {error}"))
     }
 

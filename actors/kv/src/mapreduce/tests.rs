@@ -52,6 +52,12 @@ fn source_and_mistakes_are_refused_by_name() {
 }
 
 #[test]
+fn json_that_looks_like_bytes_stays_as_it_is() {
+    let text = json!([binary::to_value(b"\xff"), { "\0\0": 1 }]).to_string();
+    assert_eq!(binary::to_plain_json(binary::from_plain_json(text.as_bytes()).unwrap().to_string()), text);
+}
+
+#[test]
 fn key_filters_select_keys() {
     let keys = ["basho-20100601", "google-20110203", "Yahoo-x", "a%20b+c"];
     for (filter, expected) in [
