@@ -394,6 +394,8 @@ impl<V: Vnode> KeyRequest<'_, V> {
                     }
 
                     match answered {
+                        // Another replica is about to be asked, so this request needs no fallback.
+                        Err(_) if wait_max > LOOK_INTERVAL && hurries && command.hedges() => {}
                         Err(_) if wait_max > LOOK_INTERVAL => {
                             node.peers.awaited.note(waits_for.iter().copied().filter(|of| *of != node.id));
                         }

@@ -22,6 +22,9 @@ use tokio::sync::oneshot;
 /// Time limit for members to answer with their hinted partitions.
 const HINTED_WITHIN: Duration = Duration::from_secs(3);
 
+/// "Not yet" often holds only until the member has stored its state. Meanwhile no query can run here.
+const HINTED_PAUSES_MS: [u64; 4] = [20, 30, 50, 70];
+
 impl RingManager {
     /// Passes on empty partitions that have a new owner at once. The others wait for a transfer.
     pub(super) fn pass_on_what_is_empty(&mut self) {
@@ -277,14 +280,21 @@ impl RingManager {
             spawn(async move {
                 let channel = Channel::Control;
                 let encode = |out: &mut Vec<u8>| codec::encode_into(&generation, out);
-                let answer = network
-                    .call(node, channel, families::HINTED, families::VERSION, HINTED_WITHIN, encode)
-                    .await;
-                // A member that did not answer, or answered "not yet", is asked again at the next check. A question
-                // that was lost with its connection must not keep all replicas incomplete until its deadline.
-                let part = answer
-                    .ok()
-                    .and_then(|answer| codec::decode::<Option<StatePart>>(&answer.body).ok().flatten());
+                let mut pauses = HINTED_PAUSES_MS.into_iter().map(Duration::from_millis);
+
+                // A member that did not answer, or still answers "not yet", is asked again at the next check. A
+                // question that was lost with its connection must not keep all replicas incomplete until its deadline.
+                let part = loop {
+                    let answer = network
+                        .call(node, channel, families::HINTED, families::VERSION, HINTED_WITHIN, encode)
+                        .await;
+                    let part =
+                        answer.ok().and_then(|answer| codec::decode::<Option<StatePart>>(&answer.body).ok());
+                    match (part, pauses.next()) {
+                        (Some(None), Some(pause)) => tokio::time::sleep(pause).await,
+                        (part, _) => break part.flatten(),
+                    }
+                };
                 me.post_control(RingMessage::HintedReply(node, round, part));
             });
         }
