@@ -32,6 +32,7 @@ mod lists;
 mod mapping;
 mod old_coordinators;
 mod once;
+mod resends;
 pub(super) mod statistics;
 
 pub use buckets::{AskedProps, ChangeFailure};

@@ -144,9 +144,20 @@ impl Once<'_> {
         let Some(replica) = objections.ran_at.filter(|_| lacks_parts) else { return Ok(outcome) };
 
         // A replica that has confirmed has stored nothing, because it needs the whole object.
+        let resent = self.store.statistics.resends.run(
+            self.request.name,
+            (replica, self.options),
+            self.resend(replica),
+        );
+        let resent = Box::pin(tokio::time::timeout(self.store.left(self.ends), resent)).await;
+        resent.unwrap_or(Err(UNKNOWN)).map(|()| outcome)
+    }
+
+    /// Sends the replicas the whole object that one of them has.
+    async fn resend(&self, from: PreflistEntry) -> Result<(), KvFailure> {
         let get = KvCommand::Get(self.request.name.clone());
-        match self.store.calls.sync_command(&replica, &get, self.store.left(self.ends)).await {
-            Ok(KvReply::Object(Some(whole))) => self.replicate(whole.object).await.map(|_| outcome),
+        match self.store.calls.sync_command(&from, &get, self.store.left(self.ends)).await {
+            Ok(KvReply::Object(Some(whole))) => self.replicate(whole.object).await.map(drop),
             _ => Err(UNKNOWN),
         }
     }

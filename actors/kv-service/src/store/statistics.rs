@@ -79,7 +79,7 @@ impl<const N: usize> Events<N> {
     }
 }
 
-/// The figures of this node's requests.
+/// The figures of this node's requests, and the queues in which they wait.
 #[derive(Default)]
 pub(crate) struct Statistics {
     /// With time in microseconds, siblings and size.
@@ -92,6 +92,7 @@ pub(crate) struct Statistics {
     pub(super) lists: Events<0>,
     pub(super) queries: Events<0>,
     pub(super) jobs: Events<0>,
+    pub(super) resends: super::resends::Resends,
     pub(super) job_slots: super::jobs::JobSlots,
     /// The jobs that run or wait.
     pub(super) jobs_active: Arc<AtomicU64>,
