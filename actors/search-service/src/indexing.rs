@@ -2,21 +2,22 @@
 //! follows their changes, and makes them searchable several times per second. An index that is lost is rebuilt.
 //! `ringwork-search` selects the vnodes that feed an index.
 
+mod attempt;
 mod follower;
 
 use super::sources::{AddedDocuments, Messages, Objects, Source};
+use attempt::Attempt;
 use follower::Follower;
 use ringwork_core::ids::Partition;
 use ringwork_core::module::vnode::Vnode;
 use ringwork_core::ring::RingSize;
 use ringwork_core::wire::codec;
 use ringwork_index::node_index::{IndexError, Notes};
-use ringwork_index::{NodeIndex, Reading, TimeIsOver};
+use ringwork_index::{NodeIndex, Reading};
 use ringwork_runtime::context::node_calls::Answer as NodeAnswer;
 use ringwork_runtime::node::Node;
 use ringwork_runtime::platform::telemetry::Counter;
-use ringwork_runtime::platform::time::{Clock, Moment};
-use ringwork_runtime::platform::yielding::Yielding;
+use ringwork_runtime::platform::time::Moment;
 use ringwork_search::request::{
     Answer, DETAILED_SERVICE, Detailed, Details, Found, IndexStatus, Question, SERVICE, Search,
     SearchFailure, Statistics,
@@ -26,13 +27,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::hash::Hasher;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard};
-use std::time::Duration;
+use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
 use tokio::sync::{mpsc, oneshot};
 
-/// The time limit of a search's first attempt. Most searches finish within it.
-const FIRST_ATTEMPT_MS: u64 = 20;
-/// The number of searches in this process that exceeded that limit.
+/// The number of searches in this process that needed a second attempt.
 pub(super) static SLOW: Counter = Counter::new();
 /// Maximum number of queued refresh requests.
 const REFRESHES_MAX: usize = 1024;
@@ -146,24 +144,24 @@ impl Indexes {
         Some((Reading::of(&open.index), able, open.partitions.len()))
     }
 
-    fn find(&self, mut search: Search, details: &Details, clock: &Clock) -> Result<Found, SearchFailure> {
+    fn find(&self, mut search: Search, details: &Details, attempt: &Attempt) -> Result<Found, SearchFailure> {
         let asked = search.partitions.clone();
         let Some((index, able, all)) = self.of(&search).filter(|(_, able, _)| !able.is_empty()) else {
             return Ok(Found { unready: asked, ..Found::default() });
         };
         search.partitions = able;
-        let is_over = time_limit(&search, clock);
+        let is_over = attempt.begin(search.within_ms);
         let mut found = index.find_with(&search, details, search.partitions.len() < all, is_over)?;
         found.unready = asked.into_iter().filter(|of| !search.partitions.contains(of)).collect();
         Ok(found)
     }
 
-    fn count(&self, mut search: Search, clock: &Clock) -> Result<Statistics, SearchFailure> {
+    fn count(&self, mut search: Search, attempt: &Attempt) -> Result<Statistics, SearchFailure> {
         let (index, able, all) = self
             .of(&search)
             .ok_or_else(|| SearchFailure::Unavailable("this node does not have the index yet".to_owned()))?;
         search.partitions = able;
-        index.statistics(&search, search.partitions.len() < all, time_limit(&search, clock))
+        index.statistics(&search, search.partitions.len() < all, attempt.begin(search.within_ms))
     }
 
     fn status(&self, source: &str) -> Vec<IndexStatus> {
@@ -175,14 +173,6 @@ impl Indexes {
         };
         self.all().iter().filter(|(_, open)| open.is_current).map(status).collect()
     }
-}
-
-/// Returns the deadline check for a search that starts now. Each check may yield to other threads, in total for at most
-/// half of the search's time.
-fn time_limit(search: &Search, clock: &Clock) -> TimeIsOver {
-    let within = Duration::from_millis(search.within_ms);
-    let (ends, yielding) = (clock.moment() + within, Mutex::new(Yielding::new(clock.clone(), within / 2)));
-    Arc::new(move || yielding.lock().unwrap_or_else(PoisonError::into_inner).look() >= ends)
 }
 
 /// The indexes of all sources of this node.
@@ -213,23 +203,26 @@ impl Sources {
         self.indexes.get(search.source.as_str()).filter(|indexes| indexes.is_of(epoch)).ok_or_else(missing)
     }
 
-    fn answer(&self, question: Question, details: &Details, clock: &Clock, epoch: u64) -> Answer {
+    fn answer(&self, question: Question, details: &Details, attempt: &Attempt, epoch: u64) -> Answer {
         let answered = match question {
             Question::Find(search) => {
-                let found = self.of(&search, epoch).and_then(|indexes| indexes.find(*search, details, clock));
+                let found =
+                    self.of(&search, epoch).and_then(|indexes| indexes.find(*search, details, attempt));
                 found.map(|found| Answer::Found(Box::new(found)))
             }
             Question::Count(search) => {
-                let counted = self.of(&search, epoch).and_then(|indexes| indexes.count(*search, clock));
+                let counted = self.of(&search, epoch).and_then(|indexes| indexes.count(*search, attempt));
                 counted.map(|counted| Answer::Counted(Box::new(counted)))
             }
-            Question::Status => {
-                Ok(Answer::Status(self.indexes.iter().flat_map(|(source, of)| of.status(source)).collect()))
-            }
+            Question::Status => Ok(Answer::Status(self.status())),
             // Answered by `refresh`.
             Question::Refresh => Err(SearchFailure::Unavailable("too many wait for changes".to_owned())),
         };
         answered.unwrap_or_else(Answer::Failed)
+    }
+
+    fn status(&self) -> Vec<IndexStatus> {
+        self.indexes.iter().flat_map(|(source, of)| of.status(source)).collect()
     }
 
     /// Waits until all data stored so far is searchable.
@@ -256,22 +249,6 @@ impl Sources {
     }
 }
 
-/// A copy of the search with a short time limit. Other work queues behind this attempt, so a search that takes longer
-/// is restarted on the background pool.
-fn first_attempt(question: &Question) -> Option<Question> {
-    let mut first = question.clone();
-    let (Question::Find(search) | Question::Count(search)) = &mut first else { return None };
-    (std::mem::replace(&mut search.within_ms, FIRST_ATTEMPT_MS) > FIRST_ATTEMPT_MS).then_some(first)
-}
-
-/// Subtracts the time already waited from a search's time limit.
-fn with_time_left(mut question: Question, waited: Duration) -> Question {
-    if let Question::Find(search) | Question::Count(search) = &mut question {
-        search.within_ms = search.within_ms.saturating_sub(waited.as_millis() as u64);
-    }
-    question
-}
-
 /// Keeps the indexes of this node up to date until it stops, and answers questions about them.
 pub(super) fn start(node: &Node, directory: Option<&Path>) -> Sizes {
     let core = node.core().clone();
@@ -284,12 +261,8 @@ pub(super) fn start(node: &Node, directory: Option<&Path>) -> Sizes {
     core.spawner.on_own_thread(move || followers.into_iter().flatten().for_each(|start| start()));
     let (spawner, clock) = (core.spawner.clone(), core.clock.clone());
     let (sources, ring) = (Arc::new(sources), core.ring.clone());
-    let (weak, time) = (Arc::downgrade(&sources), clock.clone());
-    let sizes =
-        move || match weak.upgrade().map(|all| all.answer(Question::Status, &Details::default(), &time, 0)) {
-            Some(Answer::Status(indexes)) => indexes,
-            _ => Vec::new(),
-        };
+    let weak = Arc::downgrade(&sources);
+    let sizes = move || weak.upgrade().map(|all| all.status()).unwrap_or_default();
 
     let handle = Arc::new(move |question: Question, details: Details, answer: NodeAnswer| {
         let reply = |answer: NodeAnswer, answered: &Answer| {
@@ -306,20 +279,20 @@ pub(super) fn start(node: &Node, directory: Option<&Path>) -> Sizes {
         }
         // If a pool is full, the answer is dropped, and another node is asked.
         let epoch = ring.load().completeness_epoch();
-        let (sources, clock, background) = (sources.clone(), clock.clone(), spawner.clone());
-        let asked_at = clock.moment();
+        let (sources, background) = (sources.clone(), spawner.clone());
+        let attempt = Attempt::first(clock.clone());
         let _ = spawner.on_pool(move || {
-            let Some(first) = first_attempt(&question) else {
-                return reply(answer, &sources.answer(question, &details, &clock, epoch));
+            let answered = sources.answer(question.clone(), &details, &attempt, epoch);
+            let has_time_left = match &question {
+                Question::Find(search) | Question::Count(search) => attempt.has_time_left(search.within_ms),
+                Question::Status | Question::Refresh => false,
             };
-            let answered = sources.answer(first, &details, &clock, epoch);
-            if !matches!(answered, Answer::Failed(SearchFailure::TooSlow)) {
+            if !has_time_left || !matches!(answered, Answer::Failed(SearchFailure::TooSlow)) {
                 return reply(answer, &answered);
             }
             SLOW.increment();
             let _ = background.on_background(move || {
-                let question = with_time_left(question, clock.moment().saturating_sub(asked_at));
-                reply(answer, &sources.answer(question, &details, &clock, epoch));
+                reply(answer, &sources.answer(question, &details, &attempt.second(), epoch));
             });
         });
     });

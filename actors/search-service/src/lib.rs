@@ -172,7 +172,7 @@ pub fn configured(settings: &Settings) -> Module {
         ))
         .metric(Metric::counter(
             "ringwork_searches_slow_total",
-            "Searches in this node's indexes that took longer than 20 ms and continued at lower priority.",
+            "Searches in this node's indexes that took over 20 ms of CPU and continued at lower priority.",
             || indexing::SLOW.value() as f64,
         ))
 }

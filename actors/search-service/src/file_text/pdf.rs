@@ -2,6 +2,7 @@
 //! time can be limited.
 
 use super::{Allowance, FileError, FileText, HEAD_BYTES, html, too_much_text, too_slow};
+use flate2::bufread::ZlibDecoder;
 use memchr::memmem::{find, find_iter};
 use ringwork_search::limits::DOCUMENT_BYTES_MAX;
 use std::io::{BufRead, BufReader, ErrorKind, Read, Write};
@@ -9,6 +10,8 @@ use std::process::{Child, Command, Stdio};
 use std::sync::mpsc::channel;
 
 const PAGE_END: char = '\x0c';
+/// How much of a file's compressed objects is searched for comments and bookmarks.
+const OBJECT_BYTES_MAX: u64 = 16 * 1024 * 1024;
 
 /// Other bytes may come before the header. A text that only mentions the header lacks the objects or the end.
 pub(super) fn is_pdf(bytes: &[u8]) -> bool {
@@ -32,13 +35,8 @@ pub(super) fn read(file: &mut FileText, bytes: &[u8], allowance: &Allowance) -> 
         file.warn("the files that are attached to the PDF are not read");
     }
 
-    // These can also be compressed, and are then not noticed.
-    if has_value(bytes, b"/Contents", b"(<") {
-        file.warn("the comments of the PDF are not read");
-    }
-    if has_value(bytes, b"/Outlines", b"123456789") {
-        file.warn("the bookmarks of the PDF are not read");
-    }
+    warn_of_unread_text(file, bytes);
+    look_into_object_streams(file, bytes, allowance)?;
 
     // Many files have harmless faults, so this is no reason to refuse one.
     if has_complained {
@@ -48,6 +46,41 @@ pub(super) fn read(file: &mut FileText, bytes: &[u8], allowance: &Allowance) -> 
     // Only this form has the metadata, but some versions do not escape the text in it.
     let (page, _) = convert(bytes, &["-htmlmeta", "-l", "1"], allowance)?;
     html::read(file, page.split("<body>").next().unwrap_or_default(), allowance)
+}
+
+fn warn_of_unread_text(file: &mut FileText, objects: &[u8]) {
+    if has_value(objects, b"/Contents", b"(<") {
+        file.warn("the comments of the PDF are not read");
+    }
+    if has_value(objects, b"/Outlines", b"123456789") {
+        file.warn("the bookmarks of the PDF are not read");
+    }
+}
+
+/// Since PDF 1.5, objects can be stored in compressed streams.
+fn look_into_object_streams(
+    file: &mut FileText,
+    bytes: &[u8],
+    allowance: &Allowance,
+) -> Result<(), FileError> {
+    let mut room_bytes = OBJECT_BYTES_MAX;
+    for at in find_iter(bytes, b"/ObjStm") {
+        allowance.time_left()?;
+        let Some(length) = find(&bytes[at..], b"stream") else { break };
+        let stream = bytes[at + length + "stream".len()..].trim_ascii_start();
+
+        let mut objects = Vec::new();
+        let unpacked = ZlibDecoder::new(stream).take(room_bytes).read_to_end(&mut objects);
+        warn_of_unread_text(file, &objects);
+
+        // The stream may be encrypted, or have another filter.
+        room_bytes -= objects.len() as u64;
+        if unpacked.is_err() || room_bytes == 0 {
+            file.warn("if the PDF has comments or bookmarks, they are not read");
+            break;
+        }
+    }
+    Ok(())
 }
 
 /// Whether the name has a value that begins with one of these bytes: a text with a bracket, a reference with a digit.
@@ -121,3 +154,34 @@ fn limit_memory(child: &Child) {
 
 #[cfg(not(target_os = "linux"))]
 fn limit_memory(_: &Child) {}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use flate2::{Compression, bufread::ZlibEncoder};
+    use ringwork_runtime::platform::time::Clock;
+    use std::time::Duration;
+
+    fn stream(objects: &[u8]) -> Vec<u8> {
+        let mut stream = b"<< /Type /ObjStm /Filter /FlateDecode >> stream\r\n".to_vec();
+        ZlibEncoder::new(objects, Compression::fast()).read_to_end(&mut stream).unwrap();
+        [&stream[..], b"\nendstream\n"].concat()
+    }
+
+    fn warnings(bytes: &[u8]) -> String {
+        let mut file = FileText::default();
+        let allowance = Allowance::new(Clock::system(), Duration::from_secs(600));
+        look_into_object_streams(&mut file, bytes, &allowance).unwrap();
+        file.warnings().concat()
+    }
+
+    #[test]
+    fn compressed_comments_are_noticed() {
+        let page = stream(b"<< /Type /Page /Contents 4 0 R >>");
+        assert_eq!(warnings(&page), "");
+        assert!(warnings(&[page, stream(b"<< /Contents (why?) >>")].concat()).starts_with("the comments"));
+
+        assert!(warnings(b"/ObjStm >> stream\nencrypted").starts_with("if the PDF has"));
+        assert!(warnings(&stream(&vec![b' '; 1 << 20]).repeat(17)).starts_with("if the PDF has"));
+    }
+}
