@@ -2,6 +2,15 @@
 groups:
   - name: ringwork
     rules:
+      # Dead nodes report nothing, so the job is known by its earlier samples.
+      - alert: RingworkClusterDown
+        expr: max by (job) (up) == 0 and on (job) last_over_time(ringwork_ready[1w])
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "No node of the cluster answers."
+          description: "Start the nodes. If they run, check the address and the login with which Prometheus asks."
       - alert: RingworkMemberDown
         expr: max by (job) (ringwork_members{state="down"}) > 0
         for: 2m

@@ -64,6 +64,21 @@ fn a_node_without_its_seed_is_not_ready() {
 }
 
 #[test]
+fn every_request_leaves_its_trace() {
+    let directory = tempfile::tempdir().unwrap();
+    let node = RunningNode::start(&directory.path().join("data"), &["cluster.ring_size=8"]);
+    for path in ["/kv/batch", "/mapred", "/chat/messages"] {
+        node.ask("POST", path, "{}");
+    }
+    let count = |module| metric(&node, "request_duration_seconds_count", &format!("module={module:?}"));
+    assert_eq!(["kv", "chat", "other"].map(count), [2.0, 1.0, 0.0]);
+
+    assert!(node.run(&["set", "log.level", "error"]).status.success());
+    node.ask("PUT", "/admin/users/ann", "{}");
+    wait_until("the audit line is written", || node.log().contains("/admin/users/ann"));
+}
+
+#[test]
 fn troubles_of_a_machine() {
     let directory = tempfile::tempdir().unwrap();
     let settings = ["cluster.ring_size=8", "node.memory_bytes_max=128MiB", "http.request_timeout=1500ms"];

@@ -135,7 +135,7 @@ pub(super) fn permission(route: &Route) -> Option<Needed> {
             return Some(if get { Action::GetType } else { Action::SetType }.on_type(of));
         }
         // The buckets are in the body, so the job checks the permissions.
-        Target::MapReduce => return Some(Needed::login()),
+        Target::MapReduce => return Some(Needed::login_to("kv")),
         Target::Walk(..) | Target::Missing(_) | Target::Nowhere => return Some(Action::Get.on_any()),
         Target::Props(bucket) if get => (Action::GetBucket, bucket),
         Target::Props(bucket) => (Action::SetBucket, bucket),

@@ -13,7 +13,7 @@ mod style;
 mod writer;
 
 use crate::settings::{LogFormat, LogSettings};
-use grouping::{Grouping, GroupingLayer};
+use grouping::{AUDIT, Grouping, GroupingLayer};
 use output::{LogFile, Output};
 use queue::Queue;
 use ringwork_core::cluster::metadata::Family;
@@ -76,6 +76,12 @@ pub(crate) enum LogError {
     Taken(#[from] tracing_subscriber::util::TryInitError),
 }
 
+/// Audit lines pass at any level, unless the setting names their target.
+fn filter_of(level: &str) -> Result<EnvFilter, tracing_subscriber::filter::ParseError> {
+    let filter = EnvFilter::try_new(level)?;
+    Ok(if level.contains(AUDIT) { filter } else { filter.add_directive(format!("{AUDIT}=info").parse()?) })
+}
+
 /// The running logger. Dropping it flushes the queue.
 pub(crate) struct Log {
     queue: Arc<Queue>,
@@ -86,7 +92,7 @@ pub(crate) struct Log {
 impl Log {
     /// Starts the logger of this process. Also returns the run-time setting `log.level`.
     pub(crate) fn start(settings: &LogSettings) -> Result<(Self, RunTimeSetting), LogError> {
-        let filter = EnvFilter::try_new(&settings.level)?;
+        let filter = filter_of(&settings.level)?;
         let is_file = !settings.file.as_os_str().is_empty();
         let output = if is_file {
             let opened = LogFile::open(
@@ -121,7 +127,7 @@ impl Log {
         let writer =
             Writer { queue: queue.clone(), grouping: grouping.clone(), output, style, lost: Lost::default() };
         std::thread::Builder::new().name("ringwork-log".to_owned()).spawn(move || writer.run())?;
-        let read = |text: &str| EnvFilter::try_new(text).map_err(|error| error.to_string());
+        let read = |text: &str| filter_of(text).map_err(|error| error.to_string());
         let level = RunTimeSetting {
             key: "log.level".to_owned(),
             family: Family::Settings,

@@ -29,7 +29,7 @@ const OUTCOMES: [&str; 5] = ["done", "invalid", "refused", "unknown", "failed"];
 /// The module of paths without a route, or whose route begins with a parameter.
 const OTHER: &str = "other";
 /// The first segments of the routes of operators.
-const OF_OPERATORS: [&str; 6] = ["", "admin", "health", "metrics", "openapi.json", "ping"];
+const OF_OPERATORS: [&str; 7] = ["", "admin", "health", "metrics", "openapi.json", "ping", "stats"];
 
 /// How a request has ended.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -97,8 +97,12 @@ fn module_of(security: &Security, request: &HttpRequest, segment: &str) -> Optio
     }
     let route = request.resource_map().match_pattern(request.match_info().as_str())?;
     let needed = security.needed(request.method(), request.path());
-    let module = needed.permission.split_once('.').filter(|_| first_segment(&route) == segment);
-    module.map(|(module, _)| module.to_owned())
+    let module = match needed.permission.split_once('.') {
+        Some((module, _)) => module,
+        // The route needs a login, and checks the permissions itself.
+        None => needed.on.first().map_or(segment, String::as_str),
+    };
+    (first_segment(&route) == segment).then(|| module.to_owned())
 }
 
 fn outcome_of<B>(response: &ServiceResponse<B>) -> Outcome {

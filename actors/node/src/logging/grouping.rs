@@ -18,7 +18,7 @@ use tracing_subscriber::layer::Context;
 /// compared; other fields identify the subject.
 const REASONS: [&str; 3] = ["error", "reason", "why"];
 /// The target of audit lines, which record who made an administrative change.
-const AUDIT: &str = "ringwork::audit";
+pub(super) const AUDIT: &str = "ringwork::audit";
 /// Maximum number of partitions or partition ranges in a summary.
 const PARTITIONS_SHOWN_MAX: usize = 20;
 

@@ -164,6 +164,12 @@ impl Needed {
     pub fn new(permission: &'static str, on: &[&str]) -> Self {
         Self { permission: permission.into(), on: on.iter().map(|&part| part.to_owned()).collect() }
     }
+
+    /// As [`Self::login`], for a route that does not begin with the name of its module.
+    #[doc(hidden)]
+    pub fn login_to(module: &str) -> Self {
+        Self::new(LOGIN, &[module])
+    }
 }
 
 /// A request, as passed to a module's [`Classify`] function.

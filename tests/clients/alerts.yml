@@ -1,0 +1,125 @@
+# For `promtool test rules`. Each rule fires for the job "ill", and not for the job "well". No other rule fires.
+rule_files: [../../config/monitoring/alerts.yml]
+tests:
+  - interval: 1m
+    input_series:
+      - {series: 'up{job="well"}', values: 1x600}
+      - {series: 'up{job="ill"}', values: 1x5 0x600}
+      - {series: 'ringwork_ready{job="well"}', values: 1x600}
+      - {series: 'ringwork_ready{job="ill"}', values: 1x5 stale}
+      - {series: 'up{job="another program"}', values: 0x600}
+    promql_expr_test:
+      - expr: &firing 'count by (alertname, job) (ALERTS{alertstate="firing"})'
+        eval_time: 7h
+        exp_samples: [{labels: '{alertname="RingworkClusterDown", job="ill"}', value: 1}]
+
+  - interval: 1m
+    input_series:
+      - {series: 'ringwork_members{job="well", state="down"}', values: 0x600}
+      - {series: 'ringwork_members{job="ill", state="down"}', values: 1x600}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 7h
+        exp_samples: [{labels: '{alertname="RingworkMemberDown", job="ill"}', value: 1}]
+
+  - interval: 1m
+    input_series:
+      - {series: 'ringwork_ready{job="well"}', values: 1x600}
+      - {series: 'ringwork_ready{job="ill"}', values: 0x600}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 7h
+        exp_samples: [{labels: '{alertname="RingworkNotReady", job="ill"}', value: 1}]
+
+  - interval: 1m
+    input_series:
+      - {series: 'ringwork_settled{job="well"}', values: 1x300 0x300}
+      - {series: 'ringwork_settled{job="ill"}', values: 0x600}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 7h
+        exp_samples: [{labels: '{alertname="RingworkNotSettled", job="ill"}', value: 1}]
+
+  - interval: 1m
+    input_series:
+      - {series: 'ringwork_request_duration_seconds_count{job="well", module="kv", outcome="done"}', values: 0+1000x600}
+      - {series: 'ringwork_request_duration_seconds_count{job="ill", module="kv", outcome="done"}', values: 0+1000x600}
+      - {series: 'ringwork_request_duration_seconds_count{job="well", module="kv", outcome="refused"}', values: 0+5x600}
+      - {series: 'ringwork_request_duration_seconds_count{job="ill", module="kv", outcome="refused"}', values: 0+20x600}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 7h
+        exp_samples: [{labels: '{alertname="RingworkRequestsFail", job="ill"}', value: 1}]
+
+  - interval: 1m
+    input_series:
+      - {series: 'ringwork_request_duration_seconds_bucket{job="well", module="kv", le="1"}', values: 0+995x600}
+      - {series: 'ringwork_request_duration_seconds_bucket{job="ill", module="kv", le="1"}', values: 0+980x600}
+      - {series: 'ringwork_request_duration_seconds_bucket{job="well", module="kv", le="2.5"}', values: 0+1000x600}
+      - {series: 'ringwork_request_duration_seconds_bucket{job="ill", module="kv", le="2.5"}', values: 0+1000x600}
+      - {series: 'ringwork_request_duration_seconds_bucket{job="well", module="kv", le="+Inf"}', values: 0+1000x600}
+      - {series: 'ringwork_request_duration_seconds_bucket{job="ill", module="kv", le="+Inf"}', values: 0+1000x600}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 7h
+        exp_samples: [{labels: '{alertname="RingworkRequestsSlow", job="ill"}', value: 1}]
+
+  - interval: 1m
+    input_series:
+      - {series: 'ringwork_disk_full{job="well"}', values: 0x600}
+      - {series: 'ringwork_disk_full{job="ill"}', values: 1x600}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 7h
+        exp_samples: [{labels: '{alertname="RingworkDiskFull", job="ill"}', value: 1}]
+
+  - interval: 1m
+    input_series:
+      - {series: 'ringwork_disk_free_bytes{job="well"}', values: 3000-1x600}
+      - {series: 'ringwork_disk_free_bytes{job="ill"}', values: 3000-2x600}
+      - {series: 'ringwork_disk_size_bytes{job="well"}', values: 10000x600}
+      - {series: 'ringwork_disk_size_bytes{job="ill"}', values: 10000x600}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 7h
+        exp_samples: [{labels: '{alertname="RingworkDiskFillsUp", job="ill"}', value: 1}]
+
+  - interval: 1m
+    input_series:
+      - {series: 'ringwork_memory_resident_bytes{job="well"}', values: 85x600}
+      - {series: 'ringwork_memory_resident_bytes{job="ill"}', values: 95x600}
+      - {series: 'ringwork_memory_limit_bytes{job="well"}', values: 100x600}
+      - {series: 'ringwork_memory_limit_bytes{job="ill"}', values: 100x600}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 7h
+        exp_samples: [{labels: '{alertname="RingworkMemoryHigh", job="ill"}', value: 1}]
+
+  - interval: 1m
+    input_series:
+      - {series: 'ringwork_open_files{job="well"}', values: 85x600}
+      - {series: 'ringwork_open_files{job="ill"}', values: 95x600}
+      - {series: 'ringwork_open_files_limit{job="well"}', values: 100x600}
+      - {series: 'ringwork_open_files_limit{job="ill"}', values: 100x600}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 7h
+        exp_samples: [{labels: '{alertname="RingworkOpenFilesHigh", job="ill"}', value: 1}]
+
+  - interval: 1m
+    input_series:
+      - {series: 'ringwork_certificate_expires_timestamp_seconds{job="well"}', values: 2700000x600}
+      - {series: 'ringwork_certificate_expires_timestamp_seconds{job="ill"}', values: 2500000x600}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 7h
+        exp_samples: [{labels: '{alertname="RingworkCertificateExpires", job="ill"}', value: 1}]
+
+  - interval: 1m
+    input_series:
+      - {series: 'ringwork_logins_failed_total{job="well"}', values: 0+50x600}
+      - {series: 'ringwork_logins_failed_total{job="ill"}', values: 0+70x600}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 7h
+        exp_samples: [{labels: '{alertname="RingworkLoginsFail", job="ill"}', value: 1}]
