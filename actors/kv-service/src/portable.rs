@@ -15,7 +15,12 @@ use serde_json::{Value, json};
 use std::collections::BTreeMap;
 
 const DEFAULT_TYPE: &str = "default";
-const MEMBERS_PER_LINE: usize = 10_000;
+/// JSON takes up to six bytes for one. An update of this size is still within the limit of a request.
+const UPDATE_LINE_BYTES_MAX: usize = 1024 * 1024;
+/// Each member and field counts this much more, which also bounds their number.
+const STEP_BYTES: usize = 32;
+/// A longer text with control characters is written in base64, so that its line is not too long for an import.
+const ESCAPED_BYTES_MAX: usize = 16 * 1024 * 1024;
 
 /// The header with the length of a [`Description`] at the start of the body.
 pub(super) const DESCRIPTION_BYTES: &str = "x-ringwork-description-bytes";
@@ -47,8 +52,13 @@ pub(super) enum Data {
 
 impl Data {
     fn of(bytes: &[u8]) -> Self {
-        std::str::from_utf8(bytes)
-            .map_or_else(|_| Self::Binary { base64: STANDARD.encode(bytes) }, |text| Self::Text(text.into()))
+        let is_control = |byte: &u8| byte.is_ascii_control() && !byte.is_ascii_whitespace();
+        match std::str::from_utf8(bytes) {
+            Ok(text) if bytes.len() <= ESCAPED_BYTES_MAX || !bytes.iter().any(is_control) => {
+                Self::Text(text.into())
+            }
+            _ => Self::Binary { base64: STANDARD.encode(bytes) },
+        }
     }
 
     pub(super) fn bytes(self) -> Result<Vec<u8>, String> {
@@ -122,7 +132,7 @@ pub(super) fn add_description(
     content.check().map_err(|why| why.to_string())
 }
 
-/// The lines of a set or map: one, or several for a set that is too large for one update.
+/// The lines of a set or map: one, or several if it is too large for one update.
 fn update_lines(name: &ObjectName, value: datatype::Value) -> Result<Vec<Value>, String> {
     let line = |part: datatype::Value| {
         let plain = part.to_update_json(|bytes| String::from_utf8(bytes.to_vec()).ok());
@@ -139,12 +149,41 @@ fn update_lines(name: &ObjectName, value: datatype::Value) -> Result<Vec<Value>,
             percent_encoded
         }))
     };
-    match value {
-        datatype::Value::Set(members) if !members.is_empty() => {
-            members.chunks(MEMBERS_PER_LINE).map(|some| line(datatype::Value::Set(some.to_vec()))).collect()
+    split(value, 0).into_iter().map(line).collect()
+}
+
+/// The size of the update that creates a value. Each step repeats the names of the maps around it.
+fn update_bytes(value: &datatype::Value, path_bytes: usize) -> usize {
+    let step_bytes = path_bytes + STEP_BYTES;
+    step_bytes
+        + match value {
+            datatype::Value::Set(members) => members.iter().map(|member| step_bytes + member.len()).sum(),
+            datatype::Value::Map(fields) => {
+                fields.iter().map(|(field, value)| update_bytes(value, step_bytes + field.name.len())).sum()
+            }
+            datatype::Value::Register(bytes) => bytes.len(),
+            _ => 0,
         }
-        other => line(other).map(|line| vec![line]),
+}
+
+/// Halves a value until each part fits into one update.
+fn split(value: datatype::Value, path_bytes: usize) -> Vec<datatype::Value> {
+    use datatype::Value::{Map, Set};
+    if update_bytes(&value, path_bytes) <= UPDATE_LINE_BYTES_MAX {
+        return vec![value];
     }
+
+    let [second, first] = match value {
+        Set(mut members) if members.len() > 1 => [members.split_off(members.len() / 2), members].map(Set),
+        Map(mut fields) if fields.len() > 1 => [fields.split_off(fields.len() / 2), fields].map(Map),
+        Map(mut fields) if fields.len() == 1 => {
+            let (field, inner) = fields.remove(0);
+            let parts = split(inner, path_bytes + STEP_BYTES + field.name.len());
+            return parts.into_iter().map(|part| Map(vec![(field.clone(), part)])).collect();
+        }
+        single => return vec![single],
+    };
+    [first, second].into_iter().flat_map(|half| split(half, path_bytes)).collect()
 }
 
 fn update_request(line: Value) -> Result<ImportRequest, String> {
@@ -156,7 +195,7 @@ fn update_request(line: Value) -> Result<ImportRequest, String> {
     let once = format!("import-{:x}", OperationKey::of(&body).bits());
     let mut request =
         ImportRequest::new((Method::POST, path), String::new(), "application/json", body.into());
-    request.add_header("idempotency-key", once);
+    request.apply_once(once);
     if line.percent_encoded {
         request.add_header(PERCENT_ENCODED, "true");
     }
@@ -241,6 +280,18 @@ fn request(line: Value) -> Result<ImportRequest, String> {
         request
     };
     line.content_encoding.into_iter().for_each(|encoding| request.add_header("content-encoding", encoding));
+    request.expect_siblings();
     request.allow_batch("/kv/batch", Some("operations"), &operation);
     Ok(request)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_long_value_of_zeros_is_base64() {
+        assert!(matches!(Data::of(&vec![0; ESCAPED_BYTES_MAX + 1]), Data::Binary { .. }));
+        assert!(matches!(Data::of(&[0; 9]), Data::Text(_)));
+    }
 }

@@ -25,23 +25,37 @@ fn refusal(node: &RunningNode, words: &[&str]) -> String {
     String::from_utf8(output.stderr).unwrap()
 }
 
-fn fill(node: &RunningNode) {
-    for command in [
-        "bucket-type create carts --activate",
-        "bucket-type create maps datatype=map --activate",
-        r#"kv update b ann {"update":{"n_counter":2,"s_set":{"add_all":["a","b"]}}} --type maps"#,
-        "search index create books",
-        "user add ann --role writer",
-        "kv put b ann milk --type carts",
-        "kv put b ann eggs --type carts",
-        "kv put fruit apple red --index kind_bin=pome",
-        "kv put fruit pear green",
-        "kv put fruits plum blue",
-        "chat send bob hello",
-        "chat send bobby hello --key once",
-    ] {
+fn warnings(node: &RunningNode, words: &[&str]) -> String {
+    let output = node.run(words);
+    let warnings = String::from_utf8(output.stderr).unwrap();
+    assert!(output.status.success(), "{words:?}: {warnings}");
+    warnings
+}
+
+fn run_all(node: &RunningNode, commands: &[&str]) {
+    for command in commands {
         run(node, &Vec::from_iter(command.split(' ')));
     }
+}
+
+fn fill(node: &RunningNode) {
+    run_all(
+        node,
+        &[
+            "bucket-type create carts --activate",
+            "bucket-type create maps datatype=map --activate",
+            r#"kv update b ann {"update":{"n_counter":2,"s_set":{"add_all":["a","b"]}}} --type maps"#,
+            "search index create books",
+            "user add ann --role writer",
+            "kv put b ann milk --type carts",
+            "kv put b ann eggs --type carts",
+            "kv put fruit apple red --index kind_bin=pome",
+            "kv put fruit pear green",
+            "kv put fruits plum blue",
+            "chat send bob hello",
+            "chat send bobby hello --key once",
+        ],
+    );
     assert_eq!(node.ask("POST", "/solr/books/update", BOOKS).status, 200);
 }
 
@@ -86,7 +100,7 @@ fn a_backup_under_load_is_restored_into_another_ring() {
 
     let other = Cluster::start(2, &["cluster.ring_size=9"]);
     let node = other.node(1);
-    run(other.node(0), &["restore", backups]);
+    assert!(warnings(other.node(0), &["restore", backups]).contains("some replicas were not read"));
     check_all_there(&[node.address], &acknowledged);
     assert_eq!(run(node, &["export"]), run(cluster.node(0), &["export"]));
 
@@ -190,7 +204,8 @@ fn an_export_is_imported() {
     });
     let file = directory.path().join("lines.jsonl");
     let import = ["import", file.to_str().unwrap()];
-    fs::write(&file, format!("\u{feff}{odd}\r\n\r\n{map}\n{map}")).unwrap();
+    fs::write(&file, format!("\u{feff}{odd}\r\n\r\n{map}")).unwrap();
+    run(&source, &import);
     run(&source, &import);
 
     let exported = run(&source, &["export"]);
@@ -206,4 +221,101 @@ fn an_export_is_imported() {
     let distinct = |text: &str| text.lines().map(str::to_owned).collect::<std::collections::BTreeSet<_>>();
     assert_eq!(distinct(&run(&target, &["export"])), distinct(&exported));
     assert_eq!(target.log_of("bobby"), source.log_of("bobby"));
+}
+
+#[test]
+fn a_second_restore_brings_changes_of_the_metadata() {
+    let directory = tempfile::tempdir().unwrap();
+    let (old, new) = (single(directory.path(), "old"), single(directory.path(), "new"));
+    let backups = directory.path().to_str().unwrap();
+    let copy = || {
+        run(&old, &["backup", backups]);
+        warnings(&new, &["restore", backups])
+    };
+    run_all(&old, &["user add ann --role writer", "user add bob --role writer", "search index create books"]);
+    run_all(&old, &["kv props b r=1", "set log.level warn"]);
+    assert!(!copy().contains("warning"));
+
+    run_all(&old, &["user remove ann", "user token bob", "kv props b r=3", "unset log.level"]);
+    run(&new, &["user", "remove", "bob"]);
+    assert!(copy().contains("\"bob\" was removed here"));
+    assert!(!new.ask("GET", "/admin/backup", "").body.contains("log.level"));
+
+    // The earlier backup replaces nothing.
+    run(&new, &["restore", backups, "--number", "1", "--keep-existing"]);
+    let users = run(&new, &["user", "list"]);
+    assert!(!users.contains("ann") && !users.contains("bob"), "{users}");
+    assert_eq!(new.ask("GET", "/buckets/b/props", "").json()["props"]["r"], 3);
+
+    // The new index would hide the documents of the one that is here.
+    assert_eq!(old.ask("DELETE", "/search/index/books", "").status, 204);
+    run(&old, &["search", "index", "create", "books"]);
+    run(&old, &["backup", backups]);
+    assert!(refusal(&new, &["restore", backups]).contains("\"books\" already"));
+}
+
+#[test]
+fn a_backup_without_a_majority_says_so() {
+    let directory = tempfile::tempdir().unwrap();
+    let backups = directory.path().to_str().unwrap();
+    let mut cluster = Cluster::start(2, &["cluster.ring_size=8"]);
+    run(cluster.node(0), &["kv", "put", "b", "tea", "3", "--w", "all"]);
+    cluster.stop(1);
+
+    for option in ["--allow-partial", "--verify"] {
+        assert!(warnings(cluster.node(0), &["backup", backups, option]).contains("less than a majority"));
+    }
+    assert!(run(cluster.node(0), &["export", "--from", backups]).contains("tea"));
+}
+
+#[test]
+fn every_line_is_applied_or_reported() {
+    let directory = tempfile::tempdir().unwrap();
+    let node = single(directory.path(), "one");
+    let file = directory.path().join("lines");
+    let import = |lines: String| {
+        fs::write(&file, lines).unwrap();
+        warnings(&node, &["import", file.to_str().unwrap()])
+    };
+    run_all(&node, &["bucket-type create maps datatype=map --activate", "kv props many allow_mult=true"]);
+
+    let siblings = |bucket| {
+        ["1", "2"]
+            .map(|value| json!({ "module": "kv", "bucket": bucket, "key": "k", "value": value }).to_string())
+    };
+    assert!(!import(siblings("many").join("\n")).contains("warning"));
+    assert!(import(siblings("one").join("\n")).contains("line 2 is a sibling"));
+
+    let update = |bucket, fields: Value| {
+        let update = json!({ "update": fields });
+        format!(
+            "{}\n",
+            json!({ "module": "kv", "type": "maps", "bucket": bucket, "key": "k", "update": update })
+        )
+    };
+    let value = |bucket| {
+        node.ask("GET", &format!("/types/maps/buckets/{bucket}/datatypes/k"), "").json()["value"].take()
+    };
+    for _ in 0..2 {
+        import(update("small", json!({ "n_counter": 1 })).repeat(10));
+        assert_eq!(value("small")["n_counter"], 10);
+    }
+
+    // A large map takes several lines. They bring it back each time that it is deleted.
+    let members = Vec::from_iter((0..600).map(|number| format!("{number:02000}")));
+    import(update("large", json!({ "f_flag": "enable", "s_set": { "add_all": members } })));
+    let exported = run(&node, &["export", "--only", "bucket:maps/large"]);
+    assert_eq!(exported.lines().count(), 3);
+    fs::write(&file, exported).unwrap();
+    for _ in 0..2 {
+        run(&node, &["kv", "delete", "large", "k", "--type", "maps"]);
+        run(&node, &["import", "--again", file.to_str().unwrap()]);
+        assert!(value("large") == json!({ "f_flag": true, "s_set": members }));
+    }
+
+    run(&node, &["search", "index", "create", "towns"]);
+    fs::write(&file, "id, \"a_s\",b_s\n1, \"x\"\"y\" , z\n").unwrap();
+    run(&node, &["search", "add", "towns", file.to_str().unwrap()]);
+    let line: Value = serde_json::from_str(&run(&node, &["export", "--only", "index:towns"])).unwrap();
+    assert_eq!(line["document"], json!({ "id": "1", "a_s": "x\"y", "b_s": " z" }));
 }

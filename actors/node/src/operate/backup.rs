@@ -4,12 +4,15 @@
 //! distinct copy of an item once (`files`). Items are joined when they are restored, so the command needs to know no
 //! module. Because everything is sorted, a backup can continue after its last key, and an incremental one is the
 //! difference between two streams (`taking`). `restoring` sends the items back, and `routes` is the node's side.
+//! `entries` and `origins` decide what becomes of the metadata.
 //!
 //! `export` and `import` have the same data as JSON Lines, for the modules that declare how ([`Portable`]).
 
+mod entries;
 mod export;
 mod files;
 mod import;
+mod origins;
 mod replicas;
 mod restoring;
 pub(super) mod routes;
@@ -70,6 +73,9 @@ pub(crate) struct BackupArguments {
     /// Only check all files against their checksums. No node is asked.
     #[arg(long, conflicts_with_all = ["full", "resume"])]
     verify: bool,
+    /// While nodes are down, go on with one copy of each key instead of a majority.
+    #[arg(long, conflicts_with = "verify")]
+    allow_partial: bool,
     #[command(flatten)]
     node: NodeArguments,
 }
@@ -162,14 +168,19 @@ fn warn(text: &str) {
     let _ = writeln!(std::io::stderr(), "warning: {text}");
 }
 
-fn warn_of_missing(reasons: &std::collections::BTreeSet<String>) {
-    if !reasons.is_empty() {
-        warn(&format!(
-            "some replicas were not read ({}). The others have every write that a majority has confirmed; writes with \
-             w=1, and buckets with a smaller n_val, may be missing",
-            Vec::from_iter(reasons.iter().map(String::as_str).take(3)).join("; ")
-        ));
+fn warn_of_missing(missing: &files::Missing) {
+    if missing.reasons.is_empty() {
+        return;
     }
+
+    let reasons = Vec::from_iter(missing.reasons.iter().map(String::as_str).take(3)).join("; ");
+    let effect = if missing.lacks_majority {
+        "Some keys were read from less than a majority of their copies, so acknowledged writes may be missing"
+    } else {
+        "The others have every write that a majority has confirmed; writes with w=1, and buckets with a smaller n_val, \
+         may be missing"
+    };
+    warn(&format!("some replicas were not read ({reasons}). {effect}"));
 }
 
 /// Runs `ringwork backup`.
@@ -191,7 +202,8 @@ fn summary(manifest: &files::Manifest) -> serde_json::Value {
     let (items, size_bytes) = manifest.totals();
     json!({
         "number": manifest.number, "base": manifest.base, "begun": manifest.begun, "finished": manifest.is_finished,
-        "items": items, "bytes": size_bytes, "missing_replicas": manifest.missing,
+        "items": items, "bytes": size_bytes, "missing_replicas": manifest.missing.reasons,
+        "missing_partitions": manifest.missing.partitions, "lacks_majority": manifest.missing.lacks_majority,
     })
 }
 
@@ -202,7 +214,8 @@ fn describe(manifest: &files::Manifest) -> String {
         Some(base) => format!("{} since backup {base}", counted(items as usize, "change", "changes")),
         None => format!("full, {}", counted(items as usize, "item", "items")),
     };
-    format!("backup {} of {}: {what}, {}", manifest.number, manifest.begun, bytes(size_bytes))
+    let gap = if manifest.missing.reasons.is_empty() { "" } else { ", without some replicas" };
+    format!("backup {} of {}: {what}, {}{gap}", manifest.number, manifest.begun, bytes(size_bytes))
 }
 
 fn verify(directory: &Directory, in_json: bool, output: &mut dyn Write) -> Result<(), CliError> {
@@ -228,7 +241,8 @@ fn verify(directory: &Directory, in_json: bool, output: &mut dyn Write) -> Resul
         match check(number) {
             Ok(Some(manifest)) if in_json => summaries.push(summary(&manifest)),
             Ok(Some(manifest)) => {
-                write_line(output, &format!("{}; all files are intact", describe(&manifest)))?
+                write_line(output, &format!("{}; all files are intact", describe(&manifest)))?;
+                warn_of_missing(&manifest.missing);
             }
             Ok(None) => {}
             Err(error) => damage.push(error.to_string()),

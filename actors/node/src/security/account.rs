@@ -187,6 +187,15 @@ fn read(entries: &Namespace, name: &str) -> Result<Option<Account>, serde_json::
     Ok(Some(account).filter(|account| !account.removed))
 }
 
+/// The stored form of a removed account.
+pub(crate) const TOMBSTONE: &[u8] = br#"{"removed":true}"#;
+
+/// The stored form of an account with concurrent versions, as it is enforced.
+pub(crate) fn merged(entries: &Namespace, name: &str) -> Option<Vec<u8>> {
+    entries.siblings(name).nth(1)?;
+    read(entries, name).ok()?.map_or(Some(TOMBSTONE.into()), |account| serde_json::to_vec(&account).ok())
+}
+
 fn namespace() -> Option<NamespaceName> {
     NamespaceName::try_from(NAMESPACE).ok()
 }

@@ -1,7 +1,7 @@
 //! `ringwork export`: the data of a cluster or of a backup as JSON Lines. It reads as a backup does, and each module
 //! says what its items look like.
 
-use super::files::{Directory, Layers};
+use super::files::{Directory, Layers, Missing};
 use super::replicas::Replicas;
 use super::restoring::wanted;
 use super::routes::Entry;
@@ -18,13 +18,13 @@ use ringwork_core::ids::{ClusterId, NodeId};
 use ringwork_core::module::vnode::Item;
 use ringwork_core::wire::codec;
 use serde_json::Value;
-use std::collections::BTreeSet;
 use std::io::{BufWriter, Write};
 use std::path::PathBuf;
 
 const HELP: &str = "\
 Prints one line for each item of the modules that can be exported. Deleted data, definitions and
-users are left out; 'ringwork backup' has them.
+users are left out; 'ringwork backup' has them. An import makes new writes, so it also
+replaces newer values.
 
 Examples:
   ringwork export --only module:NAME > items.jsonl
@@ -43,6 +43,9 @@ pub(crate) struct ExportArguments {
     /// The backup to read; by default the last one that is finished.
     #[arg(long, requires = "from")]
     number: Option<u32>,
+    /// While nodes are down, go on with one copy of each key instead of a majority.
+    #[arg(long, conflicts_with = "from")]
+    allow_partial: bool,
     #[command(flatten)]
     node: NodeArguments,
 }
@@ -87,9 +90,7 @@ fn metadata_of(service: &str, entries: &[Entry]) -> Result<Metadata, String> {
     let mut metadata = Metadata::new(ClusterId([0; 16]));
     let now = HybridTime::at_ms(1);
     let at = At { life: metadata.begin_life(NodeId([0; 16]), now), now };
-    for entry in
-        entries.iter().filter(|entry| entry.active && entry.namespace.split('-').next() == Some(service))
-    {
+    for entry in entries.iter().filter(|entry| entry.active && entry.module() == service) {
         let value = STANDARD.decode(&entry.value).map_err(|error| error.to_string())?;
         let put = NamespaceName::try_from(&*entry.namespace)
             .and_then(|name| metadata.put(&name, &entry.key, value, at));
@@ -166,12 +167,20 @@ pub(crate) async fn export(arguments: ExportArguments, output: &mut dyn Write) -
         }
         None => {
             let client = arguments.node.client()?.for_large_items().with_answer_timeout(ANSWER_TIMEOUT);
-            let (cluster, mut missing) = (contents(&client).await?, BTreeSet::new());
+            let (cluster, mut missing) = (contents(&client).await?, Missing::default());
             for (module, prefix) in wanted(&arguments.only, &cluster.services, &cluster.metadata)?.prefixes {
                 let (from, known_missing) = (prefix.clone().into(), std::mem::take(&mut missing));
                 let mut items = Items::Live(
-                    Replicas::open(&client, &cluster, module, from, known_missing, &mut lines.progress)
-                        .await?,
+                    Replicas::open(
+                        &client,
+                        &cluster,
+                        module,
+                        from,
+                        known_missing,
+                        arguments.allow_partial,
+                        &mut lines.progress,
+                    )
+                    .await?,
                 );
                 lines.write(module, &prefix, &cluster.metadata, &mut items).await?;
                 if let Items::Live(replicas) = items {

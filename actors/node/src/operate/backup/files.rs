@@ -41,10 +41,25 @@ pub(super) struct Manifest {
     pub(super) cluster: String,
     pub(super) begun: String,
     pub(super) is_finished: bool,
-    /// Why replicas were left out.
-    pub(super) missing: BTreeSet<String>,
+    /// See [`super::routes::Contents::authority`].
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) authority: Option<String>,
+    #[serde(flatten)]
+    pub(super) missing: Missing,
     pub(super) metadata: Option<Stored>,
     pub(super) modules: BTreeMap<String, ModuleFiles>,
+}
+
+/// The replicas that were not read.
+#[derive(Clone, Default, Serialize, Deserialize)]
+pub(super) struct Missing {
+    #[serde(rename = "missing")]
+    pub(super) reasons: BTreeSet<String>,
+    #[serde(rename = "missing_partitions", default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub(super) partitions: BTreeSet<usize>,
+    /// Whether some keys were read from less than a majority of their copies.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) lacks_majority: bool,
 }
 
 #[derive(Clone, Default, Serialize, Deserialize)]
@@ -100,8 +115,10 @@ impl Manifest {
         parts.fold((0, 0), |(items, bytes), part| (items + part.items, bytes + part.file.bytes))
     }
 
+    /// The checksum by which the next backup names this one. It covers the fields that all releases know.
     pub(super) fn sha256(&self) -> String {
-        sha256(json!(self).to_string().as_bytes())
+        let missing = Missing { reasons: self.missing.reasons.clone(), ..Missing::default() };
+        sha256(json!(Self { authority: None, missing, ..self.clone() }).to_string().as_bytes())
     }
 }
 
@@ -231,8 +248,8 @@ impl Directory {
 
     pub(super) fn save(&self, manifest: &Manifest) -> Result<(), CliError> {
         let directory = self.of(manifest.number);
-        let (new, whole) =
-            (directory.join("manifest.new"), json!({ "sha256": manifest.sha256(), "backup": manifest }));
+        let new = directory.join("manifest.new");
+        let whole = json!({ "sha256": sha256(json!(manifest).to_string().as_bytes()), "backup": manifest });
         write_whole(&new, format!("{whole:#}\n").as_bytes())?;
 
         let replace =
@@ -453,5 +470,22 @@ impl Layers {
             }
         }
         Ok(None)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_released_manifest_keeps_its_checksum() {
+        let released = json!({
+            "format": 1, "number": 1, "base": null, "base_sha256": null, "cluster": "c", "begun": "b",
+            "is_finished": true, "missing": ["n3 is down"], "metadata": null, "modules": {},
+        });
+        let mut manifest = Manifest::deserialize(&released).unwrap();
+        manifest.authority = Some("a".into());
+        manifest.missing.partitions.insert(1);
+        assert_eq!(manifest.sha256(), sha256(released.to_string().as_bytes()));
     }
 }

@@ -10,8 +10,10 @@ use awc::http::Method;
 use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use ringwork_core::limits::MESSAGE_BYTES_MAX;
+use ringwork_runtime::platform::time::Clock;
 use serde_json::{Value, json};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::io::{BufRead, BufReader, Read, Write};
 use std::path::{Path, PathBuf};
 
@@ -29,6 +31,8 @@ const REQUESTS_IN_FLIGHT_MAX: usize = 32;
 /// The lines of one batch, and the size of each. Larger lines gain nothing from a batch.
 const BATCH_LINES_MAX: usize = 256;
 const BATCH_LINE_BYTES_MAX: usize = 8 * 1024;
+/// The number of different updates whose repeats are counted. Their table takes about 70 MB.
+const UPDATES_MAX: usize = 3_500_000;
 
 /// Arguments of `ringwork import`.
 #[derive(clap::Args)]
@@ -36,6 +40,9 @@ const BATCH_LINE_BYTES_MAX: usize = 8 * 1024;
 pub(crate) struct ImportArguments {
     /// A file of JSON Lines; - is the standard input.
     file: PathBuf,
+    /// Also apply the updates that an earlier import has applied, such as those of a deleted item.
+    #[arg(long)]
+    again: bool,
     #[command(flatten)]
     node: NodeArguments,
 }
@@ -50,6 +57,28 @@ pub struct ImportRequest {
     item: String,
     /// The route that takes many lines, and this line as its entry.
     in_batch: Option<(BatchRoute, String)>,
+    kind: Kind,
+}
+
+/// What a line means if there are several for its item.
+#[derive(PartialEq, Eq)]
+enum Kind {
+    Plain,
+    Value,
+    /// A value that follows another one of the same item.
+    Sibling,
+    /// Has an idempotency key.
+    Update(String),
+}
+
+/// What became of a line.
+#[derive(PartialEq, Eq)]
+enum Outcome {
+    Stored,
+    /// It is stored, and the line before it was not found beside it.
+    Replaced,
+    /// Its item was deleted for good.
+    Deleted,
 }
 
 /// A path, and the name of the list in its body.
@@ -65,6 +94,7 @@ impl ImportRequest {
             body,
             item,
             in_batch: None,
+            kind: Kind::Plain,
         }
     }
 
@@ -80,8 +110,24 @@ impl ImportRequest {
         self.headers.push((name.into(), value.into()));
     }
 
-    /// Returns false if the item was deleted for good.
-    async fn send(&self, client: &NodeClient) -> Result<bool, CliError> {
+    /// Says that lines in a row for this path are siblings, and that the path answers 300 if it has kept them.
+    #[doc(hidden)]
+    pub fn expect_siblings(&mut self) {
+        self.kind = Kind::Value;
+    }
+
+    /// Makes a second import skip the line. Equal lines of one file are all applied.
+    #[doc(hidden)]
+    pub fn apply_once(&mut self, idempotency_key: String) {
+        self.kind = Kind::Update(idempotency_key);
+    }
+
+    async fn has_siblings(&self, client: &NodeClient) -> bool {
+        let answer = client.request_with(Method::GET, &self.path, &[("accept", "text/plain")], None).await;
+        answer.is_ok_and(|answer| answer.status == 300)
+    }
+
+    async fn send(&self, client: &NodeClient) -> Result<Outcome, CliError> {
         let headers: Vec<(&str, &str)> =
             self.headers.iter().map(|(name, value)| (&**name, &**value)).collect();
         let (mut patience, mut progress) = (Patience::new(), Progress::new());
@@ -91,12 +137,60 @@ impl ImportRequest {
                 .await?;
             let is_refused = answer.status == 503 && answer.header("x-ringwork-outcome") != Some("unknown");
             match answer.is_success().then_some(()).ok_or_else(|| client.refusal(&answer)) {
-                Ok(()) => return Ok(true),
-                Err(CliError::Refused { code: Some(code), .. }) if code == "deleted" => return Ok(false),
+                Ok(()) if self.kind == Kind::Sibling && !self.has_siblings(client).await => {
+                    return Ok(Outcome::Replaced);
+                }
+                Ok(()) => return Ok(Outcome::Stored),
+                Err(CliError::Refused { code: Some(code), .. }) if code == "deleted" => {
+                    return Ok(Outcome::Deleted);
+                }
                 Err(error) if is_refused => patience.wait(error, &mut progress).await?,
                 Err(error) => return Err(error),
             }
         }
+    }
+}
+
+/// What is remembered of the lines so far.
+#[derive(Default)]
+struct Earlier {
+    lines: u64,
+    last_path: String,
+    /// How often each update has come, by a hash of its path and key.
+    updates: HashMap<u64, u64>,
+    updates_max: usize,
+    has_forgotten: bool,
+    /// Makes the idempotency keys differ from those of earlier imports.
+    suffix: String,
+}
+
+impl Earlier {
+    fn complete(&mut self, request: &mut ImportRequest) {
+        match &request.kind {
+            Kind::Value if request.path == self.last_path => {
+                request.kind = Kind::Sibling;
+                request.in_batch = None;
+            }
+            Kind::Update(key) => {
+                let hash = BuildHasherDefault::<DefaultHasher>::default().hash_one((&request.path, key));
+                let key = match self.count(hash) {
+                    1 => key.clone(),
+                    count => format!("{key}-{count}"),
+                };
+                request.add_header("idempotency-key", key + &self.suffix);
+            }
+            _ => {}
+        }
+        self.last_path.clone_from(&request.path);
+    }
+
+    /// How often an update has come, including this time.
+    fn count(&mut self, hash: u64) -> u64 {
+        if self.updates.len() >= self.updates_max && !self.updates.contains_key(&hash) {
+            self.has_forgotten = true;
+            return 1;
+        }
+        *self.updates.entry(hash).and_modify(|count| *count += 1).or_insert(1)
     }
 }
 
@@ -128,19 +222,29 @@ fn open(file: &Path) -> Result<impl BufRead, CliError> {
 }
 
 /// The next lines with their numbers, by the item that they write. `None` at the end of the file.
-fn next_group(file: &mut impl BufRead, number: &mut u64) -> Result<Option<Vec<Writes>>, CliError> {
+fn next_group(file: &mut impl BufRead, earlier: &mut Earlier) -> Result<Option<Vec<Writes>>, CliError> {
     let (mut items, mut bytes, mut line) = (BTreeMap::<_, Vec<_>>::new(), 0, Vec::new());
     for _ in 0..GROUP_LINES_MAX {
         line.clear();
         let read = file.take(MESSAGE_BYTES_MAX as u64).read_until(b'\n', &mut line);
-        if read.map_err(|error| at_line(*number + 1, error))? == 0 {
+        if read.map_err(|error| at_line(earlier.lines + 1, error))? == 0 {
             break;
         }
 
-        (*number, bytes) = (*number + 1, bytes + line.len());
+        earlier.lines += 1;
+        bytes += line.len();
+        let number = earlier.lines;
+        if line.len() == MESSAGE_BYTES_MAX {
+            return Err(at_line(
+                number,
+                format!("it is too long; a line has less than {MESSAGE_BYTES_MAX} bytes"),
+            ));
+        }
+
         if !line.trim_ascii().is_empty() {
-            let request = request_of(&line).map_err(|why| at_line(*number, printable(&why)))?;
-            items.entry((request.path.clone(), request.item.clone())).or_default().push((*number, request));
+            let mut request = request_of(&line).map_err(|why| at_line(number, printable(&why)))?;
+            earlier.complete(&mut request);
+            items.entry((request.path.clone(), request.item.clone())).or_default().push((number, request));
         }
         if bytes > GROUP_BYTES_MAX {
             break;
@@ -218,33 +322,68 @@ pub(crate) async fn import(arguments: ImportArguments, output: &mut dyn Write) -
     let client = arguments.node.client()?.with_answer_timeout(2 * ANSWER_TIMEOUT);
     let (mut file, mut progress) = (open(&arguments.file)?, Progress::new());
     let in_order = async |requests: Writes| {
-        let mut are_stored = Vec::new();
+        let mut outcomes = Vec::new();
         for (number, request) in requests {
-            are_stored.push(request.send(&client).await.map_err(|error| at_line(number, error))?);
+            outcomes.push((number, request.send(&client).await.map_err(|error| at_line(number, error))?));
         }
-        Ok::<_, CliError>(are_stored)
+        Ok::<_, CliError>(outcomes)
     };
 
-    let (mut number, mut imported, mut deleted) = (0, 0, 0);
-    while let Some(group) = next_group(&mut file, &mut number)? {
+    let suffix = if arguments.again { format!("-at-{}", Clock::system().wall_ms()) } else { String::new() };
+    let mut earlier = Earlier { suffix, updates_max: UPDATES_MAX, ..Earlier::default() };
+    let (mut imported, mut deleted, mut replaced) = (0, 0, 0);
+    while let Some(group) = next_group(&mut file, &mut earlier)? {
         let (written, rest) = send_batches(&client, group).await?;
         imported += written;
 
         let sent = stream::iter(rest).map(&in_order).buffer_unordered(REQUESTS_IN_FLIGHT_MAX);
-        for is_stored in sent.try_concat().await? {
-            *(if is_stored { &mut imported } else { &mut deleted }) += 1;
+        for (number, outcome) in sent.try_concat().await? {
+            *(if outcome == Outcome::Deleted { &mut deleted } else { &mut imported }) += 1;
+            replaced += usize::from(outcome == Outcome::Replaced);
+            if outcome == Outcome::Replaced && replaced == 1 {
+                warn(&format!(
+                    "line {number} is a sibling of the line before it, and a read does not show both"
+                ));
+            }
         }
         progress.show(|| format!("imported {imported} lines so far"));
     }
     drop(progress);
 
-    if arguments.node.json {
-        return write_line(output, &json_line(&json!({ "imported": imported, "deleted": deleted })));
+    if !earlier.updates.is_empty() && !arguments.again {
+        warn("if an earlier import had the same updates, they were skipped now; --again applies them");
     }
-    if deleted > 0 {
+    if earlier.has_forgotten {
         warn(&format!(
-            "{deleted} of the lines were deleted here, and stay so; without their ids they are written anew"
+            "after {UPDATES_MAX} different updates, equal lines for one key were applied only once"
+        ));
+    }
+    if arguments.node.json {
+        return write_line(
+            output,
+            &json_line(&json!({ "imported": imported, "deleted": deleted, "replaced": replaced })),
+        );
+    }
+    if replaced > 0 {
+        let siblings = counted(replaced, "sibling was", "siblings were");
+        warn(&format!(
+            "{siblings} replaced, or could not be read back. Only a bucket with allow_mult=true keeps them"
         ));
     }
     write_line(output, &format!("imported {}", counted(imported, "line", "lines")))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn repeats_are_counted_up_to_a_bound() {
+        let mut earlier = Earlier { updates_max: 2, ..Earlier::default() };
+        assert_eq!([7, 8, 7].map(|hash| earlier.count(hash)), [1, 1, 2]);
+        assert!(!earlier.has_forgotten);
+
+        assert_eq!([9, 9, 7].map(|hash| earlier.count(hash)), [1, 1, 3]);
+        assert!(earlier.has_forgotten);
+    }
 }

@@ -3,7 +3,7 @@
 //! This module decides when a replica is left out.
 
 use super::Patience;
-use super::files::Copies;
+use super::files::{Copies, Missing};
 use super::routes::{BINARY, Contents, READ};
 use crate::command::client::{CliError, NodeClient, percent_encode};
 use crate::command::progress::Progress;
@@ -11,7 +11,7 @@ use awc::http::Method;
 use bytes::Bytes;
 use ringwork_runtime::backup::rows;
 use std::cmp::Reverse;
-use std::collections::{BTreeSet, BinaryHeap};
+use std::collections::BinaryHeap;
 use std::time::Duration;
 use tokio::task::JoinHandle;
 
@@ -40,16 +40,16 @@ pub(super) struct Replicas<'a> {
     replicas: Vec<Replica>,
     /// The next key of each replica, with its partition.
     queue: BinaryHeap<Reverse<(Bytes, usize)>>,
-    /// Why replicas were left out.
-    pub(super) missing: BTreeSet<String>,
+    allows_partial: bool,
+    pub(super) missing: Missing,
 }
 
-/// Whether each key still has a majority of its copies without the replica of this partition.
-fn can_be_left_out(is_left_out: &[bool], copies: usize, partition: usize) -> bool {
+/// The fewest copies that a key of this partition still has without its replica.
+fn copies_left(is_left_out: &[bool], copies: usize, partition: usize) -> usize {
     let count = is_left_out.len();
-    let missing_from =
-        |first: usize| (first..first + copies).filter(|at| is_left_out[at % count]).count() + 1;
-    (0..copies).all(|back| missing_from(partition + count * copies - back) < copies.div_ceil(2))
+    let is_read = |at: &usize| at % count != partition && !is_left_out[at % count];
+    let read_from = |first: usize| (first..first + copies).filter(is_read).count();
+    (0..copies).map(|back| read_from(partition + count * copies - back)).min().unwrap_or(0)
 }
 
 impl<'a> Replicas<'a> {
@@ -58,12 +58,14 @@ impl<'a> Replicas<'a> {
         cluster: &Contents,
         service: &'a str,
         from: Bytes,
-        missing: BTreeSet<String>,
+        missing: Missing,
+        allows_partial: bool,
         progress: &mut Progress,
     ) -> Result<Self, CliError> {
         let (replicas, queue) =
             (Vec::from_iter((0..cluster.partitions).map(|_| Replica::default())), BinaryHeap::new());
-        let mut all = Self { client, service, copies: cluster.replicas, replicas, queue, missing };
+        let mut all =
+            Self { client, service, copies: cluster.replicas, replicas, queue, allows_partial, missing };
         for partition in 0..cluster.partitions {
             all.fetch(partition, from.clone(), 0, progress).await?;
         }
@@ -151,14 +153,31 @@ impl<'a> Replicas<'a> {
             let is_of_replica =
                 matches!(&error, CliError::Refused { code: Some(code), .. } if code == "uncovered");
             let is_left_out: Vec<bool> = self.replicas.iter().map(|replica| replica.is_left_out).collect();
+            let left = copies_left(&is_left_out, self.copies, partition);
+            let others_have_it = is_of_replica && left > 0;
+            let has_majority = left > self.copies / 2;
+
             // The other replicas of a node that is down fail for the same reason, and are not waited for again.
-            let is_lasting = patience.failed() > LEFT_OUT_AFTER || self.missing.contains(&error.to_string());
-            if is_of_replica && is_lasting && can_be_left_out(&is_left_out, self.copies, partition) {
+            let is_lasting =
+                patience.failed() > LEFT_OUT_AFTER || self.missing.reasons.contains(&error.to_string());
+            if others_have_it && is_lasting && (has_majority || self.allows_partial) {
                 self.replicas[partition] = Replica { is_left_out: true, ..Replica::default() };
-                self.missing.insert(error.to_string());
+                self.missing.reasons.insert(error.to_string());
+                self.missing.partitions.insert(partition);
+                self.missing.lacks_majority |= !has_majority;
                 return Ok(());
             }
-            patience.wait(error, progress).await?;
+
+            match patience.wait(error, progress).await {
+                Err(error) if others_have_it => {
+                    return Err(CliError::Failed(format!(
+                        "{error}, so some keys have only {left} of their {} copies. Wait for that node, or use \
+                         --allow-partial",
+                        self.copies
+                    )));
+                }
+                waited => waited?,
+            }
         };
 
         let (next, more) = rows::take(&mut page).ok_or_else(|| self.garbled())?;
@@ -176,13 +195,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_key_keeps_a_majority() {
+    fn the_key_with_the_fewest_copies_counts() {
         let mut is_left_out = [false; 8];
-        assert!(can_be_left_out(&is_left_out, 3, 0));
-        assert!(!can_be_left_out(&is_left_out, 1, 0) && !can_be_left_out(&is_left_out, 2, 0));
+        assert_eq!([1, 2, 3].map(|copies| copies_left(&is_left_out, copies, 0)), [0, 1, 2]);
 
         is_left_out[0] = true;
-        let allowed = (1..8).filter(|partition| can_be_left_out(&is_left_out, 3, *partition));
-        assert_eq!(Vec::from_iter(allowed), [3, 4, 5]);
+        let left = (1..8).map(|partition| copies_left(&is_left_out, 3, partition));
+        assert_eq!(Vec::from_iter(left), [1, 1, 2, 2, 2, 1, 1]);
     }
 }

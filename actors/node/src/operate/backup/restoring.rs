@@ -1,10 +1,10 @@
 //! Restores a backup: checks all that it needs before anything is written, then sends the metadata, then the items.
-//! This module decides which entries of the metadata belong to the old nodes, and stay behind.
 
+use super::entries::{Changes, OF_THE_CLUSTER, is_portable};
 use super::files::{Directory, Layers, Manifest};
 use super::routes::{BINARY, Contents, ENTRIES_MAX, Entry, RESTORE_ITEMS, RESTORE_METADATA};
 use super::taking::contents;
-use super::{Patience, Restorable, RestoreArguments, warn};
+use super::{Patience, Restorable, RestoreArguments, warn, warn_of_missing};
 use crate::command::client::{CliError, NodeClient, percent_encode, printable};
 use crate::command::progress::Progress;
 use crate::security::SECURITY_REQUIRED;
@@ -21,8 +21,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 const BATCH_BYTES: usize = 1024 * 1024;
 const BATCHES_IN_FLIGHT_MAX: usize = 4;
-/// The namespaces that belong to the cluster, not to a module. A new cluster often has entries of its own there.
-const OF_THE_CLUSTER: [&str; 4] = ["accounts", "revocations", "services", "settings"];
 
 /// What a restore has done.
 #[derive(Serialize)]
@@ -30,6 +28,7 @@ pub(super) struct Restored {
     pub(super) number: u32,
     pub(super) items: u64,
     pub(super) metadata_entries: usize,
+    missing_replicas: BTreeSet<String>,
 }
 
 /// What is to be restored: the entries, and for modules the prefixes of their keys.
@@ -37,16 +36,6 @@ pub(super) struct Restored {
 pub(super) struct Wanted<'a> {
     entries: Vec<&'a Entry>,
     pub(super) prefixes: BTreeSet<(&'a str, Vec<u8>)>,
-}
-
-/// Whether an entry means the same in a cluster of other nodes. Requiring logins would lock out nodes that have no
-/// certificates.
-fn is_portable(entry: &Entry) -> bool {
-    match entry.namespace.as_str() {
-        "settings" => !entry.key.contains('@') && entry.key != SECURITY_REQUIRED,
-        "revocations" => !entry.key.starts_with("node "),
-        _ => true,
-    }
 }
 
 pub(super) fn wanted<'a>(
@@ -81,7 +70,7 @@ pub(super) fn wanted<'a>(
                 (known.service, prefix)
             }
             None if kind == "module" => {
-                let own = metadata.iter().filter(|entry| entry.namespace.split('-').next() == Some(name));
+                let own = metadata.iter().filter(|entry| entry.module() == name);
                 let own = own.filter(|entry| !OF_THE_CLUSTER.contains(&&*entry.namespace));
                 entries.extend(own.map(|entry| (entry.namespace.clone(), entry.key.clone())));
                 (name, Vec::new())
@@ -111,27 +100,6 @@ pub(super) fn wanted<'a>(
         metadata.iter().filter(|entry| entries.contains(&(entry.namespace.clone(), entry.key.clone()))),
     );
     Ok(wanted)
-}
-
-/// Refuses to mix a backup's items with an index or a bucket type that means something else here.
-fn check_entries(entries: &[&Entry], cluster: &Contents, keeps_existing: bool) -> Result<(), CliError> {
-    let here: BTreeMap<_, _> =
-        cluster.metadata.iter().map(|entry| ((&entry.namespace, &entry.key), entry)).collect();
-    let differs = |entry: &&&Entry| {
-        here.get(&(&entry.namespace, &entry.key)).is_some_and(|here| here.value != entry.value)
-    };
-    for entry in entries.iter().filter(differs) {
-        let found =
-            format!("{} has {:?} already, and it differs from the backup's", entry.namespace, entry.key);
-        if !keeps_existing && !OF_THE_CLUSTER.contains(&&*entry.namespace) {
-            return Err(CliError::Failed(format!(
-                "{found}. Nothing was restored. Use --keep-existing to keep it. An index that was deleted or created \
-                 anew gets its old documents only by 'ringwork export --from DIR | ringwork import -'"
-            )));
-        }
-        warn(&format!("{found}; it stays"));
-    }
-    Ok(())
 }
 
 pub(super) async fn restore(client: &NodeClient, arguments: &RestoreArguments) -> Result<Restored, CliError> {
@@ -166,14 +134,23 @@ pub(super) async fn restore(client: &NodeClient, arguments: &RestoreArguments) -
             arguments.only.join(", ")
         )));
     }
-    check_entries(&wanted.entries, &cluster, arguments.keep_existing)?;
+
+    let mut changes = Changes::new(&manifest, &cluster, arguments.keep_existing);
+    changes.write(&wanted.entries).map_err(CliError::Failed)?;
+    if arguments.only.is_empty() {
+        changes.remove_others(&metadata);
+    }
+    changes.warnings.iter().for_each(|warning| warn(warning));
+    warn_of_missing(&manifest.missing);
     warn_of_limits(&manifest, &metadata, &cluster, arguments.only.is_empty());
 
-    for entries in wanted.entries.chunks(ENTRIES_MAX) {
-        let body = json!({ "metadata": entries }).to_string().into();
-        send(client, RESTORE_METADATA, "application/json", body).await?;
-    }
-    let mut restored = Restored { number: manifest.number, items: 0, metadata_entries: wanted.entries.len() };
+    send_entries(client, &changes).await?;
+    let mut restored = Restored {
+        number: manifest.number,
+        items: 0,
+        metadata_entries: changes.written.len(),
+        missing_replicas: manifest.missing.reasons.clone(),
+    };
     for (module, prefix) in &wanted.prefixes {
         let items = directory.items(&chain, module, prefix)?;
         send_items(client, module, items, prefix, &mut restored.items, &mut progress).await.map_err(
@@ -216,6 +193,18 @@ async fn send(client: &NodeClient, path: &str, content_type: &str, body: Bytes) 
             Err(error) => patience.wait(error, &mut progress).await?,
         }
     }
+}
+
+async fn send_entries(client: &NodeClient, changes: &Changes<'_>) -> Result<(), CliError> {
+    let written = changes.written.chunks(ENTRIES_MAX).map(|some| json!({ "metadata": some }));
+    let removed = changes.removed.chunks(ENTRIES_MAX).map(|some| json!({ "metadata": [], "removed": some }));
+    for mut body in written.chain(removed) {
+        if let Some(origin) = &changes.origin {
+            body["origin"] = json!(origin);
+        }
+        send(client, RESTORE_METADATA, "application/json", body.to_string().into()).await?;
+    }
+    Ok(())
 }
 
 async fn send_items(

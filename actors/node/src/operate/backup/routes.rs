@@ -1,14 +1,18 @@
 //! The routes that `ringwork backup` and `ringwork restore` use. Items travel as [`rows`].
 
+use super::entries::ACCOUNTS;
+use super::origins::{self, Origin};
 use crate::front::changes::answer;
 use crate::front::input::{self, Query};
 use crate::front::{AppState, Problem, audit, only_get, only_post};
+use crate::security::Login;
+use crate::security::account::{self, Accounts, ROLE_PREFIX};
 use actix_web::http::StatusCode;
 use actix_web::web::Payload;
-use actix_web::{HttpRequest, HttpResponse, web};
+use actix_web::{HttpMessage, HttpRequest, HttpResponse, web};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use ringwork_core::cluster::metadata::{EntryRefusal, NamespaceName, Stage};
+use ringwork_core::cluster::metadata::{At, EntryRefusal, Metadata, NamespaceName, Stage};
 use ringwork_core::ids::Partition;
 use ringwork_core::limits::{MESSAGE_BYTES_MAX, METADATA_JOINED_BYTES_MAX, STORE_KEY_BYTES_MAX};
 use ringwork_core::routing::quorum::Refusal;
@@ -17,6 +21,7 @@ use ringwork_runtime::cluster::administration::AdministrationRefusal;
 use ringwork_runtime::context::metadata;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 pub(super) const CONTENTS: &str = "/admin/backup";
@@ -31,7 +36,7 @@ const ENTRIES_EXAMPLE: &str =
     r#"{"metadata": [{"namespace": "n", "key": "k", "value": "BASE64", "active": true}]}"#;
 
 /// What a backup needs to know of a cluster.
-#[derive(Serialize, Deserialize, JsonSchema)]
+#[derive(Default, Serialize, Deserialize, JsonSchema)]
 pub(crate) struct Contents {
     pub(super) cluster: String,
     pub(super) partitions: usize,
@@ -39,6 +44,28 @@ pub(crate) struct Contents {
     /// The modules of the asked node.
     pub(super) services: Vec<String>,
     pub(super) metadata: Vec<Entry>,
+    /// Earlier releases do not send this.
+    pub(super) restored: Option<Vec<RestoredEntry>>,
+    /// The name for which the node's certificate was signed.
+    pub(super) authority: Option<String>,
+    /// The user who asks, and that user's roles.
+    #[serde(default)]
+    pub(super) own_accounts: BTreeSet<String>,
+}
+
+/// An entry that has not changed since it was restored.
+#[derive(Serialize, Deserialize, JsonSchema)]
+pub(crate) struct RestoredEntry {
+    pub(super) entry: EntryName,
+    pub(super) origin: Origin,
+}
+
+/// Names an entry of the metadata.
+#[derive(PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct EntryName {
+    pub(super) namespace: String,
+    pub(super) key: String,
 }
 
 /// An entry of the metadata, such as a user.
@@ -53,12 +80,27 @@ pub(crate) struct Entry {
     pub(super) active: bool,
 }
 
-/// Entries of the metadata. Those that exist already stay as they are.
+impl Entry {
+    pub(super) fn name(&self) -> EntryName {
+        EntryName { namespace: self.namespace.clone(), key: self.key.clone() }
+    }
+
+    /// A module's namespaces begin with its name.
+    pub(super) fn module(&self) -> &str {
+        self.namespace.split('-').next().unwrap_or_default()
+    }
+}
+
+/// Entries of the metadata. One that exists changes only if it is from an earlier backup than `origin`.
 #[derive(Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Entries {
     #[schemars(length(max = 100))]
     pub(super) metadata: Vec<Entry>,
+    #[serde(default)]
+    #[schemars(length(max = 100))]
+    removed: Vec<EntryName>,
+    origin: Option<Origin>,
 }
 
 /// How many items or entries a request had.
@@ -102,21 +144,28 @@ async fn contents(state: web::Data<AppState>, request: HttpRequest) -> Result<Co
     metadata::catch_up(core).await;
     audit::log(&state, &request, StatusCode::OK);
 
-    let (current, mut metadata) = (core.metadata.current(), Vec::new());
-    for (name, namespace) in current.namespaces() {
+    let current = core.metadata.current();
+    let (mut metadata, mut restored) = (Vec::new(), Vec::new());
+    for (name, namespace) in current.namespaces().filter(|(name, _)| name.as_str() != origins::NAMESPACE) {
         for key in namespace.keys() {
             let active = namespace.value(key);
             let value = active.or_else(|| Some(&namespace.latest(key)?.1.value)).unwrap_or_default();
             let active = active.is_some() || namespace.stage(key) == Some(Stage::Active);
-            metadata.push(Entry {
+            let merged = (name.as_str() == ACCOUNTS).then(|| account::merged(namespace, key)).flatten();
+            let entry = Entry {
                 namespace: name.to_string(),
                 key: key.into(),
-                value: STANDARD.encode(value),
+                value: STANDARD.encode(merged.as_deref().unwrap_or(value)),
                 active,
-            });
+            };
+
+            let origin = Origin::of(&current, name, key);
+            restored.extend(origin.map(|origin| RestoredEntry { entry: entry.name(), origin }));
+            metadata.push(entry);
         }
     }
 
+    let certificate = state.security.certificates().and_then(|own| own.current());
     let view = core.ring.load();
     Ok(Contents {
         cluster: view.state().cluster().to_string(),
@@ -124,7 +173,17 @@ async fn contents(state: web::Data<AppState>, request: HttpRequest) -> Result<Co
         replicas: core.quorum.n_val,
         services: backup::services(core).into_iter().map(str::to_owned).collect(),
         metadata,
+        restored: Some(restored),
+        authority: certificate.map(|own| own.details.holder.cluster.clone()),
+        own_accounts: own_accounts(&request, &current),
     })
+}
+
+fn own_accounts(request: &HttpRequest, metadata: &Metadata) -> BTreeSet<String> {
+    let Some(Login(user)) = request.extensions().get().cloned() else { return BTreeSet::new() };
+    let accounts = Accounts::of(metadata);
+    let roles = accounts.users().filter(|(name, _)| **name == *user).flat_map(|(_, account)| &account.roles);
+    roles.map(|role| format!("{ROLE_PREFIX}{role}")).chain([user.to_string()]).collect()
 }
 
 /// The body is the first key. The first row of the answer has the first key of the next page, and a value unless there
@@ -197,35 +256,80 @@ async fn restore_metadata(
     input::same_origin(&request)?;
     Query::parse_only(&request, &[])?;
     let body = input::body(&request, payload, METADATA_JOINED_BYTES_MAX, BODY_WITHIN).await?;
-    let Entries { metadata: entries } = input::json(&request, &body, ENTRIES_EXAMPLE)?;
+    let Entries { metadata: entries, removed, origin } = input::json(&request, &body, ENTRIES_EXAMPLE)?;
     must_serve(&state)?;
 
-    let (wrong, merged) = (|why: String| Problem::bad_request("bad-body", why), entries.len());
-    if merged > ENTRIES_MAX {
-        return Err(wrong(format!("{merged} entries; at most {ENTRIES_MAX} are allowed in one request")));
+    let wrong = |why: String| Problem::bad_request("bad-body", why);
+    let merged = entries.len() + removed.len();
+    if entries.len().max(removed.len()) > ENTRIES_MAX {
+        return Err(wrong(format!("{merged} entries; at most {ENTRIES_MAX} are allowed in one list")));
     }
     let parsed = |entry: Entry| {
         let name = NamespaceName::try_from(entry.namespace).map_err(|error| wrong(error.to_string()))?;
         let value =
             STANDARD.decode(entry.value).map_err(|error| wrong(format!("a value is not base64: {error}")))?;
-        Ok((name, entry.key, value, entry.active))
+        Ok(ParsedEntry { name, key: entry.key, value, is_active: entry.active })
     };
     let entries = entries.into_iter().map(parsed).collect::<Result<Vec<_>, Problem>>()?;
 
     let change = metadata::change(&state.core, move |metadata, at| {
         let mut changed = metadata.clone();
-        for (name, key, value, is_active) in entries {
-            match changed.namespace(&name).and_then(|namespace| namespace.latest(&key)) {
-                Some(_) => Ok(()),
-                None if is_active => changed.put(&name, &key, value, at),
-                None => changed.create(&name, &key, value, at),
-            }
-            .map_err(refusal)?;
-        }
+        apply(&mut changed, entries, removed, origin.as_ref(), at).map_err(refusal)?;
         *metadata = changed;
         Ok(())
     });
     change.await.map(|_| Merged { merged }).map_err(Problem::administration)
+}
+
+struct ParsedEntry {
+    name: NamespaceName,
+    key: String,
+    value: Vec<u8>,
+    is_active: bool,
+}
+
+/// Checks the origins again, because somebody may have changed an entry since the command has looked.
+fn apply(
+    metadata: &mut Metadata,
+    entries: Vec<ParsedEntry>,
+    removed: Vec<EntryName>,
+    origin: Option<&Origin>,
+    at: At,
+) -> Result<(), EntryRefusal> {
+    let is_outdated = |metadata: &Metadata, name: &NamespaceName, key: &str| {
+        origin.zip(Origin::of(metadata, name, key)).is_some_and(|(this, its)| this.follows(&its))
+    };
+
+    for ParsedEntry { name, key, value, is_active } in entries {
+        let stage = metadata.namespace(&name).and_then(|entries| entries.stage(&key));
+        if stage.is_some() && !is_outdated(metadata, &name, &key) {
+            continue;
+        }
+
+        if is_active || stage == Some(Stage::Active) {
+            metadata.put(&name, &key, value, at)?;
+        } else {
+            metadata.create(&name, &key, value, at)?;
+        }
+
+        // An activation here would not change the time of the entry.
+        if let Some(origin) = origin.filter(|_| is_active) {
+            origin.note(metadata, &name, &key, at)?;
+        }
+    }
+
+    for EntryName { namespace, key } in removed {
+        let name = NamespaceName::try_from(namespace)?;
+        let Some(origin) = origin.filter(|_| is_outdated(metadata, &name, &key)) else { continue };
+        if name.as_str() == ACCOUNTS {
+            // So that an earlier backup does not bring it back.
+            metadata.put(&name, &key, account::TOMBSTONE.into(), at)?;
+            origin.note(metadata, &name, &key, at)?;
+        } else {
+            metadata.remove(&name, &key);
+        }
+    }
+    origins::forget_unused(metadata)
 }
 
 fn refusal(refusal: EntryRefusal) -> AdministrationRefusal {

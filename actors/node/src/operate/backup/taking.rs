@@ -40,7 +40,16 @@ pub(super) async fn take(client: &NodeClient, arguments: &BackupArguments) -> Re
         directory.begin(&manifest)?;
     }
 
-    let mut run = BackupRun { client, cluster: &cluster, directory, earlier, manifest, progress, items: 0 };
+    let mut run = BackupRun {
+        client,
+        cluster: &cluster,
+        directory,
+        earlier,
+        manifest,
+        progress,
+        allows_partial: arguments.allow_partial,
+        items: 0,
+    };
     run.finish().await.map_err(|error| match error {
         CliError::Usage(_) | CliError::OutputClosed => error,
         error => CliError::Failed(format!("{error}. The backup is not finished; continue it with --resume")),
@@ -87,6 +96,7 @@ fn next(directory: &Directory, cluster: &Contents, is_full: bool) -> Result<Mani
         base: base.as_ref().map(|base| base.number),
         base_sha256: base.as_ref().map(Manifest::sha256),
         cluster: cluster.cluster.clone(),
+        authority: cluster.authority.clone(),
         begun: humantime::format_rfc3339_seconds(now).to_string(),
         ..Manifest::default()
     })
@@ -100,6 +110,7 @@ struct BackupRun<'a> {
     earlier: Vec<Manifest>,
     manifest: Manifest,
     progress: Progress,
+    allows_partial: bool,
     /// The items that this run has read.
     items: u64,
 }
@@ -125,9 +136,16 @@ impl BackupRun<'_> {
         let from = Bytes::from(last_part.map(|part| [part.through(), vec![0]].concat()).unwrap_or_default());
         let mut earlier = self.directory.items(&self.earlier, service, &from)?;
         let known_missing = self.manifest.missing.clone();
-        let mut replicas =
-            Replicas::open(self.client, self.cluster, service, from, known_missing, &mut self.progress)
-                .await?;
+        let mut replicas = Replicas::open(
+            self.client,
+            self.cluster,
+            service,
+            from,
+            known_missing,
+            self.allows_partial,
+            &mut self.progress,
+        )
+        .await?;
 
         let (mut old, mut new) = (earlier.next()?, replicas.next(&mut self.progress).await?);
         let (mut part, mut through) = (None, Bytes::new());

@@ -7,12 +7,15 @@ use ringwork_node::front::Problem;
 use ringwork_search::document::append;
 use ringwork_search::document::block::Nested;
 use ringwork_search::limits::VALUES_MAX;
+use std::borrow::Cow;
 
 /// What becomes of the cells of a column.
 struct Column {
     /// Empty if they are left out.
     name: String,
     trims: bool,
+    /// Whether spaces surround its name, as in `id, name`. They are then no part of its cells either.
+    is_padded: bool,
     keeps_empty: bool,
     /// What is between several values in one cell.
     separator: Option<u8>,
@@ -43,7 +46,8 @@ pub(super) fn read(text: &str, parameters: &Parameters, sink: Sink<'_>) -> Resul
     let letter = |name| parameters.letter(name).map_err(detail);
     let mut builder = ReaderBuilder::new();
     builder.has_headers(false).flexible(true).delimiter(letter("separator")?.unwrap_or(usual));
-    builder.quote(letter("encapsulator")?.unwrap_or(b'"')).escape(letter("escape")?);
+    let quote = letter("encapsulator")?.unwrap_or(b'"');
+    builder.quote(quote).escape(letter("escape")?);
     let mut rows = builder.from_reader(text.as_bytes()).into_records();
 
     let mut names = parameters.get("fieldnames").map(|names| StringRecord::from_iter(names.split(',')));
@@ -53,7 +57,7 @@ pub(super) fn read(text: &str, parameters: &Parameters, sink: Sink<'_>) -> Resul
     let names = names.filter(|names| names.len() <= VALUES_MAX);
     let names = names.ok_or(format!("the first line or fieldnames names 1 to {VALUES_MAX} fields"))?;
     let columns: Vec<Column> =
-        names.iter().map(|name| column(name.trim(), parameters)).collect::<Result<_, _>>().map_err(detail)?;
+        names.iter().map(|name| column(name, quote, parameters)).collect::<Result<_, _>>().map_err(detail)?;
     let literals: Vec<_> = parameters
         .0
         .iter()
@@ -74,7 +78,8 @@ pub(super) fn read(text: &str, parameters: &Parameters, sink: Sink<'_>) -> Resul
 
         let mut document = Nested::default();
         for (column, cell) in columns.iter().zip(&row).filter(|(column, _)| !column.name.is_empty()) {
-            let values = values(cell, column.separator).into_iter();
+            let cell = if column.is_padded { unpadded(cell, quote) } else { cell.into() };
+            let values = values(&cell, column.separator).into_iter();
             let values = values.map(|value| if column.trims { value.trim().to_owned() } else { value });
             let values = values.filter(|value| column.keeps_empty || !value.is_empty());
             values.for_each(|value| append(&mut document.fields, column.name.clone(), value.into()));
@@ -87,13 +92,25 @@ pub(super) fn read(text: &str, parameters: &Parameters, sink: Sink<'_>) -> Resul
     Ok(())
 }
 
-fn column(name: &str, parameters: &Parameters) -> Result<Column, Problem> {
+/// Removes the spaces around a cell. The reader takes quotes after a space for text, so they are removed here.
+fn unpadded(cell: &str, quote: u8) -> Cow<'_, str> {
+    let quote = char::from(quote).to_string();
+    let quoted = cell.trim().strip_prefix(&quote).and_then(|rest| rest.strip_suffix(&quote));
+    match quoted.filter(|_| !cell.starts_with(&quote)) {
+        Some(text) => text.replace(&quote.repeat(2), &quote).into(),
+        None => cell.trim().into(),
+    }
+}
+
+fn column(heading: &str, quote: u8, parameters: &Parameters) -> Result<Column, Problem> {
+    let name = &*unpadded(heading, quote);
     let own = |option: &str| format!("f.{name}.{option}");
     let flag = |option| parameters.flag_or(&own(option), parameters.flag(option));
     let is_skipped = parameters.all("skip").flat_map(|names| names.split(',')).any(|skipped| skipped == name);
     Ok(Column {
         name: if is_skipped { String::new() } else { name.to_owned() },
         trims: flag("trim"),
+        is_padded: name != heading && parameters.flag_or(&own("trim"), parameters.flag_or("trim", true)),
         keeps_empty: flag("keepEmpty"),
         separator: Some(parameters.letter(&own("separator"))?.unwrap_or(b',')).filter(|_| flag("split")),
     })
