@@ -7,7 +7,7 @@ from older_python import put_back_what_python_lost
 
 put_back_what_python_lost()
 
-import riak  # noqa: E402
+import riak
 
 client = riak.RiakClient(protocol="pbc", host="127.0.0.1", pb_port=int(os.environ["RIAK_TEST_PB_PORT"]))
 client.create_search_index("fields")
@@ -34,16 +34,16 @@ for _ in range(600):
         break
     time.sleep(0.2)
 
-assert keys(presort="key") == "abc"
+assert keys(presort=b"key") == "abc"
 assert keys(sort="rank_i asc") == "bca"
 assert keys(sort="rank_i asc", start=1, rows=1) == "c"
 assert keys(rows=0) == keys(start=3) == ""
 assert keys(filter="rank_i:2") == "c"
-assert keys("red blue", df="colour_ss", op="or", presort="key") == "abc"
+assert keys("red blue", df="colour_ss", op="or", presort=b"key") == "abc"
 assert keys("red blue", df="colour_ss", op="and") == "b"
-assert keys("red blue", df="colour_ss", presort="score")[0] == "b"
-assert client.fulltext_search("fields", "rank_i:2", fl=["rank_i"])["docs"] == [{"rank_i": "2"}]
+assert keys("red blue", df="colour_ss", presort=b"score")[0] == "b"
+assert client.fulltext_search("fields", "rank_i:2", fl=[b"rank_i"])["docs"] == [{"rank_i": "2"}]
 
-for wrong in [{"presort": "size"}, {"presort": "key", "sort": "rank_i asc"}, {"op": "xor"}, {"start": 2**32 - 1}]:
+for wrong in [{"presort": b"size"}, {"presort": b"key", "sort": "rank_i asc"}, {"op": "xor"}, {"start": 2**32 - 1}]:
     assert is_refused(**wrong), wrong
 print("the fields of a search over protocol buffers are obeyed")
