@@ -279,6 +279,11 @@ fn every_line_is_applied_or_reported() {
     };
     run_all(&node, &["bucket-type create maps datatype=map --activate", "kv props many allow_mult=true"]);
 
+    run(&node, &["chat", "send", "bob", "hello"]);
+    let message = run(&node, &["export"]);
+    run(&node, &["chat", "delete", "bob", "--all"]);
+    assert!(import(message).contains("1 of the lines were deleted here"));
+
     let siblings = |bucket| {
         ["1", "2"]
             .map(|value| json!({ "module": "kv", "bucket": bucket, "key": "k", "value": value }).to_string())

@@ -31,7 +31,7 @@ const REQUESTS_IN_FLIGHT_MAX: usize = 32;
 /// The lines of one batch, and the size of each. Larger lines gain nothing from a batch.
 const BATCH_LINES_MAX: usize = 256;
 const BATCH_LINE_BYTES_MAX: usize = 8 * 1024;
-/// The number of different updates whose repeats are counted. Their table takes about 70 MB.
+/// The number of different updates whose repeats are counted.
 const UPDATES_MAX: usize = 3_500_000;
 
 /// Arguments of `ringwork import`.
@@ -159,7 +159,6 @@ struct Earlier {
     /// How often each update has come, by a hash of its path and key.
     updates: HashMap<u64, u64>,
     updates_max: usize,
-    has_forgotten: bool,
     /// Makes the idempotency keys differ from those of earlier imports.
     suffix: String,
 }
@@ -184,11 +183,11 @@ impl Earlier {
         self.last_path.clone_from(&request.path);
     }
 
-    /// How often an update has come, including this time.
+    /// A number that tells equal updates apart. The count of repeats also holds if other lines of the file change.
+    /// Without room for a count, it is the number of the line.
     fn count(&mut self, hash: u64) -> u64 {
         if self.updates.len() >= self.updates_max && !self.updates.contains_key(&hash) {
-            self.has_forgotten = true;
-            return 1;
+            return self.lines;
         }
         *self.updates.entry(hash).and_modify(|count| *count += 1).or_insert(1)
     }
@@ -353,16 +352,16 @@ pub(crate) async fn import(arguments: ImportArguments, output: &mut dyn Write) -
     if !earlier.updates.is_empty() && !arguments.again {
         warn("if an earlier import had the same updates, they were skipped now; --again applies them");
     }
-    if earlier.has_forgotten {
-        warn(&format!(
-            "after {UPDATES_MAX} different updates, equal lines for one key were applied only once"
-        ));
-    }
     if arguments.node.json {
         return write_line(
             output,
             &json_line(&json!({ "imported": imported, "deleted": deleted, "replaced": replaced })),
         );
+    }
+    if deleted > 0 {
+        warn(&format!(
+            "{deleted} of the lines were deleted here, and stay so; without their ids they are written anew"
+        ));
     }
     if replaced > 0 {
         let siblings = counted(replaced, "sibling was", "siblings were");
@@ -378,12 +377,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn repeats_are_counted_up_to_a_bound() {
+    fn repeats_differ_beyond_the_bound() {
         let mut earlier = Earlier { updates_max: 2, ..Earlier::default() };
-        assert_eq!([7, 8, 7].map(|hash| earlier.count(hash)), [1, 1, 2]);
-        assert!(!earlier.has_forgotten);
-
-        assert_eq!([9, 9, 7].map(|hash| earlier.count(hash)), [1, 1, 3]);
-        assert!(earlier.has_forgotten);
+        let numbers = [7, 8, 7, 9, 9, 7].map(|hash| {
+            earlier.lines += 1;
+            earlier.count(hash)
+        });
+        assert_eq!(numbers, [1, 1, 2, 4, 5, 3]);
+        assert_eq!(earlier.updates.len(), 2);
     }
 }
