@@ -338,6 +338,8 @@ pub struct Usage {
     pub compactions: (u64, u64),
     /// The keyspaces that the running compaction has yet to rewrite.
     pub keyspaces_left: u64,
+    /// The free space that the last one would have needed to rewrite all keyspaces; 0 if it has done so.
+    pub needed_bytes: u64,
 }
 
 #[cfg(test)]

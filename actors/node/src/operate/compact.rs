@@ -30,6 +30,9 @@ pub(crate) struct Compaction {
     keyspaces_left: u64,
     /// The size of the store. It changes when the compaction ends.
     store_bytes: u64,
+    /// The free space that the last one would have needed to rewrite all parts; 0 if it had enough.
+    #[serde(default)]
+    needed_bytes: u64,
 }
 
 pub(super) fn routes(config: &mut web::ServiceConfig) {
@@ -41,7 +44,12 @@ pub(super) fn routes(config: &mut web::ServiceConfig) {
 fn compaction(state: &AppState) -> Compaction {
     let usage = state.core.store.space().map(|space| space.usage()).unwrap_or_default();
     let (asked, done) = usage.compactions;
-    Compaction { running: asked > done, keyspaces_left: usage.keyspaces_left, store_bytes: usage.used_bytes }
+    Compaction {
+        running: asked > done,
+        keyspaces_left: usage.keyspaces_left,
+        store_bytes: usage.used_bytes,
+        needed_bytes: usage.needed_bytes,
+    }
 }
 
 async fn show(state: web::Data<AppState>, request: HttpRequest) -> HttpResponse {
@@ -75,6 +83,14 @@ pub(crate) async fn run(arguments: CompactArguments, output: &mut dyn Write) -> 
     }
     drop(progress);
 
+    if now.needed_bytes > 0 {
+        return Err(CliError::Failed(format!(
+            "the disk has too little room to compact all of the store, which still has {}. Remove other files or \
+             enlarge the disk until {} are free, and run this again",
+            bytes(now.store_bytes),
+            bytes(now.needed_bytes)
+        )));
+    }
     if arguments.node.json {
         let sizes = serde_json::json!({ "store_bytes_before": before, "store_bytes": now.store_bytes });
         return write_line(output, &json_line(&sizes));

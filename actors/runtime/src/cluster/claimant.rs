@@ -15,9 +15,10 @@ use ringwork_core::cluster::membership::{
 };
 use ringwork_core::gossip::detector::Availability;
 use ringwork_core::ids::{NodeId, Partition};
+use ringwork_core::limits::TARGET_N;
 use ringwork_core::wire::codec;
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::oneshot;
@@ -304,6 +305,7 @@ async fn run_plan_command(
         let is_down = |member| view.availability(member) == Availability::Down;
         let mut status = plan_status(&state, &plan, node.quorum.n_val);
         status.warnings.extend(down_target_warnings(&state, &plan, &is_down));
+        status.warnings.extend(down_source_warnings(&state, &plan, &is_down));
         if *command == Command::ShownPlan {
             return match state.staging().shown() {
                 Some(shown) if shown == plan.digest => Ok(Some(status)),
@@ -390,6 +392,24 @@ fn down_target_warnings(state: &ClusterState, plan: &Plan, is_down: &dyn Fn(Node
         format!("{name} is down and is to get {count} {partitions}: {until}")
     };
     given.into_iter().map(warning).collect()
+}
+
+/// Warnings about members that are down and have to hand partitions over.
+fn down_source_warnings(state: &ClusterState, plan: &Plan, is_down: &dyn Fn(NodeId) -> bool) -> Vec<String> {
+    let forced: BTreeSet<_> = plan.forced.iter().map(|forced| forced.partition).collect();
+    let moves = plan.moves.iter().filter(|(partition, ..)| !forced.contains(partition));
+    let sources: BTreeSet<NodeId> = moves
+        .filter_map(|(partition, _, to)| state.holder(*partition).filter(|holder| holder != to))
+        .collect();
+
+    let warning = |node| {
+        let name = state.name_of(node);
+        format!(
+            "{name} is down, and cannot hand over its data until it is back. If it is lost, run 'ringwork cluster \
+             clear' and 'ringwork cluster force-remove {name}'"
+        )
+    };
+    sources.into_iter().filter(|node| is_down(*node)).map(warning).collect()
 }
 
 /// Computes a new placement for all partitions, because the target names removed members; see
@@ -484,7 +504,11 @@ fn plan_status(state: &ClusterState, plan: &Plan, n_val: usize) -> PlanStatus {
         moved_bound: plan.claim.moves_bound,
         node_violations: violations.nodes.clone(),
         location_violations: violations.locations.clone(),
-        warnings: warnings(state, plan).into_iter().chain(losses(state, plan, n_val)).collect(),
+        warnings: warnings(state, plan)
+            .into_iter()
+            .chain(crowding(state, plan, n_val))
+            .chain(losses(state, plan, n_val))
+            .collect(),
     }
 }
 
@@ -498,6 +522,36 @@ fn by_nodes(
         by_nodes.entry((state.name_of(from), state.name_of(to))).or_default().push(partition.0);
     }
     by_nodes.into_iter().map(|((from, to), partitions)| PlannedMove { from, to, partitions }).collect()
+}
+
+/// A warning if copies of a key can share a node, although there are enough nodes.
+fn crowding(state: &ClusterState, plan: &Plan, n_val: usize) -> Option<String> {
+    let (before, after) = (state.target().owners(), &plan.claim.owners);
+    if n_val == TARGET_N
+        && BTreeSet::from_iter(before).len() < n_val
+        && plan.claim.violations.nodes_of(n_val) > 0
+    {
+        let advice =
+            "two of four copies will share a node; 'ringwork cluster rebalance' afterwards spreads them";
+        return (BTreeSet::from_iter(after).len() == n_val).then(|| advice.to_owned());
+    }
+
+    // A node may get a partition before it has handed over a neighbour.
+    let is_at_risk = |first: &usize| {
+        let replicas = || (*first..first + n_val).map(|at| at % before.len());
+        let is_apart =
+            |owners: &[NodeId]| BTreeSet::from_iter(replicas().map(|at| owners[at])).len() == n_val;
+        let can_meet =
+            replicas().any(|one| replicas().any(|other| one != other && after[one] == before[other]));
+        can_meet && is_apart(before) && is_apart(after)
+    };
+    let count = (0..before.len()).filter(is_at_risk).count();
+    (count > 0).then(|| {
+        format!(
+            "while data moves, two copies of a key can share a node in {count} of {} partitions",
+            before.len()
+        )
+    })
 }
 
 fn warnings(state: &ClusterState, plan: &Plan) -> Vec<String> {
@@ -614,6 +668,32 @@ mod tests {
     }
 
     #[test]
+    fn a_fourth_node_takes_only_its_share() {
+        for partitions in [12, 60, 120] {
+            let member = Member::new("n1", "127.0.0.1:1", None, Status::Valid, id(1)).unwrap();
+            let mut state = ClusterState::born(
+                ClusterId([7; 16]),
+                RingSize::try_from(partitions).unwrap(),
+                id(1),
+                member,
+            );
+            (2..=3).for_each(|n| joined(&mut state, n));
+            committed(&mut state);
+
+            joined(&mut state, 4);
+            let plan = state.plan().unwrap();
+            assert_eq!((4 * plan.moves.len(), plan.claim.violations.nodes_of(3)), (state.size().count(), 0));
+            assert_eq!(crowding(&state, &plan, 3), None);
+            assert!(crowding(&state, &plan, 4).unwrap().contains("rebalance"));
+
+            committed(&mut state);
+            let plan = state.with_only_a_rebalance_staged(id(1)).plan().unwrap();
+            assert_eq!(plan.claim.violations.nodes_of(4), 0);
+            assert!(crowding(&state, &plan, 3).unwrap().contains("while data moves"));
+        }
+    }
+
+    #[test]
     fn a_plan_warns_of_what_it_gives_to_members_that_are_down() {
         let member = Member::new("n1", "127.0.0.1:1", None, Status::Valid, id(1)).unwrap();
         let mut state =
@@ -628,6 +708,9 @@ mod tests {
         assert_eq!(warnings(&state, &[]), [""; 0]);
         state.stage_replace(id(2), id(3), id(1)).unwrap();
         assert_eq!(warnings(&state, &[1]), [""; 0], "it gets nothing new");
+        let of_sources =
+            |down| down_source_warnings(&state, &state.plan().unwrap(), &|node| node == id(down));
+        assert!(of_sources(1).is_empty() && of_sources(2)[0].contains("force-remove n2"));
         state.clear_staging();
         joined(&mut state, 3);
         let joiner = warnings(&state, &[3]).join("\n");

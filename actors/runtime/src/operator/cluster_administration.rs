@@ -79,7 +79,7 @@ fn partitions_to_rebuild(
 
 impl ClusterAdministration {
     /// Whether no partition has to move, no node has hinted data, all known partitions have their data, and every
-    /// member that answers has seen the same state. While a member has not, requests through it may be refused or
+    /// member that answers has seen the same state and announced its features. Until then, requests may be refused or
     /// degraded.
     fn is_settled(&self, view: &RingView) -> bool {
         let state = view.state();
@@ -87,7 +87,11 @@ impl ClusterAdministration {
         let caught_up = behind.iter().all(|node| view.availability(*node) == detector::Availability::Down);
         let whole = state.unrepaired().next().is_none()
             && self.node.generations.lacking(state, self.node.id).is_empty();
-        state.is_settled() && whole && caught_up && !self.node.is_outside()
+        state.is_settled()
+            && whole
+            && caught_up
+            && !self.node.is_outside()
+            && super::setting_administration::are_features_known(&self.node)
     }
 
     pub(crate) fn new(node: Arc<NodeCore>, ring_manager: Postbox<RingManager>) -> Self {

@@ -9,9 +9,13 @@ use crate::context::run_time_settings::RunTimeSetting;
 use ringwork_core::cluster::membership::ClusterState;
 use ringwork_core::cluster::metadata::features::SHARED_SETTINGS;
 use ringwork_core::cluster::metadata::{EntryRefusal, Family, Metadata, SetFor};
+use ringwork_core::gossip::detector::Availability;
 use ringwork_core::ids::NodeId;
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
+
+const ANNOUNCED_WITHIN: Duration = Duration::from_secs(2);
 
 /// Shown for a setting that has a value but is unknown to this release.
 const UNKNOWN: &str = "not known to the asked node's release";
@@ -89,6 +93,15 @@ fn refused(refusal: EntryRefusal) -> AdministrationRefusal {
     AdministrationRefusal::of_entry(&refusal, "bad-setting")
 }
 
+/// Whether this node knows the features of all members that are not down.
+pub(super) fn are_features_known(node: &NodeCore) -> bool {
+    let (view, metadata) = (node.ring.load(), node.metadata.current());
+    let is_known = |member| {
+        metadata.statements().contains_key(&member) || view.availability(member) == Availability::Down
+    };
+    waited_for(view.state()).into_iter().all(is_known)
+}
+
 /// Whether a value can be shared now. A member without support for shared settings would keep its own.
 fn check_members(
     node: &NodeCore,
@@ -138,6 +151,12 @@ pub(crate) async fn change_setting(
         let wrong =
             |why| AdministrationRefusal::new("bad-setting", format!("{key} cannot be {value:?}: {why}"));
         (setting.check)(value).map_err(wrong)?;
+    }
+
+    // Members that have just joined may not have announced their features yet.
+    let deadline = node.clock.moment() + ANNOUNCED_WITHIN;
+    while !are_features_known(&node) && node.clock.moment() < deadline {
+        tokio::time::sleep(Duration::from_millis(10)).await;
     }
 
     let for_check = node.clone();

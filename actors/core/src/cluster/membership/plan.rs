@@ -38,6 +38,23 @@ pub struct Plan {
     pub forced: Vec<Forced>,
 }
 
+/// The placement for a fourth node, if it can take only its share and keep three copies apart. Groups of four distinct
+/// neighbours would move three quarters of the ring, and fallbacks do not need them.
+fn first_growth(request: &PlacementRequest<'_>) -> Option<PlacementResult> {
+    const FOUNDERS: usize = TARGET_N - 1;
+    let founders: BTreeSet<NodeId> = request.owners.iter().flatten().copied().collect();
+    if (founders.len(), request.nodes.len()) != (FOUNDERS, TARGET_N) {
+        return None;
+    }
+
+    let location_n = request.location_n.min(FOUNDERS);
+    let placement = place(&PlacementRequest { target_n: FOUNDERS, location_n, ..*request }).ok()?;
+    let share = placement.owners.iter().filter(|owner| !founders.contains(owner)).count();
+    let violations = check(request.size, &placement.owners, request.nodes, TARGET_N, request.location_n);
+    (placement.moved == share && violations.nodes_of(FOUNDERS) == 0)
+        .then_some(PlacementResult { violations, ..placement })
+}
+
 impl ClusterState {
     /// Computes what a commit would do now. It can take seconds for a large ring, so it must not run where it blocks
     /// others.
@@ -153,7 +170,8 @@ impl ClusterState {
             location_n,
             steps_max: STEPS_DEFAULT,
         };
-        let mut placement = place(&request).map_err(refused)?;
+        let growth = if replacements.is_empty() { first_growth(&request) } else { None };
+        let mut placement = growth.map_or_else(|| place(&request), Ok).map_err(refused)?;
 
         if !replacements.is_empty() {
             // Counted from the current target, not from the target with replacements applied.

@@ -224,14 +224,32 @@ impl Rounds {
         let (asked, done) = locked(&self.shared.usage).compactions;
         let is_quiet = database.seqno() <= self.seqno + QUIET_COMMITS_MAX;
 
-        let due = if asked > done { self.shared.keyspaces() } else { self.due() };
+        // On a full disk, the small ones make room for the large ones.
+        let mut due = if asked > done { self.shared.keyspaces() } else { self.due() };
+        due.sort_by_cached_key(Keyspace::disk_space);
+        let mut needed_bytes = 0;
         for (at, keyspace) in due.iter().enumerate() {
             locked(&self.shared.usage).keyspaces_left = (due.len() - at) as u64;
             if self.is_closing() {
                 return Ok(());
             }
             self.rewritten_in.insert(keyspace.name().to_string(), self.number);
-            self.rewrite(keyspace)?;
+
+            // The new tables exist beside the old ones for a moment, and a full disk would stop the node. An open
+            // scan keeps deleted rows, so they can be as large.
+            self.shared.measure_disk();
+            let (bytes, free_bytes) = (keyspace.disk_space(), locked(&self.shared.usage).free_bytes);
+            if bytes <= free_bytes {
+                self.rewrite(keyspace)?;
+            } else {
+                needed_bytes = needed_bytes.max(bytes);
+            }
+        }
+        if needed_bytes > 0 {
+            tracing::warn!(needed_bytes, "the disk has too little room to free the space of deleted data");
+        }
+        if asked > done {
+            locked(&self.shared.usage).needed_bytes = needed_bytes;
         }
 
         let holds_much =
@@ -286,12 +304,6 @@ impl Rounds {
     }
 
     fn rewrite(&self, keyspace: &Keyspace) -> fjall::Result<()> {
-        // The new tables exist beside the old ones for a moment, and a full disk would stop the node.
-        let free_bytes = locked(&self.shared.usage).free_bytes;
-        if keyspace.disk_space() > free_bytes {
-            return Ok(());
-        }
-
         let name: &str = keyspace.name();
         locked(&self.shared.removals).get(name).inspect(|count| count.store(0, Ordering::Relaxed));
         self.flush(keyspace)?;
