@@ -1,7 +1,8 @@
 #!/usr/bin/env python3
-"""Measures backup and restore of many small chat messages, and interrupts both with kill -9.
+"""Measures backup, restore and undelete of many small chat messages, and interrupts the first two with kill -9.
 
 Three nodes are filled and backed up. The backup is restored into two nodes with another number of partitions.
+There a tenth of the users lose their messages, and get them back.
 """
 
 import argparse
@@ -72,7 +73,7 @@ class Cluster:
 
         cpu_us = (self.cpu_seconds() - before + ended[2].ru_utime + ended[2].ru_stime) * 1e6 / items
         rate = items / (time.monotonic() - begun)
-        print(f"{words[0]}: {rate:,.0f} items/s, {cpu_us:.1f} µs of CPU each, command {most_kb / 1024:.0f} MiB", flush=True)
+        print(f"{' '.join([words[0], *words[2:]])}: {rate:,.0f} items/s, {cpu_us:.1f} µs of CPU each, command {most_kb / 1024:.0f} MiB", flush=True)
 
     def interrupt(self, seconds: float, *words: str) -> None:
         """Kills the command and a node, and starts the node again."""
@@ -115,13 +116,24 @@ def fill(cluster: Cluster, items: int) -> None:
     head = struct.pack(">II", 0, len(item)) + start
 
     def copy(number: int) -> bytes:
-        # The id ends just before the length of the text.
-        middle = before_text[:-2] + bytes([number % FOR_A_USER]) + before_text[-1:]
+        # The id ends with its kind, just before the length of the text.
+        middle = before_text[:-3] + bytes([number % FOR_A_USER]) + before_text[-2:]
         return b"%su%07d%s%s%s" % (head, 1 + number // FOR_A_USER, middle, os.urandom(50).hex().encode(), end)
 
     for first in range(1, items, IN_A_REQUEST):
         rows = b"".join(map(copy, range(first, min(items, first + IN_A_REQUEST))))
         cluster.post("/admin/restore/items?service=chat", rows)
+
+
+def delete_a_tenth(cluster: Cluster, items: int) -> None:
+    last = subprocess.run(cluster.command("chat", "send", "last", "x", "--json"), check=True, capture_output=True)
+    connection = http.client.HTTPConnection(cluster.http[0], timeout=120)
+    for user in range(1, 1 + items // FOR_A_USER, 10):
+        connection.request("DELETE", f"/chat/users/u{user:07}/messages?through={json.loads(last.stdout)['id']}")
+        answer = connection.getresponse()
+        body = answer.read()
+        if answer.status >= 300:
+            raise RuntimeError(f"not deleted: {body!r}")
 
 
 def main() -> None:
@@ -150,6 +162,9 @@ def main() -> None:
             if cluster.digest() != expected:
                 raise RuntimeError("the restored cluster has other messages")
             print("the restored cluster has the same messages")
+
+            delete_a_tenth(cluster, options.items)
+            cluster.measure(options.items, "restore", backups, "--undelete")
         finally:
             cluster.stop()
 

@@ -110,11 +110,75 @@ test("a cluster is used, grown and watched", async (context) => {
   context.diagnostic(`a killed node was shown as down after ${Math.round(performance.now() - killed)} ms`);
   await page.locator("#replicas").getByText("fallback for n3").waitFor();
 
-  await page.setViewportSize({ width: 360, height: 700 });
-  for (const name of ["Changes", "Chat", "Objects", "Search", "Cluster"]) {
+  await page.setViewportSize({ width: 320, height: 700 });
+  for (const name of ["Changes", "Chat", "Objects", "Search", "Cluster", "n2"]) {
     await view(page, name);
-    assert.equal(await page.evaluate(() => document.documentElement.scrollWidth), 360, name);
+    assert.equal(await page.evaluate(() => document.documentElement.scrollWidth), 320, name);
   }
+  await page.locator("#history").getByText(/now \d.* MiB/).first().waitFor();
+});
+
+for (const role of ["claimant", "member"]) {
+  test(`a lost ${role} is removed`, async (context) => {
+    const first = await start(`${role}0`);
+    const nodes = [first, await start(`${role}1`, "--join", first.cluster), await start(`${role}2`, "--join", first.cluster)];
+    for (const command of ["cluster plan", "cluster commit", "wait settled --timeout 60s"]) first.run(...command.split(" "));
+    const claimant = Number((await (await fetch(`${first.url}/admin/members`)).json()).claimant.at(-1));
+    nodes.splice(role === "claimant" ? claimant : (claimant + 1) % 3, 1)[0].child.kill("SIGKILL");
+
+    const pages = await Promise.all(nodes.map((node) => open(node, context)));
+    await Promise.all(pages.map((page) => page.locator("#health").getByText("1 node down").waitFor()));
+    const [page] = pages;
+    await view(page, "Changes");
+    await page.getByRole("button", { name: "Stage removal" }).click();
+    await page.getByRole("button", { name: "Commit" }).click();
+    await page.locator("#ring").getByText("on 2 nodes").waitFor();
+    nodes.forEach((node) => node.child.kill("SIGKILL"));
+  });
+}
+
+test("data is shown as it is", async (context) => {
+  const node = await start("single");
+  const send = async (path, body) => {
+    const answer = await fetch(node.url + path, { method: "POST", body, headers: { "content-type": "application/json" } });
+    assert(answer.ok, await answer.text());
+  };
+  const put = (key, value, type = "text/plain") =>
+    send("/kv/batch", JSON.stringify({ operations: [{ op: "put", bucket: { base64: "/g==" }, key, value, content_type: type }] }));
+  await Promise.all([put(".", "one dot"), put("..", "two dots"), put({ base64: "/w==" }, "any bytes")]);
+  await put("latin", { base64: btoa("grün") }, "text/plain; charset=iso-8859-1");
+  node.run("bucket-type", "create", "maps", "datatype=map", "--activate");
+  await send("/types/maps/buckets/b/datatypes/k", '{"update": {"n_counter": 9007199254740993}}');
+  node.run("search", "index", "create", "books");
+  await send("/solr/books/update?commit=true", '[{"id": "1", "n_l": 9007199254740993}]');
+  node.run("chat", "send", "ann", "hello");
+
+  const page = await open(node, context);
+  await page.getByText("no backup is known").waitFor();
+  await page.getByRole("link", { name: "single" }).focus();
+  const link = await page.evaluateHandle(() => document.activeElement);
+  node.run("backup", `${directory}/backups`);
+  await page.getByText(/last backup .* ago/).waitFor();
+  await link.waitForElementState("hidden");
+  assert.equal(await page.evaluate(() => document.activeElement.textContent), "single");
+
+  await view(page, "Objects");
+  await page.getByRole("button", { name: "%FE" }).click();
+  for (const [name, value] of [[".", "one dot"], ["..", "two dots"], ["%FF (not UTF-8)", "any bytes"], ["latin", "grün"]]) {
+    await page.getByRole("button", { name, exact: true }).click();
+    await page.locator("#object").getByText(value).waitFor();
+  }
+  for (const [name, value] of [["type", "maps"], ["bucket", "b"], ["key", "k"]]) await page.fill(`#browse [name=${name}]`, value);
+  await page.keyboard.press("Enter");
+  await page.locator("#object").getByText("9007199254740993").waitFor();
+  await view(page, "Search");
+  await page.locator("#results").getByText("9007199254740993").waitFor();
+  await view(page, "Chat");
+  await page.getByRole("log").getByText(/20\d\d/).waitFor();
+
+  await page.getByRole("button", { name: "Light or dark" }).click();
+  await page.reload();
+  assert.equal(await page.evaluate(() => document.documentElement.style.colorScheme), "dark");
 });
 
 test("logins and roles apply", async (context) => {

@@ -7,6 +7,7 @@ mod lagging_replicas;
 mod of_kv;
 mod paused_queries;
 mod pipelines;
+mod recovery;
 
 use crate::services::chat::ChatService;
 use futures_util::FutureExt;
@@ -74,6 +75,8 @@ pub fn run(module: &str, seed: u64, readable: bool) -> Report {
         "chat-keys" => chat_keys::run(seed),
         "late-copies" => lagging_replicas::late_copies(seed),
         "paused-queries" => paused_queries::run(seed),
+        "undelete" => recovery::run(seed, false),
+        "rollback" => recovery::run(seed, true),
         "missing-parts" => lagging_replicas::missing_parts(seed),
         "chat" => order::run(seed, Messages::default(), readable),
         "kv" => order::run(seed, Objects, readable),

@@ -60,7 +60,15 @@ fn wanted() -> Result<Option<Wanted>, String> {
             let all = [
                 &MODULES[..],
                 &BUSY,
-                &["busy", "chat-keys", "late-copies", "missing-parts", "paused-queries"],
+                &[
+                    "busy",
+                    "chat-keys",
+                    "late-copies",
+                    "missing-parts",
+                    "paused-queries",
+                    "undelete",
+                    "rollback",
+                ],
             ]
             .concat();
             let module = given.or_else(|| arguments.next()).filter(|name| all.contains(&name.as_str()));

@@ -14,6 +14,8 @@ use std::time::Duration;
 
 mod delete;
 mod events;
+mod open;
+mod screen;
 mod tail;
 #[cfg(test)]
 mod tests;
@@ -257,6 +259,8 @@ enum AnyCommand {
     Released(ChatCommand),
     /// Delete a user's messages, up to one of them or all.
     Delete(delete::DeleteArguments),
+    /// Chat in the terminal: follow a user's messages, and send each line that you type.
+    Open(open::OpenArguments),
 }
 
 pub(crate) async fn run_any(arguments: AllArguments) -> Result<(), CliError> {
@@ -264,6 +268,7 @@ pub(crate) async fn run_any(arguments: AllArguments) -> Result<(), CliError> {
     match arguments.command {
         AnyCommand::Released(command) => super::run_command(ChatArguments { command }).await,
         AnyCommand::Delete(arguments) => delete::run(arguments, &mut output).await,
+        AnyCommand::Open(arguments) => open::run(arguments).await,
     }
 }
 

@@ -14,7 +14,7 @@ function addMessage({ id, text, from, sent_at: sentAt }) {
   const lines = /** @type {HTMLElement[]} */ ([...log.children]);
   if (lines.some((line) => line.dataset.id === id)) return;
 
-  const line = make("p", "", make("small", "", `${new Date(sentAt).toLocaleTimeString()} `), make("b", "", from ? `${from} ` : ""), text);
+  const line = make("p", "", make("small", "", `${new Date(sentAt).toLocaleString()} `), make("b", "", from ? `${from} ` : ""), text);
   const isAtEnd = log.scrollTop + log.clientHeight > log.scrollHeight - 40;
   line.dataset.id = id;
   log.insertBefore(line, lines.find((other) => (other.dataset.id ?? "") > id) ?? null);

@@ -1,18 +1,23 @@
 //! Chat in backups and exports: the items of one user, and a message as a line of JSON.
 
 use awc::http::Method;
+use ringwork_chat::recovery::Logs;
 use ringwork_chat::{ChatItem, IdempotencyKey, MessageId, user_prefix, validate_user};
 use ringwork_core::cluster::metadata::Metadata;
+use ringwork_core::module::recovery;
 use ringwork_node::command::client::percent_encode;
 use ringwork_node::declare;
 use ringwork_node::operate::backup::{Exporter, ImportRequest, Portable, Restorable, joined};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-declare!(Restorable::new("user", "chat", |user, _| {
-    validate_user(user).map_err(|error| error.to_string())?;
-    Ok((user_prefix(user), Vec::new()))
-}));
+declare!(
+    Restorable::new("user", "chat", |user, _| {
+        validate_user(user).map_err(|error| error.to_string())?;
+        Ok((user_prefix(user), Vec::new()))
+    })
+    .recovered_by(|part| recovery::begin(Logs::new(part.goal), part.saved))
+);
 declare!(Portable::new("chat", exporter, request));
 
 #[derive(Serialize, Deserialize)]

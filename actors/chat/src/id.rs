@@ -8,14 +8,19 @@
 //! | 8–15 | the node's tag | unchanged |
 //! | 16–18 | the node's boot number | 0 |
 //! | 19 | 0 | 1 or 2 |
+//!
+//! A message that was undeleted has kind 3. Bytes 0–7 place it just above the delete mark, bytes 8–17 are the start of
+//! its first id, and byte 18 is a hash of that id.
 
 use ringwork_core::clock::hybrid::{HybridTime, Stamp};
 use ringwork_core::limits::CLOCK_AHEAD_MS_MAX;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use siphasher::sip::SipHasher13;
 use std::fmt;
 use std::str::FromStr;
 
 const BYTES: usize = 20;
+const RECOVERED: u8 = 3;
 const CHARACTERS: usize = 32;
 const ULID_CHARACTERS: usize = 26;
 /// Crockford's base 32. Its characters ascend in ASCII, so texts sort like the bytes.
@@ -135,6 +140,36 @@ impl MessageId {
     /// The time when the message was sent, by the sender's clock, in milliseconds since 1970.
     pub fn time_ms(&self) -> u64 {
         self.hybrid_time().milliseconds()
+    }
+
+    /// The same, except that an undeleted message keeps the time of its first id.
+    #[doc(hidden)]
+    pub fn sent_ms(&self) -> u64 {
+        let time = if self.is_recovered() { &self.0[8..14] } else { &self.0[..6] };
+        time.iter().fold(0, |bits, byte| bits << 8 | u64::from(*byte))
+    }
+
+    pub(crate) fn is_recovered(&self) -> bool {
+        self.0[BYTES - 1] == RECOVERED
+    }
+
+    /// The first ten bytes, as a number.
+    pub(crate) fn start(&self) -> u128 {
+        self.0[..10].iter().fold(0, |bits, byte| bits << 8 | u128::from(*byte))
+    }
+
+    /// The smallest id above `mark` for this message. It stays the smallest until a mark deletes it, so a message that
+    /// is undeleted twice is stored once. `start` stands for [`Self::start`].
+    pub(crate) fn recovered(self, start: u128, mark: Self) -> Self {
+        let mut bytes = self.0;
+        if !self.is_recovered() {
+            bytes[8..18].copy_from_slice(&start.to_be_bytes()[6..]);
+            bytes[18..].copy_from_slice(&[SipHasher13::new().hash(&self.0) as u8, RECOVERED]);
+        }
+
+        let time = if bytes[8..] > mark.0[8..] { mark.hybrid_time() } else { mark.hybrid_time().successor() };
+        bytes[..8].copy_from_slice(&time.0.to_be_bytes());
+        Self(bytes)
     }
 
     /// A time for which every id that is created above it is larger than this id.

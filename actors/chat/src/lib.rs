@@ -18,6 +18,8 @@ pub mod limits;
 mod merge;
 pub mod page;
 mod recent;
+#[doc(hidden)]
+pub mod recovery;
 mod reservations;
 pub mod shared;
 pub mod sweep;

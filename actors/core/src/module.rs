@@ -11,6 +11,8 @@ pub mod keyspace;
 pub mod outbox;
 pub mod page;
 pub mod question;
+#[doc(hidden)]
+pub mod recovery;
 pub mod store;
 pub mod testing;
 pub mod vnode;

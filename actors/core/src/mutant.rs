@@ -129,6 +129,10 @@ pub enum Mutant {
     IgnoreReservation,
     /// A node that returns is told that no hints are left, although late copies still wait for it.
     IgnoreLateCopies,
+    /// Each undelete adds the backup's value of a deleted map again.
+    UndeleteTwice,
+    /// A rollback joins the backup's item with the current one.
+    RollBackByJoin,
 }
 
 impl Mutant {
@@ -161,6 +165,8 @@ impl Mutant {
         (Self::HideDegradedRead, "busy-items"),
         (Self::IgnoreReservation, "chat-keys"),
         (Self::IgnoreLateCopies, "late-copies"),
+        (Self::UndeleteTwice, "undelete"),
+        (Self::RollBackByJoin, "rollback"),
     ];
 
     /// All other faults.

@@ -159,6 +159,10 @@ fn item(input: &DeriveInput) -> Result<TokenStream, Error> {
         let field = field_of(kind);
         quote!(#field::written_at(&self.#name))
     });
+    let moves = of_each(&|name, _, kind| {
+        let field = field_of(kind);
+        quote!(#field::move_counts(&mut self.#name, unused_id))
+    });
     let puts = of_each(&|name, stored, kind| {
         let put = quote_spanned!(kind.span()=> put::<#kind>);
         quote!(fields.#put(#stored, &self.#name)?)
@@ -225,6 +229,9 @@ fn item(input: &DeriveInput) -> Result<TokenStream, Error> {
             }
             fn written_at(&self) -> #derived::HybridTime {
                 #derived::HybridTime(0)#(.max(#written_at))*
+            }
+            fn move_counts(&mut self, unused_id: u64) {
+                #(#moves;)*
             }
             fn put_fields(&self, fields: &mut #derived::Fields) -> ::core::result::Result<(), #derived::WireError> {
                 fields.put_key(#key_name, &self.#key_ident);

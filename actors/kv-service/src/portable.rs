@@ -4,8 +4,10 @@ use awc::http::Method;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use ringwork_core::cluster::metadata::Metadata;
+use ringwork_core::module::recovery;
 use ringwork_core::routing::quorum::{Count, QuorumDefaults};
 use ringwork_kv::content::{IndexEntry, IndexTerm, Link};
+use ringwork_kv::recovery::Objects;
 use ringwork_kv::{Conflicts, Content, KvItem, ObjectName, OperationKey, datatype, directory};
 use ringwork_node::declare;
 use ringwork_node::operate::backup::{Exporter, ImportRequest, Portable, Restorable, joined};
@@ -27,7 +29,7 @@ pub(super) const DESCRIPTION_BYTES: &str = "x-ringwork-description-bytes";
 /// The header with the content type of such a request. It has no `Content-Type`, so a node of an earlier release
 /// refuses it, and does not store the description as part of the value.
 pub(super) const DESCRIBED_TYPE: &str = "x-ringwork-content-type";
-/// The header that says that the texts of an update are percent-encoded.
+/// The header that says that the texts of an update, or the names in a list, are percent-encoded.
 pub(super) const PERCENT_ENCODED: &str = "x-ringwork-percent-encoded";
 
 declare!(
@@ -39,6 +41,10 @@ declare!(
         Ok((prefix, directory::entries_of_bucket(bucket_type, bucket.as_bytes())))
     })
     .also_under(&[ringwork_kv::name::RECEIPT])
+    .recovered_by(|part| recovery::begin(
+        Objects::new(part.goal, part.saved_metadata, part.metadata),
+        part.saved
+    ))
 );
 declare!(Portable::new("kv", exporter, request));
 

@@ -22,6 +22,7 @@ use crate::object::{Dvvs, Object};
 use crate::operation::Remembered;
 use keyed::KeyedAdditions;
 use ringwork_core::ids::{Dot, ReplicaId};
+use siphasher::sip::SipHasher13;
 use std::collections::BTreeMap;
 
 /// The content type of counters, as in Riak.
@@ -41,6 +42,10 @@ pub enum CountRefusal {
     NoCounter,
     /// The sum would overflow.
     TooMuch,
+}
+
+fn opposite(entry: Dot) -> Dot {
+    Dot { actor: ReplicaId(!entry.actor.0), counter: entry.counter | OPPOSITE }
 }
 
 impl Counter {
@@ -79,10 +84,37 @@ impl Counter {
     /// The state after a delete. Its value is 0.
     pub(crate) fn cleared(mut self) -> Self {
         let entries = self.0.iter().filter(|(dot, _)| dot.counter & OPPOSITE == 0);
-        let opposites = entries.map(|(dot, (added, taken))| {
-            (Dot { actor: ReplicaId(!dot.actor.0), counter: dot.counter | OPPOSITE }, (*taken, *added))
-        });
+        let opposites = entries.map(|(dot, (added, taken))| (opposite(*dot), (*taken, *added)));
         self.join(&Self(opposites.collect()));
+        self
+    }
+
+    /// The part of an entry's sums that deletes have taken back.
+    fn deleted(&self, entry: Dot) -> (u64, u64) {
+        self.0.get(&opposite(entry)).map_or((0, 0), |(taken, added)| (*added, *taken))
+    }
+
+    /// Adds what counted in the earlier state `saved` and was deleted since. Each such part gets an entry that is named
+    /// after it, so doing this twice adds it once.
+    pub(crate) fn undeleted(mut self, saved: &Self) -> Self {
+        self.join(saved);
+        for (&(mut entry), &(mut sums)) in saved.0.iter().filter(|(dot, _)| dot.counter & OPPOSITE == 0) {
+            let mut before = saved.deleted(entry);
+
+            // The entry of an earlier undelete may have been deleted, too.
+            loop {
+                let now = self.deleted(entry);
+                sums =
+                    (sums.0.min(now.0).saturating_sub(before.0), sums.1.min(now.1).saturating_sub(before.1));
+                if sums == (0, 0) {
+                    break;
+                }
+                let part = [entry.actor.0, entry.counter, before.0, before.1].map(u64::to_be_bytes);
+                entry = Dot { actor: ReplicaId(SipHasher13::new().hash(part.as_flattened())), counter: 1 };
+                before = (0, 0);
+                self.join(&Self([(entry, sums)].into()));
+            }
+        }
         self
     }
 

@@ -8,6 +8,7 @@
 
 mod entries;
 mod json;
+pub(crate) mod recovery;
 mod sketch;
 mod update;
 
@@ -30,6 +31,8 @@ use crate::parts::{self, StoredPart};
 use crate::props::Datatype;
 use entries::{Entries, Writer};
 use ringwork_core::clock::dotted::CausalContext;
+use ringwork_core::clock::hybrid::HybridTime;
+use ringwork_core::ids::Dot;
 use ringwork_core::knobs;
 use ringwork_core::module::vnode::Turn;
 use ringwork_core::mutant::{Mutant, planted};
@@ -42,6 +45,8 @@ const PART_BYTES_MIN: usize = 4096;
 const PARTS_MAX: usize = 32;
 /// Writes can overtake each other. So those that follow a new part also send it, until they have added this much.
 const RESENT_UNTIL_BYTES: usize = 512;
+/// The metadata entry with the [`last_delete`] of a set or map, in hexadecimal digits.
+pub(crate) const LAST_DELETE: &str = "\0d";
 
 /// The value of a data type, or of a field of a map.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -347,11 +352,29 @@ fn updated(
     let content_type = change.datatype.content_type().to_owned();
     let links = extended.map(|extended| extended.content.links.clone()).unwrap_or_default();
     let mut content = Content { content_type, links, ..Content::of(state) };
-    if change.datatype.has_entries() && content.value.len() >= PART_BYTES_MIN {
-        content.seal_part(writer.dot);
-        content.value = Entries::default().to_bytes(&context).into();
+    if change.datatype.has_entries() {
+        finish_entries(&mut content, object, writer.dot, &context);
     }
     Some(content)
+}
+
+/// Completes the next value of a set or map.
+fn finish_entries(content: &mut Content, object: &Object, dot: Dot, context: &CausalContext) {
+    if content.value.len() >= PART_BYTES_MIN {
+        content.seal_part(dot);
+        content.value = Entries::default().to_bytes(context).into();
+    }
+    if let Some(time) = last_delete(object) {
+        content.metadata.insert(LAST_DELETE.to_owned(), format!("{:x}", time.0));
+    }
+}
+
+/// When a set or map was last deleted as a whole. Its entries cannot tell that from the removal of all members.
+fn last_delete(object: &Object) -> Option<HybridTime> {
+    let noted =
+        |content: &Content| u64::from_str_radix(content.metadata.get(LAST_DELETE)?, 16).ok().map(HybridTime);
+    let contents = object.siblings().map(|sibling| sibling.content);
+    contents.filter_map(|content| if content.deleted { Some(content.modified) } else { noted(content) }).max()
 }
 
 #[cfg(test)]

@@ -34,6 +34,8 @@ pub mod props;
 mod reap;
 #[doc(hidden)]
 pub mod receipt;
+#[doc(hidden)]
+pub mod recovery;
 pub mod request;
 mod rows;
 

@@ -273,6 +273,7 @@ impl Content {
         if !self.metadata.is_empty() {
             self.metadata.remove(OWN);
             self.metadata.remove(keyed::ADDITIONS);
+            self.metadata.remove(crate::datatype::LAST_DELETE);
             self.metadata.remove(REMEMBERED);
         }
     }

@@ -14,6 +14,7 @@ use clap::ArgMatches;
 use ringwork_core::module::call_id::CallId;
 use ringwork_core::module::item_module::{ItemModule, OfItems};
 use ringwork_core::module::outbox::Effect;
+use ringwork_core::module::recovery::{self, Goal, Recovery, Saved};
 use ringwork_core::module::vnode::Vnode;
 use ringwork_runtime::actor::{ActorModule, OfActor, VnodeHandle};
 use ringwork_runtime::node::{Node, NodeBuilder};
@@ -110,18 +111,28 @@ struct Rest {
     permissions: Vec<Classify>,
     keys_of_paths: Vec<KeyOfPath>,
     ports: Vec<(Port, MakeServe)>,
+    recovery: Option<(&'static str, BeginRecovery)>,
+}
+
+/// Begins an undelete or a rollback of a module's items.
+pub(crate) type BeginRecovery = fn(Goal, [Saved; 2]) -> Box<dyn Recovery>;
+
+impl Rest {
+    fn of<V: Vnode>() -> Self {
+        Self { recovery: Some((V::SERVICE, recovery::begin_for::<V::Item>)), ..Self::default() }
+    }
 }
 
 impl Module {
     /// Hosts `V` with its settings.
     pub fn new<V: Vnode>(config: V::Config) -> Self {
-        Self { host: Box::new(|builder| builder.service::<V>(config)), rest: Rest::default() }
+        Self { host: Box::new(|builder| builder.service::<V>(config)), rest: Rest::of::<V>() }
     }
 
     /// As [`Self::new`], for a module that many clusters do not use.
     #[doc(hidden)]
     pub fn lazy<V: Vnode>(config: V::Config) -> Self {
-        Self { host: Box::new(|builder| builder.rare_service::<V>(config)), rest: Rest::default() }
+        Self { host: Box::new(|builder| builder.rare_service::<V>(config)), rest: Rest::of::<V>() }
     }
 
     #[doc(hidden)]
@@ -416,6 +427,11 @@ impl Modules {
             return Err(format!("module.{name}: there is no such section; this program has {known}"));
         }
         self.built_in.into_iter().chain(self.modules).map(|make| make(settings)).collect()
+    }
+
+    /// How each service is recovered. A module whose settings are missing is left out.
+    pub(crate) fn recoveries(self, settings: &Settings) -> Vec<(&'static str, BeginRecovery)> {
+        self.modules.into_iter().filter_map(|make| make(settings).ok()?.rest.recovery).collect()
     }
 
     pub(crate) fn host(

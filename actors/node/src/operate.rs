@@ -10,6 +10,7 @@ mod described;
 pub(crate) mod doctor;
 pub mod handoff;
 pub(crate) mod health;
+pub(crate) mod history;
 pub(crate) mod metrics;
 pub(crate) mod outbox;
 pub(crate) mod overview;
@@ -31,6 +32,7 @@ pub fn routes(config: &mut web::ServiceConfig) {
         .service(only_get("/metrics", web::get().to(metrics::answer)))
         .service(only_get("/admin/status", web::get().to(health::status)))
         .service(only_get("/admin/overview", web::get().to(overview::answer)))
+        .service(only_get("/admin/history", web::get().to(history::answer)))
         .service(only_get("/openapi.json", web::get().to(crate::front::openapi::answer)))
         .configure(backup::routes::routes)
         .configure(compact::routes)

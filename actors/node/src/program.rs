@@ -90,7 +90,7 @@ enum Command {
     Doctor(DoctorArguments),
     /// Copies all data of a running cluster into a directory, or verifies such a copy.
     Backup(BackupArguments),
-    /// Merges a backup, or a part of it, into a cluster.
+    /// Merges a backup into a cluster, brings deleted data back, or rolls a part back.
     Restore(RestoreArguments),
     /// Prints the items of modules as JSON Lines.
     Export(ExportArguments),
@@ -179,22 +179,36 @@ fn report(outcome: Result<(), CliError>, in_json: bool) -> u8 {
     }
 }
 
+/// Replaces what a terminal shows. It neither wraps nor scrolls, so the first lines stay visible at any size.
+fn screen(text: &[u8]) -> String {
+    const BEGIN_WITHOUT_WRAPPING: &str = "\x1b[H\x1b[J\x1b[?7l";
+    const WRAP_AGAIN: &str = "\x1b[?7h";
+    // In the last row this stays there.
+    const NEXT_ROW: &str = "\x1b[E\x1b[K";
+
+    let rows = String::from_utf8_lossy(text).replace('\n', NEXT_ROW);
+    format!("{BEGIN_WITHOUT_WRAPPING}{rows}(as much as fits; Ctrl-C ends){WRAP_AGAIN}")
+}
+
 /// Repeats a command, also while its node does not answer.
 async fn watch(matches: &ArgMatches, in_json: bool) -> Result<(), CliError> {
     let mut out = std::io::stdout();
     loop {
-        let between = match out.is_terminal() {
-            _ if in_json => "",
-            true => "\x1b[H\x1b[2J",
-            false => "\n",
-        };
-        write!(out, "{between}").and_then(|()| out.flush()).map_err(CliError::writing)?;
-
         let command =
             Command::from_arg_matches(matches).map_err(|error| CliError::Usage(error.to_string()))?;
-        match perform(command, Modules::default()).await {
-            ended @ Err(CliError::Usage(_) | CliError::OutputClosed) => return ended,
-            outcome => _ = report(outcome, in_json),
+        let mut shown = Vec::new();
+        let outcome = perform(command, Modules::default(), &mut shown).await;
+        if matches!(outcome, Err(CliError::Usage(_))) {
+            return outcome;
+        }
+
+        if out.is_terminal() && !in_json {
+            conclude(outcome, &mut shown);
+            write!(out, "{}", screen(&shown)).and_then(|()| out.flush()).map_err(CliError::writing)?;
+        } else {
+            let between = if in_json { "" } else { "\n" };
+            write!(out, "{between}").and_then(|()| out.write_all(&shown)).map_err(CliError::writing)?;
+            report(outcome, in_json);
         }
         tokio::time::sleep(WATCH_EVERY).await;
     }
@@ -234,12 +248,11 @@ pub fn run_command(program: clap::Command, modules: Modules) -> ExitCode {
 
 fn carry_out(command: Command, modules: Modules, in_json: bool) -> ExitCode {
     let is_node = matches!(command, Command::Start(_));
-    let outcome = actix_rt::System::new().block_on(perform(command, modules));
+    let outcome = actix_rt::System::new().block_on(perform(command, modules, &mut std::io::stdout()));
     if is_node { start::end(outcome) } else { ExitCode::from(report(outcome, in_json)) }
 }
 
-async fn perform(command: Command, modules: Modules) -> Result<(), CliError> {
-    let mut out = std::io::stdout();
+async fn perform(command: Command, modules: Modules, out: &mut dyn Write) -> Result<(), CliError> {
     match command {
         Command::Start(arguments) => start::run(&arguments, modules).await,
         Command::Config { sources, json, command } => {
@@ -247,35 +260,33 @@ async fn perform(command: Command, modules: Modules) -> Result<(), CliError> {
             if let (ConfigCommand::Check, Ok(loaded)) = (&command, Settings::load(&sources)) {
                 modules.made(&loaded.settings).map_err(CliError::Failed)?;
             }
-            config::run(&command, &sources, json, &mut out).map_err(|error| match error {
+            config::run(&command, &sources, json, out).map_err(|error| match error {
                 ConfigCommandError::Output(error) => CliError::writing(error),
                 other => CliError::Failed(other.to_string()),
             })
         }
-        Command::Dev { arguments, tls } => {
-            dev::run_closed(arguments, tls, &mut out, &mut std::io::stderr()).await
-        }
-        Command::Cluster(arguments) => cluster::run(arguments, &mut out).await,
-        Command::Ring(arguments) => ring::run(arguments, &mut out).await,
+        Command::Dev { arguments, tls } => dev::run_closed(arguments, tls, out, &mut std::io::stderr()).await,
+        Command::Cluster(arguments) => cluster::run(arguments, out).await,
+        Command::Ring(arguments) => ring::run(arguments, out).await,
         Command::Handoff(arguments) => {
-            let terminal = out.is_terminal();
-            handoff::run(arguments, terminal, &mut out, &mut std::io::stderr()).await
+            let terminal = std::io::stdout().is_terminal();
+            handoff::run(arguments, terminal, out, &mut std::io::stderr()).await
         }
-        Command::Set(arguments) => setting::set(arguments, &mut out).await,
-        Command::Get(arguments) => setting::get(arguments, &mut out).await,
-        Command::Unset(arguments) => setting::unset(arguments, &mut out).await,
-        Command::Repair(arguments) => repair::run(arguments, &mut out).await,
-        Command::Outbox(arguments) => crate::operate::outbox::run(arguments, &mut out).await,
-        Command::User(arguments) => user::run(arguments, &mut std::io::stdin(), &mut out).await,
-        Command::Cert(arguments) => certificate::run(arguments, &mut out).await,
-        Command::Status(arguments) => status::status(arguments, &mut out).await,
-        Command::Wait(arguments) => status::wait(arguments, &mut out).await,
-        Command::Doctor(arguments) => doctor::run(arguments, &mut out).await,
-        Command::Backup(arguments) => backup::backup(arguments, &mut out).await,
-        Command::Restore(arguments) => backup::restore(arguments, &mut out).await,
-        Command::Export(arguments) => backup::export(arguments, &mut out).await,
-        Command::Import(arguments) => backup::import(arguments, &mut out).await,
-        Command::Compact(arguments) => compact::run(arguments, &mut out).await,
+        Command::Set(arguments) => setting::set(arguments, out).await,
+        Command::Get(arguments) => setting::get(arguments, out).await,
+        Command::Unset(arguments) => setting::unset(arguments, out).await,
+        Command::Repair(arguments) => repair::run(arguments, out).await,
+        Command::Outbox(arguments) => crate::operate::outbox::run(arguments, out).await,
+        Command::User(arguments) => user::run(arguments, &mut std::io::stdin(), out).await,
+        Command::Cert(arguments) => certificate::run(arguments, out).await,
+        Command::Status(arguments) => status::status(arguments, out).await,
+        Command::Wait(arguments) => status::wait(arguments, out).await,
+        Command::Doctor(arguments) => doctor::run(arguments, out).await,
+        Command::Backup(arguments) => backup::backup(arguments, out).await,
+        Command::Restore(arguments) => backup::restore(arguments, modules, out).await,
+        Command::Export(arguments) => backup::export(arguments, out).await,
+        Command::Import(arguments) => backup::import(arguments, out).await,
+        Command::Compact(arguments) => compact::run(arguments, out).await,
     }
 }
 

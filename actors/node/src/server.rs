@@ -205,6 +205,7 @@ async fn start_serving(
     let state = web::Data::new(state);
     follow_accounts(&node, &state.security, closes);
     operate::overview::answer_members(&state);
+    operate::history::record(&state);
     let (all_routes, stopping) = hosted.routes(&node, &state);
     let (spawner, shared) = (node.core().spawner.clone(), state.clone());
 

@@ -5,8 +5,11 @@ const RESULTS_IN_A_PAGE = 10;
 /** @param {number} start */
 async function search(start = 0) {
   const query = new URLSearchParams({ q: field("find", "q").value, start: String(start), rows: String(RESULTS_IN_A_PAGE) });
-  show("#results");
-  const { response } = await get(`/solr/${encodeURIComponent(field("find", "index").value)}/select?${query}`, beginRequests());
+  const path = `/solr/${encodeURIComponent(field("find", "index").value)}/select?${query}`;
+  const { response } = await getExactly(path, beginRequests()).catch((error) => {
+    show("#results");
+    throw error;
+  });
 
   const text = (/** @type {unknown} */ value) => (typeof value === "string" ? value : JSON.stringify(value)).slice(0, 2000);
   const documents = response.docs.map((/** @type {object} */ found) => definitions(Object.entries(found).map(([name, value]) => [name, text(value)])));
@@ -15,7 +18,7 @@ async function search(start = 0) {
   const pages = [...(start > 0 ? [page("Previous", start - RESULTS_IN_A_PAGE)] : []), ...(end < response.numFound ? [page("Next", end)] : [])];
 
   const summary = `${counted(response.numFound, "document")}${documents.length ? `, showing ${start + 1} to ${end}` : ""}`;
-  find("#results").replaceChildren(make("p", "faint", summary), ...documents, make("p", "inline", ...pages));
+  replaceContent("#results", make("p", "faint", summary), ...documents, make("p", "inline", ...pages));
 }
 
 async function openSearch() {

@@ -3,6 +3,7 @@
 use awc::http::Method;
 use ringwork_core::cluster::metadata::Metadata;
 use ringwork_core::module::item::record::Record;
+use ringwork_core::module::recovery;
 use ringwork_node::command::client::percent_encode;
 use ringwork_node::declare;
 use ringwork_node::operate::backup::{Exporter, ImportRequest, Portable, Restorable, joined};
@@ -10,15 +11,20 @@ use ringwork_search::directory;
 use ringwork_search::document::block::{self, LABEL, PARENT, ROOT};
 use ringwork_search::document::{Fields, VERSION, id_of};
 use ringwork_search::items::{StoredDocument, parts};
+use ringwork_search::recovery::{OfIndex, renewed};
 use ringwork_search::schema::Schema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 
-declare!(Restorable::new("index", "search", |name, lookup| {
-    let (prefix, entries) = directory::parts_of_index(name, lookup).ok_or("there is no such index")?;
-    Ok((prefix.into(), entries))
-}));
+declare!(
+    Restorable::new("index", "search", |name, lookup| {
+        let (prefix, entries) = directory::parts_of_index(name, lookup).ok_or("there is no such index")?;
+        Ok((prefix.into(), entries))
+    })
+    .recovered_by(|part| recovery::begin(OfIndex::new(part.goal, &part.prefix), part.saved))
+    .renewed_by(renewed)
+);
 declare!(Portable::new("search", exporter, request));
 
 #[derive(Serialize, Deserialize)]

@@ -7,10 +7,10 @@ use ringwork_core::cluster::metadata::{At, EntryRefusal, Metadata, NamespaceName
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-const INDEXES: &str = "search-indexes";
+pub(crate) const INDEXES: &str = "search-indexes";
 const SCHEMAS: &str = "search-schemas";
 /// The deleted indexes whose documents are still stored, by the prefix of their keys.
-const DELETED: &str = "search-deleted";
+pub(crate) const DELETED: &str = "search-deleted";
 
 /// An index.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]

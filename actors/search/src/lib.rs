@@ -16,6 +16,8 @@ pub mod limits;
 pub mod order;
 pub mod placement;
 pub mod query;
+#[doc(hidden)]
+pub mod recovery;
 pub mod request;
 pub mod schema;
 pub mod similar;

@@ -121,6 +121,59 @@ fn a_backup_under_load_is_restored_into_another_ring() {
     assert_eq!(run(node, &["kv", "query", "fruit", "kind_bin", "pome"]), "apple\n");
 }
 
+/// An export without the ids of messages. The order of siblings does not count.
+fn data_of(node: &RunningNode) -> Vec<String> {
+    let without_id = |line: &str| {
+        let mut line: Value = serde_json::from_str(line).unwrap();
+        line["id"].take();
+        line.to_string()
+    };
+    let export = run(node, &["export"]);
+    let mut lines = Vec::from_iter(export.lines().map(without_id));
+    lines.sort();
+    lines
+}
+
+#[test]
+fn undelete_and_rollback_say_what_they_do() {
+    let directory = tempfile::tempdir().unwrap();
+    let (node, backups) = (&single(directory.path(), "one"), directory.path().join("backups"));
+    let backups = backups.to_str().unwrap();
+    let counts = |options: &[&str]| {
+        let said: Value =
+            serde_json::from_str(&run(node, &[&["restore", backups, "--json"], options].concat())).unwrap();
+        ["added", "changed", "removed", "kept"].map(|name| said[name].as_u64().unwrap())
+    };
+    fill(node);
+    run(node, &["backup", backups]);
+    let (saved, log) = (data_of(node), run(node, &["chat", "get", "bob"]));
+
+    delete_some(node);
+    run_all(
+        node,
+        &[
+            "kv delete b ann --type carts",
+            "kv delete fruit apple",
+            "kv put fruits plum red",
+            "kv put fruit fig new",
+        ],
+    );
+    assert_eq!(node.ask("DELETE", "/search/index/books", "").status, 204);
+    assert!(run(node, &["restore", backups, "--undelete", "--dry-run"]).contains("carts/b/ann, fruit/apple"));
+    assert_eq!([counts(&["--undelete"]), counts(&["--undelete"])], [[6, 0, 0, 2], [0, 0, 0, 2]]);
+
+    assert_eq!(run(node, &["chat", "get", "bob"]), log, "the message has kept its time");
+    assert_eq!(run(node, &["kv", "query", "fruit", "kind_bin", "pome"]), "apple\n");
+    let found = || node.ask("GET", "/solr/books/select?q=*:*", "").json()["response"]["numFound"].clone();
+    wait_until("the documents are indexed", || found() == 3);
+
+    assert_eq!(node.run(&["restore", backups, "--rollback", "--yes"]).status.code(), Some(2));
+    assert_eq!(counts(&["--rollback", "--yes", "--only", "bucket:fruit"]), [0, 0, 1, 0]);
+    assert_eq!(counts(&["--rollback", "--yes", "--only", "module:kv"]), [0, 2, 0, 0]);
+    assert_eq!(data_of(node), saved);
+    assert!(refusal(node, &["restore", backups, "--undelete", "--only", "bucket:none"]).contains("no items"));
+}
+
 #[test]
 fn many_idempotency_keys_outlast_a_restore() {
     let directory = tempfile::tempdir().unwrap();

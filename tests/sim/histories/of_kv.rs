@@ -27,7 +27,7 @@ pub(super) fn object(
 /// Maps with a set, a counter, a flag and a nested register; also sets, grow-only sets and counters of their own.
 pub struct Datatypes;
 
-fn datatype_of(key: &str) -> Datatype {
+pub(super) fn datatype_of(key: &str) -> Datatype {
     match key.as_bytes().last() {
         Some(b'0' | b'1' | b'5') => Datatype::Set,
         Some(b'2') => Datatype::Counter,

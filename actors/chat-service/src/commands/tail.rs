@@ -44,7 +44,6 @@ impl Recent {
 }
 
 struct Tail<'a> {
-    client: NodeClient,
     path: String,
     json: bool,
     last_id: Option<String>,
@@ -60,8 +59,17 @@ pub(super) async fn run(
     output: &mut dyn Write,
     errors: &mut dyn Write,
 ) -> Result<(), CliError> {
+    run_at(&[arguments.node.client()?], arguments, output, errors).await
+}
+
+/// Goes on at the next of `nodes` after each failure.
+pub(super) async fn run_at(
+    nodes: &[NodeClient],
+    arguments: TailArguments,
+    output: &mut dyn Write,
+    errors: &mut dyn Write,
+) -> Result<(), CliError> {
     let mut tail = Tail {
-        client: arguments.node.client()?,
         path: user_path(&arguments.user, "stream")?,
         json: arguments.node.json,
         last_id: arguments.after.clone(),
@@ -71,13 +79,13 @@ pub(super) async fn run(
         errors,
     };
     let mut failures = 0_u32;
-    loop {
-        let ended = tail.follow().await;
+    for client in nodes.iter().cycle() {
+        let ended = tail.follow(client).await;
         if std::mem::take(&mut tail.progressed) {
             failures = 0;
         }
         let reason = match ended {
-            Ok(Ended::ForGood) => return Ok(()),
+            Ok(Ended::ForGood) => break,
             Ok(Ended::Closed) => CliError::Failed("the node ended the stream".to_owned()),
             Err(error) if is_final(&error) => return Err(error),
             Err(error) => error,
@@ -93,15 +101,16 @@ pub(super) async fn run(
         let _ = writeln!(tail.errors, "{reason}; trying again in {} ms{from}", wait.as_millis());
         tokio::time::sleep(wait).await;
     }
+    Ok(())
 }
 
 /// The wait before the attempt that follows `failures` failed ones.
-fn back_off(failures: u32) -> Duration {
+pub(super) fn back_off(failures: u32) -> Duration {
     BACK_OFF_MIN.saturating_mul(1_u32.checked_shl(failures).unwrap_or(u32::MAX)).min(BACK_OFF_MAX)
 }
 
 /// Whether retrying is pointless: the request is invalid, or the output is closed.
-fn is_final(error: &CliError) -> bool {
+pub(super) fn is_final(error: &CliError) -> bool {
     match error {
         CliError::Refused { status, .. } => *status < 500 && !matches!(status, 408 | 429),
         CliError::Failed(_) => false,
@@ -116,7 +125,7 @@ enum Ended {
 }
 
 impl Tail<'_> {
-    async fn follow(&mut self) -> Result<Ended, CliError> {
+    async fn follow(&mut self, client: &NodeClient) -> Result<Ended, CliError> {
         // Send the id twice: the standard requires the header, and the query can carry any character.
         let after: Vec<_> = self.last_id.clone().map(|id| ("after", id)).into_iter().collect();
         let mut headers = vec![("accept", "text/event-stream")];
@@ -125,7 +134,7 @@ impl Tail<'_> {
             headers.push(("last-event-id", id));
         }
         let path = self.path.clone() + &query_string(&after);
-        let Some(mut stream) = self.client.open_stream(&path, &headers).await? else {
+        let Some(mut stream) = client.open_stream(&path, &headers).await? else {
             return Ok(Ended::ForGood);
         };
         let mut parser = EventParser::default();

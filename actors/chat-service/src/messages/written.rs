@@ -62,7 +62,7 @@ pub(crate) fn push_message(out: &mut Vec<u8>, item: &ChatItem, calendar: &mut Ca
         push_text(out, from);
     }
     out.extend_from_slice(b",\"sent_at\":\"");
-    out.extend_from_slice(&calendar.write(id.time_ms()));
+    out.extend_from_slice(&calendar.write(id.sent_ms()));
     out.extend_from_slice(b"\"}");
     true
 }
@@ -107,7 +107,7 @@ mod tests {
                 out.clear();
                 let item = ChatItem::Message { user: "ann".into(), id, content };
                 prop_assert!(push_message(&mut out, &item, &mut calendar));
-                let sent_at = time(id.time_ms(), &mut Calendar::new());
+                let sent_at = time(id.sent_ms(), &mut Calendar::new());
                 let mut expected = json!({"id": id.to_string(), "text": text, "sent_at": sent_at});
                 if let Some(from) = from {
                     expected["from"] = json!(from);

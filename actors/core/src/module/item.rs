@@ -62,6 +62,11 @@ pub trait ItemFields: Item {
     fn written_at(&self) -> HybridTime {
         HybridTime::default()
     }
+    /// See [`field::Field::move_counts`].
+    #[doc(hidden)]
+    fn move_counts(&mut self, unused_id: u64) {
+        let _ = unused_id;
+    }
     /// Adds all fields.
     fn put_fields(&self, fields: &mut Fields) -> Result<(), WireError>;
     /// Takes its fields out; those that it does not know remain.

@@ -11,6 +11,7 @@ use crate::module::call_id::CallId;
 use crate::module::item::order::Ordered;
 use crate::module::item::value;
 use crate::module::keyspace::Keyspace;
+use crate::module::recovery::Finding;
 use crate::module::store::KeyRange;
 use crate::module::vnode::{Merged, Vnode};
 use crate::mutant::{Mutant, planted};
@@ -186,6 +187,13 @@ impl Job {
     /// When the next attempt is due; `None` if there is none.
     pub fn due_ms(&self) -> Option<u64> {
         Some(self.due_ms).filter(|due_ms| !self.is_done && *due_ms < u64::MAX)
+    }
+
+    /// What an undelete or a rollback says about a job; `None` if neither is given. It never writes one.
+    pub(crate) fn finding(saved: Option<&Self>, current: Option<&Self>) -> Option<Finding> {
+        let waits = |job: Option<&Self>| job.is_some_and(|job| !job.is_done);
+        saved.or(current)?;
+        Some(if waits(saved) && !waits(current) { Finding::EndedJob } else { Finding::Untouched })
     }
 
     /// When it was done or cancelled.

@@ -13,6 +13,7 @@ use crate::limits::{LATER_COMMANDS_MAX, SERVICE_NAME_BYTES_MAX, TURN_ITEMS_MAX};
 use crate::module::keyspace::{Keyspace, Snapshot};
 use crate::module::outbox::Outbox;
 use crate::module::question::Question;
+use crate::module::recovery::{self, Goal, Verdict};
 use crate::module::store::{Flow, KeyRange, StoreError};
 use crate::ring::{KeyHash, RingSize};
 use crate::wire::Wire;
@@ -48,6 +49,21 @@ pub trait Item: Wire + Clone + PartialEq + Debug {
     #[doc(hidden)]
     fn abridged(&self) -> Option<Self> {
         None
+    }
+
+    /// For `restore --undelete` and `--rollback`: a version that wins the join with this one and has the content of
+    /// `saved`, or is a deletion if that is `None`. If the content is the same already, return this version. With the
+    /// default, only missing items come back.
+    #[doc(hidden)] // only for a hand-written `Vnode`, which docs/vnodes.md describes
+    fn rolled_back(&self, saved: Option<&Self>) -> Option<Self> {
+        let _ = saved;
+        None
+    }
+
+    /// Compares the item of a backup with the current one.
+    #[doc(hidden)]
+    fn recover(saved: Option<&Self>, current: Option<&Self>, goal: Goal) -> Verdict<Self> {
+        recovery::recover(saved, current, goal)
     }
 
     /// The least state that contains both items. Must be commutative, associative and idempotent. Only called with an

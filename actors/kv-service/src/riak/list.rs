@@ -6,10 +6,12 @@ use super::fault::Fault;
 use super::path::Bucket;
 use super::query::Parameters;
 use super::stream::{self, Pieces, Whole};
+use crate::portable::PERCENT_ENCODED;
 use crate::service::{LIST_WITHIN, LIST_WITHIN_MAX};
 use crate::store::{Buckets, Keys};
 use actix_web::web::Bytes;
 use actix_web::{HttpRequest, HttpResponse, web};
+use ringwork_node::percent;
 use serde_json::{Value, json};
 
 /// A running listing.
@@ -26,16 +28,17 @@ impl Source {
         }
     }
 
-    /// The next names, or `None` at the end. JSON cannot hold raw bytes, so invalid UTF-8 is replaced with U+FFFD.
-    async fn next(&mut self) -> Result<Option<Vec<String>>, Fault> {
+    /// The next names, or `None` at the end. JSON cannot hold raw bytes, so invalid UTF-8 is replaced with U+FFFD,
+    /// unless the client wants the names percent-encoded.
+    async fn next(&mut self, encodes: bool) -> Result<Option<Vec<String>>, Fault> {
         let found = match self {
             Self::Keys(keys) => keys.next().await.map_err(|failure| Fault::of_listing(&failure))?,
             Self::Buckets(buckets) => buckets.next().await.map_err(|failure| Fault::of_buckets(&failure))?,
         };
-        let shown = |names: Vec<Vec<u8>>| {
-            names.iter().map(|name| String::from_utf8_lossy(name).into_owned()).collect::<Vec<_>>()
+        let shown = |name: &Vec<u8>| {
+            if encodes { percent::encode(name) } else { String::from_utf8_lossy(name).into_owned() }
         };
-        Ok(found.map(shown))
+        Ok(found.map(|names| names.iter().map(shown).collect()))
     }
 }
 
@@ -55,7 +58,7 @@ pub(super) async fn keys(
         let listing = riak.store.keys(&bucket.bucket_type, &bucket.name, within);
         Ok(Source::Keys(Box::new(listing.map_err(|refusal| Fault::refused(&refusal))?)))
     };
-    listed(riak, parameters.get("keys"), begin, document).await
+    listed(riak, request, parameters.get("keys"), begin, document).await
 }
 
 /// Lists the buckets of a type.
@@ -68,18 +71,22 @@ pub(super) async fn buckets(
     let parameters = Parameters::of(request.query_string())?;
     let within = parameters.timeout(LIST_WITHIN, LIST_WITHIN_MAX)?;
     let begin = || Ok(Source::Buckets(Box::new(riak.store.buckets(bucket_type, within))));
-    listed(riak, parameters.get("buckets"), begin, None).await
+    listed(riak, request, parameters.get("buckets"), begin, None).await
 }
 
 async fn listed(
     riak: &web::Data<Riak>,
+    request: &HttpRequest,
     how: Option<&str>,
     begin: impl FnOnce() -> Result<Source, Fault>,
     document: Option<Value>,
 ) -> Result<HttpResponse, Fault> {
+    let encodes = request.headers().get(PERCENT_ENCODED).is_some_and(|value| value == "true");
     match how {
-        Some("stream") => Ok(stream::start(riak, Streamed { source: begin()?, document, is_empty: true })),
-        Some("true") => whole(riak, begin()?, document).await,
+        Some("stream") => {
+            Ok(stream::start(riak, Streamed { source: begin()?, document, encodes, is_empty: true }))
+        }
+        Some("true") => whole(riak, begin()?, document, encodes).await,
         // Riak's response if the request does not ask for a list.
         None | Some("false") => Ok(super::json("{}".to_owned())),
         Some(_) => Err(Fault::bad_request(
@@ -88,10 +95,15 @@ async fn listed(
     }
 }
 
-async fn whole(riak: &Riak, mut source: Source, document: Option<Value>) -> Result<HttpResponse, Fault> {
+async fn whole(
+    riak: &Riak,
+    mut source: Source,
+    document: Option<Value>,
+    encodes: bool,
+) -> Result<HttpResponse, Fault> {
     let field = source.field();
     let mut list = Whole::new(riak, format!("{field}=stream"))?;
-    while let Some(names) = source.next().await? {
+    while let Some(names) = source.next(encodes).await? {
         list.extend(names.into_iter().map(|name| json!(name).to_string()))?;
     }
 
@@ -105,6 +117,7 @@ struct Streamed {
     source: Source,
     /// The properties, which come first.
     document: Option<Value>,
+    encodes: bool,
     is_empty: bool,
 }
 
@@ -122,7 +135,7 @@ impl Pieces for Streamed {
         }
         loop {
             // Clients expect at least one object, and no empty list after non-empty ones.
-            let names = match self.source.next().await? {
+            let names = match self.source.next(self.encodes).await? {
                 Some(names) if names.is_empty() => continue,
                 Some(names) => names,
                 None if self.is_empty => Vec::new(),

@@ -40,6 +40,8 @@ const LAYOUT_WITH_REMOVALS: u8 = 2;
 const REMOVED: &[u8] = &[0];
 /// The request of an entry that is the sum of several increments.
 const SUMMED: u64 = 0;
+/// The request of the entries from a backup. A request counts once, so no counter gets the values of two runs.
+const RECOVERED: u64 = u64::MAX;
 
 /// Sorts by path, then by dot.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -345,6 +347,27 @@ impl<'a> Entries<'a> {
         Self { entries, ..self }
     }
 
+    /// Adds the entries of the earlier state `saved` that this one lacks, as one new entry for each path.
+    pub(super) fn with_lost(mut self, mut saved: Self, dot: Dot) -> Self {
+        let is_here = |entry: &Entry<'a>| {
+            self.entries.binary_search_by_key(&(entry.path, entry.dot), |own| (own.path, own.dot)).is_ok()
+        };
+        saved.entries.retain(|entry| !is_here(entry));
+
+        let write = if planted(Mutant::UndeleteTwice) { dot.actor.0 } else { RECOVERED };
+        let returns = |path| saved.entries.binary_search_by_key(&path, |entry| entry.path).is_ok();
+        self.entries.retain(|own| own.write != write || !returns(own.path));
+
+        for same in saved.entries.chunk_by(|one, next| one.path == next.path) {
+            // A register keeps its time, so a later assignment still wins.
+            let latest = || same.iter().map(|entry| &entry.data).max().cloned().unwrap_or_default();
+            let data = if same[0].is_counter() { counted(1, sum_of(same)) } else { latest() };
+            self.entries.push(Entry { path: same[0].path, dot, data, write });
+        }
+        self.entries.sort();
+        self
+    }
+
     fn remove(&mut self, steps: &EntrySteps, seen: &CausalContext) {
         if steps.removals.is_empty() {
             return;
@@ -445,14 +468,17 @@ fn value_of(kind: FieldType, mut entries: &[Entry<'_>], bytes: usize, depth: usi
         FieldType::Map => Value::Map(fields),
         FieldType::Flag => Value::Flag(!members.is_empty()),
         FieldType::Register => Value::Register(own.iter().map(|entry| &entry.data).max()?.get(8..)?.into()),
-        FieldType::Counter => {
-            let mut writes = BTreeSet::new();
-            let counts = |entry: &&Entry<'_>| {
-                entry.write == SUMMED || writes.insert(entry.write) || planted(Mutant::UpdateTwice)
-            };
-            Value::Counter(own.iter().filter(counts).map(Entry::amount).fold(0, i128::saturating_add))
-        }
+        FieldType::Counter => Value::Counter(sum_of(own)),
     })
+}
+
+/// The value of a counter with these entries. Each request counts once.
+fn sum_of(entries: &[Entry<'_>]) -> i128 {
+    let mut writes = BTreeSet::new();
+    let counts = |entry: &&Entry<'_>| {
+        entry.write == SUMMED || writes.insert(entry.write) || planted(Mutant::UpdateTwice)
+    };
+    entries.iter().filter(counts).map(Entry::amount).fold(0, i128::saturating_add)
 }
 
 #[cfg(test)]

@@ -66,6 +66,14 @@ impl Sketch {
         Self { deleted: self.deleted.max(last_delete(object)), ..self }
     }
 
+    pub(super) fn was_deleted_after(&self, saved: &Self) -> bool {
+        self.deleted > saved.deleted
+    }
+
+    pub(super) fn has_registers_of(&self, other: &Self) -> bool {
+        self.registers == other.registers
+    }
+
     pub(super) fn of_content(content: &Content) -> Option<Self> {
         let ([layout, precision], rest) = content.value.split_first_chunk()?;
         if content.content_type != Datatype::HyperLogLog.content_type() || !PRECISIONS.contains(precision) {
@@ -110,7 +118,7 @@ impl Sketch {
     }
 
     /// The result has the lower of the two precisions.
-    fn join(self, other: Self) -> Self {
+    pub(super) fn join(self, other: Self) -> Self {
         let (mut coarse, fine) =
             if self.precision <= other.precision { (self, other) } else { (other, self) };
         coarse.deleted = coarse.deleted.max(fine.deleted);

@@ -1,6 +1,8 @@
 //! The laws of the data types: replicas that update, delete and exchange objects agree with a simple model, in which a
 //! removal covers the additions that its replica knows of.
 
+mod recovery;
+
 use super::*;
 use crate::command::{KvCommand, KvReply, Write};
 use crate::harness::{Harness, delete, put};

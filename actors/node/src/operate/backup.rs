@@ -4,7 +4,7 @@
 //! distinct copy of an item once (`files`). Items are joined when they are restored, so the command needs to know no
 //! module. Because everything is sorted, a backup can continue after its last key, and an incremental one is the
 //! difference between two streams (`taking`). `restoring` sends the items back, and `routes` is the node's side.
-//! `entries` and `origins` decide what becomes of the metadata.
+//! `entries` and `origins` decide what becomes of the metadata. `recovering` is undelete and rollback.
 //!
 //! `export` and `import` have the same data as JSON Lines, for the modules that declare how ([`Portable`]).
 
@@ -12,7 +12,10 @@ mod entries;
 mod export;
 mod files;
 mod import;
+pub(super) mod last;
 mod origins;
+mod recovering;
+mod recovery_report;
 mod replicas;
 mod restoring;
 pub(super) mod routes;
@@ -22,11 +25,15 @@ pub(crate) use export::{ExportArguments, export};
 pub use export::{Exporter, Portable, joined};
 pub use import::ImportRequest;
 pub(crate) use import::{ImportArguments, import};
+#[doc(hidden)]
+pub use recovering::RecoveredPart;
 
 use crate::command::client::{CliError, NodeArguments, json_line, write_line};
 use crate::command::progress::Progress;
 use crate::command::table::{bytes, counted};
+use crate::modules::Modules;
 use files::Directory;
+use ringwork_core::module::recovery::Recovery;
 use ringwork_runtime::platform::time::{Clock, Moment};
 use serde_json::json;
 use std::io::Write;
@@ -47,9 +54,14 @@ The cluster may have other nodes and another number of partitions. All its nodes
 are merged with those that it has, as between replicas: later writes and deletions stay. So a restore
 that was interrupted can simply be run again.
 
+--undelete and --rollback can be repeated, too. They leave users, settings, timers, messages between
+actors and effects as they are.
+
 Examples:
   ringwork restore /srv/backups/ringwork
-  ringwork restore /srv/backups/ringwork --number 3 --only module:NAME";
+  ringwork restore /srv/backups/ringwork --number 3 --only module:NAME
+  ringwork restore /srv/backups/ringwork --undelete --dry-run
+  ringwork restore /srv/backups/ringwork --rollback --only module:NAME";
 
 /// How long a command keeps trying while the cluster does not answer.
 const RETRIED_FOR: Duration = Duration::from_secs(60);
@@ -94,8 +106,23 @@ pub(crate) struct RestoreArguments {
     #[arg(long, value_name = "KIND:NAME")]
     only: Vec<String>,
     /// Go on if a module's definition exists and differs, and keep the one that exists.
-    #[arg(long)]
+    #[arg(long, conflicts_with = "recovery")]
     keep_existing: bool,
+    /// Bring back what the backup has and was deleted since. Everything else stays.
+    #[arg(long, group = "recovery")]
+    undelete: bool,
+    /// Make the items of --only equal to the backup. Later writes are lost.
+    #[arg(long, group = "recovery", requires = "only")]
+    rollback: bool,
+    /// Only say what --undelete or --rollback would add, change and remove.
+    #[arg(long, requires = "recovery")]
+    dry_run: bool,
+    /// Do not ask before a rollback.
+    #[arg(long, requires = "recovery")]
+    yes: bool,
+    /// A node's settings file, if a module of your own cannot be built without it.
+    #[arg(long, value_name = "FILE", requires = "recovery")]
+    config: Option<PathBuf>,
     #[command(flatten)]
     node: NodeArguments,
 }
@@ -110,7 +137,12 @@ pub struct Restorable {
     select: fn(&str, Lookup<'_>) -> Result<Selection, String>,
     /// See [`Self::also_under`].
     also_under: &'static [u8],
+    recover: Option<Recover>,
+    renew: Option<Renew>,
 }
+
+type Recover = fn(RecoveredPart) -> Box<dyn Recovery>;
+type Renew = fn(&str, &[u8], u64) -> Option<Vec<u8>>;
 
 /// How the keys of the selected items begin, and the namespace and key of each entry of the metadata that they need.
 pub type Selection = (Vec<u8>, Vec<(&'static str, String)>);
@@ -124,13 +156,26 @@ impl Restorable {
         service: &'static str,
         select: fn(&str, Lookup<'_>) -> Result<Selection, String>,
     ) -> Self {
-        Self { kind, service, select, also_under: &[] }
+        Self { kind, service, select, also_under: &[], recover: None, renew: None }
     }
 
     /// Also selects the items whose keys have these bytes before the selected prefix.
     #[doc(hidden)]
     pub const fn also_under(self, also_under: &'static [u8]) -> Self {
         Self { also_under, ..self }
+    }
+
+    /// Sets the module's own rules for undelete and rollback.
+    #[doc(hidden)]
+    pub const fn recovered_by(self, recover: Recover) -> Self {
+        Self { recover: Some(recover), ..self }
+    }
+
+    /// For a module whose items each belong to a definition, and get other keys if that is created anew. `renew` gets
+    /// the namespace and value of a deleted entry and the time, and returns its new value, if it is to come back.
+    #[doc(hidden)]
+    pub const fn renewed_by(self, renew: Renew) -> Self {
+        Self { renew: Some(renew), ..self }
     }
 }
 
@@ -192,6 +237,12 @@ pub(crate) async fn backup(arguments: BackupArguments, output: &mut dyn Write) -
     let client = arguments.node.client()?.for_large_items().with_answer_timeout(ANSWER_TIMEOUT);
     let manifest = taking::take(&client, &arguments).await?;
     warn_of_missing(&manifest.missing);
+
+    // Earlier releases do not have the route.
+    match client.post(last::PATH, None).await {
+        Ok(_) | Err(CliError::Refused { status: 404, .. }) => {}
+        Err(error) => warn(&format!("the backup is finished, but the dashboard may not show it: {error}")),
+    }
     write_line(
         output,
         &if arguments.node.json { json_line(&summary(&manifest)) } else { describe(&manifest) },
@@ -256,8 +307,16 @@ fn verify(directory: &Directory, in_json: bool, output: &mut dyn Write) -> Resul
 }
 
 /// Runs `ringwork restore`.
-pub(crate) async fn restore(arguments: RestoreArguments, output: &mut dyn Write) -> Result<(), CliError> {
+pub(crate) async fn restore(
+    arguments: RestoreArguments,
+    modules: Modules,
+    output: &mut dyn Write,
+) -> Result<(), CliError> {
     let client = arguments.node.client()?.with_answer_timeout(ANSWER_TIMEOUT);
+    if arguments.undelete || arguments.rollback {
+        return recovering::recover(&client.for_large_items(), &arguments, modules, output).await;
+    }
+
     let restored = restoring::restore(&client, &arguments).await?;
     if arguments.node.json {
         return write_line(output, &json_line(&json!(restored)));

@@ -21,6 +21,7 @@ static SCRIPT: LazyLock<String> = LazyLock::new(|| {
     [
         include_str!("dashboard/base.js"),
         include_str!("dashboard/cluster.js"),
+        include_str!("dashboard/member.js"),
         include_str!("dashboard/ring.js"),
         include_str!("dashboard/changes.js"),
         &of_views(|view| format!("{{\n{}\n}}\n", view.script)),

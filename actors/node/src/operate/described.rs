@@ -1,8 +1,9 @@
 //! The routes of operators in `/openapi.json`.
 
 use super::admin::{self, handoff, revocation, setting, user};
+use super::backup::last::LastBackup;
 use super::backup::routes as backup;
-use super::{compact, health, outbox, overview};
+use super::{compact, health, history, outbox, overview};
 use crate::front::openapi::{Api, Described, number, text};
 use ringwork_core::limits::{N_VAL_MAX, ROUTING_KEY_BYTES_MAX, SERVICE_NAME_BYTES_MAX};
 use ringwork_runtime::backup::PAGE_BYTES_MAX;
@@ -35,6 +36,9 @@ fn monitoring(api: &mut Api) {
     api.route("GET /admin/status", "This node").answers::<health::NodeStatus>(200);
     api.route("GET /admin/overview", "All members with their load, disk and memory")
         .answers::<overview::Overview>(200);
+    api.route("GET /admin/history", "The load of a member in the last hour")
+        .query("node", serde_json::json!({ "type": "string" }), "Its name; by default this node")
+        .answers::<history::History>(200);
 
     api.route("GET /admin/settings", "The run-time settings").answers::<setting::AllSettings>(200);
     api.route("GET /admin/settings/{key}", "One of them").answers::<ClusterSetting>(200);
@@ -117,6 +121,7 @@ fn data(api: &mut Api) {
         .query("items_min", number(0, 1), "With 1, the first item may be larger")
         .takes_bytes()
         .answers_with(200, Some("application/octet-stream"));
+    api.route("POST /admin/backup/finished", "Notes that a backup is finished").answers::<LastBackup>(200);
     api.route("POST /admin/restore/items", "Merges items of a backup")
         .needs("service", service(), "The module")
         .takes_bytes()

@@ -1,6 +1,7 @@
 //! `GET /admin/overview`: the members, each with its own report of load, disk, memory and transfers. The dashboard and
 //! `ringwork doctor` ask one node, and that asks the others.
 
+use super::backup::last::LastBackup;
 use super::metrics::certificate_expires_s;
 use crate::front::AppState;
 use crate::front::changes;
@@ -31,6 +32,8 @@ pub(crate) struct Overview {
     pub(crate) replicas: usize,
     /// The time at the asked node, in milliseconds since 1970.
     pub(crate) now_ms: u64,
+    /// Null if none is known.
+    pub(crate) last_backup: Option<LastBackup>,
     /// The upper ends of the latency ranges in `modules`.
     pub(crate) latency_bounds_seconds: Vec<f64>,
     /// The reports by the names of the members. Members that are down, slow or of an earlier release have none.
@@ -143,6 +146,7 @@ pub(super) async fn answer(state: web::Data<AppState>, request: HttpRequest) -> 
         cluster: state.administration.cluster_status(),
         replicas: core.quorum.n_val,
         now_ms: core.clock.wall_ms(),
+        last_backup: LastBackup::of(&core.metadata.current()),
         latency_bounds_seconds: BOUNDS_SECONDS.to_vec(),
         reports,
     }))

@@ -36,7 +36,7 @@ impl Source for Messages {
             return Some(entry);
         }
         if let Some(content) = item.content() {
-            let sent_at = date_text(i64::try_from(item.id().time_ms()).unwrap_or_default());
+            let sent_at = date_text(i64::try_from(item.id().sent_ms()).unwrap_or_default());
             let text = json!({
                 "id": item.id().to_string(), "user_s": item.user(), "message": content.text, "from_s": content.from,
                 "sent_at_dt": sent_at,

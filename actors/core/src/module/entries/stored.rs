@@ -5,6 +5,7 @@ use crate::module::call_id::CallId;
 use crate::module::item::prefixed;
 use crate::module::item::record::ENDED_KEPT;
 use crate::module::outbox::Job;
+use crate::module::recovery::{Finding, Goal, Verdict};
 use crate::module::vnode::{Item, Merged};
 use crate::wire::Wire;
 use crate::wire::blob::Blob;
@@ -59,6 +60,15 @@ impl Entry {
     /// Orders versions of an entry. A value ranks above the removal that it follows.
     pub(super) fn rank(&self) -> (CallId, bool) {
         (self.replaced, self.value.is_some())
+    }
+
+    /// The version after this one with the value of a backup.
+    fn recovered<M: EntryModule>(&self, value: Option<&Blob>, goal: Goal) -> Self {
+        // After an undelete the removal stays the last replacement, so a call at the same time is not lost.
+        let written = self.written().at(goal.time_after(self.written().time()));
+        let replaced = if goal.is_rollback { written } else { self.replaced };
+        let changed = (M::JOIN.is_some() && value.is_some()).then_some(written);
+        Self { replaced, changed, value: value.cloned(), ..self.clone() }
     }
 
     pub(super) fn join<M: EntryModule>(self, other: Self) -> Self {
@@ -175,6 +185,22 @@ impl<M: EntryModule> Item for Stored<M> {
                 entry.key.len() + entry.id.len() + entry.value().map_or(0, |value| value.len())
             }
             Content::Job(job) => job.action().map_or(0, |action| action.body.len()),
+        }
+    }
+
+    fn recover(saved: Option<&Self>, current: Option<&Self>, goal: Goal) -> Verdict<Self> {
+        if let Some(finding) = Job::finding(saved.and_then(Self::job), current.and_then(Self::job)) {
+            return finding.with(None);
+        }
+
+        let [before, now] = [saved, current].map(|item| item?.entry()?.value());
+        match (goal.finding(before.is_some(), now.is_some(), || before == now), current.and_then(Self::entry))
+        {
+            (Finding::Added, None) => Finding::Added.with(saved.cloned()),
+            (finding, Some(current)) if finding.needs_write() => {
+                finding.with(Some(Self::of_entry(current.recovered::<M>(before, goal))))
+            }
+            (finding, _) => finding.with(None),
         }
     }
 

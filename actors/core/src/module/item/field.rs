@@ -105,6 +105,12 @@ pub trait Field: Clone + PartialEq + Default + Debug + Send + Sync + 'static {
         HybridTime::default()
     }
 
+    /// Moves what replicas have counted to another id, so that it is added to what they count from now on.
+    #[doc(hidden)]
+    fn move_counts(&mut self, unused_id: u64) {
+        let _ = unused_id;
+    }
+
     /// The encoding, the same for equal values.
     fn encode(&self) -> Result<Vec<u8>, WireError>;
 
@@ -291,6 +297,12 @@ impl Counter {
 impl Field for Counter {
     const RULE: Rule = <BTreeMap<ReplicaId, Max<u64>> as Field>::RULE;
 
+    fn move_counts(&mut self, unused_id: u64) {
+        if !self.0.is_empty() {
+            self.0 = BTreeMap::from([(ReplicaId(unused_id), Max(self.total()))]);
+        }
+    }
+
     fn join(&mut self, other: Self) {
         Field::join(&mut self.0, other.0);
     }
@@ -306,6 +318,10 @@ impl Field for Counter {
 
 impl<K: Ordered + Ord + Clone + Debug + Send + Sync + 'static, F: Field> Field for BTreeMap<K, F> {
     const RULE: Rule = F::RULE.for_each();
+
+    fn move_counts(&mut self, unused_id: u64) {
+        self.values_mut().for_each(|field| field.move_counts(unused_id));
+    }
 
     fn join(&mut self, other: Self) {
         for (key, value) in other {

@@ -5,7 +5,9 @@ use super::ItemFields;
 use super::fields::Fields;
 use crate::clock::hybrid::HybridTime;
 use crate::module::outbox::Job;
+use crate::module::recovery::{Finding, Goal, Verdict};
 use crate::module::vnode::{Item, Merged};
+use crate::mutant::{Mutant, planted};
 use crate::wire::{Wire, codec};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use std::time::Duration;
@@ -166,6 +168,34 @@ impl<I: ItemFields> Record<I> {
         self.due_ms().is_some_and(|due_ms| due_ms <= now_ms.saturating_add(ENDED_KEPT.as_millis() as u64 / 2))
     }
 
+    /// The version after this one that has the content of `saved`, or is a removal.
+    fn recovered(&self, saved: Option<&Self>, goal: Goal) -> Option<Self> {
+        let begins_anew = goal.is_rollback && !planted(Mutant::RollBackByJoin);
+        let removed_at = if begins_anew { goal.time_after(self.removed_at) } else { self.removed_at };
+        let Some(saved) = saved else { return Some(Self::removal(self.item()?.name(), removed_at)) };
+
+        // An undeleted item is joined with what a client saves at the same time, and that counts from 0.
+        let mut next = Self { removed_at, ..saved.clone() };
+        if let (Content::Item(item), false) = (&mut next.content, goal.is_rollback) {
+            item.move_counts(removed_at.0);
+        }
+        Some(next.following(self.due_ms(), goal.now_ms))
+    }
+
+    /// Whether this has the content of `saved`, or what an undelete makes of that.
+    fn has_content_of(&self, saved: &Self) -> bool {
+        let unknown_fields = |record: &Self| {
+            let mut fields = record.others.clone();
+            fields.take_bytes(SHORTENED_FIELD);
+            fields
+        };
+        let is_undeleted = || {
+            self.recovered(Some(saved), Goal::undelete(0))
+                .is_some_and(|undeleted| undeleted.content == self.content)
+        };
+        unknown_fields(self) == unknown_fields(saved) && (self.content == saved.content || is_undeleted())
+    }
+
     /// Classifies the merge of `other` into the stored `self`, whose result is `joined`.
     pub(crate) fn judge(&self, other: &Self, joined: &Self) -> Merged {
         if let Some((stored, other)) = self.job().zip(other.job()) {
@@ -205,6 +235,23 @@ impl<I: ItemFields> Item for Record<I> {
 
     fn is_deletion(&self) -> bool {
         self.is_removed
+    }
+
+    fn recover(saved: Option<&Self>, current: Option<&Self>, goal: Goal) -> Verdict<Self> {
+        if let Some(finding) = Job::finding(saved.and_then(Self::job), current.and_then(Self::job)) {
+            return finding.with(None);
+        }
+
+        // For an undelete, an item that has got an earlier end was changed, not deleted.
+        let saved = saved.filter(|saved| saved.is_there(goal.now_ms));
+        let is_there =
+            current.is_some_and(|current| current.is_there(if goal.is_rollback { goal.now_ms } else { 0 }));
+        let is_same = || current.zip(saved).is_some_and(|(current, saved)| current.has_content_of(saved));
+        match (goal.finding(saved.is_some(), is_there, is_same), current) {
+            (Finding::Added, None) => Finding::Added.with(saved.cloned()),
+            (finding, Some(current)) if finding.needs_write() => finding.with(current.recovered(saved, goal)),
+            (finding, _) => finding.with(None),
+        }
     }
 
     /// The later removal counts, and what was written after it.

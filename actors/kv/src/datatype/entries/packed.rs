@@ -25,7 +25,7 @@ const NAMED: u64 = 1;
 const PACKED_MAX: usize = 128;
 
 impl Entry<'_> {
-    fn is_counter(&self) -> bool {
+    pub(super) fn is_counter(&self) -> bool {
         self.path.last() == Some(&(FieldType::Counter as u8))
     }
 

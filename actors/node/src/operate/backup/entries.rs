@@ -14,6 +14,8 @@ pub(super) const ACCOUNTS: &str = "accounts";
 const REVOCATIONS: &str = "revocations";
 /// The namespaces that belong to the cluster, not to a module. A new cluster often has entries of its own there.
 pub(super) const OF_THE_CLUSTER: [&str; 4] = [ACCOUNTS, REVOCATIONS, "services", "settings"];
+/// The namespaces that no backup needs.
+pub(super) const ABOUT_BACKUPS: [&str; 2] = [origins::NAMESPACE, super::last::NAMESPACE];
 
 /// Whether an entry means the same in a cluster of other nodes. Requiring logins would lock out nodes that have no
 /// certificates.
@@ -21,7 +23,7 @@ pub(super) fn is_portable(entry: &Entry) -> bool {
     match entry.namespace.as_str() {
         "settings" => !entry.key.contains('@') && entry.key != SECURITY_REQUIRED,
         REVOCATIONS => !entry.key.starts_with("node "),
-        other => other != origins::NAMESPACE,
+        other => !ABOUT_BACKUPS.contains(&other),
     }
 }
 
@@ -61,8 +63,9 @@ impl<'a> Changes<'a> {
                 self.write_new(entry);
                 continue;
             };
-            let is_replaced =
-                self.is_outdated(here) && !self.is_kept(here) && prefixes(here) == prefixes(entry);
+            let is_replaced = self.is_outdated(here)
+                && !self.is_kept(here)
+                && prefixes(here, |_| true) == prefixes(entry, |_| true);
             if here.value == entry.value || is_replaced {
                 self.written.push(entry);
                 continue;
@@ -72,7 +75,7 @@ impl<'a> Changes<'a> {
             if !self.keeps_existing && is_definition(entry) {
                 return Err(format!(
                     "{found}. Nothing was restored. Use --keep-existing to keep it. An index that was deleted or \
-                     created anew gets its old documents only by 'ringwork export --from DIR | ringwork import -'"
+                     created anew gets its old documents with --undelete"
                 ));
             }
             self.warnings.push(if is_removed_account(here) {
@@ -142,16 +145,17 @@ impl<'a> Changes<'a> {
 }
 
 /// How the keys of the items begin that belong to a definition. If that changed, the items here would be lost.
-fn prefixes(entry: &Entry) -> Vec<Vec<u8>> {
+pub(super) fn prefixes(entry: &Entry, counts: impl Fn(&Restorable) -> bool) -> Vec<Vec<u8>> {
     let value = STANDARD.decode(&entry.value).unwrap_or_default();
     let lookup =
         |namespace: &str, key: &str| (namespace == entry.namespace && key == entry.key).then_some(&value[..]);
     inventory::iter::<Restorable>()
+        .filter(|kind| counts(kind))
         .filter_map(|kind| Some((kind.select)(&entry.key, &lookup).ok()?.0))
         .collect()
 }
 
-fn is_definition(entry: &Entry) -> bool {
+pub(super) fn is_definition(entry: &Entry) -> bool {
     !OF_THE_CLUSTER.contains(&entry.namespace.as_str())
 }
 

@@ -2,7 +2,7 @@
 //! says what its items look like.
 
 use super::files::{Directory, Layers, Missing};
-use super::replicas::Replicas;
+use super::replicas::{Needed, Replicas};
 use super::restoring::wanted;
 use super::routes::Entry;
 use super::taking::contents;
@@ -15,8 +15,8 @@ use bytes::Bytes;
 use ringwork_core::clock::hybrid::HybridTime;
 use ringwork_core::cluster::metadata::{At, Metadata, NamespaceName};
 use ringwork_core::ids::{ClusterId, NodeId};
+use ringwork_core::module::recovery;
 use ringwork_core::module::vnode::Item;
-use ringwork_core::wire::codec;
 use serde_json::Value;
 use std::io::{BufWriter, Write};
 use std::path::PathBuf;
@@ -24,11 +24,11 @@ use std::path::PathBuf;
 const HELP: &str = "\
 Prints one line for each item of the modules that can be exported. Deleted data, definitions and
 users are left out; 'ringwork backup' has them. An import makes new writes, so it also
-replaces newer values.
+replaces newer values. To get deleted data back, use 'ringwork restore --undelete'.
 
 Examples:
   ringwork export --only module:NAME > items.jsonl
-  ringwork export --from /srv/backups/ringwork --only module:NAME | ringwork import -";
+  ringwork export --from /srv/backups/ringwork --only module:NAME > earlier.jsonl";
 
 /// Arguments of `ringwork export`.
 #[derive(clap::Args)]
@@ -75,18 +75,11 @@ impl Portable {
 
 /// Decodes the copies of an item, and joins them.
 pub fn joined<I: Item>(copies: &[Bytes]) -> Result<I, String> {
-    let decode = |copy: &Bytes| match copy.split_first_chunk() {
-        Some((version, item)) if u16::from_be_bytes(*version) == I::VERSION => {
-            codec::decode::<I>(item).map_err(|error| error.to_string())
-        }
-        _ => Err("it has the format of another release".to_owned()),
-    };
-    let items = copies.iter().map(decode).collect::<Result<Vec<I>, String>>()?;
-    items.into_iter().reduce(I::join).ok_or_else(|| "it has no copy".to_owned())
+    recovery::joined(copies)
 }
 
 /// The entries that belong to a module, as it reads them on a node.
-fn metadata_of(service: &str, entries: &[Entry]) -> Result<Metadata, String> {
+pub(super) fn metadata_of(service: &str, entries: &[Entry]) -> Result<Metadata, String> {
     let mut metadata = Metadata::new(ClusterId([0; 16]));
     let now = HybridTime::at_ms(1);
     let at = At { life: metadata.begin_life(NodeId([0; 16]), now), now };
@@ -177,7 +170,7 @@ pub(crate) async fn export(arguments: ExportArguments, output: &mut dyn Write) -
                         module,
                         from,
                         known_missing,
-                        arguments.allow_partial,
+                        Needed::unless_partial(arguments.allow_partial),
                         &mut lines.progress,
                     )
                     .await?,

@@ -84,8 +84,8 @@ pub(super) struct Stored {
     sha256: String,
 }
 
-/// A key with all its distinct copies, sorted.
-pub(super) type Copies = (Bytes, Vec<Bytes>);
+// In a backup, the copies of a key are distinct and sorted.
+pub(super) use ringwork_core::module::recovery::Copies;
 
 fn hex(context: Context) -> String {
     context.finish().as_ref().iter().map(|byte| format!("{byte:02x}")).collect()

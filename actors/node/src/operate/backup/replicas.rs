@@ -32,6 +32,20 @@ struct Replica {
     is_left_out: bool,
 }
 
+/// How many copies of each key have to be read.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Needed {
+    One,
+    Majority,
+    All,
+}
+
+impl Needed {
+    pub(super) fn unless_partial(allows_partial: bool) -> Self {
+        if allows_partial { Self::One } else { Self::Majority }
+    }
+}
+
 /// A merged scan of all replicas of a module.
 pub(super) struct Replicas<'a> {
     client: &'a NodeClient,
@@ -40,7 +54,9 @@ pub(super) struct Replicas<'a> {
     replicas: Vec<Replica>,
     /// The next key of each replica, with its partition.
     queue: BinaryHeap<Reverse<(Bytes, usize)>>,
-    allows_partial: bool,
+    needed: Needed,
+    /// How many replicas had the last item.
+    pub(super) holders: usize,
     pub(super) missing: Missing,
 }
 
@@ -59,13 +75,13 @@ impl<'a> Replicas<'a> {
         service: &'a str,
         from: Bytes,
         missing: Missing,
-        allows_partial: bool,
+        needed: Needed,
         progress: &mut Progress,
     ) -> Result<Self, CliError> {
         let (replicas, queue) =
             (Vec::from_iter((0..cluster.partitions).map(|_| Replica::default())), BinaryHeap::new());
         let mut all =
-            Self { client, service, copies: cluster.replicas, replicas, queue, allows_partial, missing };
+            Self { client, service, copies: cluster.replicas, replicas, queue, needed, holders: 0, missing };
         for partition in 0..cluster.partitions {
             all.fetch(partition, from.clone(), 0, progress).await?;
         }
@@ -74,6 +90,7 @@ impl<'a> Replicas<'a> {
 
     pub(super) async fn next(&mut self, progress: &mut Progress) -> Result<Option<Copies>, CliError> {
         let mut found: Option<Copies> = None;
+        self.holders = 0;
         while let Some(Reverse((key, partition))) = self.queue.pop() {
             if found.as_ref().is_some_and(|(first, _)| *first != key) {
                 self.queue.push(Reverse((key, partition)));
@@ -84,6 +101,7 @@ impl<'a> Replicas<'a> {
                 continue;
             };
 
+            self.holders += 1;
             let copies = &mut found.get_or_insert((key, Vec::new())).1;
             if let Err(at) = copies.binary_search(&item) {
                 copies.insert(at, item);
@@ -154,13 +172,13 @@ impl<'a> Replicas<'a> {
                 matches!(&error, CliError::Refused { code: Some(code), .. } if code == "uncovered");
             let is_left_out: Vec<bool> = self.replicas.iter().map(|replica| replica.is_left_out).collect();
             let left = copies_left(&is_left_out, self.copies, partition);
-            let others_have_it = is_of_replica && left > 0;
+            let others_have_it = is_of_replica && left > 0 && self.needed != Needed::All;
             let has_majority = left > self.copies / 2;
 
             // The other replicas of a node that is down fail for the same reason, and are not waited for again.
             let is_lasting =
                 patience.failed() > LEFT_OUT_AFTER || self.missing.reasons.contains(&error.to_string());
-            if others_have_it && is_lasting && (has_majority || self.allows_partial) {
+            if others_have_it && is_lasting && (has_majority || self.needed == Needed::One) {
                 self.replicas[partition] = Replica { is_left_out: true, ..Replica::default() };
                 self.missing.reasons.insert(error.to_string());
                 self.missing.partitions.insert(partition);

@@ -12,12 +12,11 @@ use awc::http::Method;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
-use futures_util::StreamExt;
-use futures_util::stream::FuturesUnordered;
 use ringwork_runtime::backup::rows;
 use serde::Serialize;
 use serde_json::json;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use tokio::task::JoinHandle;
 
 const BATCH_BYTES: usize = 1024 * 1024;
 const BATCHES_IN_FLIGHT_MAX: usize = 4;
@@ -34,7 +33,7 @@ pub(super) struct Restored {
 /// What is to be restored: the entries, and for modules the prefixes of their keys.
 #[derive(Default)]
 pub(super) struct Wanted<'a> {
-    entries: Vec<&'a Entry>,
+    pub(super) entries: Vec<&'a Entry>,
     pub(super) prefixes: BTreeSet<(&'a str, Vec<u8>)>,
 }
 
@@ -168,7 +167,7 @@ fn warn_of_limits(manifest: &Manifest, metadata: &[Entry], cluster: &Contents, i
     if manifest.cluster == cluster.cluster {
         warn(
             "the backup is of this cluster. What was changed or deleted here since then stays as it is; to get deleted \
-             data back, see 'ringwork export --help'",
+             data back, use --undelete",
         );
     }
     let is_secured = |entries: &[Entry]| {
@@ -181,7 +180,12 @@ fn warn_of_limits(manifest: &Manifest, metadata: &[Entry], cluster: &Contents, i
     }
 }
 
-async fn send(client: &NodeClient, path: &str, content_type: &str, body: Bytes) -> Result<(), CliError> {
+pub(super) async fn send(
+    client: &NodeClient,
+    path: &str,
+    content_type: &str,
+    body: Bytes,
+) -> Result<(), CliError> {
     let (mut patience, mut progress) = (Patience::new(), Progress::new());
     loop {
         match client
@@ -215,27 +219,58 @@ async fn send_items(
     count: &mut u64,
     progress: &mut Progress,
 ) -> Result<(), CliError> {
-    let path = format!("{RESTORE_ITEMS}?service={}", percent_encode(module));
-    let (mut batch, mut sent) = (Vec::new(), FuturesUnordered::new());
+    let mut batches = Batches::new(client, module);
     while let Some((_, copies)) = items.next()?.filter(|(key, _)| key.starts_with(prefix)) {
         *count += 1;
         for copy in copies {
-            rows::put(&mut batch, &[], &copy);
-            if batch.len() < BATCH_BYTES {
-                continue;
-            }
-
-            // A large item is sent alone, because the node has all that it gets in memory.
-            let in_flight_max = if batch.len() > 2 * BATCH_BYTES { 1 } else { BATCHES_IN_FLIGHT_MAX };
-            sent.push(send(client, &path, BINARY, std::mem::take(&mut batch).into()));
-            while sent.len() >= in_flight_max {
-                sent.next().await.transpose()?;
-            }
-            progress.show(|| format!("restoring {module}: {count} items so far"));
+            batches.add(&copy).await?;
         }
+        progress.show(|| format!("restoring {module}: {count} items so far"));
+    }
+    batches.finish().await
+}
+
+/// Sends the items of a module to be merged.
+pub(super) struct Batches<'a> {
+    client: &'a NodeClient,
+    path: String,
+    batch: Vec<u8>,
+    /// Tasks, so that they go on while the caller waits for something else.
+    sent: VecDeque<JoinHandle<Result<(), CliError>>>,
+}
+
+impl<'a> Batches<'a> {
+    pub(super) fn new(client: &'a NodeClient, module: &str) -> Self {
+        let path = format!("{RESTORE_ITEMS}?service={}", percent_encode(module));
+        Self { client, path, batch: Vec::new(), sent: VecDeque::new() }
     }
 
-    sent.push(send(client, &path, BINARY, batch.into()));
-    while sent.next().await.transpose()?.is_some() {}
-    Ok(())
+    pub(super) async fn add(&mut self, item: &[u8]) -> Result<(), CliError> {
+        rows::put(&mut self.batch, &[], item);
+        if self.batch.len() < BATCH_BYTES { Ok(()) } else { self.flush().await }
+    }
+
+    /// Sends what has been added, and waits until there is room for another batch.
+    pub(super) async fn flush(&mut self) -> Result<(), CliError> {
+        // A large item is sent alone, because the node has all that it gets in memory.
+        let in_flight_max = if self.batch.len() > 2 * BATCH_BYTES { 1 } else { BATCHES_IN_FLIGHT_MAX };
+        if !self.batch.is_empty() {
+            let (client, path) = (self.client.clone(), self.path.clone());
+            let batch = std::mem::take(&mut self.batch).into();
+            self.sent.push_back(actix_rt::spawn(async move { send(&client, &path, BINARY, batch).await }));
+        }
+        self.wait_for_all_but(in_flight_max - 1).await
+    }
+
+    pub(super) async fn finish(mut self) -> Result<(), CliError> {
+        self.flush().await?;
+        self.wait_for_all_but(0).await
+    }
+
+    async fn wait_for_all_but(&mut self, count: usize) -> Result<(), CliError> {
+        for oldest in self.sent.drain(..self.sent.len().saturating_sub(count)) {
+            oldest.await.map_err(|error| CliError::Failed(error.to_string()))??;
+        }
+        Ok(())
+    }
 }

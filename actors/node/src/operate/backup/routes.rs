@@ -1,6 +1,7 @@
 //! The routes that `ringwork backup` and `ringwork restore` use. Items travel as [`rows`].
 
-use super::entries::ACCOUNTS;
+use super::entries::{ABOUT_BACKUPS, ACCOUNTS};
+use super::last;
 use super::origins::{self, Origin};
 use crate::front::changes::answer;
 use crate::front::input::{self, Query};
@@ -51,6 +52,8 @@ pub(crate) struct Contents {
     /// The user who asks, and that user's roles.
     #[serde(default)]
     pub(super) own_accounts: BTreeSet<String>,
+    /// The node's clock. Earlier releases do not send this.
+    pub(super) now_ms: Option<u64>,
 }
 
 /// An entry that has not changed since it was restored.
@@ -118,6 +121,7 @@ pub(crate) fn routes(config: &mut web::ServiceConfig) {
             web::get().to(async |state, request| answer(contents(state, request).await)),
         ))
         .service(only_post(READ, web::post().to(read)))
+        .service(only_post(last::PATH, web::post().to(async |a, b, c| answer(last::note(a, b, c).await))))
         .service(only_post(
             RESTORE_ITEMS,
             web::post().to(async |a, b, c| answer(restore_items(a, b, c).await)),
@@ -129,7 +133,7 @@ pub(crate) fn routes(config: &mut web::ServiceConfig) {
 }
 
 /// Routes of operators are open while a node starts, but then it does not know its cluster.
-fn must_serve(state: &AppState) -> Result<(), Problem> {
+pub(super) fn must_serve(state: &AppState) -> Result<(), Problem> {
     if state.is_ready() { Ok(()) } else { Err(Problem::starting()) }
 }
 
@@ -146,7 +150,8 @@ async fn contents(state: web::Data<AppState>, request: HttpRequest) -> Result<Co
 
     let current = core.metadata.current();
     let (mut metadata, mut restored) = (Vec::new(), Vec::new());
-    for (name, namespace) in current.namespaces().filter(|(name, _)| name.as_str() != origins::NAMESPACE) {
+    for (name, namespace) in current.namespaces().filter(|(name, _)| !ABOUT_BACKUPS.contains(&name.as_str()))
+    {
         for key in namespace.keys() {
             let active = namespace.value(key);
             let value = active.or_else(|| Some(&namespace.latest(key)?.1.value)).unwrap_or_default();
@@ -176,6 +181,7 @@ async fn contents(state: web::Data<AppState>, request: HttpRequest) -> Result<Co
         restored: Some(restored),
         authority: certificate.map(|own| own.details.holder.cluster.clone()),
         own_accounts: own_accounts(&request, &current),
+        now_ms: Some(core.clock.wall_ms()),
     })
 }
 
@@ -332,7 +338,7 @@ fn apply(
     origins::forget_unused(metadata)
 }
 
-fn refusal(refusal: EntryRefusal) -> AdministrationRefusal {
+pub(super) fn refusal(refusal: EntryRefusal) -> AdministrationRefusal {
     let code = if refusal.is_passing() { "overloaded" } else { "bad-request" };
     AdministrationRefusal::new(code, refusal.to_string())
 }

@@ -1,7 +1,7 @@
 //! Takes a backup: decides whether it is full, incremental or resumed, and writes what differs from the last one.
 
 use super::files::{Copies, Directory, FORMAT, Manifest, PartWriter};
-use super::replicas::Replicas;
+use super::replicas::{Needed, Replicas};
 use super::routes::{CONTENTS, Contents};
 use super::{BackupArguments, warn};
 use crate::command::client::{CliError, NodeClient};
@@ -142,7 +142,7 @@ impl BackupRun<'_> {
             service,
             from,
             known_missing,
-            self.allows_partial,
+            Needed::unless_partial(self.allows_partial),
             &mut self.progress,
         )
         .await?;

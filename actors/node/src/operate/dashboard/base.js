@@ -23,11 +23,11 @@ class Refusal extends Error {
 /**
  * Sends a request to this node. A status of 400 or more is thrown.
  * @param {string} path
- * @param {{method?: string, body?: unknown, accept?: string, signal?: AbortSignal}} options
+ * @param {{method?: string, body?: unknown, accept?: string, more?: Record<string, string>, signal?: AbortSignal}} options
  * @returns {Promise<Response>}
  */
-async function request(path, { method = "GET", body, accept = "application/json", signal } = {}) {
-  const headers = new Headers({ accept });
+async function request(path, { method = "GET", body, accept = "application/json", more, signal } = {}) {
+  const headers = new Headers({ accept, ...more });
   if (authorization) headers.set("authorization", authorization);
   if (body !== undefined) headers.set("content-type", "application/json");
 
@@ -60,6 +60,21 @@ function explanation(text) {
 /** @param {string} path @param {AbortSignal} [signal] @returns {Promise<any>} */
 async function get(path, signal) {
   return (await request(path, { signal })).json();
+}
+
+/**
+ * Like `get`, for users' data: `JSON.stringify` gives each number with the digits that it had.
+ * @param {string} path @param {AbortSignal} signal @returns {Promise<any>}
+ */
+async function getExactly(path, signal) {
+  /** @type {(name: string, value: unknown, context?: {source: string}) => unknown} */
+  const keepDigits = (_, value, context) => {
+    if (typeof value !== "number" || String(value) === context?.source) return value;
+    if (context) return /** @type {any} */ (JSON).rawJSON(context.source);
+    // Older browsers do not pass the text.
+    return Math.abs(value) > Number.MAX_SAFE_INTEGER ? `about ${value}` : value;
+  };
+  return JSON.parse(await (await request(path, { signal })).text(), keepDigits);
 }
 
 /** @param {string} path @param {unknown} body @returns {Promise<any>} */
@@ -143,7 +158,21 @@ function show(selector, ...children) {
   const place = find(selector);
   const next = place.cloneNode(false);
   /** @type {Element} */ (next).append(...children);
-  if (!place.isEqualNode(next)) place.replaceChildren(...next.childNodes);
+  if (!place.isEqualNode(next)) replaceContent(selector, ...next.childNodes);
+}
+
+/**
+ * If the keyboard's focus was inside, it goes to the control with the same text, or else to the element itself.
+ * @param {string} selector @param {Content[]} children
+ */
+function replaceContent(selector, ...children) {
+  const [place, focused] = [find(selector), document.activeElement];
+  place.replaceChildren(...children);
+  if (!focused || focused.isConnected) return;
+
+  const controls = /** @type {HTMLElement[]} */ ([...place.querySelectorAll("a, button")]);
+  if (!place.hasAttribute("tabindex")) place.tabIndex = -1;
+  (controls.find((control) => control.textContent === focused.textContent) ?? place).focus({ preventScroll: true });
 }
 
 /** @param {string} form @param {string} name @param {string[]} choices */
@@ -205,6 +234,13 @@ function bytes(count) {
   const power = Math.min(4, Math.floor(Math.log2(Math.max(count, 1)) / 10));
   const value = count / 1024 ** power;
   return `${value.toFixed(power > 0 && value < 10 ? 1 : 0)} ${["B", "KiB", "MiB", "GiB", "TiB"][power]}`;
+}
+
+/** @param {number} ms @returns {string} */
+function duration(ms) {
+  const units = Object.entries({ day: 86_400_000, hour: 3_600_000, minute: 60_000 });
+  const [unit, length] = units.find(([, length]) => ms >= 2 * length) ?? ["second", 1000];
+  return counted(Math.max(0, Math.floor(ms / length)), unit);
 }
 
 /** Puts n2 before n10. */

@@ -6,6 +6,9 @@
  *   moves: {from: string, to: string, partitions: number[]}[]}} Plan
  */
 
+const READY_POLL_MS = 200;
+const READY_POLLS_MAX = 50;
+
 /**
  * The digest of the plan on the page.
  * @type {string | null}
@@ -35,6 +38,10 @@ function showChanges({ cluster: { members, staged, node } }) {
   offer("replace", "new", names("joining"));
   find("#join").hidden = members.length > 1;
   show("#seed-address", members.find((member) => member.name === node)?.address ?? "");
+
+  const down = members.filter((member) => member.available === "down").map((member) => member.name);
+  offer("force-remove", "node", down);
+  find("#force-remove").hidden = down.length === 0;
 
   find("#staged-notice").hidden = staged.length === 0;
   show("#staged-notice span", `${counted(staged.length, "change")} staged.`);
@@ -73,6 +80,19 @@ async function commitPlan() {
   location.hash = "#cluster";
 }
 
+async function stageRemoval() {
+  const node = field("force-remove", "node").value;
+
+  // Only the claimant makes plans. Another member takes over once all know that it is marked down.
+  if ((await get("/admin/members")).claimant === node) {
+    await post("/admin/cluster/down", { node });
+    for (let polls = 0; polls < READY_POLLS_MAX && !(await get("/admin/members")).ring_ready; polls++) await pause(READY_POLL_MS);
+  }
+  await post("/admin/cluster/force-remove", { node });
+  await attempt("#plan-error", makePlan);
+}
+
+onSubmit("force-remove", "#stage-error", stageRemoval);
 for (const [kind, ...names] of [["join", "seed"], ["leave", "node"], ["replace", "old", "new"]]) {
   onSubmit(kind, "#stage-error", async () => {
     await post(`/admin/cluster/${kind}`, Object.fromEntries(names.map((name) => [name, field(kind, name).value.trim()])));

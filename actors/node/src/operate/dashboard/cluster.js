@@ -7,10 +7,12 @@
  * @typedef {{requests: number, errors: number, within: number[]}} Traffic
  * @typedef {{kind: string, partition: number, peer: string, share: number, items_done: number,
  *   bytes_per_second: number, eta_s: number | null}} Transfer
- * @typedef {{version: string, uptime_ms: number, cpu_seconds: number, memory_bytes: number | null,
+ * @typedef {{version: string, http_address: string, open_files: number | null, open_files_max: number,
+ *   clock_offset_ms: number | null, uptime_ms: number, cpu_seconds: number, memory_bytes: number | null,
  *   disk: {store_bytes: number, free_bytes: number, full: boolean} | null, modules: Record<string, Traffic>,
  *   transfers: Transfer[], transfers_waiting: number, transfers_paused: boolean}} NodeReport
  * @typedef {{cluster: {node: string, settled: boolean, epoch: number, members: Member[], staged: Change[]},
+ *   now_ms: number, last_backup: {finished_ms: number} | null,
  *   latency_bounds_seconds: number[], reports: Record<string, NodeReport>}} Overview
  */
 
@@ -93,7 +95,9 @@ function stateOf(member, report) {
 }
 
 /** @param {Overview} overview */
-function showMembers({ cluster, reports }) {
+function showMembers({ cluster, reports, now_ms: now, last_backup: backup }) {
+  show("#last-backup", backup ? `last backup ${duration(now - backup.finished_ms)} ago` : "no backup is known");
+
   const row = (/** @type {Member} */ member) => {
     const report = reports[member.name];
     const span = report ? overviews.slice(-RATE_OVER - 1) : [];
@@ -103,7 +107,7 @@ function showMembers({ cluster, reports }) {
     const target = member.pending_partitions === member.partitions ? "" : ` → ${member.pending_partitions}`;
 
     return [
-      make("span", "", named(member.name), make("span", "faint", member.location ? ` ${member.location}` : "")),
+      make("span", "", linkTo(member.name), make("span", "faint", member.location ? ` ${member.location}` : "")),
       stateOf(member, report),
       `${member.partitions}${target}`,
       pair ? amount(requests) : "–",

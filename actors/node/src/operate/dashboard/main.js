@@ -9,9 +9,9 @@ let needsLogin = false;
 let isForbidden = false;
 
 function showView() {
-  const wanted = VIEWS.find((view) => location.hash === `#${view}`) ?? VIEWS[0];
+  const wanted = VIEWS.find((view) => location.hash === `#${view}`) ?? (shownMember() ? "member" : VIEWS[0]);
   const shown = needsLogin ? "login" : wanted;
-  for (const view of [...VIEWS, "login"]) find(`#${view}-view`).hidden = view !== shown;
+  for (const view of [...VIEWS, "member", "login"]) find(`#${view}-view`).hidden = view !== shown;
   for (const view of VIEWS) find(`nav [href="#${view}"]`).ariaCurrent = view === shown ? "page" : null;
   find("#logout").hidden = needsLogin || !authorization;
 
@@ -62,7 +62,7 @@ async function showCluster(overview) {
   document.title = `ringwork ${cluster.node}`;
   show("#node", cluster.node);
   showHealth(...healthOf(overview));
-  for (const showPart of [showMembers, showModules, showTransfers, showChanges]) showPart(overview);
+  for (const showPart of [showMembers, showMember, showModules, showTransfers, showChanges]) showPart(overview);
   showRing(cluster.members);
   offer("probe", "service", [...new Set(cluster.members.flatMap((member) => member.services))].sort());
   probe();
@@ -94,8 +94,19 @@ function switchTheme() {
   const { style } = document.documentElement;
   const isDark = style.colorScheme ? style.colorScheme === "dark" : matchMedia("(prefers-color-scheme: dark)").matches;
   style.colorScheme = isDark ? "light" : "dark";
+  storage()?.setItem("theme", style.colorScheme);
 }
 
+/** @returns {Storage | null} Null if the browser forbids it. */
+function storage() {
+  try {
+    return localStorage;
+  } catch {
+    return null;
+  }
+}
+
+document.documentElement.style.colorScheme = storage()?.getItem("theme") ?? "";
 onSubmit("login", "#login .error", logIn);
 find("#logout").addEventListener("click", () => location.reload());
 find("#theme").addEventListener("click", switchTheme);

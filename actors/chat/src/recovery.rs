@@ -1,0 +1,250 @@
+//! Undelete and rollback of logs. A delete mark never moves back, so deleted messages return with new ids just above
+//! it. Single messages cannot be deleted, so a rollback deletes a log that has others than the backup, and undeletes
+//! it.
+
+use crate::id::MessageId;
+use crate::item::ChatItem;
+use ringwork_core::module::recovery::{Finding, Goal, Rules, Verdict};
+
+/// The rules, with what they know of the log that is being compared.
+pub struct Logs {
+    goal: Goal,
+    log: Log,
+}
+
+#[derive(Default)]
+struct Log {
+    saved_mark: Option<MessageId>,
+    mark: Option<MessageId>,
+    /// The largest id that the log has or gets.
+    tail: Option<MessageId>,
+    /// Clients' ids can have the same start. They are numbered from there, which keeps their order.
+    next_start: u128,
+    /// The user, if the log has to be written anew.
+    outdated: Option<String>,
+    /// The user, if the mark is within or at the end of undeleted messages. There is no room before those that are
+    /// left, so they move, too.
+    moving: Option<String>,
+    /// Whether one of those is not in the backup, so that they cannot move.
+    is_pinned: bool,
+    /// Whether the log has messages that the backup has deleted, as that of another cluster may.
+    is_behind: bool,
+    is_rewritten: bool,
+}
+
+impl Logs {
+    pub fn new(goal: Goal) -> Self {
+        Self { goal, log: Log::default() }
+    }
+}
+
+/// An id after all undeleted messages that begin like this one, and before those that nodes create.
+fn after_recovered(mut id: MessageId) -> MessageId {
+    id.0[8..].fill(0x7f);
+    id
+}
+
+impl Rules for Logs {
+    type Item = ChatItem;
+
+    fn place(&mut self, mut saved: ChatItem) -> Option<ChatItem> {
+        let log = &mut self.log;
+        let (start, id) = match &mut saved {
+            ChatItem::Mark { through, .. } => {
+                log.saved_mark = Some(*through);
+                return None;
+            }
+            // A replica that had missed the mark has put these into the backup.
+            deleted if deleted.content().is_none() || Some(deleted.id()) <= log.saved_mark => return None,
+            ChatItem::Message { id, .. } if !id.is_recovered() => {
+                let start = id.start().max(log.next_start);
+                log.next_start = start + 1;
+                (start, id)
+            }
+            ChatItem::Message { id, .. } | ChatItem::Keyed { id, .. } => (id.start(), id),
+        };
+
+        let Some(mark) = log.mark.filter(|mark| *id <= *mark) else { return Some(saved) };
+        let new_id = id.recovered(start, mark);
+        if mark.is_recovered() && new_id > after_recovered(mark) && !log.is_rewritten {
+            log.moving = Some(saved.user().to_owned());
+        } else {
+            *id = new_id;
+        }
+        Some(saved)
+    }
+
+    fn compare(
+        &mut self,
+        saved: Option<&ChatItem>,
+        current: Option<&ChatItem>,
+    ) -> Result<Verdict<ChatItem>, String> {
+        let log = &mut self.log;
+        log.tail = log.tail.max(saved.map(ChatItem::id)).max(current.map(ChatItem::id));
+        if let Some(ChatItem::Mark { through, .. }) = current {
+            log.mark = Some(*through);
+        }
+
+        let content = current.filter(|current| Some(current.id()) > log.mark).and_then(ChatItem::content);
+        let is_same = || saved.and_then(ChatItem::content) == content;
+        let finding = self.goal.finding(saved.is_some(), content.is_some(), is_same);
+        if matches!(finding, Finding::Changed | Finding::Removed) {
+            log.outdated = current.map(|current| current.user().to_owned());
+        }
+        if let (None, Some(other)) = (saved, current.filter(|_| content.is_some())) {
+            log.is_pinned |= Some(other.id()) <= log.mark.map(after_recovered);
+            log.is_behind |= Some(other.id()) <= log.saved_mark && !self.goal.is_rollback;
+        }
+
+        let mut write =
+            saved.filter(|saved| finding == Finding::Added && Some(saved.id()) > log.mark).cloned();
+        match (&mut write, current) {
+            // The log may still have it under its first id.
+            (Some(ChatItem::Message { id, .. }), _) if id.is_recovered() && log.is_behind => {
+                return Ok(Finding::Kept.with(None));
+            }
+            // A delete through an alias removes only the content, and only a larger id brings that back.
+            (Some(ChatItem::Keyed { id, .. }), Some(deleted)) if *id <= deleted.id() => {
+                *id = id.recovered(id.start(), deleted.id());
+                log.tail = log.tail.max(Some(*id));
+                log.outdated = self.goal.is_rollback.then(|| deleted.user().to_owned());
+            }
+            _ => {}
+        }
+        Ok(finding.with(write))
+    }
+
+    fn end_routing_key(&mut self) -> Option<ChatItem> {
+        let Log { outdated, tail, moving, mark, is_pinned, .. } = std::mem::take(&mut self.log);
+        let (user, through) = match outdated.zip(tail) {
+            Some((user, tail)) => (user, tail.max(after_recovered(tail))),
+            None => (moving?, if is_pinned { mark? } else { after_recovered(mark?) }),
+        };
+
+        (self.log.mark, self.log.is_rewritten) = (Some(through), true);
+        Some(ChatItem::Mark { user, through })
+    }
+
+    fn name(&self, item: &ChatItem) -> String {
+        format!("{} {}", item.user(), item.id())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::harness::{Harness, keyed, mark, message};
+    use proptest::prelude::*;
+    use ringwork_core::module::recovery::{joined, run_over};
+
+    fn id(ms: u64) -> MessageId {
+        let mut id = MessageId::at_ms(ms);
+        id.0[8] = 0x80;
+        id
+    }
+
+    fn send(chat: &mut Harness, user: &str, ms: u64) {
+        let text = ms.to_string();
+        let with_key = keyed(user, &text, id(ms), Some(&text));
+        chat.merge(if ms.is_multiple_of(3) { with_key } else { message(user, id(ms), &text) });
+    }
+
+    fn log(chat: &Harness, user: &str) -> Vec<ChatItem> {
+        let mut items = chat.fold();
+        items.retain(|item| item.user() == user && item.content().is_some());
+        items.sort_by_key(ChatItem::id);
+        items
+    }
+
+    fn times(chat: &Harness, user: &str) -> Vec<u64> {
+        log(chat, user).iter().map(|item| item.id().sent_ms()).collect()
+    }
+
+    /// Loses the writes whose bits are set in `lost`. Returns the number of all.
+    fn recover(chat: &mut Harness, saved: &[ChatItem], goal: Goal, lost: u64) -> usize {
+        let writes = run_over(Logs::new(goal), saved, &chat.fold()).unwrap().writes;
+        for (_, write) in writes.chunks(1).enumerate().filter(|(at, _)| lost >> (at % 64) & 1 == 0) {
+            chat.merge(joined(write).unwrap());
+        }
+        writes.len()
+    }
+
+    proptest! {
+        #[test]
+        fn an_interrupted_run_doubles_nothing(later in 0..4u64, deleted in 0..12u64, lost: u64, is_rollback: bool) {
+            let (mut chat, users) = (Harness::new(), ["ann", "bob"]);
+            users.iter().for_each(|user| (1..=8).for_each(|ms| send(&mut chat, user, ms)));
+            users.iter().for_each(|user| _ = chat.merge(mark(user, id(1))));
+            let saved = chat.fold();
+            for user in ["amy", "ann", "bob"] {
+                (9..9 + later).for_each(|ms| send(&mut chat, user, ms));
+                chat.merge(mark(user, id(deleted)));
+            }
+
+            let goal = if is_rollback { Goal::rollback(0) } else { Goal::undelete(0) };
+            recover(&mut chat, &saved, goal, lost);
+            recover(&mut chat, &saved, goal, 0);
+            prop_assert_eq!(recover(&mut chat, &saved, goal, 0), 0);
+
+            let kept = Vec::from_iter((9..9 + later).filter(|ms| *ms > deleted && !is_rollback));
+            for user in users {
+                prop_assert_eq!(times(&chat, user), Vec::from_iter((2..=8).chain(kept.clone())));
+            }
+            prop_assert_eq!(times(&chat, "amy"), kept);
+        }
+    }
+
+    #[test]
+    fn ids_of_one_millisecond_keep_their_order() {
+        let mut chat = Harness::new();
+        for number in 0..600 {
+            let id = MessageId::from_ulid_text(&format!("01ARZ3NDEKTSV4RRFFQ69G{number:04}")).unwrap();
+            chat.merge(message("ann", id, &number.to_string()));
+        }
+        let saved = chat.fold();
+
+        chat.merge(mark("ann", saved[599].id()));
+        recover(&mut chat, &saved, Goal::undelete(0), 0);
+        assert!(log(&chat, "ann").iter().map(ChatItem::content).eq(saved.iter().map(ChatItem::content)));
+    }
+
+    #[test]
+    fn undeleted_messages_can_be_undeleted_again() {
+        let mut chat = Harness::new();
+        (1..=5).for_each(|ms| send(&mut chat, "ann", ms));
+        let saved = chat.fold();
+
+        for (last, lost) in [(4, 0), (4, 0), (1, 0), (2, 1), (0, 6)] {
+            let through = log(&chat, "ann")[last].id();
+            chat.merge(mark("ann", through));
+            recover(&mut chat, &saved, Goal::undelete(0), lost);
+            recover(&mut chat, &saved, Goal::undelete(0), 0);
+            assert_eq!(times(&chat, "ann"), [1, 2, 3, 4, 5]);
+        }
+
+        let with_key = log(&chat, "ann")[2].id();
+        chat.merge(keyed("ann", "3", with_key, None));
+        recover(&mut chat, &saved, Goal::rollback(0), 0);
+        assert_eq!(times(&chat, "ann"), [1, 2, 3, 4, 5]);
+    }
+
+    #[test]
+    fn two_backups_lose_and_double_nothing() {
+        let (mut chat, mut standby) = (Harness::new(), Harness::new());
+        [1, 2].into_iter().for_each(|ms| send(&mut chat, "ann", ms));
+        let first = chat.fold();
+        send(&mut chat, "ann", 4);
+        let second = chat.fold();
+        chat.merge(mark("ann", id(4)));
+        recover(&mut chat, &second, Goal::undelete(0), 0);
+
+        recover(&mut standby, &second, Goal::undelete(0), 0);
+        recover(&mut standby, &chat.fold(), Goal::undelete(0), 0);
+        assert_eq!(times(&standby, "ann"), [1, 2, 4]);
+
+        let through = log(&chat, "ann")[0].id();
+        chat.merge(mark("ann", through));
+        recover(&mut chat, &first, Goal::undelete(0), 0);
+        assert_eq!(times(&chat, "ann"), [2, 4, 1]);
+    }
+}

@@ -1,0 +1,105 @@
+//! Undelete and rollback of each data type, against a model that lists the updates which count.
+
+use super::*;
+use crate::harness::name;
+use crate::recovery::Objects;
+use ringwork_core::cluster::metadata::Metadata;
+use ringwork_core::ids::ClusterId;
+use ringwork_core::module::recovery::{Goal, Rules};
+
+impl Replicas {
+    fn add(&mut self, at: usize, number: u32) {
+        // Long enough for a few of them to become a part.
+        let member = format!("{number:1500}");
+        match self.datatype {
+            Datatype::Counter => _ = self.vnodes[at].run(KvCommand::Count(name("k"), 1 << number)),
+            Datatype::Map => {
+                let fields =
+                    json!({ "n_counter": 1 << number, "s_set": { "add": member }, "r_register": member });
+                self.update(at, json!({ "update": fields }));
+            }
+            _ => self.update(at, json!({ "add": member })),
+        }
+    }
+
+    fn recovered(&mut self, saved: &[KvItem], goal: Goal) -> Option<KvItem> {
+        let metadata = || Metadata::new(ClusterId([0; 16]));
+        let mut rules = Objects::new(goal, metadata(), metadata());
+        rules.compare(saved.first(), self.vnodes[0].fold().first()).unwrap().write
+    }
+}
+
+proptest! {
+    /// Steps are: 0 to 2 update at that replica, 3 delete, 4 undelete, 5 roll back, 6 undelete beside an update.
+    #[test]
+    fn recovery_follows_the_model(kind in 0..5usize, steps in prop::collection::vec(0..7usize, 1..12)) {
+        let mut replicas = Replicas::new(Datatype::ALL[kind]);
+        (0..4).for_each(|number| replicas.add(0, number));
+        let saved = replicas.vnodes[0].fold();
+        let mut model = BTreeSet::from_iter(0..4);
+
+        for (number, step) in (4..).zip(steps) {
+            (1..3).for_each(|other| replicas.send(0, other));
+            replicas.vnodes.iter_mut().for_each(|vnode| vnode.host.now_ms += 10);
+            let now_ms = replicas.vnodes[0].host.now_ms;
+            let goal = if step == 5 { Goal::rollback(now_ms) } else { Goal::undelete(now_ms) };
+            let write = (step > 3).then(|| replicas.recovered(&saved, goal)).flatten();
+
+            match step {
+                3 => {
+                    let seen = replicas.vnodes[0].get("k").context();
+                    replicas.vnodes[0].stored(delete("k", seen));
+                    model.clear();
+                }
+                4 => {}
+                5 => model.clear(),
+                _ => {
+                    replicas.add(step % 3, number);
+                    replicas.send(step % 3, 0);
+                    model.insert(number);
+                }
+            }
+            if step > 3 {
+                write.into_iter().for_each(|write| _ = replicas.vnodes[0].merge(write));
+                model.extend(0..4);
+                prop_assert!(replicas.recovered(&saved, goal).is_none(), "a second run writes again");
+            }
+
+            let mut expected = Replicas::new(replicas.datatype);
+            model.iter().for_each(|number| expected.add(0, *number));
+            prop_assert!(replicas.value(0) == expected.value(0), "it differs after step {}", number - 4);
+        }
+    }
+}
+
+#[test]
+fn removed_members_are_not_undeleted() {
+    let mut replicas = Replicas::new(Datatype::Set);
+    replicas.update(0, json!({ "add": "a" }));
+    let saved = replicas.vnodes[0].fold();
+
+    replicas.update(0, json!({ "remove": "a", "add": "b" }));
+    assert_eq!(replicas.recovered(&saved, Goal::undelete(0)), None);
+}
+
+#[test]
+fn a_later_backup_adds_only_the_rest() {
+    for datatype in Datatype::ALL {
+        let mut replicas = Replicas::new(datatype);
+        let backups = [1, 2].map(|number| {
+            replicas.add(0, number);
+            replicas.vnodes[0].fold()
+        });
+        let (expected, seen) = (replicas.value(0), replicas.vnodes[0].get("k").context());
+
+        // In the second round the client repeats its delete.
+        for _ in 0..2 {
+            replicas.vnodes[0].stored(delete("k", seen.clone()));
+            for saved in &backups {
+                let write = replicas.recovered(saved, Goal::undelete(0));
+                write.into_iter().for_each(|write| _ = replicas.vnodes[0].merge(write));
+            }
+            assert!(replicas.value(0) == expected, "{datatype:?}");
+        }
+    }
+}

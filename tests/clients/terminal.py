@@ -1,0 +1,115 @@
+"""Uses the commands that need a terminal in a pseudo-terminal, and looks at the screen that an emulator shows."""
+
+import os
+import random
+import select
+import socket
+import subprocess
+import sys
+import tempfile
+import termios
+import time
+from contextlib import ExitStack, suppress
+
+import pyte
+
+PROGRAM = sys.argv[1]
+cleanup = ExitStack()
+
+
+def spawn(*words, **options):
+    process = cleanup.enter_context(subprocess.Popen([PROGRAM, *words], **options))
+    cleanup.callback(process.kill)
+    return process
+
+
+def free_address():
+    while True:
+        with socket.socket() as listener, suppress(OSError):
+            listener.bind(("127.0.0.1", random.randrange(20_000, 28_000)))
+            return f"127.0.0.1:{listener.getsockname()[1]}"
+
+
+class Node:
+    def __init__(self, directory, name, *more):
+        http, self.peer = free_address(), free_address()
+        flags = ["--name", name, "--data-dir", f"{directory}/{name}", "--http", http, "--cluster", self.peer]
+        self.process = spawn("start", *flags, "--set", "cluster.ring_size=12", *more, stderr=subprocess.DEVNULL)
+        self.flags = ["--node", f"http://{http}"]
+        self.run("wait", "ready", "--timeout", "60s")
+
+    def run(self, *words):
+        return subprocess.check_output([PROGRAM, *words, *self.flags], text=True)
+
+
+class Terminal:
+    def __init__(self, node, *words, rows=12, columns=60):
+        self.screen = pyte.Screen(columns, rows)
+        self.stream = pyte.ByteStream(self.screen)
+        self.outside, inside = os.openpty()
+        termios.tcsetwinsize(inside, (rows, columns))
+        streams = {"stdin": inside, "stdout": inside, "stderr": inside}
+        self.process = spawn(*words, *node.flags, env=os.environ | {"TERM": "xterm"}, **streams)
+
+    def type(self, text):
+        os.write(self.outside, text.encode())
+
+    def wait_for(self, text):
+        deadline = time.monotonic() + 60
+        while text not in "\n".join(self.screen.display):
+            assert time.monotonic() < deadline, "\n".join([f"no {text!r} in", *self.screen.display])
+            if select.select([self.outside], [], [], 1)[0]:
+                self.stream.feed(os.read(self.outside, 65536))
+
+
+def status_fits(node):
+    terminal = Terminal(node, "status", "--watch", rows=6, columns=40)
+    terminal.wait_for("Ctrl-C")
+    assert [row[:10] for row in terminal.screen.display[:5]] == [f"{row[:10]:10}" for row in node.run("status").split("\n")[:5]]
+    terminal.process.kill()
+
+
+def rollback_asks(node, backups):
+    node.run("kv", "put", "b", "k", "old")
+    node.run("backup", backups)
+    node.run("kv", "put", "b", "k", "new")
+    for answer, code, value in [("no", 1, "new"), ("yes", 0, "old")]:
+        terminal = Terminal(node, "restore", backups, "--rollback", "--only", "bucket:b")
+        terminal.wait_for("1 changed: b/k")
+        terminal.type(answer + "\n")
+        assert (terminal.process.wait(60), node.run("kv", "get", "b", "k").strip()) == (code, value)
+
+
+def chat_outlasts_its_node(own, other):
+    other.run("chat", "send", "ann", "earlier")
+    terminal = Terminal(own, "chat", "open", "ann", "--from", "bob")
+    terminal.wait_for("earlier")
+
+    terminal.type("hel")
+    terminal.wait_for("> hel")
+    other.run("chat", "send", "ann", "meanwhile")
+    terminal.wait_for("meanwhile")
+    assert terminal.screen.display[-1].strip() == "> hel"
+    terminal.type("lo\n")
+    terminal.wait_for("bob  hello")
+    assert "".join(terminal.screen.display).count("hello") == 1
+
+    own.process.kill()
+    terminal.type("again\n")
+    terminal.wait_for("bob  again")
+    terminal.type("\x04")
+    assert terminal.process.wait(60) == 0
+    texts = [line.split()[-1] for line in other.run("chat", "get", "ann").splitlines()]
+    assert texts == ["earlier", "meanwhile", "hello", "again"], texts
+
+
+with tempfile.TemporaryDirectory() as directory, cleanup:
+    first = Node(directory, "n1")
+    others = [Node(directory, name, "--join", first.peer) for name in ("n2", "n3")]
+    for command in ("cluster plan", "cluster commit", "wait settled --timeout 120s"):
+        first.run(*command.split())
+
+    status_fits(first)
+    rollback_asks(first, f"{directory}/backups")
+    chat_outlasts_its_node(*others)
+    print("the commands work in a terminal")

@@ -1,0 +1,123 @@
+//! A node with a module of items and an actor module. Each keeps numbers under a key: POST adds one, GET reads them,
+//! and DELETE removes all.
+
+use actix::{Actor, Context, Handler, Message};
+use actix_web::web::{Json, Path, ServiceConfig};
+use ringwork::prelude::*;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+
+#[derive(Message, Serialize, Deserialize)]
+#[rtype("()")]
+struct Add(u64);
+
+#[derive(Clone, PartialEq, Debug, Item)]
+struct Sum {
+    #[item(key)]
+    key: String,
+    sum: Counter,
+}
+
+struct Sums;
+
+impl ItemModule for Sums {
+    const SERVICE: &'static str = "sums";
+    type Item = Sum;
+    const COMMANDS: &'static [Runs<Self>] = &[Runs::command::<Add>()];
+}
+
+impl Command<Sums> for Add {
+    const NAME: &'static str = "add";
+    type Reply = ();
+
+    fn run(self, items: &mut SavedItems<Sums>) -> Result<(), ItemsError> {
+        let mut item = items.load(())?;
+        item.sum.add(items.replica_id(), self.0);
+        items.save(item).map(drop)
+    }
+}
+
+fn answer<T>(result: Result<T, impl Into<Problem>>) -> Result<Json<T>, Problem> {
+    result.map(Json).map_err(Into::into)
+}
+
+fn routes_of_sums(app: &mut ServiceConfig) {
+    let add =
+        async |sums: Calls<Sums>, key: Path<String>, add: Json<Add>| answer(sums.at(&*key).run(add.0).await);
+    let show = async |sums: Calls<Sums>, key: Path<String>| {
+        answer(sums.at(&*key).get(()).await.map(|item| item.map(|item| item.sum.total())))
+    };
+    let clear = async |sums: Calls<Sums>, key: Path<String>| answer(sums.at(&*key).remove(()).await);
+    app.service(web::resource("/sums/{key}").post(add).get(show).delete(clear));
+}
+
+#[derive(Default)]
+struct Lists(BTreeMap<String, BTreeMap<u64, u64>>);
+
+#[derive(Message, Serialize, Deserialize)]
+#[rtype("Vec<u64>")]
+struct Show;
+
+#[derive(Message, Serialize, Deserialize)]
+#[rtype("()")]
+struct Clear;
+
+impl Actor for Lists {
+    type Context = Context<Self>;
+}
+
+impl Handler<Call<Add>> for Lists {
+    type Result = ();
+
+    /// Numbers with the same last digit share an entry, so that entries also change.
+    fn handle(&mut self, call: Call<Add>, _: &mut Context<Self>) {
+        self.0.entry(call.key).or_default().insert(call.message.0 % 10, call.message.0);
+    }
+}
+
+impl Handler<Call<Show>> for Lists {
+    type Result = Vec<u64>;
+
+    fn handle(&mut self, call: Call<Show>, _: &mut Context<Self>) -> Vec<u64> {
+        self.0.get(&call.key).into_iter().flat_map(|list| list.values().copied()).collect()
+    }
+}
+
+impl Handler<Call<Clear>> for Lists {
+    type Result = ();
+
+    fn handle(&mut self, call: Call<Clear>, _: &mut Context<Self>) {
+        self.0.remove(&call.key);
+    }
+}
+
+impl ActorModule for Lists {
+    const SERVICE: &str = "lists";
+    const MESSAGES: &[Handles<Self>] = &[
+        Handles::at_first::<Add>("add"),
+        Handles::at_first::<Clear>("clear"),
+        Handles::read::<Show>("show"),
+    ];
+    const DURABLE: bool = true;
+    type Id = u64;
+    type Entry = u64;
+
+    fn entries(&mut self) -> &mut impl Entries<u64, u64> {
+        &mut self.0
+    }
+}
+
+fn routes_of_lists(app: &mut ServiceConfig) {
+    let add = async |lists: Actors<Lists>, key: Path<String>, add: Json<Add>| {
+        answer(lists.at(&*key).send(add.0).await)
+    };
+    let show = async |lists: Actors<Lists>, key: Path<String>| answer(lists.at(&*key).send(Show).await);
+    let clear = async |lists: Actors<Lists>, key: Path<String>| answer(lists.at(&*key).send(Clear).await);
+    app.service(web::resource("/lists/{key}").post(add).get(show).delete(clear));
+}
+
+fn main() -> std::process::ExitCode {
+    ringwork::program::run(
+        Modules::default().items::<Sums>(routes_of_sums).actor(|_| Lists::default(), routes_of_lists),
+    )
+}
