@@ -103,6 +103,19 @@ def chat_outlasts_its_node(own, other):
     assert texts == ["earlier", "meanwhile", "hello", "again"], texts
 
 
+def chat_reports_an_unsent_line(nodes):
+    terminal = Terminal(nodes[0], "chat", "open", "ann", rows=40, columns=200)
+    terminal.wait_for("again")
+    for node in nodes:
+        node.process.kill()
+        node.process.wait()
+
+    terminal.type("lost\n")
+    terminal.wait_for("not confirmed: lost")
+    terminal.type("\x04")
+    assert terminal.process.wait(60) == 1
+
+
 with tempfile.TemporaryDirectory() as directory, cleanup:
     first = Node(directory, "n1")
     others = [Node(directory, name, "--join", first.peer) for name in ("n2", "n3")]
@@ -112,4 +125,5 @@ with tempfile.TemporaryDirectory() as directory, cleanup:
     status_fits(first)
     rollback_asks(first, f"{directory}/backups")
     chat_outlasts_its_node(*others)
+    chat_reports_an_unsent_line([first, *others])
     print("the commands work in a terminal")
