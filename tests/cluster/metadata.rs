@@ -65,6 +65,17 @@ async fn stop_all(nodes: Vec<Node>) {
 }
 
 #[test]
+fn a_new_cluster_takes_settings_at_once() {
+    simulate(async {
+        let (_machines, nodes) = cluster(4, |_| features::own()).await;
+        for answer in join_all(nodes.iter().map(|node| set(node, "handoff.limit", "9", None))).await {
+            answer.unwrap();
+        }
+        stop_all(nodes).await;
+    });
+}
+
+#[test]
 fn a_setting_reaches_every_member_survives_a_restart_and_can_be_overridden_per_node() {
     simulate(async {
         let (mut machines, mut nodes) = cluster(3, |_| features::own()).await;

@@ -9,7 +9,7 @@
 //!
 //! Reading order: [`message`] (the messages), [`dirty`] (which keys have changed since they were sent), [`sending`] and
 //! [`receiving`] (the two ends), [`schedule`] (which transfers run), [`repair`] (what a holder that lost its data asks
-//! for), [`progress`] (how far a transfer is).
+//! for), [`progress`] (how far a transfer is), `order` (which partitions move first).
 //!
 //! **Invariant:** nothing is dropped before another node has confirmed that it has the data on disk.
 //!
@@ -20,6 +20,8 @@
 
 pub mod dirty;
 pub mod message;
+#[doc(hidden)]
+pub mod order;
 pub mod progress;
 pub mod receiving;
 pub mod repair;

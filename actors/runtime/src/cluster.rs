@@ -9,5 +9,6 @@ pub(crate) mod gossip_agent;
 pub(crate) mod introduction;
 pub(crate) mod joining;
 pub(crate) mod metadata_manager;
+pub(crate) mod plan_status;
 pub mod ring_manager;
 pub(crate) mod twin;

@@ -17,6 +17,7 @@ use crate::storage::generations::Generations;
 use actix::{Actor, ActorFutureExt, AsyncContext, Context, Handler, SpawnHandle, WrapFuture};
 use ringwork_core::cluster::membership::ClusterState;
 use ringwork_core::gossip::detector::Availability;
+use ringwork_core::handoff::order::MoveOrder;
 use ringwork_core::handoff::schedule::Decisions;
 use ringwork_core::handoff::schedule::{Repair, Running, Start};
 use ringwork_core::handoff::{
@@ -227,6 +228,7 @@ impl HandoffManager {
             state.ownership_notice(node.id, *partition).is_some() && !lacking.contains(partition)
         });
 
+        let later = self.moving_later(&view, &filled);
         let repairs = self.due_repairs(&state);
         let running = self.running();
         let around = ScheduleInput {
@@ -234,7 +236,7 @@ impl HandoffManager {
             state: &state,
             up: &up,
             hints: &hints,
-            filled: &filled,
+            filled: &(&filled - &later),
             outbound: &outbound,
             repairs: &repairs,
             running: &running,
@@ -243,7 +245,7 @@ impl HandoffManager {
         };
         let decisions = self.schedule.decide(now_ms, &around);
 
-        self.show_waiting(&hints, &filled, &state, &decisions.start);
+        self.show_waiting(&hints, &filled, &later, &state, &decisions.start);
         self.up = up;
         let wake_at_ms = decisions.wake_at_ms;
         self.apply(decisions, &state, now_ms, ctx);
@@ -272,6 +274,17 @@ impl HandoffManager {
             self.schedule.peer_ready(*back);
         }
         up
+    }
+
+    /// Those of these partitions that wait for the move of a neighbour.
+    fn moving_later(&self, view: &RingView, moving: &BTreeSet<Partition>) -> BTreeSet<Partition> {
+        if moving.is_empty() {
+            return BTreeSet::new();
+        }
+
+        let (state, is_down) = (view.state(), |member| view.availability(member) == Availability::Down);
+        moving
+            & &MoveOrder::of(state, state.target().owners(), self.context.node.quorum.n_val, is_down).waiting
     }
 
     /// The repairs that other members have asked for and that can be sent now.
@@ -342,6 +355,7 @@ impl HandoffManager {
         &self,
         hints: &BTreeSet<Partition>,
         filled: &BTreeSet<Partition>,
+        later: &BTreeSet<Partition>,
         state: &ClusterState,
         starting: &[Start],
     ) {
@@ -358,12 +372,13 @@ impl HandoffManager {
                 || starting.iter().any(|start| start.partition == partition)
         };
 
-        let why = |peer: NodeId| {
+        let why = |partition: Partition, peer: NodeId| {
             let view = node.ring.load();
             match view.availability(peer) {
                 Availability::Down => "the receiver is down",
                 Availability::Suspect => "the receiver is late",
                 Availability::Up if node.handoff.paused() => "transfers are paused",
+                Availability::Up if later.contains(&partition) => "the receiver hands over a neighbour first",
                 Availability::Up => "its turn has not come, or it is tried again soon",
             }
         };
@@ -373,7 +388,7 @@ impl HandoffManager {
             kind,
             partition,
             peer,
-            why: why(peer).to_owned(),
+            why: why(partition, peer).to_owned(),
         });
         node.handoff.set_waiting(lines.collect());
     }

@@ -6,8 +6,9 @@ use crate::cluster::administration::{
     ClusterSetting, ClusterStatus, HandoffStatus, HintedStatus, MemberStatus, PartitionStatus, PlanStatus,
     PreflistPlace, PreflistStatus, RingStatus, StagedChange,
 };
-use crate::cluster::claimant::{Command, Outcome, administer, change, refuse_if_up, staged_changes};
+use crate::cluster::claimant::{Command, Outcome, administer, change, refuse_if_up};
 use crate::cluster::joining::join;
+use crate::cluster::plan_status::staged_changes;
 use crate::cluster::ring_manager::RingManager;
 use crate::context::node_core::NodeCore;
 use crate::operator::handoff_status::handoff_status;

@@ -102,7 +102,8 @@ pub(crate) fn obstacles(members: &[MemberStatus], ring_ready: bool, waiting_for:
     }
     let unreached: Vec<String> = members
         .iter()
-        .filter(|member| member.available != Availability::Up && member.status != "down")
+        .filter(|member| member.available != Availability::Up)
+        .filter(|member| member.status != "down" || member.partitions != member.pending_partitions)
         .map(|member| format!("{} ({})", member.name, availability(member.available)))
         .collect();
     if !unreached.is_empty() {

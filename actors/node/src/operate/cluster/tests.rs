@@ -247,5 +247,7 @@ fn obstacles_to_settling_are_listed() {
     gone.available = Availability::Down;
     assert_eq!(obstacles(&[gone.clone()], true, &[]), "not answering: n3 (down)");
     gone.status = "down".to_owned();
-    assert!(obstacles(&[gone], true, &[]).contains("holds data of another"));
+    assert!(obstacles(&[gone.clone()], true, &[]).contains("holds data of another"));
+    gone.pending_partitions = 0;
+    assert_eq!(obstacles(&[gone], true, &[]), "not answering: n3 (down)");
 }

@@ -15,7 +15,6 @@ use ringwork_core::ids::Partition;
 use ringwork_core::module::keyspace::Snapshot;
 use ringwork_core::module::store::{Flow, KeyRange, TreeSlot, Write};
 use ringwork_core::module::vnode::{Item, Merged, Vnode};
-use ringwork_core::wire::codec;
 use std::ops::Bound;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use tokio::sync::oneshot;
@@ -108,9 +107,7 @@ pub(crate) struct Retire<V: Vnode>(pub(crate) oneshot::Sender<Vec<Request<V>>>);
 
 /// An item as it is encoded in a transfer: the version of its layout, then its bytes.
 pub(crate) fn encode_item<I: Item>(item: &I) -> Option<Bytes> {
-    let mut bytes = I::VERSION.to_be_bytes().to_vec();
-    codec::encode_into(item, &mut bytes).ok()?;
-    Some(bytes.into())
+    ringwork_core::module::recovery::encoded(item).ok()
 }
 
 impl<V: Vnode> VnodeActor<V> {

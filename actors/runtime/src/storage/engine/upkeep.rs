@@ -332,6 +332,7 @@ impl Rounds {
 #[cfg(test)]
 mod tests {
     use super::super::disk::{DiskOptions, DiskStore};
+    use super::super::pace::{Flushes, Memtable};
     use super::*;
     use bytes::Bytes;
     use ringwork_core::ids::{Generation, Partition};
@@ -342,6 +343,40 @@ mod tests {
         assert!(is_due(100, 1000, 1 << 20, false) && !is_due(99, 1000, 1 << 20, false));
         assert!(is_due(1, 1000, 1 << 20, true) && !is_due(0, 1000, 1 << 20, true));
         assert!(!is_due(100, 100, 1000, true), "too small");
+    }
+
+    struct NoFlushes;
+
+    impl Flushes for NoFlushes {
+        fn flush(&self, _: usize) -> Option<Memtable> {
+            None
+        }
+
+        fn is_busy(&self, _: usize) -> bool {
+            false
+        }
+    }
+
+    #[test]
+    #[cfg(target_os = "linux")]
+    fn a_full_disk_reports_the_room_it_needs() {
+        let directory = tempfile::tempdir().unwrap();
+        let database = Database::builder(directory.path()).open().unwrap();
+        let keyspace = database.keyspace("rows", Default::default).unwrap();
+        keyspace.insert("key", "value").unwrap();
+        keyspace.rotate_memtable_and_wait().unwrap();
+
+        // That file system never has free space.
+        let pacer = Arc::new(Pacer::start(NoFlushes).unwrap());
+        for (disk, needed_bytes) in [(Path::new("/proc"), keyspace.disk_space()), (directory.path(), 0)] {
+            let upkeep = Upkeep::start(database.clone(), pacer.clone(), disk).unwrap();
+            upkeep.compact();
+
+            let (_sender, never) = bounded::<()>(0);
+            let is_done = |_| never.recv_timeout(FLUSH_POLL).is_err() && upkeep.usage().compactions == (1, 1);
+            assert!((0..20_000).any(is_done));
+            assert_eq!(upkeep.usage().needed_bytes, needed_bytes);
+        }
     }
 
     fn table_bytes(directory: &Path) -> u64 {
