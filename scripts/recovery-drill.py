@@ -231,11 +231,11 @@ class Drill:
         self.add(self.saved)
         print(self.cluster.run("backup", self.backups), end="", flush=True)
 
-        # Logs and data types also get writes after their deletion, and have to keep both.
+        # Logs, sums and data types also get writes after their deletion, and have to keep both.
         deleted = set(keys[::10])
         self.add({key: [30] for key in keys[1::10]} | {(kind, "new"): [40] for kind in SHARES})
         in_parallel(delete, [(self.cluster, *key) for key in deleted])
-        with self.load([key for key in keys if key not in deleted or key[0] in ["chat", *DATATYPES]]):
+        with self.load([key for key in keys if key not in deleted or key[0] in ["chat", "sums", *DATATYPES]]):
             self.recover("--undelete")
         self.check()
 

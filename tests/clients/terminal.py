@@ -66,6 +66,7 @@ def status_fits(node):
     terminal = Terminal(node, "status", "--watch", rows=6, columns=40)
     terminal.wait_for("Ctrl-C")
     assert [row[:10] for row in terminal.screen.display[:5]] == [f"{row[:10]:10}" for row in node.run("status").split("\n")[:5]]
+    assert all(row.endswith(" ") for row in terminal.screen.display), "a long line has its end in the last column"
     terminal.process.kill()
 
 

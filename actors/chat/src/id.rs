@@ -153,9 +153,18 @@ impl MessageId {
         self.0[BYTES - 1] == RECOVERED
     }
 
-    /// The first ten bytes, as a number.
+    /// The first ten bytes, as a number. Clients' generators count in later bytes within a millisecond. Those are
+    /// added, so that such ids have different starts.
     pub(crate) fn start(&self) -> u128 {
-        self.0[..10].iter().fold(0, |bits, byte| bits << 8 | u128::from(*byte))
+        let number = |bytes: &[u8]| bytes.iter().fold(0, |bits, byte| bits << 8 | u128::from(*byte));
+        let count = match self.kind() {
+            IdKind::Ulid => number(&self.0[14..16]),
+            IdKind::Uuid => number(&self.0[10..12]),
+            IdKind::Server | IdKind::Unknown(_) => 0,
+        };
+
+        // The sum must not reach the bytes of the time.
+        number(&self.0[..10]) + if self.0[6..8] == [0xff; 2] { 0 } else { count }
     }
 
     /// The smallest id above `mark` for this message. It stays the smallest until a mark deletes it, so a message that

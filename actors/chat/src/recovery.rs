@@ -18,7 +18,7 @@ struct Log {
     mark: Option<MessageId>,
     /// The largest id that the log has or gets.
     tail: Option<MessageId>,
-    /// Clients' ids can have the same start. They are numbered from there, which keeps their order.
+    /// The starts of clients' ids need not ascend. Then they are numbered, which keeps their order.
     next_start: u128,
     /// The user, if the log has to be written anew.
     outdated: Option<String>,
@@ -206,6 +206,23 @@ mod tests {
         chat.merge(mark("ann", saved[599].id()));
         recover(&mut chat, &saved, Goal::undelete(0), 0);
         assert!(log(&chat, "ann").iter().map(ChatItem::content).eq(saved.iter().map(ChatItem::content)));
+    }
+
+    #[test]
+    fn two_backups_agree_on_ids_of_one_millisecond() {
+        let ulid = |number| MessageId::from_ulid_text(&format!("01ARZ3NDEKTSV4RRFFQ69G000{number}"));
+        let uuid = |number| {
+            MessageId::from_uuid(format!("01563e3a-b5d3-7676-8c61-ef0{number}9302bd5b").parse().unwrap())
+        };
+        for ids in [[1, 2, 3].map(ulid), [1, 2, 3].map(uuid)] {
+            let saved = ids.map(|id| message("ann", id.unwrap(), "hello"));
+            let mut chat = Harness::new();
+            chat.merge(mark("ann", saved[2].id()));
+
+            recover(&mut chat, &saved[1..], Goal::undelete(0), 0);
+            recover(&mut chat, &saved, Goal::undelete(0), 0);
+            assert_eq!(log(&chat, "ann").len(), 3);
+        }
     }
 
     #[test]

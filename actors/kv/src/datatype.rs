@@ -7,6 +7,7 @@
 //! HyperLogLog), `json`. Counters are those of [`crate::counter`].
 
 mod entries;
+pub(crate) mod history;
 mod json;
 pub(crate) mod recovery;
 mod sketch;
@@ -31,7 +32,6 @@ use crate::parts::{self, StoredPart};
 use crate::props::Datatype;
 use entries::{Entries, Writer};
 use ringwork_core::clock::dotted::CausalContext;
-use ringwork_core::clock::hybrid::HybridTime;
 use ringwork_core::ids::Dot;
 use ringwork_core::knobs;
 use ringwork_core::module::vnode::Turn;
@@ -45,8 +45,6 @@ const PART_BYTES_MIN: usize = 4096;
 const PARTS_MAX: usize = 32;
 /// Writes can overtake each other. So those that follow a new part also send it, until they have added this much.
 const RESENT_UNTIL_BYTES: usize = 512;
-/// The metadata entry with the [`last_delete`] of a set or map, in hexadecimal digits.
-pub(crate) const LAST_DELETE: &str = "\0d";
 
 /// The value of a data type, or of a field of a map.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -214,6 +212,7 @@ impl Kv {
         let max = self.config.object_bytes_max.min(OBJECT_BYTES_MAX);
         let extended = before.as_ref().filter(|_| read.is_none() && !operation.again);
         let lookup = Lookup::in_content(&content);
+        let wants_history = Change::wants_history(&content);
         let extended = extended.and_then(|item| extensible(&item.object, change, lookup, max));
         let extended = extended.map(|content| self.look_up(&name, content, change)).transpose()?;
         if extended.is_none() {
@@ -250,6 +249,10 @@ impl Kv {
         let Some(mut content) = updated(&object, entries, extended.as_ref(), change, &seen, writer) else {
             return Ok(PutReply::Refused(PutRefusal::NoCounter));
         };
+        if wants_history {
+            history::pass_on(&mut content, &object, change.datatype);
+        }
+
         // A set that joins have made too large can still shrink.
         let bytes = content.parts_bytes() + content.value.len();
         if bytes > max && bytes > object.bytes() {
@@ -353,28 +356,17 @@ fn updated(
     let links = extended.map(|extended| extended.content.links.clone()).unwrap_or_default();
     let mut content = Content { content_type, links, ..Content::of(state) };
     if change.datatype.has_entries() {
-        finish_entries(&mut content, object, writer.dot, &context);
+        seal_if_large(&mut content, writer.dot, &context);
     }
     Some(content)
 }
 
-/// Completes the next value of a set or map.
-fn finish_entries(content: &mut Content, object: &Object, dot: Dot, context: &CausalContext) {
+/// Moves the entries of a set or map into a new part, if there are enough.
+fn seal_if_large(content: &mut Content, dot: Dot, context: &CausalContext) {
     if content.value.len() >= PART_BYTES_MIN {
         content.seal_part(dot);
         content.value = Entries::default().to_bytes(context).into();
     }
-    if let Some(time) = last_delete(object) {
-        content.metadata.insert(LAST_DELETE.to_owned(), format!("{:x}", time.0));
-    }
-}
-
-/// When a set or map was last deleted as a whole. Its entries cannot tell that from the removal of all members.
-fn last_delete(object: &Object) -> Option<HybridTime> {
-    let noted =
-        |content: &Content| u64::from_str_radix(content.metadata.get(LAST_DELETE)?, 16).ok().map(HybridTime);
-    let contents = object.siblings().map(|sibling| sibling.content);
-    contents.filter_map(|content| if content.deleted { Some(content.modified) } else { noted(content) }).max()
 }
 
 #[cfg(test)]

@@ -273,7 +273,9 @@ impl Content {
         if !self.metadata.is_empty() {
             self.metadata.remove(OWN);
             self.metadata.remove(keyed::ADDITIONS);
-            self.metadata.remove(crate::datatype::LAST_DELETE);
+            for name in crate::datatype::history::ENTRIES {
+                self.metadata.remove(name);
+            }
             self.metadata.remove(REMEMBERED);
         }
     }

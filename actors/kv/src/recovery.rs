@@ -9,7 +9,7 @@ use crate::object::{Conflicts, KvItem, Object};
 use crate::props::Datatype;
 use ringwork_core::clock::dotted::CausalContext;
 use ringwork_core::cluster::metadata::Metadata;
-use ringwork_core::ids::Dot;
+use ringwork_core::ids::{Dot, ReplicaId};
 use ringwork_core::module::recovery::{Finding, Goal, Rules, Verdict};
 use ringwork_core::routing::quorum::QuorumDefaults;
 use ringwork_core::wire::codec;
@@ -86,7 +86,7 @@ impl Rules for Objects {
         let then = if saved.is_some() { conflicts(&self.saved, name) } else { Ok(now) };
         let shown = Shown::of(saved_object, then.map_err(|error| error.to_string())?);
 
-        let pair = Pair { goal: self.goal, saved: saved_object, shown, current: object };
+        let pair = Pair { goal: self.goal, saved: saved_object, shown, current: object, conflicts: now };
         let finding = pair.finding(&Shown::of(object, now));
         Ok(finding.with(match current {
             _ if !finding.needs_write() => None,
@@ -118,12 +118,19 @@ struct Pair<'a> {
     /// What readers saw of that.
     shown: Shown,
     current: &'a Object,
+    /// How the bucket handles siblings now.
+    conflicts: Conflicts,
 }
 
 impl Pair<'_> {
     fn finding(&self, shown_now: &Shown) -> Finding {
         let is_same = match (&self.shown, shown_now) {
             (Shown::Values(before), Shown::Values(now)) => {
+                let before = match self.conflicts {
+                    Conflicts::Siblings => &before[..],
+                    Conflicts::First => &before[..1],
+                    Conflicts::Latest | Conflicts::Overwrite => &before[before.len() - 1..],
+                };
                 before.len() == now.len()
                     && before.iter().zip(now).all(|(one, other)| one.says_the_same(other))
             }
@@ -142,17 +149,18 @@ impl Pair<'_> {
     }
 
     fn next(self) -> Option<Object> {
-        let Self { goal, saved, shown, current } = self;
+        let Self { goal, saved, shown, current, conflicts } = self;
         let mut next = current.clone();
         next.join(saved);
         let mut seen = next.context();
-        let mut modified = goal.time_after(next.latest());
+
+        // Runs at the same time have to make the same write, or each would leave its own siblings.
+        let keeps_siblings = conflicts == Conflicts::Siblings && matches!(shown, Shown::Values(_));
+        let mut modified =
+            if keeps_siblings { next.latest().successor() } else { goal.time_after(next.latest()) };
 
         let inputs = codec::encode(&(saved, current, modified, goal.is_rollback)).ok()?;
-        let mut dot = Dot {
-            actor: of_datatypes::replica_id(saved, current, SipHasher13::new().hash(&inputs)),
-            counter: 1,
-        };
+        let mut dot = Dot { actor: ReplicaId(SipHasher13::new().hash(&inputs)), counter: 1 };
 
         // A late copy of a replaced write must not be done again.
         let remembered = current.remembered(&seen, modified);
@@ -180,11 +188,48 @@ impl Pair<'_> {
         };
 
         for content in contents {
-            next.put(Content { modified, ..content }, &seen, dot, Conflicts::Siblings).then_some(())?;
+            let mut content = Content { modified, ..content };
+            if goal.is_rollback {
+                datatype::history::note_rollback(&mut content, current);
+            }
+
+            next.put(content, &seen, dot, Conflicts::Siblings).then_some(())?;
             seen = CausalContext::new();
             modified = modified.successor();
             dot.counter += 1;
         }
         Some(next)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use ringwork_core::clock::hybrid::HybridTime;
+
+    fn siblings(count: u64) -> Object {
+        let mut object = Object::new();
+        for counter in 1..=count {
+            let content =
+                Content { modified: HybridTime(counter), ..Content::of(counter.to_string().into_bytes()) };
+            let dot = Dot { actor: ReplicaId(1), counter };
+            assert!(object.put(content, &CausalContext::new(), dot, Conflicts::Siblings));
+        }
+        object
+    }
+
+    #[test]
+    fn two_rollbacks_of_siblings_agree() {
+        let (saved, wrong) = (&siblings(2), &siblings(3));
+        for conflicts in [Conflicts::Siblings, Conflicts::Latest] {
+            let pair = |now_ms, current| {
+                let shown = Shown::of(saved, Conflicts::Siblings);
+                Pair { goal: Goal::rollback(now_ms), saved, shown, current, conflicts }
+            };
+
+            let mut both = pair(5, wrong).next().unwrap();
+            both.join(&pair(6, wrong).next().unwrap());
+            assert_eq!(pair(7, &both).finding(&Shown::of(&both, conflicts)), Finding::Untouched);
+        }
     }
 }

@@ -183,8 +183,8 @@ fn report(outcome: Result<(), CliError>, in_json: bool) -> u8 {
 fn screen(text: &[u8]) -> String {
     const BEGIN_WITHOUT_WRAPPING: &str = "\x1b[H\x1b[J\x1b[?7l";
     const WRAP_AGAIN: &str = "\x1b[?7h";
-    // In the last row this stays there.
-    const NEXT_ROW: &str = "\x1b[E\x1b[K";
+    // The end of a long line overwrites the last column, so that is a space. In the last row the cursor stays there.
+    const NEXT_ROW: &str = " \x1b[E\x1b[K";
 
     let rows = String::from_utf8_lossy(text).replace('\n', NEXT_ROW);
     format!("{BEGIN_WITHOUT_WRAPPING}{rows}(as much as fits; Ctrl-C ends){WRAP_AGAIN}")

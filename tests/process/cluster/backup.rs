@@ -111,6 +111,10 @@ fn a_backup_under_load_is_restored_into_another_ring() {
     let found = || node.ask("GET", "/solr/books/select?q=*:*", "").json()["response"]["numFound"].clone();
     wait_until("the documents are indexed", || found() == 2);
 
+    let rollback = ["restore", backups, "--rollback", "--yes", "--only=bucket:fruit", "--allow-partial"];
+    assert!(refusal(node, &rollback[..5]).contains("--allow-partial"));
+    assert!(run(node, &rollback).contains("0 removed"));
+
     // The deletions came along, so an older backup does not undo them.
     run(node, &["restore", backups, "--number", "1"]);
     assert!(status(paths[2]) == 404 && node.log_of("bob").is_empty());
@@ -172,6 +176,8 @@ fn undelete_and_rollback_say_what_they_do() {
     assert_eq!(counts(&["--rollback", "--yes", "--only", "module:kv"]), [0, 2, 0, 0]);
     assert_eq!(data_of(node), saved);
     assert!(refusal(node, &["restore", backups, "--undelete", "--only", "bucket:none"]).contains("no items"));
+    let with_typo = ["restore", backups, "--undelete", "--only=bucket:fruit", "--only=bucket:none"];
+    assert!(warnings(node, &with_typo).contains("no items of bucket:none"));
 }
 
 #[test]
@@ -287,11 +293,16 @@ fn a_second_restore_brings_changes_of_the_metadata() {
     };
     run_all(&old, &["user add ann --role writer", "user add bob --role writer", "search index create books"]);
     run_all(&old, &["kv props b r=1", "set log.level warn"]);
+    assert_eq!(old.ask("POST", "/solr/books/update", BOOKS).status, 200);
     assert!(!copy().contains("warning"));
 
     run_all(&old, &["user remove ann", "user token bob", "kv props b r=3", "unset log.level"]);
     run(&new, &["user", "remove", "bob"]);
-    assert!(copy().contains("\"bob\" was removed here"));
+    let said = copy();
+    assert!(
+        said.contains("\"bob\" was removed here") && said.contains("\"ann\", so it is removed"),
+        "{said}"
+    );
     assert!(!new.ask("GET", "/admin/backup", "").body.contains("log.level"));
 
     // The earlier backup replaces nothing.
@@ -301,10 +312,13 @@ fn a_second_restore_brings_changes_of_the_metadata() {
     assert_eq!(new.ask("GET", "/buckets/b/props", "").json()["props"]["r"], 3);
 
     // The new index would hide the documents of the one that is here.
+    assert_eq!(old.ask("POST", "/solr/books/update", r#"{"delete": "3"}"#).status, 200);
     assert_eq!(old.ask("DELETE", "/search/index/books", "").status, 204);
     run(&old, &["search", "index", "create", "books"]);
     run(&old, &["backup", backups]);
     assert!(refusal(&new, &["restore", backups]).contains("\"books\" already"));
+    assert!(warnings(&new, &["restore", backups, "--keep-existing"]).contains("created anew"));
+    assert_eq!(run(&new, &["export", "--only", "index:books"]).lines().count(), 2);
 }
 
 #[test]

@@ -376,3 +376,23 @@ fn overdue_timers_fire() {
         assert_eq!(node.ask("POST", "/auctions/lasting", bid).body, "true");
     });
 }
+
+#[test]
+fn a_rollback_starts_no_timer_again() {
+    let directory = tempfile::tempdir().unwrap();
+    unpack(&format!("{THIRD}-timers"), directory.path());
+    let node = restore(&example("auction"), directory.path());
+    wait_for_json(node.address, "/wallets/bob", &json!([["overdue", 7]]));
+
+    let roll_back = |how: &str| {
+        let mut command = Command::new(example("auction"));
+        command.arg("restore").arg(directory.path().join("backups")).args(["--node", &node.url()]);
+        let output = command.args(["--rollback", "--only=module:auctions", "--json", how]).output().unwrap();
+        let said: Value = serde_json::from_slice(&output.stdout).unwrap();
+        ["changed", "ended_jobs"].map(|name| said[name].as_u64().unwrap())
+    };
+    wait_until("the timer has ended", || roll_back("--dry-run") == [1, 1]);
+
+    // If the timer came back, the second run would find it waiting, or the auction closed again.
+    assert_eq!([roll_back("--yes"), roll_back("--yes")], [[1, 1], [0, 1]]);
+}

@@ -27,7 +27,7 @@ type Items = BTreeMap<Bytes, Vec<Bytes>>;
 
 trait Recovered: Operations {
     const IT: Self;
-    /// Whether an undelete adds the backup's value to what was written after the deletion.
+    /// Whether an undelete adds the backup's whole value to what was written after the deletion.
     const ADDS_UP: bool;
 
     fn begin(goal: Goal, saved: [Saved; 2]) -> Box<dyn Recovery>;
@@ -103,7 +103,8 @@ async fn drill<R: Recovered>(world: Rc<World>, is_rollback: bool) {
             () if is_rollback => {}
             () if !is_deleted => expected.extend([before, after].concat()),
             () if R::ADDS_UP || after.is_empty() => expected.extend(after),
-            () => *expected = after,
+            // Only the count of the earlier writes returns.
+            () => *expected = after.repeat(1 + expected.len()),
         }
     }
 
@@ -120,6 +121,9 @@ async fn drill<R: Recovered>(world: Rc<World>, is_rollback: bool) {
         expected.push(31);
     }
     assert!(merge::<R>(world, writes).await);
+
+    // Whatever the first runs have brought back is not brought back again.
+    assert!(merge::<R>(world, compare::<R>(world, &saved, false).await).await);
 
     // The same writes to a new key show what a read has to return.
     for (key, expected) in model {

@@ -313,6 +313,11 @@ impl KvStore {
         mut write: Write,
         before: QuorumOptions,
     ) -> Result<PutDone, KvFailure> {
+        // All releases that have lookups also hide the history.
+        if self.has_lookups() {
+            Change::ask_for_history(&mut write.put.content);
+        }
+
         if let Some(key) = write.operation.key {
             let command =
                 |name| KvCommand::Write(Box::new(Write { put: Put { name, ..write.put.clone() }, ..write }));

@@ -18,8 +18,10 @@
 
 pub(super) mod lookup;
 mod packed;
+mod recovery;
 
 use super::Value;
+use super::history::is_rolled_back;
 use super::update::{Addition, EntrySteps, Field, FieldType, MEMBER};
 use crate::content::Content;
 use crate::context::{read_number, write_number};
@@ -40,16 +42,19 @@ const LAYOUT_WITH_REMOVALS: u8 = 2;
 const REMOVED: &[u8] = &[0];
 /// The request of an entry that is the sum of several increments.
 const SUMMED: u64 = 0;
-/// The request of the entries from a backup. A request counts once, so no counter gets the values of two runs.
-const RECOVERED: u64 = u64::MAX;
+/// The version of a sum is its span, shifted by these bits. They count the changes that leave the span as it is.
+/// Earlier releases count increments in the version, which can only make the span seem shorter.
+const SPAN_SHIFT: u32 = 20;
+/// Keeps versions far from an overflow.
+const SPAN_MAX: u64 = 1 << 40;
 
 /// Sorts by path, then by dot.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 struct Entry<'a> {
     path: &'a [u8],
     dot: Dot,
-    /// For a register, the time (8 bytes) and the value. For a counter, the number of increments (8 bytes) and their
-    /// sum (16 bytes).
+    /// For a register, the time (8 bytes) and the value. For a counter, a version (8 bytes; 1 for a single increment)
+    /// and the amount (16 bytes).
     data: Cow<'a, [u8]>,
     write: u64,
 }
@@ -115,7 +120,7 @@ fn put_slice(slice: &[u8], bytes: &mut Vec<u8>) {
 }
 
 impl Entry<'_> {
-    /// For a register, its time; for a counter, the number of increments.
+    /// For a register, its time; for a counter, its version.
     fn number(&self) -> u64 {
         take_fixed(&mut &*self.data).unwrap_or_default()
     }
@@ -124,13 +129,32 @@ impl Entry<'_> {
         self.write == SUMMED && self.number() > 1
     }
 
+    /// The distance from the dot of a sum back to that of its first increment; 0 for other entries.
+    fn span(&self) -> u64 {
+        if self.is_sum() { self.number() >> SPAN_SHIFT } else { 0 }
+    }
+
+    /// Whether this is `other`, or a sum with it.
+    fn includes(&self, other: &Entry<'_>) -> bool {
+        let distance = self.dot.counter.checked_sub(other.dot.counter);
+        self.dot.actor == other.dot.actor && distance.is_some_and(|distance| distance <= self.span())
+    }
+
+    /// The sum with a later entry of the same vnode.
+    fn plus(self, next: Self) -> Self {
+        let span =
+            self.span().saturating_add(next.dot.counter.saturating_sub(self.dot.counter)).min(SPAN_MAX);
+        let version = self.number().max(next.number()).saturating_add(1).max(span << SPAN_SHIFT);
+        Self { write: SUMMED, data: counted(version, self.amount().saturating_add(next.amount())), ..next }
+    }
+
     fn amount(&self) -> i128 {
         self.data.last_chunk().map_or(0, |amount| i128::from_be_bytes(*amount))
     }
 }
 
-fn counted(increments: u64, amount: i128) -> Cow<'static, [u8]> {
-    [&increments.to_be_bytes()[..], &amount.to_be_bytes()].concat().into()
+fn counted(version: u64, amount: i128) -> Cow<'static, [u8]> {
+    [&version.to_be_bytes()[..], &amount.to_be_bytes()].concat().into()
 }
 
 /// Splits off the first entries, as long as `belongs` holds.
@@ -155,6 +179,9 @@ impl<'a> Entries<'a> {
                 state.append(Self::from_bytes(part)?);
             }
             state.cancel_removed();
+            if is_rolled_back(content, object) {
+                state.entries.retain(|entry| !entry.is_sum());
+            }
 
             joined = Some(match joined {
                 Some(joined) => joined.join(&state),
@@ -347,27 +374,6 @@ impl<'a> Entries<'a> {
         Self { entries, ..self }
     }
 
-    /// Adds the entries of the earlier state `saved` that this one lacks, as one new entry for each path.
-    pub(super) fn with_lost(mut self, mut saved: Self, dot: Dot) -> Self {
-        let is_here = |entry: &Entry<'a>| {
-            self.entries.binary_search_by_key(&(entry.path, entry.dot), |own| (own.path, own.dot)).is_ok()
-        };
-        saved.entries.retain(|entry| !is_here(entry));
-
-        let write = if planted(Mutant::UndeleteTwice) { dot.actor.0 } else { RECOVERED };
-        let returns = |path| saved.entries.binary_search_by_key(&path, |entry| entry.path).is_ok();
-        self.entries.retain(|own| own.write != write || !returns(own.path));
-
-        for same in saved.entries.chunk_by(|one, next| one.path == next.path) {
-            // A register keeps its time, so a later assignment still wins.
-            let latest = || same.iter().map(|entry| &entry.data).max().cloned().unwrap_or_default();
-            let data = if same[0].is_counter() { counted(1, sum_of(same)) } else { latest() };
-            self.entries.push(Entry { path: same[0].path, dot, data, write });
-        }
-        self.entries.sort();
-        self
-    }
-
     fn remove(&mut self, steps: &EntrySteps, seen: &CausalContext) {
         if steps.removals.is_empty() {
             return;
@@ -424,11 +430,7 @@ impl<'a> Entries<'a> {
                         && (entry.write == SUMMED || !self.writes.contains(&entry.write) && is_single())
                 };
                 let (settled, mut kept): (Vec<_>, Vec<_>) = old.iter().cloned().partition(is_settled);
-                kept.extend(settled.into_iter().reduce(|sum, next| {
-                    let data =
-                        counted(sum.number() + next.number(), sum.amount().saturating_add(next.amount()));
-                    Entry { write: SUMMED, data, ..next }
-                }));
+                kept.extend(settled.into_iter().reduce(Entry::plus));
                 (kept, counted(1, i128::from(*amount)))
             }
         }

@@ -2,36 +2,19 @@
 //! that have followed the delete.
 
 use super::entries::Entries;
+use super::history::{self, last_delete};
+use super::seal_if_large;
 use super::sketch::Sketch;
-use super::{finish_entries, last_delete};
 use crate::content::Content;
 use crate::counter::Counter;
 use crate::counter::keyed::KeyedAdditions;
 use crate::object::Object;
 use crate::props::Datatype;
-use ringwork_core::ids::{Dot, ReplicaId};
+use ringwork_core::ids::Dot;
 use ringwork_core::module::recovery::Goal;
-use ringwork_core::mutant::{Mutant, planted};
-use siphasher::sip::SipHasher13;
-
-/// The bits of a replica id that say which delete of a set or map its write has undone, with which backup.
-const OF_DELETE: u64 = u64::MAX << 24;
 
 fn contents(object: &Object) -> impl Iterator<Item = &Content> {
     object.siblings().map(|sibling| sibling.content)
-}
-
-/// Names the last delete of a set or map, together with a backup of it.
-fn name_of_delete(saved: &Object, object: &Object) -> Option<u64> {
-    let time =
-        last_delete(object).filter(|_| contents(object).any(|of| Datatype::with_entries(of).is_some()))?;
-    (!planted(Mutant::UndeleteTwice))
-        .then(|| SipHasher13::new().hash([time.0, saved.latest().0].map(u64::to_be_bytes).as_flattened()))
-}
-
-/// The replica id for the write with this hash.
-pub(crate) fn replica_id(saved: &Object, current: &Object, hash: u64) -> ReplicaId {
-    ReplicaId(name_of_delete(saved, current).map_or(hash, |name| name & OF_DELETE | hash & !OF_DELETE))
 }
 
 fn sketches(saved: &Object, current: &Object) -> Option<(Sketch, Sketch)> {
@@ -54,10 +37,10 @@ pub(crate) fn lacks_deleted(datatype: Datatype, saved: &Object, current: &Object
             current.was_deleted_after(&saved) && !saved.join(current.clone()).has_registers_of(&current)
         }),
         Datatype::Set | Datatype::GrowOnlySet | Datatype::Map => {
-            let is_undone =
-                |name: u64| current.context().dots().any(|dot| (dot.actor.0 ^ name) & OF_DELETE == 0);
-            last_delete(current) > last_delete(saved)
-                && !name_of_delete(saved, current).is_some_and(is_undone)
+            let can_take = || {
+                Some(Entries::of(current, datatype)?.can_take(Entries::of(saved, datatype)?.period(saved)))
+            };
+            last_delete(current) > last_delete(saved) && can_take() == Some(true)
         }
     }
 }
@@ -90,9 +73,13 @@ pub(crate) fn recovered(
         Datatype::Set | Datatype::GrowOnlySet | Datatype::Map => {
             let context = current.context().dots().chain(saved.context().dots()).chain([dot]).collect();
             let kept = Entries::of(current, datatype).filter(|_| !goal.is_rollback).unwrap_or_default();
-            next.value = kept.with_lost(Entries::of(saved, datatype)?, dot).to_bytes(&context).into();
-            finish_entries(&mut next, current, dot, &context);
+            let lost = Entries::of(saved, datatype)?;
+            let period = lost.period(saved);
+
+            next.value = kept.with_lost(lost, period, dot).to_bytes(&context).into();
+            seal_if_large(&mut next, dot, &context);
         }
     }
+    history::pass_on(&mut next, current, datatype);
     Some(next)
 }

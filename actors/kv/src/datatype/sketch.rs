@@ -6,6 +6,7 @@
 //!
 //! Members cannot be taken out of a sketch. So a delete covers all siblings whose last update is older than it.
 
+use super::history::is_rolled_back;
 use crate::content::Content;
 use crate::object::Object;
 use crate::props::Datatype;
@@ -51,6 +52,7 @@ impl Sketch {
     /// Joins the siblings that no delete covers, if there are any. The outer `None` means that one is something else.
     pub(super) fn of(object: &Object) -> Option<Option<Self>> {
         let values = object.siblings().map(|sibling| sibling.content).filter(|content| !content.deleted);
+        let values = values.filter(|content| !is_rolled_back(content, object));
         let sketches = values.map(|content| Some((content.modified, Self::of_content(content)?)));
         let sketches: Vec<_> = sketches.collect::<Option<_>>()?;
 

@@ -28,6 +28,7 @@ impl Replicas {
         let (update, _) = Update::from_json(self.datatype, update).unwrap();
         let mut content = Change::new(self.datatype, &update, 14).unwrap().to_content().unwrap();
         Lookup::Remove.ask_in(&mut content);
+        Change::ask_for_history(&mut content);
         self.requests += 1;
         let time = HybridTime(HybridTime::at_ms(self.vnodes[at].host.now_ms).0 + self.requests);
         let operation = Operation { at: time, name: self.requests, again: false, key: None };

@@ -24,6 +24,8 @@ const CHANGE_CONTENT_TYPE: &str = "\0update";
 const ONLY_FOR_SMALL: &str = "\0small";
 /// The metadata entry with its [`Lookup`].
 const LOOKUP: &str = "\0lookup";
+/// The metadata entry that asks to keep the times of [`super::history`].
+const WITH_HISTORY: &str = "\0h";
 /// For more removals than this, reading the whole value costs less than looking them up.
 const LOOKUPS_MAX: usize = 1000;
 /// The type of a member in a path.
@@ -307,6 +309,16 @@ impl Change {
 
     pub(super) fn is_only_for_small(content: &Content) -> bool {
         content.metadata.contains_key(ONLY_FOR_SMALL)
+    }
+
+    /// Asks to keep the times that undelete and rollback need. Earlier releases would show them to readers.
+    #[doc(hidden)]
+    pub fn ask_for_history(content: &mut Content) {
+        content.metadata.insert(WITH_HISTORY.to_owned(), String::new());
+    }
+
+    pub(super) fn wants_history(content: &Content) -> bool {
+        content.metadata.contains_key(WITH_HISTORY)
     }
 
     pub(crate) fn in_content(content: &Content) -> Option<Result<Self, KvError>> {

@@ -120,6 +120,9 @@ pub(crate) struct RestoreArguments {
     /// Do not ask before a rollback.
     #[arg(long, requires = "recovery")]
     yes: bool,
+    /// Roll back although the backup has not read all replicas. What it has missed is removed.
+    #[arg(long, requires = "rollback", conflicts_with = "undelete")]
+    allow_partial: bool,
     /// A node's settings file, if a module of your own cannot be built without it.
     #[arg(long, value_name = "FILE", requires = "recovery")]
     config: Option<PathBuf>,
@@ -225,7 +228,7 @@ fn warn_of_missing(missing: &files::Missing) {
         "The others have every write that a majority has confirmed; writes with w=1, and buckets with a smaller n_val, \
          may be missing"
     };
-    warn(&format!("some replicas were not read ({reasons}). {effect}"));
+    warn(&format!("some replicas were not read (during the backup: {reasons}). {effect}"));
 }
 
 /// Runs `ringwork backup`.

@@ -93,6 +93,12 @@ impl Fields {
         self.0.iter().map(|field| field.name.len() + field.value.len()).sum()
     }
 
+    /// Those of its fields that `other` does not have with the same value.
+    pub(super) fn without(mut self, other: &Self) -> Self {
+        self.0.retain(|field| !other.0.contains(field));
+        self
+    }
+
     /// The fields of both; those that both have are joined by their rules.
     pub fn joined(mut self, other: Self) -> Self {
         for field in other.0 {

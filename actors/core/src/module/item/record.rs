@@ -22,6 +22,8 @@ pub const REMOVAL_KEPT: Duration = Duration::from_secs(10 * 24 * 60 * 60);
 const JOB_FIELD: &str = "\0job";
 /// When an item got an end before that of its previous version. Earlier releases keep the field, and ignore it.
 const SHORTENED_FIELD: &str = "\0shortened";
+/// Marks an item that was saved after its removal. A replacement has no such mark, because it may keep the old counts.
+const ANEW_FIELD: &str = "\0anew";
 
 #[derive(Clone, PartialEq, Debug)]
 enum Content<I> {
@@ -127,13 +129,22 @@ impl<I: ItemFields> Record<I> {
 
     /// The `removed_at` of an item that is saved after this record. An item that has expired counts as removed at that
     /// time, so that a new one does not inherit its fields and its end.
-    pub(crate) fn removed_at_for_next(&self, now_ms: u64) -> HybridTime {
+    fn removed_at_for_next(&self, now_ms: u64) -> HybridTime {
         match self.expires_ms() {
             expires_ms if (1..=now_ms).contains(&expires_ms) => {
                 HybridTime::at_ms(expires_ms).max(self.removed_at.successor())
             }
             _ => self.removed_at,
         }
+    }
+
+    /// The record for an item that is saved after this one. A command that removes and saves an item replaces it.
+    pub(crate) fn next_with(&self, item: I, now_ms: u64, is_same_command: impl FnOnce() -> bool) -> Self {
+        let mut next = Self::new(item, self.removed_at_for_next(now_ms));
+        if self.is_removed && !is_same_command() {
+            next.others.put_bytes(ANEW_FIELD, Vec::new().into());
+        }
+        next
     }
 
     /// Makes this the version after one with this [`Self::due_ms`]. If it were forgotten first, a late replica could
@@ -174,12 +185,32 @@ impl<I: ItemFields> Record<I> {
         let removed_at = if begins_anew { goal.time_after(self.removed_at) } else { self.removed_at };
         let Some(saved) = saved else { return Some(Self::removal(self.item()?.name(), removed_at)) };
 
-        // An undeleted item is joined with what a client saves at the same time, and that counts from 0.
+        // Clients count from 0 after a removal. What a backup had stays apart from that, and is never added twice.
         let mut next = Self { removed_at, ..saved.clone() };
-        if let (Content::Item(item), false) = (&mut next.content, goal.is_rollback) {
+        next.others.take_bytes(ANEW_FIELD);
+        if let Content::Item(item) = &mut next.content {
             item.move_counts(removed_at.0);
         }
         Some(next.following(self.due_ms(), goal.now_ms))
+    }
+
+    /// For an item that was removed after `saved` and written again: the version with the counts of both, unless it has
+    /// them already. Its other fields stay.
+    fn with_counts_of(&self, saved: &Self) -> Option<Self> {
+        let fields = |item: &I| {
+            let mut fields = Fields::default();
+            item.put_fields(&mut fields).ok().map(|()| fields)
+        };
+        self.others.bytes_of(ANEW_FIELD)?;
+        let (item, saved) = (self.item()?, saved.item().filter(|_| saved.removed_at < self.removed_at)?);
+
+        // This changes exactly the fields that have counters.
+        let mut moved = saved.clone();
+        moved.move_counts(self.removed_at.0);
+        let counters = fields(&moved)?.without(&fields(saved)?);
+
+        let next = I::take_fields(&mut fields(item)?.joined(counters)).ok()?;
+        (next != *item).then(|| Self { content: Content::Item(next), ..self.clone() })
     }
 
     /// Whether this has the content of `saved`, or what an undelete makes of that.
@@ -187,6 +218,7 @@ impl<I: ItemFields> Record<I> {
         let unknown_fields = |record: &Self| {
             let mut fields = record.others.clone();
             fields.take_bytes(SHORTENED_FIELD);
+            fields.take_bytes(ANEW_FIELD);
             fields
         };
         let is_undeleted = || {
@@ -246,6 +278,11 @@ impl<I: ItemFields> Item for Record<I> {
         let saved = saved.filter(|saved| saved.is_there(goal.now_ms));
         let is_there =
             current.is_some_and(|current| current.is_there(if goal.is_rollback { goal.now_ms } else { 0 }));
+        let counted = current.zip(saved).filter(|_| is_there && !goal.is_rollback);
+        if let Some(next) = counted.and_then(|(current, saved)| current.with_counts_of(saved)) {
+            return Finding::Changed.with(Some(next));
+        }
+
         let is_same = || current.zip(saved).is_some_and(|(current, saved)| current.has_content_of(saved));
         match (goal.finding(saved.is_some(), is_there, is_same), current) {
             (Finding::Added, None) => Finding::Added.with(saved.cloned()),
@@ -299,5 +336,38 @@ impl<'de, I: ItemFields> Deserialize<'de> for Record<I> {
         let bytes = fields.bytes();
         let item = I::take_fields(&mut fields).map_err(serde::de::Error::custom)?;
         Ok(Self { removed_at, is_removed, content: Content::Item(item), others: fields, bytes })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::ids::ReplicaId;
+    use crate::module::item::field::{Counter, Max};
+
+    #[derive(Clone, PartialEq, Debug, ringwork_derive::Item)]
+    struct Page {
+        #[item(key)]
+        key: String,
+        views: Counter,
+        largest: Max<u64>,
+    }
+
+    fn page(number: u64) -> Page {
+        let mut page = Page { largest: Max(number), ..Page::with_key("k".into(), ()) };
+        page.views.add(ReplicaId(1), number);
+        page
+    }
+
+    #[test]
+    fn deleted_counts_return_once() {
+        let saved = Record::new(page(700), HybridTime(0));
+        let undeleted = |current| Record::recover(Some(&saved), Some(&current), Goal::undelete(0)).write;
+        let anew = Record::removal(("k".into(), ()), HybridTime(9)).next_with(page(1), 0, || false);
+
+        let both = anew.clone().join(undeleted(anew).unwrap());
+        assert_eq!(both.item().map(|page| (page.views.total(), page.largest.0)), Some((701, 1)));
+        assert_eq!(undeleted(both), None);
+        assert_eq!(undeleted(Record::new(page(701), HybridTime(9))), None, "it was replaced");
     }
 }

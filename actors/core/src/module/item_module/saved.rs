@@ -219,7 +219,7 @@ impl<'a, 'b, M: ItemModule> SavedItems<'a, 'b, M> {
         let key = self.check(&item)?;
         let after = match self.record(&key)? {
             Some(before) => {
-                let record = Record::new(item, before.removed_at_for_next(self.now_ms));
+                let record = before.next_with(item, self.now_ms, || self.written.contains_key(&key));
                 if refuses_conflict && before.conflicts(&record) {
                     return Err(ItemsError::Conflict);
                 }

@@ -1,6 +1,6 @@
 //! The stored form of the counters in a map. All entries that one vnode has added to a counter become one *packed*
-//! entry with the dot of the last. Earlier releases read and join it as a sum, because its data begins with the number
-//! of increments and ends with their sum.
+//! entry with the dot of the last. Earlier releases read and join it as a sum, because its data begins with the sum of
+//! their versions and ends with that of their amounts.
 //!
 //! Between these are runs. Each has its kind, the distance of a dot to the one before, and:
 //!

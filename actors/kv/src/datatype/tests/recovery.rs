@@ -103,3 +103,101 @@ fn a_later_backup_adds_only_the_rest() {
         }
     }
 }
+
+impl Replicas {
+    /// Enough small updates for a vnode to sum up the first ones. They make the value 1 larger.
+    fn be_busy(&mut self, at: usize) {
+        for number in 0..50 {
+            match self.datatype {
+                Datatype::Map => self.update(at, json!({ "update": { "n_counter": number / 49 } })),
+                _ => self.update(at, json!({ "add": format!("busy {at}") })),
+            }
+        }
+    }
+
+    fn number(&mut self, at: usize) -> u64 {
+        let value = self.value(at);
+        value.as_u64().or(value["n_counter"].as_u64()).unwrap_or(0)
+    }
+}
+
+#[test]
+fn a_busy_value_is_rolled_back() {
+    for (datatype, saved_number) in
+        [Datatype::Map, Datatype::HyperLogLog].map(|of| [(of, 0), (of, 1)]).concat()
+    {
+        let mut replicas = Replicas::new(datatype);
+        (0..saved_number).for_each(|_| replicas.add(0, 0));
+        let saved = replicas.vnodes[0].fold();
+        (10..20).for_each(|number| replicas.add(0, number));
+        replicas.send(0, 1);
+
+        let goal = Goal::rollback(replicas.vnodes[0].host.now_ms + 5);
+        let write = replicas.recovered(&saved, goal).unwrap();
+        replicas.vnodes.iter_mut().for_each(|vnode| vnode.host.now_ms += 10);
+        replicas.be_busy(0);
+        replicas.vnodes[1].merge(write);
+        replicas.be_busy(1);
+        replicas.send(1, 0);
+        let after = replicas.number(0);
+        assert!((1..=2).contains(&(after - saved_number)), "{datatype:?} is {after}");
+
+        // A fallback has neither the wrong value nor the rollback.
+        replicas.add(2, 0);
+        replicas.be_busy(2);
+        replicas.send(2, 0);
+        let repeated = if datatype == Datatype::Map { 0 } else { saved_number };
+        assert_eq!(replicas.number(0), after + 2 - repeated, "{datatype:?}");
+    }
+}
+
+#[test]
+fn a_sum_that_outlasted_its_delete_is_not_doubled() {
+    let mut replicas = Replicas::new(Datatype::Map);
+    replicas.add(0, 10);
+    let (saved, seen) = (replicas.vnodes[0].fold(), replicas.vnodes[0].get("k").context());
+    replicas.update(0, json!({ "update": { "other_counter": 1 } }));
+    replicas.be_busy(0);
+    replicas.vnodes[0].stored(delete("k", seen));
+
+    let write = replicas.recovered(&saved, Goal::undelete(0)).unwrap();
+    replicas.vnodes[0].merge(write);
+    assert_eq!(replicas.number(0), 1025);
+}
+
+/// Steps are: `+` update, `b` back up, `d` delete, `u` undelete, `r` roll back. A digit names the update or backup.
+fn value_after(datatype: Datatype, steps: &str) -> Json {
+    let (mut replicas, mut backups) = (Replicas::new(datatype), Vec::new());
+    for step in steps.split(' ') {
+        replicas.vnodes[0].host.now_ms += 10;
+        let (now_ms, seen) = (replicas.vnodes[0].host.now_ms, replicas.vnodes[0].get("k").context());
+        match step.split_at(1) {
+            ("+", number) => replicas.add(0, number.parse().unwrap()),
+            ("b", _) => backups.push(replicas.vnodes[0].fold()),
+            ("d", _) => _ = replicas.vnodes[0].stored(delete("k", seen)),
+            (kind, number) => {
+                let goal = if kind == "r" { Goal::rollback(now_ms) } else { Goal::undelete(now_ms) };
+                let write = replicas.recovered(&backups[number.parse::<usize>().unwrap()], goal);
+                write.into_iter().for_each(|write| _ = replicas.vnodes[0].merge(write));
+            }
+        }
+    }
+    replicas.value(0)
+}
+
+#[test]
+fn several_backups_count_each_update_once() {
+    for steps in [
+        "+1 b +2 b d r1 u0",
+        "+1 b +2 b d u1 u0",
+        "+1 b +2 b d r0 u1",
+        "+1 b d +2 b u0 r1 u0",
+        "+1 b d +2 b d u1 u0 u1",
+        "+1 b d +2 u0 b +3 r1 u0",
+        "+1 b d +2 u0 b d u0 u1",
+    ] {
+        for datatype in Datatype::ALL {
+            assert!(value_after(datatype, steps) == value_after(datatype, "+1 +2"), "{datatype:?}: {steps}");
+        }
+    }
+}

@@ -37,6 +37,8 @@ pub(super) struct Changes<'a> {
     pub(super) origin: Option<Origin>,
     pub(super) written: Vec<&'a Entry>,
     pub(super) removed: Vec<EntryName>,
+    /// Modules, and prefixes of their keys.
+    left_out: Vec<(&'a str, Vec<u8>)>,
     pub(super) warnings: Vec<String>,
 }
 
@@ -49,8 +51,8 @@ impl<'a> Changes<'a> {
             number: backup.number,
         });
         let origins = cluster.restored.iter().flatten().map(|one| (&one.entry, &one.origin)).collect();
-        let (written, removed, warnings) = Default::default();
-        Self { backup, cluster, keeps_existing, origins, origin, written, removed, warnings }
+        let (written, removed, left_out, warnings) = Default::default();
+        Self { backup, cluster, keeps_existing, origins, origin, written, removed, left_out, warnings }
     }
 
     /// Adds entries of the backup. Refuses to mix its items with a definition that means something else here.
@@ -63,20 +65,26 @@ impl<'a> Changes<'a> {
                 self.write_new(entry);
                 continue;
             };
-            let is_replaced = self.is_outdated(here)
-                && !self.is_kept(here)
-                && prefixes(here, |_| true) == prefixes(entry, |_| true);
-            if here.value == entry.value || is_replaced {
+            let both_prefixes = [here, entry].map(|of| prefixes(of, |kind| kind.service == of.module()));
+            let has_other_keys = both_prefixes[0] != both_prefixes[1];
+            if here.value == entry.value || self.is_outdated(here) && !self.is_kept(here) && !has_other_keys {
+                if is_removed_account(entry) && !is_removed_account(here) {
+                    self.warnings
+                        .push(format!("the backup has removed the account {key:?}, so it is removed here"));
+                }
                 self.written.push(entry);
                 continue;
             }
 
-            let found = format!("{namespace} has {key:?} already, and it differs from the backup's");
+            let mut found = format!("{namespace} has {key:?} already, and it differs from the backup's");
+            if has_other_keys {
+                // If the other cluster has deleted the one that is here, the backup would delete all its items.
+                self.left_out
+                    .extend(both_prefixes.concat().into_iter().map(|prefix| (entry.module(), prefix)));
+                found += " (one was created anew, so only --undelete or --rollback restores its items)";
+            }
             if !self.keeps_existing && is_definition(entry) {
-                return Err(format!(
-                    "{found}. Nothing was restored. Use --keep-existing to keep it. An index that was deleted or \
-                     created anew gets its old documents with --undelete"
-                ));
+                return Err(format!("{found}. Nothing was restored. Use --keep-existing to keep it"));
             }
             self.warnings.push(if is_removed_account(here) {
                 format!(
@@ -91,6 +99,11 @@ impl<'a> Changes<'a> {
             });
         }
         Ok(())
+    }
+
+    /// Whether an item belongs to a definition that was created anew.
+    pub(super) fn leaves_out(&self, module: &str, key: &[u8]) -> bool {
+        self.left_out.iter().any(|(its, prefix)| *its == module && key.starts_with(prefix))
     }
 
     fn write_new(&mut self, entry: &'a Entry) {

@@ -6,7 +6,7 @@ use super::export::metadata_of;
 use super::files::{Directory, Manifest, Missing};
 use super::recovery_report::Report;
 use super::replicas::{Needed, Replicas};
-use super::restoring::{Batches, Wanted, send, wanted};
+use super::restoring::{Batches, Wanted, send, wanted, warn_of_empty_parts};
 use super::routes::{Contents, ENTRIES_MAX, Entry, RESTORE_METADATA};
 use super::taking::contents;
 use super::{Renew, Restorable, RestoreArguments, warn, warn_of_missing};
@@ -74,9 +74,10 @@ pub(super) async fn recover(
 
     let directory = Directory::open(&arguments.directory)?;
     let manifest = directory.finished(arguments.number)?;
-    if arguments.rollback && manifest.missing.lacks_majority {
+    if arguments.rollback && !manifest.missing.reasons.is_empty() && !arguments.allow_partial {
         return Err(CliError::Failed(format!(
-            "backup {} is partial, and a rollback would remove what it has missed. Choose another one with --number",
+            "backup {} has not read all replicas, and a rollback would remove what it has missed. Choose another one \
+             with --number, or add --allow-partial and look at --dry-run first",
             manifest.number
         )));
     }
@@ -87,6 +88,7 @@ pub(super) async fn recover(
     let is_needed = |module: &str| wanted.prefixes.iter().any(|(needed, _)| *needed == module);
     chain.iter().try_for_each(|one| directory.verify(one, is_needed, &mut Progress::new()))?;
     warn_of_missing(&manifest.missing);
+    warn_of_empty_parts(&arguments.only, &directory, &chain, &modules, &metadata)?;
 
     let recovering =
         Recovering { client, arguments, recoveries, directory, chain, metadata: &metadata, wanted };

@@ -114,8 +114,7 @@ pub(super) async fn restore(client: &NodeClient, arguments: &RestoreArguments) -
 
     let cluster = contents(client).await?;
     for (module, prefix) in std::mem::take(&mut wanted.prefixes) {
-        let first = directory.items(&chain, module, &prefix)?.next()?;
-        if first.is_some_and(|(key, _)| key.starts_with(&prefix)) {
+        if has_items(&directory, &chain, module, &prefix)? {
             wanted.prefixes.insert((module, prefix));
         }
     }
@@ -141,6 +140,7 @@ pub(super) async fn restore(client: &NodeClient, arguments: &RestoreArguments) -
     }
     changes.warnings.iter().for_each(|warning| warn(warning));
     warn_of_missing(&manifest.missing);
+    warn_of_empty_parts(&arguments.only, &directory, &chain, &modules, &metadata)?;
     warn_of_limits(&manifest, &metadata, &cluster, arguments.only.is_empty());
 
     send_entries(client, &changes).await?;
@@ -152,15 +152,44 @@ pub(super) async fn restore(client: &NodeClient, arguments: &RestoreArguments) -
     };
     for (module, prefix) in &wanted.prefixes {
         let items = directory.items(&chain, module, prefix)?;
-        send_items(client, module, items, prefix, &mut restored.items, &mut progress).await.map_err(
-            |error| {
+        send_items(client, module, items, prefix, &changes, &mut restored.items, &mut progress)
+            .await
+            .map_err(|error| {
                 CliError::Failed(format!(
                     "{error}. The restore is not finished; run it again when all nodes are up"
                 ))
-            },
-        )?;
+            })?;
     }
     Ok(restored)
+}
+
+fn has_items(
+    directory: &Directory,
+    chain: &[Manifest],
+    module: &str,
+    prefix: &[u8],
+) -> Result<bool, CliError> {
+    Ok(directory.items(chain, module, prefix)?.next()?.is_some_and(|(key, _)| key.starts_with(prefix)))
+}
+
+/// A mistyped `--only` must not go unnoticed beside a right one.
+pub(super) fn warn_of_empty_parts(
+    only: &[String],
+    directory: &Directory,
+    chain: &[Manifest],
+    modules: &[String],
+    metadata: &[Entry],
+) -> Result<(), CliError> {
+    for part in only.iter().filter(|_| only.len() > 1) {
+        let mut is_empty = true;
+        for (module, prefix) in wanted(std::slice::from_ref(part), modules, metadata)?.prefixes {
+            is_empty &= !has_items(directory, chain, module, &prefix)?;
+        }
+        if is_empty {
+            warn(&format!("the backup has no items of {}", printable(part)));
+        }
+    }
+    Ok(())
 }
 
 fn warn_of_limits(manifest: &Manifest, metadata: &[Entry], cluster: &Contents, is_whole: bool) {
@@ -216,11 +245,16 @@ async fn send_items(
     module: &str,
     mut items: Layers,
     prefix: &[u8],
+    changes: &Changes<'_>,
     count: &mut u64,
     progress: &mut Progress,
 ) -> Result<(), CliError> {
     let mut batches = Batches::new(client, module);
-    while let Some((_, copies)) = items.next()?.filter(|(key, _)| key.starts_with(prefix)) {
+    while let Some((key, copies)) = items.next()?.filter(|(key, _)| key.starts_with(prefix)) {
+        if changes.leaves_out(module, &key) {
+            continue;
+        }
+
         *count += 1;
         for copy in copies {
             batches.add(&copy).await?;
