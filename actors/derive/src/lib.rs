@@ -67,7 +67,7 @@ impl<'a> Field<'a> {
     }
 }
 
-/// Where core is for the crate that uses this: it may depend on core, on `ringwork` or on `ringwork-node`.
+/// Where core is for the crate that uses this: it may depend on core, or on any crate that is a whole node.
 fn core_path() -> TokenStream {
     let found = |package: &str| {
         let name = match crate_name(package).ok()? {
@@ -76,7 +76,10 @@ fn core_path() -> TokenStream {
         };
         Some(Ident::new(&name, Span::call_site()))
     };
-    match (found("ringwork-core"), found("ringwork").or_else(|| found("ringwork-node"))) {
+    match (
+        found("ringwork-core"),
+        ["ringwork", "ringwork-node", "ringwork-entity"].into_iter().find_map(found),
+    ) {
         (Some(core), _) => quote!(::#core),
         (None, Some(node)) => quote!(::#node::core),
         (None, None) => quote!(::ringwork_core),

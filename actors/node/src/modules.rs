@@ -157,6 +157,12 @@ impl Module {
         Self { host: Box::new(|builder| builder), rest: Rest::default() }
     }
 
+    /// Hosts whatever `host` adds to the node.
+    #[doc(hidden)]
+    pub fn hosting(host: impl FnOnce(NodeBuilder) -> NodeBuilder + 'static) -> Self {
+        Self { host: Box::new(host), rest: Rest::default() }
+    }
+
     /// Sets the handler state, which is built once the node has started. Handlers get it with [`AppState::module`].
     pub fn state<T: Any + Send + Sync>(mut self, make: impl FnOnce(&Node) -> Option<T> + 'static) -> Self {
         self.rest.state = Some(Box::new(move |node, states| {
@@ -320,7 +326,7 @@ impl Modules {
         self,
         run: impl AsyncFn(E, CallId) -> Result<(), String> + Send + Sync + 'static,
     ) -> Self {
-        self.add(Module { host: Box::new(|builder| builder.effect(run)), rest: Rest::default() })
+        self.add(Module::hosting(|builder| builder.effect(run)))
     }
 
     /// Adds a module.
@@ -394,6 +400,12 @@ impl Modules {
         self
     }
 
+    /// Whether a command has this name.
+    #[doc(hidden)]
+    pub fn has_command(&self, name: &str) -> bool {
+        self.commands.iter().any(|own| own.command.get_name() == name)
+    }
+
     pub(crate) fn commands(&self) -> impl Iterator<Item = clap::Command> {
         self.commands.iter().map(|own| own.command.clone())
     }
@@ -407,7 +419,11 @@ impl Modules {
         self.built_in.extend(others.built_in);
         self.modules.extend(others.modules);
         self.sections.extend(others.sections);
-        self.commands.extend(others.commands);
+        for other in others.commands {
+            if !self.has_command(other.command.get_name()) {
+                self.commands.push(other);
+            }
+        }
         self
     }
 

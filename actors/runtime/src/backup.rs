@@ -6,11 +6,13 @@ pub mod rows;
 
 pub use crate::context::modules::Page;
 
+use crate::context::groups::Groups;
 use crate::context::modules::Reachable;
 use crate::context::node_core::NodeCore;
 use crate::partition::items::{decode_items, read_partition};
 use crate::partition::vnode::encode_item;
 use crate::platform::spawner::spawn;
+use crate::storage::groups;
 use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use ringwork_core::cluster::membership::Ownership;
@@ -86,7 +88,13 @@ pub enum BackupError {
 
 /// The services of a node.
 pub fn services(node: &NodeCore) -> Vec<&'static str> {
-    node.modules.all().into_iter().map(|(name, _)| name).collect()
+    let entities = node.groups().map(|_| groups::SERVICE);
+    node.modules.all().into_iter().map(|(name, _)| name).chain(entities).collect()
+}
+
+/// Entities are read and restored as the module `_entities@ID`, with the id of a snapshot or of a backup.
+fn of_entities(node: &NodeCore, name: &str) -> Option<(Arc<dyn Groups>, String)> {
+    Some((node.groups()?, name.strip_prefix(groups::SERVICE)?.strip_prefix('@')?.to_owned()))
 }
 
 fn service(node: &NodeCore, name: &str) -> Result<Arc<dyn Reachable>, String> {
@@ -101,6 +109,12 @@ pub async fn read(
     partition: Partition,
     (from, size): (&[u8], PageSize),
 ) -> Result<Page, BackupError> {
+    if let Some((groups, snapshot)) = of_entities(node, service_name) {
+        let (PageSize::AtMost(bytes) | PageSize::About(bytes)) = size;
+        let page = groups.read(snapshot, partition.0, Bytes::copy_from_slice(from), bytes);
+        return page.await.map_err(BackupError::Unavailable);
+    }
+
     service(node, service_name).map_err(BackupError::Wrong)?;
     if !node.ring.load().size().contains(partition) {
         return Err(BackupError::Wrong(format!("the ring has no partition {}", partition.0)));
@@ -110,6 +124,10 @@ pub async fn read(
 
 /// Merges encoded items into all their replicas. Doing that twice does no harm.
 pub async fn restore(node: &NodeCore, service_name: &str, items: Vec<Bytes>) -> Result<(), BackupError> {
+    if let Some((groups, backup)) = of_entities(node, service_name) {
+        return groups.restore(backup, items).await.map_err(BackupError::Unavailable);
+    }
+
     let service = service(node, service_name).map_err(BackupError::Wrong)?;
     let size = node.ring.load().size();
     let replicas = node.quorum.n_val;

@@ -8,6 +8,8 @@
 pub(crate) mod completeness;
 mod foreground;
 pub mod founding;
+#[doc(hidden)]
+pub mod groups;
 pub mod handoff_monitor;
 pub mod metadata;
 pub(crate) mod modules;

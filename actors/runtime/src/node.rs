@@ -4,6 +4,7 @@
 mod certificate_care;
 mod copied;
 mod directory;
+mod groups;
 mod identity;
 mod keyspaces;
 mod old_data;
@@ -15,6 +16,7 @@ mod wiring;
 use crate::cluster::administration::Administration;
 use crate::cluster::gossip_agent::{AgentMessage, GossipAgent, HealthCheck};
 use crate::cluster::ring_manager::RingManager;
+use crate::context::groups::GroupsBuilder;
 use crate::context::handoff_monitor::TransferPriority;
 use crate::context::modules::{Reachable, RunEffect};
 pub use crate::context::node_core::{Ending, NodeCore, NodeLimits};
@@ -79,6 +81,7 @@ pub struct NodeBuilder {
     services: Vec<ServiceStart>,
     effects: Vec<(&'static str, RunEffect)>,
     checks: Vec<HealthCheck>,
+    groups: Option<Box<dyn GroupsBuilder>>,
     settings: Vec<RunTimeSetting>,
     pub(crate) takes_any_ring_size: bool,
     pub(crate) transfer_priority: TransferPriority,
@@ -155,6 +158,15 @@ impl NodeBuilder {
         self
     }
 
+    /// Changes the builder of the groups, which is created at the first call.
+    #[doc(hidden)]
+    pub fn groups<B: GroupsBuilder + Default>(mut self, change: impl FnOnce(&mut B)) -> Self {
+        let groups: &mut dyn Any = &mut **self.groups.get_or_insert_with(|| Box::new(B::default()));
+        debug_assert!(groups.is::<B>(), "a node has one kind of groups");
+        groups.downcast_mut().map(change);
+        self
+    }
+
     /// Registers a setting that operators can change while the node runs.
     pub fn setting(mut self, setting: RunTimeSetting) -> Self {
         self.settings.push(setting);
@@ -183,6 +195,7 @@ impl Node {
             services,
             effects,
             checks,
+            groups: None,
             settings,
             takes_any_ring_size: false,
             transfer_priority,
@@ -244,6 +257,10 @@ impl Node {
     /// stop in time.
     pub async fn stop(mut self, patience: Duration) -> Result<(), StartError> {
         self.refuse_new_work();
+        if let Some(groups) = self.core.groups() {
+            let _ = tokio::time::timeout(patience, groups.stop()).await;
+        }
+
         // This ends the running transfers. They are resumed from their last acknowledged key.
         self.core.look_at_transfers();
         if let Some(agent) = &self.agent {
@@ -274,6 +291,7 @@ impl Node {
         // Drop the references that the parts hold to the node, so that it can be freed.
         self.core.started.store(None);
         self.core.calls.end();
+        self.core.modules.groups.store(None);
         self.core.handoff_manager.store(None);
         self.core.spawner.stop();
         drop(self.lock.take());

@@ -358,7 +358,9 @@ fn note_failure(node: &NodeCore, service: &str, job: &Job) {
     }
 }
 
-async fn deliver(node: &NodeCore, delivery: Delivery) -> Result<(), String> {
+/// Carries out an effect, or passes a message to its module.
+#[doc(hidden)]
+pub async fn deliver(node: &NodeCore, delivery: Delivery) -> Result<(), String> {
     let action = &delivery.action;
     if action.service.is_empty() {
         let effect = node.modules.effects.get().and_then(|effects| effects.get(action.name.as_str()));
@@ -367,6 +369,10 @@ async fn deliver(node: &NodeCore, delivery: Delivery) -> Result<(), String> {
         )
         .await;
     }
+    if let Some(groups) = node.groups().filter(|groups| groups.hosts(&action.service)) {
+        return groups.deliver(delivery).await;
+    }
+
     let receiver = node.modules.named(&action.service);
     receiver
         .ok_or_else(|| format!("node {} has no module {:?}", node.name, action.service))?

@@ -15,6 +15,8 @@ mod commit_file;
 mod committer;
 pub mod engine;
 pub mod generations;
+#[doc(hidden)]
+pub mod groups;
 pub mod hinted;
 pub(crate) mod in_memory;
 pub(crate) mod incarnation;

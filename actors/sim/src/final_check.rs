@@ -81,6 +81,7 @@ impl World {
             })
         };
         self.down() == 0
+            && self.around.service.can_lose_a_disk(self)
             && self.serving().iter().all(distinct)
             && !history.power_losses.iter().chain(&history.wipes).any(soon)
             && self.invited.borrow().iter().all(whole)

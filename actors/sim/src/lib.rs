@@ -39,7 +39,8 @@ pub mod runs;
 pub mod service;
 #[doc(hidden)]
 pub mod trace;
-mod workers;
+#[doc(hidden)]
+pub mod workers;
 #[doc(hidden)]
 pub mod workload;
 #[doc(hidden)]

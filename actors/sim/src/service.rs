@@ -55,6 +55,11 @@ pub trait Service {
     fn is_in_memory(&self) -> bool {
         false
     }
+    /// Whether what the service keeps outside of vnodes would outlast the loss of a disk now.
+    fn can_lose_a_disk(&self, world: &World) -> bool {
+        let _ = world;
+        true
+    }
     /// The serial of the write that created an item, given as text; `None` if items are not single writes.
     fn serial_of(&self, item: &str) -> Option<u64> {
         let _ = item;

@@ -9,7 +9,7 @@ use tokio::task::{LocalSet, spawn_local};
 use tokio::time::sleep;
 
 /// Gives this many workers to each node that starts on this thread.
-pub(crate) fn set(count: u64, seed: u64) {
+pub fn set(count: u64, seed: u64) {
     let mut draw = Draw::from_seed(seed);
     let start_all = move || (0..count).map(|_| start(Draw::from_seed(draw.below(u64::MAX)))).collect();
     simulate_shards(if count > 1 { Some(Box::new(start_all)) } else { None });

@@ -136,7 +136,8 @@ impl Clients for Script {
 }
 
 /// Calls `one` with each seed, and with whether a trace is wanted. See [`simulate`].
-pub(crate) fn run_seeds(seeds: impl IntoIterator<Item = u64>, one: &(dyn Fn(u64, bool) -> Report + Sync)) {
+#[doc(hidden)]
+pub fn run_seeds(seeds: impl IntoIterator<Item = u64>, one: &(dyn Fn(u64, bool) -> Report + Sync)) {
     quiet_planted_panics();
     if let Some(seed) = std::env::var("RINGWORK_SEED").ok().and_then(|seed| seed.parse().ok()) {
         let report = one(seed, true);

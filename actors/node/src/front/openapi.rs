@@ -142,6 +142,13 @@ impl Operation<'_> {
         self
     }
 
+    /// Lets `change` write the operation's JSON, with a generator of schemas.
+    #[doc(hidden)]
+    pub fn edit(self, change: impl FnOnce(&mut Value, &mut SchemaGenerator)) -> Self {
+        change(self.operation, self.answers);
+        self
+    }
+
     /// The route needs no login.
     pub fn public(self) -> Self {
         self.operation["security"] = json!([]);

@@ -8,6 +8,7 @@
 //!
 //! `export` and `import` have the same data as JSON Lines, for the modules that declare how ([`Portable`]).
 
+mod entities;
 mod entries;
 mod export;
 mod files;

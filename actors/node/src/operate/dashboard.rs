@@ -34,6 +34,7 @@ static SCRIPT: LazyLock<String> = LazyLock::new(|| {
 fn of_views(part: fn(&DashboardView) -> String) -> String {
     let mut views: Vec<&DashboardView> = inventory::iter().collect();
     views.sort_by_key(|view| view.name);
+    views.dedup_by_key(|view| view.name);
     views.into_iter().map(part).collect()
 }
 

@@ -207,6 +207,10 @@ fn examine(overview: &Overview, ring: &RingStatus) -> Vec<Finding> {
         findings.check_limits(name, report);
         findings.check_machine(name, report);
         findings.check_security(name, report, overview.now_ms);
+        for (is_problem, found) in report.entities.iter().flatten() {
+            let advice = "the command 'entities status' has the details";
+            findings.add("entities", *is_problem, format!("at {name}, {found}"), advice);
+        }
     }
     findings.0
 }
@@ -217,10 +221,12 @@ pub(crate) async fn run(arguments: DoctorArguments, output: &mut dyn Write) -> R
     let overview = understood(&client.get("/admin/overview").await?, client.url())?;
     let findings = examine(&overview, &understood(&client.get("/admin/ring").await?, client.url())?);
 
+    let has_entities = overview.reports.values().any(|report| report.entities.is_some());
+    let checks = Vec::from_iter(CHECKS.into_iter().chain(has_entities.then_some("entities")));
     if arguments.node.json {
-        write_line(output, &json_line(&json!({ "checks": CHECKS, "findings": findings })))?;
+        write_line(output, &json_line(&json!({ "checks": checks, "findings": findings })))?;
     }
-    for check in CHECKS.into_iter().filter(|_| !arguments.node.json) {
+    for check in checks.into_iter().filter(|_| !arguments.node.json) {
         let mut found = findings.iter().filter(|finding| finding.check == check).peekable();
         if found.peek().is_none() {
             write_line(output, &format!("ok       {check}"))?;

@@ -27,6 +27,7 @@ pub(crate) fn of(state: &AppState) -> Metrics {
     metrics
         .gauge("actor_entries_unreadable", "Stored entries that the actors cannot read.")
         .set(core.entries_unreadable());
+    core.groups().inspect(|groups| groups.add_metrics(&mut metrics));
     crate::logging::add_metrics(&mut metrics);
     state.modules.metrics.iter().for_each(|metric| metric.add_to(&mut metrics));
     metrics

@@ -64,6 +64,8 @@ pub(crate) struct Report {
     pub(crate) vnodes_resting: usize,
     /// Stored entries that the actors of this node cannot read.
     pub(crate) entries_unreadable: u64,
+    /// What is wrong with the groups of entities, each with whether it needs action now. Null without entities.
+    pub(crate) entities: Option<Vec<(bool, String)>>,
     /// The requests that this node has received, by module.
     pub(crate) modules: BTreeMap<String, ModuleTraffic>,
     /// The transfers out of this node that run, and the number of those that wait.
@@ -111,6 +113,7 @@ fn report(state: &AppState) -> Report {
         disk,
         vnodes_resting: core.resting.all().len(),
         entries_unreadable: core.entries_unreadable(),
+        entities: core.groups().map(|groups| groups.findings()),
         modules: state.modules.traffic.by_module(),
         transfers: handoff.running,
         transfers_waiting: handoff.waiting.len(),

@@ -207,7 +207,7 @@ pub(super) fn of(classify: &[Classify], method: &Method, path: &str) -> Needed {
     match parts.as_slice() {
         ["admin", "users" | "revocations", ..] => Needed::new("admin.users", &[]),
         ["admin", "backup", ..] => Needed::new("admin.backup", &[]),
-        ["admin", "restore", "items"] => Needed::new("admin.restore", &[]),
+        ["admin", "restore", "items" | "entities"] => Needed::new("admin.restore", &[]),
         // The metadata has the users.
         ["admin", "restore", ..] => Needed::new("admin.users", &[]),
         ["openapi.json"] if reads => Needed::login(),

@@ -301,6 +301,11 @@ async fn run_plan_command(
         let mut status = plan_status(&state, &plan, node.quorum.n_val);
         status.warnings.extend(down_target_warnings(&state, &plan, &is_down));
         status.warnings.extend(down_source_warnings(&state, &plan, &is_down));
+        if let Some(groups) = node.groups() {
+            let lost =
+                Vec::from_iter(status.forced.iter().filter_map(|taken| state.find_member(&taken.from).ok()));
+            status.warnings.extend(groups.warning_of_loss(&state, &lost));
+        }
         if *command == Command::ShownPlan {
             return match state.staging().shown() {
                 Some(shown) if shown == plan.digest => Ok(Some(status)),

@@ -128,6 +128,12 @@ pub(crate) async fn enter(
         return Err(AdministrationRefusal::new("already-a-member", detail).into());
     }
 
+    if node.groups().is_some_and(|groups| groups.exist()) {
+        let detail = "this node has entities, which cannot be merged into another cluster: let the other nodes join \
+            this one, or start it with an empty data directory";
+        return Err(AdministrationRefusal::new("node-holds-data", detail).into());
+    }
+
     let mut filled = BTreeSet::new();
     if !waits {
         if join_data == JoinData::Nothing {

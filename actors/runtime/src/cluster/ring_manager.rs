@@ -302,7 +302,8 @@ impl RingManager {
         let hinted = sealed
             || !self.node.strays.marked().is_empty()
             || self.node.generations.has_passed_on(&self.state)
-            || !self.node.generations.with_inbound().is_empty();
+            || !self.node.generations.with_inbound().is_empty()
+            || self.node.groups().is_some_and(|groups| groups.has_replicas());
         if self.state.exit_when_empty(me, hinted) {
             tracing::info!("this node has given away all it held, and leaves the cluster");
         }
@@ -424,7 +425,8 @@ impl RingManager {
         let hinted = self.node.strays.marked();
         let incomplete = self.incomplete();
         let is_behind = !self.completeness.incomplete(&self.state).is_empty()
-            || self.node.refills.are_open(&self.state, me);
+            || self.node.refills.are_open(&self.state, me)
+            || self.node.groups().is_some_and(|groups| !groups.are_placed(&self.state));
         let stamp = self.state.stamp();
         let seen = if is_behind { Report::catching_up(stamp) } else { stamp };
         if self.report.seen != seen || self.report.strays != hinted {

@@ -1,8 +1,10 @@
 //! The modules and effects of a node, so that one module can reach another. The node keeps them alive; these references
 //! do not.
 
+use crate::context::groups::Groups;
 use crate::context::tells::Tells;
 use crate::platform::post::Later;
+use arc_swap::ArcSwapOption;
 use bytes::Bytes;
 use ringwork_core::cluster::membership::Ownership;
 use ringwork_core::ids::Partition;
@@ -65,6 +67,8 @@ pub(crate) struct Modules {
     pub(crate) entries_unreadable: AtomicU64,
     /// The messages to actors that this node still has to deliver.
     pub(crate) tells: Tells,
+    /// They hold the node, so the stop removes them.
+    pub(crate) groups: ArcSwapOption<Arc<dyn Groups>>,
 }
 
 impl Modules {

@@ -264,6 +264,7 @@ impl NodeCore {
         self.stopping.store(true, Ordering::Relaxed);
         self.started.store(None);
         self.handoff_manager.store(None);
+        self.modules.groups.store(None);
     }
 
     /// The connections to other nodes; `None` if this node has no cluster address.

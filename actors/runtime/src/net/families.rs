@@ -59,6 +59,10 @@ pub(crate) const PROGRESS: u16 = 20;
 /// As [`VNODE`], after the id of a request that is traced. Only sent to nodes that have announced support for it.
 pub(crate) const TRACED_VNODE: u16 = 21;
 
+/// Raft messages and calls of entities: the crate `ringwork-entity`. Request connection. Other programs drop it.
+#[doc(hidden)]
+pub const GROUPS: u16 = 22;
+
 /// The version of all message bodies.
 pub const VERSION: u16 = 1;
 

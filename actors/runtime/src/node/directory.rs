@@ -7,8 +7,10 @@ use crate::platform::files::{self, FileError};
 use ringwork_core::wire::Kind;
 use std::path::Path;
 
-/// The newest layout that this release knows, and the one it writes.
-const VERSION: u16 = 1;
+/// The layout of a directory without Raft groups, which all releases open.
+const FIRST_VERSION: u16 = 1;
+/// The newest layout that this release knows.
+const VERSION: u16 = 2;
 const FILE: &str = "layout";
 
 /// Refuses a directory that a later release has written. Returns whether the layout file exists; without it the layout
@@ -23,6 +25,11 @@ pub(crate) fn keep(directory: &Path) -> Result<(), FileError> {
     if check(directory)? {
         return Ok(());
     }
+    files::write_whole(&directory.join(FILE), Kind::Directory, FIRST_VERSION, &())
+}
+
+/// Records that the store has Raft groups. An earlier release would take their keyspaces for hints.
+pub(crate) fn raise(directory: &Path) -> Result<(), FileError> {
     files::write_whole(&directory.join(FILE), Kind::Directory, VERSION, &())
 }
 
@@ -39,10 +46,13 @@ mod tests {
         assert!(check(path).unwrap());
         keep(path).unwrap();
         assert!(!path.join("layout.previous").exists(), "written once");
+        raise(path).unwrap();
+        assert!(check(path).unwrap());
+        assert!(files::read_whole::<()>(&path.join(FILE), Kind::Directory, FIRST_VERSION).is_err());
         files::write_whole(&path.join(FILE), Kind::Directory, VERSION + 1, &7u64).unwrap();
         for refused in [check(path).map(drop), keep(path)] {
             let why = refused.unwrap_err().to_string();
-            assert!(why.contains("layout has version 2") && why.contains("start a newer one"), "{why}");
+            assert!(why.contains("layout has version 3") && why.contains("start a newer one"), "{why}");
         }
     }
 }

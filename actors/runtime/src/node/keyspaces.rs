@@ -3,6 +3,7 @@
 
 use crate::context::node_core::NodeCore;
 use crate::partition::vnode_master::has_no_rows;
+use crate::storage::groups::is_of_groups;
 use ringwork_core::module::store::{KeyspaceId, StoreError};
 use ringwork_core::mutant::{Mutant, planted};
 use std::time::Duration;
@@ -21,6 +22,7 @@ pub(super) fn mark_hinted(core: &NodeCore) -> Result<(), StoreError> {
     let view = core.ring.load();
     for keyspace in core.store.keyspaces()? {
         if let KeyspaceId::Vnode { partition, generation, .. } = &keyspace
+            && !is_of_groups(&keyspace)
             && !core.generations.is_inbound(*partition, *generation)
             && view.state().holder(*partition) != Some(core.id)
             && !has_no_rows(core, &keyspace)

@@ -96,6 +96,7 @@ impl NodeBuilder {
         let KeptCluster { ring_file, metadata_file, mut state, mut metadata, outside } = cluster;
         metadata_manager::file::join_copy(&mut metadata, &*new_run.store)?;
         let last_run = new_run.last_run;
+        let is_torn = new_run.is_torn;
 
         let parts = CoreParts {
             metadata,
@@ -112,6 +113,7 @@ impl NodeBuilder {
         let old_data = OldDataCheck::open(&core, directory.file("uptime"), forgets_after, last_run)?;
         let mut run_time_settings = self.settings;
         let services = start_services(&core, self.services, &mut run_time_settings).await?;
+        super::groups::open(&core, self.groups, directory.path.clone(), is_torn)?;
         core.handoff.set_priority(self.transfer_priority);
         run_time_settings.extend(run_time_settings::of_node(&core));
         core.metadata.register(RunTimeSettings::new(run_time_settings));
@@ -339,6 +341,7 @@ struct NewRun {
     unverified: Unverified,
     /// The last run was in a cluster, and did not stop in order.
     has_failed: bool,
+    is_torn: bool,
     stamp_life: Boot,
     /// Where the last run ended, unless it is known that the store may lack writes.
     last_run: Option<Position>,
@@ -459,6 +462,7 @@ impl DataDirectory {
             generations,
             unverified,
             has_failed,
+            is_torn: torn,
             stamp_life,
             last_run,
             origin,
@@ -773,6 +777,9 @@ fn start_jobs(core: &Arc<NodeCore>) {
         }
         for (number, (_, service)) in node.modules.all().into_iter().enumerate() {
             node.spawner.on_shard(number, move || service.start_jobs());
+        }
+        if let Some(groups) = node.groups() {
+            groups.start();
         }
     };
     core.spawner.on_control(move || drop(spawn(start)));

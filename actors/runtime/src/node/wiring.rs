@@ -299,6 +299,11 @@ impl NetworkHandler for Wiring {
             (families::TREES, Some(respond)) if !from.guest => self.trees_request(&incoming, respond),
             (families::ROOTS, Some(respond)) if !from.guest => self.roots_request(&incoming, respond),
             (families::MODULE, Some(respond)) if !from.guest => self.node_call(&incoming, respond),
+            (families::GROUPS, respond) if !from.guest => {
+                if let Some(groups) = self.node.groups() {
+                    groups.serve(from.node, incoming.body, respond);
+                }
+            }
             (_, Some(respond)) => self.control_request(from, &incoming, respond),
             (_, None) if from.guest => {}
             (families::DETECTOR, None) => {
@@ -329,6 +334,8 @@ impl NetworkHandler for Wiring {
         self.node.old_data.alone.store(false, Ordering::Relaxed);
         if channel == Channel::Control {
             self.tell_agent(AgentMessage::Connected(node));
+        } else if let Some(groups) = self.node.groups() {
+            groups.connected(node);
         }
     }
 

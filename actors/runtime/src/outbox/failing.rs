@@ -76,6 +76,33 @@ impl Wire for Question {}
 impl Wire for Order {}
 impl Wire for FailingJobs {}
 
+fn changed(job: Job, order: Order, node: &NodeCore) -> Option<Job> {
+    match order {
+        Order::List => None,
+        Order::Retry(_) => Some(job.retried(node.clock.wall_ms())),
+        Order::Drop(_) => Some(job.done(node.clock.wall_ms())),
+    }
+}
+
+/// Carries out an order for the jobs of entities. Their leaders are asked from here.
+async fn of_entities(node: &NodeCore, Question { order, only }: Question) -> FailingJobs {
+    let mut report = FailingJobs::default();
+    let Some(groups) = node.groups() else { return report };
+
+    let is_meant = Box::new(move |job: &Job| only.as_ref().is_none_or(|ids| ids.contains(&job.id())));
+    let jobs = groups.clone().failing(is_meant, JOBS_MAX).await.unwrap_or_else(|why| {
+        report.problems.push(format!("the jobs of entities cannot be read: {why}"));
+        Vec::new()
+    });
+    report.more = jobs.len() == JOBS_MAX;
+    report.jobs.extend(jobs.iter().map(|(name, job)| describe(name, job)));
+
+    let replace = |(name, job)| Some(groups.clone().replace_job(name, changed(job, order, node)?));
+    let results = join_all(jobs.into_iter().filter_map(replace)).await;
+    report.problems.extend(results.into_iter().find_map(Result::err));
+    report
+}
+
 fn describe(service: &str, job: &Job) -> FailingJob {
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
     let what = job.action().map(|action| match job.name().timer() {
@@ -123,12 +150,7 @@ async fn carry_out(node: &NodeCore, Question { order, only }: Question) -> Faili
         jobs.dedup_by_key(|job| job.id());
         report.jobs.extend(jobs.iter().map(|job| describe(name, job)));
 
-        let now_ms = node.clock.wall_ms();
-        let changed = jobs.into_iter().filter_map(|job| match order {
-            Order::List => None,
-            Order::Retry(_) => Some(job.retried(now_ms)),
-            Order::Drop(_) => Some(job.done(now_ms)),
-        });
+        let changed = jobs.into_iter().filter_map(|job| changed(job, order, node));
         if join_all(changed.map(|job| service.clone().write(job))).await.contains(&false) {
             report.problems.push(format!("node {} could not write all changes of {name}", node.name));
         }
@@ -150,7 +172,7 @@ pub async fn order(node: &NodeCore, order: Order) -> FailingJobs {
     let members: Vec<_> = node.ring.load().state().members().map(|(member, _)| member).collect();
     let list = |member| ask(member, Question { order: Order::List, only: only.clone() });
 
-    let mut all = FailingJobs::default();
+    let mut all = of_entities(node, Question { order, only: only.clone() }).await;
     let mut jobs = BTreeMap::new();
     for (member, report) in join_all(members.into_iter().map(list)).await {
         all.more |= report.more;
@@ -171,7 +193,8 @@ pub async fn order(node: &NodeCore, order: Order) -> FailingJobs {
     let changes = shares.into_iter().map(|(member, ids)| ask(member, Question { order, only: Some(ids) }));
     all.problems.extend(join_all(changes).await.into_iter().flat_map(|(_, report)| report.problems));
 
-    FailingJobs { jobs: jobs.into_values().map(|(_, job)| job).collect(), ..all }
+    all.jobs.extend(jobs.into_values().map(|(_, job)| job));
+    all
 }
 
 /// The counters of the outbox, in the text format of Prometheus.

@@ -19,6 +19,7 @@ use crate::partition::vnode::{Actors, FeedTask, VnodeActor};
 use crate::partition::vnode_master::{MasterMessage, Routes, VnodeMaster};
 use crate::partition::watch::Watchers;
 use crate::platform::post::{Full, Postbox};
+use crate::platform::spawner::spawn;
 use crate::platform::time::Moment;
 use arc_swap::ArcSwap;
 use futures_util::future::LocalBoxFuture;
@@ -36,6 +37,16 @@ use std::time::Duration;
 
 /// Time limit for sending items to the other replicas when no request waits for it.
 pub(crate) const REPLICATE_WITHIN: Duration = Duration::from_secs(10);
+
+/// How often a read looks whether its partition has been taken over.
+const TAKE_OVER_POLL: Duration = Duration::from_millis(5);
+
+/// Whether the sender of a request already knows that a partition was passed to this node, with its data.
+fn is_arriving(node: &NodeCore, partition: Partition, asked: Asked) -> bool {
+    asked.possession.holder == node.id
+        && node.ring.load().ownership(partition).is_some_and(|ours| ours < asked.possession)
+        && node.generations.with_inbound().contains(&partition)
+}
 
 /// The state that the vnodes and coordinators of one service share on a node.
 pub struct ServiceCore<V: Vnode> {
@@ -223,6 +234,30 @@ impl<V: Vnode> ServiceCore<V> {
     }
 
     fn post_to_vnode(self: &Arc<Self>, partition: Partition, request: Request<V>) {
+        if matches!(request.task, Task::Read(_)) && is_arriving(&self.node, partition, request.asked) {
+            return self.post_after_take_over(partition, request);
+        }
+        self.post_now(partition, request);
+    }
+
+    /// The live generation is empty until this node has stored its new ownership, and has switched to the received one.
+    #[cold]
+    fn post_after_take_over(self: &Arc<Self>, partition: Partition, request: Request<V>) {
+        self.node.learn(partition, request.asked.possession);
+        let service = self.clone();
+        let wait = async move {
+            let node = &service.node;
+            // The other half is left for a reply that says that it is incomplete.
+            let until = (node.clock.moment() + request.deadline) / 2;
+            while is_arriving(node, partition, request.asked) && node.clock.moment() < until {
+                tokio::time::sleep(TAKE_OVER_POLL).await;
+            }
+            service.post_now(partition, request);
+        };
+        self.node.spawner.on_control(move || drop(spawn(wait)));
+    }
+
+    fn post_now(self: &Arc<Self>, partition: Partition, request: Request<V>) {
         let request = with_sealed(self, partition, request);
 
         let is_master_busy = || self.master().is_some_and(|master| master.depth() > 0);

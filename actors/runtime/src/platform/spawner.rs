@@ -147,6 +147,15 @@ impl Spawner {
         }
     }
 
+    /// The number of shards, once all have appeared.
+    #[doc(hidden)]
+    pub fn shard_count(&self) -> usize {
+        match self.0.placement {
+            Placement::Here => self.0.simulated_shards.len().max(1),
+            Placement::Own(count) | Placement::Adopted(count) => count.max(1),
+        }
+    }
+
     /// Whether all announced shards run.
     pub fn complete(&self) -> bool {
         match self.0.placement {

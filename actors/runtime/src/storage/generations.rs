@@ -16,6 +16,7 @@ mod tests;
 
 use crate::platform::randomness::Randomness;
 use crate::storage::Storage;
+use crate::storage::groups::is_of_groups;
 use crate::storage::start_error::StartError;
 use bytes::Bytes;
 use census::Census;
@@ -173,7 +174,7 @@ impl Generations {
 
         let mut held = Places::new(birth, state.size().count());
         let mut inbound = found.inbound;
-        for (id, lost) in store.missing() {
+        for (id, lost) in store.missing().into_iter().filter(|(id, _)| !is_of_groups(id)) {
             let KeyspaceId::Vnode { partition, generation, .. } = id else { continue };
             let held = found.held.get(&partition);
             let is_live = || held.is_none() && birth.initial_record(partition).live.number == generation;
@@ -505,7 +506,7 @@ impl Generations {
     fn remove_keyspaces(&self, partition: Partition, number: Generation) -> Result<(), StoreError> {
         let _nobody_reads = self.removing();
         let mut writes = Vec::new();
-        for keyspace in self.store.keyspaces()? {
+        for keyspace in self.store.keyspaces()?.into_iter().filter(|keyspace| !is_of_groups(keyspace)) {
             let named = matches!(&keyspace, KeyspaceId::Vnode { partition: of, generation, .. }
                 if *of == partition && *generation == number);
             if named {

@@ -5,6 +5,7 @@ use super::{Invariant, Promise};
 use crate::final_check::End;
 use crate::world::World;
 use ringwork_core::module::store::{Direction, Flow, KeyRange, KeyspaceId, Store};
+use ringwork_runtime::storage::groups::is_of_groups;
 
 #[derive(Default)]
 struct FallbackDataHome;
@@ -34,7 +35,7 @@ impl Invariant for FallbackDataHome {
             }
             let view = core.ring.load();
             let store = &machine.disk.memory;
-            for keyspace in store.keyspaces().unwrap_or_default() {
+            for keyspace in store.keyspaces().unwrap_or_default().into_iter().filter(|it| !is_of_groups(it)) {
                 let KeyspaceId::Vnode { partition, generation, .. } = &keyspace else { continue };
                 let held = view.state().holder(*partition) == Some(core.id);
                 let live = generations.live(*partition).map(|live| live.number) == Some(*generation);

@@ -147,7 +147,7 @@ pub(crate) async fn export(arguments: ExportArguments, output: &mut dyn Write) -
             let directory = Directory::open(path)?;
             let manifest = directory.finished(arguments.number)?;
             let (chain, entries) = (directory.chain(manifest.number)?, directory.metadata(&manifest)?);
-            let modules = Vec::from_iter(manifest.modules.keys().cloned());
+            let modules = super::entities::left_out(manifest.modules.keys());
             let prefixes = wanted(&arguments.only, &modules, &entries)?.prefixes;
 
             let is_needed = |module: &str| prefixes.iter().any(|(needed, _)| *needed == module);
@@ -161,7 +161,8 @@ pub(crate) async fn export(arguments: ExportArguments, output: &mut dyn Write) -
         None => {
             let client = arguments.node.client()?.for_large_items().with_answer_timeout(ANSWER_TIMEOUT);
             let (cluster, mut missing) = (contents(&client).await?, Missing::default());
-            for (module, prefix) in wanted(&arguments.only, &cluster.services, &cluster.metadata)?.prefixes {
+            let modules = super::entities::left_out(&cluster.services);
+            for (module, prefix) in wanted(&arguments.only, &modules, &cluster.metadata)?.prefixes {
                 let (from, known_missing) = (prefix.clone().into(), std::mem::take(&mut missing));
                 let mut items = Items::Live(
                     Replicas::open(

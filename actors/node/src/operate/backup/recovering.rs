@@ -82,7 +82,7 @@ pub(super) async fn recover(
         )));
     }
     let (chain, metadata) = (directory.chain(manifest.number)?, directory.metadata(&manifest)?);
-    let modules = Vec::from_iter(manifest.modules.keys().cloned());
+    let modules = super::entities::left_out(manifest.modules.keys());
     let wanted = wanted(&arguments.only, &modules, &metadata)?;
 
     let is_needed = |module: &str| wanted.prefixes.iter().any(|(needed, _)| *needed == module);

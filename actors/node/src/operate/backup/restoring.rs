@@ -1,5 +1,6 @@
 //! Restores a backup: checks all that it needs before anything is written, then sends the metadata, then the items.
 
+use super::entities;
 use super::entries::{Changes, OF_THE_CLUSTER, is_portable};
 use super::files::{Directory, Layers, Manifest};
 use super::routes::{BINARY, Contents, ENTRIES_MAX, Entry, RESTORE_ITEMS, RESTORE_METADATA};
@@ -143,6 +144,10 @@ pub(super) async fn restore(client: &NodeClient, arguments: &RestoreArguments) -
     warn_of_empty_parts(&arguments.only, &directory, &chain, &modules, &metadata)?;
     warn_of_limits(&manifest, &metadata, &cluster, arguments.only.is_empty());
 
+    let has_entities = wanted.prefixes.iter().any(|(module, _)| *module == entities::MODULE);
+    if has_entities {
+        entities::restore_step(client, &manifest, "begin").await?;
+    }
     send_entries(client, &changes).await?;
     let mut restored = Restored {
         number: manifest.number,
@@ -152,13 +157,25 @@ pub(super) async fn restore(client: &NodeClient, arguments: &RestoreArguments) -
     };
     for (module, prefix) in &wanted.prefixes {
         let items = directory.items(&chain, module, prefix)?;
-        send_items(client, module, items, prefix, &changes, &mut restored.items, &mut progress)
-            .await
-            .map_err(|error| {
-                CliError::Failed(format!(
-                    "{error}. The restore is not finished; run it again when all nodes are up"
-                ))
-            })?;
+        let target = if *module == entities::MODULE { &entities::restored_as(&manifest) } else { *module };
+        send_items(
+            Batches::new(client, target),
+            module,
+            items,
+            prefix,
+            &changes,
+            &mut restored.items,
+            &mut progress,
+        )
+        .await
+        .map_err(|error| {
+            CliError::Failed(format!(
+                "{error}. The restore is not finished; run it again when all nodes are up"
+            ))
+        })?;
+    }
+    if has_entities {
+        entities::restore_step(client, &manifest, "finish").await?;
     }
     Ok(restored)
 }
@@ -241,7 +258,7 @@ async fn send_entries(client: &NodeClient, changes: &Changes<'_>) -> Result<(), 
 }
 
 async fn send_items(
-    client: &NodeClient,
+    mut batches: Batches<'_>,
     module: &str,
     mut items: Layers,
     prefix: &[u8],
@@ -249,7 +266,6 @@ async fn send_items(
     count: &mut u64,
     progress: &mut Progress,
 ) -> Result<(), CliError> {
-    let mut batches = Batches::new(client, module);
     while let Some((key, copies)) = items.next()?.filter(|(key, _)| key.starts_with(prefix)) {
         if changes.leaves_out(module, &key) {
             continue;

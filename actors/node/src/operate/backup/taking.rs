@@ -3,7 +3,7 @@
 use super::files::{Copies, Directory, FORMAT, Manifest, PartWriter};
 use super::replicas::{Needed, Replicas};
 use super::routes::{CONTENTS, Contents};
-use super::{BackupArguments, warn};
+use super::{BackupArguments, entities, warn};
 use crate::command::client::{CliError, NodeClient};
 use crate::command::progress::Progress;
 use crate::operate::cluster::understood;
@@ -131,6 +131,15 @@ impl BackupRun<'_> {
     }
 
     async fn module(&mut self, service: &str) -> Result<(), CliError> {
+        let (source, needed) = if service == entities::MODULE {
+            // The parts of an interrupted run are of another snapshot.
+            self.manifest.modules.entry(service.to_owned()).or_default().parts.clear();
+            self.directory.save(&self.manifest)?;
+            (entities::snapshot(self.client, &mut self.progress).await?, Needed::All)
+        } else {
+            (service.to_owned(), Needed::unless_partial(self.allows_partial))
+        };
+
         // The least key after the last one has a zero byte more.
         let last_part = self.manifest.modules.get(service).and_then(|module| module.parts.last());
         let from = Bytes::from(last_part.map(|part| [part.through(), vec![0]].concat()).unwrap_or_default());
@@ -139,10 +148,10 @@ impl BackupRun<'_> {
         let mut replicas = Replicas::open(
             self.client,
             self.cluster,
-            service,
+            &source,
             from,
             known_missing,
-            Needed::unless_partial(self.allows_partial),
+            needed,
             &mut self.progress,
         )
         .await?;

@@ -10,6 +10,7 @@
  * @typedef {{version: string, http_address: string, open_files: number | null, open_files_max: number,
  *   clock_offset_ms: number | null, uptime_ms: number, cpu_seconds: number, memory_bytes: number | null,
  *   disk: {store_bytes: number, free_bytes: number, full: boolean} | null, modules: Record<string, Traffic>,
+ *   entities: [boolean, string][] | null,
  *   transfers: Transfer[], transfers_waiting: number, transfers_paused: boolean}} NodeReport
  * @typedef {{cluster: {node: string, settled: boolean, epoch: number, members: Member[], staged: Change[]},
  *   now_ms: number, last_backup: {finished_ms: number} | null,
@@ -172,6 +173,7 @@ function showTransfers({ reports }) {
 function healthOf({ cluster, reports }) {
   const down = cluster.members.filter((member) => member.available === "down").length;
   const full = Object.values(reports).filter((report) => report.disk?.full).length;
+  if (Object.values(reports).some((report) => report.entities?.some(([isProblem]) => isProblem))) return ["bad", "entities unavailable"];
   if (down) return ["bad", `${counted(down, "node")} down`];
   if (full) return ["bad", `${counted(full, "disk")} full`];
   if (cluster.staged.length) return ["warn", "changes staged"];

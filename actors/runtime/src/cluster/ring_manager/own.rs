@@ -7,6 +7,7 @@ use crate::cluster::administration::AdministrationRefusal;
 use crate::cluster::twin::end_if_twin;
 use crate::platform::randomness::Randomness;
 use crate::platform::spawner::spawn;
+use crate::storage::groups::is_of_groups;
 use crate::storage::incarnation::removals;
 use actix::Context;
 use ringwork_core::cluster::membership::{ClusterState, Report, Status};
@@ -158,6 +159,7 @@ impl RingManager {
         // removed later.
         for keyspace in self.node.store.keyspaces().unwrap_or_default() {
             if let KeyspaceId::Vnode { partition, generation, .. } = keyspace
+                && !is_of_groups(&keyspace)
                 && self.state.holder(partition) != Some(self.node.id)
                 && !self.node.generations.is_inbound(partition, generation)
             {

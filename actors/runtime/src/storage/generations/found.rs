@@ -3,6 +3,7 @@
 
 use super::places::StoreNonce;
 use super::{BIRTH_KEY, HELD_PREFIX, Held, INBOUND_PREFIX, KeptBirth, KeptInbound};
+use crate::storage::groups::is_of_groups;
 use ringwork_core::handoff::Inbound;
 use ringwork_core::ids::{Generation, NodeId, Partition};
 use ringwork_core::module::store::{
@@ -71,7 +72,7 @@ pub(super) fn find(store: &dyn Store, own: &OpenTree) -> Result<StoreInventory, 
         return Err(error);
     }
 
-    for keyspace in store.keyspaces()? {
+    for keyspace in store.keyspaces()?.into_iter().filter(|keyspace| !is_of_groups(keyspace)) {
         if let KeyspaceId::Vnode { partition, generation, .. } = keyspace.clone() {
             let filled = found.keyspaces.entry(partition).or_default().entry(generation).or_default();
             *filled |= has_rows(store, &keyspace)?;

@@ -1,0 +1,164 @@
+//! Writes a message for each method, a client with the same methods, and the tables from which a node hosts them. All
+//! of it is in an unnamed constant, so it adds no names to the author's module.
+
+use crate::parse::{Argument, Entity, Method};
+use proc_macro_crate::{FoundCrate, crate_name};
+use proc_macro2::{Span, TokenStream};
+use quote::{format_ident, quote, quote_spanned};
+use std::collections::BTreeSet;
+use syn::Ident;
+use syn::ext::IdentExt;
+use syn::spanned::Spanned;
+
+/// The name under which the author's crate knows `ringwork-entity`, or `ringwork` with the feature `entities`.
+fn our_crate() -> Ident {
+    let named = |package| match crate_name(package).ok()? {
+        FoundCrate::Name(name) => Some(name),
+        FoundCrate::Itself => None,
+    };
+    let name = named("ringwork-entity").or_else(|| named("ringwork"));
+    Ident::new(name.as_deref().unwrap_or("ringwork"), Span::call_site())
+}
+
+fn message_of(method: &Method) -> Ident {
+    format_ident!("__{}_message", method.ident.unraw())
+}
+
+pub(crate) fn entity(entity: &Entity) -> TokenStream {
+    let Entity { name, state, has_events_route, methods } = entity;
+    let ringwork = our_crate();
+    let messages = methods.iter().map(|method| message(entity, method));
+    let listed = |table: TokenStream, method: &Method| {
+        let (conditions, message) = (&method.conditions, message_of(method));
+        quote!(#(#conditions)* __ringwork::#table::of::<#message>())
+    };
+    let calls = methods.iter().map(|method| listed(quote!(Method), method));
+    let routes =
+        methods.iter().filter(|it| it.permission.is_some()).map(|method| listed(quote!(MethodRoute), method));
+
+    // A permission that any write needs is not one of readers.
+    let verbs = |writes| {
+        methods.iter().filter(move |it| it.writes == writes).filter_map(|it| it.permission.as_deref())
+    };
+    let writing = BTreeSet::from_iter(verbs(true).filter(|verb| *verb != "read").chain(["write"]));
+    let reading = BTreeSet::from_iter(verbs(false).filter(|verb| !writing.contains(verb)).chain(["read"]));
+
+    quote! {
+        #[allow(non_camel_case_types, private_interfaces, unreachable_pub, unused, missing_docs, clippy::all)]
+        const _: () = {
+            use ::#ringwork::generated::{self as __ringwork, AnyType as _};
+
+            pub struct __Client<__T>(__T);
+
+            impl __ringwork::Entity for #state {
+                const NAME: &'static str = #name;
+                type State = #state;
+                type Client<__T: __ringwork::Target> = __Client<__T>;
+
+                fn client<__T: __ringwork::Target>(target: __T) -> __Client<__T> {
+                    __Client(target)
+                }
+            }
+
+            #(#messages)*
+
+            impl __ringwork::Hosted for #state {
+                const METHODS: &'static [__ringwork::Method] = &[#(#calls),*];
+                const ROUTES: &'static [__ringwork::MethodRoute] = &[#(#routes),*];
+                const HAS_EVENTS_ROUTE: bool = #has_events_route;
+            }
+
+            __ringwork::declare!(__ringwork::Permissions::of(#name).read(&[#(#reading),*]).write(&[#(#writing),*]));
+            __ringwork::declare!(__ringwork::Described(__ringwork::describe::<#state>));
+            __ringwork::declare!(__ringwork::VIEW);
+        };
+    }
+}
+
+fn message(entity: &Entity, method: &Method) -> TokenStream {
+    let Method { ident, conditions, summary, writes, is_async, arguments, reply, .. } = method;
+    let state = &entity.state;
+    let message = message_of(method);
+    let name = ident.unraw().to_string();
+
+    let idents = Vec::from_iter(arguments.iter().map(|argument| &argument.ident));
+    let parameters = arguments.iter().map(|Argument { ident, kind, .. }| quote!(#ident: #kind));
+    let fields =
+        arguments.iter().map(|Argument { ident, kind, defaults, .. }| quote!(#(#defaults)* #ident: #kind));
+    let checks = arguments
+        .iter()
+        .map(|Argument { kind, .. }| quote_spanned!(kind.span()=> __ringwork::is_value::<#kind>();));
+    let context = method.takes_context.then(|| quote!(context,));
+    let wait = is_async.then(|| quote!(.await));
+    let route = method.permission.as_ref().map(|verb| route(&format!("{}.{verb}", entity.name), method));
+
+    quote! {
+        #(#conditions)*
+        const _: () = { #(#checks)* };
+
+        #(#conditions)*
+        #[derive(__ringwork::serde::Serialize, __ringwork::serde::Deserialize)]
+        #[serde(crate = "__ringwork::serde")]
+        struct #message { #(#fields),* }
+
+        #(#conditions)*
+        const _: () = {
+            impl __ringwork::Message for #message {
+                type Entity = #state;
+                type Reply = #reply;
+                const NAME: &'static str = #name;
+                const WRITES: bool = #writes;
+            }
+
+            impl __ringwork::Handle for #message {
+                const IS_ASYNC: bool = #is_async;
+
+                async fn handle(self, state: &mut #state, context: &mut __ringwork::Context) -> #reply {
+                    <#state>::#ident(state, #context #(self.#idents),*) #wait
+                }
+
+                fn is_error(reply: &#reply) -> bool {
+                    __ringwork::Type::<#reply>::OF.is_error(reply)
+                }
+            }
+
+            impl<__T: __ringwork::Target> __Client<__T> {
+                #[doc = #summary]
+                pub fn #ident(self, #(#parameters),*) -> __T::Output<#reply> {
+                    __ringwork::Target::take(self.0, #message { #(#idents),* })
+                }
+            }
+
+            #route
+        };
+    }
+}
+
+fn route(permission: &str, method: &Method) -> TokenStream {
+    let Method { summary, arguments, reply, .. } = method;
+    let message = message_of(method);
+    let name = |argument: &Argument| argument.ident.unraw().to_string();
+    let names = arguments.iter().map(name);
+    let required = arguments.iter().filter(|argument| argument.is_required).map(name);
+    let kinds = arguments.iter().map(|argument| &argument.kind);
+
+    quote! {
+        impl __ringwork::Routed for #message {
+            const PERMISSION: &'static str = #permission;
+            const SUMMARY: &'static str = #summary;
+            const ARGUMENTS: &'static [&'static str] = &[#(#names),*];
+            const REQUIRED: &'static [&'static str] = &[#(#required),*];
+
+            fn json(reply: &#reply) -> __ringwork::serde_json::Result<::std::vec::Vec<u8>> {
+                __ringwork::Type::<#reply>::OF.json(reply)
+            }
+
+            fn schemas(
+                generator: &mut __ringwork::SchemaGenerator,
+            ) -> (::std::vec::Vec<__ringwork::serde_json::Value>, __ringwork::serde_json::Value) {
+                let arguments = ::std::vec![#(__ringwork::Type::<#kinds>::OF.schema(generator)),*];
+                (arguments, __ringwork::Type::<#reply>::OF.success().schema(generator))
+            }
+        }
+    }
+}

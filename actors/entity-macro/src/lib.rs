@@ -1,0 +1,28 @@
+//! `#[ringwork::entity]`. `parse` reads the author's `impl` and names its mistakes; `expand` writes the code.
+
+mod expand;
+mod parse;
+
+use proc_macro::TokenStream;
+use quote::quote;
+
+/// Makes a struct an entity: each key has one value of it, and the methods of this `impl` are its calls.
+///
+/// - `#[entity("accounts")]` gives the name. `#[entity("rooms", events)]` also adds a route for its events.
+/// - A method with `&mut self` writes, and one with `&self` reads. An `Err` or a panic undoes the call.
+/// - `&mut Context` or `&Context` may follow `self`. All other arguments and the reply are sent between nodes.
+/// - `#[route]` adds an HTTP route for a method. `#[route(permission = "pay")]` gives it a permission of its own.
+/// - `#[serde(default)]` lets callers leave an argument out.
+#[proc_macro_attribute]
+pub fn entity(arguments: TokenStream, item: TokenStream) -> TokenStream {
+    let Ok(mut block) = syn::parse::<syn::ItemImpl>(item.clone()) else {
+        let item = proc_macro2::TokenStream::from(item);
+        return quote!(#item ::core::compile_error!("put `#[entity]` on the `impl` block with the methods");)
+            .into();
+    };
+
+    let generated = parse::entity(arguments.into(), &block).map(|entity| expand::entity(&entity));
+    let generated = generated.unwrap_or_else(syn::Error::into_compile_error);
+    parse::remove_our_attributes(&mut block);
+    quote!(#block #generated).into()
+}

@@ -1,0 +1,228 @@
+//! How a program calls entities, and follows their events.
+
+use crate::caller::{Caller, WITHIN};
+use crate::entity::{Entity, Message, Target, Value};
+use crate::error::EntityError;
+use crate::protocol::{Call, Events, Identity, Read, Task};
+use crate::rows::Address;
+use futures_util::future::BoxFuture;
+use ringwork_core::module::entries::{decode, encode};
+use ringwork_core::wire::blob::Blob;
+use ringwork_runtime::platform::post::Permit;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use sha1::{Digest, Sha1};
+use std::collections::VecDeque;
+use std::marker::PhantomData;
+use std::sync::Arc;
+use std::time::Duration;
+
+const ARGUMENT_BYTES_MAX: usize = 1024 * 1024;
+const IDEMPOTENCY_KEY_BYTES_MAX: usize = 128;
+/// Receipts are kept for longer than this.
+pub(crate) const WITHIN_MAX: Duration = Duration::from_secs(90);
+
+/// The entities of one type, as in `accounts.at("ann").withdraw(500).await`. An HTTP handler takes it as an argument.
+pub struct Entities<E> {
+    pub(crate) caller: Arc<Caller>,
+    entity: PhantomData<fn() -> E>,
+}
+
+impl<E> Clone for Entities<E> {
+    fn clone(&self) -> Self {
+        Self { caller: self.caller.clone(), entity: PhantomData }
+    }
+}
+
+impl<E: Entity> Entities<E> {
+    pub(crate) fn new(caller: Arc<Caller>) -> Self {
+        Self { caller, entity: PhantomData }
+    }
+
+    /// The entity with this key. It has a method for each of its calls, which returns a [`Request`].
+    pub fn at(&self, key: impl AsRef<str>) -> E::Client<Key> {
+        E::client(self.key(key.as_ref()))
+    }
+
+    pub(crate) fn key(&self, key: &str) -> Key {
+        Key { caller: self.caller.clone(), address: Address::new(E::NAME, key.as_bytes()) }
+    }
+
+    /// The events of a key that follow the one with the id `after`; with `None`, those from now on.
+    pub async fn follow(&self, key: &str, after: Option<u64>) -> Result<Follower, EntityError> {
+        Follower::begin(self.key(key), after).await
+    }
+}
+
+/// A key to which calls are sent.
+pub struct Key {
+    caller: Arc<Caller>,
+    address: Result<Address, EntityError>,
+}
+
+impl Target for Key {
+    type Output<R> = Request<R>;
+
+    fn take<M: Message>(self, message: M) -> Request<M::Reply> {
+        let call = self.address.and_then(|address| {
+            let arguments = encode(&message).map_err(|error| EntityError::Wrong(error.to_string()))?;
+            EntityError::limit("bytes of arguments", arguments.len(), ARGUMENT_BYTES_MAX)?;
+            let identity = if M::WRITES { Identity::Call(self.caller.new_id()) } else { Identity::Read };
+            Ok(Call {
+                address,
+                method: M::NAME.to_owned(),
+                arguments: arguments.into(),
+                user: None,
+                identity,
+            })
+        });
+        Request { caller: self.caller, call, once: None, within: WITHIN, reply: PhantomData }
+    }
+}
+
+/// A call that is sent when it is awaited. It takes effect at most once.
+#[must_use = "a call is sent when it is awaited"]
+pub struct Request<R> {
+    caller: Arc<Caller>,
+    call: Result<Call, EntityError>,
+    once: Option<String>,
+    within: Duration,
+    reply: PhantomData<fn() -> R>,
+}
+
+impl<R> Request<R> {
+    /// For 24 hours, a call to this key with the same idempotency key does not run, and gets the first one's reply.
+    pub fn once(self, idempotency_key: impl Into<String>) -> Self {
+        Self { once: Some(idempotency_key.into()), ..self }
+    }
+
+    /// Sets the deadline: 10 seconds by default, and up to 90.
+    pub fn within(self, within: Duration) -> Self {
+        Self { within, ..self }
+    }
+
+    /// Names the user for whom the call is made. The method gets it from its context.
+    pub fn by(mut self, user: Option<&str>) -> Self {
+        if let Ok(call) = &mut self.call {
+            call.user = user.map(str::to_owned);
+        }
+        self
+    }
+}
+
+/// Equal calls have equal digests, also with hash maps, and after the method has gained an optional argument.
+fn digest(call: &Call) -> [u8; 20] {
+    let mut arguments = crate::state::shown(&call.arguments);
+    arguments.sort_all_objects();
+    if let Some(fields) = arguments.as_object_mut() {
+        fields.retain(|_, value| !value.is_null());
+    }
+    Sha1::digest(serde_json::json!([call.method, call.user, arguments]).to_string()).into()
+}
+
+fn send(
+    caller: Arc<Caller>,
+    mut call: Call,
+    once: Option<String>,
+    within: Duration,
+) -> BoxFuture<'static, Result<Blob, EntityError>> {
+    Box::pin(async move {
+        if within > WITHIN_MAX {
+            return Err(EntityError::Wrong(format!(
+                "a deadline of {within:?}: up to {WITHIN_MAX:?} are allowed"
+            )));
+        }
+        if let (Some(name), Identity::Call(_)) = (once, &call.identity) {
+            EntityError::limit("bytes in an idempotency key", name.len(), IDEMPOTENCY_KEY_BYTES_MAX)?;
+            call.identity = Identity::Once(name, digest(&call));
+        }
+        caller.run(caller.group_of(&call.address), Task::Call(call), within).await
+    })
+}
+
+impl<R: Value> IntoFuture for Request<R> {
+    type Output = Result<R, EntityError>;
+    type IntoFuture = BoxFuture<'static, Self::Output>;
+
+    fn into_future(self) -> Self::IntoFuture {
+        Box::pin(async move {
+            let reply = send(self.caller, self.call?, self.once, self.within).await?;
+            decode(&reply).map_err(|error| {
+                // Every other error would promise that nothing has changed.
+                tracing::error!(%error, "the reply of an entity cannot be read; has its type changed?");
+                EntityError::Unknown
+            })
+        })
+    }
+}
+
+/// An event of a key.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize)]
+#[non_exhaustive]
+pub struct Event {
+    /// The events of a key are numbered from 1, without gaps.
+    pub id: u64,
+    /// What was published.
+    pub json: String,
+}
+
+impl Event {
+    /// Reads the JSON.
+    pub fn parse<T: DeserializeOwned>(&self) -> serde_json::Result<T> {
+        serde_json::from_str(&self.json)
+    }
+}
+
+/// Gets each event of a key once, and in order.
+pub struct Follower {
+    caller: Arc<Caller>,
+    address: Address,
+    last_id: u64,
+    received: VecDeque<Blob>,
+    _permit: Permit,
+}
+
+impl Follower {
+    pub(crate) async fn begin(key: Key, after: Option<u64>) -> Result<Self, EntityError> {
+        let Key { caller, address } = key;
+        let too_many = || EntityError::Refused("this node has as many followers as it may".to_owned());
+        let _permit = caller.followers.take().ok_or_else(too_many)?;
+
+        let last_id = after.unwrap_or_default();
+        let mut follower = Self { caller, address: address?, last_id, received: VecDeque::new(), _permit };
+        if after.is_none() {
+            follower.fetch(None).await?;
+        }
+        Ok(follower)
+    }
+
+    async fn fetch(&mut self, after: Option<u64>) -> Result<(), EntityError> {
+        let read = Read::Events { address: self.address.clone(), after };
+        let read = self.caller.read(self.caller.group_of(&self.address), read).await;
+        if let Err(EntityError::Behind { newest }) = read {
+            self.last_id = newest;
+        }
+
+        let Events { after, events } = read?;
+        self.last_id = after;
+        self.received = events.into();
+        Ok(())
+    }
+
+    /// The id after which the next event follows.
+    pub fn last_id(&self) -> u64 {
+        self.last_id
+    }
+
+    /// Waits for the next event. After a refusal, or if the future is dropped, it can be called again without a loss.
+    /// After [`EntityError::Behind`] it goes on behind the newest event.
+    pub async fn next(&mut self) -> Result<Event, EntityError> {
+        loop {
+            if let Some(json) = self.received.pop_front() {
+                self.last_id += 1;
+                return Ok(Event { id: self.last_id, json: String::from_utf8_lossy(&json).into_owned() });
+            }
+            self.fetch(Some(self.last_id)).await?;
+        }
+    }
+}

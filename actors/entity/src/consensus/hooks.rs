@@ -1,0 +1,214 @@
+//! What the rest of the node asks of the groups.
+
+use super::Consensus;
+use crate::caller::locked;
+use crate::error::EntityError;
+use crate::host::{Change, Event};
+use crate::local::Summary;
+use crate::operate::{backup, outbox};
+use crate::protocol::{Identity, ReplyTo};
+use crate::{leader, placement};
+use bytes::Bytes;
+use futures_util::TryFutureExt;
+use futures_util::future::LocalBoxFuture;
+use ringwork_core::cluster::membership::ClusterState;
+use ringwork_core::ids::NodeId;
+use ringwork_core::module::outbox::{Delivery, Job};
+use ringwork_core::wire::codec;
+use ringwork_node::command::table::counted;
+use ringwork_runtime::backup::Page;
+use ringwork_runtime::context::groups::{self, Eventually, Groups};
+use ringwork_runtime::net::{Responder, families};
+use ringwork_runtime::platform::metrics::Metrics;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+/// How often a stopping node looks whether it has passed its leaderships on, and how many times.
+const STOP_POLL: Duration = Duration::from_millis(20);
+const STOP_POLLS_MAX: usize = 100;
+
+fn eventually<T>(work: impl Future<Output = Result<T, EntityError>> + 'static) -> Eventually<T> {
+    Box::pin(work.map_err(|error| error.to_string()))
+}
+
+impl Groups for Consensus {
+    fn start(self: Arc<Self>) {
+        actix_rt::spawn(async move {
+            let result = match self.start_hosts().await {
+                Some(()) => self.keep_in_touch().await,
+                None => Err("a shared value could not be made".into()),
+            };
+            if let Some(error) = result.err().filter(|_| !self.local.node.is_stopping()) {
+                groups::fail(&self.local.node, format!("the groups of entities cannot start: {error}"));
+            }
+        });
+    }
+
+    fn stop(self: Arc<Self>) -> LocalBoxFuture<'static, ()> {
+        Box::pin(async move {
+            for _ in 0..STOP_POLLS_MAX {
+                self.tell_hosts(|| Event::Tick);
+                tokio::time::sleep(STOP_POLL).await;
+                if self.local.total(|summary| summary.passable) == 0 {
+                    break;
+                }
+            }
+        })
+    }
+
+    fn serve(self: Arc<Self>, from: NodeId, body: Bytes, respond: Option<Responder>) {
+        let served = match respond {
+            None => codec::decode(&body).map(|frame| self.receive(from, frame)),
+            Some(respond) => codec::decode(&body).map(|request| {
+                let reply =
+                    |answer| drop(respond.reply(families::VERSION, |out| codec::encode_into(&answer, out)));
+                self.answer(from, request, ReplyTo::new(reply));
+            }),
+        };
+        if served.is_err() {
+            self.local.node.telemetry.requests_unreadable.increment();
+        }
+    }
+
+    fn connected(&self, node: NodeId) {
+        self.wake.notify_one();
+        self.tell_hosts(|| Event::Change(Change::Reconnected(node)));
+    }
+
+    fn exist(&self) -> bool {
+        self.local.creation.get().is_some()
+    }
+
+    fn has_replicas(&self) -> bool {
+        // The creation may name this node although it has not arrived here yet.
+        if !self.exist() {
+            return !self.are_placed(self.local.node.ring.load().state());
+        }
+        locked(&self.local.summaries).iter().any(|summary| summary.target.is_none() || summary.replicas > 0)
+    }
+
+    fn are_placed(&self, state: &ClusterState) -> bool {
+        if !self.exist() {
+            return !self.expects_creation(state) || self.obstacle(state).is_some();
+        }
+        let is_placed =
+            |summary: &Summary| summary.target == Some(state.target().key()) && summary.misplaced == 0;
+        locked(&self.local.summaries).iter().all(is_placed)
+    }
+
+    fn warning_of_loss(&self, state: &ClusterState, lost: &[NodeId]) -> Option<String> {
+        let (creation, _) = self.local.creation.get()?;
+        let loses_majority = |group: &_| {
+            let voters = placement::intended(state, *group, creation.copies);
+            2 * voters.iter().filter(|node| lost.contains(node)).count() >= voters.len()
+        };
+        let groups = Vec::from_iter(placement::groups(state.size()).filter(loses_majority));
+        (!groups.is_empty()).then(|| {
+            format!("the groups {groups:?} of entities lose their majority for good; 'entities recover' restarts them")
+        })
+    }
+
+    fn hosts(&self, service: &str) -> bool {
+        self.local.entities.contains_key(service)
+    }
+
+    fn deliver(self: Arc<Self>, delivery: Delivery) -> Eventually<()> {
+        Box::pin(async move {
+            leader::deliver(&self.local.caller, delivery.action, Identity::Foreign(delivery.id)).await
+        })
+    }
+
+    fn failing(
+        self: Arc<Self>,
+        wanted: Box<dyn Fn(&Job) -> bool>,
+        most: usize,
+    ) -> Eventually<Vec<(String, Job)>> {
+        eventually(async move {
+            if self.is_unused() {
+                Ok(Vec::new())
+            } else {
+                outbox::failing(&self.local.caller, &wanted, most).await
+            }
+        })
+    }
+
+    fn replace_job(self: Arc<Self>, service: String, job: Job) -> Eventually<()> {
+        eventually(async move { outbox::replace(&self.local.caller, &service, job).await })
+    }
+
+    fn read(self: Arc<Self>, snapshot: String, group: u16, from: Bytes, bytes: usize) -> Eventually<Page> {
+        eventually(async move { backup::read(&self.local.caller, &snapshot, group, from, bytes).await })
+    }
+
+    fn restore(self: Arc<Self>, id: String, items: Vec<Bytes>) -> Eventually<()> {
+        eventually(async move { backup::write(&self.local, &id, items).await })
+    }
+
+    fn findings(&self) -> Vec<(bool, String)> {
+        let total = |figure| self.local.total(figure);
+        let counts = [
+            (true, total(|it| it.without_majority), "no majority"),
+            (true, total(|it| it.without_leader - it.without_majority), "no leader"),
+            (false, total(|it| it.at_risk), "no voter to spare"),
+            (false, total(|it| it.misplaced), "yet to move"),
+        ];
+
+        let found = counts.into_iter().filter(|(_, count, _)| *count > 0);
+        let found = found.map(|(is_problem, count, what)| {
+            (is_problem, format!("{} {what}", counted(count, "group has", "groups have")))
+        });
+        found.chain(self.obstacle(self.local.node.ring.load().state()).map(|why| (true, why))).collect()
+    }
+
+    fn add_metrics(&self, metrics: &mut Metrics) {
+        let total = |figure| self.local.total(figure);
+        for (name, help, value) in [
+            ("replicas", "Groups of which this node has a replica.", total(|it| it.replicas)),
+            ("groups_led", "Groups that this node leads.", total(|it| it.led)),
+            (
+                "groups_moving",
+                "Groups here whose voters are not the intended ones.",
+                total(|it| it.misplaced),
+            ),
+            (
+                "groups_without_leader",
+                "Groups here that have had no leader for 3 s.",
+                total(|it| it.without_leader),
+            ),
+            (
+                "groups_without_majority",
+                "Those of them with too few voters in reach.",
+                total(|it| it.without_majority),
+            ),
+            (
+                "groups_at_risk",
+                "Led groups that lack a voter, and cannot lose another.",
+                total(|it| it.at_risk),
+            ),
+        ] {
+            metrics.gauge(&format!("entity_{name}"), help).set(value);
+        }
+
+        let counters = &self.local.counters;
+        for (name, help, value) in [
+            ("calls", "Methods that this node has run.", &counters.calls),
+            (
+                "failures",
+                "Those that panicked, took too long, or could not read their state.",
+                &counters.failures,
+            ),
+            ("leaderships", "Elections that this node has won.", &counters.leaderships),
+            ("raft_messages", "Raft messages that this node has sent.", &counters.messages),
+        ] {
+            metrics.counter(&format!("entity_{name}"), help).set(value.load(Relaxed));
+        }
+    }
+}
+
+impl Consensus {
+    /// Whether this is a single node without groups. An operator's question should not create them.
+    pub(crate) fn is_unused(&self) -> bool {
+        !self.exist() && self.local.caller.members().len() == 1
+    }
+}

@@ -1,0 +1,78 @@
+//! Why a call has no reply.
+
+use ringwork_core::module::store::StoreError;
+use ringwork_core::routing::quorum::Refusal;
+use ringwork_core::wire::WireError;
+use ringwork_node::modules::Problem;
+use serde::{Deserialize, Serialize};
+
+/// Why a call has no reply. Only after [`Self::Unknown`] may it have changed anything.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, thiserror::Error)]
+#[non_exhaustive]
+pub enum EntityError {
+    /// The key has no majority, or is overloaded. Call again later.
+    #[error("{0}")]
+    Refused(String),
+    /// The call may have taken effect, or may still do so.
+    #[error("no answer in time: the call may have taken effect")]
+    Unknown,
+    /// The idempotency key was used for another call.
+    #[error("this idempotency key was used for another call")]
+    Conflict,
+    /// The call is past a limit, or its arguments cannot be read.
+    #[error("{0}")]
+    Wrong(String),
+    /// The method has panicked or taken too long, or the state cannot be read.
+    #[error("{0}")]
+    Failed(String),
+    /// The events after the given id are no longer kept.
+    #[error("the events after this id are not kept; the newest one has the id {newest}")]
+    Behind {
+        /// The id of the newest event.
+        newest: u64,
+    },
+}
+
+impl EntityError {
+    pub(crate) fn overloaded() -> Self {
+        Self::Refused("too many calls wait for this key or its group".to_owned())
+    }
+
+    /// Checks a size or a count.
+    pub(crate) fn limit(what: &str, found: usize, most: usize) -> Result<(), Self> {
+        if found <= most {
+            Ok(())
+        } else {
+            Err(Self::Wrong(format!("{found} {what}: up to {most} are allowed")))
+        }
+    }
+}
+
+impl From<StoreError> for EntityError {
+    fn from(error: StoreError) -> Self {
+        Self::Failed(format!("the store cannot be read: {error}"))
+    }
+}
+
+impl From<WireError> for EntityError {
+    fn from(error: WireError) -> Self {
+        Self::Failed(error.to_string())
+    }
+}
+
+impl From<EntityError> for Problem {
+    fn from(error: EntityError) -> Self {
+        match error {
+            EntityError::Refused(why) => Self::refused(&Refusal::Unavailable(why)),
+            EntityError::Unknown => {
+                Self::unknown(format!("{error}. A repeat is safe with the same Idempotency-Key"))
+            }
+            EntityError::Conflict => Self::conflict("idempotency-key-reused", error.to_string()),
+            EntityError::Wrong(why) => Self::bad_request("bad-call", why),
+            EntityError::Failed(why) => Self::failed(format!("{why}; nothing was written")),
+            EntityError::Behind { newest } => {
+                Self::conflict("behind", error.to_string()).with("newest", newest)
+            }
+        }
+    }
+}

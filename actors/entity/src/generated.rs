@@ -1,0 +1,82 @@
+//! What the code of `#[entity]` refers to.
+//!
+//! The compiler prefers a type's own method to that of a trait. So [`Type`] tells a `Result` from other types, also
+//! under an alias, and a type with a schema from one without.
+
+pub use crate::context::Context;
+pub use crate::entity::{Entity, Message, State, Target, Value};
+pub use crate::method::{Handle, Method};
+pub use crate::routes::{Hosted, MethodRoute, Routed, describe};
+pub use ringwork_node::declare;
+pub use ringwork_node::front::openapi::Described;
+use ringwork_node::modules::DashboardView;
+pub use ringwork_node::modules::Permissions;
+use schemars::JsonSchema;
+pub use schemars::SchemaGenerator;
+use serde::Serialize;
+use std::marker::PhantomData;
+pub use {serde, serde_json};
+
+/// The dashboard has this view if the program has an entity.
+pub const VIEW: DashboardView =
+    DashboardView::new("entities", "Entities", include_str!("dashboard.html"), include_str!("dashboard.js"));
+
+/// Does not compile for other types.
+pub const fn is_value<T: Value>() {}
+
+/// The type of an argument or a reply.
+pub struct Type<T>(PhantomData<T>);
+
+impl<T> Type<T> {
+    /// Its only value.
+    pub const OF: Self = Self(PhantomData);
+}
+
+impl<T: Serialize, E: Serialize> Type<Result<T, E>> {
+    /// Whether the call is undone.
+    pub fn is_error(&self, reply: &Result<T, E>) -> bool {
+        reply.is_err()
+    }
+
+    /// The body of the HTTP answer.
+    pub fn json(&self, reply: &Result<T, E>) -> serde_json::Result<Vec<u8>> {
+        reply.as_ref().map_or_else(serde_json::to_vec, serde_json::to_vec)
+    }
+
+    /// The type of that body after a success.
+    pub fn success(&self) -> Type<T> {
+        Type::OF
+    }
+}
+
+impl<T: JsonSchema> Type<T> {
+    /// For OpenAPI.
+    pub fn schema(&self, generator: &mut SchemaGenerator) -> serde_json::Value {
+        generator.subschema_for::<T>().into()
+    }
+}
+
+/// The methods of [`Type`] for all other types.
+#[allow(missing_docs)]
+pub trait AnyType<T> {
+    fn is_error(&self, _: &T) -> bool {
+        false
+    }
+
+    fn json(&self, reply: &T) -> serde_json::Result<Vec<u8>>
+    where
+        T: Value,
+    {
+        serde_json::to_vec(reply)
+    }
+
+    fn success(&self) -> Type<T> {
+        Type::OF
+    }
+
+    fn schema(&self, _: &mut SchemaGenerator) -> serde_json::Value {
+        serde_json::json!({})
+    }
+}
+
+impl<T> AnyType<T> for Type<T> {}

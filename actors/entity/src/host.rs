@@ -1,0 +1,377 @@
+//! The actor that hosts the groups of one worker thread. It runs their rounds together: one write to the store, one
+//! sync, and one frame for each other node. Calls run as they arrive; all that changes a replica waits for a round.
+
+mod moving;
+mod round;
+
+use crate::caller::locked;
+use crate::context::SharedValues;
+use crate::disk::{GroupId, Table};
+use crate::leader::{Background, Completion, Leader};
+use crate::local::{Local, Summary};
+use crate::mutant::{Mutant, planted};
+use crate::placement;
+use crate::protocol::{Fault, Order, ReplicaStatus, ReplyTo, Task, encoded};
+use crate::raft::message::{Config, Message, Position, ReplicaId};
+use crate::raft::{Replica, Situation};
+use actix::{Actor, AsyncContext, Context, Handler, SpawnHandle};
+use ringwork_core::cluster::membership::TargetKey;
+use ringwork_core::ids::{Generation, NodeId};
+use ringwork_core::knobs;
+use ringwork_core::wire::WireError;
+use ringwork_runtime::context::groups;
+use ringwork_runtime::platform::post::{Permit, Permits, Postbox, Posted};
+use ringwork_runtime::platform::time::Moment;
+use std::collections::{BTreeMap, BTreeSet};
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+const IN_FLIGHT_MAX: usize = 16_384;
+/// The time between two looks at all groups: during elections, and otherwise.
+const ACTIVE_TICK: Duration = Duration::from_millis(20);
+const IDLE_TICK: Duration = Duration::from_millis(200);
+/// An ordinary election is not reported.
+const LEADERLESS_AFTER: Duration = Duration::from_secs(3);
+/// The logs that all groups together keep for a node that is away.
+const LOG_KIB_MAX: usize = 1024 * 1024;
+
+/// A replica with its rows, if it has any yet.
+pub(crate) type Stored = (GroupId, Replica, Option<Table>);
+
+pub(crate) enum Event {
+    Task {
+        group: GroupId,
+        task: Task,
+        deadline: Moment,
+        reply: ReplyTo,
+    },
+    Order(GroupId, Order, ReplyTo),
+    Completion {
+        group: GroupId,
+        term: u64,
+        completion: Completion,
+    },
+    /// It comes before any message for these replicas, because a node that lacks one says that it is gone.
+    Open(Vec<Stored>),
+    Change(Change),
+    /// Begins a round, after the events that are in the mailbox already.
+    Round,
+    RoundStored,
+    Tick,
+}
+
+/// What changes a replica.
+pub(crate) enum Change {
+    Messages(NodeId, Vec<(GroupId, Message)>),
+    Reconnected(NodeId),
+    /// The end of a copy; `None` if it has failed.
+    Install(GroupId, Option<moving::CopiedRows>),
+    /// What the leader says about the members; `None` if there is no leader.
+    Members(GroupId, Option<(Position, Config)>),
+    Retire {
+        group: GroupId,
+        id: ReplicaId,
+        term: Option<u64>,
+        reply: ReplyTo,
+    },
+    Recreate {
+        group: GroupId,
+        term: u64,
+        rows: (Generation, Table),
+        reply: ReplyTo,
+    },
+}
+
+/// One group on this node, which need not have a replica of it.
+#[derive(Default)]
+struct Group {
+    intended: Vec<NodeId>,
+    replica: Option<Replica>,
+    rows: Option<Table>,
+    leader: Option<Leader>,
+    /// Only planted bugs keep it.
+    earlier_leader: Option<Leader>,
+    is_copying: bool,
+    /// A question about the members, and when the next one may be asked.
+    question: Option<Background>,
+    question_at: Moment,
+    leaderless_since: Option<Moment>,
+    /// No leader has answered the last question.
+    is_silent: bool,
+    is_doubted: bool,
+}
+
+/// What all groups of a round know about the node.
+#[derive(Default)]
+struct Surroundings {
+    now: Moment,
+    slack: Duration,
+    reachable: Vec<NodeId>,
+    may_vote: bool,
+    may_lead: bool,
+    disk: u64,
+    log_bytes_max: usize,
+    target: Option<TargetKey>,
+}
+
+impl Surroundings {
+    fn of<'a>(&'a self, intended: &'a [NodeId]) -> Situation<'a> {
+        let Self { now, slack, may_lead, log_bytes_max, .. } = *self;
+        Situation { now, slack, reachable: &self.reachable, intended, may_lead, log_bytes_max }
+    }
+}
+
+pub(crate) struct Host {
+    local: Arc<Local>,
+    postbox: Postbox<Self>,
+    /// It has the groups whose numbers leave this remainder.
+    number: usize,
+    shared: SharedValues,
+    groups: BTreeMap<GroupId, Group>,
+    surroundings: Surroundings,
+    /// A change keeps its place in the mailbox's limit.
+    changes: Vec<(Change, Option<Permit>)>,
+    /// The groups that take part in the next round.
+    due: BTreeSet<GroupId>,
+    storing: Option<round::Round>,
+    is_round_posted: bool,
+    is_tick_due: bool,
+    timer: Option<(Moment, SpawnHandle)>,
+    copies: Arc<tokio::sync::Semaphore>,
+}
+
+impl Host {
+    /// Starts the actor on this thread.
+    pub(crate) fn start(
+        local: Arc<Local>,
+        number: usize,
+        copies: Arc<tokio::sync::Semaphore>,
+    ) -> Postbox<Self> {
+        let context = Context::new();
+        let postbox = Postbox::new(context.address(), Permits::new(IN_FLIGHT_MAX));
+        let shared = local.shared.iter().map(|make| make()).map(|value| ((*value).type_id(), value));
+
+        context.run(Self {
+            shared: Rc::new(shared.collect()),
+            local,
+            postbox: postbox.clone(),
+            number,
+            groups: BTreeMap::new(),
+            surroundings: Surroundings::default(),
+            changes: Vec::new(),
+            due: BTreeSet::new(),
+            storing: None,
+            is_round_posted: false,
+            is_tick_due: false,
+            timer: None,
+            copies,
+        });
+        postbox
+    }
+
+    fn take(
+        &mut self,
+        event: Event,
+        permit: Option<Permit>,
+        context: &mut Context<Self>,
+    ) -> Result<(), WireError> {
+        match event {
+            Event::Task { group, task, deadline, reply } => match self.groups.get_mut(&group) {
+                Some(Group { leader: Some(leader), replica: Some(replica), .. })
+                    if !replica.is_passing_on() =>
+                {
+                    leader.take(task, deadline, reply);
+                    self.due.insert(group);
+                }
+                _ => reply.send(Err(Fault::Elsewhere)),
+            },
+            Event::Completion { group, term, completion } => {
+                let leader = self.groups.get_mut(&group).and_then(|group| group.leader.as_mut());
+                if let Some(leader) =
+                    leader.filter(|it| it.term == term || planted(Mutant::ProposeUnderLaterLeadership))
+                {
+                    leader.complete(completion);
+                    self.due.insert(group);
+                }
+            }
+            Event::Order(group, Order::Status { doubts }, reply) => {
+                reply.send(encoded(&self.status(group, doubts)))
+            }
+            Event::Order(group, Order::Retire { id, term }, reply) => {
+                self.changes.push((Change::Retire { group, id, term, reply }, permit));
+            }
+            Event::Order(group, Order::Recreate { term }, reply) => {
+                self.prepare_to_recreate(group, term, reply)
+            }
+            Event::Open(replicas) => {
+                for (group, replica, rows) in replicas {
+                    let group = self.groups.entry(group).or_default();
+                    (group.replica, group.rows) = (Some(replica), rows);
+                }
+            }
+            Event::Change(change) => self.changes.push((change, permit)),
+            Event::Tick => self.is_tick_due = true,
+            Event::RoundStored => self.end_round(),
+            Event::Round => {
+                self.is_round_posted = false;
+                let next_tick = self.begin_round()?;
+                self.tick_within(next_tick, context);
+            }
+        }
+
+        let has_work = self.is_tick_due || !self.due.is_empty() || !self.changes.is_empty();
+        if has_work && self.storing.is_none() && !std::mem::replace(&mut self.is_round_posted, true) {
+            self.postbox.post_control(Event::Round);
+        }
+        Ok(())
+    }
+
+    fn tick_within(&mut self, delay: Duration, context: &mut Context<Self>) {
+        let at = self.surroundings.now + delay;
+        if self.timer.is_some_and(|(planned, _)| planned <= at + ACTIVE_TICK / 2) {
+            return;
+        }
+        let handle = context.run_later(delay, |host, context| {
+            host.timer = None;
+            // A node inside another program leaves its threads running when it stops.
+            match host.local.node.groups() {
+                Some(_) => host.postbox.post_control(Event::Tick),
+                None => actix::ActorContext::stop(context),
+            }
+        });
+        if let Some((_, replaced)) = self.timer.replace((at, handle)) {
+            context.cancel_future(replaced);
+        }
+    }
+
+    fn status(&mut self, id: GroupId, doubts: bool) -> Option<ReplicaStatus> {
+        let group = self.groups.get_mut(&id)?;
+        let replica = group.replica.as_ref()?;
+        if doubts {
+            group.is_doubted = true;
+            self.due.insert(id);
+        }
+
+        let config = replica.config().clone();
+        let reaches = |id, node| replica.can_reach(id, node, &self.surroundings.reachable);
+        let is_stuck = self.surroundings.may_vote && !config.has_majority(reaches);
+        let missing =
+            config.all().filter(|(id, node)| is_stuck && config.is_voter(*id) && !reaches(*id, *node));
+        Some(ReplicaStatus {
+            id: replica.id(),
+            term: replica.term(),
+            leader: replica.leader(),
+            last: replica.last(),
+            needs_copy: replica.record().needs_copy,
+            missing: BTreeSet::from_iter(missing.map(|(_, node)| node)).into_iter().collect(),
+            config,
+        })
+    }
+
+    /// Returns whether anything has changed that concerns all groups.
+    fn look_around(&mut self, copies: usize) -> bool {
+        let Local { node, caller, witness, .. } = &*self.local;
+        let view = node.ring.load();
+        let state = view.state();
+        let (mut reachable, may_vote, disk) = {
+            let witness = locked(witness);
+            let members = state.members().map(|(member, _)| member);
+            (
+                Vec::from_iter(members.filter(|member| witness.trusts(*member))),
+                witness.may_vote,
+                witness.own.disk,
+            )
+        };
+        reachable.retain(|member| caller.reaches(*member));
+
+        let groups = placement::groups(state.size());
+        let now = Surroundings {
+            now: node.clock.moment(),
+            slack: self.surroundings.slack,
+            reachable,
+            may_vote,
+            may_lead: !node.is_stopping(),
+            disk,
+            log_bytes_max: knobs::bound("KiB of a log", LOG_KIB_MAX / groups.len()) * 1024,
+            target: Some(state.target().key()),
+        };
+        let before = std::mem::replace(&mut self.surroundings, now);
+        let now = &self.surroundings;
+
+        if before.target != now.target {
+            for group in groups.skip(self.number).step_by(node.spawner.shard_count()) {
+                self.groups.entry(group).or_default().intended = placement::intended(state, group, copies);
+            }
+        }
+        for member in now.reachable.iter().filter(|member| !before.reachable.contains(member)) {
+            self.changes.push((Change::Reconnected(*member), None));
+        }
+        if before.disk != now.disk || self.is_tick_due {
+            // Before any further message is read.
+            let replicas = self.groups.values_mut().filter_map(|group| group.replica.as_mut());
+            replicas
+                .filter(|it| it.record().disk != disk)
+                .for_each(|it| it.retire(self.local.random(), disk));
+        }
+        (before.target, &before.reachable, before.disk) != (now.target, &now.reachable, now.disk)
+    }
+
+    fn publish_summary(&mut self) {
+        let Surroundings { now, may_vote, target, ref reachable, .. } = self.surroundings;
+        let mut summary = Summary { target, ..Summary::default() };
+
+        for group in self.groups.values_mut() {
+            let Some(replica) = &group.replica else {
+                let is_lacking = group.intended.contains(&self.local.node.id);
+                summary.misplaced += usize::from(is_lacking);
+                summary.without_leader += usize::from(is_lacking && group.is_silent);
+                continue;
+            };
+            summary.replicas += 1;
+            summary.led += usize::from(group.leader.is_some());
+            summary.passable += usize::from(replica.could_pass_on(self.surroundings.of(&group.intended)));
+            summary.misplaced += usize::from(!may_vote || !replica.is_placed(&group.intended));
+
+            // A replica that is no member hears of no leader, so it has to ask.
+            let is_member = replica.config().is_voter(replica.id());
+            let is_leaderless = replica.leader().is_none() && (is_member || group.is_silent);
+            group.leaderless_since = is_leaderless.then(|| group.leaderless_since.unwrap_or(now));
+            let is_leaderless = group.leaderless_since.is_some_and(|since| now > since + LEADERLESS_AFTER);
+
+            let reaches = |id, node| replica.can_reach(id, node, reachable);
+            let spare = replica.config().spare_voters(reaches);
+            let lacks_one = replica.config().voters.iter().any(|(id, node)| !reaches(*id, *node));
+            summary.without_leader += usize::from(is_leaderless);
+            summary.without_majority += usize::from(is_leaderless && spare.is_none());
+            summary.at_risk += usize::from(group.leader.is_some() && lacks_one && spare == Some(0));
+        }
+
+        let before = std::mem::replace(&mut locked(&self.local.summaries)[self.number], summary);
+        let for_ring = |summary: Summary| (summary.target, summary.misplaced == 0, summary.replicas == 0);
+        if for_ring(before) != for_ring(summary) {
+            groups::note_change(&self.local.node);
+        }
+    }
+}
+
+impl Actor for Host {
+    type Context = Context<Self>;
+}
+
+impl Handler<Posted<Event>> for Host {
+    type Result = ();
+
+    fn handle(&mut self, posted: Posted<Event>, context: &mut Context<Self>) {
+        let why = match catch_unwind(AssertUnwindSafe(|| self.take(posted.message, posted.permit, context))) {
+            Ok(Ok(())) => return,
+            Ok(Err(error)) => error.to_string(),
+            Err(_) => "a panic".to_owned(),
+        };
+
+        // The replicas in memory may differ from those in the store now. Only a new start can continue safely.
+        groups::fail(&self.local.node, format!("the groups of entities have failed: {why}"));
+        actix::ActorContext::terminate(context);
+    }
+}

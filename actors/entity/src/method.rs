@@ -1,0 +1,106 @@
+//! Runs a method on bytes. Each call decodes the state anew, so an error or a panic leaves nothing to undo.
+
+use crate::context::{Context, Effects};
+use crate::entity::{Entity, Message};
+use crate::error::EntityError;
+use crate::state;
+use bytes::Bytes;
+use futures_util::FutureExt;
+use futures_util::future::LocalBoxFuture;
+use ringwork_core::module::entries::{decode, encode};
+use ringwork_core::wire::blob::Blob;
+use std::panic::AssertUnwindSafe;
+
+const REPLY_BYTES_MAX: usize = 2 * 1024 * 1024;
+
+/// A message with the call of its method.
+pub trait Handle: Message {
+    /// Whether the method may await.
+    const IS_ASYNC: bool;
+
+    /// Calls the method.
+    fn handle(
+        self,
+        state: &mut <Self::Entity as Entity>::State,
+        context: &mut Context,
+    ) -> impl Future<Output = Self::Reply>;
+
+    /// Whether the reply is an `Err`.
+    fn is_error(reply: &Self::Reply) -> bool;
+}
+
+#[derive(Default)]
+pub(crate) struct Outcome {
+    pub(crate) reply: Blob,
+    pub(crate) is_error: bool,
+    /// `None` if it is unchanged.
+    pub(crate) state: Option<Vec<u8>>,
+    pub(crate) effects: Effects,
+}
+
+type Running = LocalBoxFuture<'static, Result<Outcome, EntityError>>;
+
+/// A method without its types.
+#[derive(Clone, Copy)]
+pub struct Method {
+    pub(crate) name: &'static str,
+    pub(crate) writes: bool,
+    pub(crate) is_async: bool,
+    begin: fn(Option<Bytes>, Blob, Context) -> Running,
+}
+
+impl Method {
+    /// The method of a message.
+    pub const fn of<M: Handle>() -> Self {
+        let begin =
+            |stored, arguments, context| -> Running { Box::pin(run::<M>(stored, arguments, context)) };
+        Self { name: M::NAME, writes: M::WRITES, is_async: M::IS_ASYNC, begin }
+    }
+
+    pub(crate) async fn run(
+        self,
+        stored: Option<Bytes>,
+        arguments: Blob,
+        context: Context,
+    ) -> Result<Outcome, EntityError> {
+        AssertUnwindSafe((self.begin)(stored, arguments, context)).catch_unwind().await.unwrap_or_else(
+            |panic| {
+                let text = ringwork_node::front::problem::quoted(panic_text(&*panic));
+                Err(EntityError::Failed(format!("the method {} has panicked: {text}", self.name)))
+            },
+        )
+    }
+}
+
+pub(crate) fn panic_text(panic: &dyn std::any::Any) -> &str {
+    panic.downcast_ref::<String>().map(String::as_str).or(panic.downcast_ref().copied()).unwrap_or_default()
+}
+
+async fn run<M: Handle>(
+    stored: Option<Bytes>,
+    arguments: Blob,
+    mut context: Context,
+) -> Result<Outcome, EntityError> {
+    let message: M = decode(&arguments).map_err(|error| {
+        EntityError::Wrong(format!("the arguments of {} cannot be read: {error}", M::NAME))
+    })?;
+    let read = stored.as_deref().map(decode).transpose().map_err(|error| {
+        let (name, key) = (M::Entity::NAME, context.key());
+        EntityError::Failed(format!(
+            "this version cannot read the state of {name} {key:?}, which is kept: {error}"
+        ))
+    });
+    let mut entity: <M::Entity as Entity>::State = read?.unwrap_or_default();
+    let before = M::WRITES.then(|| encode(&entity)).transpose()?;
+
+    let reply = message.handle(&mut entity, &mut context).await;
+    let mut outcome =
+        Outcome { reply: encode(&reply)?.into(), is_error: M::is_error(&reply), ..Outcome::default() };
+    EntityError::limit("bytes in a reply", outcome.reply.len(), REPLY_BYTES_MAX)?;
+
+    if let Some(before) = before.filter(|_| !outcome.is_error) {
+        outcome.effects = context.finish()?;
+        outcome.state = state::after_call(&entity, &before, stored.as_deref())?;
+    }
+    Ok(outcome)
+}

@@ -1,0 +1,58 @@
+//! Bugs that tests plant, to show that they would find them. Without the feature `mutants` the compiler removes them.
+
+/// A deliberate bug.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub enum Mutant {
+    /// Log entries count before they are synced.
+    SkipSync,
+    /// A call that may have been proposed is reported as refused.
+    RefuseAfterProposal,
+    /// A read does not confirm the leadership.
+    ReadWithoutMajority,
+    /// A leader serves before it has applied its first entry.
+    ServeBeforeFirstEntry,
+    /// Other calls run while a method awaits.
+    UnlockEarly,
+    /// The next leadership of a node sees the rows of entries that were never committed.
+    KeepRejectedRows,
+    /// The result of a method is proposed under a later leadership.
+    ProposeUnderLaterLeadership,
+    /// A replica keeps its id although its disk was emptied or rolled back.
+    KeepReplicaId,
+    /// A node creates a group that it cannot find.
+    CreateMissingGroup,
+    /// The copy for a new replica lacks the receipts.
+    CopyWithoutReceipts,
+    /// A call runs although its receipt may have been removed.
+    RunForgottenCall,
+    /// A timer is removed in another entry than that of its method.
+    RemoveTimerSeparately,
+    /// A message leaves before its call is committed.
+    SendBeforeCommit,
+    /// Messages go on while a backup takes its snapshots.
+    SendDuringBackup,
+    /// A follower looks for a new leader only when a caller asks.
+    NeverCampaignWhenIdle,
+}
+
+#[cfg(feature = "mutants")]
+thread_local! {
+    static PLANTED: std::cell::Cell<Option<Mutant>> = const { std::cell::Cell::new(None) };
+}
+
+/// Activates a bug, or none, on this thread.
+#[cfg(feature = "mutants")]
+pub fn plant(mutant: Option<Mutant>) {
+    PLANTED.set(mutant);
+}
+
+#[cfg(feature = "mutants")]
+pub(crate) fn planted(mutant: Mutant) -> bool {
+    PLANTED.get() == Some(mutant)
+}
+
+#[cfg(not(feature = "mutants"))]
+pub(crate) fn planted(_: Mutant) -> bool {
+    false
+}

@@ -1,0 +1,6 @@
+//! What operators ask of all groups together.
+
+pub(crate) mod backup;
+pub(crate) mod keys;
+pub(crate) mod outbox;
+pub(crate) mod status;

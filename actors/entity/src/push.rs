@@ -1,0 +1,151 @@
+//! `GET /NAME/{key}/events`, as server-sent events or as a WebSocket. The next events are fetched only when the client
+//! has taken the last ones, so a slow client uses no more memory than a fast one.
+
+use crate::client::{Event, Follower, Key};
+use crate::error::EntityError;
+use actix_http::ws::{self, CloseCode, Codec, Frame, Message};
+use actix_web::body::BodyStream;
+use actix_web::http::header::UPGRADE;
+use actix_web::web::{Bytes, BytesMut, Data, Payload};
+use actix_web::{HttpRequest, HttpResponse};
+use futures_util::{Stream, StreamExt, stream};
+use ringwork_node::front::input::{self, Query};
+use ringwork_node::front::{AppState, Problem, event_stream};
+use std::convert::Infallible;
+use std::time::Duration;
+use tokio::sync::watch;
+use tokio_util::codec::{Decoder, Encoder};
+
+/// It also shows that a client has gone.
+const KEEP_ALIVE: Duration = Duration::from_secs(5);
+/// Clients only send pings and the end.
+const RECEIVED_BYTES_MAX: usize = 4096;
+
+enum Pushed {
+    /// With the id after which the events follow, so that a client can resume before it has got any.
+    Start(u64),
+    Event(Event),
+    /// The events up to this id are skipped.
+    Behind(u64),
+    KeepAlive,
+    End(String),
+}
+
+fn pushed(follower: Follower, closing: watch::Receiver<bool>) -> impl Stream<Item = Pushed> {
+    let start = stream::iter([Pushed::Start(follower.last_id())]);
+    start.chain(stream::unfold(Some((follower, closing)), async |state| {
+        let (mut follower, mut closing) = state?;
+        let next = tokio::select! {
+            biased;
+            _ = closing.wait_for(|is_closing| *is_closing) => Pushed::End("the node stops".to_owned()),
+            next = tokio::time::timeout(KEEP_ALIVE, follower.next()) => match next {
+                Ok(Ok(event)) => Pushed::Event(event),
+                Ok(Err(EntityError::Behind { newest })) => Pushed::Behind(newest),
+                // Another node may reach the majority.
+                Ok(Err(error)) => Pushed::End(error.to_string()),
+                Err(_) => Pushed::KeepAlive,
+            },
+        };
+        let goes_on = !matches!(next, Pushed::End(_));
+        Some((next, goes_on.then_some((follower, closing))))
+    }))
+}
+
+fn server_sent(pushed: Pushed) -> Result<Bytes, Infallible> {
+    Ok(Bytes::from(match pushed {
+        Pushed::Start(id) => format!("retry: 500\nevent: start\nid: {id}\ndata: {id}\n\n"),
+        // Raw JSON can have line ends between its tokens.
+        Pushed::Event(Event { id, json }) => {
+            format!("id: {id}\ndata: {}\n\n", json.replace(['\n', '\r'], " "))
+        }
+        Pushed::Behind(id) => format!("event: behind\nid: {id}\ndata: {id}\n\n"),
+        Pushed::KeepAlive => ":\n\n".to_owned(),
+        Pushed::End(why) => format!(": {why:?}\n\n"),
+    }))
+}
+
+fn close(code: CloseCode, why: &str) -> Message {
+    Message::Close(Some((code, &why[..why.floor_char_boundary(120)]).into()))
+}
+
+fn socket_message(pushed: Pushed) -> Message {
+    Message::Text(match pushed {
+        Pushed::Start(id) => format!(r#"{{"event":"start","id":{id}}}"#).into(),
+        Pushed::Event(Event { id, json }) => {
+            format!(r#"{{"event":"message","id":{id},"data":{json}}}"#).into()
+        }
+        Pushed::Behind(id) => format!(r#"{{"event":"behind","id":{id}}}"#).into(),
+        Pushed::KeepAlive => return Message::Ping(Bytes::new()),
+        Pushed::End(why) => return close(CloseCode::Again, &why),
+    })
+}
+
+/// The answer to the client's next frame that needs one.
+async fn answer(payload: &mut Payload, received: &mut BytesMut) -> Message {
+    loop {
+        match Codec::new().max_size(RECEIVED_BYTES_MAX).decode(received) {
+            Ok(Some(Frame::Ping(bytes))) => return Message::Pong(bytes),
+            Ok(Some(Frame::Pong(_))) => {}
+            Ok(Some(Frame::Close(reason))) => return Message::Close(reason),
+            Ok(None) if received.len() < RECEIVED_BYTES_MAX => match payload.next().await {
+                Some(Ok(bytes)) => received.extend_from_slice(&bytes),
+                _ => return Message::Close(None),
+            },
+            _ => return close(CloseCode::Unsupported, "this socket only sends events; use POST for calls"),
+        }
+    }
+}
+
+fn frames(
+    pushed: impl Stream<Item = Pushed>,
+    payload: Payload,
+) -> impl Stream<Item = Result<Bytes, ws::ProtocolError>> {
+    stream::unfold(Some((Box::pin(pushed), payload, BytesMut::new())), async |state| {
+        let (mut pushed, mut payload, mut received) = state?;
+        let message = tokio::select! {
+            biased;
+            answer = answer(&mut payload, &mut received) => answer,
+            next = pushed.next() => socket_message(next?),
+        };
+
+        let goes_on = !matches!(message, Message::Close(_));
+        let mut frame = BytesMut::new();
+        let encoded = Codec::new().encode(message, &mut frame).map(|()| frame.freeze());
+        Some((encoded, goes_on.then_some((pushed, payload, received))))
+    })
+}
+
+pub(crate) async fn follow(
+    key: Key,
+    state: Data<AppState>,
+    request: HttpRequest,
+    payload: Payload,
+) -> Result<HttpResponse, Problem> {
+    let after = Query::parse_only(&request, &["after"])?.number("after", 0, u64::MAX)?;
+    let resumed =
+        input::header(&request, "last-event-id")?.filter(|id| !id.is_empty()).map(str::parse).transpose();
+    let resumed = resumed
+        .map_err(|_| Problem::bad_request("bad-header", "Last-Event-ID is not the number of an event"))?;
+    let follower = Follower::begin(key, resumed.or(after));
+
+    if request.headers().contains_key(UPGRADE) {
+        // Browsers let any page open a socket.
+        input::same_origin(&request)?;
+        let mut response = ws::handshake(request.head())
+            .map_err(|error| Problem::bad_request("bad-header", error.to_string()))?;
+        let frames = frames(pushed(follower.await?, state.closing.clone()), payload);
+        return Ok(HttpResponse::from(response.body(BodyStream::new(frames))).map_into_boxed_body());
+    }
+
+    let pushed = match follower.await {
+        // A browser would not try again after 503.
+        Err(error @ EntityError::Refused(_)) => {
+            return Ok(event_stream::put_off(&Problem::from(error).of_a_read()));
+        }
+        follower => pushed(follower?, state.closing.clone()),
+    };
+    Ok(HttpResponse::Ok()
+        .content_type("text/event-stream")
+        .insert_header(("cache-control", "no-store"))
+        .streaming(pushed.map(server_sent)))
+}

@@ -1,0 +1,260 @@
+//! One replica of one group, without I/O. The library noraft decides votes, matches logs, counts commits and carries
+//! out joint consensus. This module adds when to campaign, what to send, and which members to have. An idle group sends
+//! nothing.
+//!
+//! A replica works in rounds: it receives messages, [`Replica::end_round`] says what to store and to send, and it gets
+//! no further message until [`Replica::stored`]. So a leader never counts an acknowledgement of an entry that it has
+//! not synced itself, although it sends entries while it writes them.
+
+mod election;
+mod leading;
+mod log;
+mod members;
+pub(crate) mod message;
+
+use crate::mutant::{Mutant, planted};
+use election::Election;
+use leading::Leading;
+pub(crate) use leading::Ticket;
+use log::Payloads;
+use message::{Acknowledgement, Append, Body, Config, Entry, Members, Message, Position, Record, ReplicaId};
+use ringwork_core::ids::NodeId;
+use ringwork_core::wire::blob::Blob;
+use ringwork_runtime::platform::time::Moment;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+/// What a replica knows about its node during a round.
+#[derive(Clone, Copy)]
+pub(crate) struct Situation<'a> {
+    pub(crate) now: Moment,
+    /// Added to time limits while the disk is slow.
+    pub(crate) slack: Duration,
+    /// With this node.
+    pub(crate) reachable: &'a [NodeId],
+    /// The nodes that should be the voters. The first one should lead.
+    pub(crate) intended: &'a [NodeId],
+    pub(crate) may_lead: bool,
+    /// How much of the log is kept for a follower that is away.
+    pub(crate) log_bytes_max: usize,
+}
+
+/// The results of a round.
+#[derive(Default)]
+pub(crate) struct Output {
+    pub(crate) record: Option<Record>,
+    /// By index. `None` removes the entry.
+    pub(crate) entries: BTreeMap<u64, Option<Entry>>,
+    pub(crate) needs_sync: bool,
+    pub(crate) send_now: Vec<(NodeId, Message)>,
+    pub(crate) send_when_stored: Vec<(NodeId, Message)>,
+    pub(crate) wants_copy: bool,
+}
+
+pub(crate) struct Replica {
+    raft: noraft::Node,
+    record: Record,
+    has_new_record: bool,
+    /// The latest members in the log, and the nodes of all replicas that it names.
+    config: Config,
+    nodes: Members,
+    payloads: Payloads,
+    synced: u64,
+    applied: u64,
+    /// What was applied before the last sync.
+    applied_durably: u64,
+    trim: u64,
+    /// Members that are known to exist no more.
+    gone: BTreeSet<ReplicaId>,
+    election: Election,
+    leading: Option<Leading>,
+    output: Output,
+}
+
+impl Replica {
+    /// `entries` are the stored ones after the record's base.
+    pub(crate) fn open(record: Record, entries: impl IntoIterator<Item = Entry>, seed: u64) -> Self {
+        let mut replica = Self {
+            raft: noraft::Node::start(record.id.into()),
+            has_new_record: false,
+            config: Config::default(),
+            nodes: Members::new(),
+            payloads: Payloads::default(),
+            synced: 0,
+            applied: record.applied,
+            applied_durably: record.applied,
+            trim: 0,
+            gone: BTreeSet::new(),
+            election: Election::new(seed),
+            leading: None,
+            output: Output::default(),
+            record,
+        };
+        replica.load(entries);
+        replica
+    }
+
+    pub(crate) fn record(&self) -> &Record {
+        &self.record
+    }
+
+    pub(crate) fn id(&self) -> ReplicaId {
+        self.record.id
+    }
+
+    pub(crate) fn term(&self) -> u64 {
+        self.raft.current_term().get()
+    }
+
+    pub(crate) fn last(&self) -> Position {
+        self.raft.log().last_position().into()
+    }
+
+    pub(crate) fn config(&self) -> &Config {
+        &self.config
+    }
+
+    /// Whether a member may answer, as far as is known here.
+    pub(crate) fn can_reach(&self, id: ReplicaId, node: NodeId, reachable: &[NodeId]) -> bool {
+        reachable.contains(&node) && !self.gone.contains(&id)
+    }
+
+    /// Stores the record with the next round.
+    pub(crate) fn save(&mut self) {
+        self.has_new_record = true;
+        self.output.needs_sync = true;
+    }
+
+    /// Takes another id, and so stops being a member. The log and the rows are still those of a follower that lags.
+    pub(crate) fn retire(&mut self, id: ReplicaId, disk: u64) {
+        self.gone.insert(self.record.id);
+        self.record.id = id;
+        self.record.disk = disk;
+        self.restart(self.raft.log().clone());
+        self.save();
+    }
+
+    /// Begins again as a follower without a leader. The library has no other way to give up a leadership.
+    fn restart(&mut self, log: noraft::Log) {
+        let Record { id, term, voted_for, .. } = self.record;
+        self.raft = noraft::Node::restart(id.into(), term.into(), voted_for.map(Into::into), log);
+        self.config = self.named(self.raft.config());
+        self.leading = None;
+        self.election.forget_leader();
+    }
+
+    fn send(&mut self, to: ReplicaId, node: NodeId, body: Body) {
+        self.output.send_when_stored.push((node, Message { from: self.id(), to, body }));
+    }
+
+    pub(crate) fn receive(&mut self, node: NodeId, message: Message, situation: Situation) {
+        let Message { from, body, .. } = message;
+        match body {
+            Body::Append(append) => self.follow(from, node, append, situation),
+            Body::Acknowledge(acknowledgement) => self.count(from, acknowledgement, situation),
+            Body::Ping => self.probe(from),
+            Body::AskPreVote { last } => self.consider(from, node, last, situation),
+            Body::PreVote => self.count_pre_vote(from, situation),
+            Body::AskVote { term, last } => self.vote(from, node, term, last, situation),
+            Body::Vote { term, is_granted: vote_granted } => {
+                let vote =
+                    noraft::Message::RequestVoteReply { from: from.into(), term: term.into(), vote_granted };
+                self.step(&vote, situation);
+            }
+            Body::Campaign { term } if term == self.term() => self.campaign(situation),
+            Body::Campaign { .. } => {}
+            Body::Invite => self.send(from, node, Body::Accept),
+            Body::Accept => self.note_accepted(from, node),
+            Body::Gone => _ = self.gone.insert(from),
+        }
+    }
+
+    /// Passes a message to the library, and returns what that would send.
+    fn step(&mut self, message: &noraft::Message, situation: Situation) -> noraft::Actions {
+        if let Err(error) = self.raft.handle_message(message) {
+            // Only a lost write can cause this: a rollback that nobody has witnessed.
+            tracing::error!(%error, "a replica of entities differs from its leader, and is copied again");
+            self.record.needs_copy = true;
+            self.save();
+        }
+        self.follow_library(situation)
+    }
+
+    /// Takes over the term, the vote, the role and the entries that the library has decided on.
+    fn follow_library(&mut self, situation: Situation) -> noraft::Actions {
+        if self.term() != self.record.term {
+            self.leading = None;
+            self.election.forget_leader();
+            self.election.postpone(situation);
+        }
+        let vote = (self.term(), self.raft.voted_for().map(u64::from));
+        if vote != (self.record.term, self.record.voted_for) {
+            (self.record.term, self.record.voted_for) = vote;
+            self.save();
+        }
+
+        if self.raft.role().is_leader() {
+            self.store_own_entries();
+            let first_index = self.last().index;
+            self.leading.get_or_insert_with(|| Leading::new(first_index, situation.now));
+            self.election.succeed();
+        }
+        debug_assert_eq!(self.leading.is_some(), self.raft.role().is_leader(), "no leader removes itself");
+        std::mem::take(self.raft.actions_mut())
+    }
+
+    fn follow(&mut self, from: ReplicaId, node: NodeId, append: Append, situation: Situation) {
+        let Append { term, mut sequence, trim, must_copy, .. } = append;
+        if term >= self.term() {
+            self.append(from, append, situation);
+            self.election.follow(from, node);
+            self.trim = trim;
+            self.output.wants_copy |= self.record.needs_copy || must_copy && self.applied < trim;
+        } else {
+            // The sender may lead the present term, too. This append must not confirm that.
+            sequence = 0;
+        }
+
+        let last = if self.record.needs_copy { Position::default() } else { self.last() };
+        let acknowledgement =
+            Acknowledgement { term: self.term(), sequence, last, may_lead: situation.may_lead };
+        self.send(from, node, Body::Acknowledge(acknowledgement));
+    }
+
+    /// Does what time and the situation ask for. `is_busy` says that a change of the leader would interrupt work.
+    pub(crate) fn tick(&mut self, situation: Situation, is_busy: bool) {
+        if self.leading.is_none() {
+            if !planted(Mutant::NeverCampaignWhenIdle) || self.election.is_active() {
+                self.watch_leader(situation);
+                self.campaign_when_due(situation);
+            }
+        } else if self.config.has_majority(|id, node| self.answers(id, node, situation)) {
+            self.change_members(situation);
+            self.choose_successor(situation, is_busy);
+        } else {
+            self.restart(self.raft.log().clone());
+        }
+    }
+
+    /// Whether the next tick should come soon.
+    pub(crate) fn is_active(&self) -> bool {
+        self.leading.as_ref().map_or(self.election.is_active(), Leading::has_successor)
+    }
+
+    /// `read` gets the rows of an entry from the disk.
+    pub(crate) fn end_round(&mut self, situation: Situation, read: &dyn Fn(u64) -> Option<Blob>) -> Output {
+        self.replicate(situation, read);
+        self.checkpoint(situation);
+        self.output.record = std::mem::take(&mut self.has_new_record).then(|| self.record.clone());
+        std::mem::take(&mut self.output)
+    }
+
+    /// The output of the round and the applied rows are in the store. Returns whether more can be applied now.
+    pub(crate) fn stored(&mut self, is_synced: bool) -> bool {
+        if is_synced {
+            self.synced = self.last().index;
+            self.applied_durably = self.applied;
+        }
+        is_synced && self.raft.commit_index().get() > self.applied
+    }
+}

@@ -1,0 +1,252 @@
+//! What a leader sends to each follower. One append is under way at a time, so entries gather while it is.
+
+use super::message::{Acknowledgement, Append, Body, Entry, Message, Position, ReplicaId};
+use super::{Replica, Situation};
+use crate::mutant::{Mutant, planted};
+use ringwork_core::ids::NodeId;
+use ringwork_core::knobs;
+use ringwork_core::wire::blob::Blob;
+use ringwork_runtime::platform::time::Moment;
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+pub(super) const RESEND_AFTER: Duration = Duration::from_millis(400);
+/// A follower that owes an answer for so long does not count. A leader without a majority steps down.
+const ANSWER_WITHIN: Duration = Duration::from_secs(3);
+/// Followers hear of a commit with the next entry, or after this time.
+const COMMIT_DELAY: Duration = Duration::from_millis(200);
+/// An append takes no further entry beyond these.
+const APPEND_BYTES: usize = 128 * 1024;
+const APPEND_ENTRIES_MAX: usize = 512;
+
+/// What must be reached before a reply may leave.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Ticket {
+    index: u64,
+    sequence: u64,
+}
+
+#[derive(Default)]
+pub(super) struct Follower {
+    pub(super) matched: u64,
+    pub(super) may_lead: bool,
+    /// The entry after which the next append begins.
+    previous: u64,
+    must_copy: bool,
+    needs_probe: bool,
+    sent_sequence: u64,
+    /// The last append that had entries.
+    carrying_sequence: u64,
+    sent_commit: u64,
+    sent_at: Moment,
+    acknowledged_sequence: u64,
+    silent_since: Option<Moment>,
+    heard_at: Option<Moment>,
+}
+
+pub(super) struct Leading {
+    first_index: u64,
+    pub(super) followers: BTreeMap<ReplicaId, Follower>,
+    sequence: u64,
+    /// Reads wait for an acknowledgement of this append, or of a later one.
+    wanted_sequence: u64,
+    /// The replicas that invited nodes have offered.
+    pub(super) accepted: BTreeMap<NodeId, ReplicaId>,
+    pub(super) invite_at: Moment,
+    /// The replica that is to lead next, and since when.
+    pub(super) successor: Option<(ReplicaId, Moment)>,
+    /// The election, or the end of the last attempt to pass the leadership on.
+    pub(super) since: Moment,
+}
+
+impl Leading {
+    pub(super) fn new(first_index: u64, now: Moment) -> Self {
+        Self {
+            first_index,
+            followers: BTreeMap::new(),
+            sequence: 0,
+            wanted_sequence: 0,
+            accepted: BTreeMap::new(),
+            invite_at: now,
+            successor: None,
+            since: now,
+        }
+    }
+
+    pub(super) fn has_successor(&self) -> bool {
+        self.successor.is_some()
+    }
+
+    pub(super) fn matched_by_all(&self) -> u64 {
+        self.followers.values().map(|follower| follower.matched).min().unwrap_or(u64::MAX)
+    }
+
+    pub(super) fn has_follower_catching_up(&self, situation: Situation) -> bool {
+        let least = self.matched_by_all();
+        let answers =
+            |follower: &Follower| follower.heard_at.is_some_and(|at| situation.now < at + ANSWER_WITHIN);
+        self.followers
+            .values()
+            .any(|follower| (follower.must_copy || follower.matched == least) && answers(follower))
+    }
+}
+
+impl Replica {
+    /// Whether this replica leads, and has applied all entries of earlier leaders.
+    pub(crate) fn may_serve(&self) -> bool {
+        let is_ready =
+            |leading: &Leading| self.applied >= leading.first_index || planted(Mutant::ServeBeforeFirstEntry);
+        self.leading.as_ref().is_some_and(is_ready)
+    }
+
+    pub(super) fn follower(&self, id: ReplicaId) -> Option<&Follower> {
+        self.leading.as_ref()?.followers.get(&id)
+    }
+
+    pub(super) fn answers(&self, id: ReplicaId, node: NodeId, situation: Situation) -> bool {
+        let silent_since = self.follower(id).and_then(|follower| follower.silent_since);
+        self.can_reach(id, node, situation.reachable)
+            && silent_since.is_none_or(|since| situation.now < since + ANSWER_WITHIN + situation.slack)
+    }
+
+    /// Appends rows. Their commit also shows that this replica still led when it was called.
+    pub(crate) fn propose(&mut self, rows: Blob) -> Ticket {
+        debug_assert!(self.may_serve(), "only a leader proposes");
+        let index = self.raft.propose_command().index.get();
+        *self.raft.actions_mut() = Default::default();
+        self.store(index, Entry::Rows(rows));
+        Ticket { index, sequence: 0 }
+    }
+
+    /// Asks a majority whether this replica still leads.
+    pub(crate) fn confirm(&mut self) -> Ticket {
+        debug_assert!(self.may_serve(), "only a leader reads");
+        let Some(leading) = self.leading.as_mut().filter(|_| !planted(Mutant::ReadWithoutMajority)) else {
+            return Ticket::default();
+        };
+        leading.wanted_sequence = leading.sequence + 1;
+        Ticket { index: 0, sequence: leading.wanted_sequence }
+    }
+
+    /// For a ticket of the present leadership.
+    pub(crate) fn has_reached(&self, ticket: Ticket) -> bool {
+        let has_confirmed = |id, _| {
+            id == self.id()
+                || self.follower(id).map_or(0, |follower| follower.acknowledged_sequence) >= ticket.sequence
+        };
+        self.applied >= ticket.index && self.config.has_majority(has_confirmed)
+    }
+
+    /// Sends an append to a follower, even if there is nothing new.
+    pub(super) fn probe(&mut self, id: ReplicaId) {
+        if let Some(follower) = self.leading.as_mut().and_then(|leading| leading.followers.get_mut(&id)) {
+            follower.needs_probe = true;
+        }
+    }
+
+    pub(super) fn count(&mut self, from: ReplicaId, acknowledgement: Acknowledgement, situation: Situation) {
+        let Acknowledgement { term, sequence, last, may_lead } = acknowledgement;
+        // A leader that commits its own removal may stop before the others know of it. They could then need its vote,
+        // which it would refuse them for its longer log. So it leaves that commit to its successor.
+        if term > self.term() || !self.is_being_removed() {
+            let reply = noraft::Message::AppendEntriesReply {
+                from: from.into(),
+                term: term.into(),
+                last_position: last.into(),
+            };
+            self.step(&reply, situation);
+        }
+
+        let is_current = term == self.term();
+        let is_match = self.contains(last);
+        let own_last = self.last().index;
+        let leading = self.leading.as_mut().filter(|_| is_current);
+        let Some(follower) = leading.and_then(|leading| leading.followers.get_mut(&from)) else { return };
+        if sequence <= follower.acknowledged_sequence {
+            return;
+        }
+
+        follower.acknowledged_sequence = sequence;
+        follower.silent_since = (sequence < follower.sent_sequence).then_some(situation.now);
+        follower.heard_at = Some(situation.now);
+        follower.may_lead = may_lead;
+        // If the logs differ there, the follower removes that entry, and names the one before it.
+        follower.previous = last.index.min(own_last);
+        follower.must_copy = !is_match && last.index <= self.record.base.index;
+        if is_match {
+            follower.matched = last.index;
+        }
+    }
+
+    pub(super) fn replicate(&mut self, situation: Situation, read: &dyn Fn(u64) -> Option<Blob>) {
+        let Some(mut leading) = self.leading.take() else { return };
+        let now = situation.now;
+        let last = self.last().index;
+        leading.followers.retain(|id, _| self.raft.config().contains((*id).into()));
+
+        for id in self.raft.peers().map(u64::from) {
+            let follower =
+                leading.followers.entry(id).or_insert(Follower { previous: last - 1, ..Follower::default() });
+            follower.must_copy |= follower.previous < self.record.base.index;
+            let is_due = if follower.silent_since.is_some() || follower.must_copy {
+                now >= follower.sent_at + RESEND_AFTER + situation.slack
+            } else {
+                follower.matched < last
+                    || follower.sent_sequence < leading.wanted_sequence
+                    || follower.sent_commit < self.applied && now >= follower.sent_at + COMMIT_DELAY
+            };
+            let node = self.nodes[&id];
+            if !(is_due || follower.needs_probe) || !self.can_reach(id, node, situation.reachable) {
+                continue;
+            }
+
+            let Some(append) = self.next_append(follower, leading.sequence + 1, read) else { continue };
+            leading.sequence = append.sequence;
+            follower.sent_sequence = append.sequence;
+            if !append.entries.is_empty() {
+                follower.carrying_sequence = append.sequence;
+            }
+            follower.sent_commit = append.commit;
+            follower.sent_at = now;
+            follower.silent_since.get_or_insert(now);
+            follower.needs_probe = false;
+
+            // A term that is not synced yet could be used again after a crash, with other entries.
+            let queue = if self.has_new_record {
+                &mut self.output.send_when_stored
+            } else {
+                &mut self.output.send_now
+            };
+            queue.push((node, Message { from: self.record.id, to: id, body: Body::Append(append) }));
+        }
+        self.leading = Some(leading);
+    }
+
+    fn next_append(
+        &self,
+        follower: &Follower,
+        sequence: u64,
+        read: &dyn Fn(u64) -> Option<Blob>,
+    ) -> Option<Append> {
+        let index = if follower.must_copy { self.last().index } else { follower.previous };
+        let previous = Position { term: self.raft.log().entries().get_term(index.into())?.get(), index };
+
+        // A silent follower is only asked where it is. It may have the entries already, or read nothing at all.
+        let is_silent = follower.acknowledged_sequence < follower.carrying_sequence;
+        let count = if is_silent { 0 } else { knobs::bound("entries of an append", APPEND_ENTRIES_MAX) + 1 };
+        let mut entries = Vec::new();
+        let mut bytes = 0;
+        for index in (index + 1..=self.last().index).take(count) {
+            let entry = self.entry(index, read)?;
+            bytes += if let Entry::Rows(rows) = &entry { rows.len() } else { 0 };
+            entries.push(entry);
+            if bytes >= APPEND_BYTES {
+                break;
+            }
+        }
+
+        let trim = self.trim.max(self.record.base.index);
+        let must_copy = follower.must_copy;
+        Some(Append { term: self.term(), sequence, previous, entries, commit: self.applied, trim, must_copy })
+    }
+}

@@ -1,0 +1,277 @@
+//! The entries of a replica. The library knows their terms and members; their rows are here until they are applied.
+
+use super::message::{Append, Config, Entry, Members, Position, ReplicaId};
+use super::{Replica, Situation};
+use noraft::{ClusterConfig, Log, LogEntries, LogEntry};
+use ringwork_core::ids::{Generation, NodeId};
+use ringwork_core::knobs;
+use ringwork_core::wire::blob::Blob;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::ops::RangeInclusive;
+
+/// The record is written after so many entries, or sooner if the log is large. A start applies those since then again.
+const CHECKPOINT_ENTRIES: usize = 32;
+const CHECKPOINT_BYTES: usize = 256 * 1024;
+const TRIMMED_AT_A_TIME_MAX: u64 = 4096;
+/// The applied entries that a leader has in memory for its slower follower.
+const CACHED_ENTRIES_MAX: u64 = 4;
+/// How many times more of the log is kept for a follower that catches up.
+const CATCHING_UP_TIMES: usize = 16;
+
+#[derive(Default)]
+pub(super) struct Payloads {
+    cached: BTreeMap<u64, Blob>,
+    /// The size of each entry after the base, and their sum.
+    sizes: VecDeque<usize>,
+    bytes: usize,
+}
+
+impl Payloads {
+    fn push(&mut self, index: u64, entry: &Entry, is_applied: bool) {
+        let rows = if let Entry::Rows(rows) = entry { Some(rows) } else { None };
+        let bytes = rows.map_or(0, |rows| rows.len());
+        self.sizes.push_back(bytes);
+        self.bytes += bytes;
+        self.cached.extend(rows.filter(|_| !is_applied).map(|rows| (index, rows.clone())));
+    }
+}
+
+impl Replica {
+    pub(super) fn named(&self, config: &ClusterConfig) -> Config {
+        let named =
+            |ids: &BTreeSet<noraft::NodeId>| ids.iter().map(|id| (id.get(), self.nodes[&id.get()])).collect();
+        Config {
+            voters: named(&config.voters),
+            new_voters: named(&config.new_voters),
+            learners: named(&config.non_voters),
+        }
+    }
+
+    pub(super) fn numbered(&mut self, config: &Config) -> ClusterConfig {
+        self.nodes.extend(config.all());
+        let ids = |members: &Members| members.keys().map(|id| (*id).into()).collect();
+        ClusterConfig {
+            voters: ids(&config.voters),
+            new_voters: ids(&config.new_voters),
+            non_voters: ids(&config.learners),
+        }
+    }
+
+    fn outline(&mut self, entry: &Entry) -> LogEntry {
+        match entry {
+            Entry::Term(term) => LogEntry::Term((*term).into()),
+            Entry::Config(config) => LogEntry::ClusterConfig(self.numbered(config)),
+            Entry::Rows(_) => LogEntry::Command,
+        }
+    }
+
+    pub(super) fn entry(&self, index: u64, read: &dyn Fn(u64) -> Option<Blob>) -> Option<Entry> {
+        Some(match self.raft.log().entries().get_entry(index.into())? {
+            LogEntry::Term(term) => Entry::Term(term.get()),
+            LogEntry::ClusterConfig(config) => Entry::Config(self.named(&config)),
+            LogEntry::Command => {
+                Entry::Rows(self.payloads.cached.get(&index).cloned().or_else(|| read(index))?)
+            }
+        })
+    }
+
+    pub(super) fn contains(&self, position: Position) -> bool {
+        self.raft.log().entries().contains(position.into())
+    }
+
+    /// The indexes of the entries that are stored, or will be with this round.
+    fn indexes(&self) -> RangeInclusive<u64> {
+        self.record.base.index + 1..=self.record.base.index + self.payloads.sizes.len() as u64
+    }
+
+    /// All indexes that may be in the store.
+    pub(crate) fn stored_indexes(&self) -> impl Iterator<Item = u64> {
+        self.indexes().chain(self.output.entries.keys().copied())
+    }
+
+    /// Begins with the stored entries after the record's base.
+    pub(super) fn load(&mut self, entries: impl IntoIterator<Item = Entry>) {
+        let mut outlines = LogEntries::new(self.record.base.into());
+        for (index, entry) in (self.record.base.index + 1..).zip(entries) {
+            outlines.push(self.outline(&entry));
+            self.payloads.push(index, &entry, index <= self.applied);
+        }
+
+        let config = self.numbered(&self.record.config.clone());
+        self.restart(Log::new(config, outlines));
+        self.synced = self.last().index;
+    }
+
+    pub(super) fn store(&mut self, index: u64, entry: Entry) {
+        debug_assert_eq!(index, self.indexes().end() + 1, "the log has no gaps");
+        if let Entry::Config(config) = &entry {
+            self.config = config.clone();
+        }
+        self.payloads.push(index, &entry, false);
+        self.output.entries.insert(index, Some(entry));
+        self.output.needs_sync = true;
+    }
+
+    /// Stores the terms and members that the library has appended.
+    pub(super) fn store_own_entries(&mut self) {
+        while let index = self.indexes().end() + 1
+            && let Some(entry) = self.entry(index, &|_| None)
+        {
+            self.store(index, entry);
+        }
+    }
+
+    fn truncate(&mut self, last: u64) {
+        if last >= *self.indexes().end() {
+            return;
+        }
+        for index in last + 1..=*self.indexes().end() {
+            self.payloads.bytes -= self.payloads.sizes.pop_back().unwrap_or_default();
+            self.payloads.cached.remove(&index);
+            self.output.entries.insert(index, None);
+        }
+        self.synced = self.synced.min(last);
+        self.config = self.named(self.raft.config());
+        self.output.needs_sync = true;
+    }
+
+    pub(super) fn append(&mut self, from: ReplicaId, mut append: Append, situation: Situation) {
+        if self.record.needs_copy {
+            append = Append { previous: self.last(), entries: Vec::new(), commit: 0, ..append };
+        }
+        let outlines = append.entries.iter().map(|entry| self.outline(entry));
+        let entries = LogEntries::from_iter(append.previous.into(), outlines);
+        let known = entries.iter_with_positions().take_while(|(at, _)| self.contains((*at).into())).count();
+        let fits = self.contains(append.previous);
+
+        let (term, commit_index) = (append.term.into(), append.commit.into());
+        self.step(
+            &noraft::Message::AppendEntriesCall { from: from.into(), term, commit_index, entries },
+            situation,
+        );
+        if self.leading.is_some() {
+            return tracing::error!(
+                "a group of entities has two leaders in one term: a disk has lost a vote"
+            );
+        }
+
+        let has_news = fits && known < append.entries.len();
+        let kept = if has_news { append.previous.index + known as u64 } else { self.last().index };
+        self.truncate(kept);
+        for (index, entry) in (kept + 1..).zip(append.entries.into_iter().skip(known)).filter(|_| has_news) {
+            self.store(index, entry);
+        }
+        debug_assert_eq!(*self.indexes().end(), self.last().index, "both logs are the same");
+
+        if kept < self.applied {
+            tracing::error!(
+                "a committed entry of entities was lost with a disk; this replica is copied again"
+            );
+            self.record.needs_copy = true;
+            self.save();
+        }
+    }
+
+    /// The rows of the entries that are committed and not applied yet. They must be written with this round.
+    pub(crate) fn take_committed(&mut self) -> Vec<Blob> {
+        let commit = self.raft.commit_index().get().min(self.synced);
+        if commit <= self.applied || self.record.needs_copy {
+            return Vec::new();
+        }
+        let first = std::mem::replace(&mut self.applied, commit) + 1;
+        self.payloads.cached.range(first..=commit).map(|(_, rows)| rows.clone()).collect()
+    }
+
+    /// The last applied entry, and the members at that time.
+    pub(crate) fn applied(&self) -> Option<(Position, Config)> {
+        let (position, config) = self.raft.log().get_position_and_config(self.applied.into())?;
+        Some((position.into(), self.named(config)))
+    }
+
+    pub(super) fn is_config_committed(&self) -> bool {
+        let applied = self.raft.log().get_position_and_config(self.applied.into());
+        applied.is_some_and(|(_, config)| std::ptr::eq(config, self.raft.config()))
+    }
+
+    /// Records what has been applied, and trims the log behind it.
+    pub(super) fn checkpoint(&mut self, situation: Situation) {
+        let base = self.record.base.index;
+        let mut needed_after = self.applied;
+        if let Some(leading) = &self.leading {
+            needed_after = leading.matched_by_all().min(self.applied);
+            let times = if leading.has_follower_catching_up(situation) { CATCHING_UP_TIMES } else { 1 };
+            let mut excess = self.payloads.bytes.saturating_sub(situation.log_bytes_max * times);
+            let is_excess = |bytes: &&usize| {
+                let before = excess;
+                excess = excess.saturating_sub(**bytes);
+                before > 0
+            };
+            self.trim =
+                needed_after.max(base + self.payloads.sizes.iter().take_while(is_excess).count() as u64);
+        }
+        let uncached = needed_after.max(self.applied.saturating_sub(CACHED_ENTRIES_MAX));
+        while let Some(oldest) = self.payloads.cached.first_entry().filter(|oldest| *oldest.key() <= uncached)
+        {
+            oldest.remove();
+        }
+
+        let trim = self.trim.min(self.applied_durably).clamp(base, base + TRIMMED_AT_A_TIME_MAX);
+        let is_large = self.payloads.bytes > CHECKPOINT_BYTES;
+        let every = if is_large { 1 } else { knobs::bound("entries of a checkpoint", CHECKPOINT_ENTRIES) };
+        if (self.applied_durably - self.record.applied).max(trim - base) < every as u64 {
+            return;
+        }
+
+        let Some((position, config)) = self.raft.log().get_position_and_config(trim.into()) else { return };
+        let config = config.clone();
+        if self.raft.handle_snapshot_installed(position, config.clone()) {
+            self.payloads.bytes -= self.payloads.sizes.drain(..(trim - base) as usize).sum::<usize>();
+            self.output.entries.extend((base + 1..=trim).map(|index| (index, None)));
+            self.record.base = position.into();
+            self.record.config = self.named(&config);
+            self.record.applied = self.applied_durably;
+            self.has_new_record = true;
+        }
+    }
+
+    /// Goes on with copied rows that have at least the entry at `base`. Returns false if they are not needed any more.
+    pub(crate) fn install(&mut self, base: Position, config: Config, generation: Generation) -> bool {
+        if !self.record.needs_copy && (base.index <= self.applied || self.contains(base)) {
+            return false;
+        }
+
+        self.truncate(self.record.base.index);
+        if base.term > self.record.term {
+            (self.record.term, self.record.voted_for) = (base.term, None);
+        }
+        self.record.base = base;
+        self.record.config = config;
+        self.record.generation = Some(generation);
+        self.record.needs_copy = false;
+        (self.record.applied, self.applied, self.applied_durably) = (base.index, base.index, base.index);
+
+        let leader = self.election.leader();
+        self.load([]);
+        self.save();
+        if let Some((id, node)) = leader {
+            self.election.follow(id, node);
+            self.send(id, node, super::Body::Ping);
+        }
+        true
+    }
+
+    /// Makes this replica the only voter, with all that its log has. For a group that has lost its majority for good.
+    pub(crate) fn take_over(&mut self, node: NodeId, term: u64) {
+        let alone = Config { voters: Members::from([(self.id(), node)]), ..Config::default() };
+        let mut entries = self.raft.log().entries().clone();
+        self.record.term = term.max(self.record.term + 1);
+        self.record.needs_copy = false;
+
+        for entry in [Entry::Term(self.record.term), Entry::Config(alone)] {
+            entries.push(self.outline(&entry));
+            self.store(entries.last_position().index.get(), entry);
+        }
+        self.restart(Log::new(self.raft.log().snapshot_config().clone(), entries));
+        self.save();
+    }
+}

@@ -1,0 +1,150 @@
+//! How a leader moves its group to the intended nodes. It invites them, lets them catch up as learners, and swaps the
+//! voters by joint consensus. It never removes itself: it passes the leadership on, and its successor does that.
+
+use super::leading::RESEND_AFTER;
+use super::message::{Body, Config, Members, ReplicaId};
+use super::{Replica, Situation};
+use ringwork_core::ids::NodeId;
+use ringwork_runtime::platform::time::Moment;
+use std::time::Duration;
+
+/// A follower that lacks no more entries has caught up.
+const LAG_MAX: u64 = 8;
+/// How long a leader stays before it makes way for the preferred node, and before it does so because it has to.
+const BALANCE_AFTER: Duration = Duration::from_secs(3);
+const LEAVE_AFTER: Duration = Duration::from_millis(200);
+/// How long work may take to end before the successor is told, and when the attempt is given up.
+const DRAIN_WITHIN: Duration = Duration::from_millis(500);
+const PASS_ON_WITHIN: Duration = Duration::from_secs(1);
+
+impl Replica {
+    /// Whether the voters are the intended ones, this replica among them, and no change is under way.
+    pub(crate) fn is_placed(&self, intended: &[NodeId]) -> bool {
+        let Config { voters, new_voters, learners } = &self.config;
+        voters.len() == intended.len()
+            && intended.iter().all(|node| self.on_node(voters, *node).is_some())
+            && voters.contains_key(&self.id())
+            && new_voters.is_empty()
+            && learners.is_empty()
+            && self.is_config_committed()
+    }
+
+    fn on_node(&self, members: &Members, node: NodeId) -> Option<ReplicaId> {
+        members.iter().find(|(id, other)| **other == node && !self.gone.contains(id)).map(|(id, _)| *id)
+    }
+
+    pub(super) fn is_being_removed(&self) -> bool {
+        !self.config.new_voters.is_empty() && !self.config.new_voters.contains_key(&self.id())
+    }
+
+    fn has_caught_up(&self, id: ReplicaId, node: NodeId, situation: Situation) -> bool {
+        let matched = self.follower(id).map_or(0, |follower| follower.matched);
+        matched > 0 && matched + LAG_MAX >= self.last().index && self.answers(id, node, situation)
+    }
+
+    pub(super) fn note_accepted(&mut self, id: ReplicaId, node: NodeId) {
+        if let Some(leading) = &mut self.leading {
+            leading.accepted.insert(node, id);
+        }
+    }
+
+    pub(super) fn change_members(&mut self, situation: Situation) {
+        let may_change = self.may_serve() && !self.is_passing_on() && self.config.new_voters.is_empty();
+        if self.is_placed(situation.intended) || !may_change || !self.is_config_committed() {
+            return;
+        }
+
+        let mut staying = Members::from([(self.id(), self.nodes[&self.id()])]);
+        let mut learners = Members::new();
+        let mut lacking = Vec::new();
+        for &node in situation.intended {
+            let accepted = self.leading.as_mut().and_then(|leading| leading.accepted.remove(&node));
+            let learner =
+                self.on_node(&self.config.learners, node).or(accepted.filter(|id| !self.gone.contains(id)));
+            match (self.on_node(&self.config.voters, node), learner) {
+                (Some(id), _) => _ = staying.insert(id, node),
+                (None, Some(id)) => _ = learners.insert(id, node),
+                (None, None) => lacking.push(node),
+            }
+        }
+        self.invite(&lacking, situation.now);
+
+        let voters = self.config.voters.clone();
+        if learners != self.config.learners {
+            return self.propose_config(Config { voters, new_voters: Members::new(), learners }, situation);
+        }
+
+        let are_ready =
+            lacking.is_empty() && learners.iter().all(|(id, node)| self.has_caught_up(*id, *node, situation));
+        staying.append(&mut learners);
+        let joint = Config { voters, new_voters: staying, learners };
+        if are_ready
+            && joint.new_voters != joint.voters
+            && joint.has_majority(|id, node| self.answers(id, node, situation))
+        {
+            self.propose_config(joint, situation);
+        }
+    }
+
+    fn invite(&mut self, nodes: &[NodeId], now: Moment) {
+        if let Some(leading) = self.leading.as_mut().filter(|leading| now >= leading.invite_at) {
+            leading.invite_at = now + RESEND_AFTER;
+            nodes.iter().for_each(|node| self.send(0, *node, Body::Invite));
+        }
+    }
+
+    fn propose_config(&mut self, config: Config, situation: Situation) {
+        let config = self.numbered(&config);
+        let position = self.raft.propose_config(config);
+        debug_assert!(!position.is_invalid(), "one change at a time");
+        self.follow_library(situation);
+    }
+
+    /// Whether a successor has been chosen. New calls wait for it.
+    pub(crate) fn is_passing_on(&self) -> bool {
+        self.leading.as_ref().is_some_and(|leading| leading.has_successor())
+    }
+
+    /// Whether another voter could lead, now or when it has caught up.
+    pub(crate) fn could_pass_on(&self, situation: Situation) -> bool {
+        let could_lead = |(id, node): (&ReplicaId, &NodeId)| {
+            self.follower(*id).is_some_and(|follower| follower.may_lead)
+                && self.answers(*id, *node, situation)
+        };
+        self.config.voters.iter().any(could_lead)
+    }
+
+    pub(super) fn choose_successor(&mut self, situation: Situation, is_busy: bool) {
+        let own = self.nodes[&self.id()];
+        let must_go = !situation.may_lead || self.is_being_removed();
+        let is_urgent = must_go || !situation.intended.contains(&own);
+
+        // The intended nodes before this one come first.
+        let voters =
+            if self.config.new_voters.is_empty() { &self.config.voters } else { &self.config.new_voters };
+        let preferred = situation.intended.iter().take_while(|node| must_go || **node != own);
+        let successor = preferred.chain(voters.values().filter(|_| must_go)).find_map(|node| {
+            let id = self.on_node(voters, *node)?;
+            (self.follower(id)?.may_lead && self.has_caught_up(id, *node, situation)).then_some(id)
+        });
+
+        let Some(leading) = &mut self.leading else { return };
+        let now = situation.now;
+        if leading.successor.take_if(|(_, since)| now > *since + PASS_ON_WITHIN + situation.slack).is_some() {
+            leading.since = now;
+        }
+        let is_due = now >= leading.since + if is_urgent { LEAVE_AFTER } else { BALANCE_AFTER };
+        if is_due && (is_urgent || !is_busy) && leading.successor.is_none() {
+            leading.successor = successor.map(|id| (id, now));
+        }
+    }
+
+    /// Tells the successor to campaign, once it has the whole log. `is_drained` says that all calls have their replies.
+    pub(crate) fn pass_on(&mut self, is_drained: bool, now: Moment) {
+        let Some((id, since)) = self.leading.as_ref().and_then(|leading| leading.successor) else { return };
+        let has_all = self.follower(id).is_some_and(|follower| follower.matched == self.last().index);
+        if has_all && (is_drained || now > since + DRAIN_WITHIN) {
+            self.send(id, self.nodes[&id], Body::Campaign { term: self.term() });
+        }
+    }
+}

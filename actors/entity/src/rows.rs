@@ -1,0 +1,193 @@
+//! The keys of a group's rows. The first byte is the kind. docs/internals/formats.md has the table.
+
+use crate::error::EntityError;
+use bytes::Bytes;
+use ringwork_core::module::call_id::CallId;
+use ringwork_core::module::item::order::Ordered;
+use ringwork_core::module::outbox::Job;
+use ringwork_core::module::store::KeyRange;
+use ringwork_core::ring::KeyHash;
+use ringwork_core::wire::blob::Blob;
+use serde::{Deserialize, Serialize};
+use std::ops::Bound;
+
+pub(crate) const KEY_BYTES_MAX: usize = 1024;
+
+/// The backup that is or was restored.
+pub(crate) const RESTORE: u8 = b'b';
+/// A time, and the row of the job that is due then.
+pub(crate) const DUE: u8 = b'd';
+const EVENT: u8 = b'e';
+/// The row of a job whose last attempt has failed.
+pub(crate) const FAILING: u8 = b'f';
+/// A kind of receipt. The value is the row of the last one that was removed.
+pub(crate) const HORIZON: u8 = b'h';
+pub(crate) const JOB: u8 = b'j';
+pub(crate) const MESSAGE_RECEIPT: u8 = b'm';
+pub(crate) const NEWEST_EVENT: u8 = b'n';
+const NAMED_RECEIPT: u8 = b'o';
+const STATE: u8 = b's';
+/// A time, and the row that expires then.
+pub(crate) const EXPIRY: u8 = b'x';
+/// Last, so that a backup can stop before it.
+pub(crate) const CALL_RECEIPT: u8 = b'z';
+
+const TIME_BYTES: usize = 8;
+const ID_BYTES: usize = 16;
+
+/// The name of an entity, a zero byte, and a key.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+pub(crate) struct Address(Blob);
+
+impl Address {
+    pub(crate) fn new(entity: &str, key: &[u8]) -> Result<Self, EntityError> {
+        if key.is_empty() || std::str::from_utf8(key).is_err() {
+            return Err(EntityError::Wrong("a key is a text that is not empty".to_owned()));
+        }
+        EntityError::limit("bytes in a key", key.len(), KEY_BYTES_MAX)?;
+        Ok(Self([entity.as_bytes(), &[0], key].concat().into()))
+    }
+
+    /// Whose row this is; `None` for rows of the whole group.
+    pub(crate) fn of_row(row: &[u8]) -> Option<Self> {
+        let row = match row.split_first()? {
+            (&(DUE | EXPIRY), _) => timed(row)?.1,
+            (&FAILING, rest) => rest,
+            _ => row,
+        };
+        let address = match row.split_first()? {
+            (&(STATE | NEWEST_EVENT), rest) => rest,
+            (&MESSAGE_RECEIPT, rest) => rest.get(ID_BYTES..)?,
+            (&(EVENT | JOB | NAMED_RECEIPT), rest) => {
+                let (length, rest) = rest.split_first_chunk()?;
+                rest.get(..usize::from(u16::from_be_bytes(*length)))?
+            }
+            _ => return None,
+        };
+        Some(Self(address.into()))
+    }
+
+    fn parts(&self) -> (&str, &str) {
+        std::str::from_utf8(&self.0).ok().and_then(|text| text.split_once('\0')).unwrap_or_default()
+    }
+
+    pub(crate) fn entity(&self) -> &str {
+        self.parts().0
+    }
+
+    pub(crate) fn key(&self) -> &str {
+        self.parts().1
+    }
+
+    pub(crate) fn hash(&self) -> KeyHash {
+        let (entity, key) = self.parts();
+        KeyHash::of(entity, key.as_bytes())
+    }
+
+    fn row(&self, kind: u8, rest: [&[u8]; 2]) -> Bytes {
+        join(&[&[kind], &(self.0.len() as u16).to_be_bytes(), &self.0, rest[0], rest[1]])
+    }
+
+    pub(crate) fn state(&self) -> Bytes {
+        join(&[&[STATE], &self.0])
+    }
+
+    pub(crate) fn newest_event(&self) -> Bytes {
+        join(&[&[NEWEST_EVENT], &self.0])
+    }
+
+    pub(crate) fn event(&self, id: u64) -> Bytes {
+        self.row(EVENT, [&id.to_be_bytes(), &[]])
+    }
+
+    pub(crate) fn timer(&self, name: &str) -> Bytes {
+        self.row(JOB, [b"t", name.as_bytes()])
+    }
+
+    pub(crate) fn job(&self, job: &Job) -> Bytes {
+        job.name()
+            .timer()
+            .map_or_else(|| self.row(JOB, [b"m", &job.id().ordered()]), |name| self.timer(&name))
+    }
+
+    pub(crate) fn once_receipt(&self, name: &str) -> Bytes {
+        self.row(NAMED_RECEIPT, [b"k", name.as_bytes()])
+    }
+
+    pub(crate) fn foreign_receipt(&self, id: CallId) -> Bytes {
+        self.row(NAMED_RECEIPT, [b"m", &id.ordered()])
+    }
+
+    pub(crate) fn message_receipt(&self, id: CallId) -> Bytes {
+        join(&[&[MESSAGE_RECEIPT], &id.ordered(), &self.0])
+    }
+}
+
+pub(crate) fn join(parts: &[&[u8]]) -> Bytes {
+    parts.concat().into()
+}
+
+pub(crate) fn call_receipt(id: CallId) -> Bytes {
+    join(&[&[CALL_RECEIPT], &id.ordered()])
+}
+
+/// The id in the row of a call's or a message's receipt.
+pub(crate) fn id_of(receipt: &[u8]) -> Option<CallId> {
+    CallId::take(&mut receipt.get(1..)?)
+}
+
+/// How the states of an entity begin whose keys have this prefix.
+pub(crate) fn states(entity: &str, prefix: &str) -> Bytes {
+    join(&[&[STATE], entity.as_bytes(), &[0], prefix.as_bytes()])
+}
+
+pub(crate) fn at_time(kind: u8, time_ms: u64, row: &[u8]) -> Bytes {
+    join(&[&[kind], &time_ms.to_be_bytes(), row])
+}
+
+/// The reverse of [`at_time`].
+pub(crate) fn timed(row: &[u8]) -> Option<(u64, &[u8])> {
+    let (time, rest) = row.get(1..)?.split_first_chunk::<TIME_BYTES>()?;
+    Some((u64::from_be_bytes(*time), rest))
+}
+
+/// The rows by which a job is found.
+pub(crate) fn indexes_of(row: &[u8], job: &Job) -> impl Iterator<Item = Bytes> + use<> {
+    let due = job.due_ms().map(|due_ms| at_time(DUE, due_ms, row));
+    due.into_iter().chain(job.error().map(|_| join(&[&[FAILING], row])))
+}
+
+pub(crate) fn between(first: Bytes, end: Bytes) -> KeyRange {
+    KeyRange { start: Bound::Included(first), end: Bound::Excluded(end) }
+}
+
+/// The rows of a backup, from `first` on.
+pub(crate) fn backed_up(first: Bytes) -> KeyRange {
+    between(first.max(Bytes::from_static(&[DUE])), Bytes::from_static(&[CALL_RECEIPT]))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn rows_name_their_key() {
+        let address = Address::new("rooms", "a\0é".as_bytes()).unwrap();
+        let id = CallId::default();
+        let timer = address.timer("idle");
+        let rows = [
+            address.state(),
+            address.event(7),
+            address.message_receipt(id),
+            address.foreign_receipt(id),
+            at_time(DUE, 5, &timer),
+            at_time(EXPIRY, 5, &address.newest_event()),
+            join(&[&[FAILING], &timer]),
+        ];
+
+        assert_eq!((address.entity(), address.key()), ("rooms", "a\0é"));
+        assert!(rows.iter().all(|row| Address::of_row(row).as_ref() == Some(&address)));
+        assert!(rows.iter().all(|row| backed_up(Bytes::new()).contains(row)));
+        assert_eq!(Address::of_row(&call_receipt(id)), None);
+    }
+}

@@ -1,0 +1,401 @@
+//! Runs entities on a simulated cluster while nodes crash, pause, join, leave and lose their disks, and the network
+//! splits. The same seed gives the same run.
+
+use crate::caller::locked;
+use crate::client::{Entities, Key};
+use crate::consensus::Consensus;
+use crate::entity::Entity;
+use crate::error::EntityError;
+use crate::hosting::HostEntities;
+use crate::operate::{backup, status};
+use crate::protocol::Read;
+use crate::routes::Hosted;
+use crate::rows::{self, Address};
+use futures_util::FutureExt;
+use ringwork_core::ids::{Generation, Partition};
+use ringwork_core::knobs;
+use ringwork_core::module::store::memory::MemoryStore;
+use ringwork_core::module::testing::Draw;
+use ringwork_core::wire::blob::Blob;
+use ringwork_runtime::context::groups::Groups;
+use ringwork_runtime::node::{Node, NodeBuilder};
+use ringwork_sim::history::{Operation, Outcome};
+use ringwork_sim::plan::Plan;
+use ringwork_sim::service::{Clients, Items, Later, Service, ServiceClient};
+use ringwork_sim::world::{Report, World};
+use std::any::{Any, TypeId};
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+use std::panic::AssertUnwindSafe;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::task::{JoinHandle, spawn_local};
+use tokio::time::{sleep, timeout};
+
+/// A rollback that no other node can witness loses writes. The others concern only modules that merge.
+const OTHER_FAULTS: [&str; 3] = ["unheard-life", "metadata", "handoff-paused"];
+const STEP_WITHIN: Duration = Duration::from_secs(120);
+const POLL: Duration = Duration::from_millis(500);
+const QUIET_WITHIN: Duration = Duration::from_secs(300);
+
+/// One run: what its clients share.
+struct Run {
+    world: Rc<World>,
+    draw: RefCell<Draw>,
+    notes: RefCell<BTreeMap<TypeId, Rc<dyn Any>>>,
+}
+
+/// A client of the entity `E`, at one node.
+pub struct Client<E> {
+    entities: Entities<E>,
+    run: Rc<Run>,
+}
+
+impl<E: Entity> Client<E> {
+    /// See [`Entities::at`].
+    pub fn at(&self, key: impl AsRef<str>) -> E::Client<Key> {
+        self.entities.at(key)
+    }
+
+    /// The entities of this or another type.
+    pub fn entities<O: Entity>(&self) -> Entities<O> {
+        Entities::new(self.entities.caller.clone())
+    }
+
+    /// A random number below `limit`, from the seed.
+    pub fn below(&self, limit: u64) -> u64 {
+        self.run.draw.borrow_mut().below(limit)
+    }
+
+    /// A random one of these.
+    pub fn pick<T: Clone>(&self, choices: &[T]) -> T {
+        choices[self.below(choices.len() as u64) as usize].clone()
+    }
+
+    /// The simulated time since the run began.
+    pub fn now(&self) -> Duration {
+        self.run.world.now()
+    }
+
+    /// Lets simulated time pass.
+    pub async fn sleep(&self, time: Duration) {
+        sleep(time).await;
+    }
+
+    /// A value that all steps and the check of one run share. There is one of each type.
+    pub fn notes<T: Default + Any>(&self) -> Rc<RefCell<T>> {
+        let mut notes = self.run.notes.borrow_mut();
+        let found = notes.entry(TypeId::of::<T>()).or_insert_with(|| Rc::<RefCell<T>>::default());
+        found.clone().downcast().unwrap_or_default()
+    }
+
+    /// The keys and states in a backup that is taken now, with the messages that a restore would still deliver.
+    #[doc(hidden)]
+    pub async fn backup(&self) -> Result<Vec<(String, serde_json::Value)>, EntityError> {
+        let local = Consensus::of(&self.entities.caller.node).ok_or(EntityError::Unknown)?.local.clone();
+        let id = backup::snapshot(&local).await?;
+        let mut rows = BTreeMap::new();
+        for group in local.caller.groups() {
+            let page = backup::read(&local.caller, &id, group, Default::default(), usize::MAX).await?;
+            for item in ringwork_runtime::backup::rows::values(page.rows.0).unwrap_or_default() {
+                let backup::Item(row, value) = ringwork_core::wire::from_stored(&item)?;
+                rows.insert(row.0, value);
+            }
+        }
+
+        let mut found = Vec::new();
+        for (row, value) in &rows {
+            let Some(address) = Address::of_row(row) else { continue };
+            if *row == address.state() {
+                found.push((address.key().to_owned(), crate::state::shown(value)));
+            } else if row[0] == rows::JOB
+                && let crate::leader::StoredJob(job) = crate::disk::parse(value)?
+                && let Some(action) = job.action().filter(|_| !job.is_timer())
+                && let to = Address::new(&action.service, &action.key)?
+                && !rows.contains_key(&to.message_receipt(job.id()))
+            {
+                found.push((to.key().to_owned(), crate::state::shown(&action.body)));
+            }
+        }
+        Ok(found)
+    }
+
+    /// The names of the leader of a key and of its other voters.
+    #[doc(hidden)]
+    pub async fn voters(&self, key: &str) -> Option<Vec<String>> {
+        let local = Consensus::of(&self.entities.caller.node)?.local.clone();
+        let group = local.caller.group_of(&Address::new(E::NAME, key.as_bytes()).ok()?);
+        let mut group = status::groups(&local).await.swap_remove(group.into());
+        let leader = group.leader?;
+        group.voters.sort_by_key(|name| *name != leader);
+        Some(group.voters)
+    }
+}
+
+/// A simulated cluster that hosts `E`.
+#[doc(hidden)]
+pub struct Cluster<E>(Rc<Run>, std::marker::PhantomData<E>);
+
+impl<E: Entity> Cluster<E> {
+    /// Its machines and its network.
+    pub fn world(&self) -> &Rc<World> {
+        &self.0.world
+    }
+
+    /// Runs `what` in the process of a node, from now on; `None` if that ends first.
+    pub fn at<T: 'static>(
+        &self,
+        node: u8,
+        what: impl AsyncFnOnce(Client<E>) -> T + 'static,
+    ) -> Later<Option<T>> {
+        let run = self.0.clone();
+        let task = spawn_local(async move {
+            let world = run.world.clone();
+            let machine = world.machine(node);
+            let client = Client { entities: Entities::of_core(&*machine.core()?)?, run };
+            let ended =
+                machine.inside(AssertUnwindSafe(async move { what(client).await }).catch_unwind()).await?;
+            ended.map_err(|panic| world.breaks(crate::method::panic_text(&*panic).to_owned())).ok()
+        });
+        Box::pin(async move { task.await.ok()? })
+    }
+
+    fn any_node(&self) -> Option<u8> {
+        let mut nodes = self.world().serving();
+        nodes.retain(|node| self.world().invited.borrow().contains(node));
+        self.0.draw.borrow_mut().pick(&nodes).copied()
+    }
+
+    /// Waits until all groups are in order, and no message or effect waits.
+    pub async fn quiet(&self) {
+        let until = self.world().now() + QUIET_WITHIN;
+        let mut obstacle = None;
+        while self.world().now() < until {
+            sleep(POLL).await;
+            let Some(node) = self.any_node() else { continue };
+            obstacle = self.at(node, async |client| unrest(client.entities.caller).await).await;
+            if let Some(Ok(None)) = obstacle {
+                return;
+            }
+        }
+        self.world()
+            .breaks(format!("the entities do not come to rest within {QUIET_WITHIN:?}: {obstacle:?}"));
+    }
+}
+
+async fn unrest(caller: Arc<crate::caller::Caller>) -> Result<Option<String>, EntityError> {
+    let local = Consensus::of(&caller.node).ok_or(EntityError::Unknown)?.local.clone();
+    if let Some(group) = status::groups(&local).await.into_iter().find(|group| group.state != "ok") {
+        return Ok(serde_json::to_string(&group).ok());
+    }
+
+    // A message can cause another one in a group that has been looked at.
+    for group in caller.groups().chain(caller.groups()) {
+        let read = Read::Keys { prefix: vec![rows::JOB].into(), from: Blob::default(), most: usize::MAX };
+        for row in caller.read::<Vec<Blob>>(group, read).await? {
+            if let Some(address) =
+                Address::of_row(&row).filter(|address| !row.starts_with(&address.timer("")))
+            {
+                return Ok(Some(format!(
+                    "a message or an effect of {} {:?} still waits",
+                    address.entity(),
+                    address.key()
+                )));
+            }
+        }
+    }
+    Ok(None)
+}
+
+type Step<E> = Rc<dyn Fn(Client<E>) -> Later<()>>;
+
+struct Simulated<E> {
+    host: fn(NodeBuilder) -> NodeBuilder,
+    step: Option<Step<E>>,
+    end: Box<dyn Fn(Cluster<E>) -> Later<()>>,
+    /// Set between the start of the clients and the check. It holds the world, which holds this value.
+    run: Cell<Option<Rc<Run>>>,
+}
+
+/// The simulator's view of [`Simulated`].
+struct Hosting<E>(Rc<Simulated<E>>);
+
+struct NoCommonRequests;
+
+impl ServiceClient for NoCommonRequests {
+    fn perform(&self, _: Operation, _: Duration) -> Later<Outcome> {
+        Box::pin(async { Outcome::Refused("only the steps call entities".to_owned()) })
+    }
+}
+
+impl<E: Hosted> Service for Hosting<E> {
+    fn name(&self) -> &'static str {
+        E::NAME
+    }
+
+    fn host(&self, builder: NodeBuilder) -> NodeBuilder {
+        (self.0.host)(builder.entity::<E>())
+    }
+
+    fn face(&self, _: &Node) -> Later<Rc<dyn ServiceClient>> {
+        Box::pin(async { Rc::new(NoCommonRequests) as Rc<dyn ServiceClient> })
+    }
+
+    fn forgets(&self) -> bool {
+        false
+    }
+
+    fn items(&self, _: &MemoryStore, _: Partition, _: Generation) -> Items {
+        Items::new()
+    }
+
+    /// Every group has three voters, all of which exist.
+    fn can_lose_a_disk(&self, world: &World) -> bool {
+        let is_sound = |number: &u8| {
+            let consensus = Consensus::of(&*world.machine(*number).core()?)?;
+            let state = consensus.local.node.ring.load().state().clone();
+            let has_greeted_all =
+                state.members().all(|(node, _)| locked(&consensus.local.witness).trusts(node));
+            let has_three = crate::placement::intended(&state, 0, 3).len() == 3;
+            (has_three && has_greeted_all && consensus.exist() && consensus.are_placed(&state))
+                .then(|| state.target().key())
+        };
+        let targets = Vec::from_iter(world.invited.borrow().iter().map(is_sound));
+        targets.iter().all(|target| target.is_some() && *target == targets[0])
+    }
+
+    fn clients(&self) -> Option<Rc<dyn Clients>> {
+        Some(self.0.clone())
+    }
+}
+
+impl<E: Hosted> Clients for Simulated<E> {
+    fn start(&self, world: &Rc<World>, stopped: &Rc<Cell<bool>>) -> Vec<JoinHandle<()>> {
+        let run = Rc::new(Run {
+            world: world.clone(),
+            draw: RefCell::new(world.draw()),
+            notes: RefCell::default(),
+        });
+        self.run.set(Some(run.clone()));
+
+        let client = |step: &Step<E>| {
+            spawn_local(repeat(Cluster(run.clone(), Default::default()), step.clone(), stopped.clone()))
+        };
+        self.step.iter().cycle().take(world.plan().clients as usize).map(client).collect()
+    }
+
+    fn check(&self, _: &Rc<World>) -> Later<()> {
+        let end = self.run.take().map(|run| (self.end)(Cluster(run, Default::default())));
+        end.unwrap_or_else(|| Box::pin(async {}))
+    }
+}
+
+async fn repeat<E: Entity>(cluster: Cluster<E>, step: Step<E>, stopped: Rc<Cell<bool>>) {
+    let world = cluster.world();
+    while !stopped.get() {
+        let pause_us = cluster.0.draw.borrow_mut().below(world.plan().pause_max.as_micros() as u64);
+        sleep(Duration::from_micros(1 + pause_us)).await;
+        let Some(node) = cluster.any_node() else { continue };
+
+        let step = step.clone();
+        world.asked(false);
+        if let Ok(Some(())) =
+            timeout(STEP_WITHIN, cluster.at(node, async move |client| step(client).await)).await
+        {
+            world.asked(true);
+        }
+    }
+}
+
+fn run<E: Hosted>(plan: Plan, simulated: Simulated<E>, is_readable: bool) -> Report {
+    let simulated = Rc::new(simulated);
+    let report = ringwork_sim::world::run(plan, Rc::new(Hosting(simulated.clone())), is_readable);
+    simulated.run.take();
+    report
+}
+
+/// For each seed, several clients repeat `step` at random nodes during the faults. A step ends early if its node dies.
+/// `check` runs once afterwards, when all messages have arrived. A panic in either fails the test, which then prints
+/// how to repeat that run.
+pub fn simulate<E: Hosted>(
+    seeds: impl IntoIterator<Item = u64>,
+    step: impl AsyncFn(Client<E>) + Copy + Sync + 'static,
+    check: impl AsyncFn(Client<E>) + Copy + Sync + 'static,
+) {
+    simulate_with(|node| node, seeds, step, check);
+}
+
+/// As [`simulate`]. `host` adds further entities, shared values and effects to each node.
+pub fn simulate_with<E: Hosted>(
+    host: fn(NodeBuilder) -> NodeBuilder,
+    seeds: impl IntoIterator<Item = u64>,
+    step: impl AsyncFn(Client<E>) + Copy + Sync + 'static,
+    check: impl AsyncFn(Client<E>) + Copy + Sync + 'static,
+) {
+    ringwork_sim::workload::run_seeds(seeds, &|seed, is_readable| {
+        run_seed(host, seed, is_readable, step, check)
+    });
+}
+
+/// One run of [`simulate_with`].
+#[doc(hidden)]
+pub fn run_seed<E: Hosted>(
+    host: fn(NodeBuilder) -> NodeBuilder,
+    seed: u64,
+    is_readable: bool,
+    step: impl AsyncFn(Client<E>) + Copy + 'static,
+    check: impl AsyncFn(Client<E>) + Copy + 'static,
+) -> Report {
+    let mut plan = Plan { keys: 0, ..Plan::of(seed, |_| E::NAME) };
+    plan.faults.retain(|name| !OTHER_FAULTS.contains(name));
+    let end = Box::new(move |cluster: Cluster<E>| -> Later<()> {
+        Box::pin(async move {
+            cluster.quiet().await;
+            let checked = cluster.at(cluster.any_node().unwrap_or(1), check).await;
+            if checked.is_none() {
+                cluster.world().breaks("the check has not come to its end".to_owned());
+            }
+        })
+    });
+    let step: Step<E> = Rc::new(move |client| Box::pin(async move { step(client).await }));
+
+    // Small limits make copies and trimming frequent. Some nodes have several worker threads.
+    knobs::shrink(seed.is_multiple_of(2).then_some(seed));
+    ringwork_sim::workers::set(if seed % 5 == 4 { 2 } else { 1 }, seed);
+    let report = run(plan, Simulated { host, step: Some(step), end, run: Cell::default() }, is_readable);
+    ringwork_sim::workers::set(1, seed);
+    knobs::shrink(None);
+    report
+}
+
+/// Runs a script that causes all faults itself, and returns what it has found.
+#[doc(hidden)]
+pub fn run_script<E: Hosted>(
+    host: fn(NodeBuilder) -> NodeBuilder,
+    nodes: u8,
+    script: impl AsyncFn(Cluster<E>) + Copy + 'static,
+) -> Vec<String> {
+    let plan = Plan {
+        founders: nodes,
+        spares: 0,
+        ring_size: 8,
+        keys: 0,
+        durability: ringwork_runtime::storage::Durability::Os,
+        commit_ms: 2,
+        faults: Vec::new(),
+        faults_for: Duration::ZERO,
+        skews_ms: Vec::new(),
+        ..Plan::of(0, |_| E::NAME)
+    };
+    let end = Box::new(move |cluster: Cluster<E>| -> Later<()> {
+        Box::pin(async move {
+            cluster.quiet().await;
+            let world = cluster.world().clone();
+            if let Err(panic) = AssertUnwindSafe(script(cluster)).catch_unwind().await {
+                world.breaks(crate::method::panic_text(&*panic).to_owned());
+            }
+        })
+    });
+    run(plan, Simulated { host, step: None, end, run: Cell::default() }, false).violations
+}

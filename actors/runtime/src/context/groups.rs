@@ -1,0 +1,121 @@
+//! What a node needs of the Raft groups behind entities. The crate `ringwork-entity` implements it, so a program
+//! without entities has none of their code.
+
+use crate::context::modules::Page;
+use crate::context::node_core::{Ending, NodeCore};
+use crate::net::Responder;
+use crate::platform::metrics::Metrics;
+use bytes::Bytes;
+use futures_util::future::LocalBoxFuture;
+use ringwork_core::cluster::membership::ClusterState;
+use ringwork_core::ids::NodeId;
+use ringwork_core::module::outbox::{Delivery, Job};
+use ringwork_core::routing::quorum::Refusal;
+use std::any::Any;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+/// A result that takes time. The error is a text for people.
+pub type Eventually<T> = LocalBoxFuture<'static, Result<T, String>>;
+
+/// The groups on one node.
+pub trait Groups: Any + Send + Sync {
+    /// Begins to work. All shards exist by now.
+    fn start(self: Arc<Self>);
+    /// Passes all leaderships on, before the node stops.
+    fn stop(self: Arc<Self>) -> LocalBoxFuture<'static, ()>;
+
+    /// Takes a message of another member, on the thread of its connection.
+    fn serve(self: Arc<Self>, from: NodeId, body: Bytes, respond: Option<Responder>);
+    /// There is a new connection to a member, so earlier messages may have been lost.
+    fn connected(&self, node: NodeId);
+
+    /// Whether the cluster has created its groups.
+    fn exist(&self) -> bool;
+    /// Whether this node has a replica of any.
+    fn has_replicas(&self) -> bool;
+    /// Whether the replicas here are those that the state's target asks for.
+    fn are_placed(&self, state: &ClusterState) -> bool;
+    /// What the operator should know before these members are removed by force.
+    fn warning_of_loss(&self, state: &ClusterState, lost: &[NodeId]) -> Option<String>;
+
+    /// Whether an entity has this name.
+    fn hosts(&self, service: &str) -> bool;
+    /// Delivers a message of another module.
+    fn deliver(self: Arc<Self>, delivery: Delivery) -> Eventually<()>;
+    /// Up to `most` wanted jobs whose last attempt has failed, with the names of their entities.
+    fn failing(
+        self: Arc<Self>,
+        wanted: Box<dyn Fn(&Job) -> bool>,
+        most: usize,
+    ) -> Eventually<Vec<(String, Job)>>;
+    /// Replaces a job, unless it has ended.
+    fn replace_job(self: Arc<Self>, service: String, job: Job) -> Eventually<()>;
+
+    /// Reads a page of one group from a snapshot of all.
+    fn read(self: Arc<Self>, snapshot: String, group: u16, from: Bytes, bytes: usize) -> Eventually<Page>;
+    /// Writes items of the backup that is being restored.
+    fn restore(self: Arc<Self>, backup: String, items: Vec<Bytes>) -> Eventually<()>;
+
+    /// What an operator should look at, each with whether it needs action now.
+    fn findings(&self) -> Vec<(bool, String)>;
+    /// Adds the metrics.
+    fn add_metrics(&self, metrics: &mut Metrics);
+}
+
+/// Collects entities while a node is built.
+pub trait GroupsBuilder: Any {
+    /// Reads the groups from the store.
+    fn open(self: Box<Self>, start: GroupsStart) -> Result<Arc<dyn Groups>, String>;
+}
+
+/// What the start of a node gives to the groups.
+#[non_exhaustive]
+pub struct GroupsStart {
+    /// The node. It has no connections yet.
+    pub node: Arc<NodeCore>,
+    /// The data directory was copied while the node ran, so its files may be of different moments.
+    pub is_torn: bool,
+    /// Makes releases without groups refuse the data directory. It waits for the disk.
+    pub raise_layout: Box<dyn Fn() -> Result<(), String> + Send + Sync>,
+}
+
+/// Lets the ring manager ask the groups again.
+pub fn note_change(node: &NodeCore) {
+    node.note_complete();
+}
+
+/// Whether the cluster has shown that the data directory is an old copy.
+pub fn was_set_back(node: &NodeCore) -> bool {
+    node.old_data.set_back.load(Ordering::Relaxed)
+}
+
+/// Whether the node has created its cluster, and would still give it up for that of a silent seed.
+pub fn may_change_cluster(node: &NodeCore) -> bool {
+    node.founding.seeks()
+}
+
+/// The refusal of a write, if the disk is nearly full.
+pub fn without_space(node: &NodeCore) -> Option<Refusal> {
+    node.without_space(|| true)
+}
+
+/// Counts an attempt of a job. `failed` is the job after a failure.
+pub fn count_attempt(node: &NodeCore, failed: Option<&Job>) {
+    node.modules.attempts.fetch_add(1, Ordering::Relaxed);
+    node.modules.failures.fetch_add(failed.is_some().into(), Ordering::Relaxed);
+    node.modules.given_up.fetch_add(failed.is_some_and(Job::is_given_up).into(), Ordering::Relaxed);
+}
+
+/// Ends the node, because the groups cannot go on.
+pub fn fail(node: &NodeCore, why: String) {
+    node.end(Ending::Failed(why));
+}
+
+impl NodeCore {
+    /// The groups; `None` without entities, and after the stop.
+    #[doc(hidden)]
+    pub fn groups(&self) -> Option<Arc<dyn Groups>> {
+        self.modules.groups.load().as_deref().cloned()
+    }
+}
