@@ -38,3 +38,7 @@ impl Account {
 fn main() -> std::process::ExitCode {
     ringwork::program::run(Modules::default().entity::<Account>())
 }
+
+#[cfg(test)]
+#[path = "../tests/entities/template.rs"]
+mod tests;

@@ -5,6 +5,7 @@
 #   scripts/bench.sh                       all of it
 #   scripts/bench.sh --only three          one part
 #   scripts/bench.sh --peers               beside Redis and NATS, for docs/performance.md
+#   scripts/bench.sh --entities            entities beside etcd, which must be on the PATH
 #   scripts/bench.sh --rounds 20           steadier ratios
 #   scripts/bench.sh --help                the parts, and where data goes
 set -euo pipefail
@@ -27,6 +28,11 @@ program() {
   [ -x "$path" ] || { echo "cargo has not said where it put $1" >&2; exit 1; }
   echo "$path"
 }
+
+if [ "${1:-}" = --entities ]; then
+  built+=$'\n'"$(build -p ringwork-entity-tests --bin ledger)"
+  set -- --entities "$(program ledger)" "${@:2}"
+fi
 
 exec "$(program suite)" --ringwork "$(program ringwork)" --echo "$(program echo)" --transfer "$(program transfer)" \
   --beside-tantivy "$(program beside_tantivy)" \

@@ -1,5 +1,5 @@
 //! `ringwork new`: creates a project with a module, its tests and a script for a local cluster. The module is the
-//! example from the guide for items, or from that for actors.
+//! example from the guide for items, for actors or for entities.
 
 use crate::settings::toml_value;
 use ringwork_core::module::vnode::is_service_name;
@@ -24,6 +24,10 @@ fn no_message_is_lost_while_nodes_fail() {
     ringwork_sim::simulate(0..2, clients::Writers::<Chat>::default);
 }
 ";
+/// The same for `--entity`.
+const ENTITY: &str = include_str!("../examples/bank.rs");
+const ENTITY_EXAMPLE: &str = "accounts";
+const ENTITY_TESTS: &str = include_str!("../tests/entities/template.rs");
 /// The modules and routes of a node, the dependencies of a project, and the names that cargo reserves.
 const TAKEN: &str = "admin buckets chat health kv mapred metrics ping riak search solr stats types \
     actix alloc core ringwork serde std test \
@@ -47,6 +51,9 @@ pub struct NewArguments {
     /// Write the module as an actix actor, instead of as items.
     #[arg(long)]
     actor: bool,
+    /// Write an entity: one actor for each key, whose calls are linearizable.
+    #[arg(long, conflicts_with = "actor")]
+    entity: bool,
     /// A checkout of ringwork.
     #[arg(long, value_name = "DIR", default_value = "../ringwork")]
     ringwork: PathBuf,
@@ -63,7 +70,10 @@ fn checked_name(name: &str) -> Result<String, String> {
 
 /// Creates the project in a directory with the same name.
 pub fn run(arguments: NewArguments, output: &mut impl Write) -> Result<(), CliError> {
-    let NewArguments { name, actor, ringwork } = arguments;
+    let NewArguments { name, actor, entity, ringwork } = arguments;
+    if entity && name == "entities" {
+        return Err(CliError::Usage("this name is taken; choose another one".to_owned()));
+    }
     let ringwork = match ringwork.canonicalize() {
         Ok(path) if path.join("actors/sim/Cargo.toml").exists() => path,
         _ => {
@@ -83,8 +93,14 @@ pub fn run(arguments: NewArguments, output: &mut impl Write) -> Result<(), CliEr
     fs::create_dir(directory).map_err(failed)?;
     fs::create_dir(directory.join("src")).map_err(failed)?;
     let script = directory.join("three-nodes.sh");
-    let code = if actor { actor_module(&name) } else { module(&name) };
-    let clients = actor.then(|| (directory.join("src/clients.rs"), ACTOR_CLIENTS.to_owned()));
+    let (code, tests) = match () {
+        () if entity => {
+            (entity_module(&name), Some(("src/tests.rs", ENTITY_TESTS.replace(ENTITY_EXAMPLE, &name))))
+        }
+        () if actor => (actor_module(&name), Some(("src/clients.rs", ACTOR_CLIENTS.to_owned()))),
+        () => (module(&name), None),
+    };
+    let manifest = if entity { entity_manifest } else { manifest };
     let files = [
         (directory.join("Cargo.toml"), manifest(&name, &ringwork)),
         (directory.join("Cargo.lock"), versions),
@@ -92,7 +108,7 @@ pub fn run(arguments: NewArguments, output: &mut impl Write) -> Result<(), CliEr
         (directory.join(".gitignore"), "/target\n/dev-data\n".to_owned()),
         (script.clone(), format!("#!/bin/sh\n# Three nodes on this machine; Ctrl-C stops them.\n{SCRIPT}")),
     ];
-    for (file, text) in files.into_iter().chain(clients) {
+    for (file, text) in files.into_iter().chain(tests.map(|(file, text)| (directory.join(file), text))) {
         fs::write(file, text).map_err(failed)?;
     }
     #[cfg(unix)]
@@ -113,6 +129,24 @@ fn actor_module(name: &str) -> String {
     renamed((ACTOR, ACTOR_EXAMPLE), name, "actors") + ACTOR_TEST
 }
 
+fn entity_module(name: &str) -> String {
+    let code = ENTITY.replace(ENTITY_EXAMPLE, name);
+    code.split_inclusive('\n').filter(|line| !line.starts_with("#[path")).collect()
+}
+
+fn entity_manifest(name: &str, ringwork: &Path) -> String {
+    let path = toml_value(&ringwork.join("actors/entity").display().to_string().into());
+    let dependencies = format!(
+        r#"[dependencies]
+ringwork = {{ package = "ringwork-entity", path = {path} }}
+serde = {{ version = "1", features = ["derive"] }}
+
+[dev-dependencies]
+ringwork = {{ package = "ringwork-entity", path = {path}, features = ["simulation"] }}"#
+    );
+    manifest_with(name, &dependencies)
+}
+
 /// The code of an example, with the project's name as its service and in its routes.
 fn renamed((code, example): (&str, &str), name: &str, page: &str) -> String {
     let head = format!("//! The module {name}: docs/{page}.md of ringwork explains each part.\n\n");
@@ -127,13 +161,8 @@ fn renamed((code, example): (&str, &str), name: &str, page: &str) -> String {
 fn manifest(name: &str, ringwork: &Path) -> String {
     let path = |inner: &str| toml_value(&ringwork.join(inner).display().to_string().into());
     let (ringwork, simulator) = (path("actors/node"), path("actors/sim"));
-    format!(
-        r#"[package]
-name = "{name}"
-version = "0.1.0"
-edition = "2024"
-
-[dependencies]
+    let dependencies = format!(
+        r#"[dependencies]
 # A node without chat, kv and search. To have them, too, remove `package` and the `/actors/node` of the path.
 ringwork = {{ package = "ringwork-node", path = {ringwork} }}
 actix = "0.13"
@@ -142,7 +171,19 @@ serde = {{ version = "1", features = ["derive"] }}
 serde_json = "1"
 
 [dev-dependencies]
-ringwork-sim = {{ path = {simulator} }}
+ringwork-sim = {{ path = {simulator} }}"#
+    );
+    manifest_with(name, &dependencies)
+}
+
+fn manifest_with(name: &str, dependencies: &str) -> String {
+    format!(
+        r#"[package]
+name = "{name}"
+version = "0.1.0"
+edition = "2024"
+
+{dependencies}
 
 # Dependencies compile faster without debug information.
 [profile.dev.package."*"]
@@ -162,6 +203,9 @@ mod tests {
         assert!(!code.contains("\"/notes") && code.starts_with("//! The module shop"));
         let code = actor_module("shop");
         assert!(code.contains("SERVICE: &str = \"shop\"") && code.contains("\"/shop/{user}\""));
+        let code = entity_module("shop");
+        assert!(code.contains("entity(\"shop\")") && code.ends_with("#[cfg(test)]\nmod tests;\n"));
+        assert!(entity_manifest("shop", Path::new("/a")).parse::<toml::Table>().is_ok());
         assert!(manifest("shop", Path::new("/a \"b")).parse::<toml::Table>().is_ok());
     }
 

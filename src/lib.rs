@@ -6,6 +6,7 @@
 //!
 //! | to | see |
 //! |---|---|
+//! | write an entity | the feature `entities`, or the crate `ringwork-entity` |
 //! | write a module | [`prelude`] |
 //! | add it to a node, and call it from routes | [`modules`], [`program::run`] |
 //! | test it | [`testing`], and the crate `ringwork-sim` |
@@ -50,6 +51,13 @@ pub mod server;
 pub mod services;
 pub mod settings;
 
+#[cfg(feature = "entities")]
+#[doc(hidden)]
+pub use ringwork_entity::generated;
+#[cfg(feature = "simulation")]
+pub use ringwork_entity::simulation;
+#[cfg(feature = "entities")]
+pub use ringwork_entity::{entities, entity};
 #[doc(inline)]
 pub use ringwork_node::{declare, modules, node, prelude, testing};
 #[doc(hidden)]

@@ -49,6 +49,9 @@ struct Arguments {
     /// Compare with Redis and NATS instead, which must be on the PATH.
     #[arg(long, conflicts_with = "only")]
     peers: bool,
+    /// Measure entities beside etcd instead, with this program. The parts are `calls` and `idle`.
+    #[arg(long, value_name = "FILE", conflicts_with = "peers")]
+    entities: Option<PathBuf>,
     /// The manual. The comparison with the peers is written into it.
     #[arg(long, value_name = "DIR")]
     write: Option<PathBuf>,
@@ -109,9 +112,10 @@ fn main() -> Outcome {
     }
 
     let arguments = Arguments::parse();
-    let names = || PARTS.map(|(name, _)| name).join(", ");
-    if let Some(unknown) = arguments.only.iter().find(|only| PARTS.iter().all(|(name, _)| name != only)) {
-        return Err(format!("no part is named {unknown}; there are {}", names()).into());
+    let names =
+        if arguments.entities.is_some() { &["calls", "idle"][..] } else { &PARTS.map(|(name, _)| name) };
+    if let Some(unknown) = arguments.only.iter().find(|only| !names.contains(&only.as_str())) {
+        return Err(format!("no part is named {unknown}; there are {}", names.join(", ")).into());
     }
     let directory = match &arguments.directory {
         Some(directory) => tempfile::tempdir_in(directory)?,
@@ -119,6 +123,7 @@ fn main() -> Outcome {
     };
     let programs = Programs {
         ringwork: arguments.ringwork,
+        has_kv: true,
         echo: arguments.echo,
         transfer: arguments.transfer,
         beside_tantivy: arguments.beside_tantivy,
@@ -128,6 +133,13 @@ fn main() -> Outcome {
     let manual = arguments.write.map(|manual| (manual, heading.clone()));
     let (suite, mut table) =
         (Suite { programs, rounds: arguments.rounds, directory, manual }, Table::default());
+    if let Some(ledger) = arguments.entities {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+        let measured =
+            runtime.block_on(peers::entities::measure(&suite, ledger, &arguments.only, &mut table));
+        writeln!(std::io::stdout(), "{heading}{}", table.markdown())?;
+        return measured;
+    }
     if arguments.peers {
         peers::peers(&suite, &mut table)?;
         return Ok(writeln!(std::io::stdout(), "{heading}{}", table.markdown())?);

@@ -13,9 +13,12 @@ use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 /// The programs to measure, and a probe of the machine's speed.
+#[derive(Clone)]
 pub struct Programs {
     /// The node, and the load generator.
     pub ringwork: PathBuf,
+    /// Whether that program has the settings of kv.
+    pub has_kv: bool,
     /// The echo server, which serves as the reference.
     pub echo: PathBuf,
     /// The bench of one transfer.
@@ -291,7 +294,9 @@ impl<'a> Cluster<'a> {
         command.args(["start", "--until-stdin-closes", "--name", &name, "--data-dir"]);
         command.arg(self.data_directory(number));
         command.args(["--http", &http.to_string(), "--cluster", &peers.to_string()]);
-        command.args(["--set", &format!("kv.pb_address={}", address(host, PROTOBUF_PORT))]);
+        if self.programs.has_kv {
+            command.args(["--set", &format!("kv.pb_address={}", address(host, PROTOBUF_PORT))]);
+        }
         if number > 0 {
             command.args(["--join", &address(self.first_host, CLUSTER_PORT).to_string()]);
         }

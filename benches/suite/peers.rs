@@ -2,6 +2,7 @@
 //! loaded in turn.
 
 mod client;
+pub mod entities;
 mod load;
 mod plot;
 mod servers;

@@ -104,3 +104,19 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} refuses more than one login a second."
           description: "A client has an old password, or somebody is guessing."
+      - alert: RingworkEntitiesUnavailable
+        expr: ringwork_entity_groups_without_leader > 0
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $labels.instance }} has groups of entities without a leader or a majority."
+          description: "Their keys refuse calls. Run the command 'entities status'."
+      - alert: RingworkEntitiesAtRisk
+        expr: ringwork_entity_groups_at_risk > 0
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} leads groups of entities that cannot lose another voter."
+          description: "Start the missing node, or replace it."

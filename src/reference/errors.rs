@@ -131,7 +131,14 @@ pub(super) const REQUESTS: &[Row] = &[
          per 256 KiB received. Nothing was written",
         "",
     ),
-    ("409", &["declined"], "the write conflicts with stored data, in a custom module", ""),
+    ("409", &["declined"], "an entity has returned the `error`, or a custom module has declined a write", ""),
+    ("409", &["behind"], "an entity no longer has the events after this id", "read its state again"),
+    (
+        "409",
+        &["has-entities"],
+        "a backup's entities cannot be merged with others",
+        "restore into a new cluster",
+    ),
     ("409", &["other-value"], "another writer was first, in a custom module", "read, and decide again"),
     (
         "409",

@@ -1,2 +1,94 @@
-//! x
-fn main() {}
+//! A node with the probe, and with accounts like those of examples/bank.rs whose withdrawals await.
+//!
+//! `LEDGER_BUG` plants a bug. `LEDGER_VERSION` chooses another version of the accounts.
+
+mod probe;
+
+use ringwork::entities::*;
+use ringwork::mutant::{Mutant, plant};
+use serde::{Deserialize, Serialize};
+use std::time::Duration;
+
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
+#[derive(Default, Serialize, Deserialize)]
+struct Account {
+    cents: u64,
+}
+
+#[ringwork::entity("accounts")]
+impl Account {
+    #[route]
+    fn deposit(&mut self, cents: u64) -> u64 {
+        self.cents += cents;
+        self.cents
+    }
+
+    #[route]
+    async fn withdraw(&mut self, cents: u64) -> Result<u64, String> {
+        tokio::time::sleep(Duration::from_millis(1)).await;
+        self.cents = self.cents.checked_sub(cents).ok_or("too little money")?;
+        Ok(self.cents)
+    }
+
+    #[route]
+    fn transfer(&mut self, context: &mut Context, to: String, cents: u64) -> Result<u64, String> {
+        self.cents = self.cents.checked_sub(cents).ok_or("too little money")?;
+        context.send(Self::to(to).deposit(cents));
+        Ok(self.cents)
+    }
+
+    #[route]
+    fn balance(&self) -> u64 {
+        self.cents
+    }
+}
+
+/// It has gained a field and an argument.
+#[derive(Default, Serialize, Deserialize)]
+struct Newer {
+    cents: u64,
+    note: Option<String>,
+}
+
+#[ringwork::entity("accounts")]
+impl Newer {
+    #[route]
+    fn deposit(&mut self, cents: u64, note: Option<String>) -> u64 {
+        self.cents += cents;
+        self.note = note.or(self.note.take());
+        self.cents
+    }
+}
+
+/// It cannot read what the others have stored.
+#[derive(Default, Serialize, Deserialize)]
+struct Renamed {
+    balance: u64,
+}
+
+#[ringwork::entity("accounts")]
+impl Renamed {
+    #[route]
+    fn deposit(&mut self, cents: u64) {
+        self.balance += cents;
+    }
+}
+
+fn main() -> std::process::ExitCode {
+    let bug = std::env::var("LEDGER_BUG").ok().map(|name| match name.as_str() {
+        "UnlockEarly" => Mutant::UnlockEarly,
+        "ReadWithoutMajority" => Mutant::ReadWithoutMajority,
+        _ => panic!("LEDGER_BUG is UnlockEarly or ReadWithoutMajority"),
+    });
+    let modules = Modules::default().entity::<probe::Probe>().shared(move || plant(bug));
+    let modules = modules
+        .effect(async |probe::Ring(token), _| if token == 13 { Err("unlucky".to_owned()) } else { Ok(()) });
+
+    ringwork::program::run(match std::env::var("LEDGER_VERSION").as_deref() {
+        Ok("newer") => modules.entity::<Newer>(),
+        Ok("renamed") => modules.entity::<Renamed>(),
+        _ => modules.entity::<Account>(),
+    })
+}

@@ -184,6 +184,9 @@ fn the_tests_that_the_manual_names_exist() {
 fn the_guide_for_modules_shows_the_code_of_the_examples() {
     let examples = [
         "examples/notes.rs",
+        "examples/bank.rs",
+        "examples/rooms.rs",
+        "tests/entities/template.rs",
         "examples/job_queue.rs",
         "examples/memory_chat.rs",
         "examples/auction.rs",
@@ -195,6 +198,7 @@ fn the_guide_for_modules_shows_the_code_of_the_examples() {
     let pages = [
         "README.md",
         "docs/modules.md",
+        "docs/entities.md",
         "docs/items.md",
         "docs/actors.md",
         "docs/timers.md",
@@ -212,7 +216,37 @@ fn the_guide_for_modules_shows_the_code_of_the_examples() {
 }
 
 /// For each crate its modules, in the order in which they may import: a module uses those before it, never those after.
-const LAYERS: [(&str, &[&str]); 4] = [
+const LAYERS: [(&str, &[&str]); 5] = [
+    (
+        "actors/entity/src",
+        &[
+            "mutant",
+            "error",
+            "raft",
+            "rows",
+            "disk",
+            "placement",
+            "protocol",
+            "caller",
+            "entity",
+            "state",
+            "client",
+            "context",
+            "method",
+            "local",
+            "leader",
+            "host",
+            "operate",
+            "consensus",
+            "admin",
+            "commands",
+            "push",
+            "routes",
+            "hosting",
+            "generated",
+            "simulation",
+        ],
+    ),
     (
         "actors/core/src",
         &[
@@ -338,7 +372,9 @@ fn imports_point_downward() {
 #[test]
 fn services_need_only_their_own_crates() {
     for (package, unneeded) in [
-        ("ringwork-node", &["ringwork-chat", "ringwork-kv", "tantivy"][..]),
+        ("ringwork-node", &["ringwork-chat", "ringwork-kv", "tantivy", "noraft"][..]),
+        ("ringwork", &["noraft"]),
+        ("ringwork-entity", &["ringwork-kv", "tantivy", "ringwork-sim"]),
         ("ringwork-chat-service", &["ringwork-kv", "tantivy"]),
         ("ringwork-kv-service", &["ringwork-chat", "tantivy"]),
     ] {

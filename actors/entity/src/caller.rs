@@ -255,7 +255,10 @@ impl Caller {
         within: Duration,
     ) -> Result<Blob, EntityError> {
         let begun = self.node.clock.moment();
-        let writes = !matches!(task, Task::Read(_) | Task::Call(Call { identity: Identity::Read, .. }));
+        let writes = !matches!(
+            task,
+            Task::Read(_) | Task::Copy(_) | Task::Call(Call { identity: Identity::Read, .. })
+        );
         let mut may_be_done = false;
         let mut pause = Duration::from_millis(1);
 

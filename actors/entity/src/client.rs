@@ -1,6 +1,6 @@
 //! How a program calls entities, and follows their events.
 
-use crate::caller::{Caller, WITHIN};
+use crate::caller::{Caller, WITHIN, locked};
 use crate::entity::{Entity, Message, Target, Value};
 use crate::error::EntityError;
 use crate::protocol::{Call, Events, Identity, Read, Task};
@@ -12,9 +12,9 @@ use ringwork_runtime::platform::post::Permit;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use sha1::{Digest, Sha1};
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::marker::PhantomData;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 const ARGUMENT_BYTES_MAX: usize = 1024 * 1024;
@@ -22,21 +22,59 @@ const IDEMPOTENCY_KEY_BYTES_MAX: usize = 128;
 /// Receipts are kept for longer than this.
 pub(crate) const WITHIN_MAX: Duration = Duration::from_secs(90);
 
+/// An idempotency key, with the arguments that are compared in place of the encoded ones.
+type Once = (String, Option<serde_json::Value>);
+
+/// The call whose method makes further calls. It runs again if its leader fails, and these must not.
+pub(crate) struct Origin {
+    name: String,
+    /// How often this run has made each call.
+    counts: Mutex<BTreeMap<String, u32>>,
+}
+
+impl Origin {
+    pub(crate) fn of(call: &Call) -> Option<Arc<Self>> {
+        let name = match &call.identity {
+            Identity::Read => return None,
+            Identity::Call(id) | Identity::Message(id) | Identity::Foreign(id) => id.to_string(),
+            Identity::Timer(job) => job.id().to_string(),
+            Identity::Once(name, digest) => {
+                format!("{:?}", (call.address.entity(), call.address.key(), name, digest))
+            }
+        };
+        Some(Arc::new(Self { name, counts: Mutex::default() }))
+    }
+
+    /// An idempotency key that the same call has in every run.
+    fn key_of(&self, call: &Call) -> String {
+        let what =
+            format!("{:?}", (&self.name, call.address.entity(), call.address.key(), digest(call, None)));
+        let what = String::from_iter(Sha1::digest(what).iter().map(|byte| format!("{byte:02x}")));
+        let count = *locked(&self.counts).entry(what.clone()).and_modify(|count| *count += 1).or_default();
+        format!("\0{what}{count}")
+    }
+}
+
 /// The entities of one type, as in `accounts.at("ann").withdraw(500).await`. An HTTP handler takes it as an argument.
 pub struct Entities<E> {
     pub(crate) caller: Arc<Caller>,
+    origin: Option<Arc<Origin>>,
     entity: PhantomData<fn() -> E>,
 }
 
 impl<E> Clone for Entities<E> {
     fn clone(&self) -> Self {
-        Self { caller: self.caller.clone(), entity: PhantomData }
+        Self { caller: self.caller.clone(), origin: self.origin.clone(), entity: PhantomData }
     }
 }
 
 impl<E: Entity> Entities<E> {
     pub(crate) fn new(caller: Arc<Caller>) -> Self {
-        Self { caller, entity: PhantomData }
+        Self::within_method(caller, None)
+    }
+
+    pub(crate) fn within_method(caller: Arc<Caller>, origin: Option<Arc<Origin>>) -> Self {
+        Self { caller, origin, entity: PhantomData }
     }
 
     /// The entity with this key. It has a method for each of its calls, which returns a [`Request`].
@@ -45,7 +83,11 @@ impl<E: Entity> Entities<E> {
     }
 
     pub(crate) fn key(&self, key: &str) -> Key {
-        Key { caller: self.caller.clone(), address: Address::new(E::NAME, key.as_bytes()) }
+        Key {
+            caller: self.caller.clone(),
+            origin: self.origin.clone(),
+            address: Address::new(E::NAME, key.as_bytes()),
+        }
     }
 
     /// The events of a key that follow the one with the id `after`; with `None`, those from now on.
@@ -56,6 +98,7 @@ impl<E: Entity> Entities<E> {
 
 /// A key to which calls are sent.
 pub struct Key {
+    origin: Option<Arc<Origin>>,
     caller: Arc<Caller>,
     address: Result<Address, EntityError>,
 }
@@ -76,7 +119,8 @@ impl Target for Key {
                 identity,
             })
         });
-        Request { caller: self.caller, call, once: None, within: WITHIN, reply: PhantomData }
+        let once = self.origin.zip(call.as_ref().ok()).map(|(origin, call)| (origin.key_of(call), None));
+        Request { caller: self.caller, call, once, within: WITHIN, reply: PhantomData }
     }
 }
 
@@ -85,7 +129,7 @@ impl Target for Key {
 pub struct Request<R> {
     caller: Arc<Caller>,
     call: Result<Call, EntityError>,
-    once: Option<String>,
+    once: Option<Once>,
     within: Duration,
     reply: PhantomData<fn() -> R>,
 }
@@ -93,7 +137,12 @@ pub struct Request<R> {
 impl<R> Request<R> {
     /// For 24 hours, a call to this key with the same idempotency key does not run, and gets the first one's reply.
     pub fn once(self, idempotency_key: impl Into<String>) -> Self {
-        Self { once: Some(idempotency_key.into()), ..self }
+        Self { once: Some((idempotency_key.into(), None)), ..self }
+    }
+
+    /// The arguments as the client has written them are the same for all versions, and sets have an order there.
+    pub(crate) fn once_as_written(self, idempotency_key: String, arguments: serde_json::Value) -> Self {
+        Self { once: Some((idempotency_key, Some(arguments))), ..self }
     }
 
     /// Sets the deadline: 10 seconds by default, and up to 90.
@@ -111,8 +160,8 @@ impl<R> Request<R> {
 }
 
 /// Equal calls have equal digests, also with hash maps, and after the method has gained an optional argument.
-fn digest(call: &Call) -> [u8; 20] {
-    let mut arguments = crate::state::shown(&call.arguments);
+fn digest(call: &Call, written: Option<serde_json::Value>) -> [u8; 20] {
+    let mut arguments = written.unwrap_or_else(|| crate::state::shown(&call.arguments));
     arguments.sort_all_objects();
     if let Some(fields) = arguments.as_object_mut() {
         fields.retain(|_, value| !value.is_null());
@@ -123,7 +172,7 @@ fn digest(call: &Call) -> [u8; 20] {
 fn send(
     caller: Arc<Caller>,
     mut call: Call,
-    once: Option<String>,
+    once: Option<Once>,
     within: Duration,
 ) -> BoxFuture<'static, Result<Blob, EntityError>> {
     Box::pin(async move {
@@ -132,9 +181,9 @@ fn send(
                 "a deadline of {within:?}: up to {WITHIN_MAX:?} are allowed"
             )));
         }
-        if let (Some(name), Identity::Call(_)) = (once, &call.identity) {
+        if let (Some((name, written)), Identity::Call(_)) = (once, &call.identity) {
             EntityError::limit("bytes in an idempotency key", name.len(), IDEMPOTENCY_KEY_BYTES_MAX)?;
-            call.identity = Identity::Once(name, digest(&call));
+            call.identity = Identity::Once(name, digest(&call, written));
         }
         caller.run(caller.group_of(&call.address), Task::Call(call), within).await
     })
@@ -184,7 +233,7 @@ pub struct Follower {
 
 impl Follower {
     pub(crate) async fn begin(key: Key, after: Option<u64>) -> Result<Self, EntityError> {
-        let Key { caller, address } = key;
+        let Key { caller, address, .. } = key;
         let too_many = || EntityError::Refused("this node has as many followers as it may".to_owned());
         let _permit = caller.followers.take().ok_or_else(too_many)?;
 

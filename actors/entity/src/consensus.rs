@@ -85,7 +85,7 @@ impl Consensus {
             if frame.creation != creation.id || !witness.trusts(from) {
                 return;
             }
-            witness.hear(from, frame.progress);
+            witness.hear(frame.progress);
         }
 
         let mut rest = frame.messages;
@@ -102,7 +102,9 @@ impl Consensus {
     fn answer(&self, from: NodeId, request: Request, reply: ReplyTo) {
         let Local { node, caller, creation, snapshots, .. } = &*self.local;
         match request {
-            Request::Greet { is_creating } => reply.send(encoded(&self.greeting(from, is_creating))),
+            Request::Greet { disk, is_creating } => {
+                reply.send(encoded(&self.greeting(from, disk, is_creating)))
+            }
             Request::Leader { leader, within, .. } if leader != node.id => {
                 caller.send(leader, request, within, reply)
             }

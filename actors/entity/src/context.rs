@@ -1,9 +1,10 @@
 //! What a method can do besides changing its state. All of it is collected, and stored together with the state.
 
 use crate::caller::Caller;
-use crate::client::Entities;
+use crate::client::{Entities, Origin};
 use crate::entity::{Entity, TimerCall};
 use crate::error::EntityError;
+use crate::protocol::Call;
 use crate::rows::KEY_BYTES_MAX;
 use ringwork_core::module::call_id::CallId;
 use ringwork_core::module::outbox::{Effect, Job, Outgoing, Starter};
@@ -39,6 +40,7 @@ pub struct Context {
     now_ms: u64,
     starter: Starter,
     caller: Option<Arc<Caller>>,
+    origin: Option<Arc<Origin>>,
     shared: SharedValues,
     effects: Effects,
     bytes: usize,
@@ -46,9 +48,11 @@ pub struct Context {
 }
 
 impl Context {
-    pub(crate) fn new(key: &str, user: Option<String>, caller: &Arc<Caller>, shared: SharedValues) -> Self {
-        let context = Self::without_node(key, caller.new_id(), caller.node.clock.wall_ms(), shared);
-        Self { user, caller: Some(caller.clone()), ..context }
+    pub(crate) fn new(call: &Call, is_async: bool, caller: &Arc<Caller>, shared: SharedValues) -> Self {
+        let context =
+            Self::without_node(call.address.key(), caller.new_id(), caller.node.clock.wall_ms(), shared);
+        let origin = is_async.then(|| Origin::of(call)).flatten();
+        Self { user: call.user.clone(), origin, caller: Some(caller.clone()), ..context }
     }
 
     fn without_node(key: &str, id: CallId, now_ms: u64, shared: SharedValues) -> Self {
@@ -58,6 +62,7 @@ impl Context {
             now_ms,
             starter: Starter::new(id, now_ms),
             caller: None,
+            origin: None,
             shared,
             effects: Effects::default(),
             bytes: 0,
@@ -90,13 +95,13 @@ impl Context {
         value.unwrap_or_else(|| panic!("no {} is shared: register it with `.shared(|| …)`", type_name::<T>()))
     }
 
-    /// For an `async` method that waits for the reply of another key. That call stays done even if this one fails. It
-    /// panics in a test without a node.
+    /// For an `async` method that waits for the reply of another key. That call stays done even if this one fails,
+    /// and is not repeated if this one runs again. It panics in a test without a node.
     pub fn entities<E: Entity>(&self) -> Entities<E> {
         let Some(caller) = &self.caller else {
             panic!("calls to other keys need a node: use the simulation")
         };
-        Entities::new(caller.clone())
+        Entities::within_method(caller.clone(), self.origin.clone())
     }
 
     /// Counts an event or a job against the limits, and remembers the first error.

@@ -4,7 +4,7 @@ use crate::raft::Replica;
 use crate::raft::message::{Entry, Record};
 use crate::rows::join;
 use bytes::Bytes;
-use ringwork_core::ids::{Generation, NodeId, Partition};
+use ringwork_core::ids::{Generation, Partition};
 use ringwork_core::module::store::{
     Direction, Flow, KeyRange, KeyspaceId, OpenTree, Store, StoreError, Write, read_stored,
 };
@@ -20,6 +20,7 @@ pub(crate) type GroupId = u16;
 /// Keys in the keyspace of the logs.
 pub(crate) const CREATION: &[u8] = b"creation";
 const ENTRY: &[u8] = b"e";
+pub(crate) const OWN_ROUNDS: &[u8] = b"o";
 pub(crate) const PROGRESS: &[u8] = b"p";
 const RECORD: &[u8] = b"r";
 
@@ -39,8 +40,8 @@ pub(crate) fn record_key(group: GroupId) -> Bytes {
     join(&[RECORD, &group.to_be_bytes()])
 }
 
-pub(crate) fn progress_key(node: NodeId) -> Bytes {
-    join(&[PROGRESS, &node.0])
+pub(crate) fn progress_key(disk: u64) -> Bytes {
+    join(&[PROGRESS, &disk.to_be_bytes()])
 }
 
 /// Rows in the order of their keys.

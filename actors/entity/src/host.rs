@@ -19,6 +19,7 @@ use ringwork_core::cluster::membership::TargetKey;
 use ringwork_core::ids::{Generation, NodeId};
 use ringwork_core::knobs;
 use ringwork_core::wire::WireError;
+use ringwork_core::wire::blob::Blob;
 use ringwork_runtime::context::groups;
 use ringwork_runtime::platform::post::{Permit, Permits, Postbox, Posted};
 use ringwork_runtime::platform::time::Moment;
@@ -66,6 +67,8 @@ pub(crate) enum Event {
 pub(crate) enum Change {
     Messages(NodeId, Vec<(GroupId, Message)>),
     Reconnected(NodeId),
+    /// It changes nothing, but needs the applied rows in the store.
+    Copy(GroupId, Blob, ReplyTo),
     /// The end of a copy; `None` if it has failed.
     Install(GroupId, Option<moving::CopiedRows>),
     /// What the leader says about the members; `None` if there is no leader.
@@ -178,6 +181,9 @@ impl Host {
         context: &mut Context<Self>,
     ) -> Result<(), WireError> {
         match event {
+            Event::Task { group, task: Task::Copy(from), reply, .. } => {
+                self.changes.push((Change::Copy(group, from, reply), permit))
+            }
             Event::Task { group, task, deadline, reply } => match self.groups.get_mut(&group) {
                 Some(Group { leader: Some(leader), replica: Some(replica), .. })
                     if !replica.is_passing_on() =>

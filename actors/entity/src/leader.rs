@@ -14,15 +14,13 @@ use crate::error::EntityError;
 use crate::local::Local;
 use crate::method::Outcome;
 use crate::mutant::{Mutant, planted};
-use crate::protocol::{Answer, CopyPage, Fault, Read, ReplyTo, Task, encoded};
+use crate::protocol::{Answer, Fault, Read, ReplyTo, Task, encoded};
 use crate::raft::Replica;
 use crate::rows::{self, Address};
-use bytes::Bytes;
 use calls::Invocation;
 pub(crate) use jobs::{StoredJob, deliver};
 pub(crate) use pending::EntryRows;
 use pending::{Deferred, Pending};
-use ringwork_core::knobs;
 use ringwork_core::module::outbox::Job;
 use ringwork_core::module::store::KeyRange;
 use ringwork_core::wire::WireError;
@@ -32,8 +30,6 @@ use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::rc::Rc;
 use std::sync::Arc;
-
-const COPY_PAGE_KIB: usize = 512;
 
 /// The end of work that ran beside the leader.
 pub(crate) enum Completion {
@@ -140,7 +136,13 @@ impl Leader {
             Task::Read(read) => return self.pending.defer(Deferred::Read(read, reply)),
             Task::ReplaceJob(address, job) => self.replace_job(&address, *job),
             Task::Hold(id) => self.hold(id),
-            Task::Restore(backup, step) => self.restore(backup, step),
+            Task::Restore(backup, step) => {
+                let is_finished = self.progress_of(&backup) == Some(true);
+                let done = self.restore(backup, step).map_err(Fault::Error);
+                return self.pending.reply(reply, done.and_then(|()| encoded(&is_finished)));
+            }
+            // The host serves these.
+            Task::Copy(_) => return reply.send(Err(Fault::Elsewhere)),
         };
         self.pending.reply(reply, done.map(|()| Blob::default()).map_err(Fault::Error));
     }
@@ -205,15 +207,6 @@ impl Leader {
                 };
                 encoded(&Vec::from_iter(rows.keys(&range, most)?.into_iter().map(Blob)))
             }),
-            Read::Copy(from) => {
-                let Some(applied) = replica.applied() else { return reply.send(Err(Fault::Later)) };
-                let end = if planted(Mutant::CopyWithoutReceipts) { rows::CALL_RECEIPT } else { u8::MAX };
-                let range = rows::between(from.0, Bytes::from(vec![end]));
-                let bytes = knobs::bound("pages of a copy", COPY_PAGE_KIB / 4) * 4096;
-                self.read_on_pool(reply, move |rows| {
-                    encoded(&CopyPage { applied, page: rows.page(&range, bytes)? })
-                });
-            }
         }
     }
 

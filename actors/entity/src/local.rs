@@ -1,7 +1,7 @@
 //! What the threads of one node share about its groups.
 
 use crate::caller::{Caller, locked};
-use crate::disk::{GroupId, Table, progress_key};
+use crate::disk::{GroupId, OWN_ROUNDS, Table, progress_key};
 use crate::method::Method;
 use crate::protocol::{Creation, Progress};
 use ringwork_core::cluster::membership::TargetKey;
@@ -42,8 +42,9 @@ pub(crate) struct Witness {
     pub(crate) own: Progress,
     /// The rounds that were begun, synced or not.
     pub(crate) submitted: u64,
-    pub(crate) heard: BTreeMap<NodeId, Progress>,
-    unstored: BTreeSet<NodeId>,
+    /// The rounds of other disks. Former disks stay, because an old copy can be put back twice.
+    pub(crate) heard: BTreeMap<u64, u64>,
+    unstored: BTreeSet<u64>,
     /// The members that have said what they have heard of this node. Only they take part in its groups.
     pub(crate) greeted: BTreeSet<NodeId>,
     /// All members have been asked, or have been waited for long enough.
@@ -55,11 +56,11 @@ impl Witness {
         self.may_vote && self.greeted.contains(&node)
     }
 
-    pub(crate) fn hear(&mut self, node: NodeId, progress: Progress) {
-        let known = self.heard.entry(node).or_default();
-        if known.disk != progress.disk || known.rounds < progress.rounds {
-            *known = progress;
-            self.unstored.insert(node);
+    pub(crate) fn hear(&mut self, progress: Progress) {
+        let known = self.heard.entry(progress.disk).or_default();
+        if *known < progress.rounds {
+            *known = progress.rounds;
+            self.unstored.insert(progress.disk);
         }
     }
 }
@@ -118,13 +119,13 @@ impl Local {
     ) -> Result<(), WireError> {
         let _in_order = locked(&self.submitting);
         let mut witness = locked(&self.witness);
-        for node in std::mem::take(&mut witness.unstored) {
-            writes.push(logs.put(progress_key(node), &witness.heard[&node])?);
+        for disk in std::mem::take(&mut witness.unstored) {
+            writes.push(logs.put(progress_key(disk), &witness.heard[&disk])?);
         }
         witness.submitted += u64::from(sync);
         let rounds = witness.submitted;
         if sync {
-            writes.push(logs.put(progress_key(self.node.id), &Progress { rounds, ..witness.own })?);
+            writes.push(logs.put(OWN_ROUNDS.into(), &rounds)?);
         }
         drop(witness);
 

@@ -91,14 +91,14 @@ async fn run<M: Handle>(
         ))
     });
     let mut entity: <M::Entity as Entity>::State = read?.unwrap_or_default();
-    let before = M::WRITES.then(|| encode(&entity)).transpose()?;
+    let before = if M::WRITES && stored.is_some() { encode(&entity)? } else { Vec::new() };
 
     let reply = message.handle(&mut entity, &mut context).await;
     let mut outcome =
         Outcome { reply: encode(&reply)?.into(), is_error: M::is_error(&reply), ..Outcome::default() };
     EntityError::limit("bytes in a reply", outcome.reply.len(), REPLY_BYTES_MAX)?;
 
-    if let Some(before) = before.filter(|_| !outcome.is_error) {
+    if M::WRITES && !outcome.is_error {
         outcome.effects = context.finish()?;
         outcome.state = state::after_call(&entity, &before, stored.as_deref())?;
     }

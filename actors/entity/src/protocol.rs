@@ -34,8 +34,6 @@ pub(crate) struct Progress {
     pub(crate) rounds: u64,
 }
 
-impl Wire for Progress {}
-
 /// The Raft messages of one round for one node. It has no reply.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct Frame {
@@ -49,6 +47,7 @@ pub(crate) struct Frame {
 pub(crate) enum Request {
     /// [`Greeting`]
     Greet {
+        disk: u64,
         is_creating: bool,
     },
     /// The receiver passes it on if it is not the `leader`.
@@ -78,8 +77,8 @@ pub(crate) enum Request {
 #[derive(Serialize, Deserialize)]
 pub(crate) struct Greeting {
     pub(crate) disk: u64,
-    /// What this node has heard of the asking one.
-    pub(crate) yours: Progress,
+    /// The most rounds that this node has heard of the asking disk.
+    pub(crate) your_rounds: u64,
     pub(crate) creation: Option<Creation>,
     pub(crate) members: Vec<NodeId>,
     /// It has a creation that is not on its disk yet.
@@ -116,11 +115,13 @@ pub(crate) enum Task {
     /// The method's reply.
     Call(Call),
     Read(Read),
+    /// [`CopyPage`], from this key on. It waits for no commit, because the majority may need the replica that copies.
+    Copy(Blob),
     /// `()`
     ReplaceJob(Address, Box<Job>),
     /// `()`. Holds messages back until the snapshot with this id is taken.
     Hold(u64),
-    /// `()`. With the id of the backup.
+    /// `bool`: whether the restore of the backup with this id is finished.
     Restore(String, RestoreStep),
 }
 
@@ -133,8 +134,6 @@ pub(crate) enum Read {
     Keys { prefix: Blob, from: Blob, most: usize },
     /// `Option<Blob>`
     Row(Blob),
-    /// [`CopyPage`], from this key on.
-    Copy(Blob),
     /// `(Position, Config)`: the committed members.
     Members,
     /// `()`. Takes the snapshot for which messages are held back.

@@ -125,6 +125,12 @@ impl Replica {
         self.output.needs_sync = true;
     }
 
+    /// The replica acknowledges nothing until it has copied the rows of a leader.
+    pub(crate) fn distrust_rows(&mut self) {
+        self.record.needs_copy = true;
+        self.save();
+    }
+
     /// Takes another id, and so stops being a member. The log and the rows are still those of a follower that lags.
     pub(crate) fn retire(&mut self, id: ReplicaId, disk: u64) {
         self.gone.insert(self.record.id);
@@ -174,8 +180,7 @@ impl Replica {
         if let Err(error) = self.raft.handle_message(message) {
             // Only a lost write can cause this: a rollback that nobody has witnessed.
             tracing::error!(%error, "a replica of entities differs from its leader, and is copied again");
-            self.record.needs_copy = true;
-            self.save();
+            self.distrust_rows();
         }
         self.follow_library(situation)
     }

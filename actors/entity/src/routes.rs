@@ -151,8 +151,17 @@ fn from_body<M: DeserializeOwned>(request: &HttpRequest, body: &[u8], names: &[&
 }
 
 fn from_query<M: DeserializeOwned>(request: &HttpRequest, names: &[&'static str]) -> Result<M, Problem> {
-    Query::parse_only(request, names)?;
-    web::Query::from_query(request.query_string()).map(web::Query::into_inner).map_err(|error| {
+    let query = Query::parse_only(request, names)?;
+    // A query has no form for lists and structs.
+    let as_json = || {
+        let value = |text: &str| serde_json::from_str(text).unwrap_or_else(|_| json!(text));
+        serde_json::from_value(
+            names.iter().filter_map(|name| Some((*name, value(query.get(name)?)))).collect(),
+        )
+    };
+
+    let plain = web::Query::from_query(request.query_string()).map(web::Query::into_inner);
+    plain.or_else(|_| as_json()).map_err(|error| {
         let why = format!("{}; the parameters are: {}", quoted(&error.to_string()), names.join(", "));
         Problem::bad_request("bad-parameter", why)
     })
@@ -180,18 +189,20 @@ async fn call<M: Routed>(
     request: HttpRequest,
     payload: Payload,
 ) -> Result<HttpResponse, Problem> {
+    let body = if M::WRITES { body(&state, &request, payload).await? } else { Bytes::new() };
     let message: M = if M::WRITES {
-        from_body(&request, &body(&state, &request, payload).await?, M::ARGUMENTS)?
+        from_body(&request, &body, M::ARGUMENTS)
     } else {
-        from_query(&request, M::ARGUMENTS)?
-    };
+        from_query(&request, M::ARGUMENTS)
+    }?;
 
     let mut call = key_in(&request, &entities)?
         .take(message)
         .by(user.name())
         .within(state.request_timeout.min(WITHIN_MAX));
     if let Some(idempotency_key) = input::idempotency_key(&request)? {
-        call = call.once(idempotency_key);
+        let written = serde_json::from_slice(input::without_bom(&body)).unwrap_or_else(|_| json!({}));
+        call = call.once_as_written(idempotency_key, written);
     }
     let reply = call
         .await

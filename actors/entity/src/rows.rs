@@ -118,6 +118,10 @@ impl Address {
         self.row(NAMED_RECEIPT, [b"m", &id.ordered()])
     }
 
+    pub(crate) fn is_foreign_receipt(&self, row: &[u8]) -> bool {
+        row.starts_with(&self.row(NAMED_RECEIPT, [b"m", &[]]))
+    }
+
     pub(crate) fn message_receipt(&self, id: CallId) -> Bytes {
         join(&[&[MESSAGE_RECEIPT], &id.ordered(), &self.0])
     }

@@ -186,6 +186,8 @@ impl<E: Entity> Cluster<E> {
 
 async fn unrest(caller: Arc<crate::caller::Caller>) -> Result<Option<String>, EntityError> {
     let local = Consensus::of(&caller.node).ok_or(EntityError::Unknown)?.local.clone();
+    // A single node creates its groups at the first request.
+    caller.run(0, crate::protocol::Task::Read(Read::Members), crate::caller::WITHIN).await?;
     if let Some(group) = status::groups(&local).await.into_iter().find(|group| group.state != "ok") {
         return Ok(serde_json::to_string(&group).ok());
     }

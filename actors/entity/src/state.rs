@@ -19,7 +19,8 @@ pub(crate) fn after_call<T: Serialize + DeserializeOwned + 'static>(
     stored: Option<&[u8]>,
 ) -> Result<Option<Vec<u8>>, EntityError> {
     let after = encode(state)?;
-    if after == before {
+    // Defaults are stored, too: they may be random, or others in the next version.
+    if stored == Some(&after) {
         return Ok(None);
     }
 

@@ -14,6 +14,8 @@ pub enum Protocol {
     Protobuf,
     Redis,
     Nats,
+    /// gRPC, as etcd's own client speaks it.
+    Etcd,
 }
 
 /// What is asked.
@@ -25,6 +27,9 @@ pub enum Work {
     Put,
     /// Reads from one copy.
     Get,
+    /// Replaces the text of an entity.
+    Call,
+    CallOneKey,
 }
 
 /// One connection.
@@ -49,6 +54,20 @@ fn redis_command(output: &mut Vec<u8>, words: &[&str]) -> io::Result<()> {
     words.iter().try_for_each(|word| write!(output, "${}\r\n{word}\r\n", word.len()))
 }
 
+/// Kinds of HTTP/2 frames, and flags.
+const DATA: u8 = 0;
+const HEADERS: u8 = 1;
+const SETTINGS: u8 = 4;
+const PING: u8 = 6;
+const WINDOW_UPDATE: u8 = 8;
+const END_OR_ACK: u8 = 1;
+const END_HEADERS: u8 = 4;
+
+fn http2_frame(output: &mut Vec<u8>, kind: u8, flags: u8, stream: u32, payload: &[u8]) {
+    output.extend(&(payload.len() as u32).to_be_bytes()[1..]);
+    output.extend([kind, flags].iter().chain(&stream.to_be_bytes()).chain(payload));
+}
+
 impl Client {
     /// Connects.
     pub async fn connect(protocol: Protocol, address: SocketAddr) -> io::Result<Self> {
@@ -63,6 +82,11 @@ impl Client {
             write!(client.output, "CONNECT {options}\r\nSUB inbox.{}.* 1\r\nPING\r\n", inbox.0)?;
             client.flush().await?;
             while client.line().await? != "PONG" {}
+        }
+        if protocol == Protocol::Etcd {
+            client.output.extend(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n");
+            http2_frame(&mut client.output, SETTINGS, 0, 0, &[]);
+            http2_frame(&mut client.output, WINDOW_UPDATE, 0, 0, &(1u32 << 30).to_be_bytes());
         }
         Ok(client)
     }
@@ -98,11 +122,12 @@ impl Client {
             Protocol::Http => self.http(work, entries).await,
             Protocol::HttpBatch => self.http_batch(entries).await,
             Protocol::Protobuf => self.protobuf(work, entries).await,
+            Protocol::Etcd => self.etcd(entries).await,
             Protocol::Redis => self.redis(work, entries).await,
             Protocol::Nats => {
                 let subject = |key| match work {
                     Work::Append => format!("chat.{key}"),
-                    Work::Put => format!("kv.{key}"),
+                    Work::Put | Work::Call | Work::CallOneKey => format!("kv.{key}"),
                     Work::Page | Work::Get => format!("$JS.API.DIRECT.GET.kv.kv.{key}"),
                 };
                 let payload = |value| if work == Work::Get { "" } else { value };
@@ -137,6 +162,10 @@ impl Client {
                     let body = format!(r#"{{"text":"{value}"}}"#);
                     self.http_request(format_args!("POST /chat/users/{key}/messages"), &body)
                 }
+                Work::Call | Work::CallOneKey => self.http_request(
+                    format_args!("POST /probes/{key}/put"),
+                    &format!(r#"{{"text":"{value}"}}"#),
+                ),
                 Work::Page => self.http_request(format_args!("GET /chat/users/{key}/messages?limit=20"), ""),
                 Work::Put => self.http_request(format_args!("PUT /buckets/b/keys/{key}"), value),
                 Work::Get => self.http_request(format_args!("GET /buckets/b/keys/{key}?r=1"), ""),
@@ -194,7 +223,9 @@ impl Client {
             match work {
                 Work::Append => redis_command(&mut self.output, &["XADD", &log, "*", "text", value]),
                 Work::Page => redis_command(&mut self.output, &["XRANGE", &log, "-", "+", "COUNT", "20"]),
-                Work::Put => redis_command(&mut self.output, &["SET", key, value]),
+                Work::Put | Work::Call | Work::CallOneKey => {
+                    redis_command(&mut self.output, &["SET", key, value])
+                }
                 Work::Get => redis_command(&mut self.output, &["GET", key]),
             }?;
         }
@@ -244,6 +275,38 @@ impl Client {
                 ["PING"] => self.stream.write_all(b"PONG\r\n").await?,
                 ["INFO", ..] => {}
                 _ => self.must(false)?,
+            }
+        }
+        Ok(())
+    }
+
+    async fn etcd(&mut self, entries: &[(String, String)]) -> io::Result<()> {
+        for (key, value) in entries {
+            let stream = 2 * self.inbox.1 as u32 + 1;
+            self.inbox.1 += 1;
+            // The first request adds its three headers to the connection's table. The others refer to them.
+            let first = b"\x83\x86\x44\x14/etcdserverpb.KV/Put\x41\x01n\x5f\x10application/grpc";
+            let headers: &[u8] = if stream == 1 { first } else { b"\x83\x86\xc0\xbf\xbe" };
+            let mut message = vec![0, 0, 0, 0, (4 + key.len() + value.len()) as u8];
+            protobuf_field(&mut message, 1, key.as_bytes());
+            protobuf_field(&mut message, 2, value.as_bytes());
+            http2_frame(&mut self.output, HEADERS, END_HEADERS, stream, headers);
+            http2_frame(&mut self.output, DATA, END_OR_ACK, stream, &message);
+            self.flush().await?;
+
+            // An error has no data. Acknowledgements go with the next request.
+            let mut has_data = false;
+            loop {
+                let mut head = [0; 9];
+                self.stream.read_exact(&mut head).await?;
+                self.body(u32::from_be_bytes([0, head[0], head[1], head[2]]) as usize).await?;
+                match (head[3], head[4] & END_OR_ACK) {
+                    (DATA, _) => has_data = true,
+                    (HEADERS, END_OR_ACK) => break self.must(has_data)?,
+                    (SETTINGS, 0) => http2_frame(&mut self.output, SETTINGS, END_OR_ACK, 0, &[]),
+                    (PING, 0) => http2_frame(&mut self.output, PING, END_OR_ACK, 0, &self.input),
+                    _ => {}
+                }
             }
         }
         Ok(())

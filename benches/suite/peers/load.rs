@@ -48,14 +48,18 @@ fn mixed(number: u64) -> u64 {
 
 impl Load<'_> {
     fn keys(&self) -> u64 {
-        if matches!(self.work, Work::Append | Work::Page) { USERS } else { KEYS }
+        match self.work {
+            Work::Append | Work::Page => USERS,
+            Work::CallOneKey => 1,
+            _ => KEYS,
+        }
     }
 
     /// A key with a value of random letters, which compresses as little as text does.
-    fn entry(&self, key: u64, seed: u64) -> (String, String) {
+    fn entry(key: u64, seed: u64, value_bytes: usize) -> (String, String) {
         let bytes = (0..).flat_map(|word| mixed(seed.wrapping_add(word)).to_be_bytes());
-        let value = bytes.take(VALUE_BYTES).map(|byte| char::from(b'a' + byte % 16)).collect();
-        (format!("k{:07}", key % self.keys()), value)
+        let value = bytes.take(value_bytes).map(|byte| char::from(b'a' + byte % 16)).collect();
+        (format!("k{key:07}"), value)
     }
 
     async fn connect(&self) -> std::io::Result<Vec<Client>> {
@@ -69,10 +73,15 @@ impl Load<'_> {
 
     /// Writes to each key this many times.
     pub async fn fill(&self, times: u64) -> Outcome {
-        let numbers = &RefCell::new(0..times * self.keys());
+        self.fill_with(times * self.keys(), self.keys(), VALUE_BYTES).await
+    }
+
+    /// Makes `count` writes to `keys` keys.
+    pub async fn fill_with(&self, count: u64, keys: u64, value_bytes: usize) -> Outcome {
+        let numbers = &RefCell::new(0..count);
         let fill = async |mut client| {
             while let Some(number) = { numbers.borrow_mut().next() } {
-                self.send(&mut client, &[self.entry(number, mixed(number))]).await?;
+                self.send(&mut client, &[Self::entry(number % keys, mixed(number), value_bytes)]).await?;
             }
             std::io::Result::Ok(())
         };
@@ -96,7 +105,11 @@ impl Load<'_> {
                     sent = now();
                 }
                 let seeds = (0..self.depth).map(|_| mixed(counter.replace(counter.get() + 1)));
-                self.send(&mut client, &seeds.map(|seed| self.entry(seed, seed)).collect::<Vec<_>>()).await?;
+                self.send(
+                    &mut client,
+                    &seeds.map(|seed| Self::entry(seed % self.keys(), seed, VALUE_BYTES)).collect::<Vec<_>>(),
+                )
+                .await?;
                 latencies.borrow_mut().push(now() - sent);
                 due += gap.unwrap_or_default();
             }

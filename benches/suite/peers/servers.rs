@@ -11,6 +11,7 @@ use std::time::Duration;
 
 const HOSTS: [u8; 3] = [101, 102, 103];
 const REDIS_PORT: u16 = 6379;
+const ETCD_PORT: u16 = 2379;
 const NATS_PORT: u16 = 4222;
 const NATS_CLUSTER_PORT: u16 = 6222;
 const ATTEMPTS_MAX: usize = 200;
@@ -73,6 +74,30 @@ pub async fn nats(directory: &Path) -> Outcome<Vec<Process>> {
             let mut client = Client::connect(Protocol::Nats, first).await?;
             client.nats([(subject.clone(), &*stream)].into_iter()).await?;
             client.nats([(format!("{name}.first"), "value")].into_iter()).await
+        })
+        .await?;
+    }
+    Ok(servers)
+}
+
+/// Three members with the default settings, so each put is synced by a majority.
+pub async fn etcd(directory: &Path) -> Outcome<Vec<Process>> {
+    let url = |host, port| format!("http://{}", address(host, port));
+    let members = HOSTS.map(|host| format!("{host}={}", url(host, ETCD_PORT + 1))).join(",");
+    let mut servers = Vec::new();
+    for host in HOSTS {
+        let (clients, peers) = (url(host, ETCD_PORT), url(host, ETCD_PORT + 1));
+        let mut command = Command::new("etcd");
+        command.current_dir(directory).args(["--name", &host.to_string(), "--initial-cluster", &members]);
+        command.args(["--listen-client-urls", &clients, "--advertise-client-urls", &clients]);
+        command.args(["--listen-peer-urls", &peers, "--initial-advertise-peer-urls", &peers]);
+        servers.push(Process::other(command, address(host, ETCD_PORT))?);
+    }
+
+    let entry = [("first".to_owned(), "value".to_owned())];
+    for server in &servers {
+        eventually(async || {
+            Client::connect(Protocol::Etcd, server.http).await?.round_trip(Work::Put, &entry).await
         })
         .await?;
     }

@@ -10,8 +10,12 @@ fn members(view: &Value) -> &[Value] {
 /// Whether the nodes see each other, and no others, as valid members that take requests. Until a node knows that
 /// another one is up and runs a module, it sends that one's writes to a fallback.
 pub fn are_all_up(views: &[Value]) -> bool {
+    // A program with only entities has none.
+    let has_services =
+        |member: &Value| member["services"].as_array().is_some_and(|services| !services.is_empty());
+    let any_has_services = views.iter().flat_map(members).any(has_services);
     let takes_requests = |member: &Value| {
-        let runs_a_module = member["services"].as_array().is_some_and(|services| !services.is_empty());
+        let runs_a_module = has_services(member) || !any_has_services;
         member["status"] == "valid" && member["available"] == "up" && runs_a_module
     };
     views

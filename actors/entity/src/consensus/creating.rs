@@ -54,7 +54,7 @@ fn admitted(state: &ClusterState) -> Vec<NodeId> {
 }
 
 impl Consensus {
-    pub(super) fn greeting(&self, from: NodeId, is_creating: bool) -> Greeting {
+    pub(super) fn greeting(&self, from: NodeId, disk: u64, is_creating: bool) -> Greeting {
         let node = &self.local.node;
         let mut creating = locked(&self.creating);
         creating.is_asking &= !is_creating || from == node.id;
@@ -62,7 +62,7 @@ impl Consensus {
         let witness = locked(&self.local.witness);
         Greeting {
             disk: witness.own.disk,
-            yours: witness.heard.get(&from).copied().unwrap_or_default(),
+            your_rounds: witness.heard.get(&disk).copied().unwrap_or_default(),
             creation: self.local.creation.get().map(|(creation, _)| creation.clone()),
             members: admitted(node.ring.load().state()),
             is_storing: creating.is_storing,
@@ -137,17 +137,18 @@ impl Consensus {
     ) -> Result<BTreeMap<NodeId, Greeting>, Failure> {
         let local = &self.local;
         let ask = async |member: &NodeId| {
-            let greeting = local.caller.ask_node(*member, Request::Greet { is_creating }, GREET_WITHIN).await;
+            let greeting = local
+                .caller
+                .ask_node(*member, Request::Greet { disk: at_start.disk, is_creating }, GREET_WITHIN)
+                .await;
             Some((*member, greeting.ok()?))
         };
         let greetings: BTreeMap<_, Greeting> =
             join_all(members.iter().map(ask)).await.into_iter().flatten().collect();
 
         // A member that has not been greeted has heard nothing of this run.
-        let knows_more = |(member, Greeting { yours, .. }): (&NodeId, &Greeting)| {
-            !locked(&local.witness).greeted.contains(member)
-                && yours.disk == at_start.disk
-                && yours.rounds > at_start.rounds
+        let knows_more = |(member, greeting): (&NodeId, &Greeting)| {
+            !locked(&local.witness).greeted.contains(member) && greeting.your_rounds > at_start.rounds
         };
         let is_rolled_back = greetings.iter().any(knows_more) || groups::was_set_back(&local.node);
         if is_rolled_back && local.disk() == at_start.disk && !planted(Mutant::KeepReplicaId) {

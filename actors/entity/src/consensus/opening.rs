@@ -2,15 +2,15 @@
 
 use super::Consensus;
 use crate::caller::{Caller, locked};
-use crate::disk::{self, CREATION, GroupId, PROGRESS, Table, logs_id, record_key, rows_id};
+use crate::disk::{self, CREATION, GroupId, PROGRESS, Table, entry_key, logs_id, record_key, rows_id};
 use crate::host::Stored;
 use crate::local::{Local, MakeShared, Summary};
 use crate::method::Method;
 use crate::mutant::{Mutant, planted};
-use crate::protocol::{Creation, Progress};
+use crate::protocol::Creation;
 use crate::raft::message::Record;
+use crate::rows::between;
 use bytes::Bytes;
-use ringwork_core::ids::NodeId;
 use ringwork_core::module::store::{KeyRange, KeyspaceId, Store, StoreError, Write};
 use ringwork_core::module::testing::Draw;
 use ringwork_runtime::backup;
@@ -103,7 +103,15 @@ fn load(local: &Local, is_torn: bool) -> Result<Vec<Stored>, Failure> {
             }
             let lost = || StoreError::Damaged(format!("the rows of group {group} are missing"));
             let rows = record.generation.map(|generation| open(rows_id(group, generation))?.ok_or_else(lost));
-            replicas.push((group, logs.replica(group, record, local.random())?, rows.transpose()?));
+            let replica = logs.replica(group, record, local.random())?;
+            if is_torn {
+                let behind_a_gap =
+                    between(entry_key(group, replica.last().index + 1), entry_key(group + 1, 0));
+                writes.extend(
+                    logs.keys(&behind_a_gap, usize::MAX)?.into_iter().map(|key| logs.write(key, None)),
+                );
+            }
+            replicas.push((group, replica, rows.transpose()?));
         }
         load_progress(local, &logs)?;
         let _ = local.creation.set((creation, logs));
@@ -128,9 +136,9 @@ fn load(local: &Local, is_torn: bool) -> Result<Vec<Stored>, Failure> {
 fn load_progress(local: &Local, logs: &Table) -> Result<(), Failure> {
     let mut witness = locked(&local.witness);
     for (key, value) in logs.page(&KeyRange::prefix(PROGRESS), usize::MAX)?.rows {
-        witness.heard.insert(NodeId(key[PROGRESS.len()..].try_into()?), disk::parse::<Progress>(&value)?);
+        witness.heard.insert(u64::from_be_bytes(key[PROGRESS.len()..].try_into()?), disk::parse(&value)?);
     }
-    witness.own = witness.heard.remove(&local.node.id).unwrap_or_default();
+    witness.own.rounds = logs.read(disk::OWN_ROUNDS)?.unwrap_or_default();
     witness.submitted = witness.own.rounds;
     Ok(())
 }

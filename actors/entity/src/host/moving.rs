@@ -5,23 +5,28 @@
 
 use super::round::Round;
 use super::{Change, Event, Group, Host};
+use crate::caller::WITHIN;
 use crate::disk::{GroupId, Table, entry_key, record_key, rows_id};
 use crate::error::EntityError;
 use crate::leader::Background;
 use crate::local::Local;
 use crate::mutant::{Mutant, planted};
-use crate::protocol::{CopyPage, Fault, Read, ReplyTo};
+use crate::protocol::{CopyPage, Fault, Read, ReplyTo, Task, encoded};
 use crate::raft::Replica;
 use crate::raft::message::{Config, Members, Position, Record, ReplicaId};
+use crate::rows;
 use ringwork_core::ids::Generation;
+use ringwork_core::knobs;
 use ringwork_core::module::store::KeyspaceId;
 use ringwork_core::wire::blob::Blob;
+use ringwork_core::wire::codec;
 use ringwork_runtime::context::groups;
 use ringwork_runtime::node::NodeCore;
 use ringwork_runtime::platform::time::Moment;
 use std::sync::Arc;
 use std::time::Duration;
 
+const COPY_PAGE_KIB: usize = 512;
 const QUESTION_PAUSE: Duration = Duration::from_millis(500);
 /// After a copy has failed.
 const COPY_PAUSE: Duration = Duration::from_secs(2);
@@ -50,8 +55,15 @@ async fn copy_rows(
         if let Some(refusal) = groups::without_space(&local.node) {
             return Err(EntityError::Refused(refusal.to_string()));
         }
-        let CopyPage { applied, page } = local.caller.read(group, Read::Copy(from)).await?;
+        let CopyPage { applied, page } =
+            codec::decode(&local.caller.run(group, Task::Copy(from), WITHIN).await?)?;
+        let (position, _) = applied;
         let applied = first.get_or_insert(applied);
+        if position < applied.0 {
+            return Err(EntityError::Refused(
+                "the group has a new leader, which has applied less".to_owned(),
+            ));
+        }
 
         let writes = page.rows.into_iter().map(|(row, value)| table.write(row.0, Some(value.0)));
         local.node.storage.submit(writes.collect(), false, drop);
@@ -73,6 +85,21 @@ impl Group {
 }
 
 impl Host {
+    pub(super) fn serve_copy(&self, group: GroupId, from: Blob, reply: ReplyTo) {
+        let source = self.groups.get(&group).and_then(|group| {
+            let replica =
+                group.replica.as_ref().filter(|replica| replica.leader() == Some(self.local.node.id))?;
+            Some((replica.applied()?, group.rows.as_ref()?.snapshot()))
+        });
+        let Some((applied, table)) = source else { return reply.send(Err(Fault::Elsewhere)) };
+
+        let end = if planted(Mutant::CopyWithoutReceipts) { rows::CALL_RECEIPT } else { u8::MAX };
+        let range = rows::between(from.0, vec![end].into());
+        let bytes = knobs::bound("KiB of a copied page", COPY_PAGE_KIB) * 1024;
+        let read = move || encoded(&CopyPage { applied, page: table.page(&range, bytes)? });
+        let _ = self.local.node.spawner.on_pool(move || reply.send(read()));
+    }
+
     pub(super) fn copy(&mut self, group: GroupId) {
         let Some(hosted) = self.groups.get_mut(&group) else { return };
         let Some(id) = hosted.replica.as_ref().map(Replica::id).filter(|_| !hosted.is_copying) else {
@@ -187,6 +214,9 @@ impl Host {
         if let Some(term) = term {
             tracing::warn!(group, "an operator has restarted a group of entities from this node's replica");
             replica.take_over(self.local.node.id, term);
+        } else {
+            // A recent copy can have rows of entries that are lost now.
+            replica.distrust_rows();
         }
         self.due.insert(group);
         round.replies.push(reply);

@@ -106,6 +106,7 @@ impl Host {
                 replicas.for_each(|replica| replica.reconnected(node, self.surroundings.now));
                 self.due.extend(self.groups.keys());
             }
+            Change::Copy(group, from, reply) => self.serve_copy(group, from, reply),
             Change::Install(group, copied) => self.install(group, copied, round),
             Change::Members(group, members) => self.compare_members(group, members, logs, round),
             Change::Retire { group, id, term, reply } => self.retire(group, id, term, reply, round),

@@ -64,14 +64,18 @@ impl Leader {
         self.restore.as_ref().is_some_and(|restore| !restore.is_finished)
     }
 
+    /// Whether the restore of a backup is finished; `None` if it has not begun.
+    pub(super) fn progress_of(&self, backup: &str) -> Option<bool> {
+        self.restore.as_ref().filter(|known| known.backup == backup).map(|known| known.is_finished)
+    }
+
     fn is_empty(&self) -> Result<bool, EntityError> {
         let rows = self.pending.candidates(&rows::backed_up(Bytes::new()), 2)?;
         Ok(self.locks.is_empty() && rows.iter().all(|row| **row == [HORIZON, CALL_RECEIPT]))
     }
 
     pub(super) fn restore(&mut self, backup: String, step: RestoreStep) -> Result<(), EntityError> {
-        let is_finished =
-            self.restore.as_ref().filter(|known| known.backup == backup).map(|known| known.is_finished);
+        let is_finished = self.progress_of(&backup);
         let mut changes = Changes::new();
 
         match (step, is_finished) {

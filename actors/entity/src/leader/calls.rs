@@ -124,8 +124,7 @@ impl Leader {
     ) -> Result<impl Future<Output = Result<Outcome, EntityError>> + use<>, Fault> {
         self.local.counters.calls.fetch_add(1, Relaxed);
         let stored = self.pending.get(&call.address.state())?;
-        let context =
-            Context::new(call.address.key(), call.user.clone(), &self.local.caller, self.shared.clone());
+        let context = Context::new(call, method.is_async, &self.local.caller, self.shared.clone());
         Ok(method.run(stored, call.arguments.clone(), context))
     }
 

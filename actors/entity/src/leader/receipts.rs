@@ -22,7 +22,7 @@ const MESSAGES_KEPT_MS: u64 = 10 * 24 * 3_600_000;
 const SWEEP_EVERY: Duration = Duration::from_secs(10);
 const SWEPT_AT_A_TIME_MAX: usize = 1000;
 /// After a long stop or a restore, the messages that still wait get this time before their ids count as too old.
-const MESSAGE_GRACE: Duration = Duration::from_secs(3600);
+const MESSAGE_GRACE: Duration = Duration::from_secs(2 * 3600);
 
 pub(super) struct Receipts {
     /// The last removed row of each kind. A call or message with an older id does not run: it may be a repeat.
@@ -148,6 +148,9 @@ impl Leader {
         if row.first() == Some(&rows::NEWEST_EVENT) {
             let through = self.pending.stored.read(expiry)?;
             changes.extend(super::events::kept(through.unwrap_or(0)).map(|id| (address.event(id), None)));
+        } else if address.is_foreign_receipt(row) && self.now() < self.receipts.since + MESSAGE_GRACE {
+            let later_ms = self.now_ms() + MESSAGE_GRACE.as_millis() as u64;
+            changes.insert(rows::at_time(EXPIRY, later_ms, row), Some(Bytes::new()));
         } else {
             changes.insert(Bytes::copy_from_slice(row), None);
         }

@@ -9,7 +9,7 @@ use crate::rows::{Address, HORIZON, MESSAGE_RECEIPT};
 use bytes::Bytes;
 use futures_util::future::{join_all, try_join_all};
 use ringwork_core::wire::blob::Blob;
-use ringwork_core::wire::{Wire, from_stored, stored};
+use ringwork_core::wire::{Wire, codec, from_stored, stored};
 use ringwork_runtime::backup::{Page, rows};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -24,9 +24,9 @@ pub(crate) struct Item(pub(crate) Blob, pub(crate) Blob);
 impl Wire for Item {}
 
 /// Waits for all groups, also if one fails.
-async fn at_all(caller: &Arc<Caller>, task: Task) -> Result<(), EntityError> {
+async fn at_all(caller: &Arc<Caller>, task: Task) -> Result<Vec<Blob>, EntityError> {
     let results = join_all(caller.groups().map(|group| caller.run(group, task.clone(), WITHIN))).await;
-    results.into_iter().try_for_each(|result| result.map(drop))
+    results.into_iter().collect()
 }
 
 /// Returns the id of the snapshot.
@@ -82,9 +82,15 @@ pub(crate) async fn read(
 /// [`EntityError::Conflict`] means that the cluster has entities.
 pub(crate) async fn begin(caller: &Arc<Caller>, backup: &str) -> Result<(), EntityError> {
     let step = |step| at_all(caller, Task::Restore(backup.to_owned(), step));
-    step(RestoreStep::Check).await?;
+    let begun = match step(RestoreStep::Check).await {
+        Ok(finished) if finished.iter().all(|one| codec::decode(one).unwrap_or(false)) => {
+            Err(EntityError::Conflict)
+        }
+        Ok(_) => step(RestoreStep::Begin).await.map(drop),
+        Err(error) => Err(error),
+    };
 
-    let begun = step(RestoreStep::Begin).await;
+    // An earlier attempt may have closed some groups before a call wrote to another one.
     if begun == Err(EntityError::Conflict) {
         step(RestoreStep::Cancel).await?;
     }
@@ -116,5 +122,5 @@ pub(crate) async fn write(local: &Local, backup: &str, items: Vec<Bytes>) -> Res
 }
 
 pub(crate) async fn finish(caller: &Arc<Caller>, backup: &str) -> Result<(), EntityError> {
-    at_all(caller, Task::Restore(backup.to_owned(), RestoreStep::Finish)).await
+    at_all(caller, Task::Restore(backup.to_owned(), RestoreStep::Finish)).await.map(drop)
 }

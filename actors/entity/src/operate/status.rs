@@ -91,8 +91,10 @@ impl Survey {
 
     fn is_lost(&self) -> bool {
         let may_exist = |id, node| self.has(id, node) || self.silent.contains(&node);
+        let voters = self.replicas.values().filter(|replica| replica.config.is_voter(replica.id));
+        let latest = voters.max_by_key(|replica| replica.last);
         let may_come_back =
-            self.best().map_or(!self.silent.is_empty(), |(_, best)| best.config.has_majority(may_exist));
+            latest.map_or(!self.silent.is_empty(), |replica| replica.config.has_majority(may_exist));
         self.leader().is_none() && !may_come_back
     }
 

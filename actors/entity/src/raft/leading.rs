@@ -50,6 +50,8 @@ pub(super) struct Leading {
     sequence: u64,
     /// Reads wait for an acknowledgement of this append, or of a later one.
     wanted_sequence: u64,
+    /// An entry up to this one cannot be read. The log is trimmed, so that the follower copies the rows instead.
+    pub(super) unreadable: u64,
     /// The replicas that invited nodes have offered.
     pub(super) accepted: BTreeMap<NodeId, ReplicaId>,
     pub(super) invite_at: Moment,
@@ -66,6 +68,7 @@ impl Leading {
             followers: BTreeMap::new(),
             sequence: 0,
             wanted_sequence: 0,
+            unreadable: 0,
             accepted: BTreeMap::new(),
             invite_at: now,
             successor: None,
@@ -200,13 +203,17 @@ impl Replica {
                 continue;
             }
 
-            let Some(append) = self.next_append(follower, leading.sequence + 1, read) else { continue };
+            let Some(append) = self.next_append(follower, leading.sequence + 1, read) else {
+                leading.unreadable = self.applied;
+                continue;
+            };
             leading.sequence = append.sequence;
             follower.sent_sequence = append.sequence;
             if !append.entries.is_empty() {
                 follower.carrying_sequence = append.sequence;
             }
-            follower.sent_commit = append.commit;
+            // A follower takes a commit only as far as the append goes.
+            follower.sent_commit = append.commit.min(append.previous.index + append.entries.len() as u64);
             follower.sent_at = now;
             follower.silent_since.get_or_insert(now);
             follower.needs_probe = false;

@@ -167,8 +167,7 @@ impl Replica {
             tracing::error!(
                 "a committed entry of entities was lost with a disk; this replica is copied again"
             );
-            self.record.needs_copy = true;
-            self.save();
+            self.distrust_rows();
         }
     }
 
@@ -206,8 +205,9 @@ impl Replica {
                 excess = excess.saturating_sub(**bytes);
                 before > 0
             };
-            self.trim =
-                needed_after.max(base + self.payloads.sizes.iter().take_while(is_excess).count() as u64);
+            self.trim = needed_after
+                .max(leading.unreadable)
+                .max(base + self.payloads.sizes.iter().take_while(is_excess).count() as u64);
         }
         let uncached = needed_after.max(self.applied.saturating_sub(CACHED_ENTRIES_MAX));
         while let Some(oldest) = self.payloads.cached.first_entry().filter(|oldest| *oldest.key() <= uncached)
@@ -217,7 +217,14 @@ impl Replica {
 
         let trim = self.trim.min(self.applied_durably).clamp(base, base + TRIMMED_AT_A_TIME_MAX);
         let is_large = self.payloads.bytes > CHECKPOINT_BYTES;
-        let every = if is_large { 1 } else { knobs::bound("entries of a checkpoint", CHECKPOINT_ENTRIES) };
+        let is_urgent = self.leading.as_ref().is_some_and(|leading| leading.unreadable > base);
+        self.has_new_record |= is_urgent;
+        self.output.needs_sync |= is_urgent;
+        let every = if is_large || is_urgent {
+            1
+        } else {
+            knobs::bound("entries of a checkpoint", CHECKPOINT_ENTRIES)
+        };
         if (self.applied_durably - self.record.applied).max(trim - base) < every as u64 {
             return;
         }
@@ -266,6 +273,10 @@ impl Replica {
         let mut entries = self.raft.log().entries().clone();
         self.record.term = term.max(self.record.term + 1);
         self.record.needs_copy = false;
+        // The log of a torn copy can end before what was applied.
+        self.applied = self.applied.min(self.last().index);
+        self.applied_durably = self.applied_durably.min(self.applied);
+        self.record.applied = self.record.applied.min(self.applied);
 
         for entry in [Entry::Term(self.record.term), Entry::Config(alone)] {
             entries.push(self.outline(&entry));

@@ -135,7 +135,15 @@ impl BackupRun<'_> {
             // The parts of an interrupted run are of another snapshot.
             self.manifest.modules.entry(service.to_owned()).or_default().parts.clear();
             self.directory.save(&self.manifest)?;
-            (entities::snapshot(self.client, &mut self.progress).await?, Needed::All)
+            match entities::snapshot(self.client, &mut self.progress).await {
+                Err(error @ CliError::Refused { .. }) if self.allows_partial => {
+                    self.manifest.modules.remove(service);
+                    self.manifest.missing.reasons.insert(format!("all entities are left out: {error}"));
+                    self.manifest.missing.lacks_majority = true;
+                    return Ok(());
+                }
+                snapshot => (snapshot?, Needed::All),
+            }
         } else {
             (service.to_owned(), Needed::unless_partial(self.allows_partial))
         };

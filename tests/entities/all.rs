@@ -1,0 +1,14 @@
+//! Tests of entities: in the simulator with random faults and with scripted ones, and with real processes.
+
+#![allow(clippy::unwrap_used, clippy::expect_used)] // also in the helpers of tests
+
+#[allow(dead_code)] // its `main`
+#[path = "../../examples/bank.rs"]
+mod bank;
+mod nodes;
+mod probe;
+mod scripts;
+mod seeds;
+
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;

@@ -1,0 +1,52 @@
+//! It must not compile. mistakes.py checks that each `error` comment matches an error in its line.
+
+use ringwork::entities::*;
+use serde::{Deserialize, Serialize};
+
+#[derive(Default, Serialize, Deserialize)]
+struct Good;
+struct Plain;
+
+#[ringwork::entity("a")] // error: on the `impl` block
+struct Misplaced;
+
+#[ringwork::entity] // error: give the entity a name
+impl Good {}
+
+#[ringwork::entity("My-Name")] // error: lower-case letters
+impl Good {}
+
+#[ringwork::entity("admin")] // error: choose another one
+impl Good {}
+
+#[ringwork::entity("a", routes)] // error: only `events`
+impl Good {}
+
+#[ringwork::entity("a")]
+impl Good {
+    fn consumes(self) {} // error: write `&mut self`
+    fn borrows(&self, _text: &str) {} // error: use an owned type
+    fn generic<T>(&self, _value: T) {} // error: name the types
+    fn pattern(&self, (_a, _b): (u8, u8)) {} // error: write `name: Type`
+    fn reads(&self, _context: &mut Context) {} // error: write `&Context`
+    fn late(&mut self, _a: u8, _context: &mut Context) {} // error: right after `self`
+    fn to(&self) {} // error: choose another one
+    #[route(post)] // error: write `#[route]`
+    fn routed(&self) {}
+    #[route]
+    fn lonely() {} // error: add `&self`
+}
+
+#[ringwork::entity("a")]
+impl Plain {} // error: add `#[derive(Default, Serialize, Deserialize)]`
+
+#[ringwork::entity("a")]
+impl Good {
+    fn takes(&self, _plain: Plain) {} // error: add `#[derive(Serialize, Deserialize)]`
+    #[rustfmt::skip]
+    fn gives(&self) -> Result<(), Plain> { Ok(()) } // error: add `#[derive(Serialize, Deserialize)]`
+}
+
+fn main() {
+    Modules::default().entity::<Misplaced>(); // error: put `#[ringwork::entity("name")]`
+}

@@ -1,0 +1,411 @@
+//! One script for each planted bug. It must pass without the bug, and fail with it.
+
+use crate::probe::{Also, Probe};
+use crate::seeds::{RUNG, check_backup, host};
+use ringwork::core::knobs;
+use ringwork::entities::*;
+use ringwork::mutant::{Mutant, plant};
+use ringwork::simulation::run_script;
+use ringwork_sim::host::Pace;
+use ringwork_sim::service::Later;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+type Cluster = ringwork::simulation::Cluster<Probe>;
+type Changed = Option<Result<Result<usize, String>, EntityError>>;
+
+const KEY: &str = "ann";
+
+fn passes(nodes: u8, script: impl AsyncFn(Cluster) + Copy + 'static) {
+    RUNG.take();
+    assert_eq!(run_script(host, nodes, script), [""; 0]);
+}
+
+fn finds(mutant: Mutant, nodes: u8, script: impl AsyncFn(Cluster) + Copy + 'static) {
+    passes(nodes, script);
+    RUNG.take();
+    plant(Some(mutant));
+    assert_ne!(run_script(host, nodes, script), [""; 0], "{mutant:?} is not found");
+}
+
+/// Makes a limit 3 or less.
+fn shrink(limit: &str) {
+    assert!((0..100).inspect(|seed| knobs::shrink(Some(*seed))).any(|_| knobs::bound(limit, 4) < 4));
+}
+
+async fn pause(ms: u64) {
+    tokio::time::sleep(Duration::from_millis(ms)).await;
+}
+
+/// The leader first.
+async fn voters_of(cluster: &Cluster, key: &str) -> [u8; 3] {
+    let key = key.to_owned();
+    let names = cluster.at(1, async move |client| client.voters(&key).await).await.flatten().unwrap();
+    Vec::from_iter(names.iter().map(|name| name[1..].parse().unwrap())).try_into().unwrap()
+}
+
+/// Waits until the preferred node leads, and all nodes know it.
+async fn voters(cluster: &Cluster) -> [u8; 3] {
+    pause(4000).await;
+    for node in cluster.world().serving() {
+        tokens(cluster, node).await.unwrap();
+    }
+    voters_of(cluster, KEY).await
+}
+
+fn change_within(cluster: &Cluster, node: u8, token: u64, also: Vec<Also>, ms: u64) -> Later<Changed> {
+    cluster.at(node, async move |client| {
+        client.at(KEY).change(token, also).within(Duration::from_millis(ms)).await
+    })
+}
+
+async fn change(cluster: &Cluster, node: u8, token: u64) {
+    change_within(cluster, node, token, Vec::new(), 10_000).await.unwrap().unwrap().unwrap();
+}
+
+async fn tokens(cluster: &Cluster, node: u8) -> Result<Vec<u64>, EntityError> {
+    cluster.at(node, async |client| client.at(KEY).show().await).await.unwrap().map(|probe| probe.tokens)
+}
+
+fn cut(cluster: &Cluster, node: u8, others: &[u8]) {
+    for other in others {
+        cluster.world().around.network.cut(node, *other);
+        cluster.world().around.network.cut(*other, node);
+    }
+}
+
+async fn kill(cluster: &Cluster, node: u8) {
+    cluster.world().machine(node).kill(&cluster.world().around).await;
+}
+
+async fn heal(cluster: &Cluster) {
+    let world = cluster.world();
+    world.around.network.mend_all();
+    (1..=world.plan().nodes()).for_each(|node| world.start(node));
+    pause(6000).await;
+    cluster.quiet().await;
+}
+
+fn slow_disks(cluster: &Cluster, nodes: &[u8], ms: u64) {
+    nodes.iter().for_each(|node| cluster.world().machine(*node).disk.faults.delay_ms.store(ms, Relaxed));
+}
+
+#[test]
+fn all_lose_power() {
+    finds(Mutant::SkipSync, 3, async |cluster| {
+        change(&cluster, 1, 7).await;
+        for node in 1..=3 {
+            cluster.world().lose_power(node, 0).await;
+        }
+        heal(&cluster).await;
+        assert_eq!(tokens(&cluster, 1).await, Ok(vec![7]));
+    });
+}
+
+#[test]
+fn a_late_call_is_unknown() {
+    finds(Mutant::RefuseAfterProposal, 3, async |cluster| {
+        voters(&cluster).await;
+        slow_disks(&cluster, &[1, 2, 3], 200);
+        assert_eq!(change_within(&cluster, 1, 7, Vec::new(), 100).await, Some(Err(EntityError::Unknown)));
+        assert_eq!(tokens(&cluster, 1).await, Ok(vec![7]));
+    });
+}
+
+#[test]
+fn a_deposed_leader_reads_nothing() {
+    finds(Mutant::ReadWithoutMajority, 3, async |cluster| {
+        let [leader, second, third] = voters(&cluster).await;
+        cut(&cluster, leader, &[second, third]);
+        change(&cluster, second, 7).await;
+
+        let Err(EntityError::Refused(why)) = tokens(&cluster, leader).await else { panic!("a stale read") };
+        assert!(why.contains("has no majority"), "{why}");
+        heal(&cluster).await;
+    });
+}
+
+#[test]
+fn a_new_leader_has_all_calls() {
+    finds(Mutant::ServeBeforeFirstEntry, 3, async |cluster| {
+        let [leader, second, third] = voters(&cluster).await;
+        change(&cluster, leader, 7).await;
+        kill(&cluster, leader).await;
+        slow_disks(&cluster, &[third], 80);
+
+        assert_eq!(tokens(&cluster, second).await, Ok(vec![7]));
+        heal(&cluster).await;
+    });
+}
+
+#[test]
+fn a_key_waits_for_its_method() {
+    finds(Mutant::UnlockEarly, 3, async |cluster| {
+        voters(&cluster).await;
+        let slow = cluster.at(1, async |client| client.at(KEY).slowly(7, 2000).await);
+        pause(100).await;
+        assert_eq!(tokens(&cluster, 2).await, Ok(vec![]));
+        change(&cluster, 2, 8).await;
+        slow.await;
+        assert_eq!(tokens(&cluster, 1).await, Ok(vec![7, 8]));
+    });
+}
+
+#[test]
+fn a_rejected_call_leaves_nothing() {
+    finds(Mutant::KeepRejectedRows, 3, async |cluster| {
+        let [leader, second, third] = voters(&cluster).await;
+        cut(&cluster, leader, &[second, third]);
+        change_within(&cluster, leader, 7, Vec::new(), 500).await;
+        change(&cluster, second, 8).await;
+
+        heal(&cluster).await;
+        assert_eq!(voters(&cluster).await[0], leader);
+        assert_eq!(tokens(&cluster, 1).await, Ok(vec![8]));
+    });
+}
+
+#[test]
+fn a_method_ends_with_its_leadership() {
+    finds(Mutant::ProposeUnderLaterLeadership, 3, async |cluster| {
+        let [leader, second, third] = voters(&cluster).await;
+        cluster
+            .at(leader, async |client| client.at(KEY).slowly(7, 15_000).within(Duration::from_secs(1)).await)
+            .await;
+        cut(&cluster, leader, &[second, third]);
+        change(&cluster, second, 8).await;
+
+        heal(&cluster).await;
+        pause(10_000).await;
+        assert_eq!(tokens(&cluster, 1).await, Ok(vec![8]));
+    });
+}
+
+/// The third voter lacks a call, the second one loses it, and the first one is down.
+async fn lose_a_call(cluster: Cluster, is_emptied: bool) {
+    let world = cluster.world();
+    let [leader, second, third] = voters(&cluster).await;
+    let snapshot = world.machine(second).disk.copy();
+    // Only a witness can notice a rollback. It must do so even if the snapshot is less than a second old.
+    for key in 0..8 {
+        cluster.at(third, async move |client| client.at(key.to_string()).put("x".into()).await).await;
+    }
+    cut(&cluster, third, &[leader, second]);
+    change(&cluster, leader, 7).await;
+
+    kill(&cluster, leader).await;
+    match is_emptied {
+        true => world.machine(second).wipe(&world.around, true).await,
+        false => world.machine(second).set_back(&world.around, &snapshot, true).await,
+    }
+    pause(6000).await;
+    world.around.network.mend_all();
+    world.start(second);
+    pause(12_000).await;
+    for node in [second, third] {
+        assert!(matches!(tokens(&cluster, node).await, Err(EntityError::Refused(_))));
+    }
+
+    heal(&cluster).await;
+    assert_eq!(tokens(&cluster, second).await, Ok(vec![7]));
+}
+
+#[test]
+fn an_emptied_disk_has_no_vote() {
+    finds(Mutant::KeepReplicaId, 3, async |cluster| lose_a_call(cluster, true).await);
+}
+
+#[test]
+fn a_rolled_back_disk_has_no_vote() {
+    finds(Mutant::KeepReplicaId, 3, async |cluster| lose_a_call(cluster, false).await);
+}
+
+#[test]
+fn a_missing_group_stays_missing() {
+    finds(Mutant::CreateMissingGroup, 3, async |cluster| lose_a_call(cluster, true).await);
+}
+
+/// A call takes effect, its answer is lost, and its node is paused before it can repeat it.
+async fn lose_an_answer(cluster: &Cluster) -> (u8, u8, Later<Changed>) {
+    let voters = voters(cluster).await;
+    let caller = (1..=4).find(|node| !voters.contains(node)).unwrap();
+    cluster.world().around.network.cut(voters[0], caller);
+    let call = change_within(cluster, caller, 7, Vec::new(), 90_000);
+
+    pause(100).await;
+    cluster.world().machine(caller).set_pace(Pace::Stopped);
+    cluster.world().around.network.reset_between(voters[0], caller);
+    cluster.world().around.network.mend_all();
+    (voters[0], caller, call)
+}
+
+#[test]
+fn a_copy_has_the_receipts() {
+    finds(Mutant::CopyWithoutReceipts, 4, async |cluster| {
+        let world = cluster.world();
+        let (leader, caller, call) = lose_an_answer(&cluster).await;
+        world.machine(leader).wipe(&world.around, true).await;
+        world.start(leader);
+        pause(30_000).await;
+
+        world.machine(caller).set_pace(Pace::Running);
+        assert_eq!(call.await, Some(Ok(Ok(1))));
+        heal(&cluster).await;
+    });
+}
+
+#[test]
+fn a_forgotten_call_does_not_run() {
+    shrink("seconds of a receipt");
+    finds(Mutant::RunForgottenCall, 4, async |cluster| {
+        let (_, caller, call) = lose_an_answer(&cluster).await;
+        pause(10_000).await;
+        cluster.world().machine(caller).set_pace(Pace::Running);
+
+        assert_eq!(call.await, Some(Err(EntityError::Unknown)));
+        assert_eq!(tokens(&cluster, caller).await, Ok(vec![7]));
+    });
+}
+
+#[test]
+fn a_timer_runs_once() {
+    finds(Mutant::RemoveTimerSeparately, 3, async |cluster| {
+        let [leader, second, _] = voters(&cluster).await;
+        change_within(&cluster, leader, 7, vec![Also::Timer(1000)], 1000).await;
+        pause(900).await;
+        slow_disks(&cluster, &[leader], 400);
+        pause(300).await;
+        kill(&cluster, leader).await;
+        slow_disks(&cluster, &[leader], 0);
+
+        heal(&cluster).await;
+        assert_eq!(tokens(&cluster, second).await, Ok(vec![7, 8]));
+    });
+}
+
+#[test]
+fn an_effect_waits_for_the_commit() {
+    finds(Mutant::SendBeforeCommit, 3, async |cluster| {
+        let [leader, second, third] = voters(&cluster).await;
+        cut(&cluster, leader, &[second, third]);
+        change_within(&cluster, leader, 7, vec![Also::Ring], 500).await;
+        change(&cluster, second, 8).await;
+
+        heal(&cluster).await;
+        assert!(RUNG.take().is_empty());
+    });
+}
+
+#[test]
+fn a_backup_has_the_sum() {
+    finds(Mutant::SendDuringBackup, 3, async |cluster| {
+        slow_disks(&cluster, &[3], 60);
+        let payers = [1, 2, 3, 1, 2, 3].map(|node| {
+            cluster.at(node, async |client| {
+                for _ in 0..60 {
+                    let transfer = Also::Transfer(client.below(20).to_string(), 1);
+                    client.at(client.below(20).to_string()).change(0, vec![transfer]).await.unwrap().unwrap();
+                }
+            })
+        });
+        for _ in 0..10 {
+            cluster.at(1, async |client| check_backup(&client).await).await;
+        }
+        futures_util::future::join_all(payers).await;
+    });
+}
+
+#[test]
+fn an_idle_group_runs_its_timer() {
+    finds(Mutant::NeverCampaignWhenIdle, 3, async |cluster| {
+        let [leader, ..] = voters(&cluster).await;
+        change_within(&cluster, leader, 7, vec![Also::Timer(3000)], 1000).await;
+        pause(1000).await;
+        kill(&cluster, leader).await;
+
+        pause(3000).await;
+        assert!(RUNG.take().contains(&8));
+        heal(&cluster).await;
+    });
+}
+
+#[test]
+fn a_second_run_repeats_no_inner_call() {
+    passes(3, async |cluster| {
+        let [leader, second, _] = voters(&cluster).await;
+        let call = cluster.at(second, async |client| client.at(KEY).forward("bob".into()).await);
+        pause(1000).await;
+        kill(&cluster, leader).await;
+
+        assert_eq!(call.await, Some(Ok(Ok(()))));
+        assert_eq!(cluster.at(second, async |client| client.at("bob").count().await).await, Some(Ok(2)));
+        heal(&cluster).await;
+    });
+}
+
+#[test]
+fn the_majority_may_need_a_copy() {
+    shrink("KiB of a log");
+    passes(3, async |cluster| {
+        let [leader, second, third] = voters(&cluster).await;
+        kill(&cluster, third).await;
+        for token in 0..200 {
+            change(&cluster, leader, token).await;
+        }
+        kill(&cluster, leader).await;
+        cluster.world().start(third);
+
+        pause(10_000).await;
+        change(&cluster, second, 200).await;
+        heal(&cluster).await;
+    });
+}
+
+#[test]
+fn idle_groups_are_silent() {
+    passes(3, async |cluster| {
+        let sent = || {
+            let metrics = |node| {
+                let groups = cluster.world().machine(node).core().unwrap().groups().unwrap();
+                ringwork::runtime::platform::metrics::Metrics::text_of(|metrics| groups.add_metrics(metrics))
+            };
+            [1, 2, 3].map(metrics)
+        };
+        change(&cluster, 1, 7).await;
+        pause(6000).await;
+
+        let before = sent();
+        pause(30_000).await;
+        assert!(before[0].contains("raft_messages"));
+        assert_eq!(sent(), before);
+    });
+}
+
+#[test]
+fn a_call_goes_round_a_broken_link() {
+    passes(3, async |cluster| {
+        let [leader, second, _] = voters(&cluster).await;
+        cut(&cluster, leader, &[second]);
+        change(&cluster, second, 7).await;
+        assert_eq!(tokens(&cluster, second).await, Ok(vec![7]));
+        heal(&cluster).await;
+    });
+}
+
+#[test]
+fn too_many_calls_are_refused() {
+    passes(1, async |cluster| {
+        let outcomes = cluster.at(1, async |client| {
+            client.at(KEY).count().await.unwrap();
+            let endless = client.at(KEY).slowly(7, 100_000).within(Duration::from_secs(90));
+            let put = |_| client.at(KEY).put("x".into()).within(Duration::from_secs(1)).into_future();
+            tokio::join!(biased; endless.into_future(), futures_util::future::join_all((0..1030).map(put)))
+        });
+
+        let (endless, puts) = outcomes.await.unwrap();
+        assert!(matches!(endless, Err(EntityError::Failed(why)) if why.contains("more than 60s")));
+        assert_eq!(puts.iter().filter(|put| matches!(put, Err(EntityError::Refused(_)))).count(), 6);
+        change(&cluster, 1, 8).await;
+        assert_eq!(tokens(&cluster, 1).await, Ok(vec![8]));
+    });
+}
