@@ -123,3 +123,21 @@ tests:
       - expr: *firing
         eval_time: 7h
         exp_samples: [{labels: '{alertname="RingworkLoginsFail", job="ill"}', value: 1}]
+
+  - interval: 1m
+    input_series:
+      - {series: 'ringwork_entity_groups_without_leader{job="well"}', values: 0x600}
+      - {series: 'ringwork_entity_groups_without_leader{job="ill"}', values: 2x600}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 7h
+        exp_samples: [{labels: '{alertname="RingworkEntitiesUnavailable", job="ill"}', value: 1}]
+
+  - interval: 1m
+    input_series:
+      - {series: 'ringwork_entity_groups_at_risk{job="well"}', values: 0x600}
+      - {series: 'ringwork_entity_groups_at_risk{job="ill"}', values: 2x600}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 7h
+        exp_samples: [{labels: '{alertname="RingworkEntitiesAtRisk", job="ill"}', value: 1}]
