@@ -10,7 +10,6 @@ import { after, test } from "node:test";
 import { chromium } from "playwright-core";
 
 const HOSTILE = '<img src=x onerror="window.ran=1"><script>window.ran=1</script>';
-const program = process.env.RINGWORK;
 const directory = mkdtempSync(`${tmpdir()}/ringwork-dashboard-`);
 const processes = [];
 const browser = await chromium.launch({ executablePath: execFileSync("sh", ["-c", "command -v chromium"]).toString().trim() });
@@ -29,7 +28,9 @@ async function freeAddress() {
   return `127.0.0.1:${port}`;
 }
 
-async function start(name, ...more) {
+const start = (...words) => startProgram(process.env.RINGWORK, ...words);
+
+async function startProgram(program, name, ...more) {
   const [http, cluster] = [await freeAddress(), await freeAddress()];
   const flags = ["--name", name, "--data-dir", `${directory}/${name}`, "--http", http, "--cluster", cluster];
   const child = spawn(program, ["start", ...flags, "--set", "cluster.ring_size=12", ...more], { stdio: "ignore" });
@@ -182,7 +183,7 @@ test("data is shown as it is", async (context) => {
 });
 
 test("logins and roles apply", async (context) => {
-  execFileSync(program, ["cert", "create", "secured=127.0.0.1"], { cwd: directory });
+  execFileSync(process.env.RINGWORK, ["cert", "create", "secured=127.0.0.1"], { cwd: directory });
   const node = await start("secured", "--set", `security.certificates=${directory}/certificates/secured`);
   const script = `fetch("/admin/members").then((answer) => answer.status, () => "blocked").then((it) => document.title = it)`;
   node.run("kv", "put", "pages", "evil", `<script>${script}</script>`, "--content-type", "text/html");
@@ -217,4 +218,24 @@ test("logins and roles apply", async (context) => {
   await other.goto(`${node.url}/buckets/pages/keys/evil`);
   await other.waitForFunction(() => document.title);
   assert.equal(await other.title(), "blocked");
+});
+
+test("entities are shown", async (context) => {
+  const first = await startProgram(process.env.BANK, "b1");
+  const second = await startProgram(process.env.BANK, "b2", "--join", first.cluster);
+  const deposit = { method: "POST", headers: { "content-type": "application/json" }, body: '{"cents": 9007199254740993}' };
+  assert.ok((await fetch(`${first.url}/accounts/${encodeURIComponent(HOSTILE)}/deposit`, deposit)).ok);
+  first.run("cluster", "plan");
+  first.run("cluster", "commit");
+  first.run("wait", "settled", "--timeout", "120s");
+
+  const page = await open(first, context);
+  await view(page, "Entities");
+  await page.getByText("12 of 12 groups are ok").waitFor();
+  await page.locator("#entities-search").getByRole("button", { name: "List" }).click();
+  await page.getByRole("button", { name: HOSTILE }).click();
+  await page.getByText('"cents": 9007199254740993').waitFor();
+
+  second.child.kill("SIGKILL");
+  await page.locator("#entities-groups").getByText("no majority").first().waitFor();
 });

@@ -40,8 +40,11 @@ impl Good {
 #[ringwork::entity("a")]
 impl Plain {} // error: add `#[derive(Default, Serialize, Deserialize)]`
 
+#[derive(Default, Serialize, Deserialize)]
+struct Other;
+
 #[ringwork::entity("a")]
-impl Good {
+impl Other {
     fn takes(&self, _plain: Plain) {} // error: add `#[derive(Serialize, Deserialize)]`
     #[rustfmt::skip]
     fn gives(&self) -> Result<(), Plain> { Ok(()) } // error: add `#[derive(Serialize, Deserialize)]`

@@ -92,6 +92,9 @@ fn routes_check_their_input() {
         ("POST", "/accounts/ann/deposit", r#"{"cents": -1}"#, 400),
         ("POST", "/accounts/ann/deposit", r#"{"cents": 1, "dollars": 1}"#, 400),
         ("POST", "/accounts/ann/deposit?w=1", r#"{"cents": 1}"#, 400),
+        ("POST", "/probes/slow/slowly?timeout=500", r#"{"token": 1, "ms": 30000}"#, 504),
+        ("GET", "/accounts/ann/balance?timeout=90000", "", 200),
+        ("GET", "/accounts/ann/balance?timeout=90001", "", 400),
         ("GET", "/accounts/ann/deposit", "", 405),
         ("GET", "/accounts/%ff/balance", "", 400),
         ("GET", "/probes/ann/has?tokens=%5B1,2%5D", "", 200),
@@ -103,6 +106,8 @@ fn routes_check_their_input() {
         assert_eq!(node.ask(method, path, body).status, status, "{method} {path} {body}");
     }
 
+    assert!(node.ask("GET", "/probes/ann/has?tokens=x", "").body.contains("tokens: invalid type"));
+
     let api = node.ask("GET", "/openapi.json", "").json();
     let operation = &api["paths"]["/probes/{key}/change"]["post"];
     assert_eq!(operation["summary"], "Returns the number of changes so far.");
@@ -111,6 +116,8 @@ fn routes_check_their_input() {
         json!(["token"])
     );
     assert_eq!(operation["responses"]["200"]["content"]["application/json"]["schema"]["type"], "integer");
+    let declined = &operation["responses"]["409"]["content"]["application/problem+json"]["schema"];
+    assert_eq!(declined["properties"]["error"]["type"], "string");
 }
 
 #[test]
@@ -122,6 +129,8 @@ fn grants_name_methods_and_keys() {
     let certificates = format!("security.certificates={}/certificates/node1", directory.path().display());
     let node = launch(directory.path()).set(&[&certificates]).attempt().unwrap();
 
+    node.ask("PUT", "/admin/users/root", r#"{"roles": ["admin"]}"#);
+    node.ask("POST", "/admin/users/root/tokens", r#"{"name": "t"}"#);
     node.ask("PUT", "/admin/users/ann", "{}");
     run(&node, "user grant ann probes.put,probes.read --on ann").unwrap();
     let token = node.ask("POST", "/admin/users/ann/tokens", r#"{"name": "t"}"#).json()["token"].clone();

@@ -7,6 +7,7 @@ use ringwork::entities::*;
 use ringwork::mutant::{Mutant, plant};
 use ringwork::simulation::run_script;
 use ringwork_sim::host::Pace;
+use ringwork_sim::network::LinkQuality;
 use ringwork_sim::service::Later;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
@@ -235,8 +236,15 @@ async fn lose_an_answer(cluster: &Cluster) -> (u8, u8, Later<Changed>) {
     pause(100).await;
     cluster.world().machine(caller).set_pace(Pace::Stopped);
     cluster.world().around.network.reset_between(voters[0], caller);
-    cluster.world().around.network.mend_all();
+    assert_eq!(tokens(cluster, voters[0]).await, Ok(vec![7]));
     (voters[0], caller, call)
+}
+
+/// The caller must see the reset before the link is back, or it would still get the answer.
+async fn resume(cluster: &Cluster, caller: u8) {
+    cluster.world().machine(caller).set_pace(Pace::Running);
+    pause(10).await;
+    cluster.world().around.network.mend_all();
 }
 
 #[test]
@@ -247,8 +255,10 @@ fn a_copy_has_the_receipts() {
         world.machine(leader).wipe(&world.around, true).await;
         world.start(leader);
         pause(30_000).await;
+        let names = cluster.at(leader, async |client| client.voters(KEY).await).await.flatten().unwrap();
+        assert_eq!(names[0], format!("n{leader}"));
 
-        world.machine(caller).set_pace(Pace::Running);
+        resume(&cluster, caller).await;
         assert_eq!(call.await, Some(Ok(Ok(1))));
         heal(&cluster).await;
     });
@@ -260,7 +270,7 @@ fn a_forgotten_call_does_not_run() {
     finds(Mutant::RunForgottenCall, 4, async |cluster| {
         let (_, caller, call) = lose_an_answer(&cluster).await;
         pause(10_000).await;
-        cluster.world().machine(caller).set_pace(Pace::Running);
+        resume(&cluster, caller).await;
 
         assert_eq!(call.await, Some(Err(EntityError::Unknown)));
         assert_eq!(tokens(&cluster, caller).await, Ok(vec![7]));
@@ -299,8 +309,11 @@ fn an_effect_waits_for_the_commit() {
 #[test]
 fn a_backup_has_the_sum() {
     finds(Mutant::SendDuringBackup, 3, async |cluster| {
-        slow_disks(&cluster, &[3], 60);
-        let payers = [1, 2, 3, 1, 2, 3].map(|node| {
+        // So n3 takes its snapshots long after n2.
+        let latency = Duration::from_millis(80);
+        let slow = LinkQuality { latency_min: latency, latency_max: latency, lost_per_thousand: 0 };
+        cluster.world().around.network.set_local_weather(1, 3, Some(slow));
+        let payers = [2, 3, 2, 3, 2, 3].map(|node| {
             cluster.at(node, async |client| {
                 for _ in 0..60 {
                     let transfer = Also::Transfer(client.below(20).to_string(), 1);

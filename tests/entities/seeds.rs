@@ -207,10 +207,7 @@ fn seeds_pass_and_repeat() {
             run_seed(host, seed, is_readable, step, check)
         };
         let mut report = run();
-        if report.violations.is_empty()
-            && std::env::var_os("ENTITY_SEEDS_ONCE").is_none()
-            && run().sum != report.sum
-        {
+        if report.violations.is_empty() && run().sum != report.sum {
             report.violations.push("a second run differs".to_owned());
         }
         report

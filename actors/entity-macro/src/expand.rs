@@ -25,7 +25,7 @@ fn message_of(method: &Method) -> Ident {
 }
 
 pub(crate) fn entity(entity: &Entity) -> TokenStream {
-    let Entity { name, state, has_events_route, methods } = entity;
+    let Entity { name, state, has_events_route, methods, errors } = entity;
     let ringwork = our_crate();
     let messages = methods.iter().map(|method| message(entity, method));
     let listed = |table: TokenStream, method: &Method| {
@@ -44,6 +44,8 @@ pub(crate) fn entity(entity: &Entity) -> TokenStream {
     let reading = BTreeSet::from_iter(verbs(false).filter(|verb| !writing.contains(verb)).chain(["read"]));
 
     quote! {
+        #errors
+
         #[allow(non_camel_case_types, private_interfaces, unreachable_pub, unused, missing_docs, clippy::all)]
         const _: () = {
             use ::#ringwork::generated::{self as __ringwork, AnyType as _};
@@ -155,9 +157,10 @@ fn route(permission: &str, method: &Method) -> TokenStream {
 
             fn schemas(
                 generator: &mut __ringwork::SchemaGenerator,
-            ) -> (::std::vec::Vec<__ringwork::serde_json::Value>, __ringwork::serde_json::Value) {
+            ) -> (::std::vec::Vec<__ringwork::serde_json::Value>, [__ringwork::serde_json::Value; 2]) {
                 let arguments = ::std::vec![#(__ringwork::Type::<#kinds>::OF.schema(generator)),*];
-                (arguments, __ringwork::Type::<#reply>::OF.success().schema(generator))
+                let reply = __ringwork::Type::<#reply>::OF;
+                (arguments, [reply.success().schema(generator), reply.failure().schema(generator)])
             }
         }
     }

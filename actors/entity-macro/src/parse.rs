@@ -18,6 +18,8 @@ pub(crate) struct Entity {
     pub(crate) state: Type,
     pub(crate) has_events_route: bool,
     pub(crate) methods: Vec<Method>,
+    /// Of single methods. The others are still generated, so that their callers get no further errors.
+    pub(crate) errors: TokenStream,
 }
 
 pub(crate) struct Method {
@@ -90,17 +92,21 @@ pub(crate) fn entity(arguments: TokenStream, block: &ItemImpl) -> Result<Entity>
         "an entity is one type: remove the parameters",
     )?;
 
-    let mut entity = Entity { name, state: (*block.self_ty).clone(), has_events_route, methods: Vec::new() };
-    let mut errors: Option<Error> = None;
+    let mut entity = Entity {
+        name,
+        state: (*block.self_ty).clone(),
+        has_events_route,
+        methods: Vec::new(),
+        errors: TokenStream::new(),
+    };
     for item in &block.items {
         let ImplItem::Fn(function) = item else { continue };
-        match (method(function, &entity), &mut errors) {
-            (Ok(method), _) => entity.methods.extend(method),
-            (Err(error), Some(errors)) => errors.combine(error),
-            (Err(error), None) => errors = Some(error),
+        match method(function, &entity) {
+            Ok(method) => entity.methods.extend(method),
+            Err(error) => entity.errors.extend(error.into_compile_error()),
         }
     }
-    errors.map_or(Ok(entity), Err)
+    Ok(entity)
 }
 
 /// A function without `self` is no call.
@@ -203,8 +209,8 @@ fn argument(typed: &PatType, state: &Type) -> Result<Argument> {
 
 /// Checks that a type can be sent, and writes it so that it means the same outside of the `impl`.
 fn owned(kind: TokenStream, state: &Type) -> Result<TokenStream> {
-    let advice = "arguments and replies are sent between nodes: use an owned type such as `String`, or move a helper to \
-        another `impl`";
+    let advice = "arguments and replies are sent between nodes: use an owned type such as `String`, or move a helper \
+        to another `impl`";
     let checked = |token| match token {
         TokenTree::Punct(sign) if sign.as_char() == '&' => Err(Error::new(sign.span(), advice)),
         TokenTree::Ident(word) if word == "impl" || word == "dyn" => Err(Error::new(word.span(), advice)),

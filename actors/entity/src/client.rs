@@ -1,12 +1,13 @@
 //! How a program calls entities, and follows their events.
 
 use crate::caller::{Caller, WITHIN, locked};
+use crate::encoding::encode;
 use crate::entity::{Entity, Message, Target, Value};
 use crate::error::EntityError;
 use crate::protocol::{Call, Events, Identity, Read, Task};
 use crate::rows::Address;
 use futures_util::future::BoxFuture;
-use ringwork_core::module::entries::{decode, encode};
+use ringwork_core::module::entries::decode;
 use ringwork_core::wire::blob::Blob;
 use ringwork_runtime::platform::post::Permit;
 use serde::Serialize;
@@ -108,7 +109,7 @@ impl Target for Key {
 
     fn take<M: Message>(self, message: M) -> Request<M::Reply> {
         let call = self.address.and_then(|address| {
-            let arguments = encode(&message).map_err(|error| EntityError::Wrong(error.to_string()))?;
+            let arguments = encode(&message)?;
             EntityError::limit("bytes of arguments", arguments.len(), ARGUMENT_BYTES_MAX)?;
             let identity = if M::WRITES { Identity::Call(self.caller.new_id()) } else { Identity::Read };
             Ok(Call {

@@ -2,6 +2,7 @@
 
 use crate::caller::Caller;
 use crate::client::{Entities, Origin};
+use crate::encoding::check_nesting;
 use crate::entity::{Entity, TimerCall};
 use crate::error::EntityError;
 use crate::protocol::Call;
@@ -132,8 +133,10 @@ impl Context {
 
     /// Publishes an event to the followers of this key, as JSON.
     pub fn publish(&mut self, event: impl Serialize) {
-        let json = serde_json::to_string(&event)
-            .map_err(|error| EntityError::Failed(format!("an event is no JSON: {error}")));
+        let json = check_nesting(&event).and_then(|()| {
+            serde_json::to_string(&event)
+                .map_err(|error| EntityError::Failed(format!("an event is no JSON: {error}")))
+        });
         let json = self.admit(json.and_then(|json| {
             let bytes = json.len();
             EntityError::limit("bytes in an event", bytes, EVENT_BYTES_MAX).map(|()| (json, bytes))
@@ -149,7 +152,10 @@ impl Context {
 
     /// Starts work outside the cluster. It happens at least once.
     pub fn start(&mut self, effect: impl Effect) {
-        self.send(Outgoing::effect(&effect));
+        match check_nesting(&effect) {
+            Ok(()) => self.send(Outgoing::effect(&effect)),
+            Err(error) => _ = self.error.get_or_insert(error),
+        }
     }
 
     /// Makes a call to this key after the delay, exactly once: see [`Entity::later`]. It replaces a timer of this name.
@@ -191,7 +197,8 @@ impl Context {
         Self { user: Some(user.to_owned()), ..self }
     }
 
-    /// What the methods have asked for, one line each, such as `send accounts/bob deposit {"cents":5}`.
+    /// What the methods have asked for, one line each, such as `send accounts/bob deposit {"cents":5}`. Events come
+    /// first.
     pub fn recorded(&self) -> Vec<String> {
         let job = |job: &Job| {
             let timer = job.name().timer();

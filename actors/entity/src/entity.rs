@@ -79,6 +79,8 @@ impl Target for Recipient {
     type Output<R> = Outgoing;
 
     fn take<M: Message>(self, message: M) -> Outgoing {
+        // A panic only fails the call.
+        crate::encoding::check_nesting(&message).unwrap_or_else(|error| panic!("{error}"));
         Outgoing::new(M::Entity::NAME, self.0.as_bytes(), Some(M::NAME), &message)
     }
 }

@@ -47,6 +47,11 @@ impl<T: Serialize, E: Serialize> Type<Result<T, E>> {
     pub fn success(&self) -> Type<T> {
         Type::OF
     }
+
+    /// The type of the field `error` otherwise.
+    pub fn failure(&self) -> Type<E> {
+        Type::OF
+    }
 }
 
 impl<T: JsonSchema> Type<T> {
@@ -71,6 +76,10 @@ pub trait AnyType<T> {
     }
 
     fn success(&self) -> Type<T> {
+        Type::OF
+    }
+
+    fn failure(&self) -> Type<()> {
         Type::OF
     }
 

@@ -6,7 +6,7 @@
 //! | modules | about |
 //! |---|---|
 //! | `raft` | one replica of a group, without I/O |
-//! | `rows`, `disk`, `placement`, `protocol` | what is stored and sent, and where |
+//! | `rows`, `disk`, `placement`, `protocol`, `encoding` | what is stored and sent, and where |
 //! | `caller`, `entity`, `state`, `client`, `context`, `method` | a call, from its sender to its method |
 //! | `local`, `leader`, `host` | the groups of a node, and the actor that runs them |
 //! | `operate`, `consensus` | all groups together: creation, status, backups |
@@ -19,6 +19,7 @@ mod commands;
 mod consensus;
 mod context;
 mod disk;
+mod encoding;
 mod entity;
 mod error;
 #[doc(hidden)]

@@ -1,13 +1,14 @@
 //! Runs a method on bytes. Each call decodes the state anew, so an error or a panic leaves nothing to undo.
 
 use crate::context::{Context, Effects};
+use crate::encoding::{encode, named};
 use crate::entity::{Entity, Message};
 use crate::error::EntityError;
 use crate::state;
 use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::LocalBoxFuture;
-use ringwork_core::module::entries::{decode, encode};
+use ringwork_core::module::entries::decode;
 use ringwork_core::wire::blob::Blob;
 use std::panic::AssertUnwindSafe;
 
@@ -91,7 +92,7 @@ async fn run<M: Handle>(
         ))
     });
     let mut entity: <M::Entity as Entity>::State = read?.unwrap_or_default();
-    let before = if M::WRITES && stored.is_some() { encode(&entity)? } else { Vec::new() };
+    let before = if M::WRITES && stored.is_some() { named(&entity)? } else { Vec::new() };
 
     let reply = message.handle(&mut entity, &mut context).await;
     let mut outcome =

@@ -5,6 +5,7 @@ use crate::client::{Entities, Key, WITHIN_MAX};
 use crate::entity::{Entity, Target};
 use crate::method::{Handle, Method};
 use crate::rows::KEY_BYTES_MAX;
+use actix_web::http::StatusCode;
 use actix_web::http::header::{CACHE_CONTROL, ContentType};
 use actix_web::web::{self, Bytes, Data, Payload};
 use actix_web::{FromRequest, HttpRequest, HttpResponse};
@@ -18,6 +19,10 @@ use serde::de::{DeserializeOwned, IgnoredAny};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::future::{Ready, ready};
+use std::time::Duration;
+
+const TIMEOUT: &str = "timeout";
+const TIMEOUT_MS_MAX: u64 = WITHIN_MAX.as_millis() as u64;
 
 /// An entity with all that a node needs to host it.
 #[diagnostic::on_unimplemented(
@@ -46,8 +51,8 @@ pub trait Routed: Handle {
     /// The reply as JSON, without `Ok` or `Err` around it.
     fn json(reply: &Self::Reply) -> serde_json::Result<Vec<u8>>;
 
-    /// The schemas of the arguments, and that of the reply.
-    fn schemas(generator: &mut SchemaGenerator) -> (Vec<Value>, Value);
+    /// The schemas of the arguments, and those of the reply and of its error.
+    fn schemas(generator: &mut SchemaGenerator) -> (Vec<Value>, [Value; 2]);
 }
 
 /// A route without its types.
@@ -58,7 +63,7 @@ pub struct MethodRoute {
     summary: &'static str,
     arguments: &'static [&'static str],
     required: &'static [&'static str],
-    schemas: fn(&mut SchemaGenerator) -> (Vec<Value>, Value),
+    schemas: fn(&mut SchemaGenerator) -> (Vec<Value>, [Value; 2]),
     handler: fn(actix_web::Route) -> actix_web::Route,
 }
 
@@ -125,8 +130,25 @@ fn key_in<E: Entity>(request: &HttpRequest, entities: &Entities<E>) -> Result<Ke
 async fn body(state: &AppState, request: &HttpRequest, payload: Payload) -> Result<Bytes, Problem> {
     // A form on another site can send a request without a body.
     input::same_origin(request)?;
-    Query::parse_only(request, &[])?;
-    input::body(request, payload, state.body_bytes_max, state.request_timeout).await
+    input::body(request, payload, state.body_bytes_max, state.request_timeout).await.map_err(|problem| {
+        match problem.status() {
+            StatusCode::PAYLOAD_TOO_LARGE => {
+                Problem::too_large(format!("{}: see the setting http.body_bytes_max", problem.detail()))
+            }
+            _ => problem,
+        }
+    })
+}
+
+/// The query, and the deadline. An argument that is named `timeout` takes precedence.
+fn query(
+    state: &AppState,
+    request: &HttpRequest,
+    names: &[&'static str],
+) -> Result<(Query, Duration), Problem> {
+    let query = Query::parse_only(request, &[names, &[TIMEOUT]].concat())?;
+    let ms = if names.contains(&TIMEOUT) { None } else { query.number(TIMEOUT, 1, TIMEOUT_MS_MAX)? };
+    Ok((query, ms.map_or(state.request_timeout.min(WITHIN_MAX), Duration::from_millis)))
 }
 
 fn from_body<M: DeserializeOwned>(request: &HttpRequest, body: &[u8], names: &[&str]) -> Result<M, Problem> {
@@ -150,14 +172,16 @@ fn from_body<M: DeserializeOwned>(request: &HttpRequest, body: &[u8], names: &[&
     }
 }
 
-fn from_query<M: DeserializeOwned>(request: &HttpRequest, names: &[&'static str]) -> Result<M, Problem> {
-    let query = Query::parse_only(request, names)?;
+fn from_query<M: DeserializeOwned>(
+    request: &HttpRequest,
+    query: &Query,
+    names: &[&str],
+) -> Result<M, Problem> {
     // A query has no form for lists and structs.
     let as_json = || {
         let value = |text: &str| serde_json::from_str(text).unwrap_or_else(|_| json!(text));
-        serde_json::from_value(
-            names.iter().filter_map(|name| Some((*name, value(query.get(name)?)))).collect(),
-        )
+        let given = names.iter().filter_map(|name| Some((*name, value(query.get(name)?))));
+        serde_path_to_error::deserialize(Value::from_iter(given))
     };
 
     let plain = web::Query::from_query(request.query_string()).map(web::Query::into_inner);
@@ -189,17 +213,15 @@ async fn call<M: Routed>(
     request: HttpRequest,
     payload: Payload,
 ) -> Result<HttpResponse, Problem> {
+    let (query, within) = query(&state, &request, if M::WRITES { &[] } else { M::ARGUMENTS })?;
     let body = if M::WRITES { body(&state, &request, payload).await? } else { Bytes::new() };
     let message: M = if M::WRITES {
         from_body(&request, &body, M::ARGUMENTS)
     } else {
-        from_query(&request, M::ARGUMENTS)
+        from_query(&request, &query, M::ARGUMENTS)
     }?;
 
-    let mut call = key_in(&request, &entities)?
-        .take(message)
-        .by(user.name())
-        .within(state.request_timeout.min(WITHIN_MAX));
+    let mut call = key_in(&request, &entities)?.take(message).by(user.name()).within(within);
     if let Some(idempotency_key) = input::idempotency_key(&request)? {
         let written = serde_json::from_slice(input::without_bom(&body)).unwrap_or_else(|_| json!({}));
         call = call.once_as_written(idempotency_key, written);
@@ -238,16 +260,25 @@ impl MethodRoute {
             );
         }
 
+        if self.writes || !self.arguments.contains(&TIMEOUT) {
+            operation = operation.query(TIMEOUT, number(1, TIMEOUT_MS_MAX), "In milliseconds");
+        }
+
         operation.answers_with(200, None).edit(|operation, generator| {
-            let (arguments, reply) = (self.schemas)(generator);
+            let (arguments, [reply, error]) = (self.schemas)(generator);
             let arguments = self.arguments.iter().zip(arguments);
             operation["parameters"][0]["schema"] = text(1, KEY_BYTES_MAX);
             operation["responses"]["200"]["content"] = json!({ "application/json": { "schema": reply } });
+            operation["responses"]["409"] = json!({
+                "description": "Nothing has changed. With the code `declined`, the method has returned `error`.",
+                "content": { "application/problem+json": { "schema": { "properties": { "error": error } } } },
+            });
 
             if self.writes {
                 let properties = BTreeMap::from_iter(arguments);
                 let schema = json!({
-                    "type": "object", "properties": properties, "required": self.required, "additionalProperties": false,
+                    "type": "object", "properties": properties, "required": self.required,
+                    "additionalProperties": false,
                 });
                 let content = json!({ "application/json": { "schema": schema } });
                 operation["requestBody"] = json!({ "required": !self.required.is_empty(), "content": content });

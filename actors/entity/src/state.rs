@@ -1,16 +1,18 @@
 //! Encodes the state of a key after a call. During a rolling upgrade an older version may lead, so the fields that it
 //! does not know are carried over from the stored state.
 
+use crate::encoding::{NAMED_PREFIX, encode};
 use crate::error::EntityError;
-use ringwork_core::module::entries::{decode, encode};
+use ringwork_core::module::entries::decode;
+use ringwork_core::wire::codec;
 use rmpv::Value;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use std::collections::{BTreeMap, VecDeque};
 
 const STATE_BYTES_MAX: usize = 1024 * 1024;
-/// Precedes MessagePack in what [`encode`] returns.
-const NAMED_PREFIX: &[u8] = b"\xff\0pack\0";
+/// Precedes JSON, which [`encode`] uses for the few types that need a readable format.
+const JSON_PREFIX: &[u8] = b"\xff\0json\0";
 
 /// The new stored form; `None` if nothing has changed. `before` is the encoding of the state that the call began with.
 pub(crate) fn after_call<T: Serialize + DeserializeOwned + 'static>(
@@ -19,6 +21,16 @@ pub(crate) fn after_call<T: Serialize + DeserializeOwned + 'static>(
     stored: Option<&[u8]>,
 ) -> Result<Option<Vec<u8>>, EntityError> {
     let after = encode(state)?;
+    let compact = |state: &T| codec::encode(state).ok().map(|bytes| census(&bytes));
+    let is_whole_json = || {
+        after.starts_with(JSON_PREFIX) && decode(&after).is_ok_and(|read| compact(&read) == compact(state))
+    };
+    // Without names it could never gain a field.
+    if !after.starts_with(NAMED_PREFIX) && !is_whole_json() {
+        let why = "the state would be read back as another value; in place of `Some(None)` or `Some(())`, use an enum";
+        return Err(EntityError::Wrong(why.to_owned()));
+    }
+
     // Defaults are stored, too: they may be random, or others in the next version.
     if stored == Some(&after) {
         return Ok(None);
@@ -26,7 +38,7 @@ pub(crate) fn after_call<T: Serialize + DeserializeOwned + 'static>(
 
     // A field under its former name, for example, must not come back. Hash maps have no order.
     let reads_alike = |whole: &Vec<u8>| {
-        decode::<T>(whole).and_then(|read| encode(&read)).is_ok_and(|read| census(&read) == census(&after))
+        decode::<T>(whole).is_ok_and(|read| encode(&read).is_ok_and(|read| census(&read) == census(&after)))
     };
     let whole =
         stored.filter(|stored| *stored != before && census(stored) != census(before)).and_then(|stored| {
@@ -158,6 +170,13 @@ mod tests {
             after,
             json!({ "count": 1, "new": true, "list": [one(3)], "map": { "b": { "count": 6, "new": 5 } } })
         );
+    }
+
+    #[test]
+    fn nothing_is_lost_silently() {
+        assert!(after_call(&(Some(Some(1)), json!([1])), &[], None).is_ok());
+        assert!(after_call(&(Some(None::<u8>), json!([1])), &[], None).is_err());
+        assert!(after_call(&(Some(None::<u8>), 1), &[], None).is_err());
     }
 
     #[test]

@@ -27,7 +27,7 @@ pub(super) fn routes() -> Vec<Row> {
         "/%ff",
         "/%",
     ] {
-        rows.push(row(format!("GET {target}"), bare("GET", target), nowhere("docs/monitoring.md")));
+        rows.push(row(format!("GET {target}"), bare("GET", target), nowhere("/openapi.json")));
     }
     for (verb, target, allowed) in [
         ("PUT", LOG, "GET, HEAD, POST, DELETE"),

@@ -11,6 +11,7 @@ mod founding;
 mod identities;
 mod late_copies;
 mod namespaces;
+mod new_owners;
 mod objects;
 mod quorums;
 mod replacement;

@@ -69,8 +69,8 @@ impl GroupsBuilder for Registry {
 
         *locked(&consensus.opened) = load(&consensus.local, is_torn).map_err(|error| {
             format!(
-                "the entities cannot be read: {error}. If the other nodes have a majority, move 'store' out of the data \
-                 directory, and start with --rebuild"
+                "the entities cannot be read: {error}. If the other nodes have a majority, move 'store' out of the \
+                 data directory, and start with --rebuild"
             )
         })?;
         Ok(consensus)

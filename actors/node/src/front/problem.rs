@@ -161,7 +161,7 @@ impl Problem {
     pub fn no_route(method: &str, path: &str) -> Self {
         let (method, path) = (quoted(method), quoted(path));
         let detail = format!(
-            "there is no {method} {path} here; docs/monitoring.md and the pages of the modules list the routes"
+            "there is no {method} {path} here; /openapi.json and the pages of the modules list the routes"
         );
         Self::new(StatusCode::NOT_FOUND, "no-such-route", "No such route", detail)
     }
