@@ -97,6 +97,16 @@ impl Table {
         guarded(|| self.0.tree.scan(range, Direction::Ascending, &mut visit))
     }
 
+    pub(crate) fn last_key(&self, range: &KeyRange) -> Result<Option<Bytes>, StoreError> {
+        let mut last = None;
+        let mut visit = |key: &[u8], _: &[u8]| {
+            last = Some(Bytes::copy_from_slice(key));
+            Flow::Break(())
+        };
+        guarded(|| self.0.tree.scan(range, Direction::Descending, &mut visit))?;
+        Ok(last)
+    }
+
     /// Reads at least one row, and no further one beyond `bytes`.
     pub(crate) fn page(&self, range: &KeyRange, bytes: usize) -> Result<Page, StoreError> {
         let mut page = Page::default();

@@ -4,6 +4,7 @@
 mod backup;
 mod calls;
 mod events;
+mod expiring;
 mod jobs;
 mod pending;
 mod receipts;
@@ -83,10 +84,11 @@ impl Leader {
         rows: Table,
         notify: Rc<dyn Fn(Completion)>,
     ) -> Result<Self, EntityError> {
+        let mut pending = Pending::new(rows);
         Ok(Self {
-            receipts: receipts::Receipts::read(&rows, local.node.clock.moment())?,
-            restore: rows.read(&[rows::RESTORE])?,
-            pending: Pending::new(rows),
+            receipts: receipts::Receipts::read(&mut pending, local.node.clock.moment())?,
+            restore: pending.stored.read(&[rows::RESTORE])?,
+            pending,
             locks: Default::default(),
             jobs: Default::default(),
             followers: Default::default(),

@@ -3,6 +3,7 @@
 //! A call sees the rows of earlier calls before they are committed. That is safe because its own reply waits for them,
 //! and because a leader's entries are committed in order or not at all. So one key handles many calls in a round.
 
+use super::expiring::Expiring;
 use crate::disk::Table;
 use crate::protocol::{Answer, Read, ReplyTo};
 use crate::raft::{Replica, Ticket};
@@ -47,12 +48,13 @@ pub(super) struct Batch {
 
 pub(super) struct Pending {
     pub(super) stored: Table,
+    pub(super) expiring: Expiring,
     batches: VecDeque<Batch>,
 }
 
 impl Pending {
     pub(super) fn new(stored: Table) -> Self {
-        Self { stored, batches: VecDeque::new() }
+        Self { stored, expiring: Expiring::default(), batches: VecDeque::new() }
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -91,6 +93,8 @@ impl Pending {
         if changes.is_empty() {
             return;
         }
+        changes.iter().filter(|(_, value)| value.is_some()).for_each(|(row, _)| self.expiring.add(row));
+
         let batch = self.open(knobs::bound("KiB of an entry", ENTRY_BYTES / 1024) * 1024);
         for (row, value) in changes {
             let row_bytes = row.len();

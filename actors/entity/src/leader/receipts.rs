@@ -1,8 +1,7 @@
 //! Recognizes repeated calls and messages, and removes receipts and events when their time is over.
 
 use super::Leader;
-use super::pending::Changes;
-use crate::disk::Table;
+use super::pending::{Changes, Pending};
 use crate::error::EntityError;
 use crate::mutant::{Mutant, planted};
 use crate::protocol::{Call, Fault, Identity};
@@ -32,10 +31,13 @@ pub(super) struct Receipts {
 }
 
 impl Receipts {
-    pub(super) fn read(rows: &Table, now: Moment) -> Result<Self, StoreError> {
+    pub(super) fn read(pending: &mut Pending, now: Moment) -> Result<Self, StoreError> {
         let mut horizons = BTreeMap::new();
         for kind in [CALL_RECEIPT, MESSAGE_RECEIPT, EXPIRY] {
-            horizons.insert(kind, rows.get(&[HORIZON, kind])?.unwrap_or_else(|| join(&[&[kind]])));
+            let horizon = pending.get(&[HORIZON, kind])?.unwrap_or_else(|| join(&[&[kind]]));
+            let last = pending.stored.last_key(&rows::between(horizon.clone(), join(&[&[kind + 1]])))?;
+            last.inspect(|last| pending.expiring.add_unlisted(last));
+            horizons.insert(kind, horizon);
         }
         Ok(Self { horizons, since: now, sweep_at: now })
     }
@@ -121,11 +123,18 @@ impl Leader {
         let calls_end = id_before(calls_kept.as_millis() as u64);
 
         for (kind, end) in [(CALL_RECEIPT, calls_end), (MESSAGE_RECEIPT, messages_end), (EXPIRY, now_ms)] {
-            let range =
-                rows::between(join(&[&self.receipts.horizons[&kind], &[0]]), rows::at_time(kind, end, &[]));
+            let (horizon, end) = (&self.receipts.horizons[&kind], rows::at_time(kind, end, &[]));
+            let due = match self.pending.expiring.take(horizon, &end, SWEPT_AT_A_TIME_MAX) {
+                Some(listed) => listed,
+                None => self
+                    .pending
+                    .stored
+                    .keys(&rows::between(join(&[horizon, &[0]]), end), SWEPT_AT_A_TIME_MAX)?,
+            };
+
             let mut changes = Changes::new();
             let mut last = None;
-            for row in self.pending.stored.keys(&range, SWEPT_AT_A_TIME_MAX)? {
+            for row in due {
                 if kind == EXPIRY {
                     self.expire(&row, &mut changes)?;
                 }
