@@ -422,3 +422,18 @@ fn too_many_calls_are_refused() {
         assert_eq!(tokens(&cluster, 1).await, Ok(vec![8]));
     });
 }
+
+#[test]
+fn an_effect_waits_for_no_clock() {
+    // In a larger cluster the others would correct the clock.
+    passes(1, async |cluster| {
+        slow_disks(&cluster, &[1], 100);
+        let call = change_within(&cluster, 1, 7, vec![Also::Ring], 10_000);
+        pause(20).await;
+        cluster.world().machine(1).clock.set_skew_ms(-3_600_000);
+
+        assert_eq!(call.await, Some(Ok(Ok(1))));
+        pause(5000).await;
+        assert!(RUNG.take().contains(&7));
+    });
+}

@@ -27,6 +27,7 @@ fn message_of(method: &Method) -> Ident {
 pub(crate) fn entity(entity: &Entity) -> TokenStream {
     let Entity { name, state, has_events_route, methods, errors } = entity;
     let ringwork = our_crate();
+    let check = quote_spanned!(state.span()=> __ringwork::is_state::<#state>(););
     let messages = methods.iter().map(|method| message(entity, method));
     let listed = |table: TokenStream, method: &Method| {
         let (conditions, message) = (&method.conditions, message_of(method));
@@ -49,6 +50,8 @@ pub(crate) fn entity(entity: &Entity) -> TokenStream {
         #[allow(non_camel_case_types, private_interfaces, unreachable_pub, unused, missing_docs, clippy::all)]
         const _: () = {
             use ::#ringwork::generated::{self as __ringwork, AnyType as _};
+
+            #check
 
             pub struct __Client<__T>(__T);
 
@@ -89,7 +92,9 @@ fn message(entity: &Entity, method: &Method) -> TokenStream {
         arguments.iter().map(|Argument { ident, kind, defaults, .. }| quote!(#(#defaults)* #ident: #kind));
     let checks = arguments
         .iter()
-        .map(|Argument { kind, .. }| quote_spanned!(kind.span()=> __ringwork::is_value::<#kind>();));
+        .map(|argument| &argument.kind)
+        .chain([reply])
+        .map(|kind| quote_spanned!(kind.span()=> __ringwork::is_value::<#kind>();));
     let context = method.takes_context.then(|| quote!(context,));
     let wait = is_async.then(|| quote!(.await));
     let route = method.permission.as_ref().map(|verb| route(&format!("{}.{verb}", entity.name), method));

@@ -24,6 +24,9 @@ pub const VIEW: DashboardView =
 /// Does not compile for other types.
 pub const fn is_value<T: Value>() {}
 
+/// Like [`is_value`].
+pub const fn is_state<T: State>() {}
+
 /// The type of an argument or a reply.
 pub struct Type<T>(PhantomData<T>);
 

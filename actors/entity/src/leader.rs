@@ -175,7 +175,7 @@ impl Leader {
         while let Some(batch) = self.pending.take_stored() {
             for (row, _) in batch.changes.iter().filter(|(_, value)| value.is_some()) {
                 match row.first() {
-                    Some(&rows::DUE) => has_new_jobs |= self.jobs.note_due(row),
+                    Some(&(rows::AT_ONCE | rows::DUE)) => has_new_jobs |= self.jobs.note_due(row),
                     Some(&rows::NEWEST_EVENT) => self.wake_followers(row),
                     _ => {}
                 }

@@ -15,6 +15,8 @@ pub(crate) const KEY_BYTES_MAX: usize = 1024;
 
 /// The backup that is or was restored.
 pub(crate) const RESTORE: u8 = b'b';
+/// A time, and the row of the message or effect that was started then. It is due whatever the leader's clock says.
+pub(crate) const AT_ONCE: u8 = b'c';
 /// A time, and the row of the job that is due then.
 pub(crate) const DUE: u8 = b'd';
 const EVENT: u8 = b'e';
@@ -51,7 +53,7 @@ impl Address {
     /// Whose row this is; `None` for rows of the whole group.
     pub(crate) fn of_row(row: &[u8]) -> Option<Self> {
         let row = match row.split_first()? {
-            (&(DUE | EXPIRY), _) => timed(row)?.1,
+            (&(AT_ONCE | DUE | EXPIRY), _) => timed(row)?.1,
             (&FAILING, rest) => rest,
             _ => row,
         };
@@ -157,7 +159,8 @@ pub(crate) fn timed(row: &[u8]) -> Option<(u64, &[u8])> {
 
 /// The rows by which a job is found.
 pub(crate) fn indexes_of(row: &[u8], job: &Job) -> impl Iterator<Item = Bytes> + use<> {
-    let due = job.due_ms().map(|due_ms| at_time(DUE, due_ms, row));
+    let kind = if job.is_timer() || job.error().is_some() { DUE } else { AT_ONCE };
+    let due = job.due_ms().map(|due_ms| at_time(kind, due_ms, row));
     due.into_iter().chain(job.error().map(|_| join(&[&[FAILING], row])))
 }
 
@@ -167,7 +170,7 @@ pub(crate) fn between(first: Bytes, end: Bytes) -> KeyRange {
 
 /// The rows of a backup, from `first` on.
 pub(crate) fn backed_up(first: Bytes) -> KeyRange {
-    between(first.max(Bytes::from_static(&[DUE])), Bytes::from_static(&[CALL_RECEIPT]))
+    between(first.max(Bytes::from_static(&[AT_ONCE])), Bytes::from_static(&[CALL_RECEIPT]))
 }
 
 #[cfg(test)]

@@ -36,6 +36,7 @@ use tokio::time::{sleep, timeout};
 /// A rollback that no other node can witness loses writes. The others concern only modules that merge.
 const OTHER_FAULTS: [&str; 3] = ["unheard-life", "metadata", "handoff-paused"];
 const STEP_WITHIN: Duration = Duration::from_secs(120);
+const CLOCK_JUMP_MS_MAX: i64 = 3_600_000;
 const POLL: Duration = Duration::from_millis(500);
 const QUIET_WITHIN: Duration = Duration::from_secs(300);
 
@@ -340,6 +341,14 @@ pub fn simulate_with<E: Hosted>(
     });
 }
 
+/// Timers and retries that were set by a clock that ran ahead are late. So all clocks end as far ahead as any has been.
+fn advance_clocks(world: &World) {
+    let plan = world.plan();
+    let jump_ms = plan.faults.contains(&"clock-jump").then_some(CLOCK_JUMP_MS_MAX);
+    let skew_ms = plan.skews_ms.iter().copied().chain(jump_ms).max().unwrap_or(0);
+    (1..=plan.nodes()).for_each(|node| world.machine(node).clock.set_skew_ms(skew_ms));
+}
+
 /// One run of [`simulate_with`].
 #[doc(hidden)]
 pub fn run_seed<E: Hosted>(
@@ -353,6 +362,7 @@ pub fn run_seed<E: Hosted>(
     plan.faults.retain(|name| !OTHER_FAULTS.contains(name));
     let end = Box::new(move |cluster: Cluster<E>| -> Later<()> {
         Box::pin(async move {
+            advance_clocks(cluster.world());
             cluster.quiet().await;
             let checked = cluster.at(cluster.any_node().unwrap_or(1), check).await;
             if checked.is_none() {

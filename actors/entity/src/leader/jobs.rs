@@ -36,11 +36,24 @@ pub(crate) struct StoredJob(pub(crate) Job);
 
 impl Wire for StoredJob {}
 
+/// The jobs of an index before `row` have been started, and none after it is due before `due_ms`.
+#[derive(Default)]
+struct Cursor {
+    row: Bytes,
+    due_ms: u64,
+}
+
+/// When the job of an index row is due, and its own row.
+fn due(index: &[u8]) -> Option<(u64, &[u8])> {
+    rows::timed(index).map(|(time_ms, row)| (if index[0] == DUE { time_ms } else { 0 }, row))
+}
+
 #[derive(Default)]
 pub(super) struct Jobs {
-    /// The jobs before this row have been started, and none after it is due before `due_ms`.
-    cursor: Bytes,
-    due_ms: u64,
+    at_once: Cursor,
+    later: Cursor,
+    /// The two indexes take turns, so that neither can keep the other waiting.
+    is_later_first: bool,
     rescan_ms: Option<u64>,
     running: BTreeMap<CallId, Option<Background>>,
     /// The results that wait for the snapshot of a backup.
@@ -54,12 +67,17 @@ impl Jobs {
 
     /// Returns whether the job is now the next one.
     pub(super) fn note_due(&mut self, row: &Bytes) -> bool {
-        if *row < self.cursor {
-            self.cursor = row.clone();
+        let cursor = self.cursor(row[0]);
+        if *row < cursor.row {
+            cursor.row = row.clone();
         }
-        let due_ms = rows::timed(row).map_or(0, |(due_ms, _)| due_ms);
-        self.due_ms = self.due_ms.min(due_ms);
-        self.due_ms == due_ms
+        let due_ms = due(row).map_or(0, |(due_ms, _)| due_ms);
+        cursor.due_ms = cursor.due_ms.min(due_ms);
+        cursor.due_ms == due_ms
+    }
+
+    fn cursor(&mut self, kind: u8) -> &mut Cursor {
+        if kind == DUE { &mut self.later } else { &mut self.at_once }
     }
 }
 
@@ -78,7 +96,8 @@ fn job_in(value: Option<Bytes>) -> Result<Option<Job>, EntityError> {
 impl Leader {
     /// When the next job can start, in milliseconds since 1970.
     pub(crate) fn next_due_ms(&self) -> u64 {
-        if self.room_for_jobs() == 0 || self.is_restoring() { u64::MAX } else { self.jobs.due_ms }
+        let due_ms = self.jobs.at_once.due_ms.min(self.jobs.later.due_ms);
+        if self.room_for_jobs() == 0 || self.is_restoring() { u64::MAX } else { due_ms }
     }
 
     fn room_for_jobs(&self) -> usize {
@@ -136,27 +155,38 @@ impl Leader {
         }
         let now_ms = self.now_ms();
         if self.jobs.rescan_ms.take_if(|at_ms| *at_ms <= now_ms).is_some() {
-            self.jobs.note_due(&Bytes::new());
+            (self.jobs.at_once, self.jobs.later) = Default::default();
         }
         if now_ms < self.next_due_ms() {
             return Ok(());
         }
 
+        self.jobs.is_later_first ^= true;
+        let kinds = if self.jobs.is_later_first { [DUE, rows::AT_ONCE] } else { [rows::AT_ONCE, DUE] };
+        kinds.into_iter().try_for_each(|kind| self.start_due(kind, now_ms))
+    }
+
+    fn start_due(&mut self, kind: u8, now_ms: u64) -> Result<(), EntityError> {
         let room = self.room_for_jobs();
-        let range = rows::between(self.jobs.cursor.clone().max(join(&[&[DUE]])), join(&[&[DUE + 1]]));
-        self.jobs.due_ms = now_ms + RESCAN_AFTER_MS;
+        let cursor = self.jobs.cursor(kind);
+        if room == 0 || now_ms < cursor.due_ms {
+            return Ok(());
+        }
+
+        let range = rows::between(cursor.row.clone().max(join(&[&[kind]])), join(&[&[kind + 1]]));
+        cursor.due_ms = now_ms + RESCAN_AFTER_MS;
         let found = self.pending.stored.keys(&range, room + 1)?;
-        self.jobs.due_ms = u64::MAX;
+        cursor.due_ms = u64::MAX;
 
         for (number, index) in found.into_iter().enumerate() {
-            let (Some((due_ms, row)), Some(address)) = (rows::timed(&index), Address::of_row(&index)) else {
+            let (Some((due_ms, row)), Some(address)) = (due(&index), Address::of_row(&index)) else {
                 continue;
             };
             if due_ms > now_ms || number == room {
-                self.jobs.due_ms = due_ms;
+                self.jobs.cursor(kind).due_ms = due_ms;
                 break;
             }
-            self.jobs.cursor = join(&[&index, &[0]]);
+            self.jobs.cursor(kind).row = join(&[&index, &[0]]);
 
             // A job that has just been changed is noted again when that is stored.
             if self.pending.unstored(row).is_none() {
