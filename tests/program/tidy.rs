@@ -227,6 +227,7 @@ const LAYERS: [(&str, &[&str]); 5] = [
             "disk",
             "placement",
             "protocol",
+            "encoding",
             "caller",
             "entity",
             "state",
