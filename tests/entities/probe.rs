@@ -24,6 +24,10 @@ pub(crate) enum Also {
     Timer(u64),
     Ring,
     Publish(usize),
+    /// So many events of so many bytes.
+    PublishLarge(usize, usize),
+    /// So many timers, for tomorrow.
+    Timers(usize),
     Pad(usize),
     Delete,
     Decline,
@@ -65,6 +69,13 @@ impl Probe {
                 }
                 Also::Ring => context.start(Ring(token)),
                 Also::Publish(count) => (0..count).for_each(|number| context.publish(number)),
+                Also::PublishLarge(count, bytes) => {
+                    (0..count).for_each(|_| context.publish(" ".repeat(bytes)))
+                }
+                Also::Timers(count) => (0..count).for_each(|number| {
+                    let call = Self::later().put(String::new());
+                    context.set_timer(&format!("{token}.{number}"), Duration::from_hours(24), call);
+                }),
                 Also::Pad(bytes) => self.text = " ".repeat(bytes),
                 Also::Delete => context.delete(),
                 Also::Decline => return Err("declined".to_owned()),
@@ -97,6 +108,11 @@ impl Probe {
         }
         tokio::time::sleep(Duration::from_secs(2)).await;
         Ok(())
+    }
+
+    fn reply_with(&mut self, bytes: usize) -> String {
+        self.tokens.clear();
+        " ".repeat(bytes)
     }
 
     #[route]

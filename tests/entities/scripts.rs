@@ -437,3 +437,52 @@ fn an_effect_waits_for_no_clock() {
         assert!(RUNG.take().contains(&7));
     });
 }
+
+#[test]
+fn past_a_limit_nothing_changes() {
+    passes(1, async |cluster| {
+        let calls = cluster.at(1, async |client| {
+            let change = |also| client.at(KEY).change(99, vec![also]);
+            for token in 0..11 {
+                client.at(KEY).change(token, vec![Also::Timers(990)]).await.unwrap().unwrap();
+            }
+            let before = client.at(KEY).show().await.unwrap();
+
+            for (error, text) in [
+                (client.at(KEY).put(" ".repeat(1 << 20)).await.err(), "bytes of arguments"),
+                (client.at(KEY).reply_with(2 << 20).await.err(), "bytes in a reply"),
+                (change(Also::Ring).once("k".repeat(129)).await.err(), "128"),
+                (change(Also::Ring).within(Duration::from_secs(91)).await.err(), "90"),
+                (change(Also::PublishLarge(1, 1 << 16)).await.err(), "bytes in an event"),
+                (change(Also::PublishLarge(70, 60_000)).await.err(), "bytes of events"),
+                (change(Also::Delete).await.err(), "timers of a key"),
+                (client.at(KEY).slowly(99, 61_000).within(Duration::from_secs(90)).await.err(), "60"),
+            ] {
+                assert!(
+                    error.as_ref().is_some_and(|error| error.to_string().contains(text)),
+                    "{text}: {error:?}"
+                );
+            }
+            assert_eq!(client.at(KEY).show().await, Ok(before));
+        });
+        calls.await.unwrap();
+    });
+}
+
+#[test]
+fn too_many_followers_are_refused() {
+    passes(1, async |cluster| {
+        let calls = cluster.at(1, async |client| {
+            let probes = client.entities::<Probe>();
+            let mut followers = Vec::new();
+            for _ in 0..1024 {
+                followers.push(probes.follow(KEY, None).await.unwrap());
+            }
+            assert!(matches!(probes.follow(KEY, None).await, Err(EntityError::Refused(_))));
+
+            followers.pop();
+            assert!(probes.follow(KEY, None).await.is_ok());
+        });
+        calls.await.unwrap();
+    });
+}
