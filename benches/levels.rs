@@ -206,7 +206,7 @@ fn files(directory: &Path) -> Result<(u64, u64), Box<dyn Error>> {
         let kind = entry.metadata()?;
         let (files, bytes) = match kind.is_dir() {
             true => self::files(&entry.path())?,
-            false if entry.path().extension().is_some_and(|end| end == "jnl") => (0, 0),
+            false if entry.path().extension().is_some_and(|end| end == "wal") => (0, 0),
             false => (1, kind.len()),
         };
         sum = (sum.0 + files, sum.1 + bytes);

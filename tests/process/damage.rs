@@ -28,7 +28,7 @@ fn flip(path: &Path, at: usize) {
 /// The journal with the largest number.
 fn journal(data: &Path) -> PathBuf {
     let entries = fs::read_dir(data.join("store")).unwrap().flatten().map(|e| e.path());
-    entries.filter(|p| p.extension().is_some_and(|e| e == "jnl")).max().unwrap()
+    entries.filter(|p| p.extension().is_some_and(|e| e == "wal")).max().unwrap()
 }
 
 fn refusal(data: &Path) -> String {

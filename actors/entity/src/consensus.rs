@@ -30,7 +30,6 @@ pub(crate) struct Consensus {
     creating: Mutex<creating::Creating>,
     /// Wakes the task that greets members and creates the groups.
     wake: Notify,
-    raise_layout: Box<dyn Fn() -> Result<(), String> + Send + Sync>,
 }
 
 impl Consensus {

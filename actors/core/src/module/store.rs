@@ -249,6 +249,10 @@ pub struct Write {
     pub value: Option<Bytes>,
 }
 
+/// See [`Store::commit_briefly`].
+#[doc(hidden)]
+pub type AfterCommit = Box<dyn FnOnce() + Send>;
+
 /// A database: a set of keyspaces with atomic writes across them.
 pub trait Store: Send + Sync + 'static {
     /// Opens a keyspace, and creates it if it does not exist. May access the disk, so it must not run on an arbiter's
@@ -267,6 +271,13 @@ pub trait Store: Send + Sync + 'static {
     /// Applies all writes in order, or none. On return the writes are visible and have been passed to the operating
     /// system: they survive a crash of the process, but not of the machine. The vector is left empty.
     fn commit(&self, writes: &mut Vec<Write>) -> Result<(), StoreError>;
+
+    /// Like [`Self::commit`], but may leave work that readers would otherwise do. The caller does it after it has
+    /// released its locks.
+    #[doc(hidden)]
+    fn commit_briefly(&self, writes: &mut Vec<Write>) -> Result<Option<AfterCommit>, StoreError> {
+        self.commit(writes).map(|()| None)
+    }
 
     /// Which commits may block, now or soon. For callers that must not block.
     fn held_back(&self) -> HeldBack {

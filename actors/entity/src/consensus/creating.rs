@@ -233,7 +233,6 @@ impl Consensus {
     fn store(&self, creation: &Creation) -> Result<(Table, Vec<Stored>), Failure> {
         let node = &self.local.node;
         let disk = self.local.disk();
-        (self.raise_layout)()?;
         let logs = Table::open(&*node.store, &logs_id())?;
 
         let mut writes = vec![logs.put(Bytes::from_static(CREATION), creation)?];

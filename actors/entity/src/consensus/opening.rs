@@ -34,7 +34,7 @@ pub(crate) struct Registry {
 
 impl GroupsBuilder for Registry {
     fn open(self: Box<Self>, start: GroupsStart) -> Result<Arc<dyn Groups>, String> {
-        let GroupsStart { node, is_torn, raise_layout, .. } = start;
+        let GroupsStart { node, is_torn, .. } = start;
         let mut names = BTreeSet::from_iter(backup::services(&node));
         // A module named `entities` would have the same files in a backup.
         if let Some(name) =
@@ -64,7 +64,7 @@ impl GroupsBuilder for Registry {
                 node,
             };
             let (hosts, opened, creating, wake) = Default::default();
-            Consensus { local: Arc::new(local), hosts, opened, creating, wake, raise_layout }
+            Consensus { local: Arc::new(local), hosts, opened, creating, wake }
         });
 
         *locked(&consensus.opened) = load(&consensus.local, is_torn).map_err(|error| {

@@ -76,8 +76,6 @@ pub struct GroupsStart {
     pub node: Arc<NodeCore>,
     /// The data directory was copied while the node ran, so its files may be of different moments.
     pub is_torn: bool,
-    /// Makes releases without groups refuse the data directory. It waits for the disk.
-    pub raise_layout: Box<dyn Fn() -> Result<(), String> + Send + Sync>,
 }
 
 /// Lets the ring manager ask the groups again.

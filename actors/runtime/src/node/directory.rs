@@ -7,29 +7,21 @@ use crate::platform::files::{self, FileError};
 use ringwork_core::wire::Kind;
 use std::path::Path;
 
-/// The layout of a directory without Raft groups, which all releases open.
-const FIRST_VERSION: u16 = 1;
-/// The newest layout that this release knows.
-const VERSION: u16 = 2;
+/// The layout that this release writes. Version 2 has added Raft groups, and 3 the journals `*.wal`.
+const VERSION: u16 = 3;
 const FILE: &str = "layout";
 
-/// Refuses a directory that a later release has written. Returns whether the layout file exists; without it the layout
-/// is 1, as in releases that did not write the file.
-pub(crate) fn check(directory: &Path) -> Result<bool, FileError> {
-    let found = files::read_whole::<()>(&directory.join(FILE), Kind::Directory, VERSION)?;
-    Ok(found.is_some())
+/// Refuses a directory that a later release has written. Returns its layout, which is 1 without the file.
+pub(crate) fn check(directory: &Path) -> Result<u16, FileError> {
+    let found = files::read_versions(&directory.join(FILE), Kind::Directory, VERSION, |version, _| Ok(version))?;
+    Ok(found.unwrap_or(1))
 }
 
-/// Writes the layout file if there is none.
-pub(crate) fn keep(directory: &Path) -> Result<(), FileError> {
-    if check(directory)? {
+/// Makes earlier releases refuse the directory. To be called before the first commit, which they would not find.
+pub(crate) fn raise(directory: &Path) -> Result<(), FileError> {
+    if check(directory)? == VERSION {
         return Ok(());
     }
-    files::write_whole(&directory.join(FILE), Kind::Directory, FIRST_VERSION, &())
-}
-
-/// Records that the store has Raft groups. An earlier release would take their keyspaces for hints.
-pub(crate) fn raise(directory: &Path) -> Result<(), FileError> {
     files::write_whole(&directory.join(FILE), Kind::Directory, VERSION, &())
 }
 
@@ -41,18 +33,20 @@ mod tests {
     fn newer_layout_is_refused_and_missing_file_means_version_one() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path();
-        assert!(!check(path).unwrap());
-        keep(path).unwrap();
-        assert!(check(path).unwrap());
-        keep(path).unwrap();
+        assert_eq!(check(path).unwrap(), 1);
+        (0..2).for_each(|_| raise(path).unwrap());
         assert!(!path.join("layout.previous").exists(), "written once");
-        raise(path).unwrap();
-        assert!(check(path).unwrap());
-        assert!(files::read_whole::<()>(&path.join(FILE), Kind::Directory, FIRST_VERSION).is_err());
+
+        for earlier in 1..VERSION {
+            files::write_whole(&path.join(FILE), Kind::Directory, earlier, &()).unwrap();
+            raise(path).unwrap();
+            assert!(files::read_whole::<()>(&path.join(FILE), Kind::Directory, earlier).is_err());
+        }
+
         files::write_whole(&path.join(FILE), Kind::Directory, VERSION + 1, &7u64).unwrap();
-        for refused in [check(path).map(drop), keep(path)] {
+        for refused in [check(path).map(drop), raise(path)] {
             let why = refused.unwrap_err().to_string();
-            assert!(why.contains("layout has version 3") && why.contains("start a newer one"), "{why}");
+            assert!(why.contains("layout has version 4") && why.contains("start a newer one"), "{why}");
         }
     }
 }

@@ -1,17 +1,14 @@
 //! Opens the Raft groups of entities when a node starts.
 
-use super::directory;
 use crate::context::groups::{GroupsBuilder, GroupsStart};
 use crate::context::node_core::NodeCore;
 use crate::storage::groups::is_of_groups;
 use crate::storage::start_error::StartError;
-use std::path::PathBuf;
 use std::sync::Arc;
 
 pub(super) fn open(
     node: &Arc<NodeCore>,
     builder: Option<Box<dyn GroupsBuilder>>,
-    path: Option<PathBuf>,
     is_torn: bool,
 ) -> Result<(), StartError> {
     let Some(builder) = builder else {
@@ -22,8 +19,7 @@ pub(super) fn open(
         return if has_groups { Err(StartError::Module(why.to_owned())) } else { Ok(()) };
     };
 
-    let raise = move || path.as_deref().map_or(Ok(()), directory::raise).map_err(|error| error.to_string());
-    let start = GroupsStart { node: node.clone(), is_torn, raise_layout: Box::new(raise) };
+    let start = GroupsStart { node: node.clone(), is_torn };
     node.modules.groups.store(Some(Arc::new(builder.open(start).map_err(StartError::Module)?)));
     Ok(())
 }

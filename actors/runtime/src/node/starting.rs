@@ -113,7 +113,7 @@ impl NodeBuilder {
         let old_data = OldDataCheck::open(&core, directory.file("uptime"), forgets_after, last_run)?;
         let mut run_time_settings = self.settings;
         let services = start_services(&core, self.services, &mut run_time_settings).await?;
-        super::groups::open(&core, self.groups, directory.path.clone(), is_torn)?;
+        super::groups::open(&core, self.groups, is_torn)?;
         core.handoff.set_priority(self.transfer_priority);
         run_time_settings.extend(run_time_settings::of_node(&core));
         core.metadata.register(RunTimeSettings::new(run_time_settings));
@@ -282,6 +282,7 @@ impl DataDirectory {
             DataLocation::Nowhere => Arc::new(MemoryStore::without_crashes()),
             DataLocation::Given { store, .. } => store.clone(),
         };
+        self.path.as_deref().map(directory::raise).transpose()?;
         Ok(OpenedStore { store, rescue, may_have_lost })
     }
 }
@@ -431,7 +432,6 @@ impl DataDirectory {
         }
         if let Some(path) = &self.path {
             self.identity.keep(path)?;
-            directory::keep(path)?;
         }
         if let Some(place) = &mut self.place {
             place.settle()?;

@@ -5,7 +5,7 @@
 use arc_swap::ArcSwap;
 use bytes::Bytes;
 use ringwork_core::module::store::{
-    Direction, Flow, HeldBack, InlineKey, KeyRange, KeyspaceId, OpenTree, Store, StoreError, Tree, TreeSlot,
+    AfterCommit, Direction, Flow, HeldBack, InlineKey, KeyRange, KeyspaceId, OpenTree, Store, StoreError, Tree, TreeSlot,
     Visit, Write,
 };
 use std::collections::BTreeMap;
@@ -103,10 +103,16 @@ impl Store for WithMemory {
     }
 
     fn commit(&self, writes: &mut Vec<Write>) -> Result<(), StoreError> {
+        self.commit_briefly(writes)?.into_iter().for_each(|rest| rest());
+        Ok(())
+    }
+
+    fn commit_briefly(&self, writes: &mut Vec<Write>) -> Result<Option<AfterCommit>, StoreError> {
         // The disk comes first, because only it can fail.
         let mut to_disk: Vec<Write> = writes.extract_if(.., |write| !is_in_memory(write)).collect();
+        let mut rest = None;
         if !to_disk.is_empty() {
-            self.disk.commit(&mut to_disk).inspect_err(|_| writes.clear())?;
+            rest = self.disk.commit_briefly(&mut to_disk).inspect_err(|_| writes.clear())?;
         }
 
         // The writes of a turn follow each other. They share one lock, so a snapshot has all of them or none.
@@ -122,7 +128,7 @@ impl Store for WithMemory {
                 }
             }
         }
-        Ok(())
+        Ok(rest)
     }
 
     fn held_back(&self) -> HeldBack {

@@ -1,6 +1,6 @@
 //! One test suite for both engines: checks what core's `Store` promises, in memory and on disk.
 
-use super::disk::{DiskOptions, DiskStore, flushed_tables, memtable_bytes};
+use super::disk::{DiskOptions, DiskStore, flushed_tables};
 use bytes::Bytes;
 use proptest::prelude::*;
 use ringwork_core::ids::{Generation, Partition};
@@ -112,12 +112,11 @@ fn dropped_keyspace_reopens_empty_and_its_old_slot_is_dead() {
 }
 
 #[test]
-fn memtables_are_flushed_one_by_one_the_oldest_first_before_their_own_bounds() {
+fn the_oldest_buffers_are_flushed_first() {
     let (store, _directory) = disk();
-    // The engine flushes none of these by itself, because each is filled to less than half its limit.
+    // None of them is full.
     const EACH: usize = 2_300_000;
-    let roomy = (1..).map(id).filter(|id| memtable_bytes(&id.to_string()) > 2 * EACH as u64);
-    let keyspaces: Vec<_> = roomy.take(24).collect();
+    let keyspaces: Vec<_> = (1..=24).map(id).collect();
     for keyspace in &keyspaces {
         let open = store.open(keyspace).unwrap();
         commit(&store, (0..EACH / 100_000).map(|n| put(&open, &[n as u8], &[7; 100_000])).collect());
@@ -133,7 +132,7 @@ fn merged_tables_are_cut_small_and_not_all_keyspaces_merge_at_once() {
     let numbers: BTreeSet<u8> = (0..64).map(|n| flushed_tables(&id(n).to_string())).collect();
     assert_eq!(numbers, (6..=10).collect(), "tables that are merged at once");
 
-    let small = (1..).map(id).find(|id| memtable_bytes(&id.to_string()) < 1_200_000).unwrap();
+    let small = id(1);
     let open = store.open(&small).unwrap();
     let largest = || {
         let tables = super::damage::tables(directory.path());
@@ -142,8 +141,7 @@ fn merged_tables_are_cut_small_and_not_all_keyspaces_merge_at_once() {
     };
 
     let mut seen = 0;
-    // Each flush writes half a million bytes, and is awaited, because the engine writes all waiting memtables into one
-    // table. So larger tables are merged ones.
+    // Each flush writes half a million bytes, so larger tables are merged ones.
     for n in 0..40_000u32 {
         let key = n.wrapping_mul(0x9e37_79b1).to_be_bytes();
         let value: Vec<u8> = key.iter().cycle().take(1000).copied().collect();
@@ -203,7 +201,7 @@ fn what_was_committed_to_disk_is_there_after_reopening() {
     assert_eq!(store.open(&id(3)).unwrap().tree.get(b"a").unwrap().as_deref(), Some(&b"1"[..]));
 }
 
-/// The value is larger than a memtable, a journal, and the cache.
+/// The value is larger than a buffer, a journal, and the cache.
 #[test]
 fn the_largest_value_there_may_be_is_kept_and_replaced() {
     let (store, directory) = disk();

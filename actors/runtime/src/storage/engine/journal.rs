@@ -1,6 +1,6 @@
-//! Finds the end of the complete batches in one of the engine's journals. After a power loss any page that was not
-//! synced may be missing, even if later pages are there. The engine refuses some kinds of such damage and cuts others,
-//! so the journal is cut before the engine reads it. This module only finds the position, and changes nothing.
+//! Finds the end of the complete batches in one of the engine's own journals `N.jnl`, which releases up to 0.1.1 write.
+//! After a power loss any page that was not synced may be missing, even if later pages are there. The engine refuses
+//! some kinds of such damage and cuts others, so the journal is cut before the engine reads it.
 //!
 //! A batch has a start (tag, number of entries, sequence number), its entries, and an end (tag, checksum of the
 //! entries, magic bytes). An entry is an item (tag, kind, compression, keyspace, lengths, key, value) or a note that a
@@ -8,8 +8,10 @@
 //! with its maximum length.
 
 use std::io::{self, BufRead, BufReader, ErrorKind, Read, Seek, SeekFrom};
+use std::path::{Path, PathBuf};
 use xxhash_rust::xxh3::Xxh3;
 
+pub(super) const EXTENSION: &str = "jnl";
 const START: u8 = 1;
 const ITEM: u8 = 2;
 const END: u8 = 3;
@@ -43,13 +45,28 @@ impl Front {
     }
 }
 
-fn is_zeros(mut rest: impl BufRead) -> io::Result<bool> {
+/// The files `NUMBER.extension` of a directory, in the order of their numbers.
+pub(super) fn numbered_files(directory: &Path, extension: &str) -> io::Result<Vec<(u64, PathBuf)>> {
+    let mut numbered = Vec::new();
+    for entry in directory.read_dir()? {
+        let path = entry?.path();
+        let stem = path.file_stem().filter(|_| path.extension().is_some_and(|found| found == extension));
+        if let Some(number) = stem.and_then(|stem| stem.to_str()?.parse().ok()) {
+            numbered.push((number, path));
+        }
+    }
+    numbered.sort();
+    Ok(numbered)
+}
+
+pub(super) fn is_zeros(mut rest: impl BufRead) -> io::Result<bool> {
     loop {
         let chunk = rest.fill_buf()?;
         if chunk.is_empty() {
             return Ok(true);
         }
-        if chunk.iter().any(|byte| *byte != 0) {
+        // Without an early exit, many bytes are compared at once.
+        if chunk.iter().fold(0, |all, byte| all | byte) != 0 {
             return Ok(false);
         }
         let length = chunk.len();

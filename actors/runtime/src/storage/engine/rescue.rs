@@ -1,13 +1,13 @@
-//! Copies the journals before the engine opens them. The engine cuts a journal, in place, at the first byte that it
-//! cannot read, and reports that only in its debug log. Whether that was an incomplete last write or damage in the
-//! middle is only detected afterwards (by the last-commit file). The rest of the journal would be lost by then.
+//! Copies the journals before the store is opened. Opening cuts the last journal, in place, at the first commit that
+//! cannot be read. Whether that was an incomplete last write or damage in the middle is only detected afterwards (by
+//! the last-commit file). The rest of the journal would be lost by then.
 //!
-//! If the machine was restarted, or may have been, any page of a journal that was not synced may be missing, and the
-//! engine refuses to open some of these journals. So the journal is cut here at its first incomplete batch, and the
-//! copy is kept. Each journal is cut separately, and complete batches of a later one are kept, although they are newer
-//! than lost ones. That can happen anyway, because the engine also syncs tables before the journal.
+//! If the machine was restarted, or may have been, any page of a journal that was not synced may be missing. So the
+//! journal is cut here at its first incomplete commit, and the copy is kept. Each journal is cut separately, and
+//! complete commits of a later one are kept, although they are newer than lost ones.
 
-use super::journal::Front;
+use super::commit_log;
+use super::journal::{self, Front, is_zeros, numbered_files};
 use crate::platform::files::{FileError, io_error};
 use crate::storage::engine::disk::way_out;
 use ringwork_core::ids::Boot;
@@ -151,9 +151,9 @@ impl JournalRescue {
     }
 
     fn forget_old_cuts(&self) {
-        let (Some(actor_link), Some(store)) = (self.store.parent(), self.store.file_name()) else { return };
+        let (Some(parent), Some(store)) = (self.store.parent(), self.store.file_name()) else { return };
         let prefix = format!("{}{CUT_SUFFIX}", store.to_string_lossy());
-        let entries = fs::read_dir(actor_link).into_iter().flatten().flatten();
+        let entries = fs::read_dir(parent).into_iter().flatten().flatten();
         let mut cuts: Vec<(u32, PathBuf)> = entries
             .filter_map(|entry| {
                 let boot = entry.file_name().to_str()?.strip_prefix(&prefix)?.parse().ok()?;
@@ -187,19 +187,14 @@ fn are_torn(directory: &Path) -> Result<bool, FileError> {
 }
 
 fn front(journal: &Path) -> Result<Front, FileError> {
-    File::open(journal).and_then(Front::of).map_err(io_error(journal))
+    let is_ours = journal.extension().is_some_and(|extension| extension == commit_log::EXTENSION);
+    File::open(journal).and_then(if is_ours { commit_log::front } else { Front::of }).map_err(io_error(journal))
 }
 
 /// The journal files of the store in `directory`, the oldest first.
 pub(crate) fn journals(directory: &Path) -> Vec<PathBuf> {
-    let entries = fs::read_dir(directory).into_iter().flatten().flatten();
-    let mut numbered: Vec<(u64, PathBuf)> = entries
-        .map(|entry| entry.path())
-        .filter(|path| path.extension().is_some_and(|e| e == "jnl"))
-        .filter_map(|path| Some((path.file_stem()?.to_str()?.parse().ok()?, path)))
-        .collect();
-    numbered.sort();
-    numbered.into_iter().map(|(_, path)| path).collect()
+    let of_kind = |extension| numbered_files(directory, extension).unwrap_or_default();
+    [journal::EXTENSION, commit_log::EXTENSION].into_iter().flat_map(of_kind).map(|(_, path)| path).collect()
 }
 
 /// Journals are preallocated and contain mostly zeros, which become holes in the copy.
@@ -211,7 +206,7 @@ fn copy_sparse(from: &Path, to: &Path) -> Result<(), FileError> {
     loop {
         let read = source.read(&mut buffer).map_err(io_error(from))?;
         let Some(chunk) = buffer.get(..read).filter(|chunk| !chunk.is_empty()) else { break };
-        if chunk.iter().any(|byte| *byte != 0) {
+        if !is_zeros(chunk).map_err(io_error(from))? {
             target.seek(SeekFrom::Start(length)).map_err(io_error(to))?;
             target.write_all(chunk).map_err(io_error(to))?;
         }

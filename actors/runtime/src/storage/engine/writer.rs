@@ -1,0 +1,337 @@
+//! Takes rows from a commit to a table, and decides the order of the steps, so that a crash loses at most the last
+//! commits:
+//!
+//! - A commit is in the journal before it is visible.
+//! - A journal is synced before any of its rows goes to a table, and before the next journal gets a commit.
+//! - A journal is removed when all its rows, and those of earlier ones, are in tables.
+//!
+//! After any failure nothing more is written. The next start reads the journals into the buffers again.
+
+use super::buffer::Buffer;
+use super::commit_log::{self, JOURNAL_BYTES, Journal, Record, Replayed};
+use super::disk::store_error;
+use super::keyspace::DiskKeyspace;
+use super::locked;
+use super::pace::Pace;
+use lsm_tree::{AbstractTree, SequenceNumberCounter};
+use ringwork_core::module::store::{StoreError, Write};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::time::Duration;
+
+/// If a commit waits and no flush or merge ends for this long, the store is stuck.
+const STANDSTILL_MAX: Duration = Duration::from_secs(60);
+
+pub(super) struct Writer {
+    pub(super) directory: PathBuf,
+    /// Shared with the engine, so that commits have higher numbers than all rows in tables.
+    sequences: SequenceNumberCounter,
+    visible: Arc<AtomicU64>,
+    state: Mutex<State>,
+    /// The number of the oldest journal. Held while one is begun or removed.
+    oldest_journal: Mutex<u64>,
+    /// Held during a sync of the journal. The system reports a failure to only one of two that overlap.
+    sync_lock: Mutex<()>,
+    is_changing_journal: AtomicBool,
+    failure: OnceLock<StoreError>,
+    pub(super) flush_due: Condvar,
+    pub(super) merge_due: Condvar,
+    /// A flush or a merge has ended.
+    pub(super) progress: Condvar,
+}
+
+/// What changes between two commits.
+pub(super) struct State {
+    journal: Journal,
+    record: Record,
+    /// By slot. A slot is used only once.
+    pub(super) keyspaces: Vec<Option<Arc<DiskKeyspace>>>,
+    slots: BTreeMap<String, usize>,
+    /// The engine's numbers of dropped keyspaces that have rows in the journals. It may give them to new ones.
+    stale_numbers: BTreeSet<u64>,
+    pub(super) pace: Pace,
+    /// The slots that have got a table since they were merged.
+    pub(super) unmerged: VecDeque<usize>,
+    pub(super) flusher_sleeps: bool,
+    pub(super) is_closing: bool,
+}
+
+impl State {
+    pub(super) fn due_flush(&self) -> Option<(usize, Duration)> {
+        self.pace.due(self.journal.number)
+    }
+
+    pub(super) fn is_journal_full(&self) -> bool {
+        self.journal.bytes >= JOURNAL_BYTES
+    }
+
+    fn add_keyspace(&mut self, engine: fjall::Keyspace, buffer: Buffer, visible: &Arc<AtomicU64>) -> Arc<DiskKeyspace> {
+        let slot = self.keyspaces.len();
+        self.slots.insert(engine.name().to_string(), slot);
+        let keyspace = Arc::new(DiskKeyspace::new(engine, slot, buffer, visible.clone()));
+        self.keyspaces.push(Some(keyspace.clone()));
+        keyspace
+    }
+}
+
+impl Writer {
+    /// Reads the rows that the tables lack from the journals.
+    pub(super) fn recover(
+        directory: &Path,
+        engines: Vec<fjall::Keyspace>,
+        sequences: SequenceNumberCounter,
+    ) -> Result<Self, StoreError> {
+        // A merge can drop the latest rows, so a keyspace may get commits again. It then gets all later ones, too.
+        let flushed: Vec<_> = engines.iter().map(|engine| engine.tree.get_highest_persisted_seqno()).collect();
+        let slots: BTreeMap<u64, usize> = engines.iter().map(fjall::Keyspace::id).zip(0..).collect();
+        let mut buffers = vec![(Buffer::default(), 0); engines.len()];
+        let (mut pace, mut stale_numbers) = (Pace::default(), BTreeSet::new());
+        let mut last = flushed.iter().flatten().copied().max().unwrap_or(0);
+
+        let mut apply = |Replayed { journal, sequence, keyspace, row }: Replayed<'_>| {
+            last = last.max(sequence);
+            match (slots.get(&keyspace).copied(), row) {
+                (None, Some(_)) => _ = stale_numbers.insert(keyspace),
+                (None, None) => _ = stale_numbers.remove(&keyspace),
+                (Some(slot), _) if Some(sequence) <= flushed[slot] => {}
+                (Some(slot), Some(row)) => {
+                    let (buffer, removals) = &mut buffers[slot];
+                    buffer.insert(row);
+                    *removals += u64::from(row.1.is_none());
+                    pace.add(slot, row, journal);
+                }
+                (Some(slot), None) => {
+                    buffers[slot] = Default::default();
+                    pace.forget(slot);
+                }
+            }
+        };
+        let (oldest_journal, journal) = commit_log::replay(directory, &mut apply)?;
+        sequences.fetch_max(last + 1);
+
+        let visible = Arc::new(AtomicU64::new(last));
+        let (record, keyspaces, slots, unmerged, flusher_sleeps, is_closing) = Default::default();
+        let mut state =
+            State { journal, record, keyspaces, slots, stale_numbers, pace, unmerged, flusher_sleeps, is_closing };
+        for (engine, (buffer, removals)) in engines.into_iter().zip(buffers) {
+            state.add_keyspace(engine, buffer, &visible).removals.store(removals, Ordering::Relaxed);
+        }
+
+        Ok(Self {
+            directory: directory.to_owned(),
+            sequences,
+            visible,
+            state: Mutex::new(state),
+            oldest_journal: Mutex::new(oldest_journal),
+            sync_lock: Mutex::default(),
+            is_changing_journal: AtomicBool::new(false),
+            failure: OnceLock::new(),
+            flush_due: Condvar::new(),
+            merge_due: Condvar::new(),
+            progress: Condvar::new(),
+        })
+    }
+
+    pub(super) fn state(&self) -> MutexGuard<'_, State> {
+        locked(&self.state)
+    }
+
+    /// Returns the first failure, if there was one.
+    pub(super) fn check(&self) -> Result<(), StoreError> {
+        self.failure.get().map_or(Ok(()), |failure| Err(failure.clone()))
+    }
+
+    /// Runs a step that writes to disk. If it fails, so do all later ones. On some kinds of damage the engine panics.
+    pub(super) fn attempt<T, E: Into<fjall::Error>>(
+        &self,
+        doing: &str,
+        step: impl FnOnce() -> Result<T, E>,
+    ) -> Result<T, StoreError> {
+        self.check()?;
+        let error = match catch_unwind(AssertUnwindSafe(step)) {
+            Ok(Ok(done)) => return Ok(done),
+            Ok(Err(error)) => store_error(&self.directory, doing, &error.into()),
+            Err(_) => StoreError::Broken(format!("{doing} in {}: the engine panicked", self.directory.display())),
+        };
+
+        let first = self.failure.get_or_init(|| error).clone();
+        self.progress.notify_all();
+        Err(first)
+    }
+
+    pub(super) fn keyspaces(&self) -> Vec<Arc<DiskKeyspace>> {
+        self.state().keyspaces.iter().flatten().cloned().collect()
+    }
+
+    pub(super) fn keyspace(&self, name: &str) -> Option<Arc<DiskKeyspace>> {
+        let state = self.state();
+        state.keyspaces[*state.slots.get(name)?].clone()
+    }
+
+    /// Adds a keyspace that the engine creates. Calls must not overlap.
+    pub(super) fn add_keyspace(
+        &self,
+        create: impl FnOnce() -> Result<fjall::Keyspace, StoreError>,
+    ) -> Result<Arc<DiskKeyspace>, StoreError> {
+        // If the new keyspace gets the number of a dropped one, the next start must not give it that one's rows.
+        let mut state = self.state();
+        let State { journal, record, stale_numbers, .. } = &mut *state;
+        let has_stale = !stale_numbers.is_empty();
+        if has_stale {
+            record.begin(self.sequences.next());
+            std::mem::take(stale_numbers).into_iter().for_each(|number| record.add_dropped(number));
+            self.attempt("writing", || journal.append(record))?;
+        }
+        drop(state);
+        if has_stale { self.sync() } else { self.check() }?;
+
+        let engine = create()?;
+        Ok(self.state().add_keyspace(engine, Buffer::default(), &self.visible))
+    }
+
+    pub(super) fn forget_keyspace(&self, keyspace: &DiskKeyspace) {
+        let mut state = self.state();
+        state.slots.remove::<str>(keyspace.engine.name());
+        state.keyspaces[keyspace.slot] = None;
+        state.pace.forget(keyspace.slot);
+        self.progress.notify_all();
+    }
+
+    /// The sequence number of the last commit.
+    pub(super) fn last_sequence(&self) -> u64 {
+        self.visible.load(Ordering::Acquire)
+    }
+
+    /// Whether a commit may have to wait for the disk.
+    pub(super) fn may_block(&self) -> bool {
+        self.is_changing_journal.load(Ordering::Relaxed) || self.state().pace.stalls()
+    }
+
+    /// Waits until the buffers have room.
+    fn state_with_room(&self) -> Result<MutexGuard<'_, State>, StoreError> {
+        let mut state = self.state();
+        while state.pace.stalls() {
+            self.check()?;
+            self.flush_due.notify_one();
+            let waited;
+            (state, waited) = self.progress.wait_timeout(state, STANDSTILL_MAX).unwrap_or_else(PoisonError::into_inner);
+            if waited.timed_out() {
+                let why = format!("no flush has ended for {} s", STANDSTILL_MAX.as_secs());
+                return self.attempt("writing", || Err(std::io::Error::other(why)));
+            }
+        }
+        Ok(state)
+    }
+
+    /// Returns the keyspaces that have rows to sort.
+    pub(super) fn commit(&self, writes: &mut Vec<Write>) -> Result<Vec<Arc<DiskKeyspace>>, StoreError> {
+        let writes = writes.drain(..);
+        let mut state = self.state_with_room()?;
+        let State { journal, record, keyspaces, pace, .. } = &mut *state;
+        let keyspace_of = |write: &Write| keyspaces.get(write.tree.0 as usize)?.as_ref();
+
+        let sequence = self.sequences.next();
+        record.begin(sequence);
+        for write in writes.as_slice() {
+            if let Some(keyspace) = keyspace_of(write) {
+                record.add(keyspace.engine.id(), (&write.key, write.value.as_deref()))?;
+            }
+        }
+        self.attempt("writing", || journal.append(record))?;
+
+        let mut unsorted: Vec<Arc<DiskKeyspace>> = Vec::with_capacity(writes.len());
+        for write in writes {
+            let Some(keyspace) = keyspace_of(&write) else { continue };
+            pace.add(keyspace.slot, (&write.key, write.value.as_deref()), journal.number);
+            keyspace.add(sequence, write);
+            if unsorted.last().is_none_or(|last| last.slot != keyspace.slot) {
+                unsorted.push(keyspace.clone());
+            }
+        }
+        self.visible.store(sequence, Ordering::Release);
+
+        if state.flusher_sleeps && (state.is_journal_full() || state.due_flush().is_some()) {
+            state.flusher_sleeps = false;
+            drop(state);
+            self.flush_due.notify_one();
+        }
+        Ok(unsorted)
+    }
+
+    /// Makes all earlier commits durable. Others can commit meanwhile.
+    pub(super) fn sync(&self) -> Result<(), StoreError> {
+        let _alone = locked(&self.sync_lock);
+        let file = self.state().journal.file.clone();
+        self.attempt("syncing", || file.sync_data())
+    }
+
+    /// Writes the buffer of a keyspace to a table.
+    pub(super) fn flush(&self, keyspace: &DiskKeyspace) -> Result<(), StoreError> {
+        let _alone = locked(&keyspace.flush_lock);
+        self.check()?;
+
+        let mut state = self.state();
+        if !state.pace.begin_flush(keyspace.slot) {
+            return Ok(());
+        }
+        keyspace.freeze();
+        let sequence = self.last_sequence();
+        drop(state);
+
+        self.sync()?;
+        self.attempt("flushing", || keyspace.write_table(sequence))?;
+
+        self.state().pace.end_flush(keyspace.slot);
+        self.progress.notify_all();
+        self.merge_later(keyspace.slot);
+        Ok(())
+    }
+
+    pub(super) fn merge_later(&self, slot: usize) {
+        let mut state = self.state();
+        if !state.unmerged.contains(&slot) {
+            state.unmerged.push_back(slot);
+        }
+        drop(state);
+        self.merge_due.notify_one();
+    }
+
+    /// The size of the journals, if each was ended at the usual size.
+    pub(super) fn journal_bytes(&self) -> u64 {
+        let oldest = locked(&self.oldest_journal);
+        let journal = &self.state().journal;
+        (journal.number - *oldest) * JOURNAL_BYTES + journal.bytes
+    }
+
+    pub(super) fn begin_journal(&self) -> Result<(), StoreError> {
+        let _oldest = locked(&self.oldest_journal);
+        let number = self.state().journal.number + 1;
+        let next = self.attempt("beginning a journal", || Journal::open(&self.directory, number, 0))?;
+
+        // The first sync leaves little for the second, for which commits wait.
+        self.sync()?;
+        let _alone = locked(&self.sync_lock);
+        self.is_changing_journal.store(true, Ordering::Relaxed);
+        let mut state = self.state();
+        let synced = self.attempt("syncing", || state.journal.file.sync_data());
+        state.journal = next;
+        self.is_changing_journal.store(false, Ordering::Relaxed);
+        synced
+    }
+
+    pub(super) fn remove_flushed_journals(&self) -> Result<(), StoreError> {
+        let mut oldest = locked(&self.oldest_journal);
+        let state = self.state();
+        let needed = state.pace.oldest_needed().unwrap_or(state.journal.number);
+        drop(state);
+
+        while *oldest < needed {
+            self.attempt("removing a journal", || commit_log::remove(&self.directory, *oldest))?;
+            *oldest += 1;
+        }
+        Ok(())
+    }
+}
