@@ -6,6 +6,7 @@
 #   scripts/bench.sh --only three          one part
 #   scripts/bench.sh --peers               beside Redis and NATS, for docs/performance.md
 #   scripts/bench.sh --entities            entities beside etcd, which must be on the PATH
+#   scripts/bench.sh --costs               the write path; with --before FILE, beside another build
 #   scripts/bench.sh --rounds 20           steadier ratios
 #   scripts/bench.sh --help                the parts, and where data goes
 set -euo pipefail
@@ -19,6 +20,7 @@ if [[ " $* " == *" --peers "* ]] && ! { command -v redis-server && command -v na
   exit 1
 fi
 
+export CARGO_PROFILE_DIST_STRIP=false   # allocations are counted by the names of functions
 build() { cargo build --profile dist "$@" --message-format=json-render-diagnostics; }
 built="$(build -p ringwork -p ringwork-benches -p ringwork-index --bin ringwork --bench echo --bench transfer --bench suite --bench beside_tantivy)"
 # Prints the path of the named executable that cargo built.

@@ -52,6 +52,12 @@ struct Arguments {
     /// Measure entities beside etcd instead, with this program. The parts are `calls` and `idle`.
     #[arg(long, value_name = "FILE", conflicts_with = "peers")]
     entities: Option<PathBuf>,
+    /// Measure the write path instead. The parts are `counts` (needs valgrind and strace), `workers`, `growth`, `store`.
+    #[arg(long, conflicts_with_all = ["peers", "entities"])]
+    costs: bool,
+    /// Another build of `ringwork`, to compare `counts` and `store` with.
+    #[arg(long, value_name = "FILE", requires = "costs")]
+    before: Option<PathBuf>,
     /// The manual. The comparison with the peers is written into it.
     #[arg(long, value_name = "DIR")]
     write: Option<PathBuf>,
@@ -112,8 +118,13 @@ fn main() -> Outcome {
     }
 
     let arguments = Arguments::parse();
-    let names =
-        if arguments.entities.is_some() { &["calls", "idle"][..] } else { &PARTS.map(|(name, _)| name) };
+    let names = if arguments.entities.is_some() {
+        &["calls", "idle"][..]
+    } else if arguments.costs {
+        &peers::costs::PARTS[..]
+    } else {
+        &PARTS.map(|(name, _)| name)
+    };
     if let Some(unknown) = arguments.only.iter().find(|only| !names.contains(&only.as_str())) {
         return Err(format!("no part is named {unknown}; there are {}", names.join(", ")).into());
     }
@@ -133,10 +144,16 @@ fn main() -> Outcome {
     let manual = arguments.write.map(|manual| (manual, heading.clone()));
     let (suite, mut table) =
         (Suite { programs, rounds: arguments.rounds, directory, manual }, Table::default());
-    if let Some(ledger) = arguments.entities {
+    if arguments.entities.is_some() || arguments.costs {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-        let measured =
-            runtime.block_on(peers::entities::measure(&suite, ledger, &arguments.only, &mut table));
+        let measured = match arguments.entities {
+            Some(ledger) => {
+                runtime.block_on(peers::entities::measure(&suite, ledger, &arguments.only, &mut table))
+            }
+            None => {
+                runtime.block_on(peers::costs::measure(&suite, arguments.before, &arguments.only, &mut table))
+            }
+        };
         writeln!(std::io::stdout(), "{heading}{}", table.markdown())?;
         return measured;
     }

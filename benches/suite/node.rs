@@ -135,6 +135,17 @@ impl Process {
         tasks.into_iter().flatten().flatten().map(of_task).sum()
     }
 
+    /// The process id.
+    pub fn id(&self) -> u32 {
+        self.child.id()
+    }
+
+    /// What the process has had written to disk.
+    pub fn written_bytes(&self) -> Outcome<u64> {
+        let text = std::fs::read_to_string(format!("/proc/{}/io", self.id()))?;
+        Ok(text.lines().find_map(|line| line.strip_prefix("write_bytes: ")).unwrap_or_default().parse()?)
+    }
+
     /// Resident memory, in MB.
     pub fn resident_mb(&self) -> f64 {
         let text = std::fs::read_to_string(format!("/proc/{}/status", self.child.id())).unwrap_or_default();

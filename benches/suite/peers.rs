@@ -2,6 +2,7 @@
 //! loaded in turn.
 
 mod client;
+pub mod costs;
 pub mod entities;
 mod load;
 mod plot;
@@ -44,15 +45,15 @@ const fn row(
 
 const ROWS: [Row; 10] = [
     row("append", Work::Append, 1, Protocol::Http, Some((REDIS, 1.4))),
-    row("append, pipelined", Work::Append, DEPTH, Protocol::Http, Some((NATS, 1.0))),
+    row("append, pipelined", Work::Append, DEPTH, Protocol::Http, Some((REDIS, 2.2))),
     row("append, in batches", Work::Append, DEPTH, Protocol::HttpBatch, Some((REDIS, 1.0))),
-    row("read 20 messages", Work::Page, 1, Protocol::Http, Some((REDIS, 2.0))),
+    row("read 20 messages", Work::Page, 1, Protocol::Http, Some((REDIS, 2.2))),
     row("put, HTTP", Work::Put, 1, Protocol::Http, None),
     row("put, HTTP, pipelined", Work::Put, DEPTH, Protocol::Http, Some((NATS, 1.0))),
-    row("put, protocol buffers", Work::Put, 1, Protocol::Protobuf, Some((REDIS, 2.0))),
+    row("put, protocol buffers", Work::Put, 1, Protocol::Protobuf, Some((REDIS, 2.2))),
     row("put, protocol buffers, pipelined", Work::Put, DEPTH, Protocol::Protobuf, Some((NATS, 1.0))),
     row("get from one copy, HTTP", Work::Get, 1, Protocol::Http, None),
-    row("get from one copy, protocol buffers", Work::Get, 1, Protocol::Protobuf, Some((REDIS, 2.0))),
+    row("get from one copy, protocol buffers", Work::Get, 1, Protocol::Protobuf, Some((REDIS, 2.2))),
 ];
 
 /// The processes of each system, in the order of [`NAMES`].
@@ -127,6 +128,9 @@ fn judge(table: &mut Table, costs: &Costs, curves: &[plot::Curve; 3], resident_m
     for (row, cost) in ROWS.iter().zip(costs) {
         let Some((peer, bar)) = row.bar else { continue };
         compare(table, &format!("{}, against {}", row.what, NAMES[peer]), bar, &cost[0], &cost[peer]);
+        if peer != NATS && !cost[NATS].is_empty() {
+            compare(table, &format!("{}, against NATS", row.what), 1.0, &cost[0], &cost[NATS]);
+        }
 
         let is_single =
             |other: &Row| (other.work, other.protocol, other.depth) == (row.work, row.protocol, 1);

@@ -6,7 +6,9 @@ mod keyed;
 pub(super) mod written;
 
 use super::ChatState;
-use actix_web::http::header::{HeaderValue, LOCATION};
+use actix_web::body::MessageBody;
+use actix_web::http::StatusCode;
+use actix_web::http::header::{CONTENT_TYPE, HeaderValue, LOCATION};
 use actix_web::web::Payload;
 use actix_web::{HttpRequest, HttpResponse, web};
 use ringwork_chat::limits::{PAGE_MESSAGES_DEFAULT, PAGE_MESSAGES_MAX};
@@ -210,26 +212,31 @@ fn stored(id: MessageId, written: WriteResult<ChatReply>) -> Result<Stored, Prob
 }
 
 fn answer_send(state: &AppState, user: &str, Stored { id, written }: Stored) -> HttpResponse {
-    let text = id.to_string();
+    let mut location = Vec::with_capacity(WRITTEN_BYTES + user.len());
+    location.extend_from_slice(b"/chat/users/");
+    location.extend_from_slice(ringwork_node::percent::encode(user.as_bytes()).as_bytes());
+    location.extend_from_slice(b"/messages?");
+    // A page after the preceding id starts with this message. The smallest id has no predecessor.
+    if let Some(below) = id.previous() {
+        [b"after=", &below.characters()[..], b"&"].iter().for_each(|part| location.extend_from_slice(part));
+    }
+    location.extend_from_slice(b"limit=1");
+
     let names: Vec<Arc<str>> = written.nodes.iter().map(|node| state.core.name_of(*node)).collect();
     let nodes = names.iter().map(AsRef::as_ref).collect();
-    // A page after the preceding id starts with this message. The smallest id has no predecessor.
-    let after =
-        id.previous().map(|below| [b"after=", &below.characters()[..], b"&"].concat()).unwrap_or_default();
-    let location = [
-        b"/chat/users/",
-        ringwork_node::percent::encode(user.as_bytes()).as_bytes(),
-        b"/messages?",
-        &after,
-        b"limit=1",
-    ]
-    .concat();
-    let sent = Sent { id: text, user, acks: written.acks, nodes, alone: written.alone };
-    let mut response = HttpResponse::Created();
+    let sent = Sent { id: id.to_string(), user, acks: written.acks, nodes, alone: written.alone };
+    let mut response = json_answer(StatusCode::CREATED, serde_json::to_vec(&sent).unwrap_or_default());
     if let Ok(value) = HeaderValue::from_bytes(&location) {
-        response.insert_header((LOCATION, value));
+        response.headers_mut().insert(LOCATION, value);
     }
-    response.json(sent)
+    response
+}
+
+/// Cheaper than the library's builder, which converts and checks the content type each time.
+fn json_answer(status: StatusCode, body: impl MessageBody + 'static) -> HttpResponse {
+    let mut response = HttpResponse::with_body(status, body.boxed());
+    response.headers_mut().insert(CONTENT_TYPE, const { HeaderValue::from_static("application/json") });
+    response
 }
 
 fn failed_send(verdict: &Verdict, id: Option<MessageId>) -> Problem {
@@ -414,7 +421,7 @@ fn show(
     }
     page.push(b'}');
     let body = state.answers.hold(page).ok_or_else(|| Problem::refused(&Refusal::Overloaded))?;
-    Ok(HttpResponse::Ok().content_type("application/json").body(body))
+    Ok(json_answer(StatusCode::OK, body))
 }
 
 pub(super) async fn delete(state: web::Data<AppState>, request: HttpRequest) -> HttpResponse {

@@ -18,13 +18,14 @@ use crate::{fold, limits};
 use ringwork_core::clock::hybrid::HybridTime;
 use ringwork_core::cluster::metadata::features::CHAT_DIGESTS;
 use ringwork_core::ids::Partition;
+use ringwork_core::module::keyspace::cache::CacheMap;
 use ringwork_core::module::keyspace::{Keyspace, Sequence, Snapshot};
 use ringwork_core::module::store::{Direction, Flow, KeyRange, StoreError};
 use ringwork_core::module::vnode::{After, Item, Merged, Outcome, Resolution, Turn, Vnode};
 use ringwork_core::mutant::{Mutant, planted};
 use ringwork_core::wire::{Wire, WireError};
 use serde::{Deserialize, Serialize};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 /// The settings for operators.
@@ -211,7 +212,7 @@ pub struct Chat {
     pub(crate) config: ChatConfig,
     /// Heads of recently used logs. The map is emptied when it is full, because reading a head again takes only two
     /// look-ups.
-    pub(crate) heads: BTreeMap<String, KnownHead>,
+    pub(crate) heads: CacheMap<KnownHead>,
     /// Pages of recently read logs.
     pub(crate) recent: Recent,
     pub(crate) reservations: Reservations,
@@ -224,7 +225,7 @@ pub struct Chat {
 impl Chat {
     /// Returns the head of a user's log, from the cache or from the store.
     pub(crate) fn head(&mut self, user: &str) -> Result<Head, ChatError> {
-        let known = self.heads.get(user).copied();
+        let known = self.heads.get(user.as_bytes()).copied();
         let mark = match known {
             Some(KnownHead { mark, tail, written }) => {
                 self.store.observe(written);
@@ -253,7 +254,7 @@ impl Chat {
 
     /// Returns the delete mark of a user's log, from the cache or from the store.
     pub(crate) fn mark(&mut self, user: &str) -> Result<Option<MessageId>, ChatError> {
-        if let Some(known) = self.heads.get(user) {
+        if let Some(known) = self.heads.get(user.as_bytes()) {
             self.store.observe(known.written);
             return Ok(known.mark);
         }
@@ -263,14 +264,14 @@ impl Chat {
     }
 
     fn know(&mut self, user: &str, head: KnownHead) {
-        if let Some(known) = self.heads.get_mut(user) {
+        if let Some(known) = self.heads.get_mut(user.as_bytes()) {
             *known = head;
             return;
         }
         if self.heads.len() >= HEADS_MAX {
             self.heads.clear();
         }
-        self.heads.insert(user.to_owned(), head);
+        self.heads.insert(user.as_bytes().into(), head);
     }
 
     /// Runs `run`, and clears the cache if it fails. The cache may then contain writes of this turn, which are dropped.
@@ -430,7 +431,7 @@ impl Vnode for Chat {
 
     fn init(_: Partition, config: &ChatConfig, store: Keyspace) -> Result<Self, ChatError> {
         let config = config.clone();
-        let (heads, recent) = (BTreeMap::new(), Recent::within(store.cache_share()));
+        let (heads, recent) = (CacheMap::default(), Recent::within(store.cache_share()));
         Ok(Self {
             store,
             config,

@@ -93,7 +93,7 @@ impl Position {
     pub fn advance(&self, page: PageReply, limit: u16, now_ms: u64) -> Step {
         let known: BTreeSet<u64> = self.seen.iter().copied().collect();
         let mut passed = Vec::with_capacity(page.items.len());
-        let (mut items, mut cut) = (Vec::new(), false);
+        let (mut items, mut cut) = (Vec::with_capacity(page.items.len()), false);
         for item in page.items {
             if !is_known(&known, &item) {
                 if items.len() >= usize::from(limit) {

@@ -242,7 +242,7 @@ impl MessageId {
     /// The text form, in ASCII.
     pub fn characters(&self) -> [u8; CHARACTERS] {
         let mut text = [0u8; CHARACTERS];
-        for (bytes, characters) in self.0.chunks(5).zip(text.chunks_mut(8)) {
+        for (bytes, characters) in self.0.as_chunks::<5>().0.iter().zip(text.as_chunks_mut::<8>().0) {
             let bits = bytes.iter().fold(0u64, |bits, byte| bits << 8 | u64::from(*byte));
             for (at, character) in characters.iter_mut().enumerate() {
                 *character = ALPHABET[(bits >> (35 - 5 * at) & 31) as usize];

@@ -96,6 +96,11 @@ impl Wire for StoredMark {
 pub(crate) fn escaped(user: &[u8]) -> Vec<u8> {
     // Reserves space for the rest of most keys.
     let mut escaped = Vec::with_capacity(user.len() + 3 + ID_BYTES);
+    if !user.contains(&0) {
+        escaped.extend_from_slice(user);
+        return escaped;
+    }
+
     for byte in user {
         escaped.push(*byte);
         if *byte == 0 {

@@ -33,7 +33,7 @@ impl Chat {
     }
 
     fn raise_tail(&mut self, user: &str, id: MessageId, turn: Sequence) {
-        if let Some(KnownHead { tail: Some(tail), written, .. }) = self.heads.get_mut(user) {
+        if let Some(KnownHead { tail: Some(tail), written, .. }) = self.heads.get_mut(user.as_bytes()) {
             *tail = (*tail).max(Some(id));
             *written = turn;
         }
@@ -44,7 +44,7 @@ impl Chat {
     fn merge_message(&mut self, user: String, id: MessageId, content: Content) -> Result<Merged, ChatError> {
         // The first write to a log looks up two rows that do not exist. From the second write on, the end of the log is
         // cached.
-        let (mark, tail, written) = match self.heads.get(&user).copied() {
+        let (mark, tail, written) = match self.heads.get(user.as_bytes()).copied() {
             Some(KnownHead { mark, tail: Some(tail), written }) => (mark, Some(tail), written),
             Some(KnownHead { tail: None, .. }) => {
                 let head = self.head(&user)?;
@@ -175,7 +175,7 @@ impl Chat {
         self.recent.forget(user);
         self.store.put(layout::mark_key(user), stored(&StoredMark { through })?);
         let turn = self.store.turn();
-        if let Some(head) = self.heads.get_mut(user) {
+        if let Some(head) = self.heads.get_mut(user.as_bytes()) {
             (head.mark, head.written) = (Some(through), turn);
         }
         Ok(Merged::Changed)

@@ -13,9 +13,7 @@ use crate::limits::RECENT_PIECE_BYTES_MAX;
 use crate::page::{PageBounds, PageQuery, PageReply, Room, Span, cut, span_of};
 use crate::shared::SharedItem;
 use ringwork_core::module::keyspace::Sequence;
-use ringwork_core::module::keyspace::cache::CacheShare;
-use std::collections::BTreeMap;
-use std::ops::Bound;
+use ringwork_core::module::keyspace::cache::{CacheMap, CacheShare, evict};
 use std::slice::Iter;
 
 /// The size of an item without its texts.
@@ -51,10 +49,9 @@ pub(crate) struct Piece {
 
 /// The cache of a vnode.
 pub(crate) struct Recent {
-    pieces: BTreeMap<String, Piece>,
+    pieces: CacheMap<Piece>,
     share: CacheShare,
-    /// The user whose part was dropped last.
-    dropped: String,
+    evicted_last: usize,
 }
 
 impl From<SharedItem> for Kept {
@@ -135,7 +132,7 @@ impl Piece {
 
 impl Recent {
     pub(crate) fn within(share: CacheShare) -> Self {
-        Self { pieces: BTreeMap::new(), share, dropped: String::new() }
+        Self { pieces: CacheMap::default(), share, evicted_last: 0 }
     }
 
     /// Caches this part of the user's log instead of the previous one, unless it is too large.
@@ -145,39 +142,27 @@ impl Recent {
             return;
         }
         while !self.share.grow(piece.bytes) {
-            if self.pieces.is_empty() {
-                return;
-            }
-            self.make_room();
+            let Some((_, evicted)) = evict(&mut self.pieces, &mut self.evicted_last) else { return };
+            self.share.shrink(evicted.bytes);
         }
-        self.pieces.insert(user.to_owned(), piece);
-    }
-
-    /// Drops the part of the next user in alphabetical order. It is unknown which one will be used next, and in this
-    /// way each stays for the same time.
-    fn make_room(&mut self) {
-        let behind = (Bound::Excluded(self.dropped.as_str()), Bound::Unbounded);
-        let next = self.pieces.range::<str, _>(behind).next().or_else(|| self.pieces.first_key_value());
-        let Some(user) = next.map(|(user, _)| user.clone()) else { return };
-        self.forget(&user);
-        self.dropped = user;
+        self.pieces.insert(user.as_bytes().into(), piece);
     }
 
     /// Returns a page, and the last turn whose writes it may include; `None` if it needs more than the cached part.
     pub(crate) fn page(&self, query: &PageQuery, bounds: PageBounds) -> Option<(PageReply, Sequence)> {
-        let piece = self.pieces.get(&query.user)?;
+        let piece = self.pieces.get(query.user.as_bytes())?;
         Some((piece.page(query, bounds)?, piece.written))
     }
 
     /// Returns the digest of that page, in the same way.
     pub(crate) fn digest(&self, query: &PageQuery, bounds: PageBounds) -> Option<(PageDigest, Sequence)> {
-        let piece = self.pieces.get(&query.user)?;
+        let piece = self.pieces.get(query.user.as_bytes())?;
         Some((piece.digest(query, bounds)?, piece.written))
     }
 
     /// Adds a new message whose id was not in the log.
     pub(crate) fn added(&mut self, item: ChatItem, turn: Sequence) {
-        let Some(piece) = self.pieces.get_mut(item.user()) else { return };
+        let Some(piece) = self.pieces.get_mut(item.user().as_bytes()) else { return };
         if !piece.covered.contains(item.id()) {
             return;
         }
@@ -195,7 +180,7 @@ impl Recent {
 
     /// Drops the cached part of a log, after any other change.
     pub(crate) fn forget(&mut self, user: &str) {
-        if let Some(piece) = self.pieces.remove(user) {
+        if let Some(piece) = self.pieces.swap_remove(user.as_bytes()) {
             self.share.shrink(piece.bytes);
         }
     }

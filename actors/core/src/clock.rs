@@ -7,4 +7,5 @@ pub mod dotted;
 pub mod hybrid;
 /// Not used by ringwork, and kept for programs written for release 0.1.
 #[doc(hidden)]
+mod small_map;
 pub mod vector;

@@ -11,6 +11,7 @@ use crate::limits::{RING_SIZE_DEFAULT, RING_SIZE_MAX, RING_SIZE_MIN};
 use serde::{Deserialize, Serialize};
 use sha1::block_api::compress;
 use sha1::{Digest, Sha1};
+use std::cell::RefCell;
 use std::fmt;
 
 /// The 160-bit position of a key on the ring.
@@ -42,8 +43,19 @@ impl KeyHash {
         // The input ends with one set bit, and the block with the input's length in bits.
         *block[..56].get_mut(filled)? = 0x80;
         block[56..].copy_from_slice(&(filled as u64 * 8).to_be_bytes());
-        let mut state = START;
-        compress(&mut state, &[block]);
+
+        thread_local! {
+            /// A request and then the vnodes that it calls hash the same key. No padded block is all zeros.
+            static LAST: RefCell<([u8; 64], [u32; 5])> = const { RefCell::new(([0; 64], START)) };
+        }
+        let state = LAST.with_borrow_mut(|(input, state)| {
+            if *input != block {
+                (*input, *state) = (block, START);
+                compress(state, &[block]);
+            }
+            *state
+        });
+
         let mut hash = [0; 20];
         for (place, word) in hash.chunks_exact_mut(4).zip(state) {
             place.copy_from_slice(&word.to_be_bytes());

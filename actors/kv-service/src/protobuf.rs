@@ -30,6 +30,7 @@ use ringwork_node::front::access::Caller;
 use ringwork_node::front::budget::Reserved;
 use ringwork_node::front::overlap::Overlap;
 use ringwork_node::front::session::{Outcome, Serve, Session};
+use ringwork_runtime::platform::time::Alarm;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
@@ -60,8 +61,14 @@ pub(super) fn server(riak: web::Data<Riak>) -> Serve {
             let _active = Active::within(&statistics.connections, u64::MAX);
 
             let (input, overlap) = (BytesMut::new(), Overlap::default());
-            let mut connection =
-                Connection { riak: &riak, session, input, overlap, client_id: Bytes::from_static(&[0; 4]) };
+            let mut connection = Connection {
+                riak: &riak,
+                session,
+                input,
+                overlap,
+                alarm: Alarm::default(),
+                client_id: Bytes::from_static(&[0; 4]),
+            };
             while connection.serve_one().await.is_ok() {}
         })
     })
@@ -86,6 +93,7 @@ struct Connection<'a> {
     session: Session,
     input: BytesMut,
     overlap: Overlap,
+    alarm: Alarm,
     /// Stored and returned, without effect, as in Riak.
     client_id: Bytes,
 }
@@ -152,9 +160,11 @@ impl Connection<'_> {
     /// Reads the next frame. A refused one is skipped, so that the client gets to read the answer.
     async fn receive(&mut self) -> io::Result<Result<(Request, Reserved), Failure>> {
         let (patience, needs_login) = (self.riak.app.request_timeout, self.session.needs_login());
-        timeout(if needs_login { patience } else { IDLE_MAX }, self.fill(HEAD_BYTES))
-            .await
-            .map_err(timed_out)??;
+        let mut alarm = std::mem::take(&mut self.alarm);
+        let head = alarm.within(if needs_login { patience } else { IDLE_MAX }, self.fill(HEAD_BYTES));
+        head.await.ok_or(io::ErrorKind::TimedOut)??;
+        self.alarm = alarm;
+
         let (length, code) = (self.input.get_u32() as usize, self.input.get_u8());
         let Some(bytes) = length.checked_sub(1).filter(|bytes| *bytes <= SKIPPED_BYTES_MAX) else {
             let _ = self
@@ -199,7 +209,7 @@ impl Connection<'_> {
             stream.write_all(bytes).await?;
             stream.flush().await
         };
-        timeout(STALLED_AFTER + within, written).await.map_err(timed_out)?
+        self.alarm.within(STALLED_AFTER + within, written).await.ok_or(io::ErrorKind::TimedOut)?
     }
 
     /// Sends a frame.

@@ -355,8 +355,8 @@ impl KvStore {
         let (begun, quorums) = (self.now(), request.quorums.read(request.props)?);
         let (ends, conflicts) = (begun + request.within, request.props.conflicts());
         let mut found = self.read_object(request.name, quorums.first, ends).await;
-        let is_missing = found.as_ref().is_ok_and(|(object, _)| object.is_dead_in(conflicts));
-        if let Some(again) = quorums.before_not_found.filter(|_| is_missing) {
+        let is_missing = || found.as_ref().is_ok_and(|(object, _)| object.is_dead_in(conflicts));
+        if let Some(again) = quorums.before_not_found.filter(|_| is_missing()) {
             found = self.read_object(request.name, again, ends).await;
         }
 
@@ -440,7 +440,7 @@ impl KvStore {
         ends: Moment,
     ) -> Result<PutDone, KvFailure> {
         self.check_name(request.name)?;
-        let node = self.calls.core().node.clone();
+        let node = &self.calls.core().node;
         let requested = node.clock.moment();
         let mut operation = Operation { key, ..Operation::of(node.stamp_above(HybridTime::default())) };
         let PutRequest { content, seen, conditions, return_object } = put;
@@ -456,10 +456,10 @@ impl KvStore {
         // Also read first if the first value wins, because the coordinating vnode may have missed that value.
         let judges = conditions.any() || (rules.conflicts == Conflicts::First && !content.deleted);
         let read = if judges {
-            Some(self.read_for_certain(name, before, ends).await?)
+            Some(Box::pin(self.read_for_certain(name, before, ends)).await?)
         } else if key.is_some() || return_object && rules.conflicts == Conflicts::Siblings {
             // The coordinating vnode may have missed the first attempt, or a sibling that the answer must have.
-            Some(once.read_before().await?)
+            Some(Box::pin(once.read_before()).await?)
         } else {
             None
         };
@@ -513,7 +513,7 @@ impl KvStore {
                 Outcome::Behind if had_read => return Err(unexpected_reply()),
                 // The writer's context is ahead of the vnode, so retry with the object from a quorum read. If that read
                 // is degraded, the values it missed remain as siblings; nothing is lost.
-                Outcome::Behind => put.read = Some(self.read_object(name, before, ends).await?.0),
+                Outcome::Behind => put.read = Some(Box::pin(self.read_object(name, before, ends)).await?.0),
             }
         }
     }

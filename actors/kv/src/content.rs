@@ -182,7 +182,7 @@ fn base62(number: u128) -> String {
             part /= 62;
         }
     }
-    text.iter().map(|digit| char::from(*digit)).collect()
+    String::from_utf8(text.to_vec()).unwrap_or_default()
 }
 
 #[cfg(test)]

@@ -62,7 +62,7 @@ fn namespace(name: &str) -> Result<NamespaceName, DirectoryError> {
 /// The key of a bucket in the metadata. Keys are text, so bytes other than letters, digits, `-`, `_` and `.` are
 /// written as `%` and their hexadecimal value. Stored keys have lower-case digits, which the library does not write.
 fn bucket_key(bucket_type: &str, bucket: &[u8]) -> Result<String, DirectoryError> {
-    let mut key = String::new();
+    let mut key = String::with_capacity(bucket_type.len() + 1 + bucket.len());
     for (place, part) in [bucket_type.as_bytes(), bucket].into_iter().enumerate() {
         if place > 0 {
             key.push('/');

@@ -431,6 +431,10 @@ fn joined_wholes(replies: &[KvReply]) -> Option<Option<KvItem>> {
 /// Joins the states of the replicas, and lists the replicas that lack something. A reply with only the clock is enough
 /// to see that.
 fn joined(replies: &[KvReply]) -> Option<Resolution<Kv>> {
+    if let [only @ KvReply::Object(_)] = replies {
+        return Some(Resolution { reply: only.clone(), repairs: Vec::new() });
+    }
+
     let all = joined_wholes(replies)?;
     let clock = all.as_ref().map(|all| all.object.outline());
     let lacks = |reply: &KvReply| match reply {
@@ -704,9 +708,9 @@ impl Kv {
     ///
     /// `before` is abridged. Returns `None` if parts are missing.
     fn join(&mut self, before: Option<KvItem>, item: KvItem) -> Result<Option<Merged>, KvError> {
-        let after = match before.clone() {
-            Some(before) => before.join(item),
-            None => item,
+        let after = match &before {
+            Some(before) if !item.object.replaces(&before.object) => before.clone().join(item),
+            _ => item,
         };
         if before.as_ref() == Some(parts::abridged(&after).as_ref().unwrap_or(&after)) {
             return Ok(Some(Merged::Unchanged));

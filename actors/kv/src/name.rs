@@ -139,6 +139,11 @@ impl ObjectName {
         &self.0
     }
 
+    /// The same without a copy, as the key of a row.
+    pub(crate) fn shared(&self) -> bytes::Bytes {
+        self.0.0.clone()
+    }
+
     /// Decodes a name; `None` if the bytes are not valid.
     pub fn from_bytes(bytes: &[u8]) -> Option<Self> {
         is_name(bytes).then(|| Self(bytes.into()))

@@ -126,6 +126,11 @@ impl Object {
         self.latest = self.latest.max(other.latest);
     }
 
+    /// Whether this state has replaced all values of `older`, and so is the join of both.
+    pub(crate) fn replaces(&self, older: &Self) -> bool {
+        self.latest >= older.latest && self.values.replaces(&older.values)
+    }
+
     /// Writes a value for a client that has seen `seen`. Returns false if the value was not stored, because `dot` is
     /// not a new one of its replica id (see [`Dvvs::put`]).
     ///
@@ -335,9 +340,10 @@ impl Valued for ValueHeader {
 
 /// The value that counts if a bucket shows only one; `None` if it shows all, or if there are none.
 fn that_counts<T: Valued>(values: &Dvvs<T>, conflicts: Conflicts) -> Option<(Dot, ValueHeader)> {
-    let said = values.dotted().map(|(dot, value)| (dot, value.said()));
+    let mut said = values.dotted().map(|(dot, value)| (dot, value.said()));
     match conflicts {
         Conflicts::Siblings => None,
+        _ if values.len() == 1 => said.next(),
         // After a delete, the next write becomes the first one.
         Conflicts::First => said.min_by_key(|(dot, said)| (said.deleted, said.modified, *dot)),
         Conflicts::Latest | Conflicts::Overwrite => said.max_by_key(|(dot, said)| (said.modified, *dot)),

@@ -142,6 +142,10 @@ fn parts_of(object: &Object) -> impl Iterator<Item = &Link> {
     object.siblings().flat_map(|sibling| &sibling.content.links).filter(|link| is_part(link))
 }
 
+fn has_parts(item: &KvItem) -> bool {
+    item.object.siblings().any(|sibling| sibling.content.links.iter().any(is_part))
+}
+
 fn ids_of(item: Option<&KvItem>) -> BTreeSet<&Blob> {
     item.into_iter().flat_map(|item| parts_of(&item.object)).map(|part| &part.bucket).collect()
 }
@@ -162,6 +166,9 @@ pub(crate) fn abridged(item: &KvItem) -> Option<KvItem> {
 
 /// Whether a replica that has `before` lacks a part for storing `after`.
 pub(crate) fn are_missing(before: Option<&KvItem>, after: &KvItem) -> bool {
+    if !has_parts(after) {
+        return false;
+    }
     let stored = ids_of(before);
     parts_of(&after.object).any(|part| part.key.is_empty() && !stored.contains(&part.bucket))
 }
@@ -188,6 +195,10 @@ pub(crate) fn whole(read: &dyn Read, mut item: KvItem) -> Result<KvItem, KvError
 
 /// Stages the parts that differ between two states of an object.
 pub(crate) fn keep(keyspace: &Keyspace, before: Option<&KvItem>, after: Option<&KvItem>) {
+    if !before.is_some_and(has_parts) && !after.is_some_and(has_parts) {
+        return;
+    }
+
     let (Some(KvItem { name, .. }), old) = (before.or(after), ids_of(before)) else { return };
     for part in
         after.into_iter().flat_map(|after| parts_of(&after.object)).filter(|part| !old.contains(&part.bucket))

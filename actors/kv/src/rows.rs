@@ -215,12 +215,18 @@ pub(crate) fn keep(
         was_dead.into_iter().for_each(|key| keyspace.remove(key));
         is_dead.into_iter().for_each(|key| keyspace.put(key, Vec::new()));
     }
-    match (row, after, before) {
-        (Some(row), Some(item), _) => keyspace.put(item.name.bytes().to_vec(), row),
-        (_, _, Some(item)) => keyspace.remove(item.name.bytes().to_vec()),
-        _ => {}
-    }
-    keyspace.changed(before, after);
+    let Some((row, item)) = row.zip(after) else {
+        before.iter().for_each(|item| keyspace.remove(item.name.shared()));
+        keyspace.changed(before, None);
+        return Ok(());
+    };
+
+    // An item is encoded as its name and its object, and the row has the latter.
+    let mut name = Vec::with_capacity(item.name.bytes().len() + size_of::<u32>());
+    let is_encoded = codec::encode_into(&item.name, &mut name).is_ok();
+    let pieces = [&name, &row[HEADER_BYTES..]];
+    keyspace.changed_and_encoded(before, after, if is_encoded { &pieces } else { &[] });
+    keyspace.put(item.name.shared(), row);
     Ok(())
 }
 

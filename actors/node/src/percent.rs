@@ -1,13 +1,14 @@
 //! Percent-encoding, as all routes and commands use it.
 
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, percent_encode};
+use std::borrow::Cow;
 
 /// All but the unreserved characters of RFC 3986.
 const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
 
 /// Encodes everything but letters, digits and `-._~`.
 pub fn encode(bytes: &[u8]) -> String {
-    percent_encode(bytes, RESERVED).to_string()
+    Cow::from(percent_encode(bytes, RESERVED)).into_owned()
 }
 
 /// Whether each `%` is followed by two hexadecimal digits.
@@ -22,5 +23,5 @@ pub fn decode(raw: &str, plus: bool) -> Vec<u8> {
     if plus && raw.contains('+') {
         return decode(&raw.replace('+', " "), false);
     }
-    percent_decode_str(raw).collect()
+    Cow::from(percent_decode_str(raw)).into_owned()
 }

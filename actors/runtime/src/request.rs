@@ -9,6 +9,7 @@ pub mod feed;
 mod following;
 mod following_all;
 mod items;
+mod local_read;
 mod ordering;
 mod read;
 mod replicas;
@@ -37,6 +38,7 @@ use crate::partition::sealed_read::HINTS_MOVED;
 use crate::partition::service_core::ServiceCore;
 use crate::partition::watch::Watch;
 use crate::platform::time::Moment;
+use local_read::LocalRead;
 use read::ReadGather;
 use ringwork_core::cluster::membership::Ownership;
 use ringwork_core::ids::NodeId;
@@ -51,6 +53,7 @@ use run::Ran;
 use smallvec::SmallVec;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::task::coop::consume_budget;
 use write::{OnDecline, SendOptions, WriteGather};
 
 /// Time limit for commands whose reply nobody waits for.
@@ -161,7 +164,7 @@ impl<V: Vnode> Service<V> {
         let hash = KeyHash::of(V::SERVICE, key);
         KeyRequest {
             service: self,
-            key: key.into(),
+            key: SmallVec::from_slice(key),
             hash,
             options: QuorumOptions::default(),
             within: Duration::from_secs(10),
@@ -280,27 +283,33 @@ impl<V: Vnode> KeyRequest<'_, V> {
     /// A direct write: sends an item that needs no decision by a replica to all n replicas at once.
     pub async fn merge(&self, item: V::Item) -> Result<WriteResult<V::Reply>, ImpossibleQuorum> {
         let (rules, deadline) = self.begin()?;
+        let (w, gather) = match self.send_to_all(item, rules, deadline) {
+            Ok(gather) => (rules.w, gather),
+            Err(refusal) => return Ok(WriteResult::refused(refusal)),
+        };
+        let verdict = self.wait_for(&gather, deadline).await;
+        Ok(gather.written(verdict, None, w))
+    }
+
+    fn send_to_all(
+        &self,
+        item: V::Item,
+        rules: Rules,
+        deadline: Moment,
+    ) -> Result<Arc<WriteGather<V>>, Refusal> {
         if item.routing_key() != self.key.as_slice() {
             // Its replicas are elsewhere: nobody would find it.
             let why =
                 "the item has another routing key than the request; take the request's key from the item";
-            return Ok(WriteResult::refused(Refusal::Unavailable(why.to_owned())));
+            return Err(Refusal::Unavailable(why.to_owned()));
         }
-        if let Some(refusal) = self.without_space(std::slice::from_ref(&item), None) {
-            return Ok(WriteResult::refused(refusal));
-        }
-        let preflist = self.preflist(&rules);
-        let quorum = match self.write_quorum(rules, &preflist) {
-            Ok(quorum) => quorum,
-            Err(refusal) => return Ok(WriteResult::refused(refusal)),
-        };
-        let sending = self.sending(&rules, self.on_decline, deadline);
-        let gather = WriteGather::new(self.service, quorum, preflist, vec![item], sending);
-        for replica in 0..gather.replicas() {
-            gather.send(replica);
-        }
-        let verdict = self.wait_for(&gather, deadline).await;
-        Ok(gather.written(verdict, None, rules.w))
+        self.without_space(std::slice::from_ref(&item), None).map_or(Ok(()), Err)?;
+
+        let (preflist, sending) = (self.preflist(&rules), self.sending(&rules, self.on_decline, deadline));
+        let quorum = self.write_quorum(rules, &preflist)?;
+        let gather = WriteGather::new(self.service, quorum, &preflist, vec![item], sending);
+        (0..gather.replicas()).for_each(|replica| gather.send(replica));
+        Ok(gather)
     }
 
     /// Reads from r complete replicas, joins their replies, and repairs replicas that lacked something. If there are
@@ -309,24 +318,32 @@ impl<V: Vnode> KeyRequest<'_, V> {
         &self,
         mut command: V::Command,
     ) -> Result<Result<ReadResult<V::Reply>, ReadFailure>, ImpossibleQuorum> {
+        // A vnode on this thread answers at once, so a loop of reads would never let other tasks run.
+        consume_budget().await;
         let (rules, deadline) = self.begin()?;
         if let Some(refusal) = self.service.not_serving() {
             return Ok(Err(ReadFailure::Refused(refusal)));
         }
+
         let mut preflist = self.preflist(&rules);
+        let mut local = LocalRead::begin(self.service, &rules, &preflist, &command, deadline);
+        if let Some((entry, reply)) = local.as_ref().and_then(|local| local.take_complete()) {
+            return Ok(self.service.resolve(&command, deadline, false, &[entry], &[reply]));
+        }
+
         let mut moves = 0;
         loop {
             let quorum = match ReadQuorum::new(rules, &preflist, self.service.0.node.id) {
                 Ok(quorum) => quorum,
                 Err(refusal) => return Ok(Err(ReadFailure::Refused(refusal))),
             };
-            let gather = ReadGather::new(self.service, quorum, preflist.clone(), command, deadline);
+            let gather = ReadGather::new(self.service, quorum, &preflist, command, deadline, local.take());
             let refusal = match gather.clone().carry_out().await {
                 Err(ReadFailure::Refused(refusal)) => refusal,
                 answered => return Ok(answered),
             };
             let has_moved = matches!(&refusal, Refusal::Unavailable(why) if why == HINTS_MOVED);
-            match self.replaced(&rules, &preflist, deadline, gather.has_lost()).await {
+            match Box::pin(self.replaced(&rules, &preflist, deadline, gather.has_lost())).await {
                 Some(next) => preflist = next,
                 None if has_moved && moves < MOVES_FOLLOWED_MAX => moves += 1,
                 None => return Ok(Err(ReadFailure::Refused(refusal))),
@@ -427,6 +444,9 @@ impl<V: Vnode> KeyRequest<'_, V> {
     }
 
     async fn wait_for(&self, gather: &Arc<WriteGather<V>>, deadline: Moment) -> Verdict {
+        // Writes that change nothing can be answered at once, too.
+        consume_budget().await;
+
         let node = &self.service.0.node;
         let verdict = loop {
             let left = deadline.saturating_sub(node.clock.moment());

@@ -22,6 +22,7 @@ pub(crate) mod in_memory;
 pub(crate) mod incarnation;
 mod queue;
 pub(crate) mod refills;
+mod shard;
 pub mod start_error;
 mod syncer;
 pub(crate) mod unverified;
@@ -34,13 +35,14 @@ pub(crate) use commit_file::machine_went_on;
 
 use crate::platform::spawner::{Placement, is_shard, start_thread};
 use crate::platform::telemetry::Telemetry;
-use crate::platform::time::{Clock, HybridClock, Moment};
+use crate::platform::time::{Clock, HybridClock, Moment, thread_cpu_time};
 use bytes::Bytes;
 use committer::{Committer, LastCommit};
 use queue::Queue;
 use ringwork_core::module::store::{KeyspaceId, OpenTree, Store, StoreError, Write};
-use std::cell::Cell;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use shard::Shard;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering, fence};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::sync::{Notify, oneshot, watch};
@@ -76,6 +78,8 @@ const SLOW_COMMIT: Duration = Duration::from_millis(10);
 const SHARD_PAUSE_TIMES: u32 = 20;
 /// The upper limit of that pause.
 const SHARD_PAUSE_MAX: Duration = Duration::from_secs(5);
+/// The CPU time of one in so many commits is measured, because reading it takes a system call.
+const MEASURED_EVERY: u64 = 31;
 /// The key in the node's keyspace whose value contains two numbers of 8 bytes each: the number of the last commit, and
 /// the latest time of the hybrid clock at any commit, in milliseconds.
 pub const COMMIT_NUMBER_KEY: &[u8] = b"commit-number";
@@ -88,12 +92,15 @@ pub struct Committed {
 }
 
 type Done = Box<dyn FnOnce(Result<Committed, StoreError>) + Send>;
+type Callback = (Done, Result<Committed, StoreError>);
 
 struct Entry {
     writes: Vec<Write>,
     bytes: usize,
     sync: bool,
     done: Option<Done>,
+    /// Where `done` runs; `None` for the committing thread.
+    shard: Option<Arc<Shard>>,
 }
 
 /// The interface to the commit queue. Cheap to clone.
@@ -116,18 +123,32 @@ struct Shared {
     state: Mutex<Option<CommitState>>,
     /// Every write waits for a sync, so shards do not commit.
     syncs_always: bool,
+    /// A shard has asked for a commit since the queue was last emptied. It does not wait for the lock, so the holder
+    /// looks here after releasing it.
+    is_wanted: AtomicBool,
+    /// See [`Storage::locked_cpu_time`].
+    locked_ns: AtomicU64,
+    telemetry: Arc<Telemetry>,
 }
 
 struct CommitState {
     committer: Committer,
     /// Shards do not commit before this time.
     shards_pause_until: Moment,
+    rounds: u64,
 }
 
-thread_local! {
-    /// Identifies the storage for which this thread has scheduled a commit, as the address of the state that its clones
-    /// share; 0 for none.
-    static GOING_TO_COMMIT: Cell<usize> = const { Cell::new(0) };
+impl CommitState {
+    fn commit_all(&mut self, shared: &Shared, entries: Vec<Entry>) {
+        self.rounds += 1;
+        let begun = self.rounds.is_multiple_of(MEASURED_EVERY).then(thread_cpu_time);
+        self.committer.commit_all(shared, entries);
+
+        if let Some(begun) = begun {
+            let took_ns = thread_cpu_time().saturating_sub(begun).as_nanos() as u64;
+            shared.locked_ns.fetch_add(took_ns * MEASURED_EVERY, Ordering::Relaxed);
+        }
+    }
 }
 
 impl Shared {
@@ -141,17 +162,40 @@ impl Shared {
         self.failed.send_replace(Some(error));
     }
 
+    /// The callback may run a module's code (an item's routing key). A panic in it must not end its caller.
+    fn call(&self, (done, result): Callback) {
+        if catch_unwind(AssertUnwindSafe(|| done(result))).is_err() {
+            self.telemetry.vnode_panics.increment();
+            tracing::error!("the callback of a commit panicked; its request ends as 'unknown'");
+        }
+    }
+
+    /// Releases the lock, and does what the commits have left. Returns whether a shard has asked for another commit.
+    fn release(&self, mut state: MutexGuard<'_, Option<CommitState>>) -> bool {
+        let left = state.as_mut().map(|state| state.committer.take_left());
+        drop(state);
+        drop(left);
+
+        fence(Ordering::SeqCst);
+        self.is_wanted.load(Ordering::SeqCst)
+    }
+
     /// Commits what waits, and does periodic work that is due. Returns the time until the next such work; `None` when
     /// everything is done and nothing can follow.
     fn work(&self) -> Option<Duration> {
-        let mut state = self.state();
-        let committer = &mut state.as_mut()?.committer;
-        committer.commit_all(self, self.queue.take());
+        let mut locked = self.state();
+        let state = locked.as_mut()?;
+        self.is_wanted.store(false, Ordering::SeqCst);
+        state.commit_all(self, self.queue.take());
+
+        let committer = &mut state.committer;
         committer.do_duties(self);
-        if self.may_end.load(Ordering::Relaxed) && !committer.needs_sync() && self.queue.end_if_empty() {
-            return None;
-        }
-        Some(committer.time_to_next_duty())
+        let ends =
+            self.may_end.load(Ordering::Relaxed) && !committer.needs_sync() && self.queue.end_if_empty();
+        let pause = committer.time_to_next_duty();
+
+        let is_wanted = self.release(locked);
+        (!ends).then_some(if is_wanted { Duration::ZERO } else { pause })
     }
 
     fn run_as_thread(&self) {
@@ -178,41 +222,41 @@ impl Shared {
         }
     }
 
-    /// For a shard: commits what waits, if it is little and no other thread is committing. Otherwise the storage thread
-    /// does it.
-    fn work_here(self: &Arc<Self>) {
+    /// For a shard: commits what waits, unless another thread is committing, which then does that next. Returns whether
+    /// this shard has to do so for another one.
+    fn work_here(self: &Arc<Self>) -> bool {
         let _tenure = CommitGuard::shared(self);
-        let Ok(mut state) = self.state.try_lock() else { return self.queue.call() };
-        let Some(CommitState { committer, shards_pause_until }) = state.as_mut() else { return };
-        let begun = committer.now();
-        if begun < *shards_pause_until {
+        self.is_wanted.store(true, Ordering::SeqCst);
+        fence(Ordering::SeqCst);
+        let Ok(mut locked) = self.state.try_lock() else { return false };
+
+        self.is_wanted.store(false, Ordering::SeqCst);
+        locked.iter_mut().for_each(|state| self.commit_little(state));
+        self.release(locked)
+    }
+
+    /// Leaves a commit that may take long to the storage thread.
+    fn commit_little(&self, state: &mut CommitState) {
+        let begun = state.committer.now();
+        if begun < state.shards_pause_until {
             return self.queue.call();
         }
-        let Some(entries) = committer.take_little(&self.queue, SHARD_WRITES_MAX, SHARD_BYTES_MAX) else {
+        let Some(entries) = state.committer.take_little(&self.queue, SHARD_WRITES_MAX, SHARD_BYTES_MAX)
+        else {
             return self.queue.call();
         };
-        let needed_sync = committer.needs_sync();
-        committer.commit_all(self, entries);
-        let ended = committer.now();
+
+        let needed_sync = state.committer.needs_sync();
+        state.commit_all(self, entries);
+
+        let ended = state.committer.now();
         let took = ended.saturating_sub(begun);
         if took > SLOW_COMMIT {
-            *shards_pause_until = ended + (took * SHARD_PAUSE_TIMES).min(SHARD_PAUSE_MAX);
+            state.shards_pause_until = ended + (took * SHARD_PAUSE_TIMES).min(SHARD_PAUSE_MAX);
         }
-        if committer.needs_sync() && !needed_sync {
+        if state.committer.needs_sync() && !needed_sync {
             // The storage thread must know that there will be something to sync.
             self.queue.call();
-        }
-    }
-}
-
-/// Marks that this thread has scheduled a commit. Dropping it removes the flag, so that later writes schedule another
-/// commit. If the thread ends before the commit, the storage thread finds the writes, because it checks once a second.
-struct ScheduledCommit(Arc<Shared>);
-
-impl Drop for ScheduledCommit {
-    fn drop(&mut self) {
-        if GOING_TO_COMMIT.get() == Arc::as_ptr(&self.0) as usize {
-            GOING_TO_COMMIT.set(0);
         }
     }
 }
@@ -275,7 +319,8 @@ impl Storage {
         }
         let as_task = placement == Placement::Here;
         let last = LastCommit { number, latest_ms, commit_file };
-        let mut committer = Committer::starting(store, node, last, durability, clock, hybrid, telemetry);
+        let mut committer =
+            Committer::starting(store, node, last, durability, clock, hybrid, telemetry.clone());
         let no_thread = |error| StoreError::Broken(format!("the storage thread cannot be started: {error}"));
         if !as_task {
             committer.sync_on_own_thread().map_err(no_thread)?;
@@ -289,7 +334,10 @@ impl Storage {
             stopping: AtomicBool::new(false),
             may_end: AtomicBool::new(false),
             failed: watch::Sender::new(None),
-            state: Mutex::new(Some(CommitState { committer, shards_pause_until: Moment::ZERO })),
+            state: Mutex::new(Some(CommitState { committer, shards_pause_until: Moment::ZERO, rounds: 0 })),
+            is_wanted: AtomicBool::new(false),
+            locked_ns: AtomicU64::new(0),
+            telemetry,
             syncs_always: durability == Durability::Sync,
         });
         let guard = CommitGuard::last(&shared);
@@ -309,8 +357,9 @@ impl Storage {
             && !self.0.stopping.load(Ordering::Relaxed)
     }
 
-    /// Submits writes that are committed together. An empty list only waits for earlier writes. `done` is called on the
-    /// committing thread, in the order of submission, and must be short.
+    /// Submits writes that are committed together. An empty list only waits for earlier writes. `done` must be short.
+    /// It runs on the calling thread if that is a shard, and otherwise on the committing one. The callbacks of one
+    /// submitting thread keep their order.
     pub fn submit(
         &self,
         writes: Vec<Write>,
@@ -324,33 +373,25 @@ impl Storage {
         let bytes = writes.iter().map(|w| w.key.len() + w.value.as_ref().map_or(0, Bytes::len)).sum();
         self.0.waiting.writes.fetch_add(writes.len(), Ordering::Relaxed);
         self.0.waiting.bytes.fetch_add(bytes, Ordering::Relaxed);
-        let entry = Entry { writes, bytes, sync, done: Some(done) };
-        if let Err(mut entry) = self.0.queue.push(entry) {
+
+        let shard = (is_shard() && self.0.wake.is_none()).then(|| Shard::current(&self.0));
+        let commits_here =
+            shard.as_ref().filter(|_| !sync && !self.0.syncs_always).map(|shard| shard.commit_later());
+        if let Err(mut entry) = self.0.queue.push(Entry { writes, bytes, sync, done: Some(done), shard }) {
             if let Some(done) = entry.done.take() {
                 done(Err(stopped()));
             }
         } else if let Some(wake) = &self.0.wake {
             wake.notify_one();
-        } else if sync || self.0.syncs_always || !is_shard() {
+        } else if commits_here.is_none() {
             self.0.queue.call();
-        } else {
-            self.commit_here_later();
         }
     }
 
-    /// Schedules a commit on this thread after all other work that is ready. It includes writes that are submitted
-    /// until then.
-    fn commit_here_later(&self) {
-        let this = Arc::as_ptr(&self.0) as usize;
-        if GOING_TO_COMMIT.replace(this) == this {
-            return;
-        }
-        let going = ScheduledCommit(self.0.clone());
-        actix_rt::spawn(async move {
-            let shared = going.0.clone();
-            drop(going);
-            shared.work_here();
-        });
+    /// An estimate of the CPU time of all commits so far. Only one thread commits at a time.
+    #[doc(hidden)]
+    pub fn locked_cpu_time(&self) -> Duration {
+        Duration::from_nanos(self.0.locked_ns.load(Ordering::Relaxed))
     }
 
     /// Waits until everything submitted so far is committed, and also synced if `sync` is set.
@@ -431,305 +472,4 @@ fn read_last_commit(node: &OpenTree) -> Result<(u64, u64), StoreError> {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::platform::files::NumberFile;
-    use crate::platform::spawner::Spawner;
-    use crate::platform::time::TimeSource;
-    use ringwork_core::module::store::TreeSlot;
-    use ringwork_core::module::store::memory::MemoryStore;
-    use std::sync::atomic::AtomicU64;
-    use std::thread::ThreadId;
-
-    /// On some kinds of damage the engine panics.
-    struct Panics(MemoryStore);
-
-    impl Store for Panics {
-        fn open(&self, keyspace: &KeyspaceId) -> Result<OpenTree, StoreError> {
-            self.0.open(keyspace)
-        }
-        fn keyspaces(&self) -> Result<Vec<KeyspaceId>, StoreError> {
-            self.0.keyspaces()
-        }
-        fn commit(&self, _: &mut Vec<Write>) -> Result<(), StoreError> {
-            panic!("planted")
-        }
-        fn sync(&self) -> Result<(), StoreError> {
-            self.0.sync()
-        }
-        fn drop_keyspace(&self, keyspace: &KeyspaceId) -> Result<(), StoreError> {
-            self.0.drop_keyspace(keyspace)
-        }
-    }
-
-    fn start(store: impl Store, durability: Durability, clock: Clock) -> (Storage, TreeSlot) {
-        let slot = store.open(&KeyspaceId::Node).unwrap().slot;
-        let clocks = (clock.clone(), Arc::new(HybridClock::new(clock)));
-        let limits = QueueLimits { writes_max: 100, bytes_max: 10_000 };
-        let (store, placement) = (Arc::new(store), Placement::Own(1));
-        let started = Storage::start(store, durability, limits, placement, clocks, Arc::default(), None);
-        (started.unwrap(), slot)
-    }
-
-    #[test]
-    fn a_committer_that_panics_leaves_nobody_waiting_and_says_that_the_store_has_failed() {
-        let (storage, slot) = start(Panics(MemoryStore::new()), Durability::Os, Clock::system());
-        // Receives whether the write was committed. If the callback is dropped, the channel is closed.
-        let submit = || {
-            let (sender, receiver) = std::sync::mpsc::channel();
-            let write = Write { tree: slot, key: Bytes::from_static(b"k"), value: Some(Bytes::new()) };
-            storage.submit(vec![write], false, move |result| {
-                let _ = sender.send(result.is_ok());
-            });
-            receiver
-        };
-        let waiting: Vec<_> = (0..50).map(|_| submit()).collect();
-        let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
-        let failure = runtime.block_on(storage.failure());
-        assert!(failure.to_string().contains("panic"), "{failure}");
-        let nobody = |receiver: std::sync::mpsc::Receiver<bool>| {
-            // Long enough to be sure that no answer will come.
-            let heard = receiver.recv_timeout(Duration::from_secs(20));
-            matches!(heard, Ok(false) | Err(std::sync::mpsc::RecvTimeoutError::Disconnected))
-        };
-        assert!(waiting.into_iter().all(nobody), "who waited is told or dropped");
-        assert!(nobody(submit()), "and so is who comes later");
-        assert!(!storage.has_room());
-    }
-
-    #[test]
-    fn a_shard_whose_commit_panics_leaves_nobody_waiting_either() {
-        actix_rt::System::new().block_on(async {
-            let (storage, slot) = start(Panics(MemoryStore::new()), Durability::Os, Clock::system());
-            let spawner = Spawner::start(Placement::Adopted(1), 1, 1).unwrap();
-            spawner.adopt_current_thread();
-            let submit = || {
-                let (sender, receiver) = oneshot::channel();
-                let write = Write { tree: slot, key: Bytes::from_static(b"k"), value: Some(Bytes::new()) };
-                storage.submit(vec![write], false, move |result| {
-                    let _ = sender.send(result.is_ok());
-                });
-                receiver
-            };
-            let waiting: Vec<_> = (0..5).map(|_| submit()).collect();
-            for receiver in waiting {
-                // Long enough to be sure that no answer will come.
-                let heard = tokio::time::timeout(Duration::from_secs(20), receiver).await;
-                assert_ne!(heard.expect("who waited is told or dropped"), Ok(true));
-            }
-            let failure = tokio::time::timeout(Duration::from_secs(20), storage.failure()).await;
-            assert!(failure.expect("the store has failed").to_string().contains("panic"));
-            assert_ne!(submit().await, Ok(true), "and nobody who comes later");
-            assert!(!storage.has_room());
-            spawner.stop();
-        });
-    }
-
-    #[test]
-    fn storage_thread_commits_the_writes_of_an_ended_thread() {
-        let (storage, slot) = start(MemoryStore::new(), Durability::Os, Clock::system());
-        let (sender, receiver) = std::sync::mpsc::channel();
-        let system = actix_rt::System::new();
-        system.block_on(async {
-            let spawner = Spawner::start(Placement::Adopted(1), 1, 1).unwrap();
-            spawner.adopt_current_thread();
-            let write = Write { tree: slot, key: Bytes::from_static(b"k"), value: Some(Bytes::new()) };
-            storage.submit(vec![write], false, move |_| {
-                let _ = sender.send(std::thread::current().id());
-            });
-            spawner.stop();
-        });
-        assert_eq!(GOING_TO_COMMIT.get(), Arc::as_ptr(&storage.0) as usize, "it has not come to it");
-        drop(system);
-        assert_eq!(GOING_TO_COMMIT.get(), 0);
-        let by = receiver.recv_timeout(Duration::from_secs(20)).unwrap();
-        assert_ne!(by, std::thread::current().id());
-    }
-
-    #[tokio::test]
-    async fn an_idle_committer_waits_for_the_stop() {
-        let (storage, _) = start(MemoryStore::new(), Durability::Os, Clock::system());
-
-        // The committer wakes up between the two steps of a stop.
-        storage.0.stopping.store(true, Ordering::Relaxed);
-        assert!(storage.0.work().is_some());
-        storage.stop().await.unwrap();
-    }
-
-    /// A store whose commits take a given time, on a clock that only commits advance.
-    struct Takes(MemoryStore, Arc<AtomicU64>, Arc<AtomicU64>);
-
-    impl Store for Takes {
-        fn open(&self, keyspace: &KeyspaceId) -> Result<OpenTree, StoreError> {
-            self.0.open(keyspace)
-        }
-        fn keyspaces(&self) -> Result<Vec<KeyspaceId>, StoreError> {
-            self.0.keyspaces()
-        }
-        fn commit(&self, writes: &mut Vec<Write>) -> Result<(), StoreError> {
-            self.2.fetch_add(self.1.load(Ordering::SeqCst), Ordering::SeqCst);
-            self.0.commit(writes)
-        }
-        fn sync(&self) -> Result<(), StoreError> {
-            self.0.sync()
-        }
-        fn drop_keyspace(&self, keyspace: &KeyspaceId) -> Result<(), StoreError> {
-            self.0.drop_keyspace(keyspace)
-        }
-    }
-
-    struct Milliseconds(Arc<AtomicU64>);
-
-    impl TimeSource for Milliseconds {
-        fn wall_ms(&self) -> u64 {
-            self.0.load(Ordering::SeqCst)
-        }
-        fn moment(&self) -> Moment {
-            Duration::from_millis(self.0.load(Ordering::SeqCst))
-        }
-    }
-
-    /// The thread on which a write of this size was committed.
-    async fn committed_on(storage: &Storage, slot: TreeSlot, bytes: usize, sync: bool) -> ThreadId {
-        let (sender, receiver) = oneshot::channel();
-        let value = Some(Bytes::from(vec![7; bytes]));
-        storage.submit(
-            vec![Write { tree: slot, key: Bytes::from_static(b"k"), value }],
-            sync,
-            move |result| {
-                let _ = sender.send(result.map(|_| std::thread::current().id()));
-            },
-        );
-        receiver.await.unwrap().unwrap()
-    }
-
-    /// A store whose syncs beside commits end as they are told. It counts the other syncs.
-    struct SyncsSlowly(MemoryStore, crossbeam_channel::Receiver<Result<(), StoreError>>, Arc<AtomicU64>);
-
-    impl Store for SyncsSlowly {
-        fn open(&self, keyspace: &KeyspaceId) -> Result<OpenTree, StoreError> {
-            self.0.open(keyspace)
-        }
-        fn keyspaces(&self) -> Result<Vec<KeyspaceId>, StoreError> {
-            self.0.keyspaces()
-        }
-        fn commit(&self, writes: &mut Vec<Write>) -> Result<(), StoreError> {
-            self.0.commit(writes)
-        }
-        fn sync(&self) -> Result<(), StoreError> {
-            self.2.fetch_add(1, Ordering::SeqCst);
-            self.0.sync()
-        }
-        fn sync_beside_commits(&self) -> Result<(), StoreError> {
-            self.1.recv().unwrap_or(Ok(()))
-        }
-        fn drop_keyspace(&self, keyspace: &KeyspaceId) -> Result<(), StoreError> {
-            self.0.drop_keyspace(keyspace)
-        }
-    }
-
-    #[tokio::test]
-    async fn commits_wait_only_for_a_late_sync() {
-        let (end_sync, ends) = crossbeam_channel::bounded(0);
-        let (now, awaited) = (Arc::new(AtomicU64::new(0)), Arc::new(AtomicU64::new(0)));
-        let store = SyncsSlowly(MemoryStore::new(), ends, awaited.clone());
-        let clock = Clock::of(Arc::new(Milliseconds(now.clone())));
-        let (storage, slot) = start(store, Durability::Interval(Duration::from_secs(1)), clock);
-        let awaited_at = async |now_ms| {
-            now.store(now_ms, Ordering::SeqCst);
-            committed_on(&storage, slot, 1, false).await;
-            storage.barrier(false).await.unwrap();
-            awaited.load(Ordering::SeqCst)
-        };
-
-        assert_eq!(awaited_at(500).await, 0, "a sync has begun");
-        assert_eq!(awaited_at(999).await, 0);
-        assert_eq!(awaited_at(1000).await, 1, "it has not ended");
-
-        let error = StoreError::Broken("planted".to_owned());
-        end_sync.send_timeout(Err(error), Duration::from_secs(30)).unwrap();
-        assert!(storage.failure().await.to_string().contains("planted"));
-    }
-
-    #[test]
-    fn a_shard_commits_little_itself_and_leaves_to_the_thread_what_may_take_long() {
-        actix_rt::System::new().block_on(async {
-            let (takes, now) = (Arc::new(AtomicU64::new(0)), Arc::new(AtomicU64::new(0)));
-            let store = Takes(MemoryStore::new(), takes.clone(), now.clone());
-            let clock = Clock::of(Arc::new(Milliseconds(now.clone())));
-            let (storage, slot) = start(store, Durability::Interval(Duration::from_secs(3600)), clock);
-            let here = std::thread::current().id();
-            assert_ne!(committed_on(&storage, slot, 1, false).await, here, "this thread is no shard yet");
-            // The storage thread may still hold the lock, or may have been called for a sync. It notifies the submitter
-            // before it releases the lock, and on a single processor it may be preempted by that submitter each time.
-            let until_here = async || {
-                for _ in 0..1000 {
-                    if committed_on(&storage, slot, 1, false).await == here {
-                        return true;
-                    }
-                    tokio::time::sleep(Duration::from_millis(1)).await;
-                }
-                false
-            };
-            let spawner = Spawner::start(Placement::Adopted(1), 1, 1).unwrap();
-            spawner.adopt_current_thread();
-            assert!(until_here().await);
-            assert_ne!(committed_on(&storage, slot, 1, true).await, here, "a sync");
-            assert_ne!(committed_on(&storage, slot, SHARD_BYTES_MAX + 1, false).await, here, "many bytes");
-            assert!(until_here().await);
-
-            takes.store(SLOW_COMMIT.as_millis() as u64 + 1, Ordering::SeqCst);
-            assert!(until_here().await, "nobody knew");
-            takes.store(0, Ordering::SeqCst);
-            assert_ne!(
-                committed_on(&storage, slot, 1, false).await,
-                here,
-                "the engine is slow at the moment"
-            );
-            let pause = SHARD_PAUSE_TIMES as u64 * (SLOW_COMMIT.as_millis() as u64 + 1);
-            now.fetch_add(pause - 1, Ordering::SeqCst);
-            assert_ne!(
-                committed_on(&storage, slot, 1, false).await,
-                here,
-                "it stands still a twentieth at most"
-            );
-            now.fetch_add(1, Ordering::SeqCst);
-            assert!(until_here().await);
-
-            takes.store(60_000, Ordering::SeqCst);
-            assert!(until_here().await);
-            takes.store(0, Ordering::SeqCst);
-            assert_ne!(committed_on(&storage, slot, 1, false).await, here);
-            now.fetch_add(SHARD_PAUSE_MAX.as_millis() as u64, Ordering::SeqCst);
-            assert!(until_here().await, "a minute is not paid for with twenty");
-            storage.stop().await.unwrap();
-            spawner.stop();
-        });
-    }
-
-    #[test]
-    fn with_durability_sync_no_shard_waits_for_the_disk() {
-        actix_rt::System::new().block_on(async {
-            let (storage, slot) = start(MemoryStore::new(), Durability::Sync, Clock::system());
-            let spawner = Spawner::start(Placement::Adopted(1), 1, 1).unwrap();
-            spawner.adopt_current_thread();
-            assert_ne!(committed_on(&storage, slot, 1, false).await, std::thread::current().id());
-            storage.stop().await.unwrap();
-            spawner.stop();
-        });
-    }
-
-    #[test]
-    fn commit_file_follows_the_store_after_power_loss() {
-        let directory = tempfile::tempdir().unwrap();
-        let path = directory.path().join("commit-mark");
-        let commit_file =
-            |boot_unchanged| LastCommitFile::new(NumberFile::open(&path).unwrap(), boot_unchanged);
-        commit_file(true).advance(187).unwrap();
-        assert!(commit_file(true).check(185).is_err(), "on a machine that went on, nothing can be gone");
-        commit_file(false).check(185).unwrap(); // the machine was restarted, and two commits had not been synced
-        commit_file(true).check(185).unwrap(); // this run ended before its first commit
-        commit_file(true).advance(186).unwrap();
-        assert!(commit_file(true).check(185).is_err());
-    }
-}
+mod tests;

@@ -8,9 +8,9 @@ use std::cell::{Cell, RefCell};
 use std::net::SocketAddr;
 use std::time::Duration;
 
-const USERS: u64 = 2000;
+pub const USERS: u64 = 2000;
 const KEYS: u64 = 10_000;
-const VALUE_BYTES: usize = 100;
+pub const VALUE_BYTES: usize = 100;
 const OPERATIONS_IN_FLIGHT: usize = 64;
 const WARM_UP: Duration = Duration::from_millis(300);
 const MEASURED: Duration = Duration::from_millis(1500);
@@ -78,10 +78,12 @@ impl Load<'_> {
 
     /// Makes `count` writes to `keys` keys.
     pub async fn fill_with(&self, count: u64, keys: u64, value_bytes: usize) -> Outcome {
-        let numbers = &RefCell::new(0..count);
+        let numbers = &RefCell::new((0..count).step_by(self.depth));
         let fill = async |mut client| {
-            while let Some(number) = { numbers.borrow_mut().next() } {
-                self.send(&mut client, &[Self::entry(number % keys, mixed(number), value_bytes)]).await?;
+            while let Some(first) = { numbers.borrow_mut().next() } {
+                let entry = |number| Self::entry(number % keys, mixed(number), value_bytes);
+                self.send(&mut client, &(first..count).take(self.depth).map(entry).collect::<Vec<_>>())
+                    .await?;
             }
             std::io::Result::Ok(())
         };

@@ -107,7 +107,9 @@ async fn try_send(
         }
     }
 
-    let sends = logs.into_iter().map(|((user, _), messages)| send_in_order(state, user, messages, bounds));
+    // Boxed, because the batch moves each future several times.
+    let sends =
+        logs.into_iter().map(|((user, _), messages)| Box::pin(send_in_order(state, user, messages, bounds)));
     outcomes.extend(chat(state)?.batch(sends.enumerate()).await.into_iter().flatten());
     outcomes.sort_unstable_by_key(|(position, _)| *position);
 

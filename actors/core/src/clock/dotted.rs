@@ -2,11 +2,10 @@
 //! reader must return so that its write replaces exactly what it has read. It does not know what the values mean, who
 //! creates the dots, or which of several concurrent values is better.
 
+use super::small_map::SmallMap;
 use crate::ids::{Dot, ReplicaId};
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
 use std::num::NonZeroU64;
-use std::ops::Bound;
 
 /// The events that a reader has seen: a plain version vector without times. It comes from [`DottedSet::context`], is
 /// sent out with the values, and returns with the write that is to replace them.
@@ -16,7 +15,7 @@ use std::ops::Bound;
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct CausalContext {
-    counters: BTreeMap<ReplicaId, NonZeroU64>,
+    counters: SmallMap<ReplicaId, NonZeroU64>,
 }
 
 impl CausalContext {
@@ -32,8 +31,8 @@ impl CausalContext {
 
     /// Adds everything that `other` has seen: for each replica id the larger counter.
     pub fn merge(&mut self, other: &Self) {
-        for (&replica_id, &theirs) in &other.counters {
-            let ours = self.counters.entry(replica_id).or_insert(theirs);
+        for (&replica_id, &theirs) in other.counters.iter() {
+            let ours = self.counters.or_insert(replica_id, theirs);
             *ours = theirs.max(*ours);
         }
     }
@@ -71,14 +70,10 @@ impl CausalContext {
 /// The context that has seen these events and all earlier ones of their replica ids. A dot with counter 0 adds nothing.
 impl FromIterator<Dot> for CausalContext {
     fn from_iter<I: IntoIterator<Item = Dot>>(dots: I) -> Self {
-        let mut context = Self::new();
-        for dot in dots {
-            if let Some(counter) = NonZeroU64::new(dot.counter) {
-                let seen = context.counters.entry(dot.actor).or_insert(counter);
-                *seen = counter.max(*seen);
-            }
-        }
-        context
+        let mut seen: Vec<_> =
+            dots.into_iter().filter_map(|dot| Some((dot.actor, NonZeroU64::new(dot.counter)?))).collect();
+        seen.sort_unstable();
+        Self { counters: seen.into_iter().collect() }
     }
 }
 
@@ -88,30 +83,30 @@ impl FromIterator<Dot> for CausalContext {
 #[serde(try_from = "UncheckedColumn<T>")]
 struct Column<T> {
     counter: NonZeroU64,
-    values: BTreeMap<NonZeroU64, T>,
+    values: SmallMap<NonZeroU64, T>,
 }
 
 /// A decoded column before validation.
 #[derive(Deserialize)]
 struct UncheckedColumn<T> {
     counter: NonZeroU64,
-    values: BTreeMap<NonZeroU64, T>,
+    values: SmallMap<NonZeroU64, T>,
 }
 
 impl<T> TryFrom<UncheckedColumn<T>> for Column<T> {
     type Error = &'static str;
 
     fn try_from(column: UncheckedColumn<T>) -> Result<Self, Self::Error> {
-        match column.values.last_key_value() {
-            Some((newest, _)) if *newest > column.counter => Err("a value is newer than its actor's counter"),
-            _ => Ok(Self { counter: column.counter, values: column.values }),
+        if column.values.iter().any(|(counter, _)| *counter > column.counter) {
+            return Err("a value is newer than its actor's counter");
         }
+        Ok(Self { counter: column.counter, values: column.values })
     }
 }
 
 impl<T> Column<T> {
     fn seen_up_to(counter: NonZeroU64) -> Self {
-        Self { counter, values: BTreeMap::new() }
+        Self { counter, values: SmallMap::default() }
     }
 
     fn sync(&mut self, other: &Self, join: &mut impl FnMut(&mut T, &T))
@@ -127,15 +122,19 @@ impl<T> Column<T> {
             None => *counter > other.counter,
         });
         if other.counter > self.counter {
-            let newer = other.values.range((Bound::Excluded(self.counter), Bound::Unbounded));
-            self.values.extend(newer.map(|(&counter, value)| (counter, value.clone())));
+            for (&counter, value) in other.values.iter().filter(|(counter, _)| **counter > self.counter) {
+                self.values.or_insert(counter, value.clone());
+            }
             self.counter = other.counter;
         }
     }
 
     fn includes(&self, other: &Self) -> bool {
         self.counter >= other.counter
-            && self.values.range(..=other.counter).all(|(counter, _)| other.values.contains_key(counter))
+            && self
+                .values
+                .iter()
+                .all(|(counter, _)| *counter > other.counter || other.values.get(counter).is_some())
     }
 }
 
@@ -157,12 +156,12 @@ impl<T> Column<T> {
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct DottedSet<T> {
-    columns: BTreeMap<ReplicaId, Column<T>>,
+    columns: SmallMap<ReplicaId, Column<T>>,
 }
 
 impl<T> Default for DottedSet<T> {
     fn default() -> Self {
-        Self { columns: BTreeMap::new() }
+        Self { columns: SmallMap::default() }
     }
 }
 
@@ -175,9 +174,7 @@ impl<T> DottedSet<T> {
     /// Everything that this set has seen, whether or not its value is still here. A write with this context replaces
     /// all values that are in the set now.
     pub fn context(&self) -> CausalContext {
-        let counters =
-            self.columns.iter().map(|(&replica_id, column)| (replica_id, column.counter)).collect();
-        CausalContext { counters }
+        CausalContext { counters: self.columns.map(|_, column| column.counter) }
     }
 
     /// Writes `value` under `dot` for a writer that had seen `context`. Values in the context are removed, and others
@@ -200,17 +197,17 @@ impl<T> DottedSet<T> {
             return false;
         };
         self.discard(context);
-        let column = self.columns.entry(dot.actor).or_insert(Column::seen_up_to(counter));
+        let column = self.columns.or_insert(dot.actor, Column::seen_up_to(counter));
         column.counter = counter;
-        column.values.insert(counter, value);
+        column.values.or_insert(counter, value);
         true
     }
 
     /// Removes the values that `context` has seen, and remembers the context, so that they cannot come back from an
     /// outdated replica.
     pub fn discard(&mut self, context: &CausalContext) {
-        for (&replica_id, &seen) in &context.counters {
-            let column = self.columns.entry(replica_id).or_insert(Column::seen_up_to(seen));
+        for (&replica_id, &seen) in context.counters.iter() {
+            let column = self.columns.or_insert(replica_id, Column::seen_up_to(seen));
             column.counter = column.counter.max(seen);
             column.values.retain(|counter, _| *counter > seen);
         }
@@ -231,10 +228,10 @@ impl<T> DottedSet<T> {
     where
         T: Clone,
     {
-        for (&replica_id, theirs) in &other.columns {
+        for (&replica_id, theirs) in other.columns.iter() {
             match self.columns.get_mut(&replica_id) {
                 Some(ours) => ours.sync(theirs, &mut join),
-                None => _ = self.columns.insert(replica_id, theirs.clone()),
+                None => _ = self.columns.or_insert(replica_id, theirs.clone()),
             }
         }
     }
@@ -259,7 +256,7 @@ impl<T> DottedSet<T> {
     /// these. Replicas that have the same values and keep the same of them remain equal. A replica that has another
     /// value still has it after the join.
     pub fn retain(&mut self, mut stays: impl FnMut(Dot, &T) -> bool) {
-        for (&replica_id, column) in &mut self.columns {
+        for (&replica_id, column) in self.columns.iter_mut() {
             column
                 .values
                 .retain(|counter, value| stays(Dot { actor: replica_id, counter: counter.get() }, value));
@@ -267,19 +264,31 @@ impl<T> DottedSet<T> {
     }
 
     /// Changes the values in place for display. A set that is joined again has the original values.
-    pub fn for_each(&mut self, change: impl FnMut(&mut T)) {
-        self.columns.values_mut().flat_map(|column| column.values.values_mut()).for_each(change);
+    pub fn for_each(&mut self, mut change: impl FnMut(&mut T)) {
+        for (_, column) in self.columns.iter_mut() {
+            column.values.iter_mut().for_each(|(_, value)| change(value));
+        }
     }
 
     /// The same history with other values. The dots remain, so `make` must be deterministic.
     pub fn map<U>(&self, mut make: impl FnMut(Dot, &T) -> U) -> DottedSet<U> {
-        let columns = self.columns.iter().map(|(&replica_id, column)| {
-            let made = |(&counter, value): (&NonZeroU64, &T)| {
-                (counter, make(Dot { actor: replica_id, counter: counter.get() }, value))
-            };
-            (replica_id, Column { counter: column.counter, values: column.values.iter().map(made).collect() })
+        let columns = self.columns.map(|actor, column| {
+            let values =
+                column.values.map(|counter, value| make(Dot { actor, counter: counter.get() }, value));
+            Column { counter: column.counter, values }
         });
-        DottedSet { columns: columns.collect() }
+        DottedSet { columns }
+    }
+
+    /// Whether this set has seen all of `older`, and has kept none of its values. Their join is then this set.
+    #[doc(hidden)]
+    pub fn replaces(&self, older: &Self) -> bool {
+        older.columns.iter().all(|(replica_id, theirs)| {
+            self.columns.get(replica_id).is_some_and(|ours| {
+                ours.counter >= theirs.counter
+                    && ours.values.iter().all(|(counter, _)| *counter > theirs.counter)
+            })
+        })
     }
 
     /// The number of current values. More than one means that they were written concurrently.

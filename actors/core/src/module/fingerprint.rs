@@ -14,6 +14,7 @@ use crate::wire::{WireError, codec};
 use serde::{Deserialize, Serialize};
 use sha1::{Digest, Sha1};
 use siphasher::sip::SipHasher13;
+use std::hash::Hasher;
 
 /// The 64-bit hash of an item's whole content, including its key. Two different states of an item have the same
 /// fingerprint with a probability of 1 in 2⁶⁴.
@@ -55,6 +56,13 @@ impl Fingerprints {
             *scratch = Vec::new();
         }
         encoded.map(|()| print)
+    }
+
+    /// The same for an abridged item that is encoded already.
+    pub(crate) fn of_encoded(&self, pieces: &[&[u8]]) -> Fingerprint {
+        let mut hasher = SipHasher13::new_with_keys(self.items[0], self.items[1]);
+        pieces.iter().for_each(|piece| hasher.write(piece));
+        Fingerprint(hasher.finish())
     }
 
     /// The leaf that an item belongs to. It depends only on the item's key, so all states of an item have the same

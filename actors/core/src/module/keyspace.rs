@@ -9,6 +9,7 @@
 pub mod cache;
 pub mod changes;
 pub mod items;
+mod pending;
 mod rows;
 
 use crate::module::fingerprint::GroupOf;
@@ -18,14 +19,11 @@ use crate::mutant::{Mutant, planted};
 use bytes::Bytes;
 use cache::CacheShare;
 use changes::{ChangeRecorder, Changes};
+use pending::{PendingWrite, PendingWrites};
 use rows::Rows;
-use std::collections::VecDeque;
-use std::collections::btree_map::{BTreeMap, Entry};
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-
-/// The room that the lists of writes keep between turns.
-const BUFFERED_WRITES_MAX: usize = 16;
 
 /// Numbers the turns that wrote to a keyspace, from 1. 0 means that there is nothing to wait for.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
@@ -53,29 +51,14 @@ struct Shared {
 
 #[derive(Default)]
 struct State {
-    overlay: BTreeMap<Bytes, PendingWrite>,
-    /// What the current turn has written, in the order in which each key was first written.
-    staged: Vec<(Bytes, Option<Bytes>)>,
-    /// Keys in `staged` for which a write of an earlier turn is still pending.
-    replaced: Vec<Bytes>,
-    /// The keys of pending writes, each with its turn, the oldest first.
-    sealed: VecDeque<(Sequence, Bytes)>,
+    /// Those with a higher sequence number than `last` are staged.
+    writes: PendingWrites,
     last: Sequence,
     observed: Sequence,
     /// Cache of rows that were recently read from the store.
     rows: Rows,
     /// The item changes that the current turn has reported; `None` if the host does not need them.
     recorder: Option<ChangeRecorder>,
-}
-
-struct PendingWrite {
-    /// The sequence number of its turn; higher than `State::last` while the write is staged.
-    sequence: Sequence,
-    value: Option<Bytes>,
-    /// Its index in `State::staged` while it is staged.
-    place: usize,
-    /// The pending write that it replaced, restored if the turn is discarded.
-    before: Option<Box<PendingWrite>>,
 }
 
 impl Shared {
@@ -87,40 +70,27 @@ impl Shared {
 impl State {
     /// The uncommitted write to `key`, if there is one.
     fn pending(&mut self, key: &[u8]) -> Option<Option<Bytes>> {
-        let pending = self.overlay.get(key)?;
-        self.observed = self.observed.max(self.sealed_in(pending).unwrap_or_default());
+        let pending = self.writes.last_of(key)?;
+        if pending.sequence <= self.last {
+            self.observed = self.observed.max(pending.sequence);
+        }
         Some(pending.value.clone())
     }
 
-    /// The turn that made the write; `None` if that turn is still running.
-    fn sealed_in(&self, pending: &PendingWrite) -> Option<Sequence> {
-        (pending.sequence <= self.last).then_some(pending.sequence)
+    /// The uncommitted writes in a range, in ascending order.
+    fn pending_within(&mut self, range: &KeyRange) -> Overlay {
+        let mut overlay = Vec::new();
+        for pending in self.writes.within(range) {
+            if pending.sequence <= self.last {
+                self.observed = self.observed.max(pending.sequence);
+            }
+            overlay.push((pending.key.clone(), pending.value.clone()));
+        }
+        overlay
     }
 
-    /// Takes one lookup for each write here, and one more when it is committed. That matters because a turn of a
-    /// transfer writes thousands of rows, and as many are pending at a time.
     fn stage(&mut self, key: Bytes, value: Option<Bytes>) {
-        let sequence = self.last.next();
-        let newer = PendingWrite { sequence, value: value.clone(), place: self.staged.len(), before: None };
-        match self.overlay.entry(key.clone()) {
-            Entry::Vacant(place) => {
-                place.insert(newer);
-            }
-            Entry::Occupied(mut held) if held.get().sequence == sequence => {
-                let held = held.get_mut();
-                if let Some((_, staged)) = self.staged.get_mut(held.place) {
-                    staged.clone_from(&value);
-                }
-                held.value = value;
-                return;
-            }
-            Entry::Occupied(mut held) => {
-                let before = held.insert(newer);
-                held.get_mut().before = Some(Box::new(before));
-                self.replaced.push(key.clone());
-            }
-        }
-        self.staged.push((key, value));
+        self.writes.add(PendingWrite { sequence: self.last.next(), key, value });
     }
 }
 
@@ -190,42 +160,45 @@ impl Keyspace {
 
     /// Visits the keys of `range` in order until `visit` breaks.
     pub fn scan(&self, range: &KeyRange, direction: Direction, visit: Visit<'_>) -> Result<(), StoreError> {
-        let over = {
-            let mut state = self.0.state();
-            let (over, observed) = overlay_of(&state, range, direction);
-            state.observed = state.observed.max(observed);
-            over
-        };
+        let mut over = if range.is_empty() { Vec::new() } else { self.0.state().pending_within(range) };
+        if direction == Direction::Descending {
+            over.reverse();
+        }
         scan_merged(&*self.0.tree, over, range, direction, visit)
     }
 
     /// Reports that the turn has changed what a fold returns for an item: its state before and after. A module must
     /// report every such item, or a range that includes it. If the turn fails, its reports are dropped.
     pub fn changed<I: Item>(&self, was: Option<&I>, is: Option<&I>) {
+        self.changed_and_encoded(was, is, &[]);
+    }
+
+    /// The same for a module that has encoded the item anyway. Unless `pieces` is empty, they are together the encoding
+    /// of the abridged `is`.
+    #[doc(hidden)]
+    pub fn changed_and_encoded<I: Item>(&self, was: Option<&I>, is: Option<&I>, pieces: &[&[u8]]) {
         if let Some(recorder) = &mut self.0.state().recorder
             && !planted(Mutant::TellNothing)
         {
-            recorder.item(was, is);
+            recorder.item(was, is, pieces);
         }
     }
 
     /// Reports that the turn changes what a fold returns for items in `range`, before or after this call. For changes
     /// that are too many to report one by one. The range is later scanned twice, on another thread.
     pub fn changed_within(&self, range: &KeyRange) {
-        let mut state = self.0.state();
-        if let Some(mut recorder) = state.recorder.take() {
-            recorder.range(range, || before_turn(&state, &*self.0.tree));
-            state.recorder = Some(recorder);
+        if let State { recorder: Some(recorder), writes, last, .. } = &mut *self.0.state() {
+            recorder.range(range, || snapshot_through(*last, writes, &*self.0.tree));
         }
     }
 
     /// A snapshot of what this handle shows now, for work on another thread.
     pub fn snapshot(&self) -> Snapshot {
         let mut state = self.0.state();
-        let sealed = state.overlay.values().filter_map(|pending| state.sealed_in(pending));
-        let observed = sealed.max().unwrap_or_default();
-        state.observed = state.observed.max(observed);
-        now(&state, &*self.0.tree)
+        if state.writes.count_through(state.last) > 0 {
+            state.observed = state.observed.max(state.last);
+        }
+        snapshot_through(state.last.next(), &state.writes, &*self.0.tree)
     }
 }
 
@@ -265,30 +238,24 @@ impl KeyspaceHost {
 
     /// Ends a turn that succeeded.
     pub fn seal(&self) -> Sealed {
-        let mut state = self.0.state();
-        let observed = std::mem::take(&mut state.observed);
-        let mut recorder = state.recorder.take();
-        let changes = recorder
-            .as_mut()
-            .map(|recorder| recorder.finish(|| now(&state, &*self.0.tree)))
-            .unwrap_or_default();
-        state.recorder = recorder;
-        if state.staged.is_empty() {
-            return Sealed { writes: Vec::new(), sequence: Sequence(0), wait_for: observed, changes };
-        }
-        let sequence = state.last.next();
-        state.last = sequence;
-        for key in std::mem::take(&mut state.replaced) {
-            if let Some(pending) = state.overlay.get_mut(&key) {
-                pending.before = None;
-            }
+        let State { writes: pending, last, observed, recorder, .. } = &mut *self.0.state();
+        let mut sealed = Sealed { wait_for: std::mem::take(observed), ..Sealed::default() };
+        if let Some(recorder) = recorder {
+            recorder.finish(&mut sealed.changes, || snapshot_through(last.next(), pending, &*self.0.tree));
         }
 
-        let State { staged, sealed, .. } = &mut *state;
-        sealed.extend(staged.iter().map(|(key, _)| (sequence, key.clone())));
-        let writes = staged.drain(..).map(|(key, value)| Write { tree: self.0.slot, key, value }).collect();
-        staged.shrink_to(BUFFERED_WRITES_MAX);
-        Sealed { writes, sequence, wait_for: sequence, changes }
+        let staged = pending.after(*last);
+        if staged.len() > 0 {
+            *last = last.next();
+            (sealed.sequence, sealed.wait_for) = (*last, *last);
+
+            // The host often adds one.
+            sealed.writes = Vec::with_capacity(staged.len() + 1);
+            for PendingWrite { key, value, .. } in staged {
+                sealed.writes.push(Write { tree: self.0.slot, key: key.clone(), value: value.clone() });
+            }
+        }
+        sealed
     }
 
     /// Ends a turn that failed, and drops its staged writes.
@@ -298,38 +265,22 @@ impl KeyspaceHost {
         if let Some(recorder) = &mut state.recorder {
             recorder.forget();
         }
-        state.replaced.clear();
-        for (key, _) in std::mem::take(&mut state.staged) {
-            if let Some(pending) = state.overlay.remove(&key)
-                && let Some(before) = pending.before
-            {
-                state.overlay.insert(key, *before);
-            }
-        }
+        let last = state.last;
+        state.writes.discard_after(last);
     }
 
     /// Reports that all writes up to `sequence` are committed. From now on they are read from the store.
     pub fn committed(&self, sequence: Sequence) {
         let mut state = self.0.state();
-        while state.sealed.front().is_some_and(|(sealed, _)| *sealed <= sequence) {
-            let Some((sealed, key)) = state.sealed.pop_front() else { return };
-
-            // A later turn may have written the key again.
-            if let Entry::Occupied(held) = state.overlay.entry(key)
-                && held.get().sequence == sealed
-            {
-                let (key, pending) = held.remove_entry();
-                state.rows.changed(key, pending.value);
-            }
-        }
-        if state.sealed.is_empty() {
-            state.sealed.shrink_to(BUFFERED_WRITES_MAX);
+        let sequence = sequence.min(state.last);
+        while let Some(PendingWrite { key, value, .. }) = state.writes.take_through(sequence) {
+            state.rows.changed(&key, value);
         }
     }
 
     /// The number of keys with staged or pending writes.
     pub fn pending(&self) -> usize {
-        self.0.state().overlay.len()
+        self.0.state().writes.within(&KeyRange::all()).count()
     }
 
     /// See [`Keyspace::snapshot`].
@@ -405,45 +356,15 @@ impl Read for Snapshot {
     }
 }
 
-fn now(state: &State, tree: &dyn Tree) -> Snapshot {
-    let overlay = state.overlay.iter().map(|(key, pending)| (key.clone(), pending.value.clone())).collect();
-    Snapshot { tree: tree.snapshot(), overlay, unreadable: AtomicU64::new(0) }
-}
-
-/// The keyspace without the staged writes of the current turn.
-fn before_turn(state: &State, tree: &dyn Tree) -> Snapshot {
-    let before = |(key, pending): (&Bytes, &PendingWrite)| match (state.sealed_in(pending), &pending.before) {
-        (Some(_), _) => Some((key.clone(), pending.value.clone())),
-        (None, Some(before)) => Some((key.clone(), before.value.clone())),
-        (None, None) => None,
-    };
-    let overlay = state.overlay.iter().filter_map(before).collect();
-    Snapshot { tree: tree.snapshot(), overlay, unreadable: AtomicU64::new(0) }
+/// The keyspace without the writes of later turns.
+fn snapshot_through(turn: Sequence, writes: &PendingWrites, tree: &dyn Tree) -> Snapshot {
+    Snapshot { tree: tree.snapshot(), overlay: writes.values(turn), unreadable: AtomicU64::new(0) }
 }
 
 type Overlay = Vec<(Bytes, Option<Bytes>)>;
 
 fn clone_range(map: &BTreeMap<Bytes, Option<Bytes>>, range: &KeyRange) -> Overlay {
     map.range::<[u8], _>(range.bounds()).map(|(k, v)| (k.clone(), v.clone())).collect()
-}
-
-fn overlay_of(state: &State, range: &KeyRange, direction: Direction) -> (Overlay, Sequence) {
-    if state.overlay.is_empty() || range.is_empty() {
-        return (Vec::new(), Sequence(0));
-    }
-    let mut observed = Sequence(0);
-    let mut over: Overlay = state
-        .overlay
-        .range::<[u8], _>(range.bounds())
-        .map(|(key, pending)| {
-            observed = observed.max(state.sealed_in(pending).unwrap_or_default());
-            (key.clone(), pending.value.clone())
-        })
-        .collect();
-    if direction == Direction::Descending {
-        over.reverse();
-    }
-    (over, observed)
 }
 
 /// Scans the tree merged with the entries of the overlay, which must already be in the order of `direction`.
@@ -503,6 +424,7 @@ mod tests {
     use crate::module::store::memory::MemoryStore;
     use crate::module::store::{KeyspaceId, Store};
     use proptest::prelude::*;
+    use std::collections::VecDeque;
 
     fn open(store: &MemoryStore) -> (Keyspace, KeyspaceHost) {
         Keyspace::new(store.open(&KeyspaceId::Node).unwrap())

@@ -252,7 +252,7 @@ struct ReplicaNode {
     primary: bool,
 }
 
-fn places(preflist: &Preflist) -> SmallVec<[ReplicaNode; 5]> {
+fn places(preflist: &Preflist) -> SmallVec<[ReplicaNode; 3]> {
     preflist.iter().map(|e| ReplicaNode { node: e.node, primary: e.role == Role::Primary }).collect()
 }
 
@@ -271,8 +271,8 @@ fn distinct(nodes: impl Iterator<Item = NodeId>) -> usize {
 pub struct WriteQuorum {
     rules: Rules,
     node_confirms: usize,
-    places: SmallVec<[ReplicaNode; 5]>,
-    answers: SmallVec<[Option<Answer>; 5]>,
+    places: SmallVec<[ReplicaNode; 3]>,
+    answers: SmallVec<[Option<Answer>; 3]>,
     ended: bool,
 }
 
@@ -323,11 +323,11 @@ impl WriteQuorum {
         if self.ended {
             return None;
         }
-        let verdict = if self.answers.contains(&Some(Answer::Declined)) {
+        let verdict = if self.answers.iter().any(|a| matches!(a, Some(Answer::Declined))) {
             Verdict::Declined
         } else if self.satisfied(
             |a| matches!(a, Some(Answer::Done { .. })),
-            |a| *a == Some(Answer::Done { durable: true }),
+            |a| matches!(a, Some(Answer::Done { durable: true })),
         ) {
             Verdict::Done
         } else if self.satisfied(
@@ -355,8 +355,8 @@ impl WriteQuorum {
         let w = self.rules.w - usize::from(planted(Mutant::AcknowledgeOneLess) && self.rules.w > 1);
         let node_confirms = if planted(Mutant::AcknowledgeOneLess) { 1 } else { self.node_confirms };
         each().filter(|(a, _)| done(a)).count() >= w
-            && each().filter(|(a, _)| durable(a)).count() >= self.rules.dw
-            && each().filter(|(a, p)| done(a) && p.primary).count() >= self.rules.pw
+            && (self.rules.dw == 0 || each().filter(|(a, _)| durable(a)).count() >= self.rules.dw)
+            && (self.rules.pw == 0 || each().filter(|(a, p)| done(a) && p.primary).count() >= self.rules.pw)
             && distinct(each().filter(|(a, _)| done(a)).map(|(_, p)| p.node)) >= node_confirms
     }
 
@@ -428,11 +428,11 @@ pub enum ReadAnswer {
 #[derive(Clone, Debug)]
 pub struct ReadQuorum {
     rules: Rules,
-    places: SmallVec<[ReplicaNode; 5]>,
+    places: SmallVec<[ReplicaNode; 3]>,
     /// Replicas in the order in which they are asked: this node, then other primaries, then fallbacks.
-    order: SmallVec<[usize; 5]>,
-    asked: SmallVec<[bool; 5]>,
-    answers: SmallVec<[Option<ReadAnswer>; 5]>,
+    order: SmallVec<[usize; 3]>,
+    asked: SmallVec<[bool; 3]>,
+    answers: SmallVec<[Option<ReadAnswer>; 3]>,
     /// How many hinted partitions were asked; `None` before that.
     hinted: Option<usize>,
     hinted_answered: usize,
@@ -456,7 +456,7 @@ impl ReadQuorum {
         if let Some(needed) = rules.node_confirms.filter(|needed| *needed > nodes) {
             return Err(Refusal::Nodes { needed, up: nodes });
         }
-        let mut order: SmallVec<[usize; 5]> = (0..places.len()).collect();
+        let mut order: SmallVec<[usize; 3]> = (0..places.len()).collect();
         order.sort_by_key(|place| places.get(*place).map(|p| (!p.primary, p.node != me)));
         let asked = places.iter().map(|_| false).collect();
         let answers = places.iter().map(|_| None).collect();

@@ -29,12 +29,24 @@ pub fn encode<T: Serialize + ?Sized>(value: &T) -> Result<Vec<u8>, WireError> {
 /// Appends the encoded value. On an error `out` may have got a part.
 pub fn encode_into<T: Serialize + ?Sized>(value: &T, out: &mut Vec<u8>) -> Result<(), WireError> {
     let before = out.len();
-    bincode::serde::encode_into_std_write(value, out, CONFIG).map_err(|e| WireError::Body(e.to_string()))?;
+    bincode::serde::encode_into_writer(value, Appender(out), CONFIG)
+        .map_err(|e| WireError::Body(e.to_string()))?;
     let written = out.len() - before;
     if written > MESSAGE_BYTES_MAX {
         return Err(WireError::TooLarge { limit: MESSAGE_BYTES_MAX, found: written });
     }
     Ok(())
+}
+
+/// Cheaper than the codec's own writer, which counts bytes and converts errors.
+struct Appender<'a>(&'a mut Vec<u8>);
+
+impl Writer for Appender<'_> {
+    #[inline]
+    fn write(&mut self, bytes: &[u8]) -> Result<(), EncodeError> {
+        self.0.extend_from_slice(bytes);
+        Ok(())
+    }
 }
 
 /// Encodes a value and passes it to `take` in pieces, for callers that need to see all bytes but not to keep them. On

@@ -68,9 +68,7 @@ pub(super) fn long_entry(value: &[u8]) -> &[u8] {
 /// The rows of an object, with their values.
 fn rows_of(item: Option<&KvItem>) -> BTreeMap<Vec<u8>, Vec<u8>> {
     let mut rows = BTreeMap::new();
-    let has_entries =
-        |item: &&KvItem| item.object.siblings().any(|sibling| !sibling.content.indexes.is_empty());
-    let Some(KvItem { name, object }) = item.filter(has_entries) else { return rows };
+    let Some(KvItem { name, object }) = item.filter(|item| has_entries(item)) else { return rows };
 
     let key = name.key();
     let bucket = &name.bytes()[..name.bytes().len() - key.len()];
@@ -99,8 +97,16 @@ fn rows_of(item: Option<&KvItem>) -> BTreeMap<Vec<u8>, Vec<u8>> {
     rows
 }
 
+fn has_entries(item: &KvItem) -> bool {
+    item.object.siblings().any(|sibling| !sibling.content.indexes.is_empty())
+}
+
 /// Stages the rows that differ between two states of an object.
 pub(crate) fn keep(keyspace: &Keyspace, before: Option<&KvItem>, after: Option<&KvItem>) {
+    if !before.is_some_and(has_entries) && !after.is_some_and(has_entries) {
+        return;
+    }
+
     let mut old = rows_of(before);
     for (row, value) in rows_of(after) {
         if old.remove(&row).as_ref() != Some(&value) {

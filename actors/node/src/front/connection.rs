@@ -1,6 +1,6 @@
 //! An adapter between a client's socket and the HTTP library. It passes on one request at a time, each after the
 //! previous response is written. `requests` finds request boundaries, `head` parses and validates heads, and
-//! `pipeline` lets requests overlap.
+//! `pipeline` lets requests overlap. `direct` serves the usual requests without the library.
 //!
 //! This works around three problems of the library. It reads ahead, and then formats a response for the version, method
 //! and keep-alive mode of the last request read. It silently closes the connection after a request that offers a
@@ -9,6 +9,7 @@
 //! refuses with an explanation.
 
 mod client_stream;
+mod direct;
 mod head;
 mod http2;
 pub(super) mod pipeline;
@@ -23,6 +24,7 @@ use actix_web::body::{BodySize, BoxBody, MessageBody};
 use actix_web::web::Bytes;
 use bytes::{Buf, BytesMut};
 pub(crate) use client_stream::{Client, ClientStream};
+pub(super) use direct::Next;
 pub(super) use head::http2_refused;
 use pipeline::{Group, OUTPUT_BYTES_MAX, Pipelines};
 use requests::Requests;

@@ -3,19 +3,18 @@
 
 use super::AppState;
 use super::connection::pipeline::{self, Pipelines};
-use super::connection::{Connection, Exchange};
+use super::connection::{Connection, Exchange, Next};
 use super::session::{Serve, Session};
-use actix_http::error::DispatchError;
-use actix_http::{HttpService, KeepAlive, Protocol, Request, Response, ServiceConfig};
+use actix_http::{HttpService, KeepAlive, Request, Response, ServiceConfig};
 use actix_server::Server;
-use actix_service::{
-    IntoServiceFactory, Service, ServiceFactory, ServiceFactoryExt, apply_fn_factory, fn_service, map_config,
-};
+use actix_service::{IntoServiceFactory, Service, ServiceFactory, ServiceFactoryExt, fn_factory, fn_service};
 use actix_web::body::{BoxBody, MessageBody};
 use actix_web::dev::AppConfig;
 use actix_web::{Error, web};
-use futures_util::FutureExt;
+use futures_util::future::LocalBoxFuture;
+use futures_util::{FutureExt, TryFutureExt};
 use std::fmt::Debug;
+use std::future::poll_fn;
 use std::io;
 use std::net::{SocketAddr, TcpListener};
 use std::rc::Rc;
@@ -75,19 +74,16 @@ pub(crate) struct Listeners {
     pub(crate) of_modules: Vec<(TcpListener, Serve)>,
 }
 
+/// Serves a connection from this address until it ends. The client learns of a failure by that end.
+type ServeHttp<Io> = Rc<dyn Fn(Connection<Io>, Option<SocketAddr>) -> LocalBoxFuture<'static, ()>>;
+
 /// Speaks HTTP on connections, and passes their requests to the application.
-fn http_service<Io, S, B>(
+async fn http_service<Io, S, B>(
     application: S,
     address: SocketAddr,
     head_timeout: Duration,
     keep_alive: KeepAlive,
-) -> impl ServiceFactory<
-    (Connection<Io>, Protocol, Option<SocketAddr>),
-    Config = (),
-    Response = (),
-    Error = DispatchError,
-    InitError = (),
->
+) -> Result<ServeHttp<Io>, ()>
 where
     Io: AsyncRead + AsyncWrite + Unpin + 'static,
     S: ServiceFactory<Request, Config = AppConfig, InitError: Debug> + 'static,
@@ -95,26 +91,24 @@ where
     S::Response: Into<Response<B>>,
     B: MessageBody + 'static,
 {
+    #[allow(deprecated)] // actix-web 4.18 has no other constructor for this
+    let config = AppConfig::__priv_test_new(false, address.to_string(), address);
     let application = application
         .map(|response| response.into().map_into_boxed_body())
-        .map_err(|error| Response::<BoxBody>::from(error.into().error_response()));
-    let application = apply_fn_factory(application, |request: Request, application| {
-        let exchange = request.conn_data::<Rc<Exchange>>();
+        .map_err(|error| Response::<BoxBody>::from(error.into().error_response()))
+        .new_service(config);
+    let application =
+        Rc::new(application.await.map_err(|error| tracing::error!(?error, "cannot set up the routes"))?);
+
+    let of_library = application.clone();
+    let with_groups = fn_service(move |request: Request| {
+        let (exchange, call) = (request.conn_data::<Rc<Exchange>>(), |request| of_library.call(request));
         match exchange.and_then(|exchange| Some((exchange.group()?, exchange.clone()))) {
-            None => application.call(request).left_future(),
-            Some((group, exchange)) => {
-                let call = |request| application.call(request);
-                pipeline::run(exchange, *group, request, call).map(Ok).right_future()
-            }
+            None => call(request).left_future(),
+            Some((group, exchange)) => pipeline::run(exchange, *group, request, call).map(Ok).right_future(),
         }
     });
-
-    let application = map_config(application, move |()| {
-        #[allow(deprecated)] // actix-web 4.18 has no other constructor for this
-        AppConfig::__priv_test_new(false, address.to_string(), address)
-    });
-
-    HttpService::build()
+    let library = HttpService::build()
         .client_request_timeout(head_timeout)
         .client_disconnect_timeout(CLOSE_WITHIN)
         .keep_alive(keep_alive)
@@ -122,7 +116,21 @@ where
         .on_connect_ext(|connection: &Connection<Io>, data| {
             data.insert(connection.exchange());
         })
-        .finish(application)
+        .finish(with_groups);
+    let library = Rc::new(library.new_service(()).await?);
+
+    Ok(Rc::new(move |mut connection, peer| {
+        let (application, library) = (application.clone(), library.clone());
+        Box::pin(async move {
+            let Ok(()) = poll_fn(|context| application.poll_ready(context)).await else { return };
+            let next =
+                connection.serve_directly(peer, head_timeout, |request| application.call(request)).await;
+            if next.is_ok_and(|next| next == Next::Library) {
+                let protocol = connection.protocol();
+                let _ = library.call((connection, protocol, peer)).await;
+            }
+        })
+    }))
 }
 
 /// Serves an application on a stream that is no socket, and without timeouts. For simulations.
@@ -139,11 +147,10 @@ pub async fn serve_stream<I, S, B>(
     B: MessageBody + 'static,
 {
     let http = http_service(application.into_factory(), state.address, Duration::ZERO, KeepAlive::Os);
-    let Ok(http) = http.new_service(()).await else { return };
+    let Ok(http) = http.await else { return };
 
-    let pipelines = Rc::new(Pipelines { state, config: ServiceConfig::default() });
-    // As on a socket, the client learns of a failure by the end of the stream.
-    let _ = http.call((Connection::plain(stream, pipelines), Protocol::Http1, None)).await;
+    let config = ServiceConfig::new(KeepAlive::Os, Duration::ZERO, CLOSE_WITHIN, false, None);
+    http(Connection::plain(stream, Rc::new(Pipelines { state, config })), None).await;
 }
 
 /// Serves an application. Each worker thread builds one instance per address.
@@ -168,24 +175,27 @@ where
     let certificates = state.security.certificates().cloned();
     let connections = |address: SocketAddr, is_for_operators: bool| {
         let (application, certificates, state) = (application.clone(), certificates.clone(), state.clone());
-        move || {
+        let of_worker = move || {
             let http = http_service(application().into_factory(), address, head_timeout, keep_alive.into());
             let config =
                 ServiceConfig::new(keep_alive.into(), head_timeout, CLOSE_WITHIN, false, Some(address));
             let (certificates, pipelines) =
                 (certificates.clone(), Rc::new(Pipelines { state: state.clone(), config }));
-            fn_service(move |stream: TcpStream| {
-                let (certificates, pipelines) = (certificates.clone(), Some(pipelines.clone()));
-                async move {
-                    let peer = stream.peer_addr().ok();
-                    let connection =
-                        Connection::accepted(stream, certificates, is_for_operators, pipelines).await;
-                    let protocol = connection.protocol();
-                    Ok((connection, protocol, peer))
-                }
+            http.map_ok(move |http| {
+                fn_service(move |stream: TcpStream| {
+                    let (http, peer) = (http.clone(), stream.peer_addr().ok());
+                    Connection::accepted(
+                        stream,
+                        certificates.clone(),
+                        is_for_operators,
+                        Some(pipelines.clone()),
+                    )
+                    .then(move |connection| http(connection, peer))
+                    .map(Ok::<(), ()>)
+                })
             })
-            .and_then(http)
-        }
+        };
+        move || fn_factory(of_worker.clone())
     };
     let Listeners { clients, operators, of_modules } = listeners;
     let address = clients.local_addr()?;

@@ -101,6 +101,12 @@ fn add_queues(state: &AppState, metrics: &mut Metrics) {
     ] {
         metrics.gauge(name, help).set(value);
     }
+
+    let help =
+        "CPU time of commits, from samples. They run one at a time, so a rate near 1 limits the writes.";
+    metrics
+        .counter("storage_commit_cpu_seconds", help)
+        .set(state.core.storage.locked_cpu_time().as_secs_f64());
 }
 
 /// When the first certificate that the node uses expires, in seconds since 1970.

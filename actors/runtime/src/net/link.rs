@@ -178,11 +178,11 @@ impl Link {
         &self,
         family: u16,
         version: u16,
-        remaining: Duration,
+        (now, remaining): (Moment, Duration),
         encode: impl FnOnce(&mut Vec<u8>) -> Result<(), WireError>,
         callback: Callback,
     ) -> Result<(), SendError> {
-        let deadline = self.clock.moment().saturating_add(remaining);
+        let deadline = now.saturating_add(remaining);
         let remaining_ms = u32::try_from(remaining.as_millis()).unwrap_or(u32::MAX).max(1);
         let mut state = self.locked();
         if state.is_down {
@@ -461,6 +461,10 @@ pub struct Responder {
 impl Responder {
     pub(super) fn new(link: Arc<Link>, request: u64, family: u16, deadline: Option<Moment>) -> Self {
         Self { link: Some(link), request, family, deadline }
+    }
+
+    pub(crate) fn deadline(&self) -> Option<Moment> {
+        self.deadline
     }
 
     /// Whether the node that has sent the request has this feature.

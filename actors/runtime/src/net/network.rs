@@ -139,6 +139,27 @@ pub struct NetworkOptions {
 #[derive(Clone)]
 pub struct Network(Arc<Inner>);
 
+/// One connection, for a caller that needs it several times.
+pub(crate) struct OpenLink(Arc<Link>);
+
+impl OpenLink {
+    pub(crate) fn has_feature(&self, feature: u64) -> bool {
+        self.0.features & feature != 0
+    }
+
+    /// See [`Network::request`]. `time` is the present moment, and what remains from then.
+    pub(crate) fn request(
+        &self,
+        family: u16,
+        version: u16,
+        time: (Moment, Duration),
+        encode: impl FnOnce(&mut Vec<u8>) -> Result<(), WireError>,
+        on_reply: impl FnOnce(Result<Incoming, LinkError>) + Send + 'static,
+    ) -> Result<(), SendError> {
+        self.0.request(family, version, time, encode, Box::new(on_reply))
+    }
+}
+
 struct Entry {
     node: NodeId,
     slot: Arc<PeerSlot>,
@@ -426,6 +447,15 @@ impl Network {
             .is_some_and(|entry| entry.slot.link(channel).load().as_ref().is_some_and(|link| link.is_open()))
     }
 
+    pub(crate) fn open_link(&self, node: NodeId, channel: Channel) -> Option<OpenLink> {
+        find(&self.0.peers.load(), node)?
+            .slot
+            .link(channel)
+            .load_full()
+            .filter(|link| link.is_open())
+            .map(OpenLink)
+    }
+
     /// When anything was last received from a peer.
     pub fn last_heard(&self, node: NodeId) -> Option<Moment> {
         find(&self.0.peers.load(), node).and_then(|entry| entry.slot.last_heard())
@@ -514,7 +544,13 @@ impl Network {
         on_reply: impl FnOnce(Result<Incoming, LinkError>) + Send + 'static,
     ) -> Result<(), SendError> {
         self.with_link(to, channel, |link| {
-            link.request(family, version, remaining, encode, Box::new(on_reply))
+            link.request(
+                family,
+                version,
+                (self.0.context.clock.moment(), remaining),
+                encode,
+                Box::new(on_reply),
+            )
         })
     }
 

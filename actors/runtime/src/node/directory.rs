@@ -13,7 +13,8 @@ const FILE: &str = "layout";
 
 /// Refuses a directory that a later release has written. Returns its layout, which is 1 without the file.
 pub(crate) fn check(directory: &Path) -> Result<u16, FileError> {
-    let found = files::read_versions(&directory.join(FILE), Kind::Directory, VERSION, |version, _| Ok(version))?;
+    let found =
+        files::read_versions(&directory.join(FILE), Kind::Directory, VERSION, |version, _| Ok(version))?;
     Ok(found.unwrap_or(1))
 }
 

@@ -123,10 +123,10 @@ impl Wiring {
     fn traced_vnode_request(&self, incoming: &Incoming, respond: Responder) {
         let Some((id, body)) = incoming.body.split_first_chunk() else { return };
         let id = ringwork_core::ids::RequestId(u64::from_be_bytes(*id));
-        crate::platform::trace::within(Some(id), || self.vnode_request(incoming, body, respond));
+        crate::platform::trace::within(Some(id), || self.vnode_request(body, respond));
     }
 
-    fn vnode_request(&self, incoming: &Incoming, body: &[u8], respond: Responder) {
+    fn vnode_request(&self, body: &[u8], respond: Responder) {
         let (head, payload) = match decode_head(body) {
             Ok(head) => head,
             Err(error) => {
@@ -138,7 +138,7 @@ impl Wiring {
         let Some(service) = parts.as_ref().and_then(|parts| parts.service(&head.service)) else {
             return refuse(respond, format!("this node does not run the service {:?}", head.service));
         };
-        let deadline = self.node.clock.moment() + incoming.remaining.unwrap_or(DEFAULT_TIMEOUT);
+        let deadline = respond.deadline().unwrap_or_else(|| self.node.clock.moment() + DEFAULT_TIMEOUT);
         service.serve(head, payload, deadline, respond);
     }
 
@@ -285,9 +285,7 @@ impl NetworkHandler for Wiring {
         }
 
         match (incoming.family, respond) {
-            (families::VNODE, Some(respond)) if !from.guest => {
-                self.vnode_request(&incoming, &incoming.body, respond)
-            }
+            (families::VNODE, Some(respond)) if !from.guest => self.vnode_request(&incoming.body, respond),
             (families::TRACED_VNODE, Some(respond)) if !from.guest => {
                 self.traced_vnode_request(&incoming, respond)
             }

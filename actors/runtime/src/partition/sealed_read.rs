@@ -27,22 +27,21 @@ struct SealedRead<V: Vnode> {
 }
 
 /// Wraps a read so that both the vnode and the sealed generations answer it. Any other request, and one for a partition
-/// without sealed generations, is returned unchanged.
+/// without sealed generations, stays unchanged.
 pub(crate) fn with_sealed<V: Vnode>(
     service: &Arc<ServiceCore<V>>,
     partition: Partition,
-    request: Request<V>,
-) -> Request<V> {
-    let Task::Read(command) = &request.task else { return request };
+    request: &mut Request<V>,
+) {
+    let Task::Read(command) = &request.task else { return };
     let sealed = service.node.generations.sealed(partition);
     if sealed.is_empty() {
-        return request;
+        return;
     }
     let command = command.clone();
-    let Request { asked, task, reply, deadline, sync } = request;
-    let reply = Mutex::new(Some(reply));
+    let reply = Mutex::new(Some(std::mem::replace(&mut request.reply, ReplyTo::nobody())));
     let joined = Arc::new(SealedRead { service: service.clone(), partition, sealed, command, reply });
-    Request { asked, task, reply: ReplyTo::new(joined, 0), deadline, sync }
+    request.reply = ReplyTo::new(joined, 0);
 }
 
 impl<V: Vnode> Sink<V> for SealedRead<V> {

@@ -31,7 +31,7 @@ use ringwork_core::ring::KeyHash;
 use ringwork_core::routing::preflist::{Judgement, PreflistEntry};
 use ringwork_core::routing::quorum::{Count, QuorumDefaults, Refusal};
 use ringwork_core::wire::WireError;
-use ringwork_core::wire::handshake::FEATURE_REQUEST_IDS;
+use ringwork_core::wire::handshake::{FEATURE_PARTS, FEATURE_REQUEST_IDS};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -82,10 +82,13 @@ pub struct ServiceCore<V: Vnode> {
 /// The functions that post to a service's actors. actix compiles a handler in each crate that sends its message.
 /// Through these pointers, only the crate that hosts the module does that.
 struct Senders<V: Vnode> {
-    request: fn(&Arc<ServiceCore<V>>, Partition, Request<V>),
+    request: PostRequest<V>,
     master_message: fn(&Postbox<VnodeMaster<V>>, MasterMessage<V>),
     feed_task: fn(&Postbox<VnodeActor<V>>, FeedTask),
 }
+
+/// Takes the request. It is large, and would be copied for each call if it were passed by value.
+type PostRequest<V> = fn(&Arc<ServiceCore<V>>, Partition, &mut Option<Request<V>>);
 
 /// Changes the answer to a command before it is sent to a coordinator of an earlier release.
 pub(crate) type AmendAnswer<V> = Box<
@@ -227,17 +230,21 @@ impl<V: Vnode> ServiceCore<V> {
         });
     }
 
-    /// Posts a request to the vnode of a partition on this node. If that fails, the request is answered with the
-    /// reason.
+    /// Passes a request to the vnode of a partition on this node. If that fails, the request is answered with the
+    /// reason. Any answer can come before this returns.
+    #[inline]
     pub(crate) fn post(self: &Arc<Self>, partition: Partition, request: Request<V>) {
-        (self.senders.request)(self, partition, request);
+        (self.senders.request)(self, partition, &mut Some(request));
     }
 
-    fn post_to_vnode(self: &Arc<Self>, partition: Partition, request: Request<V>) {
-        if matches!(request.task, Task::Read(_)) && is_arriving(&self.node, partition, request.asked) {
-            return self.post_after_take_over(partition, request);
+    fn post_to_vnode(self: &Arc<Self>, partition: Partition, slot: &mut Option<Request<V>>) {
+        let must_wait = |request: &mut Request<V>| {
+            matches!(request.task, Task::Read(_)) && is_arriving(&self.node, partition, request.asked)
+        };
+        match slot.take_if(must_wait) {
+            Some(request) => self.post_after_take_over(partition, request),
+            None => self.post_now(partition, slot),
         }
-        self.post_now(partition, request);
     }
 
     /// The live generation is empty until this node has stored its new ownership, and has switched to the received one.
@@ -252,14 +259,27 @@ impl<V: Vnode> ServiceCore<V> {
             while is_arriving(node, partition, request.asked) && node.clock.moment() < until {
                 tokio::time::sleep(TAKE_OVER_POLL).await;
             }
-            service.post_now(partition, request);
+            service.post_now(partition, &mut Some(request));
         };
         self.node.spawner.on_control(move || drop(spawn(wait)));
     }
 
-    fn post_now(self: &Arc<Self>, partition: Partition, request: Request<V>) {
-        let request = with_sealed(self, partition, request);
+    fn post_now(self: &Arc<Self>, partition: Partition, slot: &mut Option<Request<V>>) {
+        let Some(request) = slot else { return };
+        with_sealed(self, partition, request);
 
+        // Vnodes send requests without a reply to each other, so those calls could nest without end.
+        if matches!(request.task, Task::Read(_) | Task::Run(_) | Task::Merge(_)) && !request.reply.is_nobody()
+        {
+            self.routes.call(partition, slot);
+        }
+        if let Some(request) = slot.take() {
+            self.post_to_mailbox(partition, request);
+        }
+    }
+
+    #[inline(never)]
+    fn post_to_mailbox(&self, partition: Partition, request: Request<V>) {
         let is_master_busy = || self.master().is_some_and(|master| master.depth() > 0);
         let refused = self.routes.find(partition, |postbox| match postbox {
             // A listing reads only this replica. So it must not overtake a write that has waited for the vnode to start
@@ -313,10 +333,6 @@ impl<V: Vnode> ServiceCore<V> {
         node == self.node.id || self.node.network().is_some_and(|network| reaches(&network))
     }
 
-    fn reaches_directly(&self, network: &Network, node: NodeId) -> bool {
-        network.is_connected(node, Channel::Request) && !self.node.peers.detours.contains(node)
-    }
-
     #[cold]
     fn no_connection(&self, node: NodeId) -> Lost {
         Lost::Unsent(format!("there is no connection to node {}", self.node.name_of(node)))
@@ -340,18 +356,17 @@ impl<V: Vnode> ServiceCore<V> {
         let Some(network) = self.node.network() else {
             return reply.lost(self.no_connection(entry.node));
         };
-        if !self.reaches_directly(&network, entry.node) {
-            if let Some(relay) = relay_to(&self.node, &network, entry.node) {
-                let remaining = deadline.saturating_sub(self.node.clock.moment());
-                let encode = |out: &mut Vec<u8>| encode_request::<V>(entry.partition, asked, ask, sync, out);
-                return relay::ask(&network, relay, entry.node, remaining, encode, reply);
-            }
-            if !network.is_connected(entry.node, Channel::Request) {
-                return reply.lost(self.no_connection(entry.node));
-            }
+        let link = network.open_link(entry.node, Channel::Request);
+        if (link.is_none() || self.node.peers.detours.contains(entry.node))
+            && let Some(relay) = relay_to(&self.node, &network, entry.node)
+        {
+            let remaining = deadline.saturating_sub(self.node.clock.moment());
+            let encode = |out: &mut Vec<u8>| encode_request::<V>(entry.partition, asked, ask, sync, out);
+            return relay::ask(&network, relay, entry.node, remaining, encode, reply);
         }
+        let Some(link) = link else { return reply.lost(self.no_connection(entry.node)) };
 
-        if !network.takes_parts(entry.node, Channel::Request)
+        if !link.has_feature(FEATURE_PARTS)
             && let Some(bytes) =
                 too_large_for_one_frame(|out| encode_request::<V>(entry.partition, asked, ask, sync, out))
         {
@@ -365,16 +380,12 @@ impl<V: Vnode> ServiceCore<V> {
         let clock = self.node.clock.clone();
         // If the request cannot be sent, it is dropped with its reply handle, which then gives this reason.
         let reply = reply.or_if_dropped(Refusal::Overloaded);
-        let traced = reply
-            .request()
-            .filter(|_| network.has_feature(entry.node, Channel::Request, FEATURE_REQUEST_IDS));
+        let traced = reply.request().filter(|_| link.has_feature(FEATURE_REQUEST_IDS));
 
-        let _ = network.request(
-            entry.node,
-            Channel::Request,
+        let _ = link.request(
             if traced.is_some() { families::TRACED_VNODE } else { families::VNODE },
             families::VERSION,
-            deadline.saturating_sub(now),
+            (now, deadline.saturating_sub(now)),
             |out| {
                 traced.iter().for_each(|id| out.extend(id.0.to_be_bytes()));
                 encode_request::<V>(entry.partition, asked, ask, sync, out)

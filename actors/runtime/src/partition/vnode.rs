@@ -1,9 +1,10 @@
-//! The actor that runs one vnode. It runs the module's turns one after another, and catches panics so that they affect
-//! only this vnode. It submits what a turn wrote to the storage thread, and sends the reply once that is committed. It
-//! decides nothing about data. It does not know how requests find it, or what happens after it ends (the vnode master
-//! does). `vnode/handoff.rs` has its tasks for transfers, `vnode/change_feed.rs` those for indexes, `vnode/listing.rs`
-//! those for listings, `vnode/trees.rs` those for hash trees, `vnode/actor_link.rs` those for actor modules.
+//! Runs one vnode: the module's turns one after another, with panics caught so that they affect only this vnode. It
+//! submits what a turn wrote to the storage, and sends the reply once that is committed. It decides nothing about data.
+//! `vnode/actor.rs` has the actor around it, `vnode/handoff.rs` its tasks for transfers, `vnode/change_feed.rs` those
+//! for indexes, `vnode/listing.rs` those for listings, `vnode/trees.rs` those for hash trees, `vnode/actor_link.rs`
+//! those for actor modules. The vnode master decides what happens after it ends.
 
+mod actor;
 mod actor_link;
 mod change_feed;
 mod committed_reads;
@@ -19,13 +20,12 @@ use crate::platform::post::{Postbox, Posted};
 use crate::platform::telemetry::Telemetry;
 use crate::platform::trace;
 use crate::storage::Committed;
-use actix::{Actor, ActorContext, AsyncContext, Context, Handler};
 use ringwork_core::clock::hybrid::{HybridTime, Stamp};
 use ringwork_core::ids::{Dot, Partition};
 use ringwork_core::limits::LATER_COMMANDS_MAX;
 use ringwork_core::module::keyspace::{KeyspaceHost, Sealed, Sequence};
 use ringwork_core::module::outbox;
-use ringwork_core::module::store::StoreError;
+use ringwork_core::module::store::{StoreError, Write};
 use ringwork_core::module::vnode::{
     After, Host, Item, Merged, Outcome, Turn, TurnEffects, TurnPlace, Vnode, Work,
 };
@@ -39,9 +39,10 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
-use tokio::sync::oneshot;
 
 use crate::storage::incarnation::Incarnation;
+pub use actor::VnodeActor;
+pub(crate) use actor::{Freeze, Route, Stop, Thaw};
 pub(crate) use actor_link::{ACTOR_ENDED, ActorLink, Actors, Notice, PendingCall, Place};
 pub(crate) use change_feed::{ChangeFeed, FeedTask};
 pub use change_feed::{FeedChanges, FeedState};
@@ -74,8 +75,8 @@ enum HeldMessage<V: Vnode> {
     Finish(actor_link::Finish<V>),
 }
 
-/// The actor that runs the turns of one vnode, and replies when their writes are committed.
-pub struct VnodeActor<V: Vnode> {
+/// Runs the turns of one vnode, and replies when their writes are committed.
+struct RunningVnode<V: Vnode> {
     partition: Partition,
     service: Arc<ServiceCore<V>>,
     master: Postbox<VnodeMaster<V>>,
@@ -84,11 +85,12 @@ pub struct VnodeActor<V: Vnode> {
     /// The last of this keyspace's writes that the storage thread has committed.
     committed: Arc<AtomicU64>,
     later_commands: usize,
+    /// Those of them for which the actor has yet to set a timer.
+    unscheduled: Vec<(Duration, V::Command)>,
+    has_started: bool,
     /// Requests that wait here while the partition is about to be passed on. Each keeps its permit, so the limit of
     /// requests on their way to a vnode also bounds this queue.
-    #[allow(clippy::box_collection)]
-    // The box is needed because an actor has to be Unpin, and a deque of commands need not be.
-    held_back: Option<Box<VecDeque<HeldMessage<V>>>>,
+    held_back: Option<VecDeque<HeldMessage<V>>>,
     /// Set while the partition is being sent to its new owner.
     dirty_keys: Option<StoredDirtyKeys>,
     /// Set while an index on this node follows the vnode.
@@ -98,15 +100,6 @@ pub struct VnodeActor<V: Vnode> {
     /// Each request that the actor has holds a reference.
     awaited: Arc<()>,
 }
-
-/// Asks whether the vnode is empty. If so, requests are held back until [`Thaw`], so that it stays empty.
-pub(crate) struct Freeze(pub(crate) oneshot::Sender<bool>);
-
-/// Continues with the requests that were held back.
-pub(crate) struct Thaw;
-
-/// Stops the vnode cleanly, after all messages that were posted before.
-pub(crate) struct Stop(pub(crate) oneshot::Sender<()>);
 
 /// A command that the vnode's own work on the pool has returned.
 struct Continue<V: Vnode> {
@@ -167,7 +160,21 @@ impl Host for TurnHost<'_> {
 struct TurnOutput<T, V: Vnode> {
     value: T,
     effects: TurnEffects<V>,
-    sealed: Sealed,
+    sealed: TurnWrites,
+}
+
+/// A [`Sealed`] without its changes, which are large to pass around.
+#[derive(Default)]
+struct TurnWrites {
+    writes: Vec<Write>,
+    sequence: Sequence,
+    wait_for: Sequence,
+}
+
+impl From<Sealed> for TurnWrites {
+    fn from(Sealed { writes, sequence, wait_for, .. }: Sealed) -> Self {
+        Self { writes, sequence, wait_for }
+    }
 }
 
 /// Why a turn changed nothing.
@@ -176,12 +183,12 @@ enum TurnFailure {
     Panic(String),
 }
 
-impl<V: Vnode> VnodeActor<V> {
-    /// Creates the actor for an opened vnode.
-    pub(crate) fn new(
+impl<V: Vnode> RunningVnode<V> {
+    fn new(
         partition: Partition,
         service: Arc<ServiceCore<V>>,
         master: Postbox<VnodeMaster<V>>,
+        me: Postbox<VnodeActor<V>>,
         mut opened: Opened<V>,
     ) -> Self {
         let dirty_keys = opened
@@ -193,10 +200,12 @@ impl<V: Vnode> VnodeActor<V> {
             partition,
             service,
             master,
-            me: None,
+            me: Some(me),
             state: Some(opened),
             committed: Arc::default(),
             later_commands: 0,
+            unscheduled: Vec::new(),
+            has_started: false,
             held_back: None,
             dirty_keys,
             feed,
@@ -205,16 +214,32 @@ impl<V: Vnode> VnodeActor<V> {
         }
     }
 
-    /// Sets the actor's own address. The master calls this before it posts anything else.
-    pub(crate) fn set_postbox(&mut self, me: Postbox<VnodeActor<V>>) {
-        self.me = Some(me);
+    fn start(&mut self) {
+        self.show_standing();
+        self.report_found_changes();
+        self.link_actor();
+        match self.turn(|vnode, turn| vnode.started(turn).map(|()| Outcome::Nothing)) {
+            Ok(ended) => self.conclude(ended, ReplyTo::nobody(), false, None),
+            Err(failure) => self.fail(failure, ReplyTo::nobody()),
+        }
+        self.has_started = true;
+    }
+
+    fn receive(&mut self, message: HeldMessage<V>) {
+        match (&mut self.held_back, message) {
+            (Some(waiting), message) => waiting.push_back(message),
+            (None, HeldMessage::Request(posted)) => self.handle_request(posted.message),
+            (None, HeldMessage::Continue(next)) => self.run(next.command, next.reply, next.sync, next.reads),
+            (None, HeldMessage::Own(command)) => self.run(command, ReplyTo::nobody(), false, None),
+            (None, HeldMessage::Finish(finish)) => self.finish(finish),
+        }
     }
 
     fn turn<T>(
         &mut self,
         body: impl FnOnce(&mut V, &mut Turn<'_, V>) -> Result<T, V::Error>,
     ) -> Result<TurnOutput<T, V>, TurnFailure> {
-        let node = self.service.node.clone();
+        let node = &*self.service.node;
         let Some(state) = &mut self.state else {
             return Err(TurnFailure::Module("the vnode has ended".into()));
         };
@@ -229,7 +254,7 @@ impl<V: Vnode> VnodeActor<V> {
         }
 
         let Incarnation { actor, counter, kept, .. } = state.incarnation;
-        let mut host = TurnHost { node: &node, incarnation: &mut state.incarnation, minted: false };
+        let mut host = TurnHost { node, incarnation: &mut state.incarnation, minted: false };
         let vnode = &mut state.vnode;
         let result = catch_unwind(AssertUnwindSafe(|| {
             let mut turn = Turn::new(&mut host, place).with_waiting(self.later_commands);
@@ -240,15 +265,15 @@ impl<V: Vnode> VnodeActor<V> {
 
         match result {
             Ok((Ok(value), effects)) => {
-                let mut sealed = state.host.seal();
+                let Sealed { mut writes, sequence, wait_for, changes } = state.host.seal();
                 if minted {
-                    sealed.writes.push(state.incarnation.write());
+                    writes.push(state.incarnation.write());
                 }
                 if let Some(actor_link) = &mut self.actor_link {
                     actor_link.after_turn(&mut state.vnode);
                 }
-                self.take_changes(std::mem::take(&mut sealed.changes));
-                Ok(TurnOutput { value, effects, sealed })
+                self.take_changes(changes);
+                Ok(TurnOutput { value, effects, sealed: TurnWrites { writes, sequence, wait_for } })
             }
             Ok((Err(error), _)) => {
                 state.host.discard();
@@ -269,7 +294,7 @@ impl<V: Vnode> VnodeActor<V> {
     /// turn has read.
     fn after_commit(
         &self,
-        sealed: Sealed,
+        sealed: TurnWrites,
         sync: bool,
         then: impl FnOnce(Result<Committed, StoreError>) + Send + 'static,
     ) {
@@ -293,7 +318,7 @@ impl<V: Vnode> VnodeActor<V> {
         });
     }
 
-    fn handle_request(&mut self, request: Request<V>, ctx: &mut Context<Self>) {
+    fn handle_request(&mut self, request: Request<V>) {
         let Request { asked, task, mut reply, deadline, sync } = request;
         reply.begin();
         let _span = reply.request().map(|id| trace::at_vnode(id, V::SERVICE, self.partition));
@@ -331,10 +356,10 @@ impl<V: Vnode> VnodeActor<V> {
                     actor_link::ActorRequest { command, reply, asked, is_complete: complete, deadline, sync };
                 self.pass_on(request, reads);
             }
-            Task::Merge(item) => self.merge(item, reply, sync, ctx),
-            Task::MergeMany(items) => self.merge_many(items, reply, sync, ctx),
-            Task::Read(command) => self.run(command, reply, false, reads, ctx),
-            Task::Run(command) => self.run(command, reply, sync, None, ctx),
+            Task::Merge(item) => self.merge(item, reply, sync),
+            Task::MergeMany(items) => self.merge_many(items, reply, sync),
+            Task::Read(command) => self.run(command, reply, false, reads),
+            Task::Run(command) => self.run(command, reply, sync, None),
             Task::Page(ask) => self.show_page(ask, reply, deadline),
         }
     }
@@ -346,8 +371,11 @@ impl<V: Vnode> VnodeActor<V> {
         let judge_now = || {
             let view = node.ring.load();
             let judged = view.judge(V::SERVICE, self.partition, asked.role, asked.possession);
-            let holder = view.ownership(self.partition).map(|ownership| ownership.holder);
-            (judged, holder, view.completeness_epoch())
+            let ownership = view.ownership(self.partition);
+            if ownership.is_some_and(|ours| ours < asked.possession) {
+                node.learn(self.partition, asked.possession);
+            }
+            (judged, ownership.map(|ownership| ownership.holder), view.completeness_epoch())
         };
 
         if asked.role == Role::Hinted && !reads {
@@ -355,7 +383,6 @@ impl<V: Vnode> VnodeActor<V> {
             return Err(VnodeAnswer::Refused(Refusal::Unavailable(why.to_owned())));
         }
 
-        node.learn(self.partition, asked.possession);
         let (mut judged, holder, completeness_epoch) = judge_now();
         if asked.role == Role::Fallback && !reads && holder != Some(node.id) {
             // The partition is marked before anything is written, and the request is judged again after that. A member
@@ -384,8 +411,8 @@ impl<V: Vnode> VnodeActor<V> {
         }
     }
 
-    fn merge(&mut self, item: V::Item, reply: ReplyTo<V>, sync: bool, ctx: &mut Context<Self>) {
-        let heard = self.service.watchers.interested_in(&item);
+    fn merge(&mut self, item: V::Item, reply: ReplyTo<V>, sync: bool) {
+        let heard = self.service.watchers.interested_in(&item).map(Box::new);
         let key = self.dirty_keys.is_some().then(|| item.key());
         let fed = self.fed_key(&item);
 
@@ -400,8 +427,11 @@ impl<V: Vnode> VnodeActor<V> {
                     self.service.node.telemetry.merge_conflicts.increment();
                 }
 
-                let tell = heard.filter(|_| merged == Merged::Changed);
-                let watchers = self.service.watchers.clone();
+                // Both are rare, and would make every callback large.
+                let tell = heard
+                    .filter(|_| merged == Merged::Changed)
+                    .map(|heard| (self.service.watchers.clone(), heard));
+                let objection = objection.map(Box::new);
                 if planted(Mutant::AcknowledgeBeforeCommit) {
                     reply.answer(VnodeAnswer::Merged { merged, durable: false });
                     return self.after_commit(ended.sealed, sync, |_| {});
@@ -411,44 +441,24 @@ impl<V: Vnode> VnodeActor<V> {
                     Ok(Committed { durable }) => {
                         // Earlier releases count both answers as an acknowledgement.
                         reply.answer(match objection {
-                            Some(reply) => VnodeAnswer::Ran { reply, touched: Vec::new(), durable },
+                            Some(reply) => VnodeAnswer::Ran { reply: *reply, touched: Vec::new(), durable },
                             None => VnodeAnswer::Merged { merged, durable },
                         });
-                        if let Some((hash, item)) = tell {
-                            watchers.tell(&hash, &item);
+                        if let Some((watchers, heard)) = tell {
+                            watchers.tell(&heard.0, &heard.1);
                         }
                     }
                     Err(error) => reply.answer(VnodeAnswer::Failed(error.to_string())),
                 });
             }
-            Err(failure) => self.fail(failure, reply, ctx),
+            Err(failure) => self.fail(failure, reply),
         }
     }
 
-    fn run(
-        &mut self,
-        command: V::Command,
-        reply: ReplyTo<V>,
-        sync: bool,
-        reads: Option<Complete>,
-        ctx: &mut Context<Self>,
-    ) {
+    fn run(&mut self, command: V::Command, reply: ReplyTo<V>, sync: bool, reads: Option<Complete>) {
         match self.turn(|vnode, turn| vnode.handle_command(command, turn)) {
-            Ok(ended) => self.conclude(ended, reply, sync, reads, ctx),
-            Err(failure) => self.fail(failure, reply, ctx),
-        }
-    }
-
-    fn go_on(&mut self, next: Continue<V>, ctx: &mut Context<Self>) {
-        let Continue { command, reply, sync, reads } = next;
-        self.run(command, reply, sync, reads, ctx);
-    }
-
-    /// Runs a command that the vnode has scheduled for itself, at once or after a delay.
-    fn run_own(&mut self, command: V::Command, ctx: &mut Context<Self>) {
-        match &mut self.held_back {
-            Some(waiting) => waiting.push_back(HeldMessage::Own(command)),
-            None => self.run(command, ReplyTo::nobody(), false, None, ctx),
+            Ok(ended) => self.conclude(ended, reply, sync, reads),
+            Err(failure) => self.fail(failure, reply),
         }
     }
 
@@ -458,10 +468,9 @@ impl<V: Vnode> VnodeActor<V> {
         mut reply: ReplyTo<V>,
         sync: bool,
         reads: Option<Complete>,
-        ctx: &mut Context<Self>,
     ) {
         let TurnOutput { value, effects, mut sealed } = ended;
-        if let Err(why) = self.schedule(effects.later, ctx) {
+        if let Err(why) = self.schedule(effects.later) {
             // The writes stay, because the module's state in memory has changed with them.
             tracing::error!(service = V::SERVICE, partition = self.partition.0, "{why}");
             std::mem::replace(&mut reply, ReplyTo::nobody()).answer(VnodeAnswer::Failed(why));
@@ -480,15 +489,14 @@ impl<V: Vnode> VnodeActor<V> {
             Outcome::Reply(answer) => {
                 // If no coordinator waits that could send the items on, the vnode itself sends them to the other
                 // replicas.
-                let own = if reply.is_nobody() { changed.clone() } else { Vec::new() };
-                let service = self.service.clone();
+                let own = reply.is_nobody().then(|| (self.service.clone(), changed.clone()));
                 self.tell_watchers_and(sealed, sync, changed, move |result, changed| match result {
                     Ok(Committed { durable }) => {
                         reply.answer(match reads {
                             Some(Complete(complete)) => VnodeAnswer::Reply { reply: answer, complete },
                             None => VnodeAnswer::Ran { reply: answer, touched: changed, durable },
                         });
-                        service.replicate(own);
+                        own.into_iter().for_each(|(service, changed)| service.replicate(changed));
                     }
                     Err(error) => reply.answer(VnodeAnswer::Failed(error.to_string())),
                 });
@@ -510,7 +518,7 @@ impl<V: Vnode> VnodeActor<V> {
 
     fn tell_watchers_and(
         &self,
-        sealed: Sealed,
+        sealed: TurnWrites,
         sync: bool,
         changed: Vec<V::Item>,
         then: impl FnOnce(Result<Committed, StoreError>, Vec<V::Item>) + Send + 'static,
@@ -526,11 +534,7 @@ impl<V: Vnode> VnodeActor<V> {
         });
     }
 
-    fn schedule(
-        &mut self,
-        later: Vec<(Duration, V::Command)>,
-        ctx: &mut Context<Self>,
-    ) -> Result<(), String> {
+    fn schedule(&mut self, later: Vec<(Duration, V::Command)>) -> Result<(), String> {
         for (delay, command) in later {
             if self.later_commands >= LATER_COMMANDS_MAX {
                 return Err(format!(
@@ -538,16 +542,12 @@ impl<V: Vnode> VnodeActor<V> {
                 ));
             }
             self.later_commands += 1;
-            ctx.run_later(delay, move |actor, ctx| {
-                debug_assert!(actor.later_commands > 0, "a scheduled command was not counted");
-                actor.later_commands -= 1;
-                actor.run_own(command, ctx);
-            });
+            self.unscheduled.push((delay, command));
         }
         Ok(())
     }
 
-    fn offload(&mut self, offloaded: OffloadedTurn<V>, sealed: Sealed) {
+    fn offload(&mut self, offloaded: OffloadedTurn<V>, sealed: TurnWrites) {
         let OffloadedTurn { work, changed, reply, sync, reads } = offloaded;
         let (Some(state), Some(me)) = (&self.state, self.me.clone()) else { return };
         let service = self.service.clone();
@@ -582,7 +582,7 @@ impl<V: Vnode> VnodeActor<V> {
         reply: ReplyTo<V>,
         sync: bool,
         reads: Option<Complete>,
-        me: &Postbox<Self>,
+        me: &Postbox<VnodeActor<V>>,
         telemetry: &Telemetry,
     ) {
         match result {
@@ -605,7 +605,7 @@ impl<V: Vnode> VnodeActor<V> {
         }
     }
 
-    fn fail(&mut self, failure: TurnFailure, reply: ReplyTo<V>, ctx: &mut Context<Self>) {
+    fn fail(&mut self, failure: TurnFailure, reply: ReplyTo<V>) {
         match failure {
             TurnFailure::Module(text) => reply.answer(VnodeAnswer::Refused(Refusal::Unavailable(text))),
             TurnFailure::Panic(text) => {
@@ -626,7 +626,6 @@ impl<V: Vnode> VnodeActor<V> {
                 reply.answer(VnodeAnswer::Refused(Refusal::Unavailable(format!(
                     "the vnode panicked: {text}"
                 ))));
-                ctx.stop();
             }
         }
     }
@@ -639,86 +638,4 @@ fn take<T>(slot: &std::sync::Mutex<Option<T>>) -> Option<T> {
 pub(crate) fn panic_text(payload: &(dyn Any + Send)) -> String {
     let text = payload.downcast_ref::<&str>().map(|s| (*s).to_owned());
     text.or_else(|| payload.downcast_ref::<String>().cloned()).unwrap_or_else(|| "without a message".into())
-}
-
-impl<V: Vnode> Actor for VnodeActor<V> {
-    type Context = Context<Self>;
-
-    fn started(&mut self, ctx: &mut Self::Context) {
-        self.show_standing();
-        self.report_found_changes();
-        self.link_actor();
-        match self.turn(|vnode, turn| vnode.started(turn).map(|()| Outcome::Nothing)) {
-            Ok(ended) => self.conclude(ended, ReplyTo::nobody(), false, None, ctx),
-            Err(failure) => self.fail(failure, ReplyTo::nobody(), ctx),
-        }
-    }
-}
-
-impl<V: Vnode> Handler<Posted<Request<V>>> for VnodeActor<V> {
-    type Result = ();
-
-    fn handle(&mut self, posted: Posted<Request<V>>, ctx: &mut Self::Context) {
-        match &mut self.held_back {
-            Some(waiting) => waiting.push_back(HeldMessage::Request(posted)),
-            None => self.handle_request(posted.message, ctx),
-        }
-    }
-}
-
-impl<V: Vnode> Handler<Posted<Freeze>> for VnodeActor<V> {
-    type Result = ();
-
-    fn handle(&mut self, posted: Posted<Freeze>, _: &mut Self::Context) {
-        let empty = matches!(self.turn(|vnode, _| vnode.is_empty()), Ok(TurnOutput { value: true, .. }));
-        let empty = empty && self.awaited() == 0;
-        if empty {
-            self.held_back.get_or_insert_default();
-        }
-        let _ = posted.message.0.send(empty);
-    }
-}
-
-impl<V: Vnode> Handler<Posted<Thaw>> for VnodeActor<V> {
-    type Result = ();
-
-    fn handle(&mut self, _: Posted<Thaw>, ctx: &mut Self::Context) {
-        for waiting in *self.held_back.take().unwrap_or_default() {
-            match waiting {
-                HeldMessage::Request(posted) => self.handle_request(posted.message, ctx),
-                HeldMessage::Continue(next) => self.go_on(next, ctx),
-                HeldMessage::Own(command) => self.run_own(command, ctx),
-                HeldMessage::Finish(finish) => self.finish(finish, ctx),
-            }
-        }
-        self.notice_if_gone();
-    }
-}
-
-impl<V: Vnode> Handler<Posted<Continue<V>>> for VnodeActor<V> {
-    type Result = ();
-
-    fn handle(&mut self, posted: Posted<Continue<V>>, ctx: &mut Self::Context) {
-        match &mut self.held_back {
-            Some(waiting) => waiting.push_back(HeldMessage::Continue(posted.message)),
-            None => self.go_on(posted.message, ctx),
-        }
-    }
-}
-
-impl<V: Vnode> Handler<Posted<Stop>> for VnodeActor<V> {
-    type Result = ();
-
-    fn handle(&mut self, posted: Posted<Stop>, ctx: &mut Self::Context) {
-        self.keep_trees();
-        self.actor_link = None;
-        if let Some(mut state) = self.state.take() {
-            let ended = catch_unwind(AssertUnwindSafe(|| state.vnode.terminate()));
-            if ended.is_err() {
-                self.service.node.telemetry.vnode_panics.increment();
-            }
-        }
-        let _ = posted.message.0.send(());
-        ctx.stop();
-    }
 }

@@ -9,8 +9,8 @@ use crate::context::node_core::NodeCore;
 use crate::partition::messages::{Request, VnodeAnswer};
 use crate::partition::sealed_read::with_sealed;
 use crate::partition::service_core::ServiceCore;
-use crate::partition::vnode::{ChangeFeed, Freeze, Opened, Stop, Thaw, Trees, VnodeActor};
-use crate::platform::post::{Permits, Postbox, Posted};
+use crate::partition::vnode::{ChangeFeed, Freeze, Opened, Route, Stop, Thaw, Trees, VnodeActor};
+use crate::platform::post::{Postbox, Posted};
 use crate::platform::time::Moment;
 use crate::storage::incarnation::{Incarnation, incarnation_key, random_replica_id};
 use actix::{Actor, ActorFutureExt, AsyncContext, Context, Handler, WrapFuture};
@@ -42,7 +42,7 @@ const RECOVERED_AFTER: Duration = Duration::from_secs(60);
 pub struct Routes<V: Vnode>(Vec<OnceLock<RouteBlock<V>>>);
 
 /// Addresses of consecutive partitions.
-type RouteBlock<V> = Box<[ArcSwapOption<Postbox<VnodeActor<V>>>]>;
+type RouteBlock<V> = Box<[ArcSwapOption<Route<V>>]>;
 /// Number of addresses in one block. It is small, so that a node in a large ring allocates little more than it needs.
 const ROUTES_PER_BLOCK: usize = 256;
 
@@ -55,7 +55,7 @@ impl<V: Vnode> Default for Routes<V> {
 }
 
 impl<V: Vnode> Routes<V> {
-    fn place(&self, partition: Partition) -> Option<&ArcSwapOption<Postbox<VnodeActor<V>>>> {
+    fn place(&self, partition: Partition) -> Option<&ArcSwapOption<Route<V>>> {
         let number = usize::from(partition.0);
         self.0.get(number / ROUTES_PER_BLOCK)?.get()?.get(number % ROUTES_PER_BLOCK)
     }
@@ -68,17 +68,28 @@ impl<V: Vnode> Routes<V> {
     ) -> T {
         match self.place(partition).map(ArcSwapOption::load) {
             // If the thread of an actor has ended, the actor does not run any more either.
-            Some(guard) => with(guard.as_deref().filter(|postbox| postbox.lives())),
+            Some(guard) => {
+                with(guard.as_deref().map(|route| &route.postbox).filter(|postbox| postbox.lives()))
+            }
             None => with(None),
         }
     }
 
-    pub(crate) fn publish(&self, partition: Partition, postbox: Postbox<VnodeActor<V>>) {
+    /// See [`Route::call`].
+    pub(crate) fn call(&self, partition: Partition, request: &mut Option<Request<V>>) {
+        if let Some(route) =
+            self.place(partition).map(ArcSwapOption::load).as_deref().and_then(Option::as_ref)
+        {
+            route.call(request);
+        }
+    }
+
+    pub(crate) fn publish(&self, partition: Partition, route: Route<V>) {
         if let Some(block) = self.0.get(usize::from(partition.0) / ROUTES_PER_BLOCK) {
             block.get_or_init(|| (0..ROUTES_PER_BLOCK).map(|_| ArcSwapOption::empty()).collect());
         }
         if let Some(slot) = self.place(partition) {
-            slot.store(Some(Arc::new(postbox)));
+            slot.store(Some(Arc::new(route)));
         }
     }
 
@@ -92,7 +103,7 @@ impl<V: Vnode> Routes<V> {
     pub fn census(&self) -> (usize, usize) {
         let slots = self.0.iter().filter_map(OnceLock::get).flatten();
         let running = slots.filter_map(ArcSwapOption::load_full);
-        running.fold((0, 0), |(count, depth), postbox| (count + 1, depth + postbox.depth()))
+        running.fold((0, 0), |(count, depth), route| (count + 1, depth + route.postbox.depth()))
     }
 }
 
@@ -265,9 +276,9 @@ impl<V: Vnode> VnodeMaster<V> {
         self.service.node.resting.is_over(V::SERVICE, partition);
         self.tell_runners(partition, true);
         if let Some(VnodeState::Starting { waiting }) = before {
-            for request in waiting {
+            for mut request in waiting {
                 // The data generation may have changed since the request arrived, so there may be a newly sealed one.
-                let request = with_sealed(&self.service, partition, request);
+                with_sealed(&self.service, partition, &mut request);
                 self.pass_on(partition, request);
             }
         }
@@ -460,19 +471,9 @@ async fn open_and_start<V: Vnode>(
         .await
         .map_err(|_| "the worker pool is full, or opening the vnode panicked".to_owned())??;
 
-    let permits = Permits::new(node.limits.vnode_in_flight_max);
     let starter = move || {
-        let table = service.clone();
         let to_master = master.clone();
-        let create = || {
-            VnodeActor::create(|ctx| {
-                let mut actor = VnodeActor::new(partition, service, master, opened);
-                let postbox = Postbox::new(ctx.address(), permits);
-                actor.set_postbox(postbox.clone());
-                table.routes.publish(partition, postbox);
-                actor
-            });
-        };
+        let create = || VnodeActor::start_here(partition, service, master, opened);
         // A caller that finds the address also finds the master busy, until it has forwarded the waiting requests.
         to_master.post_control_after(create, MasterMessage::Started(partition));
     };

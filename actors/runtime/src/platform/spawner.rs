@@ -156,6 +156,11 @@ impl Spawner {
         }
     }
 
+    /// Whether one thread plays several shards.
+    pub(crate) fn simulates_shards(&self) -> bool {
+        !self.0.simulated_shards.is_empty()
+    }
+
     /// Whether all announced shards run.
     pub fn complete(&self) -> bool {
         match self.0.placement {

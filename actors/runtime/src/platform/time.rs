@@ -3,8 +3,11 @@
 
 use ringwork_core::clock::hybrid::{HybridTime, TooFarAhead};
 use ringwork_core::limits::CLOCK_AHEAD_MS_MAX;
+use std::future::poll_fn;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::task::Poll;
 use std::time::Duration;
 
 /// A time on the monotonic clock, counted from the origin of that clock.
@@ -77,6 +80,35 @@ impl TimeSource for SystemSource {
 
     fn moment(&self) -> Moment {
         monotonic_now().duration_since(self.origin)
+    }
+}
+
+/// The CPU time that the calling thread has used.
+pub(crate) fn thread_cpu_time() -> Duration {
+    rustix::time::clock_gettime(rustix::time::ClockId::ThreadCPUTime).try_into().unwrap_or_default()
+}
+
+/// One timer for the waits of a connection. Postponing a timer costs much less than a new one.
+#[doc(hidden)]
+#[derive(Default)]
+pub struct Alarm(Option<Pin<Box<tokio::time::Sleep>>>);
+
+impl Alarm {
+    /// Returns `None` if `work` takes longer. Work that need not wait does not touch the timer.
+    pub async fn within<T>(&mut self, time: Duration, work: impl Future<Output = T>) -> Option<T> {
+        let (mut work, mut is_set) = (pin!(work), false);
+        poll_fn(|context| {
+            if let Poll::Ready(done) = work.as_mut().poll(context) {
+                return Poll::Ready(Some(done));
+            }
+
+            let timer = self.0.get_or_insert_with(|| Box::pin(tokio::time::sleep(time)));
+            if !std::mem::replace(&mut is_set, true) {
+                timer.as_mut().reset(monotonic_now() + time);
+            }
+            timer.as_mut().poll(context).map(|()| None)
+        })
+        .await
     }
 }
 

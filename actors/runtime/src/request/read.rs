@@ -6,6 +6,7 @@
 //! read. A replica whose digest shows more than the full replies contain then gets the command, too. The module decides
 //! what a digest contains and when it is sufficient.
 
+use super::local_read::LocalRead;
 use super::{MOVES_FOLLOWED_MAX, ReadFailure, ReadResult, Service};
 use crate::net::awaited::LOOK_INTERVAL;
 use crate::partition::messages::{Lost, ReplyTo, Sink, VnodeAnswer};
@@ -52,6 +53,8 @@ pub(super) struct ReadGather<V: Vnode> {
 struct ReadState<V: Vnode> {
     quorum: ReadQuorum,
     places: Vec<ReplicaRead<V>>,
+    /// A replica that was asked before the gathering began.
+    local: Option<Arc<LocalRead<V>>>,
     news: bool,
     waker: Option<Waker>,
 }
@@ -90,9 +93,10 @@ impl<V: Vnode> ReadGather<V> {
     pub(super) fn new(
         service: &Service<V>,
         quorum: ReadQuorum,
-        preflist: Preflist,
+        preflist: &Preflist,
         command: V::Command,
         deadline: Moment,
+        local: Option<Arc<LocalRead<V>>>,
     ) -> Arc<Self> {
         let listed = preflist.len();
         // With only one reply there is nothing to compare.
@@ -100,8 +104,8 @@ impl<V: Vnode> ReadGather<V> {
         let understood =
             || V::GLANCE_FEATURE.is_none_or(|feature| service.0.node.metadata.is_active(feature));
         let digest = if compares && understood() { V::digest(&command) } else { None };
-        let places = preflist.into_iter().map(ReplicaRead::new).collect();
-        let state = ReadState { quorum, places, news: false, waker: None };
+        let places = preflist.iter().copied().map(ReplicaRead::new).collect();
+        let state = ReadState { quorum, places, local, news: false, waker: None };
         let service = service.clone();
         let lost = AtomicBool::new(false);
         let state = Mutex::new(state);
@@ -138,15 +142,20 @@ impl<V: Vnode> ReadGather<V> {
     }
 
     fn ask(self: &Arc<Self>, replica: usize) {
-        let (entry, whole, attempt) = {
+        let (entry, whole, attempt, local) = {
             let mut state = self.state();
             let Some(place) = state.places.get_mut(replica) else { return };
             place.asked = true;
             place.attempt += 1;
-            (place.entry, place.whole, place.attempt)
+            let entry = place.entry;
+            (entry, place.whole, place.attempt, state.local.take_if(|local| local.entry == entry))
         };
         debug_assert!(replica < PLACES);
         let reply = ReplyTo::new(self.clone(), attempt as usize * PLACES + replica);
+        if let Some(local) = local {
+            return local.forward(reply);
+        }
+
         let command = self.digest.as_ref().filter(|_| !whole).unwrap_or(&self.command);
         let ask = Ask::Read(command);
         self.service.0.ask(&entry, (&entry).into(), &ask, reply, self.deadline, false);
@@ -180,7 +189,7 @@ impl<V: Vnode> ReadGather<V> {
 
     /// Sends requests and waits until core reports that the replies are sufficient, or cannot be.
     pub(super) async fn carry_out(self: Arc<Self>) -> Result<ReadResult<V::Reply>, ReadFailure> {
-        let clock = self.service.0.node.clock.clone();
+        let clock = &self.service.0.node.clock;
         let mut degraded_until = None;
         loop {
             let step = self.state().quorum.step();
@@ -215,7 +224,7 @@ impl<V: Vnode> ReadGather<V> {
                     };
                     let patience = self.deadline.saturating_sub(now).min(patience);
 
-                    if !self.news_within(patience).await {
+                    if !self.news_within(now, patience).await {
                         let now = clock.moment();
                         if degraded_until.is_some()
                             && self.state().quorum.give_up_on_the_rest()
@@ -247,11 +256,9 @@ impl<V: Vnode> ReadGather<V> {
     }
 
     /// Waits for a reply. Returns whether there was one. Meanwhile it notes the nodes that are late.
-    async fn news_within(self: &Arc<Self>, patience: Duration) -> bool {
-        let node = &self.service.0.node;
-        let until = node.clock.moment() + patience;
+    async fn news_within(self: &Arc<Self>, now: Moment, patience: Duration) -> bool {
+        let (until, mut left) = (now + patience, patience);
         loop {
-            let left = until.saturating_sub(node.clock.moment());
             if tokio::time::timeout(left.min(LOOK_INTERVAL), self.news()).await.is_ok() {
                 return true;
             }
@@ -259,6 +266,7 @@ impl<V: Vnode> ReadGather<V> {
                 return false;
             }
             self.note_late();
+            left = until.saturating_sub(self.service.0.node.clock.moment());
         }
     }
 
@@ -316,7 +324,7 @@ impl<V: Vnode> ReadGather<V> {
             to_read.into_iter().filter_map(|replied| at.get(replied).copied()).collect();
         if to_read.is_empty() {
             drop(state);
-            return Some(self.resolve(degraded, &entries, &replies));
+            return Some(self.service.resolve(&self.command, self.deadline, degraded, &entries, &replies));
         }
 
         // The read goes on, so the replies are needed again.
@@ -336,32 +344,6 @@ impl<V: Vnode> ReadGather<V> {
         self.service.0.node.telemetry.reads_asked_whole.increment();
         to_read.into_iter().for_each(|replica| self.ask(replica));
         None
-    }
-
-    fn resolve(
-        self: &Arc<Self>,
-        degraded: bool,
-        entries: &[PreflistEntry],
-        replies: &[V::Reply],
-    ) -> Result<ReadResult<V::Reply>, ReadFailure> {
-        let node = &self.service.0.node;
-        if degraded {
-            node.telemetry.reads_degraded.increment();
-        }
-        let Some(resolution) = V::resolve(&self.command, replies) else {
-            return Err(ReadFailure::Refused(Refusal::Replicas { needed: 1, up: 0 }));
-        };
-        let repairs = resolution.repairs.into_iter().filter(|_| !planted(Mutant::NoReadRepair));
-        for (place, item) in repairs {
-            // A node that has data without holding the partition is not repaired.
-            if let Some(entry) = entries.get(place).filter(|entry| entry.role != Role::Hinted) {
-                node.telemetry.read_repairs.increment();
-                let ask = Ask::Merge(&item);
-                let reply = ReplyTo::nobody();
-                self.service.0.ask(entry, entry.into(), &ask, reply, self.deadline, false);
-            }
-        }
-        Ok(ReadResult { reply: resolution.reply, degraded })
     }
 
     fn replied(self: &Arc<Self>, replica: usize, attempt: u32, answer: VnodeAnswer<V>) {
@@ -420,6 +402,37 @@ impl<V: Vnode> ReadGather<V> {
         if let Some(waker) = waker {
             waker.wake();
         }
+    }
+}
+
+impl<V: Vnode> Service<V> {
+    /// Joins the replies, and repairs the replicas that lack something.
+    pub(super) fn resolve(
+        &self,
+        command: &V::Command,
+        deadline: Moment,
+        degraded: bool,
+        entries: &[PreflistEntry],
+        replies: &[V::Reply],
+    ) -> Result<ReadResult<V::Reply>, ReadFailure> {
+        let node = &self.0.node;
+        if degraded {
+            node.telemetry.reads_degraded.increment();
+        }
+        let Some(resolution) = V::resolve(command, replies) else {
+            return Err(ReadFailure::Refused(Refusal::Replicas { needed: 1, up: 0 }));
+        };
+        let repairs = resolution.repairs.into_iter().filter(|_| !planted(Mutant::NoReadRepair));
+        for (place, item) in repairs {
+            // A node that has data without holding the partition is not repaired.
+            if let Some(entry) = entries.get(place).filter(|entry| entry.role != Role::Hinted) {
+                node.telemetry.read_repairs.increment();
+                let ask = Ask::Merge(&item);
+                let reply = ReplyTo::nobody();
+                self.0.ask(entry, entry.into(), &ask, reply, deadline, false);
+            }
+        }
+        Ok(ReadResult { reply: resolution.reply, degraded })
     }
 }
 

@@ -108,7 +108,7 @@ impl<V: Vnode> KeyRequest<'_, V> {
         let quorum = self.write_quorum(rules, &preflist).map_err(CallError::Refused)?;
 
         let sending = self.sending(&rules, OnDecline::CountAsAck, deadline);
-        let gather = WriteGather::with_command(self.service, quorum, preflist, items, command, sending);
+        let gather = WriteGather::with_command(self.service, quorum, &preflist, items, command, sending);
         (0..gather.replicas()).for_each(|replica| gather.send(replica));
         let verdict = self.wait_for(&gather, deadline).await;
         let failure = gather.objections().failure.take();

@@ -9,8 +9,6 @@ use crate::net::latencies::time_of_bytes;
 use crate::partition::messages::{Asked, Lost, ReplyTo, VnodeAnswer};
 use crate::partition::remote::Ask;
 use crate::platform::time::Moment;
-use futures_util::StreamExt;
-use futures_util::stream::FuturesUnordered;
 use ringwork_core::cluster::membership::Ownership;
 use ringwork_core::ids::{NodeId, Partition};
 use ringwork_core::module::vnode::Vnode;
@@ -20,8 +18,11 @@ use ringwork_core::routing::preflist::{Preflist, PreflistEntry, Role};
 use ringwork_core::routing::quorum::{Answer, ImpossibleQuorum, Refusal, Verdict};
 use ringwork_core::wire::handshake::FEATURE_REPEATED_COMMANDS;
 use smallvec::SmallVec;
+use std::future::poll_fn;
+use std::pin::Pin;
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::task::Poll;
 use std::time::Duration;
 use tokio::time::timeout;
 
@@ -94,8 +95,9 @@ impl<V: Vnode> Service<V> {
         let core = &self.0.node;
         let supports_commands = |network: &crate::net::Network| {
             // Without a connection nothing is sent, so the answer does not matter.
-            !network.is_connected(node, Channel::Request)
-                || network.has_feature(node, Channel::Request, FEATURE_REPEATED_COMMANDS)
+            network
+                .open_link(node, Channel::Request)
+                .is_none_or(|link| link.has_feature(FEATURE_REPEATED_COMMANDS))
         };
         node == core.id || core.network().as_ref().is_none_or(supports_commands)
     }
@@ -125,6 +127,19 @@ impl<V: Vnode> Service<V> {
             _ => Ran::Failed("the replica answered something else".to_owned()),
         }
     }
+}
+
+/// The next result of the few replicas that were asked; `None` if all have answered.
+fn next_answer<F: Future>(asked: &mut SmallVec<[Pin<Box<F>>; 2]>) -> impl Future<Output = Option<F::Output>> {
+    poll_fn(|context| {
+        for index in 0..asked.len() {
+            if let Poll::Ready(answer) = asked[index].as_mut().poll(context) {
+                asked.remove(index);
+                return Poll::Ready(Some(answer));
+            }
+        }
+        if asked.is_empty() { Poll::Ready(None) } else { Poll::Pending }
+    })
 }
 
 /// A command, and how it is sent.
@@ -304,7 +319,7 @@ impl<V: Vnode> KeyRequest<'_, V> {
         };
 
         if unsettled && !changed.is_empty() && V::is_settled(command.first) {
-            (changed, durable) = self.settle(&at, &command, (changed, durable)).await;
+            (changed, durable) = Box::pin(self.settle(&at, &command, (changed, durable))).await;
         }
         if let Some(place) = preflist.get_mut(replica) {
             *place = at;
@@ -312,7 +327,7 @@ impl<V: Vnode> KeyRequest<'_, V> {
         quorum.relocate(replica, at.node, at.role == Role::Primary);
         let changed_nothing = changed.is_empty();
         let sending = self.sending(&rules, OnDecline::CountAsAck, deadline);
-        let gather = WriteGather::new(self.service, quorum, preflist, changed, sending);
+        let gather = WriteGather::new(self.service, quorum, &preflist, changed, sending);
         gather.take(replica, Answer::Done { durable }, None);
         if changed_nothing {
             return Ok(gather.written(Verdict::Done, Some(reply), rules.w));
@@ -360,7 +375,7 @@ impl<V: Vnode> KeyRequest<'_, V> {
             coordination.has_run_elsewhere();
         }
 
-        let mut asked = FuturesUnordered::new();
+        let mut asked = SmallVec::new();
         let mut waits_for: SmallVec<[NodeId; 5]> = SmallVec::new();
         let mut last_asked = node.id;
         let mut late_at = command.deadline;
@@ -379,15 +394,15 @@ impl<V: Vnode> KeyRequest<'_, V> {
                         node.peers.command_latencies.command_hedge_delay(entry.node) + command.takes;
                     (last_asked, late_at) = (entry.node, node.clock.moment() + wait_max);
                     waits_for.push(entry.node);
-                    asked.push(async move {
+                    asked.push(Box::pin(async move {
                         (replica, again, self.run_following(*entry, complete_only, command, again).await)
-                    });
+                    }));
                 }
                 CoordinationStep::Wait => {
                     let hurries = late_at < command.deadline && coordination.has_another();
                     let until = if hurries { late_at } else { command.deadline };
                     let wait_max = until.saturating_sub(node.clock.moment());
-                    let answered = timeout(wait_max.min(LOOK_INTERVAL), asked.next()).await;
+                    let answered = timeout(wait_max.min(LOOK_INTERVAL), next_answer(&mut asked)).await;
                     if let Ok(Some((replica, ..))) = &answered {
                         let of = preflist.get(*replica).map(|entry| entry.node);
                         waits_for.retain(|node| Some(*node) != of);

@@ -66,7 +66,7 @@ pub(super) struct WriteGather<V: Vnode> {
 
 struct WriteState {
     quorum: WriteQuorum,
-    places: SmallVec<[ReplicaWrite; 5]>,
+    places: Vec<ReplicaWrite>,
     verdict: Option<Verdict>,
     declined: Option<Merged>,
     waker: Option<Waker>,
@@ -148,10 +148,11 @@ impl WriteState {
 }
 
 impl<V: Vnode> WriteGather<V> {
+    #[inline]
     pub(super) fn new(
         service: &Service<V>,
         quorum: WriteQuorum,
-        preflist: Preflist,
+        preflist: &Preflist,
         items: Vec<V::Item>,
         sending: SendOptions,
     ) -> Arc<Self> {
@@ -159,10 +160,11 @@ impl<V: Vnode> WriteGather<V> {
     }
 
     /// Sends either items or a command.
+    #[inline]
     pub(super) fn with_command(
         service: &Service<V>,
         quorum: WriteQuorum,
-        preflist: Preflist,
+        preflist: &Preflist,
         items: Vec<V::Item>,
         command: Option<V::Command>,
         sending: SendOptions,
@@ -177,7 +179,7 @@ impl<V: Vnode> WriteGather<V> {
 
         let replicas = preflist.len();
         let parts = items.len() + usize::from(command.is_some());
-        let places = preflist.into_iter().map(|entry| ReplicaWrite::new(entry, parts)).collect();
+        let places = preflist.iter().map(|entry| ReplicaWrite::new(*entry, parts)).collect();
         let state = WriteState { quorum, places, verdict: None, declined: None, waker: None };
         Arc::new_cyclic(|me| Self {
             me: me.clone(),
@@ -448,7 +450,7 @@ impl<V: Vnode> WriteGather<V> {
 
     pub(super) fn written<R>(&self, verdict: Verdict, reply: Option<R>, w: usize) -> WriteResult<R> {
         let state = self.state();
-        let mut nodes: Vec<NodeId> = Vec::new();
+        let mut nodes: Vec<NodeId> = Vec::with_capacity(self.replicas);
         let mut acks = 0;
         for place in state.quorum.confirmed_by().filter_map(|replica| state.places.get(replica)) {
             acks += 1;
@@ -468,15 +470,16 @@ impl<V: Vnode> Drop for WriteGather<V> {
         let (Some(Verdict::Done), Some((_, n))) = (&state.verdict, self.sending.replaced_from) else {
             return;
         };
+        if state.places.iter().all(|place| place.confirmed) {
+            return;
+        }
 
         let lacking = state.places.iter().filter(|place| !place.confirmed);
         let lacking: SmallVec<[Partition; 5]> = lacking.map(|place| place.entry.partition).collect();
         let ran = self.ran.get_mut().unwrap_or_else(PoisonError::into_inner);
-        if !lacking.is_empty() {
-            ran.dedup_by(|one, other| one.1 == other.1);
-            self.items.extend(ran.drain(..).flat_map(|(_, changed)| changed));
-        }
-        if !lacking.is_empty() && !self.items.is_empty() {
+        ran.dedup_by(|one, other| one.1 == other.1);
+        self.items.extend(ran.drain(..).flat_map(|(_, changed)| changed));
+        if !self.items.is_empty() {
             self.service.0.send_later(std::mem::take(&mut self.items), &lacking, n);
         }
     }

@@ -10,10 +10,10 @@ use super::{COMMIT_NUMBER_KEY, Committed, Durability, Entry, Shared};
 use crate::platform::telemetry::Telemetry;
 use crate::platform::time::{Clock, HybridClock, Moment};
 use bytes::Bytes;
-use ringwork_core::module::store::{HeldBack, OpenTree, Store, StoreError, Write};
-use std::panic::{AssertUnwindSafe, catch_unwind};
+use ringwork_core::module::store::{AfterCommit, HeldBack, OpenTree, Store, StoreError, Write};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::task::Waker;
 use std::time::Duration;
 
 /// Maximum number of writes in one commit. Larger batches cost as much for each write, and only take longer.
@@ -29,6 +29,27 @@ pub(super) struct LastCommit {
     /// The latest hybrid time of any commit.
     pub(super) latest_ms: u64,
     pub(super) commit_file: Option<LastCommitFile>,
+}
+
+/// What commits leave for the time after their lock is released. Dropping it does that.
+#[derive(Default)]
+pub(super) struct Left {
+    /// Shards that have callbacks to run.
+    sleepers: Vec<Waker>,
+    of_store: Vec<AfterCommit>,
+}
+
+impl Left {
+    fn wake(&mut self) {
+        self.sleepers.drain(..).for_each(Waker::wake);
+    }
+}
+
+impl Drop for Left {
+    fn drop(&mut self) {
+        self.wake();
+        self.of_store.drain(..).for_each(|rest| rest());
+    }
 }
 
 pub(super) struct Committer {
@@ -50,6 +71,7 @@ pub(super) struct Committer {
     synced_at: Moment,
     checked_at: Moment,
     broken: Option<StoreError>,
+    left: Left,
 }
 
 impl Committer {
@@ -80,6 +102,7 @@ impl Committer {
             synced_at: now,
             checked_at: now,
             broken: None,
+            left: Left::default(),
         }
     }
 
@@ -160,24 +183,27 @@ impl Committer {
     }
 
     /// Commits the entries in as few batches as the limits allow.
-    pub(super) fn commit_all(&mut self, shared: &Shared, entries: Vec<Entry>) {
-        let mut entries = entries.into_iter();
-        while let Some(first) = entries.next() {
-            self.commit(shared, first, &mut entries);
+    pub(super) fn commit_all(&mut self, shared: &Shared, mut entries: Vec<Entry>) {
+        let mut entries = entries.as_mut_slice();
+        while !entries.is_empty() {
+            self.left.wake();
+            let count = self.commit(shared, entries);
+            entries = &mut entries[count..];
         }
     }
 
-    fn commit(&mut self, shared: &Shared, first: Entry, others: &mut impl Iterator<Item = Entry>) {
-        let mut writes = first.writes;
-        let mut bytes = first.bytes;
-        let mut sync = first.sync;
-        let mut done = vec![first.done];
+    pub(super) fn take_left(&mut self) -> Left {
+        std::mem::take(&mut self.left)
+    }
+
+    /// Commits the first entries, and returns their number.
+    fn commit(&mut self, shared: &Shared, entries: &mut [Entry]) -> usize {
+        let mut writes = Vec::with_capacity(2 * entries.len().min(BATCH_WRITES_MAX));
+        let (mut taken, mut bytes, mut sync) = (0, 0, false);
         while writes.len() < BATCH_WRITES_MAX && bytes < BATCH_BYTES_MAX {
-            let Some(entry) = others.next() else { break };
-            writes.extend(entry.writes);
-            bytes += entry.bytes;
-            sync |= entry.sync;
-            done.push(entry.done);
+            let Some(entry) = entries.get_mut(taken) else { break };
+            writes.append(&mut entry.writes);
+            (taken, bytes, sync) = (taken + 1, bytes + entry.bytes, sync | entry.sync);
         }
 
         let count = writes.len();
@@ -185,14 +211,14 @@ impl Committer {
         shared.waiting.writes.fetch_sub(count, Ordering::Relaxed);
         shared.waiting.bytes.fetch_sub(bytes, Ordering::Relaxed);
 
-        for done in done.into_iter().flatten() {
-            // The callback may run a module's code (an item's routing key). A panic in it must not end the committer.
-            let called = catch_unwind(AssertUnwindSafe(|| done(result.clone())));
-            if called.is_err() {
-                self.telemetry.vnode_panics.increment();
-                tracing::error!("the callback of a commit panicked; its request ends as 'unknown'");
+        for Entry { done, shard, .. } in &mut entries[..taken] {
+            let Some(callback) = done.take().map(|done| (done, result.clone())) else { continue };
+            match if let Some(shard) = shard { shard.queue(callback) } else { Err(callback) } {
+                Ok(sleeper) => self.left.sleepers.extend(sleeper),
+                Err(callback) => shared.call(callback),
             }
         }
+        taken
     }
 
     fn apply(
@@ -222,9 +248,8 @@ impl Committer {
                 key: Bytes::from_static(COMMIT_NUMBER_KEY),
                 value: Some([number.to_be_bytes(), self.latest_ms.to_be_bytes()].concat().into()),
             });
-            if let Err(error) = self.store.commit(writes) {
-                return Err(self.fail(shared, error));
-            }
+            let rest = self.store.commit_briefly(writes).map_err(|error| self.fail(shared, error))?;
+            self.left.of_store.extend(rest);
 
             self.number = number;
             (self.unsynced, self.needs_sync) = (true, true);
@@ -245,6 +270,8 @@ impl Committer {
     }
 
     fn sync(&mut self, shared: &Shared) {
+        // Replies to earlier commits must not wait for the disk.
+        self.left.wake();
         self.telemetry.storage_syncs.increment();
         match self.store.sync() {
             Ok(()) => {

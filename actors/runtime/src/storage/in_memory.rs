@@ -5,8 +5,8 @@
 use arc_swap::ArcSwap;
 use bytes::Bytes;
 use ringwork_core::module::store::{
-    AfterCommit, Direction, Flow, HeldBack, InlineKey, KeyRange, KeyspaceId, OpenTree, Store, StoreError, Tree, TreeSlot,
-    Visit, Write,
+    AfterCommit, Direction, Flow, HeldBack, InlineKey, KeyRange, KeyspaceId, OpenTree, Store, StoreError,
+    Tree, TreeSlot, Visit, Write,
 };
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU32, Ordering};

@@ -132,7 +132,7 @@ mod tests {
 
     fn entry(trees: &[u32], sync: bool) -> Entry {
         let write = |tree: &u32| Write { tree: TreeSlot(*tree), key: Bytes::from_static(b"k"), value: None };
-        Entry { writes: trees.iter().map(write).collect(), bytes: trees.len(), sync, done: None }
+        Entry { writes: trees.iter().map(write).collect(), bytes: trees.len(), sync, done: None, shard: None }
     }
 
     #[test]

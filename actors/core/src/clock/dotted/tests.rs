@@ -133,8 +133,8 @@ proptest! {
         prop_assert!(context.descends(&x.context()) && context.descends(&y.context()));
             prop_assert_eq!(x.context().descends(&y.context()), context == x.context());
         for (ours, theirs) in [(&x, &y), (&y, &x)] {
-            for (replica_id, column) in &ours.columns {
-                for (counter, value) in &column.values {
+            for (replica_id, column) in ours.columns.iter() {
+                for (counter, value) in column.values.iter() {
                     let dot = Dot { actor: *replica_id, counter: counter.get() };
                     let stays = !theirs.context().contains(dot) || values(theirs).contains(value);
                     prop_assert_eq!(values(&both).contains(value), stays);

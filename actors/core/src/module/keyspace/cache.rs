@@ -1,8 +1,12 @@
 //! One memory budget for the caches of all vnodes of a node. Each cache stays on the thread of its vnode and evicts
 //! only its own entries, so a read takes no lock. A cache that is used much can take what the others leave.
 
+use crate::module::store::InlineKey;
+use indexmap::IndexMap;
+use std::hash::{BuildHasher, Hasher, RandomState};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 /// The budget of a keyspace that belongs to no node.
 const ALONE_BYTES: usize = 512 * 1024;
@@ -87,6 +91,46 @@ impl CacheShare {
 impl Drop for CacheShare {
     fn drop(&mut self) {
         self.shrink(self.bytes);
+    }
+}
+
+/// The entries of a cache. A search waits for memory less often than in a tree. Their order does not depend on hashes.
+pub type CacheMap<V> = IndexMap<InlineKey, V, SeededHash>;
+
+/// Removes an entry after the one at `hand`. Access patterns are not known, and this way all are kept equally long.
+pub fn evict<V>(entries: &mut CacheMap<V>, hand: &mut usize) -> Option<(InlineKey, V)> {
+    *hand = (*hand + 1).checked_rem(entries.len())?;
+    entries.swap_remove_index(*hand)
+}
+
+/// A fast hash with a random seed, because clients choose the keys.
+#[derive(Clone, Copy)]
+pub struct SeededHash(u64);
+
+impl Default for SeededHash {
+    fn default() -> Self {
+        Self(RandomState::new().hash_one(()))
+    }
+}
+
+impl BuildHasher for SeededHash {
+    type Hasher = Self;
+
+    fn build_hasher(&self) -> Self {
+        *self
+    }
+}
+
+impl Hasher for SeededHash {
+    fn write(&mut self, bytes: &[u8]) {
+        self.0 = xxh3_64_with_seed(bytes, self.0);
+    }
+
+    /// The length of the key, which its hash includes anyway.
+    fn write_usize(&mut self, _: usize) {}
+
+    fn finish(&self) -> u64 {
+        self.0
     }
 }
 

@@ -93,7 +93,7 @@ impl ChangeRecorder {
         Self { groups, scratch: Vec::new(), turn: TurnChanges::default() }
     }
 
-    pub(super) fn item<I: Item>(&mut self, was: Option<&I>, is: Option<&I>) {
+    pub(super) fn item<I: Item>(&mut self, was: Option<&I>, is: Option<&I>, pieces: &[&[u8]]) {
         let Some(some) = is.or(was) else { return };
         let key = some.key();
         if self.turn.doubtful || self.turn.in_a_range(&key) {
@@ -101,7 +101,8 @@ impl ChangeRecorder {
         }
         let prints = *self.groups.prints();
         let mut print = |item: Option<&I>| item.map(|item| prints.of(item, &mut self.scratch)).transpose();
-        match (print(was), print(is)) {
+        let after = if pieces.is_empty() { print(is) } else { Ok(Some(prints.of_encoded(pieces))) };
+        match (print(was), after) {
             (Ok(was), Ok(is)) if was == is => {}
             (Ok(was), Ok(is)) if self.turn.items.len() < TURN_CHANGES_MAX => {
                 let group = self.groups.of(some.routing_key());
@@ -122,9 +123,14 @@ impl ChangeRecorder {
         self.turn = TurnChanges::default();
     }
 
-    /// Returns the reported changes. `after` takes a snapshot of the keyspace as the turn leaves it.
-    pub(super) fn finish(&mut self, after: impl FnOnce() -> Snapshot) -> Changes {
-        std::mem::take(&mut self.turn).finish(after)
+    /// Moves the reports to `changes`, which is empty. `after` takes a snapshot of the keyspace as the turn leaves it.
+    #[inline]
+    pub(super) fn finish(&mut self, changes: &mut Changes, after: impl FnOnce() -> Snapshot) {
+        if self.turn.ranges.is_empty() && !self.turn.doubtful {
+            std::mem::swap(&mut self.turn.items, &mut changes.items);
+        } else {
+            *changes = std::mem::take(&mut self.turn).finish(after);
+        }
     }
 }
 

@@ -3,7 +3,9 @@
 //! upgrade to an unsupported protocol, and an empty POST in HTTP/1.0 without a length.
 
 use crate::front::problem::{Problem, quoted};
-use actix_web::http::{StatusCode, Uri};
+use actix_web::http::header::{self, HeaderName, HeaderValue};
+use actix_web::http::{Method, StatusCode, Uri, Version};
+use bytes::Bytes;
 use httparse::{Header, Request, Status};
 use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 use std::borrow::Cow;
@@ -17,6 +19,8 @@ const HEADERS_MAX: usize = 96;
 const NAME_BYTES_MAX: usize = u16::MAX as usize;
 /// The HTTP library's limit on the length of a target.
 const TARGET_BYTES_MAX: usize = u16::MAX as usize - 1;
+/// A longer body is not read before its request is admitted.
+const SIMPLE_BODY_BYTES_MAX: u64 = 64 * 1024;
 
 /// How the body that follows a head ends.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -63,8 +67,83 @@ pub(super) fn cut_off() -> Problem {
 /// Reads the head with which these bytes begin.
 pub(super) fn read(bytes: &[u8]) -> Result<Reading, Problem> {
     let mut headers = [const { MaybeUninit::uninit() }; HEADERS_MAX];
-    let mut request = Request::new(&mut []);
-    let length = match request.parse_with_uninit_headers(bytes, &mut headers) {
+    parse(&mut Request::new(&mut []), bytes, &mut headers)
+}
+
+/// What [`read_simple`] has found.
+pub(super) enum Simple<Key> {
+    /// A request with its key, and its length with the body.
+    Whole(Key, actix_http::Request, usize),
+    /// It may be a simple request, but more has to arrive.
+    Part,
+    Other,
+}
+
+/// Reads a request that needs nothing of the HTTP library: it is short, `key_of` knows its path, and it neither changes
+/// how answers are written nor ends the connection.
+pub(super) fn read_simple<Key>(bytes: &[u8], key_of: impl FnOnce(&str) -> Option<Key>) -> Simple<Key> {
+    let mut headers = [const { MaybeUninit::uninit() }; HEADERS_MAX];
+    let mut parsed = Request::new(&mut []);
+    let (head_bytes, body_bytes) = match parse(&mut parsed, bytes, &mut headers) {
+        Ok(Reading::Whole(Head {
+            bytes,
+            body: Body::Bytes(body @ ..=SIMPLE_BODY_BYTES_MAX),
+            instead: None,
+        })) => (bytes, body as usize),
+        Ok(Reading::Part) => return Simple::Part,
+        _ => return Simple::Other,
+    };
+
+    let length = head_bytes + body_bytes;
+    let request = simple_request(&parsed, &bytes[..head_bytes]);
+    let Some((key, mut request)) = request.and_then(|request| Some((key_of(request.path())?, request)))
+    else {
+        return Simple::Other;
+    };
+    match bytes.get(head_bytes..length) {
+        None => return Simple::Part,
+        Some([]) => {}
+        Some(body) => *request.payload() = Bytes::copy_from_slice(body).into(),
+    }
+    Simple::Whole(key, request, length)
+}
+
+fn simple_request(parsed: &Request<'_, '_>, bytes: &[u8]) -> Option<actix_http::Request> {
+    let method = Method::from_bytes(parsed.method?.as_bytes()).ok()?;
+    if parsed.version != Some(1)
+        || !matches!(method, Method::GET | Method::PUT | Method::POST | Method::DELETE)
+    {
+        return None;
+    }
+
+    // The target and the values share one copy of the head.
+    let copy = Bytes::copy_from_slice(bytes);
+    let shared = |part: &[u8]| match part.first() {
+        Some(first) => bytes.element_offset(first).map(|start| copy.slice(start..start + part.len())),
+        None => Some(Bytes::new()),
+    };
+
+    let mut request = actix_http::Request::new();
+    let head = request.head_mut();
+    (head.method, head.version) = (method, Version::HTTP_11);
+    head.uri = Uri::from_maybe_shared(shared(parsed.path?.as_bytes())?).ok()?;
+    for Header { name, value } in parsed.headers.iter() {
+        let name = HeaderName::from_bytes(name.as_bytes()).ok()?;
+        let closes = || options(value).any(|option| option.eq_ignore_ascii_case(b"close"));
+        if name == header::EXPECT || name == header::CONNECTION && closes() {
+            return None;
+        }
+        head.headers.append(name, HeaderValue::from_maybe_shared(shared(value)?).ok()?);
+    }
+    Some(request)
+}
+
+fn parse<'headers, 'bytes>(
+    request: &mut Request<'headers, 'bytes>,
+    bytes: &'bytes [u8],
+    headers: &'headers mut [MaybeUninit<Header<'bytes>>],
+) -> Result<Reading, Problem> {
+    let length = match request.parse_with_uninit_headers(bytes, headers) {
         Ok(Status::Complete(length)) if length < HEAD_BYTES_MAX => length,
         Ok(Status::Partial) if bytes.len() < HEAD_BYTES_MAX => return Ok(Reading::Part),
         Ok(_) => {

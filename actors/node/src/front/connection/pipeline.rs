@@ -6,12 +6,11 @@
 //! run in their order. Any other request runs alone, after all earlier ones are answered.
 
 use super::Exchange;
-use super::head::{self, Body, Head, Reading};
+use super::head::{self, Simple};
 use crate::front::AppState;
 use actix_http::h1::{Codec, Message};
 use actix_http::{
-    ConnectionType, HttpMessage, Method, Request, Response, ResponseHead, ServiceConfig, StatusCode, Version,
-    header,
+    ConnectionType, HttpMessage, Request, Response, ResponseHead, ServiceConfig, StatusCode, Version,
 };
 use actix_web::body::{BodySize, BoxBody, MessageBody};
 use actix_web::web;
@@ -19,6 +18,7 @@ use bytes::BytesMut;
 use ringwork_runtime::request::in_key_order;
 use std::future::poll_fn;
 use std::io;
+use std::ops::Range;
 use std::pin::Pin;
 use std::rc::Rc;
 use std::task::Poll;
@@ -26,9 +26,11 @@ use tokio_util::codec::{Decoder, Encoder};
 
 /// No further answer is encoded while this many bytes wait for the client.
 pub(super) const OUTPUT_BYTES_MAX: usize = 64 * 1024;
+/// What the library reserves for the head of an answer.
+const USUAL_HEAD_BYTES: usize = 400;
 
 /// The number of the module's function that has found a key, and the key.
-type Key = (usize, Vec<u8>);
+pub(super) type Key = (usize, Vec<u8>);
 
 /// What the connections of one thread share.
 pub(crate) struct Pipelines {
@@ -44,45 +46,45 @@ pub(crate) struct Group {
 }
 
 impl Pipelines {
-    /// Reads the request with which the bytes begin, if it is whole and may overlap. Also returns its length.
-    fn overlapping(&self, codec: &mut Codec, bytes: &[u8]) -> Option<(Key, Request, usize)> {
-        let Ok(Reading::Whole(Head { bytes: head_bytes, body: Body::Bytes(body_bytes), instead: None })) =
-            head::read(bytes)
-        else {
-            return None;
-        };
-        let length = head_bytes.checked_add(usize::try_from(body_bytes).ok()?)?;
-        let mut rest = BytesMut::from(bytes.get(..length)?);
+    /// Reads the request with which the bytes begin, if it may overlap.
+    pub(super) fn read(&self, bytes: &[u8]) -> Simple<Key> {
+        let mut functions = self.state.modules.keys_of_paths.iter().enumerate();
+        head::read_simple(bytes, |path| functions.find_map(|(number, key_of)| Some((number, key_of(path)?))))
+    }
 
-        // These would change how the answers are written, or end the connection.
-        let mut decoder = Codec::new(self.config.clone());
-        let Ok(Some(Message::Item(mut request))) = decoder.decode(&mut rest) else { return None };
-        let is_plain = request.version() == Version::HTTP_11
-            && matches!(*request.method(), Method::GET | Method::PUT | Method::POST | Method::DELETE)
-            && decoder.keep_alive()
-            && !request.head().headers.contains_key(header::EXPECT);
-        let mut functions = self.state.modules.keys_of_paths.iter().enumerate().filter(|_| is_plain);
-        let key = functions.find_map(|(number, key_of)| Some((number, key_of(request.path())?)))?;
+    /// An encoder of answers that keep the connection open. The library takes that from the last request that it read.
+    pub(super) fn codec(&self) -> Codec {
+        let mut codec = Codec::new(self.config.clone());
+        let _ = codec.decode(&mut BytesMut::from("GET / HTTP/1.1\r\nhost: n\r\n\r\n"));
+        codec
+    }
 
-        *codec = decoder;
-        *request.payload() = rest.freeze().into();
-        Some((key, request, length))
+    /// Adds the requests that follow the first one of the bytes, as far as they may run with it. Returns the last one,
+    /// where it lies in the bytes, and the others if there are any.
+    pub(super) fn group_from(
+        &self,
+        (key, request, length): (Key, Request, usize),
+        exchange: &Exchange,
+        bytes: &[u8],
+    ) -> (Request, Range<usize>, Option<Group>) {
+        let (mut earlier, mut last, mut place) = (Vec::new(), (key, request), 0..length);
+        while place.end < bytes.len()
+            && earlier.len() + 1 < exchange.overlap.get().requests_max(&self.state.door)
+            && let Simple::Whole(key, request, length) = self.read(&bytes[place.end..])
+        {
+            earlier.push(std::mem::replace(&mut last, (key, request)));
+            place = place.end..place.end + length;
+        }
+
+        let (last_key, last) = last;
+        (last, place, (!earlier.is_empty()).then(|| Group { earlier, last_key, codec: self.codec() }))
     }
 
     /// Finds a group at the start of the bytes. Also returns the length of its requests without the last one.
     pub(super) fn group(&self, exchange: &Exchange, bytes: &[u8]) -> Option<(Group, usize)> {
-        let requests_max = exchange.overlap.get().requests_max(&self.state.door);
-        let (mut codec, mut earlier) = (Codec::new(self.config.clone()), Vec::new());
-        let (mut last_start, mut end) = (0, 0);
-        while earlier.len() < requests_max
-            && let Some((key, request, length)) = self.overlapping(&mut codec, &bytes[end..])
-        {
-            earlier.push((key, request));
-            (last_start, end) = (end, end + length);
-        }
-
-        let (last_key, _) = earlier.pop()?;
-        (!earlier.is_empty()).then_some((Group { earlier, last_key, codec }, last_start))
+        let Simple::Whole(key, request, length) = self.read(bytes) else { return None };
+        let (_, place, group) = self.group_from((key, request, length), exchange, bytes);
+        Some((group?, place.start))
     }
 }
 
@@ -130,7 +132,7 @@ where
                 (response.head_mut().status, response.head_mut().headers) = (closing.status, closing.headers);
                 must_close = true;
             }
-            match exchange.write_earlier(&mut codec, response).await {
+            match exchange.write_answer(&mut codec, response).await {
                 Ok(bytes) => answer_bytes += bytes,
                 Err(_) => {
                     exchange.is_broken.set(true);
@@ -154,8 +156,15 @@ where
 
 impl Exchange {
     /// Adds an answer to the output, as fast as the client reads it. Returns the size of its body.
-    async fn write_earlier(&self, codec: &mut Codec, response: Response<BoxBody>) -> io::Result<usize> {
+    pub(super) async fn write_answer(
+        &self,
+        codec: &mut Codec,
+        response: Response<BoxBody>,
+    ) -> io::Result<usize> {
         let (head, mut body) = response.into_parts();
+        if let BodySize::Sized(bytes) = body.size() {
+            self.output.borrow_mut().reserve(USUAL_HEAD_BYTES + OUTPUT_BYTES_MAX.min(bytes as usize));
+        }
         codec.encode(Message::Item((head, body.size())), &mut self.output.borrow_mut())?;
 
         let mut body_bytes = 0;

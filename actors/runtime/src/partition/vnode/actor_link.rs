@@ -2,13 +2,13 @@
 //! has changed once it has replied. This module decides where that goes if the partition has moved meanwhile. It does
 //! not know what calls contain; [`crate::actor`] does.
 
-use super::{Complete, Continue, HeldMessage, VnodeActor};
+use super::{Complete, Continue, HeldMessage, RunningVnode, VnodeActor};
 use crate::partition::messages::{Asked, ReplyTo, Sink, VnodeAnswer};
 use crate::partition::remote::Ask;
 use crate::partition::service_core::{REPLICATE_WITHIN, ServiceCore};
 use crate::platform::post::{Later, Postbox, Posted};
 use crate::platform::time::Moment;
-use actix::{Context, Handler};
+use actix::Handler;
 use ringwork_core::cluster::membership::Ownership;
 use ringwork_core::ids::Partition;
 use ringwork_core::limits::REASON_BYTES_MAX;
@@ -215,7 +215,7 @@ impl<V: Vnode> Sink<V> for Forward<V> {
     }
 }
 
-impl<V: Vnode> VnodeActor<V> {
+impl<V: Vnode> RunningVnode<V> {
     pub(super) fn link_actor(&mut self) {
         self.actor_link =
             self.service.actors.as_ref().zip(self.place()).map(|(actors, place)| (actors.link)(place));
@@ -284,7 +284,7 @@ impl<V: Vnode> VnodeActor<V> {
         }
     }
 
-    pub(super) fn finish(&mut self, mut finish: Finish<V>, ctx: &mut Context<Self>) {
+    pub(super) fn finish(&mut self, mut finish: Finish<V>) {
         let Some((awaited, commit)) = finish.0.take_if(|_| self.state.is_some()) else { return };
 
         let own = || {
@@ -299,7 +299,7 @@ impl<V: Vnode> VnodeActor<V> {
             return Forward::send(awaited, commit, Some(moved), 0);
         }
 
-        self.run(commit, awaited.reply, awaited.sync, awaited.reads, ctx);
+        self.run(commit, awaited.reply, awaited.sync, awaited.reads);
         drop(awaited.guard);
     }
 }
@@ -308,9 +308,6 @@ impl<V: Vnode> Handler<Posted<Finish<V>>> for VnodeActor<V> {
     type Result = ();
 
     fn handle(&mut self, posted: Posted<Finish<V>>, ctx: &mut Self::Context) {
-        match &mut self.held_back {
-            Some(waiting) => waiting.push_back(HeldMessage::Finish(posted.message)),
-            None => self.finish(posted.message, ctx),
-        }
+        self.receive(HeldMessage::Finish(posted.message), ctx);
     }
 }

@@ -3,7 +3,7 @@
 //! changes themselves, until the reader has taken them for good. So a reader that stops, or a node that is killed,
 //! misses nothing. It does not know what readers do with items.
 
-use super::VnodeActor;
+use super::{RunningVnode, VnodeActor};
 use crate::context::node_core::NodeCore;
 use crate::platform::post::Posted;
 use actix::Handler;
@@ -124,7 +124,7 @@ impl ChangeFeed {
     }
 }
 
-impl<V: Vnode> VnodeActor<V> {
+impl<V: Vnode> RunningVnode<V> {
     /// The key of an item, if a reader must be notified when it changes.
     pub(super) fn fed_key(&self, item: &V::Item) -> Option<Vec<u8>> {
         let feed = self.feed.as_ref()?;
@@ -253,6 +253,6 @@ impl<V: Vnode> Handler<Posted<FeedTask>> for VnodeActor<V> {
     type Result = ();
 
     fn handle(&mut self, posted: Posted<FeedTask>, _: &mut Self::Context) -> Self::Result {
-        self.feed(posted.message);
+        self.running().feed(posted.message);
     }
 }

@@ -1,12 +1,12 @@
 //! Delays replies that were read outside a turn until that data is committed, as for reads within a turn. This module
 //! does not know what is sent, or to whom.
 
-use super::VnodeActor;
+use super::RunningVnode;
 use crate::storage::Committed;
 use ringwork_core::module::store::StoreError;
 use ringwork_core::module::vnode::Vnode;
 
-impl<V: Vnode> VnodeActor<V> {
+impl<V: Vnode> RunningVnode<V> {
     /// Runs `then` once everything that was read from the keyspace since the last turn is committed.
     pub(super) fn after_what_is_seen(
         &self,
@@ -14,7 +14,7 @@ impl<V: Vnode> VnodeActor<V> {
     ) {
         let Some(state) = &self.state else { return };
         // Nothing was staged. This call only returns the writes for which the reply has to wait.
-        self.after_commit(state.host.seal(), false, then);
+        self.after_commit(state.host.seal().into(), false, then);
     }
 
     /// The same, but does nothing if the store fails. Another node must not get anything that this node can still lose:

@@ -2,12 +2,12 @@
 //! requests, and ends so that its next run uses another data generation. The state machine of the transfer decides when
 //! each of these is due.
 
-use super::{HeldMessage, Notice, TurnOutput, VnodeActor};
+use super::{HeldMessage, Notice, RunningVnode, TurnOutput, TurnWrites, VnodeActor};
 use crate::context::node_core::NodeCore;
 use crate::partition::messages::{ReplyTo, Request, VnodeAnswer};
 use crate::platform::post::Posted;
 use crate::storage::generations::dirty_prefix;
-use actix::{ActorContext, Context, Handler};
+use actix::{ActorContext, Handler};
 use bytes::Bytes;
 use ringwork_core::handoff::dirty::Change;
 use ringwork_core::handoff::{DirtyKeys, Marked};
@@ -110,7 +110,7 @@ pub(crate) fn encode_item<I: Item>(item: &I) -> Option<Bytes> {
     ringwork_core::module::recovery::encoded(item).ok()
 }
 
-impl<V: Vnode> VnodeActor<V> {
+impl<V: Vnode> RunningVnode<V> {
     /// Marks the keys that a turn has changed, in the same batch as the changes themselves.
     pub(super) fn mark(&mut self, keys: impl IntoIterator<Item = Vec<u8>>, writes: &mut Vec<Write>) {
         for key in keys {
@@ -264,14 +264,8 @@ impl<V: Vnode> VnodeActor<V> {
     }
 
     /// Merges many items: each in a turn of its own, but all written in one batch.
-    pub(super) fn merge_many(
-        &mut self,
-        items: Vec<V::Item>,
-        reply: ReplyTo<V>,
-        sync: bool,
-        ctx: &mut Context<Self>,
-    ) {
-        let mut all = ringwork_core::module::keyspace::Sealed::default();
+    pub(super) fn merge_many(&mut self, items: Vec<V::Item>, reply: ReplyTo<V>, sync: bool) {
+        let mut all = TurnWrites::default();
         let mut failure = None;
         let mut news = Vec::new();
         let watchers = self.service.watchers.clone();
@@ -321,24 +315,13 @@ impl<V: Vnode> VnodeActor<V> {
                         tell();
                     }
                 });
-                self.fail(failure, reply, ctx);
+                self.fail(failure, reply);
             }
         }
     }
-}
 
-impl<V: Vnode> Handler<Posted<HandoffTask>> for VnodeActor<V> {
-    type Result = ();
-
-    fn handle(&mut self, posted: Posted<HandoffTask>, _: &mut Self::Context) {
-        self.handoff(posted.message);
-    }
-}
-
-impl<V: Vnode> Handler<Posted<Retire<V>>> for VnodeActor<V> {
-    type Result = ();
-
-    fn handle(&mut self, posted: Posted<Retire<V>>, ctx: &mut Self::Context) {
+    /// Ends the vnode, and returns the requests that were held back.
+    fn retire(&mut self) -> Vec<Request<V>> {
         if self.actor_link.is_some() && !self.is_held() {
             self.notice(Notice::Gone);
         }
@@ -351,13 +334,30 @@ impl<V: Vnode> Handler<Posted<Retire<V>>> for VnodeActor<V> {
             }
         }
         let mut waiting = Vec::new();
-        for held in *self.held_back.take().unwrap_or_default() {
+        for held in self.held_back.take().unwrap_or_default() {
             // The next run of the vnode schedules its own commands again. For a command that work on the pool has
             // returned, the dropped reply handle answers. An actor's changes go to the holder when they are dropped.
             if let HeldMessage::Request(posted) = held {
                 waiting.push(posted.message);
             }
         }
+        waiting
+    }
+}
+
+impl<V: Vnode> Handler<Posted<HandoffTask>> for VnodeActor<V> {
+    type Result = ();
+
+    fn handle(&mut self, posted: Posted<HandoffTask>, _: &mut Self::Context) {
+        self.running().handoff(posted.message);
+    }
+}
+
+impl<V: Vnode> Handler<Posted<Retire<V>>> for VnodeActor<V> {
+    type Result = ();
+
+    fn handle(&mut self, posted: Posted<Retire<V>>, ctx: &mut Self::Context) {
+        let waiting = self.running().retire();
         let _ = posted.message.0.send(waiting);
         ctx.stop();
     }

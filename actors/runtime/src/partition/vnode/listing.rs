@@ -1,7 +1,7 @@
 //! Tasks of a vnode for listings: it takes a snapshot in its turn, and a page is read from that on the pool. This
 //! module decides that only a replica with complete data answers. Core decides the content of a page.
 
-use super::{VnodeActor, panic_text, take};
+use super::{RunningVnode, panic_text, take};
 use crate::partition::catching_up::CATCHING_UP;
 use crate::partition::messages::{PageAsk, ReplyTo, VnodeAnswer};
 use crate::platform::time::Moment;
@@ -15,7 +15,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
 
-impl<V: Vnode> VnodeActor<V> {
+impl<V: Vnode> RunningVnode<V> {
     pub(super) fn show_page(&self, ask: PageAsk<V>, reply: ReplyTo<V>, deadline: Moment) {
         let service = self.service.clone();
         let partition = self.partition;

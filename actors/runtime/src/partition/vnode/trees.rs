@@ -2,7 +2,7 @@
 //! ranges whose changes are unknown scanned on the pool, and keeps the trees over a clean stop. The service's
 //! anti-entropy decides when trees are built and compared; core's [`HashTrees`] maintains them.
 
-use super::VnodeActor;
+use super::{RunningVnode, VnodeActor};
 use crate::context::node_core::NodeCore;
 use crate::partition::anti_entropy::layout;
 use crate::platform::post::Posted;
@@ -107,7 +107,7 @@ impl Trees {
     }
 }
 
-impl<V: Vnode> VnodeActor<V> {
+impl<V: Vnode> RunningVnode<V> {
     /// Applies the changes of a turn to the trees.
     pub(super) fn take_changes(&mut self, changes: ringwork_core::module::keyspace::changes::Changes) {
         let Some(trees) = self.state.as_mut().and_then(|state| state.trees.as_mut()) else { return };
@@ -152,12 +152,8 @@ impl<V: Vnode> VnodeActor<V> {
             trees.keeper.settle(building, None);
         }
     }
-}
 
-impl<V: Vnode> Handler<Posted<TreeTask>> for VnodeActor<V> {
-    type Result = ();
-
-    fn handle(&mut self, posted: Posted<TreeTask>, _: &mut Self::Context) {
+    fn do_tree_task(&mut self, task: TreeTask) {
         let Some(state) = self.state.as_mut() else { return };
         let Some(trees) = state.trees.as_mut() else { return };
         let keeper = &mut trees.keeper;
@@ -170,7 +166,7 @@ impl<V: Vnode> Handler<Posted<TreeTask>> for VnodeActor<V> {
             keeper.regroup(groups);
         }
 
-        match posted.message {
+        match task {
             TreeTask::Ask { group, question, done } => {
                 let answer = match (keeper.tree(group), question) {
                     (Some(tree), Question::Root) => Answer::Root(tree.root()),
@@ -203,5 +199,13 @@ impl<V: Vnode> Handler<Posted<TreeTask>> for VnodeActor<V> {
         }
 
         self.show_standing();
+    }
+}
+
+impl<V: Vnode> Handler<Posted<TreeTask>> for VnodeActor<V> {
+    type Result = ();
+
+    fn handle(&mut self, posted: Posted<TreeTask>, _: &mut Self::Context) {
+        self.running().do_tree_task(posted.message);
     }
 }

@@ -1,14 +1,19 @@
 //! The latest rows of one keyspace, sorted in memory until they are written to a table. Keys lie side by side in small
 //! pages and values in chunks, so a row needs no allocation of its own. A clone shares both with the original, and a
 //! later write copies only the page and the chunk that it changes.
+//!
+//! New rows are only appended, and sorted in many at a time. One by one, each would wait for memory a dozen times.
 
 use ringwork_core::module::store::{InlineKey, KeyRange};
 use std::ops::Bound;
 use std::sync::Arc;
+use xxhash_rust::xxh3::xxh3_64;
 
 /// A page with this many rows is split.
 const PAGE_ROWS_MAX: usize = 64;
-/// A larger value has a chunk for itself.
+/// Sorting in this many rows takes a fraction of a millisecond.
+const UNSORTED_ROWS_MAX: usize = 1024;
+/// A value that would take much of this has a chunk for itself.
 const CHUNK_BYTES: usize = 16 * 1024;
 /// In place of the number of a chunk.
 const REMOVED: u32 = u32::MAX;
@@ -23,14 +28,16 @@ pub(super) struct Buffer {
     chunks: Vec<Arc<Vec<u8>>>,
     /// The chunk to which small values are added.
     open_chunk: Option<usize>,
-    rows: usize,
+    sorted_rows: usize,
+    /// The latest rows in the order in which they came, and the hashes of their keys.
+    unsorted: Page,
+    hashes: Vec<u16>,
 }
 
 #[derive(Clone, Default)]
 struct Page {
     /// In the order in which they came.
     keys: Vec<u8>,
-    /// In the order of the keys.
     entries: Vec<Entry>,
 }
 
@@ -71,9 +78,13 @@ impl Page {
 }
 
 impl Buffer {
-    /// The number of rows, with the removed ones.
+    /// The number of rows, with the removed ones. Until it is sorted, a key can count several times.
     pub(super) fn rows(&self) -> usize {
-        self.rows
+        self.sorted_rows + self.unsorted_rows()
+    }
+
+    pub(super) fn unsorted_rows(&self) -> usize {
+        self.hashes.len()
     }
 
     /// The page to which a key belongs, and where the key is or would be in it.
@@ -87,34 +98,61 @@ impl Buffer {
         Some(&chunk[usize::from(entry.value_start)..][..entry.value_bytes as usize])
     }
 
-    /// `None` if the buffer does not know the key, and `Some(None)` if its row was removed.
-    pub(super) fn get(&self, key: &[u8]) -> Option<Option<&[u8]>> {
+    /// `None` if the buffer does not know the key, and `Some(None)` if its row was removed. Of the unsorted rows, only
+    /// the first `visible` count.
+    pub(super) fn get(&self, key: &[u8], visible: usize) -> Option<Option<&[u8]>> {
+        // `contains` compares many hashes at once.
+        let (hashes, hash) = (&self.hashes[..visible], xxh3_64(key) as u16);
+        if hashes.contains(&hash) {
+            let mut rows = hashes.iter().zip(&self.unsorted.entries);
+            if let Some((_, entry)) =
+                rows.rfind(|(its, entry)| **its == hash && self.unsorted.key(entry) == key)
+            {
+                return Some(self.value(entry));
+            }
+        }
+
         let (number, index) = self.find(key);
         index.ok().map(|index| self.value(&self.pages[number].1.entries[index]))
     }
 
-    pub(super) fn insert(&mut self, (key, value): Row<'_>) {
-        debug_assert!(u16::try_from(key.len()).is_ok(), "the log refuses longer keys");
+    /// Adds an unsorted row. Returns true when it is time to sort.
+    pub(super) fn push(&mut self, (key, value): Row<'_>) -> bool {
+        debug_assert!(u16::try_from(key.len()).is_ok(), "the journal refuses longer keys");
+        let (chunk, value_start) = value.map_or((REMOVED, 0), |value| self.add_value(value));
+        let value_bytes = value.map_or(0, <[u8]>::len) as u32;
+
+        let entry = Entry { key_start: 0, key_bytes: key.len() as u16, value_start, value_bytes, chunk };
+        self.unsorted.insert(self.hashes.len(), key, entry);
+        self.hashes.push(xxh3_64(key) as u16);
+        self.hashes.len().is_multiple_of(UNSORTED_ROWS_MAX)
+    }
+
+    /// Sorts in the first `count` unsorted rows.
+    pub(super) fn sort(&mut self, count: usize) {
+        let unsorted = std::mem::take(&mut self.unsorted);
+        let (due, later) = unsorted.entries.split_at(count);
+        due.iter().for_each(|entry| self.insert(unsorted.key(entry), *entry));
+
+        later
+            .iter()
+            .enumerate()
+            .for_each(|(index, entry)| self.unsorted.insert(index, unsorted.key(entry), *entry));
+        self.hashes = self.hashes.split_off(count);
+    }
+
+    fn insert(&mut self, key: &[u8], entry: Entry) {
         if self.pages.is_empty() {
             self.pages.push(Default::default());
         }
 
         let (number, index) = self.find(key);
-        if let (Ok(index), Some(value)) = (index, value)
-            && self.overwrite(self.pages[number].1.entries[index], value)
-        {
-            return;
-        }
-
-        let (chunk, value_start) = value.map_or((REMOVED, 0), |value| self.add_value(value));
-        let value_bytes = value.map_or(0, <[u8]>::len) as u32;
-        let entry = Entry { key_start: 0, key_bytes: key.len() as u16, value_start, value_bytes, chunk };
         let page = Arc::make_mut(&mut self.pages[number].1);
         match index {
             Ok(index) => page.entries[index] = Entry { key_start: page.entries[index].key_start, ..entry },
             Err(index) => page.insert(index, key, entry),
         }
-        self.rows += usize::from(index.is_err());
+        self.sorted_rows += usize::from(index.is_err());
 
         if page.entries.len() == PAGE_ROWS_MAX {
             let [lower, upper] = page.halves();
@@ -122,14 +160,6 @@ impl Buffer {
             let lowest = InlineKey::from_slice(upper.key(&upper.entries[0]));
             self.pages.insert(number + 1, (lowest, Arc::new(upper)));
         }
-    }
-
-    /// Reuses the place of a value of the same length, unless a clone can still read it.
-    fn overwrite(&mut self, old: Entry, value: &[u8]) -> bool {
-        let chunk = self.chunks.get_mut(old.chunk as usize).filter(|_| old.value_bytes as usize == value.len());
-        let Some(chunk) = chunk.and_then(Arc::get_mut) else { return false };
-        chunk[usize::from(old.value_start)..][..value.len()].copy_from_slice(value);
-        true
     }
 
     /// Returns the chunk, and the start of the value in it.
@@ -156,7 +186,7 @@ impl Buffer {
         (number as u32, 0)
     }
 
-    /// The rows of a range that is not empty, in ascending order.
+    /// The sorted rows of a range that is not empty, in ascending order.
     pub(super) fn range(&self, range: &KeyRange) -> impl DoubleEndedIterator<Item = Row<'_>> + use<'_> {
         let position = |key: &[u8], is_after: bool| match self.find(key) {
             (number, Ok(index)) => (number, index + usize::from(is_after)),
@@ -203,18 +233,24 @@ mod tests {
             let (mut buffer, mut map, mut clones) = (Buffer::default(), BTreeMap::new(), Vec::new());
             for (number, (key, size)) in writes.iter().enumerate() {
                 let value = [0, 9, 9, 700, 3000, 17_000].get(*size).map(|bytes| vec![number as u8; *bytes]);
-                buffer.insert((key, value.as_deref()));
+                buffer.push((key, value.as_deref()));
                 map.insert(key.clone(), value.map(Bytes::from));
                 if number % 200 == 100 {
+                    buffer.sort(buffer.unsorted_rows() - 30);
                     clones.push((buffer.clone(), map.clone()));
                 }
             }
 
             let range = Some(KeyRange { start, end }).filter(|range| !range.is_empty()).unwrap_or_else(KeyRange::all);
-            for (buffer, map) in clones.into_iter().chain([(buffer, map)]) {
+            for (mut buffer, map) in clones.into_iter().chain([(buffer, map)]) {
+                let unsorted = buffer.unsorted_rows();
+                for (key, _) in &writes {
+                    prop_assert!(buffer.get(key, unsorted) == map.get(key).map(Option::as_deref));
+                }
+
+                buffer.sort(unsorted);
                 let rows = map.range::<[u8], _>(range.bounds()).map(|(key, value)| (&key[..], value.as_deref()));
                 prop_assert!(buffer.range(&range).eq(rows.clone()) && buffer.range(&range).rev().eq(rows.rev()));
-                prop_assert!(writes.iter().all(|(key, _)| buffer.get(key) == map.get(key).map(Option::as_deref)));
                 prop_assert_eq!(buffer.rows(), map.len());
             }
         }

@@ -58,7 +58,9 @@ impl Record {
         match value {
             None => self.add_entry(REMOVAL, keyspace, key, &[]),
             Some(value) if value_bytes < COMPRESSED_BYTES_MIN => self.add_entry(VALUE, keyspace, key, value),
-            Some(value) => self.add_entry(COMPRESSED_VALUE, keyspace, key, &lz4_flex::compress_prepend_size(value)),
+            Some(value) => {
+                self.add_entry(COMPRESSED_VALUE, keyspace, key, &lz4_flex::compress_prepend_size(value))
+            }
         }
         Ok(())
     }
@@ -92,7 +94,8 @@ fn path_of(directory: &Path, number: u64) -> PathBuf {
 impl Journal {
     /// Opens or creates a journal, and cuts off what follows its first `bytes`.
     pub(super) fn open(directory: &Path, number: u64, bytes: u64) -> io::Result<Self> {
-        let file = File::options().write(true).create(true).truncate(false).open(path_of(directory, number))?;
+        let file =
+            File::options().write(true).create(true).truncate(false).open(path_of(directory, number))?;
         file.set_len(bytes)?;
         file.set_len(bytes.max(JOURNAL_BYTES))?;
 
@@ -134,11 +137,18 @@ impl<R: Read + Seek> Records<R> {
     fn of(mut source: R) -> io::Result<Self> {
         let file_bytes = source.seek(SeekFrom::End(0))?;
         source.rewind()?;
-        Ok(Self { source: BufReader::with_capacity(READ_BYTES, source), file_bytes, position: 0, body: Vec::new() })
+        Ok(Self {
+            source: BufReader::with_capacity(READ_BYTES, source),
+            file_bytes,
+            position: 0,
+            body: Vec::new(),
+        })
     }
 
     fn next_body(&mut self) -> io::Result<Option<&[u8]>> {
-        let Some(left) = self.file_bytes.checked_sub(self.position + HEAD_BYTES as u64) else { return Ok(None) };
+        let Some(left) = self.file_bytes.checked_sub(self.position + HEAD_BYTES as u64) else {
+            return Ok(None);
+        };
         let mut head = [[0; 8]; 2];
         self.source.read_exact(head.as_flattened_mut())?;
         let [bytes, checksum] = head.map(u64::from_le_bytes);
@@ -183,7 +193,8 @@ fn replay_body(journal: u64, mut body: &[u8], apply: &mut dyn FnMut(Replayed<'_>
     while let Ok(kind) = body.try_get_u8() {
         let keyspace = body.try_get_u64_le().ok()?;
         let (key_bytes, value_bytes) = (body.try_get_u16_le().ok()?, body.try_get_u32_le().ok()?);
-        let (key, value) = (body.split_off(..usize::from(key_bytes))?, body.split_off(..value_bytes as usize)?);
+        let (key, value) =
+            (body.split_off(..usize::from(key_bytes))?, body.split_off(..value_bytes as usize)?);
 
         let mut apply = |row: Option<Row<'_>>| apply(Replayed { journal, sequence, keyspace, row });
         match kind {
@@ -201,10 +212,17 @@ fn replay_body(journal: u64, mut body: &[u8], apply: &mut dyn FnMut(Replayed<'_>
 ///
 /// An incomplete record at the end is cut off, because a crash leaves one. If it was acknowledged, the last-commit file
 /// shows that.
-pub(super) fn replay(directory: &Path, apply: &mut dyn FnMut(Replayed<'_>)) -> Result<(u64, Journal), StoreError> {
+pub(super) fn replay(
+    directory: &Path,
+    apply: &mut dyn FnMut(Replayed<'_>),
+) -> Result<(u64, Journal), StoreError> {
     let broken = |path: &Path, error| StoreError::Broken(format!("{}: {error}", path.display()));
     let damaged = |number, what| {
-        StoreError::Damaged(format!("{} {what}. {}", path_of(directory, number).display(), way_out(directory)))
+        StoreError::Damaged(format!(
+            "{} {what}. {}",
+            path_of(directory, number).display(),
+            way_out(directory)
+        ))
     };
 
     let found = numbered_files(directory, EXTENSION).map_err(|error| broken(directory, error))?;
@@ -217,7 +235,8 @@ pub(super) fn replay(directory: &Path, apply: &mut dyn FnMut(Replayed<'_>)) -> R
 
         let mut records = File::open(&path).and_then(Records::of).map_err(|error| broken(&path, error))?;
         while let Some(body) = records.next_body().map_err(|error| broken(&path, error))? {
-            replay_body(number, body, apply).ok_or_else(|| damaged(number, "has a record of an unknown format"))?;
+            replay_body(number, body, apply)
+                .ok_or_else(|| damaged(number, "has a record of an unknown format"))?;
         }
         let front = records.front().map_err(|error| broken(&path, error))?;
         if let Some((torn, _)) = fronts.iter().find(|(_, earlier)| earlier.torn && front.bytes > 0) {

@@ -161,6 +161,44 @@ fn merged_tables_are_cut_small_and_not_all_keyspaces_merge_at_once() {
 }
 
 #[test]
+fn readers_see_whole_commits_while_writers_stall() {
+    const BYTES_MAX: u64 = 50_000;
+    let (store, _directory) = disk();
+    let [one, two] = [1, 2].map(|partition| store.open(&id(partition)).unwrap());
+    let write = |number: u32| {
+        let rows = (0..20).flat_map(|key| [&one, &two].map(|open| put(open, &[key], &number.to_be_bytes())));
+        commit(&store, rows.collect());
+        assert!(store.writer().state().pace.total_bytes() < 5 * BYTES_MAX);
+    };
+    store.space().unwrap().limit(0, BYTES_MAX);
+    write(0);
+    let first = one.tree.snapshot();
+
+    std::thread::scope(|scope| {
+        let writer = scope.spawn(|| (1..3000).for_each(write));
+        while !writer.is_finished() {
+            let earlier = one.tree.get(&[0]).unwrap().unwrap();
+            let rows = scan(&*two.tree, &KeyRange::all(), Direction::Descending);
+            assert!(
+                rows.len() == 20 && rows.iter().all(|row| row.1 == rows[0].1 && row.1 >= earlier),
+                "{rows:?}"
+            );
+        }
+    });
+    assert_eq!(first.get(&[19]).unwrap().unwrap(), [0; 4].as_slice());
+}
+
+#[test]
+fn a_key_that_no_table_takes_is_refused() {
+    let (store, _directory) = disk();
+    let open = store.open(&id(1)).unwrap();
+    for key in [Vec::new(), vec![1; 65_536]] {
+        let refusal = store.commit(&mut vec![put(&open, b"a", b"1"), put(&open, &key, b"1")]).unwrap_err();
+        assert!(refusal.to_string().contains("1 to 65535 bytes") && open.tree.get(b"a").unwrap().is_none());
+    }
+}
+
+#[test]
 fn opening_twice_gives_the_same_keyspace() {
     on_both(|store| {
         let (first, second) =
@@ -253,6 +291,7 @@ enum Step {
     Put(u8, u8, u8),
     Remove(u8, u8),
     Drop(u8),
+    Flush(u8),
 }
 
 fn step() -> impl Strategy<Value = Step> {
@@ -260,6 +299,7 @@ fn step() -> impl Strategy<Value = Step> {
         6 => (0u8..3, 0u8..8, any::<u8>()).prop_map(|(s, k, v)| Step::Put(s, k, v)),
         3 => (0u8..3, 0u8..8).prop_map(|(s, k)| Step::Remove(s, k)),
         1 => (0u8..3).prop_map(Step::Drop),
+        2 => (0u8..3).prop_map(Step::Flush),
     ]
 }
 
@@ -270,17 +310,25 @@ proptest! {
     fn both_engines_hold_what_a_plain_map_would(
         batches in prop::collection::vec(prop::collection::vec(step(), 1..6), 1..12)
     ) {
-        let (disk, _directory) = disk();
+        let (mut disk, directory) = disk();
         let memory = MemoryStore::new();
         let mut model: BTreeMap<u8, BTreeMap<Vec<u8>, Vec<u8>>> = BTreeMap::new();
 
-        for batch in batches {
+        for (number, batch) in batches.into_iter().enumerate() {
+            if number % 4 == 3 {
+                drop(disk);
+                disk = open_disk(&directory, true);
+            }
             for store in [&disk as &dyn Store, &memory] {
                 let mut writes = Vec::new();
                 for step in &batch {
                     match step {
                         Step::Put(s, k, v) => writes.push(put(&store.open(&id(u16::from(*s))).unwrap(), &[*k], &[*v])),
                         Step::Remove(s, k) => writes.push(removal(&store.open(&id(u16::from(*s))).unwrap(), &[*k])),
+                        Step::Flush(s) => {
+                            disk.open(&id(u16::from(*s))).unwrap();
+                            disk.flush(&id(u16::from(*s)));
+                        }
                         Step::Drop(s) => {
                             commit(store, std::mem::take(&mut writes));
                             store.drop_keyspace(&id(u16::from(*s))).unwrap();
@@ -295,6 +343,7 @@ proptest! {
                     Step::Put(s, k, v) => { model.entry(*s).or_default().insert(vec![*k], vec![*v]); }
                     Step::Remove(s, k) => { model.entry(*s).or_default().remove(&vec![*k]); }
                     Step::Drop(s) => { model.remove(s); }
+                    Step::Flush(_) => {}
                 }
             }
         }

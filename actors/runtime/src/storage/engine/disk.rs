@@ -133,7 +133,8 @@ fn open_engine(DiskOptions { directory, cache_bytes }: &DiskOptions) -> Result<D
         Ok(Err(error)) => Err(open_error(directory, &error)),
         Err(_) => {
             let suspect = verify::find_cut_table(directory).unwrap_or_else(|| directory.clone());
-            let what = format!("{} is damaged: the engine found it in a state it cannot read", suspect.display());
+            let what =
+                format!("{} is damaged: the engine found it in a state it cannot read", suspect.display());
             Err(StoreError::Damaged(format!("{what}. {}", way_out(directory))))
         }
     }
@@ -147,7 +148,8 @@ fn keyspaces_of(database: &Database) -> Vec<fjall::Keyspace> {
 /// would otherwise read them at every start, and their rows could replace later ones.
 fn without_engine_journals(options: &DiskOptions, database: Database) -> Result<Database, StoreError> {
     let directory = &options.directory;
-    let failed = |error: fjall::Error| store_error(directory, "converting the journals of an earlier release", &error);
+    let failed =
+        |error: fjall::Error| store_error(directory, "converting the journals of an earlier release", &error);
     let list = || numbered_files(directory, journal::EXTENSION).map_err(|error| failed(error.into()));
 
     let keyspaces = keyspaces_of(&database);
@@ -157,7 +159,8 @@ fn without_engine_journals(options: &DiskOptions, database: Database) -> Result<
         return Ok(database);
     }
 
-    flush_each(&keyspaces, |keyspace| keyspace.tree.flush_active_memtable(0)).map_err(|error| failed(error.into()))?;
+    flush_each(&keyspaces, |keyspace| keyspace.tree.flush_active_memtable(0))
+        .map_err(|error| failed(error.into()))?;
     drop((keyspaces, database));
 
     // The oldest first, because a start may repeat the latest commits, but not earlier ones without them.
@@ -257,8 +260,7 @@ pub(super) fn flushed_tables(name: &str) -> u8 {
 fn keyspace_options(name: &str) -> KeyspaceCreateOptions {
     let levels =
         Leveled::default().with_l0_threshold(flushed_tables(name)).with_table_target_size(TABLE_BYTES);
-    KeyspaceCreateOptions::default()
-        .compaction_strategy(Arc::new(levels))
+    KeyspaceCreateOptions::default().compaction_strategy(Arc::new(levels))
 }
 
 impl Store for DiskStore {
@@ -297,6 +299,9 @@ impl Store for DiskStore {
 
     fn commit_briefly(&self, writes: &mut Vec<Write>) -> Result<Option<AfterCommit>, StoreError> {
         let unsorted = self.writer.commit(writes)?;
+        if unsorted.is_empty() {
+            return Ok(None);
+        }
         Ok(Some(Box::new(move || unsorted.iter().for_each(|keyspace| keyspace.sort()))))
     }
 

@@ -10,13 +10,12 @@ use super::locked;
 use bytes::Bytes;
 use lsm_tree::table::filter::standard_bloom::Builder as Filter;
 use lsm_tree::{AbstractTree, InternalValue, SeqNo, ValueType};
-use ringwork_core::module::store::{Direction, Flow, KeyRange, StoreError, Tree, Visit, Write};
-use std::collections::VecDeque;
+use ringwork_core::module::store::{Direction, Flow, KeyRange, StoreError, Tree, Visit};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 
-/// The room for unsorted writes that a keyspace keeps between commits.
-const UNSORTED_KEPT_MAX: usize = 16;
+/// After this many searches through unsorted rows, it is cheaper to sort them.
+const UNSORTED_SEARCHES_MAX: u32 = 256;
 
 type Find = dyn Fn(&[u8]) -> lsm_tree::Result<Option<InternalValue>> + Send + Sync;
 type Scan = dyn Fn(&KeyRange, Direction, Visit<'_>) -> lsm_tree::Result<()> + Send + Sync;
@@ -44,7 +43,8 @@ impl Tables {
         let all = engine.tree.get_version_history_lock().latest_version();
         let scan = move |range: &KeyRange, direction, visit: Visit<'_>| {
             let bounds = range.bounds();
-            let mut rows = lsm_tree::Tree::create_internal_range::<&[u8], _>(all.clone(), &bounds, SeqNo::MAX, None);
+            let mut rows =
+                lsm_tree::Tree::create_internal_range::<&[u8], _>(all.clone(), &bounds, SeqNo::MAX, None);
             while let Some(row) = next_of(&mut rows, direction).transpose()? {
                 if visit(&row.key.user_key, &row.value).is_break() {
                     break;
@@ -81,8 +81,8 @@ struct Layers {
 }
 
 impl Layers {
-    fn buffered(&self, key: &[u8]) -> Option<Option<Bytes>> {
-        let value = self.active.get(key).or_else(|| self.flushing.get(key))?;
+    fn buffered(&self, key: &[u8], unsorted_rows: usize) -> Option<Option<Bytes>> {
+        let value = self.active.get(key, unsorted_rows).or_else(|| self.flushing.get(key, 0))?;
         Some(value.map(Bytes::copy_from_slice))
     }
 }
@@ -102,7 +102,8 @@ fn scan_over(
 
     let mut show = |(key, value): Row<'_>| value.map_or(Flow::Continue(()), |value| visit(key, value));
     let mut show_through = |key: &[u8], value: &[u8]| {
-        let is_due = |row: &Row<'_>| if direction == Direction::Ascending { row.0 <= key } else { row.0 >= key };
+        let is_due =
+            |row: &Row<'_>| if direction == Direction::Ascending { row.0 <= key } else { row.0 >= key };
         while let Some(row) = rows.next_if(is_due) {
             show(row)?;
             if row.0 == key {
@@ -125,7 +126,7 @@ fn scan_over(
 
 impl Tree for Layers {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
-        self.buffered(key).map_or_else(|| self.tables.get(key), Ok)
+        self.buffered(key, 0).map_or_else(|| self.tables.get(key), Ok)
     }
 
     fn scan(&self, range: &KeyRange, direction: Direction, visit: Visit<'_>) -> Result<(), StoreError> {
@@ -150,8 +151,9 @@ impl Tree for Layers {
 
 struct State {
     layers: Layers,
-    /// Writes with the sequence numbers of their commits. They are sorted in after the commit has released its lock.
-    unsorted: VecDeque<(u64, Write)>,
+    /// The last commit that has added rows, and their number. They are hidden until that commit is visible.
+    last_commit: (u64, usize),
+    unsorted_searches: u32,
 }
 
 pub(super) struct DiskKeyspace {
@@ -170,34 +172,44 @@ pub(super) struct DiskKeyspace {
 
 impl DiskKeyspace {
     pub(super) fn new(engine: fjall::Keyspace, slot: usize, buffer: Buffer, visible: Arc<AtomicU64>) -> Self {
-        let layers = Layers { active: Arc::new(buffer), flushing: Arc::default(), tables: Tables::current(&engine) };
-        let state = Mutex::new(State { layers, unsorted: VecDeque::new() });
+        let layers =
+            Layers { active: Arc::new(buffer), flushing: Arc::default(), tables: Tables::current(&engine) };
+        let state = Mutex::new(State { layers, last_commit: (0, 0), unsorted_searches: 0 });
         let (removals, flush_lock, tables_lock) = Default::default();
         Self { engine, slot, removals, flush_lock, tables_lock, visible, state }
     }
 
-    pub(super) fn add(&self, sequence: u64, write: Write) {
-        if write.value.is_none() {
+    /// Adds a row of a commit. Returns true if [`Self::sort`] should be called after that commit.
+    pub(super) fn add(&self, sequence: u64, row: Row<'_>) -> bool {
+        if row.1.is_none() {
             self.removals.fetch_add(1, Ordering::Relaxed);
         }
-        locked(&self.state).unsorted.push_back((sequence, write));
+
+        let mut state = locked(&self.state);
+        let (last, rows) = state.last_commit;
+        state.last_commit = (sequence, if last == sequence { rows + 1 } else { 1 });
+        Arc::make_mut(&mut state.layers.active).push(row)
     }
 
-    /// Sorts committed writes into the buffer. A reader that comes earlier does that itself.
+    /// The number of unsorted rows that readers see.
+    fn visible_rows(&self, state: &State) -> usize {
+        let (sequence, rows) = state.last_commit;
+        let hidden = if sequence > self.visible.load(Ordering::Acquire) { rows } else { 0 };
+        state.layers.active.unsorted_rows() - hidden
+    }
+
+    /// Sorts in the committed rows. A scan that comes earlier does that itself.
     pub(super) fn sort(&self) {
         drop(self.sorted());
     }
 
     fn sorted(&self) -> MutexGuard<'_, State> {
         let mut state = locked(&self.state);
-        let State { layers, unsorted } = &mut *state;
-        if !unsorted.is_empty() {
-            let (buffer, visible) = (Arc::make_mut(&mut layers.active), self.visible.load(Ordering::Acquire));
-            while let Some((_, write)) = unsorted.pop_front_if(|(sequence, _)| *sequence <= visible) {
-                buffer.insert((&write.key, write.value.as_deref()));
-            }
-            unsorted.shrink_to(UNSORTED_KEPT_MAX);
+        let count = self.visible_rows(&state);
+        if count > 0 {
+            Arc::make_mut(&mut state.layers.active).sort(count);
         }
+        state.unsorted_searches = 0;
         state
     }
 
@@ -208,7 +220,7 @@ impl DiskKeyspace {
     /// Begins a new buffer. To be called between two commits, and followed by [`Self::write_table`].
     pub(super) fn freeze(&self) {
         let mut state = self.sorted();
-        debug_assert!(state.unsorted.is_empty() && state.layers.flushing.rows() == 0);
+        debug_assert!(state.layers.active.unsorted_rows() == 0 && state.layers.flushing.rows() == 0);
         state.layers.flushing = std::mem::take(&mut state.layers.active);
     }
 
@@ -262,8 +274,13 @@ impl DiskKeyspace {
 
 impl Tree for DiskKeyspace {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
-        let state = self.sorted();
-        if let Some(value) = state.layers.buffered(key) {
+        let mut state = locked(&self.state);
+        state.unsorted_searches += 1;
+        if state.unsorted_searches > UNSORTED_SEARCHES_MAX {
+            drop(state);
+            state = self.sorted();
+        }
+        if let Some(value) = state.layers.buffered(key, self.visible_rows(&state)) {
             return Ok(value);
         }
 
@@ -281,6 +298,7 @@ impl Tree for DiskKeyspace {
     }
 
     fn estimate(&self) -> (u64, u64) {
-        self.layers().estimate()
+        let layers = locked(&self.state).layers.clone();
+        layers.estimate()
     }
 }

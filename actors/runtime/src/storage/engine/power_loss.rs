@@ -1,6 +1,7 @@
 //! Journals after a power loss: any page that was not synced may be missing or have its previous content. After its
 //! journals are cut, a store opens with every complete batch, and with everything that was synced.
 
+use super::commit_log;
 use super::disk::{DiskOptions, DiskStore};
 use super::journal::Front;
 use super::rescue::{JournalRescue, journals};
@@ -24,7 +25,7 @@ fn open(store: &Path) -> Result<DiskStore, ringwork_core::module::store::StoreEr
     DiskStore::open(&DiskOptions { directory: store.to_owned(), cache_bytes: 1 << 20 }, false)
 }
 
-/// Values of many sizes. The engine compresses the larger ones, and every second one is incompressible.
+/// Values of many sizes. The larger ones are compressed, and every second one is incompressible.
 fn value(number: u32) -> Bytes {
     let length = 1 + (number * 7919) % 17_000;
     let mut state = u64::from(number) + 1;
@@ -62,7 +63,7 @@ fn used(journal: &[u8]) -> usize {
 
 fn write_journal(path: &Path, content: &[u8]) {
     let mut padded = content.to_vec();
-    // Shorter than what the engine allocates, which makes no difference and is faster to copy.
+    // Shorter than a new journal, which makes no difference and is faster to copy.
     padded.resize(content.len() + 3 * PAGE_BYTES, 0);
     fs::write(path, padded).unwrap();
 }
@@ -73,7 +74,7 @@ fn copy(from: &Path, to: &Path) {
         let place = to.join(entry.file_name());
         if entry.file_type().unwrap().is_dir() {
             copy(&entry.path(), &place);
-        } else if place.extension().is_none_or(|extension| extension != "jnl") {
+        } else if place.extension().is_none_or(|extension| extension != "wal") {
             fs::copy(entry.path(), place).unwrap();
         }
     }
@@ -97,7 +98,7 @@ impl Written {
         let journal = journals(&store).pop().unwrap();
         let read = || {
             let mut content = Vec::new();
-            // The engine allocates much more than is written here.
+            // The file is much longer than what is written here.
             File::open(&journal).unwrap().take(1 << 20).read_to_end(&mut content).unwrap();
             content.truncate(used(&content));
             content
@@ -124,21 +125,18 @@ impl Written {
     }
 
     fn check_front(&self, what: &str, content: &[u8]) {
-        let front = Front::of(std::io::Cursor::new(content)).unwrap();
+        let front = commit_log::front(std::io::Cursor::new(content)).unwrap();
         let end = self.whole(content).checked_sub(1).map_or(0, |last| self.ends[last]);
         assert_eq!(front, Front { bytes: end as u64, torn: used(content) > end }, "{what}");
     }
 
-    /// Opens the store with such a journal after a restart of the machine. Returns whether the engine opens it without
-    /// help.
-    fn check(&self, what: &str, content: &[u8]) -> bool {
+    /// Opens the store with such a journal after a restart of the machine.
+    fn check(&self, what: &str, content: &[u8]) {
         self.check_front(what, content);
         let directory = tempfile::tempdir().unwrap();
         let store = directory.path().join("store");
         copy(&self.store, &store);
         let journal = store.join(&self.journal);
-        write_journal(&journal, content);
-        let opens = open(&store).is_ok();
         write_journal(&journal, content);
         let rescue = JournalRescue::prepare(&store, Some(Boot(7)), true).unwrap().unwrap();
         assert!(rescue.is_cut(), "{what}");
@@ -152,7 +150,6 @@ impl Written {
         commit(&opened, COMMITS);
         drop(opened);
         assert_eq!(commits(&open(&store).unwrap(), COMMITS + 1).last(), Some(&COMMITS), "{what}");
-        opens
     }
 
     fn with_zeros(&self, from: usize, length: usize) -> Vec<u8> {
@@ -173,17 +170,12 @@ fn any_page_since_the_last_sync_may_be_missing(syncs: impl Fn(u32) -> bool) {
         written.check_front(&format!("the end at {at}"), &written.last[..at]);
         let mut flipped = written.last.clone();
         let place = (at + page * 97 % PAGE_BYTES).min(flipped.len() - 1);
-        // No checksum covers the sequence number in the head of a batch.
-        if !written.ends.iter().any(|end| (*end..end + 13).contains(&place)) && place > 13 {
-            flipped[place] ^= 0x10;
-            written.check_front(&format!("a bit at {place}"), &flipped);
-        }
+        flipped[place] ^= 0x10;
+        written.check_front(&format!("a bit at {place}"), &flipped);
     }
-    // Within a large value, where the engine finds a wrong checksum.
     let large = (1..COMMITS as usize).rev().find(|number| value(*number as u32).len() > 3 * PAGE_BYTES);
     let inside = (written.ends[large.unwrap()] / PAGE_BYTES - 1) * PAGE_BYTES;
-    let opens = written.check("zeros within a value", &written.with_zeros(inside, PAGE_BYTES));
-    assert!(!opens, "the engine opens it by itself: is this still needed?");
+    written.check("zeros within a value", &written.with_zeros(inside, PAGE_BYTES));
     written.check("zeros near the end", &written.with_zeros((last - 1) * PAGE_BYTES, PAGE_BYTES));
     // The last page at the time of the last sync, with its content from then.
     let page = written.synced.len() / PAGE_BYTES * PAGE_BYTES;
@@ -223,7 +215,7 @@ fn without_a_sync_any_page_may_be_missing() {
 fn a_whole_journal_is_distinguished_from_a_half_written_end() {
     let directory = tempfile::tempdir().unwrap();
     let written = Written::new(directory.path(), |_| false);
-    let front = |content: &[u8]| Front::of(std::io::Cursor::new(content)).unwrap();
+    let front = |content: &[u8]| commit_log::front(std::io::Cursor::new(content)).unwrap();
     let bytes = written.last.len() as u64;
     assert_eq!(front(&written.last), Front { bytes, torn: false });
     assert_eq!(front(&[written.last.as_slice(), &[0; 5000]].concat()), Front { bytes, torn: false });
@@ -234,6 +226,7 @@ fn a_whole_journal_is_distinguished_from_a_half_written_end() {
     let mut claims = vec![1, 255, 255, 255, 255, 0, 0, 0, 0, 0, 0, 0, 0, 2];
     claims.resize(100, 255);
     assert_eq!(front(&claims), Front { bytes: 0, torn: true });
+    assert_eq!(Front::of(std::io::Cursor::new(claims)).unwrap(), Front { bytes: 0, torn: true });
 }
 
 /// An older journal is synced before the next one is begun. A disk may lose one of its pages nevertheless.
@@ -255,17 +248,15 @@ fn of_two_journals_the_whole_batches_of_the_later_are_kept() {
         number
     };
 
-    while journals(&path).len() < 2 {
-        commit(true);
-    }
+    (0..4).for_each(|_| _ = commit(true));
+    store.writer().begin_journal().unwrap();
     let later = commit(false) - 1;
     let all = commit(false);
     drop(store);
 
-    let older = journals(&path).remove(0);
-    // The engine has flushed the large values, and needs the journal only for the small ones.
+    let older = path.join("0.wal");
     let journal = File::options().write(true).open(&older).unwrap();
-    journal.write_all_at(&[0; PAGE_BYTES], 32_000_000).unwrap();
+    journal.write_all_at(&[0; PAGE_BYTES], 2 * noise.len() as u64).unwrap();
 
     let rescue = JournalRescue::prepare(&path, Some(Boot(2)), true).unwrap().unwrap();
     assert!(rescue.is_cut());
@@ -288,8 +279,11 @@ fn copies_of_a_start_that_failed_before_the_restart_are_kept() {
     let journal = store.join(&written.journal);
     write_journal(&journal, &torn);
     let refused = JournalRescue::prepare(&store, None, true).unwrap().unwrap();
-    assert!(!refused.is_cut() && Front::of(File::open(&journal).unwrap()).unwrap().torn, "not restarted");
-    // What the engine may do to the journal.
+    assert!(
+        !refused.is_cut() && commit_log::front(File::open(&journal).unwrap()).unwrap().torn,
+        "not restarted"
+    );
+    // What a start does to the journal.
     File::options().write(true).open(&journal).unwrap().set_len(written.ends[10] as u64).unwrap();
     let rescue = JournalRescue::prepare(&store, Some(Boot(3)), true).unwrap().unwrap();
     assert!(rescue.is_cut());

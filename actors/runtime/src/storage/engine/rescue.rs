@@ -188,7 +188,9 @@ fn are_torn(directory: &Path) -> Result<bool, FileError> {
 
 fn front(journal: &Path) -> Result<Front, FileError> {
     let is_ours = journal.extension().is_some_and(|extension| extension == commit_log::EXTENSION);
-    File::open(journal).and_then(if is_ours { commit_log::front } else { Front::of }).map_err(io_error(journal))
+    File::open(journal)
+        .and_then(if is_ours { commit_log::front } else { Front::of })
+        .map_err(io_error(journal))
 }
 
 /// The journal files of the store in `directory`, the oldest first.

@@ -59,7 +59,8 @@ fn is_due(removals: u64, rows: u64, bytes: u64, is_daily: bool) -> bool {
 impl Upkeep {
     pub(super) fn start(writer: Arc<Writer>, directory: &Path) -> std::io::Result<Self> {
         let (usage, free_bytes_min, is_full) = Default::default();
-        let shared = Arc::new(Shared { writer, directory: directory.to_owned(), usage, free_bytes_min, is_full });
+        let shared =
+            Arc::new(Shared { writer, directory: directory.to_owned(), usage, free_bytes_min, is_full });
         shared.measure_store();
         shared.measure_disk();
 
@@ -244,7 +245,8 @@ impl Rounds {
     /// The keyspaces with enough removals, and with none since the last round.
     fn due(&mut self) -> Vec<Arc<DiskKeyspace>> {
         let mut all = self.shared.writer.keyspaces();
-        let now = all.iter().map(|keyspace| (keyspace.slot, keyspace.removals.load(Ordering::Relaxed))).collect();
+        let now =
+            all.iter().map(|keyspace| (keyspace.slot, keyspace.removals.load(Ordering::Relaxed))).collect();
         let before = std::mem::replace(&mut self.removals, now);
 
         self.rewritten_in.retain(|_, round| self.number < *round + ROUNDS_AFTER_REWRITE);
@@ -266,7 +268,9 @@ impl Rounds {
     fn rewrite(&self, keyspace: &DiskKeyspace) -> Result<(), StoreError> {
         keyspace.removals.store(0, Ordering::Relaxed);
         self.shared.writer.flush(keyspace)?;
-        keyspace.rewrite().map_err(|error| store_error(&self.shared.directory, "rewriting tables", &error.into()))
+        keyspace
+            .rewrite()
+            .map_err(|error| store_error(&self.shared.directory, "rewriting tables", &error.into()))
     }
 }
 
@@ -292,7 +296,9 @@ mod tests {
         let options = DiskOptions { directory: directory.path().to_owned(), cache_bytes: 1 << 20 };
         let store = DiskStore::open(&options, false).unwrap();
         let opened = store.open(&KeyspaceId::Node).unwrap();
-        store.commit(&mut vec![Write { tree: opened.slot, key: "key".into(), value: Some("value".into()) }]).unwrap();
+        store
+            .commit(&mut vec![Write { tree: opened.slot, key: "key".into(), value: Some("value".into()) }])
+            .unwrap();
         store.flush(&KeyspaceId::Node);
 
         // That file system never has free space.
@@ -301,7 +307,9 @@ mod tests {
             upkeep.compact();
 
             let (_sender, never) = bounded::<()>(0);
-            let is_done = |_| never.recv_timeout(Duration::from_millis(5)).is_err() && upkeep.usage().compactions == (1, 1);
+            let is_done = |_| {
+                never.recv_timeout(Duration::from_millis(5)).is_err() && upkeep.usage().compactions == (1, 1)
+            };
             assert!((0..20_000).any(is_done));
             assert_eq!(upkeep.usage().needed_bytes, needed_bytes);
         }

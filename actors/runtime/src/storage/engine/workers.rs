@@ -48,10 +48,12 @@ impl Drop for Workers {
 fn flush(writer: &Writer) -> Result<(), StoreError> {
     loop {
         let is_idle = |state: &mut State| {
-            state.flusher_sleeps = !state.is_closing && !state.is_journal_full() && state.due_flush().is_none();
+            state.flusher_sleeps =
+                !state.is_closing && !state.is_journal_full() && state.due_flush().is_none();
             state.flusher_sleeps
         };
-        let state = writer.flush_due.wait_while(writer.state(), is_idle).unwrap_or_else(PoisonError::into_inner);
+        let state =
+            writer.flush_due.wait_while(writer.state(), is_idle).unwrap_or_else(PoisonError::into_inner);
         if state.is_closing {
             return Ok(());
         }
@@ -81,7 +83,8 @@ fn flush(writer: &Writer) -> Result<(), StoreError> {
 fn merge(writer: &Writer) -> Result<(), StoreError> {
     loop {
         let is_idle = |state: &mut State| !state.is_closing && state.unmerged.is_empty();
-        let mut state = writer.merge_due.wait_while(writer.state(), is_idle).unwrap_or_else(PoisonError::into_inner);
+        let mut state =
+            writer.merge_due.wait_while(writer.state(), is_idle).unwrap_or_else(PoisonError::into_inner);
         let Some(slot) = state.unmerged.pop_front().filter(|_| !state.is_closing) else { return Ok(()) };
         let Some(keyspace) = state.keyspaces[slot].clone() else { continue };
         drop(state);
@@ -101,7 +104,10 @@ pub(super) fn flush_each<K: Sync, E: Send>(
 ) -> Result<(), E> {
     let flush_share = |first| keyspaces.iter().skip(first).step_by(FLUSH_THREADS_MAX).try_for_each(&flush);
     std::thread::scope(|scope| {
-        let threads: Vec<_> = (0..FLUSH_THREADS_MAX).map(|first| scope.spawn(move || flush_share(first))).collect();
-        threads.into_iter().try_for_each(|thread| thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)))
+        let threads: Vec<_> =
+            (0..FLUSH_THREADS_MAX).map(|first| scope.spawn(move || flush_share(first))).collect();
+        threads
+            .into_iter()
+            .try_for_each(|thread| thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)))
     })
 }

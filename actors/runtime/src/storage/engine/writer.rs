@@ -68,7 +68,12 @@ impl State {
         self.journal.bytes >= JOURNAL_BYTES
     }
 
-    fn add_keyspace(&mut self, engine: fjall::Keyspace, buffer: Buffer, visible: &Arc<AtomicU64>) -> Arc<DiskKeyspace> {
+    fn add_keyspace(
+        &mut self,
+        engine: fjall::Keyspace,
+        buffer: Buffer,
+        visible: &Arc<AtomicU64>,
+    ) -> Arc<DiskKeyspace> {
         let slot = self.keyspaces.len();
         self.slots.insert(engine.name().to_string(), slot);
         let keyspace = Arc::new(DiskKeyspace::new(engine, slot, buffer, visible.clone()));
@@ -85,7 +90,8 @@ impl Writer {
         sequences: SequenceNumberCounter,
     ) -> Result<Self, StoreError> {
         // A merge can drop the latest rows, so a keyspace may get commits again. It then gets all later ones, too.
-        let flushed: Vec<_> = engines.iter().map(|engine| engine.tree.get_highest_persisted_seqno()).collect();
+        let flushed: Vec<_> =
+            engines.iter().map(|engine| engine.tree.get_highest_persisted_seqno()).collect();
         let slots: BTreeMap<u64, usize> = engines.iter().map(fjall::Keyspace::id).zip(0..).collect();
         let mut buffers = vec![(Buffer::default(), 0); engines.len()];
         let (mut pace, mut stale_numbers) = (Pace::default(), BTreeSet::new());
@@ -99,7 +105,9 @@ impl Writer {
                 (Some(slot), _) if Some(sequence) <= flushed[slot] => {}
                 (Some(slot), Some(row)) => {
                     let (buffer, removals) = &mut buffers[slot];
-                    buffer.insert(row);
+                    if buffer.push(row) {
+                        buffer.sort(buffer.unsorted_rows());
+                    }
                     *removals += u64::from(row.1.is_none());
                     pace.add(slot, row, journal);
                 }
@@ -114,8 +122,17 @@ impl Writer {
 
         let visible = Arc::new(AtomicU64::new(last));
         let (record, keyspaces, slots, unmerged, flusher_sleeps, is_closing) = Default::default();
-        let mut state =
-            State { journal, record, keyspaces, slots, stale_numbers, pace, unmerged, flusher_sleeps, is_closing };
+        let mut state = State {
+            journal,
+            record,
+            keyspaces,
+            slots,
+            stale_numbers,
+            pace,
+            unmerged,
+            flusher_sleeps,
+            is_closing,
+        };
         for (engine, (buffer, removals)) in engines.into_iter().zip(buffers) {
             state.add_keyspace(engine, buffer, &visible).removals.store(removals, Ordering::Relaxed);
         }
@@ -154,7 +171,9 @@ impl Writer {
         let error = match catch_unwind(AssertUnwindSafe(step)) {
             Ok(Ok(done)) => return Ok(done),
             Ok(Err(error)) => store_error(&self.directory, doing, &error.into()),
-            Err(_) => StoreError::Broken(format!("{doing} in {}: the engine panicked", self.directory.display())),
+            Err(_) => {
+                StoreError::Broken(format!("{doing} in {}: the engine panicked", self.directory.display()))
+            }
         };
 
         let first = self.failure.get_or_init(|| error).clone();
@@ -217,7 +236,8 @@ impl Writer {
             self.check()?;
             self.flush_due.notify_one();
             let waited;
-            (state, waited) = self.progress.wait_timeout(state, STANDSTILL_MAX).unwrap_or_else(PoisonError::into_inner);
+            (state, waited) =
+                self.progress.wait_timeout(state, STANDSTILL_MAX).unwrap_or_else(PoisonError::into_inner);
             if waited.timed_out() {
                 let why = format!("no flush has ended for {} s", STANDSTILL_MAX.as_secs());
                 return self.attempt("writing", || Err(std::io::Error::other(why)));
@@ -242,12 +262,13 @@ impl Writer {
         }
         self.attempt("writing", || journal.append(record))?;
 
-        let mut unsorted: Vec<Arc<DiskKeyspace>> = Vec::with_capacity(writes.len());
-        for write in writes {
-            let Some(keyspace) = keyspace_of(&write) else { continue };
-            pace.add(keyspace.slot, (&write.key, write.value.as_deref()), journal.number);
-            keyspace.add(sequence, write);
-            if unsorted.last().is_none_or(|last| last.slot != keyspace.slot) {
+        let mut unsorted = Vec::new();
+        for write in writes.as_slice() {
+            let (Some(keyspace), row) = (keyspace_of(write), (&*write.key, write.value.as_deref())) else {
+                continue;
+            };
+            pace.add(keyspace.slot, row, journal.number);
+            if keyspace.add(sequence, row) {
                 unsorted.push(keyspace.clone());
             }
         }
@@ -273,6 +294,8 @@ impl Writer {
         let _alone = locked(&keyspace.flush_lock);
         self.check()?;
 
+        // This leaves little to sort while commits wait.
+        keyspace.sort();
         let mut state = self.state();
         if !state.pace.begin_flush(keyspace.slot) {
             return Ok(());

@@ -1,0 +1,147 @@
+//! Serves a connection without the HTTP library's dispatcher, for as long as it has only simple requests for keys. Each
+//! head is then parsed once. The requests go to the same application, so admission and permissions are the same. At the
+//! first other request the library takes the connection over, and keeps it.
+
+use super::Connection;
+use super::head::Simple;
+use super::pipeline::{self, Key, Pipelines};
+use crate::front::listener::CLOSE_WITHIN;
+use actix_http::h1::Codec;
+use actix_http::{ConnectionType, HttpMessage, KeepAlive, Request, Response, StatusCode};
+use actix_web::body::BoxBody;
+use bytes::{Buf, BytesMut};
+use ringwork_runtime::platform::time::Alarm;
+use std::future::poll_fn;
+use std::io;
+use std::net::SocketAddr;
+use std::pin::{Pin, pin};
+use std::task::{Poll, ready};
+use std::time::Duration;
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+
+const READ_BYTES: usize = 8 * 1024;
+/// Many clients send the body a moment after the head. Slower ones are left to the library and its timeouts.
+const REST_WITHIN: Duration = Duration::from_millis(20);
+
+/// Who goes on with a connection.
+#[derive(PartialEq, Eq)]
+pub(crate) enum Next {
+    Library,
+    Nobody,
+}
+
+impl<Io: AsyncRead + AsyncWrite + Unpin> Connection<Io> {
+    /// A `head_timeout` of zero is none.
+    pub(crate) async fn serve_directly<F>(
+        &mut self,
+        peer: Option<SocketAddr>,
+        head_timeout: Duration,
+        call: impl Fn(Request) -> F,
+    ) -> io::Result<Next>
+    where
+        F: Future<Output = Result<Response<BoxBody>, Response<BoxBody>>> + 'static,
+    {
+        let Some(pipelines) = self.pipelines.clone().filter(|_| self.frames.is_none()) else {
+            return Ok(Next::Library);
+        };
+        let idle_max =
+            if let KeepAlive::Timeout(time) = pipelines.config.keep_alive() { time } else { Duration::ZERO };
+        let (exchange, mut codec, mut alarm) = (self.exchange(), pipelines.codec(), Alarm::default());
+
+        if !self.has_input_within(&mut alarm, head_timeout).await? {
+            let mut response = Response::new(StatusCode::REQUEST_TIMEOUT);
+            response.head_mut().set_connection_type(ConnectionType::Close);
+            self.answer(&mut codec, response).await?;
+        }
+
+        while codec.keep_alive() && self.has_input_within(&mut alarm, idle_max).await? {
+            let Some(first) =
+                alarm.within(REST_WITHIN, self.read_simple(&pipelines)).await.transpose()?.flatten()
+            else {
+                return Ok(Next::Library);
+            };
+            let (mut last, place, group) = pipelines.group_from(first, &exchange, &self.buffered);
+            self.consume(place.end);
+            last.head_mut().peer_addr = peer;
+            last.extensions_mut().insert(exchange.clone());
+
+            let response = match group {
+                None => call(last).await.unwrap_or_else(|error| error),
+                Some(group) => {
+                    self.while_writing(pipeline::run(exchange.clone(), group, last, &call).as_mut()).await?
+                }
+            };
+            self.answer(&mut codec, response).await?;
+        }
+
+        alarm.within(CLOSE_WITHIN, self.close()).await;
+        Ok(Next::Nobody)
+    }
+
+    async fn fill(&mut self) -> io::Result<()> {
+        self.buffered.reserve(READ_BYTES);
+        self.ended = self.io.read_buf(&mut self.buffered).await? == 0;
+        Ok(())
+    }
+
+    fn consume(&mut self, bytes: usize) {
+        self.buffered.advance(bytes);
+
+        // An idle connection keeps no large buffer.
+        if self.buffered.is_empty() && self.buffered.try_reclaim(READ_BYTES + 1) {
+            self.buffered = BytesMut::new();
+        }
+    }
+
+    /// Waits for the first byte of a request, or for the end of the connection.
+    async fn has_input_within(&mut self, alarm: &mut Alarm, time: Duration) -> io::Result<bool> {
+        if !self.buffered.is_empty() || self.ended {
+            return Ok(true);
+        }
+        let filled =
+            if time.is_zero() { Some(self.fill().await) } else { alarm.within(time, self.fill()).await };
+        Ok(filled.transpose()?.is_some())
+    }
+
+    async fn read_simple(&mut self, pipelines: &Pipelines) -> io::Result<Option<(Key, Request, usize)>> {
+        loop {
+            match pipelines.read(&self.buffered) {
+                Simple::Whole(key, request, length) => return Ok(Some((key, request, length))),
+                Simple::Part if !self.ended => {}
+                Simple::Part | Simple::Other => return Ok(None),
+            }
+            self.fill().await?;
+        }
+    }
+
+    /// Sends the output whenever `work` has to wait.
+    async fn while_writing<T>(
+        &mut self,
+        mut work: Pin<&mut (impl Future<Output = T> + ?Sized)>,
+    ) -> io::Result<T> {
+        poll_fn(|context| {
+            if let Poll::Ready(done) = work.as_mut().poll(context) {
+                return Poll::Ready(Ok(done));
+            }
+            ready!(Pin::new(&mut *self).poll_flush(context))?;
+            Poll::Pending
+        })
+        .await
+    }
+
+    async fn answer(&mut self, codec: &mut Codec, response: Response<BoxBody>) -> io::Result<()> {
+        let exchange = self.exchange();
+        if !exchange.is_broken.get()
+            && self.while_writing(pin!(exchange.write_answer(codec, response))).await?.is_err()
+        {
+            exchange.is_broken.set(true);
+        }
+        self.flush().await
+    }
+
+    /// Closing with requests unread would reset the connection, and the client would lose earlier answers.
+    async fn close(&mut self) -> io::Result<()> {
+        Alarm::default().within(Duration::ZERO, self.fill()).await;
+        self.shutdown().await
+    }
+}
