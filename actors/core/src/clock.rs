@@ -5,7 +5,7 @@
 pub mod agreement;
 pub mod dotted;
 pub mod hybrid;
+mod small_map;
 /// Not used by ringwork, and kept for programs written for release 0.1.
 #[doc(hidden)]
-mod small_map;
 pub mod vector;

@@ -357,33 +357,44 @@ impl Storage {
             && !self.0.stopping.load(Ordering::Relaxed)
     }
 
-    /// Submits writes that are committed together. An empty list only waits for earlier writes. `done` must be short.
-    /// It runs on the calling thread if that is a shard, and otherwise on the committing one. The callbacks of one
-    /// submitting thread keep their order.
+    /// Submits writes that are committed together. An empty list only waits for earlier writes. `done` is called on the
+    /// committing thread, in the order of submission, and must be short.
     pub fn submit(
         &self,
         writes: Vec<Write>,
         sync: bool,
         done: impl FnOnce(Result<Committed, StoreError>) + Send + 'static,
     ) {
-        self.submit_boxed(writes, sync, Box::new(done));
+        self.submit_boxed(writes, sync, Box::new(done), false);
     }
 
-    fn submit_boxed(&self, writes: Vec<Write>, sync: bool, done: Done) {
+    /// The same, but a shard runs `done` itself, outside the lock of commits. Only its own callbacks keep their order.
+    pub(crate) fn submit_turn(
+        &self,
+        writes: Vec<Write>,
+        sync: bool,
+        done: impl FnOnce(Result<Committed, StoreError>) + Send + 'static,
+    ) {
+        self.submit_boxed(writes, sync, Box::new(done), true);
+    }
+
+    fn submit_boxed(&self, writes: Vec<Write>, sync: bool, done: Done, is_called_here: bool) {
         let bytes = writes.iter().map(|w| w.key.len() + w.value.as_ref().map_or(0, Bytes::len)).sum();
         self.0.waiting.writes.fetch_add(writes.len(), Ordering::Relaxed);
         self.0.waiting.bytes.fetch_add(bytes, Ordering::Relaxed);
 
         let shard = (is_shard() && self.0.wake.is_none()).then(|| Shard::current(&self.0));
-        let commits_here =
-            shard.as_ref().filter(|_| !sync && !self.0.syncs_always).map(|shard| shard.commit_later());
+        let commits_here = shard.is_some() && !sync && !self.0.syncs_always;
+        shard.iter().filter(|_| commits_here).for_each(|shard| shard.commit_later());
+
+        let shard = shard.filter(|_| is_called_here);
         if let Err(mut entry) = self.0.queue.push(Entry { writes, bytes, sync, done: Some(done), shard }) {
             if let Some(done) = entry.done.take() {
                 done(Err(stopped()));
             }
         } else if let Some(wake) = &self.0.wake {
             wake.notify_one();
-        } else if commits_here.is_none() {
+        } else if !commits_here {
             self.0.queue.call();
         }
     }

@@ -18,7 +18,7 @@ pub(crate) fn check(directory: &Path) -> Result<u16, FileError> {
     Ok(found.unwrap_or(1))
 }
 
-/// Makes earlier releases refuse the directory. To be called before the first commit, which they would not find.
+/// Makes earlier releases refuse the directory. To be called before the store is opened, which converts it.
 pub(crate) fn raise(directory: &Path) -> Result<(), FileError> {
     if check(directory)? == VERSION {
         return Ok(());

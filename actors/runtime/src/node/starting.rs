@@ -273,6 +273,7 @@ impl DataDirectory {
         let unsynced = self.before.as_ref().is_some_and(|before| !before.stopped_cleanly && !before.synced);
         let may_have_lost =
             rescue.as_ref().is_some_and(JournalRescue::is_cut) || unsynced && !self.machine_went_on;
+        self.path.as_deref().map(directory::raise).transpose()?;
         let store: Arc<dyn Store> = match &options.keep {
             DataLocation::Directory { path, cache_bytes } => {
                 let disk = DiskOptions { directory: path.join("store"), cache_bytes: *cache_bytes };
@@ -282,7 +283,6 @@ impl DataDirectory {
             DataLocation::Nowhere => Arc::new(MemoryStore::without_crashes()),
             DataLocation::Given { store, .. } => store.clone(),
         };
-        self.path.as_deref().map(directory::raise).transpose()?;
         Ok(OpenedStore { store, rescue, may_have_lost })
     }
 }

@@ -307,7 +307,7 @@ impl<V: Vnode> RunningVnode<V> {
         let due_ms = added.filter_map(|write| outbox::due_ms_of(&write.key)).min();
         let job = due_ms.map(|due_ms| (self.service.clone(), self.partition, due_ms));
 
-        self.service.node.storage.submit(sealed.writes, sync, move |result| {
+        self.service.node.storage.submit_turn(sealed.writes, sync, move |result| {
             if result.is_ok() && written.0 > 0 {
                 committed.store(written.0, Ordering::Release);
             }

@@ -2,6 +2,7 @@
 //! because it does no I/O.
 
 mod buffer;
+mod catalog;
 mod commit_log;
 pub mod disk;
 pub mod engine_log;

@@ -1,5 +1,5 @@
 //! A shard's part in commits: one task that commits after all other work that is ready, and that runs the callbacks of
-//! the shard's own writes, whichever thread has committed them. So callbacks run outside the lock of commits, in the
+//! the shard's own turns, whichever thread has committed them. So callbacks run outside the lock of commits, in the
 //! order of their writes, and cost the shard at most one wake-up for each commit.
 
 use super::{Callback, Shared};

@@ -44,7 +44,7 @@ fn a_committer_that_panics_leaves_nobody_waiting_and_says_that_the_store_has_fai
     let submit = || {
         let (sender, receiver) = std::sync::mpsc::channel();
         let write = Write { tree: slot, key: Bytes::from_static(b"k"), value: Some(Bytes::new()) };
-        storage.submit(vec![write], false, move |result| {
+        storage.submit_turn(vec![write], false, move |result| {
             let _ = sender.send(result.is_ok());
         });
         receiver
@@ -72,7 +72,7 @@ fn a_shard_whose_commit_panics_leaves_nobody_waiting_either() {
         let submit = || {
             let (sender, receiver) = oneshot::channel();
             let write = Write { tree: slot, key: Bytes::from_static(b"k"), value: Some(Bytes::new()) };
-            storage.submit(vec![write], false, move |result| {
+            storage.submit_turn(vec![write], false, move |result| {
                 let _ = sender.send(result.is_ok());
             });
             receiver
@@ -100,7 +100,7 @@ fn storage_thread_commits_the_writes_of_an_ended_thread() {
         let spawner = Spawner::start(Placement::Adopted(1), 1, 1).unwrap();
         spawner.adopt_current_thread();
         let write = Write { tree: slot, key: Bytes::from_static(b"k"), value: Some(Bytes::new()) };
-        storage.submit(vec![write], false, move |_| {
+        storage.submit_turn(vec![write], false, move |_| {
             let _ = sender.send(std::thread::current().id());
         });
         spawner.stop();
@@ -163,9 +163,13 @@ impl TimeSource for Milliseconds {
 async fn commits_here(storage: &Storage, slot: TreeSlot, bytes: usize, sync: bool) -> bool {
     let ((sender, receiver), before) = (oneshot::channel(), COMMITS.get());
     let value = Some(Bytes::from(vec![7; bytes]));
-    storage.submit(vec![Write { tree: slot, key: Bytes::from_static(b"k"), value }], sync, move |result| {
-        let _ = sender.send(result.map(|_| std::thread::current().id()));
-    });
+    storage.submit_turn(
+        vec![Write { tree: slot, key: Bytes::from_static(b"k"), value }],
+        sync,
+        move |result| {
+            let _ = sender.send(result.map(|_| std::thread::current().id()));
+        },
+    );
     let called_on = receiver.await.unwrap().unwrap();
     assert_eq!(called_on == std::thread::current().id(), is_shard(), "a shard runs its own callbacks");
     COMMITS.get() > before

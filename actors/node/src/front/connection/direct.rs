@@ -2,9 +2,9 @@
 //! head is then parsed once. The requests go to the same application, so admission and permissions are the same. At the
 //! first other request the library takes the connection over, and keeps it.
 
-use super::Connection;
-use super::head::Simple;
+use super::head::{self, Reading, Simple};
 use super::pipeline::{self, Key, Pipelines};
+use super::{Connection, HELD_BYTES_MAX};
 use crate::front::listener::CLOSE_WITHIN;
 use actix_http::h1::Codec;
 use actix_http::{ConnectionType, HttpMessage, KeepAlive, Request, Response, StatusCode};
@@ -48,13 +48,14 @@ impl<Io: AsyncRead + AsyncWrite + Unpin> Connection<Io> {
             if let KeepAlive::Timeout(time) = pipelines.config.keep_alive() { time } else { Duration::ZERO };
         let (exchange, mut codec, mut alarm) = (self.exchange(), pipelines.codec(), Alarm::default());
 
-        if !self.has_input_within(&mut alarm, head_timeout).await? {
+        let has_head = |bytes: &[u8]| !matches!(head::read(bytes), Ok(Reading::Part));
+        if !self.has_input_within(&mut alarm, head_timeout, has_head).await? {
             let mut response = Response::new(StatusCode::REQUEST_TIMEOUT);
             response.head_mut().set_connection_type(ConnectionType::Close);
             self.answer(&mut codec, response).await?;
         }
 
-        while codec.keep_alive() && self.has_input_within(&mut alarm, idle_max).await? {
+        while codec.keep_alive() && self.has_input_within(&mut alarm, idle_max, |_| true).await? {
             let Some(first) =
                 alarm.within(REST_WITHIN, self.read_simple(&pipelines)).await.transpose()?.flatten()
             else {
@@ -66,7 +67,7 @@ impl<Io: AsyncRead + AsyncWrite + Unpin> Connection<Io> {
             last.extensions_mut().insert(exchange.clone());
 
             let response = match group {
-                None => call(last).await.unwrap_or_else(|error| error),
+                None => self.while_writing(pin!(call(last))).await?.unwrap_or_else(|error| error),
                 Some(group) => {
                     self.while_writing(pipeline::run(exchange.clone(), group, last, &call).as_mut()).await?
                 }
@@ -93,14 +94,24 @@ impl<Io: AsyncRead + AsyncWrite + Unpin> Connection<Io> {
         }
     }
 
-    /// Waits for the first byte of a request, or for the end of the connection.
-    async fn has_input_within(&mut self, alarm: &mut Alarm, time: Duration) -> io::Result<bool> {
-        if !self.buffered.is_empty() || self.ended {
-            return Ok(true);
-        }
-        let filled =
-            if time.is_zero() { Some(self.fill().await) } else { alarm.within(time, self.fill()).await };
-        Ok(filled.transpose()?.is_some())
+    /// Waits for enough of a request, or for the end of the connection.
+    async fn has_input_within(
+        &mut self,
+        alarm: &mut Alarm,
+        time: Duration,
+        is_enough: fn(&[u8]) -> bool,
+    ) -> io::Result<bool> {
+        let input = async {
+            loop {
+                // Some clients send an empty line after a body.
+                self.buffered.advance(self.buffered.iter().take_while(|byte| b"\r\n".contains(byte)).count());
+                if self.ended || !self.buffered.is_empty() && is_enough(&self.buffered) {
+                    return Ok(true);
+                }
+                self.fill().await?;
+            }
+        };
+        if time.is_zero() { input.await } else { alarm.within(time, input).await.unwrap_or(Ok(false)) }
     }
 
     async fn read_simple(&mut self, pipelines: &Pipelines) -> io::Result<Option<(Key, Request, usize)>> {
@@ -114,7 +125,7 @@ impl<Io: AsyncRead + AsyncWrite + Unpin> Connection<Io> {
         }
     }
 
-    /// Sends the output whenever `work` has to wait.
+    /// Sends the output whenever `work` has to wait. It also reads on, to notice that the client has gone.
     async fn while_writing<T>(
         &mut self,
         mut work: Pin<&mut (impl Future<Output = T> + ?Sized)>,
@@ -124,6 +135,9 @@ impl<Io: AsyncRead + AsyncWrite + Unpin> Connection<Io> {
                 return Poll::Ready(Ok(done));
             }
             ready!(Pin::new(&mut *self).poll_flush(context))?;
+            while !self.ended && self.buffered.len() < HELD_BYTES_MAX {
+                ready!(pin!(self.fill()).poll(context))?;
+            }
             Poll::Pending
         })
         .await

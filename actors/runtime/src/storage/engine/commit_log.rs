@@ -2,12 +2,13 @@
 //! their format, and reads them at a start. `writer` decides when one is begun, synced and removed.
 //!
 //! A record has the length and the XXH3 of its body (8 bytes each). The body has a sequence number (8) and entries. An
-//! entry has its kind (1), the engine's number of the keyspace (8), the lengths of key (2) and value (4), and both.
+//! entry has its kind (1), the number of the keyspace (8), the lengths of key (2) and value (4), and both.
 //! Numbers are little-endian. Zeros follow the last record.
 
 use super::buffer::Row;
 use super::disk::way_out;
 use super::journal::{Front, is_zeros, numbered_files};
+use crate::platform::files::NumberFile;
 use bytes::Buf;
 use ringwork_core::module::store::StoreError;
 use std::fs::{self, File};
@@ -18,6 +19,8 @@ use std::sync::Arc;
 use xxhash_rust::xxh3::xxh3_64;
 
 pub(super) const EXTENSION: &str = "wal";
+/// Has the number of the first journal that is needed, so that its loss is noticed.
+const OLDEST_FILE: &str = "oldest-journal";
 /// The next journal is begun at this size. A file has it from the start, which makes writes and syncs cheaper.
 pub(super) const JOURNAL_BYTES: u64 = 32 * 1024 * 1024;
 const HEAD_BYTES: usize = 16;
@@ -31,8 +34,6 @@ const VALUE: u8 = 1;
 const REMOVAL: u8 = 2;
 /// The length of the value (4 bytes), and a block of LZ4.
 const COMPRESSED_VALUE: u8 = 3;
-/// The keyspace is gone. Later entries with its number are of another one.
-const DROPPED_KEYSPACE: u8 = 4;
 
 /// The record of a commit, while it is encoded.
 #[derive(Default)]
@@ -63,10 +64,6 @@ impl Record {
             }
         }
         Ok(())
-    }
-
-    pub(super) fn add_dropped(&mut self, keyspace: u64) {
-        self.add_entry(DROPPED_KEYSPACE, keyspace, &[], &[]);
     }
 
     fn add_entry(&mut self, kind: u8, keyspace: u64, key: &[u8], value: &[u8]) {
@@ -118,8 +115,15 @@ impl Journal {
     }
 }
 
+fn note_oldest(directory: &Path, number: u64) -> io::Result<()> {
+    let path = directory.join(OLDEST_FILE);
+    NumberFile::open(&path).and_then(|mut file| file.set(number)).map_err(io::Error::other)?;
+    File::open(path)?.sync_all()
+}
+
 /// Removes the oldest journal. If it came back without the next one, its rows would replace later ones.
 pub(super) fn remove(directory: &Path, number: u64) -> io::Result<()> {
+    note_oldest(directory, number + 1)?;
     fs::remove_file(path_of(directory, number))?;
     File::open(directory)?.sync_all()
 }
@@ -183,8 +187,7 @@ pub(super) struct Replayed<'a> {
     pub(super) journal: u64,
     pub(super) sequence: u64,
     pub(super) keyspace: u64,
-    /// `None` if the keyspace was dropped.
-    pub(super) row: Option<Row<'a>>,
+    pub(super) row: Row<'a>,
 }
 
 /// Returns `None` if the body has another format.
@@ -196,12 +199,12 @@ fn replay_body(journal: u64, mut body: &[u8], apply: &mut dyn FnMut(Replayed<'_>
         let (key, value) =
             (body.split_off(..usize::from(key_bytes))?, body.split_off(..value_bytes as usize)?);
 
-        let mut apply = |row: Option<Row<'_>>| apply(Replayed { journal, sequence, keyspace, row });
+        let mut apply =
+            |value: Option<&[u8]>| apply(Replayed { journal, sequence, keyspace, row: (key, value) });
         match kind {
-            VALUE => apply(Some((key, Some(value)))),
-            REMOVAL => apply(Some((key, None))),
-            COMPRESSED_VALUE => apply(Some((key, Some(&lz4_flex::decompress_size_prepended(value).ok()?)))),
-            DROPPED_KEYSPACE => apply(None),
+            VALUE => apply(Some(value)),
+            REMOVAL => apply(None),
+            COMPRESSED_VALUE => apply(Some(&lz4_flex::decompress_size_prepended(value).ok()?)),
             _ => return None,
         }
     }
@@ -227,6 +230,13 @@ pub(super) fn replay(
 
     let found = numbered_files(directory, EXTENSION).map_err(|error| broken(directory, error))?;
     let oldest = found.first().map_or(0, |(number, _)| *number);
+    let noted = NumberFile::open(&directory.join(OLDEST_FILE))
+        .map_err(|error| StoreError::Broken(error.to_string()))?
+        .value();
+    if let Some(needed) = noted.filter(|needed| found.iter().all(|(number, _)| number != needed)) {
+        return Err(damaged(needed, "is missing"));
+    }
+
     let mut fronts: Vec<(u64, Front)> = Vec::new();
     for (expected, (number, path)) in (oldest..).zip(found) {
         if number != expected {
@@ -238,7 +248,9 @@ pub(super) fn replay(
             replay_body(number, body, apply)
                 .ok_or_else(|| damaged(number, "has a record of an unknown format"))?;
         }
-        let front = records.front().map_err(|error| broken(&path, error))?;
+        let is_short = records.file_bytes < JOURNAL_BYTES;
+        let mut front = records.front().map_err(|error| broken(&path, error))?;
+        front.torn |= is_short;
         if let Some((torn, _)) = fronts.iter().find(|(_, earlier)| earlier.torn && front.bytes > 0) {
             return Err(damaged(*torn, "is damaged: a record cannot be read, and later commits follow"));
         }
@@ -254,5 +266,9 @@ pub(super) fn replay(
     for (number, front) in &fronts[last_used..] {
         newest = Some(open(*number, front.bytes)?);
     }
-    Ok((oldest, newest.map_or_else(|| open(oldest, 0), Ok)?))
+    let newest = newest.map_or_else(|| open(oldest, 0), Ok)?;
+    if noted.is_none() {
+        note_oldest(directory, oldest).map_err(|error| broken(directory, error))?;
+    }
+    Ok((oldest, newest))
 }

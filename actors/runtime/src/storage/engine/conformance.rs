@@ -1,6 +1,7 @@
 //! One test suite for both engines: checks what core's `Store` promises, in memory and on disk.
 
-use super::disk::{DiskOptions, DiskStore, flushed_tables};
+use super::catalog::flushed_tables;
+use super::disk::{DiskOptions, DiskStore};
 use bytes::Bytes;
 use proptest::prelude::*;
 use ringwork_core::ids::{Generation, Partition};
@@ -196,6 +197,38 @@ fn a_key_that_no_table_takes_is_refused() {
         let refusal = store.commit(&mut vec![put(&open, b"a", b"1"), put(&open, &key, b"1")]).unwrap_err();
         assert!(refusal.to_string().contains("1 to 65535 bytes") && open.tree.get(b"a").unwrap().is_none());
     }
+}
+
+/// fjall waits for ever when it opens more than a thousand of them.
+#[test]
+fn many_keyspaces_with_unmerged_tables_open() {
+    // In memory if possible, because each flush has several syncs.
+    let directory = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir()).unwrap();
+    let store = open_disk(&directory, false);
+    for partition in (0..2).flat_map(|_| 0..1010) {
+        commit(&store, vec![put(&store.open(&id(partition)).unwrap(), b"k", b"v")]);
+        store.flush(&id(partition));
+    }
+
+    drop(store);
+    assert_eq!(open_disk(&directory, true).keyspaces().unwrap().len(), 1010);
+}
+
+#[test]
+fn a_flush_that_never_ends_fails_the_store() {
+    let (store, _directory) = disk();
+    let open = store.open(&id(1)).unwrap();
+    commit(&store, vec![put(&open, b"k", b"v")]);
+    assert!(store.writer().state().pace.begin_flush(open.slot.0 as usize));
+
+    assert_eq!((0..100).position(|second| store.check_progress(1000 * second).is_err()), Some(60));
+    assert!(
+        store
+            .commit(&mut vec![put(&open, b"k", b"w")])
+            .unwrap_err()
+            .to_string()
+            .contains("no flush has ended")
+    );
 }
 
 #[test]

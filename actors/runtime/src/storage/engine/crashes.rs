@@ -246,19 +246,14 @@ fn removed_rows_stay_away_when_no_table_is_left() {
 fn a_new_keyspace_gets_no_rows_of_a_dropped_one() {
     let directory = tempfile::tempdir().unwrap();
     as_earlier_release(directory.path());
-    let number = |store: &DiskStore, partition| {
-        store.writer().keyspace(&id(partition).to_string()).unwrap().engine.id()
-    };
     let store = open(directory.path()).unwrap();
     commit(&store, 3).unwrap();
-    let dropped = number(&store, 2);
     store.drop_keyspace(&id(2)).unwrap();
     drop(store);
 
     for _ in 0..2 {
         let store = open(directory.path()).unwrap();
         assert!(scan(&store, 3).is_empty());
-        assert_eq!(number(&store, 3), dropped, "the engine uses the number again");
     }
 }
 
@@ -277,6 +272,11 @@ fn damage_before_the_last_journal_is_named() {
         (directory.path().join("1.wal"), || open(directory.path()).err().unwrap().to_string());
     File::options().write(true).open(&middle).unwrap().write_all_at(b"?", 30).unwrap();
     assert!(refusal().contains("1.wal is damaged"), "{}", refusal());
+    File::create(&middle).unwrap();
+    assert!(refusal().contains("1.wal is damaged"), "{}", refusal());
+
     fs::remove_file(middle).unwrap();
     assert!(refusal().contains("1.wal is missing"), "{}", refusal());
+    fs::remove_file(directory.path().join("0.wal")).unwrap();
+    assert!(refusal().contains("0.wal is missing"), "{}", refusal());
 }

@@ -114,8 +114,8 @@ fn damage_of_any_file_stops_the_start_and_is_named() {
     let mut seen = BTreeSet::new();
     for path in files_below(&directory.join("store")) {
         let kind = match name(&path) {
-            "lock" => continue,
-            name if name.ends_with(".jnl") => continue,
+            "lock" | "oldest-journal" => continue,
+            name if name.ends_with(".wal") => continue,
             "current" => "current",
             "version" => "version marker",
             // Older versions are never read again, and the engine deletes them at its next start.
@@ -186,7 +186,7 @@ fn a_keyspace_that_is_gone_stops_the_start() {
     open(directory, true).unwrap();
 }
 
-/// The files that the engine writes when it creates a database, in order. The machine may go down between any two.
+/// The files of a new store of this or an earlier release, in order. The machine may go down between any two.
 #[test]
 fn a_first_start_that_broke_off_does_not_stop_the_next() {
     let whole = tempfile::tempdir().unwrap();
@@ -201,12 +201,15 @@ fn a_first_start_that_broke_off_does_not_stop_the_next() {
         ("keyspaces/0/tables", None),
         ("keyspaces/0/v0", Some(b"SFA")),
     ];
-    for broken_off in 1..=steps.len() {
+    for (broken_off, is_earlier) in (1..=steps.len()).flat_map(|step| [(step, false), (step, true)]) {
         let directory = tempfile::tempdir().unwrap();
         let store = directory.path().join("store");
         fs::create_dir(&store).unwrap();
         for (name, content) in &steps[..broken_off] {
             match content {
+                Some(content) if is_earlier && *content == version => {
+                    fs::write(store.join(name), b"FJL\x03").unwrap()
+                }
                 Some(content) => fs::write(store.join(name), content).unwrap(),
                 None => fs::create_dir_all(store.join(name)).unwrap(),
             }

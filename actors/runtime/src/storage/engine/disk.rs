@@ -1,19 +1,17 @@
-//! The store on disk. fjall keeps the tables, with one database for each node and a keyspace for each data generation
-//! of a vnode. Rows reach them through journals and buffers of our own (`writer`), which cost much less than the
-//! engine's. This module opens the database, decides its options and converts its errors. `storage` decides when to
-//! commit and sync. This module also checks what the engine does not: a database that is missing although this node had
-//! one, and (in `verify`) files that have changed.
+//! The store on disk: lsm-tree keeps the tables, with a keyspace for each data generation of a vnode (`catalog`). Rows
+//! reach them through journals and buffers of our own (`writer`). This module opens these parts and converts their
+//! errors. `storage` decides when to commit and sync. This module also checks what the engine does not: a store that is
+//! missing although this node had one, and (in `verify`) files that have changed.
 
+use super::catalog::Catalog;
 use super::journal::{self, numbered_files};
-use super::rescue::journals;
 use super::upkeep::Upkeep;
 use super::verify::{self, Comparison};
 use super::workers::{Workers, flush_each};
 use super::writer::Writer;
 use super::{engine_log, locked};
 use crate::platform::open_files;
-use fjall::compaction::Leveled;
-use fjall::{AbstractTree, Database, KeyspaceCreateOptions};
+use lsm_tree::AbstractTree;
 use ringwork_core::module::store::{
     AfterCommit, HeldBack, KeyspaceId, OpenTree, Space, Store, StoreError, TreeSlot, Write,
 };
@@ -22,18 +20,10 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 
-/// The size at which tables are split. In the engine, the first level below flushed tables holds as many of these as
-/// flushed tables are merged at once, and each further level ten times as many. Its default, 64 MiB and four, is made
-/// for flushes of 64 MiB. Ours have a tenth of that or less. With the default, every few of them were merged with all
-/// data of the vnode, up to 256 MiB, so writes became more expensive as the data grew: 2.0 bytes were written for each
-/// byte of data after 2 million rows, and 13 after 20 million. With this size these figures are 2.0 and 4.7. Smaller
-/// tables did not reduce them, and larger ones mean fewer files.
-pub(super) const TABLE_BYTES: u64 = 2 * 1024 * 1024;
-/// Flushed tables of a keyspace are merged when there are this many. The number differs between keyspaces, within these
-/// limits: all vnodes get similar writes, and with equal numbers all would merge at the same time. The upper limit is
-/// low because a read looks into each of these tables.
-const FLUSHED_TABLES_MIN: u8 = 6;
-const FLUSHED_TABLES_MAX: u8 = 10;
+/// The content of the file `version`.
+const VERSION: &[u8] = b"ringwork store 2\n";
+/// Up to release 0.1.1 the store was a database of fjall, which has the same tables.
+const FJALL_VERSION: &[u8] = b"FJL\x03";
 
 /// Options for opening a disk store.
 #[derive(Clone, Debug)]
@@ -44,21 +34,19 @@ pub struct DiskOptions {
     pub cache_bytes: u64,
 }
 
-/// The persistent store of a node: one fjall database, and the threads that maintain it.
+/// The persistent store of a node: its keyspaces, and the threads that maintain it.
 pub struct DiskStore {
-    /// These two must be the first fields, so that they are dropped first: their threads use the database.
+    /// These two must be the first fields, so that they are dropped first: their threads use the files.
     upkeep: Upkeep,
     _workers: Workers,
     writer: Arc<Writer>,
-    database: Database,
-    /// Held while a keyspace is created or dropped.
-    changing: Mutex<()>,
+    catalog: Mutex<Catalog>,
     comparison: Comparison,
     missing: Vec<(KeyspaceId, StoreError)>,
 }
 
 impl DiskStore {
-    /// Opens the database, or creates it. With `expected` it must exist, because this node had one.
+    /// Opens the store, or creates it. With `expected` it must exist, because this node had one.
     pub fn open(options: &DiskOptions, expected: bool) -> Result<Self, StoreError> {
         let directory = options.directory.clone();
         if expected && !directory.join("version").exists() {
@@ -69,33 +57,42 @@ impl DiskStore {
             )));
         }
 
-        if !expected {
-            clear_unfinished(&directory);
-        }
-        // The engine fails if its lock file is missing, as in a copy that was made without empty files. The file has no
-        // content.
-        if directory.join("version").exists() {
-            let lock = directory.join("lock");
-            let made = File::options().create(true).append(true).open(&lock);
-            made.map_err(|error| StoreError::Broken(format!("{}: {error}", lock.display())))?;
-        }
-
         let mut checked = verify::check(&directory, expected)?;
         let missing = std::mem::take(&mut checked.missing);
-        let database = without_engine_journals(options, open_engine(options)?)?;
+        let version = match fs::read(directory.join("version")) {
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => Vec::new(),
+            read => read.map_err(|error| store_error(&directory, "reading the version", &error.into()))?,
+        };
+        let is_new = version.is_empty() && !expected && !directory.join("keyspaces/1").exists();
+        if !is_new && ![VERSION, FJALL_VERSION].contains(&version.as_slice()) {
+            return Err(open_error(&directory, &fjall::Error::InvalidVersion(None)));
+        }
 
-        // The engine ignores the sequence numbers of its own names of keyspaces, and may assign them again. The name of
-        // a removed keyspace would then count as newer than its removal.
-        let sequences = database.supervisor.seqno.clone();
-        sequences.fetch_max(checked.latest_of_names + 1);
-        let writer = Arc::new(Writer::recover(&directory, keyspaces_of(&database), sequences)?);
-        database.supervisor.snapshot_tracker.set(database.seqno());
+        // A copy that was made without empty files lacks the lock.
+        opening(&directory, || {
+            fs::create_dir_all(directory.join("keyspaces"))?;
+            Ok(File::options().create(true).append(true).open(directory.join("lock"))?)
+        })?;
+        if version == FJALL_VERSION {
+            opening(&directory, || flush_fjall_journals(&directory))?;
+        }
+        let lock = verify::lock(&directory)?;
+        let (mut catalog, tables) = opening(&directory, || {
+            if version != VERSION {
+                write_version(&directory)?;
+            }
+            numbered_files(&directory, journal::EXTENSION)?
+                .iter()
+                .try_for_each(|(_, path)| fs::remove_file(path))?;
+            Ok(Catalog::open(options, lock)?)
+        })?;
+        let writer = Arc::new(Writer::recover(&directory, tables, &mut catalog)?);
 
         let comparison = checked.start()?;
         let no_thread = |error| StoreError::Broken(format!("a thread of the store cannot start: {error}"));
         let _workers = Workers::start(&writer).map_err(no_thread)?;
         let upkeep = Upkeep::start(writer.clone(), &directory).map_err(no_thread)?;
-        Ok(Self { upkeep, _workers, writer, database, changing: Mutex::default(), comparison, missing })
+        Ok(Self { upkeep, _workers, writer, catalog: Mutex::new(catalog), comparison, missing })
     }
 
     #[cfg(test)]
@@ -106,7 +103,7 @@ impl DiskStore {
     /// The number of tables of a keyspace on disk.
     #[cfg(test)]
     pub(super) fn tables(&self, keyspace: &KeyspaceId) -> usize {
-        self.writer.keyspace(&keyspace.to_string()).map_or(0, |keyspace| keyspace.engine.table_count())
+        self.writer.keyspace(&keyspace.to_string()).map_or(0, |keyspace| keyspace.engine.tree.table_count())
     }
 
     /// Writes the buffer of a keyspace to a table.
@@ -116,23 +113,15 @@ impl DiskStore {
     }
 }
 
-fn open_engine(DiskOptions { directory, cache_bytes }: &DiskOptions) -> Result<Database, StoreError> {
-    // The engine's thread only does the merges that it finds due now. On some kinds of damage the engine panics.
-    let opened = catch_unwind(AssertUnwindSafe(|| {
-        Database::builder(directory)
-            .cache_size(*cache_bytes)
-            .worker_threads(1)
-            .max_cached_files(Some(open_files::for_tables(open_files::allowed())))
-            .open()
-    }));
-    match opened {
-        Ok(Ok(database)) => Ok(database),
+/// Runs a step of opening. On some kinds of damage the engine panics.
+fn opening<T>(directory: &Path, step: impl FnOnce() -> fjall::Result<T>) -> Result<T, StoreError> {
+    match catch_unwind(AssertUnwindSafe(step)) {
         Ok(Err(fjall::Error::Locked)) => {
             Err(StoreError::Locked(format!("{} is in use by another process", directory.display())))
         }
-        Ok(Err(error)) => Err(open_error(directory, &error)),
+        Ok(done) => done.map_err(|error| open_error(directory, &error)),
         Err(_) => {
-            let suspect = verify::find_cut_table(directory).unwrap_or_else(|| directory.clone());
+            let suspect = verify::find_cut_table(directory).unwrap_or_else(|| directory.to_owned());
             let what =
                 format!("{} is damaged: the engine found it in a state it cannot read", suspect.display());
             Err(StoreError::Damaged(format!("{what}. {}", way_out(directory))))
@@ -140,38 +129,24 @@ fn open_engine(DiskOptions { directory, cache_bytes }: &DiskOptions) -> Result<D
     }
 }
 
-fn keyspaces_of(database: &Database) -> Vec<fjall::Keyspace> {
-    database.supervisor.keyspaces.read().unwrap_or_else(PoisonError::into_inner).values().cloned().collect()
+/// Moves what an earlier release has left in its journals into tables. This can be repeated after a crash.
+fn flush_fjall_journals(directory: &Path) -> fjall::Result<()> {
+    let files_max = open_files::for_tables(open_files::allowed());
+    let database =
+        fjall::Database::builder(directory).worker_threads(1).max_cached_files(Some(files_max)).open()?;
+
+    let all = &database.supervisor.keyspaces;
+    let keyspaces: Vec<_> = all.read().unwrap_or_else(PoisonError::into_inner).values().cloned().collect();
+    Ok(flush_each(&keyspaces, |keyspace| keyspace.tree.flush_active_memtable(0))?)
 }
 
-/// Moves what an earlier release has left in the engine's journals into tables, and empties these journals. The engine
-/// would otherwise read them at every start, and their rows could replace later ones.
-fn without_engine_journals(options: &DiskOptions, database: Database) -> Result<Database, StoreError> {
-    let directory = &options.directory;
-    let failed =
-        |error: fjall::Error| store_error(directory, "converting the journals of an earlier release", &error);
-    let list = || numbered_files(directory, journal::EXTENSION).map_err(|error| failed(error.into()));
+fn write_version(directory: &Path) -> std::io::Result<()> {
+    let next = directory.join("version.next");
+    fs::write(&next, VERSION)?;
+    File::open(&next)?.sync_all()?;
 
-    let keyspaces = keyspaces_of(&database);
-    let is_empty = |(_, path): &(u64, PathBuf)| path.metadata().is_ok_and(|file| file.len() == 0);
-    let has_rows = keyspaces.iter().any(|keyspace| keyspace.tree.get_highest_memtable_seqno().is_some());
-    if !has_rows && list()?.iter().all(is_empty) {
-        return Ok(database);
-    }
-
-    flush_each(&keyspaces, |keyspace| keyspace.tree.flush_active_memtable(0))
-        .map_err(|error| failed(error.into()))?;
-    drop((keyspaces, database));
-
-    // The oldest first, because a start may repeat the latest commits, but not earlier ones without them.
-    let journals = list()?;
-    for (index, (_, path)) in journals.iter().enumerate() {
-        File::create(path).and_then(|emptied| emptied.sync_all()).map_err(|error| failed(error.into()))?;
-        if index + 1 < journals.len() {
-            fs::remove_file(path).map_err(|error| failed(error.into()))?;
-        }
-    }
-    open_engine(options)
+    fs::rename(next, directory.join("version"))?;
+    File::open(directory)?.sync_all()
 }
 
 pub(super) fn store_error(directory: &Path, doing: &str, error: &fjall::Error) -> StoreError {
@@ -199,26 +174,13 @@ pub(super) fn reason(error: &fjall::Error) -> String {
     }
 }
 
-/// Removes the files of a first creation of the database that was interrupted, because the engine does not overwrite
-/// them. The engine writes the file 'version' last, and creates no keyspaces before it.
-fn clear_unfinished(directory: &Path) {
-    let version = directory.join("version");
-    let is_whole = fs::metadata(&version).is_ok_and(|metadata| metadata.len() > 0);
-    let keyspaces = fs::read_dir(directory.join("keyspaces"));
-    if is_whole || keyspaces.is_ok_and(|mut entries| entries.next().is_some()) {
-        return;
-    }
-    for path in journals(directory).into_iter().chain([version]) {
-        match fs::remove_file(&path) {
-            Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
-                tracing::warn!(path = %path.display(), %error, "cannot remove a file of an interrupted start");
-            }
-            _ => {}
-        }
-    }
-}
-
 fn open_error(directory: &Path, error: &fjall::Error) -> StoreError {
+    if let fjall::Error::Io(inner) | fjall::Error::Storage(lsm_tree::Error::Io(inner)) = error
+        && inner.kind() == std::io::ErrorKind::StorageFull
+    {
+        return store_error(directory, "writing", error);
+    }
+
     let suspect = match error {
         fjall::Error::JournalRecovery(_) | fjall::Error::InvalidTag(_) | fjall::Error::InvalidTrailer => {
             let last = numbered_files(directory, journal::EXTENSION).unwrap_or_default().pop();
@@ -249,41 +211,28 @@ pub(crate) fn way_out(directory: &Path) -> String {
     )
 }
 
-/// A number between the limits, which depends on the name only.
-pub(super) fn flushed_tables(name: &str) -> u8 {
-    let choices = u32::from(FLUSHED_TABLES_MAX - FLUSHED_TABLES_MIN) + 1;
-    let hash = crc32fast::hash(name.as_bytes()) >> 16;
-    FLUSHED_TABLES_MIN + (hash % choices) as u8
-}
-
-/// Options for a new keyspace. The engine stores them with the keyspace, so they do not change for existing ones.
-fn keyspace_options(name: &str) -> KeyspaceCreateOptions {
-    let levels =
-        Leveled::default().with_l0_threshold(flushed_tables(name)).with_table_target_size(TABLE_BYTES);
-    KeyspaceCreateOptions::default().compaction_strategy(Arc::new(levels))
-}
-
 impl Store for DiskStore {
     fn open(&self, keyspace: &KeyspaceId) -> Result<OpenTree, StoreError> {
         let name = keyspace.to_string();
         let create = || {
-            let created = self.database.keyspace(&name, || keyspace_options(&name));
-            created.map_err(|error| store_error(&self.writer.directory, &format!("opening {name}"), &error))
+            let mut catalog = locked(&self.catalog);
+            if let Some(created_meanwhile) = self.writer.keyspace(&name) {
+                return Ok(created_meanwhile);
+            }
+            let failed = |error: lsm_tree::Error| {
+                store_error(&self.writer.directory, &format!("opening {name}"), &error.into())
+            };
+            catalog.create(&name).map(|tables| self.writer.add_keyspace(tables)).map_err(failed)
         };
 
-        let tree = match self.writer.keyspace(&name) {
-            Some(tree) => tree,
-            None => {
-                let _alone = locked(&self.changing);
-                self.writer.keyspace(&name).map_or_else(|| self.writer.add_keyspace(create), Ok)?
-            }
-        };
+        let tree = self.writer.keyspace(&name).map_or_else(create, Ok)?;
         Ok(OpenTree { slot: TreeSlot(tree.slot as u32), tree })
     }
 
     fn keyspaces(&self) -> Result<Vec<KeyspaceId>, StoreError> {
-        let names = self.database.list_keyspace_names();
-        let mut ids: Vec<_> = names.iter().filter_map(|name| KeyspaceId::parse(name)).collect();
+        let all = self.writer.keyspaces();
+        let mut ids: Vec<_> =
+            all.iter().filter_map(|keyspace| KeyspaceId::parse(&keyspace.engine.name)).collect();
         ids.sort();
         Ok(ids)
     }
@@ -314,10 +263,10 @@ impl Store for DiskStore {
     }
 
     fn drop_keyspace(&self, keyspace: &KeyspaceId) -> Result<(), StoreError> {
-        let (_alone, name) = (locked(&self.changing), keyspace.to_string());
+        let (catalog, name) = (locked(&self.catalog), keyspace.to_string());
         let Some(keyspace) = self.writer.keyspace(&name) else { return Ok(()) };
 
-        let dropped = self.database.delete_keyspace(keyspace.engine.clone());
+        let dropped = catalog.remove(&keyspace.engine).map_err(fjall::Error::from);
         dropped.map_err(|error| store_error(&self.writer.directory, &format!("dropping {name}"), &error))?;
         self.writer.forget_keyspace(&keyspace);
         Ok(())
@@ -333,6 +282,6 @@ impl Store for DiskStore {
 
     fn check_progress(&self, _: u64) -> Result<(), StoreError> {
         self.upkeep.measure_disk();
-        self.comparison.fault().map_or_else(|| self.writer.check(), Err)
+        self.comparison.fault().map_or_else(|| self.writer.check_progress(), Err)
     }
 }

@@ -5,13 +5,14 @@
 //! need not keep old rows for them.
 
 use super::buffer::{Buffer, Row};
-use super::disk::{TABLE_BYTES, reason};
+use super::catalog::{NamedTree, TABLE_BYTES};
+use super::disk::reason;
 use super::locked;
 use bytes::Bytes;
 use lsm_tree::table::filter::standard_bloom::Builder as Filter;
 use lsm_tree::{AbstractTree, InternalValue, SeqNo, ValueType};
 use ringwork_core::module::store::{Direction, Flow, KeyRange, StoreError, Tree, Visit};
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 
 /// After this many searches through unsorted rows, it is cheaper to sort them.
@@ -26,11 +27,11 @@ struct Tables {
     find: Box<Find>,
     scan: Box<Scan>,
     /// Keeps the files of a dropped keyspace while they are read.
-    engine: fjall::Keyspace,
+    engine: Arc<NamedTree>,
 }
 
 impl Tables {
-    fn current(engine: &fjall::Keyspace) -> Arc<Self> {
+    fn current(engine: &Arc<NamedTree>) -> Arc<Self> {
         let levels = engine.tree.current_version();
         let version = levels.id();
         let find = move |key: &[u8]| {
@@ -144,7 +145,7 @@ impl Tree for Layers {
 
     /// The number of keys includes those in buffers; the size does not.
     fn estimate(&self) -> (u64, u64) {
-        let engine = &self.tables.engine;
+        let engine = &self.tables.engine.tree;
         ((engine.approximate_len() + self.active.rows() + self.flushing.rows()) as u64, engine.disk_space())
     }
 }
@@ -157,10 +158,12 @@ struct State {
 }
 
 pub(super) struct DiskKeyspace {
-    pub(super) engine: fjall::Keyspace,
+    pub(super) engine: Arc<NamedTree>,
     pub(super) slot: usize,
     /// The removals since the keyspace was rewritten.
     pub(super) removals: AtomicU64,
+    /// No other merge can run meanwhile, so none is tried or awaited.
+    pub(super) is_rewritten: AtomicBool,
     /// Held for a whole flush.
     pub(super) flush_lock: Mutex<()>,
     /// Keeps an older set of tables from replacing a newer one.
@@ -171,12 +174,12 @@ pub(super) struct DiskKeyspace {
 }
 
 impl DiskKeyspace {
-    pub(super) fn new(engine: fjall::Keyspace, slot: usize, buffer: Buffer, visible: Arc<AtomicU64>) -> Self {
+    pub(super) fn new(engine: Arc<NamedTree>, slot: usize, buffer: Buffer, visible: Arc<AtomicU64>) -> Self {
         let layers =
             Layers { active: Arc::new(buffer), flushing: Arc::default(), tables: Tables::current(&engine) };
         let state = Mutex::new(State { layers, last_commit: (0, 0), unsorted_searches: 0 });
-        let (removals, flush_lock, tables_lock) = Default::default();
-        Self { engine, slot, removals, flush_lock, tables_lock, visible, state }
+        let (removals, is_rewritten, flush_lock, tables_lock) = Default::default();
+        Self { engine, slot, removals, is_rewritten, flush_lock, tables_lock, visible, state }
     }
 
     /// Adds a row of a commit. Returns true if [`Self::sort`] should be called after that commit.
@@ -236,7 +239,7 @@ impl DiskKeyspace {
             self.engine.tree.register_tables(&tables, None, None, &[], SeqNo::MAX)?;
         }
 
-        self.use_current_tables()?;
+        self.use_current_tables();
         locked(&self.state).layers.flushing = Arc::default();
         Ok(())
     }
@@ -245,30 +248,29 @@ impl DiskKeyspace {
     pub(super) fn merge(&self) -> lsm_tree::Result<bool> {
         let tree = &self.engine.tree;
         let before = tree.current_version().id();
-        tree.compact(self.engine.config.compaction_strategy.clone(), SeqNo::MAX)?;
-        self.use_current_tables()?;
+        self.engine.merge()?;
+        self.use_current_tables();
         Ok(tree.current_version().id() != before)
     }
 
     /// Merges all tables, which drops removed rows.
     pub(super) fn rewrite(&self) -> lsm_tree::Result<()> {
-        if self.engine.table_count() > 0 {
+        if self.engine.tree.table_count() > 0 {
             self.engine.tree.major_compact(TABLE_BYTES, SeqNo::MAX)?;
         }
-        self.use_current_tables()
+        self.use_current_tables();
+        Ok(())
     }
 
     /// Lets reads use the engine's latest tables. The files of the others are removed when nobody reads them.
-    pub(super) fn use_current_tables(&self) -> lsm_tree::Result<()> {
+    fn use_current_tables(&self) {
         let (_alone, tree) = (locked(&self.tables_lock), &self.engine.tree);
         // Dropped last, because removing files under the lock of the state would hold up commits.
         let before = locked(&self.state).layers.tables.clone();
         if before.version != tree.current_version().id() {
             let tables = Tables::current(&self.engine);
             locked(&self.state).layers.tables = tables;
-            tree.get_version_history_lock().maintenance(self.engine.path(), SeqNo::MAX)?;
         }
-        Ok(())
     }
 }
 

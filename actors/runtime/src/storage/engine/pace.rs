@@ -77,6 +77,10 @@ impl Pace {
         self.total_bytes
     }
 
+    pub(super) fn is_flushing(&self) -> bool {
+        !self.flushing.is_empty()
+    }
+
     pub(super) fn stalls(&self) -> bool {
         self.total_bytes > self.bytes_max * STALL_FACTOR
     }

@@ -109,7 +109,11 @@ impl JournalRescue {
                 File::open(&kept).and_then(|folder| folder.sync_all()).map_err(io_error(&kept))?;
             }
 
-            let cut = |file: File| file.set_len(bytes).and_then(|()| file.sync_all());
+            // One of our own journals would count as damaged if it were short.
+            let length = if is_ours(&journal) { bytes.max(commit_log::JOURNAL_BYTES) } else { bytes };
+            let cut = |file: File| {
+                file.set_len(bytes).and_then(|()| file.set_len(length)).and_then(|()| file.sync_all())
+            };
             File::options().write(true).open(&journal).and_then(cut).map_err(io_error(&journal))?;
             tracing::warn!(
                 journal = %journal.display(),
@@ -186,10 +190,13 @@ fn are_torn(directory: &Path) -> Result<bool, FileError> {
     Ok(false)
 }
 
+fn is_ours(journal: &Path) -> bool {
+    journal.extension().is_some_and(|extension| extension == commit_log::EXTENSION)
+}
+
 fn front(journal: &Path) -> Result<Front, FileError> {
-    let is_ours = journal.extension().is_some_and(|extension| extension == commit_log::EXTENSION);
     File::open(journal)
-        .and_then(if is_ours { commit_log::front } else { Front::of })
+        .and_then(if is_ours(journal) { commit_log::front } else { Front::of })
         .map_err(io_error(journal))
 }
 

@@ -8,7 +8,7 @@ use super::locked;
 use super::workers::flush_each;
 use super::writer::Writer;
 use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, bounded};
-use fjall::AbstractTree;
+use lsm_tree::AbstractTree;
 use ringwork_core::module::store::{Space, StoreError, Tree, Usage};
 use std::collections::BTreeMap;
 use std::os::unix::fs::MetadataExt;
@@ -133,7 +133,8 @@ impl Shared {
         // A journal is created with its full length, and takes only the blocks that are written.
         let journals =
             super::rescue::journals(&self.directory).into_iter().filter_map(|path| path.metadata().ok());
-        let tables: u64 = self.writer.keyspaces().iter().map(|keyspace| keyspace.engine.disk_space()).sum();
+        let tables: u64 =
+            self.writer.keyspaces().iter().map(|keyspace| keyspace.engine.tree.disk_space()).sum();
         let used_bytes = tables + journals.map(|file| file.blocks() * 512).sum::<u64>();
         locked(&self.usage).used_bytes = used_bytes;
     }
@@ -194,14 +195,9 @@ impl Rounds {
         let (asked, done) = locked(&self.shared.usage).compactions;
         let is_quiet = writer.last_sequence() <= self.seqno + QUIET_COMMITS_MAX;
 
-        // The engine merges by itself after a start.
-        for keyspace in writer.keyspaces() {
-            writer.attempt("removing old tables", || keyspace.use_current_tables())?;
-        }
-
         // On a full disk, the small ones make room for the large ones.
         let mut due = if asked > done { writer.keyspaces() } else { self.due() };
-        due.sort_by_cached_key(|keyspace| keyspace.engine.disk_space());
+        due.sort_by_cached_key(|keyspace| keyspace.engine.tree.disk_space());
         let mut needed_bytes = 0;
         for (at, keyspace) in due.iter().enumerate() {
             locked(&self.shared.usage).keyspaces_left = (due.len() - at) as u64;
@@ -212,7 +208,8 @@ impl Rounds {
 
             // The new tables exist beside the old ones for a moment, and a full disk would stop the node.
             self.shared.measure_disk();
-            let (bytes, free_bytes) = (keyspace.engine.disk_space(), locked(&self.shared.usage).free_bytes);
+            let (bytes, free_bytes) =
+                (keyspace.engine.tree.disk_space(), locked(&self.shared.usage).free_bytes);
             if bytes <= free_bytes {
                 self.rewrite(keyspace)?;
             } else {
@@ -268,9 +265,12 @@ impl Rounds {
     fn rewrite(&self, keyspace: &DiskKeyspace) -> Result<(), StoreError> {
         keyspace.removals.store(0, Ordering::Relaxed);
         self.shared.writer.flush(keyspace)?;
-        keyspace
-            .rewrite()
-            .map_err(|error| store_error(&self.shared.directory, "rewriting tables", &error.into()))
+
+        keyspace.is_rewritten.store(true, Ordering::Relaxed);
+        let rewritten = keyspace.rewrite();
+        keyspace.is_rewritten.store(false, Ordering::Relaxed);
+        self.shared.writer.merge_later(keyspace.slot);
+        rewritten.map_err(|error| store_error(&self.shared.directory, "rewriting tables", &error.into()))
     }
 }
 

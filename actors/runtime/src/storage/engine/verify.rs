@@ -1,6 +1,6 @@
 //! Checks the engine's files before the engine opens them, against checksums that the engine stores itself. The engine
-//! reads them late or never, names no file in its errors, and deletes a keyspace without a `current` file as if its
-//! creation had been interrupted. A start only waits until a limited part of the tables is checked; the others are read
+//! reads them late or never, names no file in its errors, and takes a keyspace without a `current` file for a
+//! new one. A start only waits until a limited part of the tables is checked; the others are read
 //! once while the store is open. This module decides which files are checked, and what a difference means. `layout` has
 //! the formats. Journals are not checked here (the last-commit file covers them).
 
@@ -128,26 +128,18 @@ fn checksum_of(path: &Path) -> io::Result<u128> {
     }
 }
 
-/// What the engine has stored about its keyspaces.
-#[derive(Default)]
-struct Names {
-    /// The name of each keyspace. The engine writes the name last when it creates a keyspace, and deletes it first when
-    /// it removes one. So every keyspace with a name must exist completely.
-    of: BTreeMap<u64, String>,
-    /// The sequence number of the latest of these writes.
-    latest: SeqNo,
-}
+/// The name of each keyspace. Every keyspace with a name must exist completely.
+type Names = BTreeMap<u64, String>;
 
 fn named_keyspaces(names: &Path) -> Result<Names, String> {
     let read = || -> lsm_tree::Result<Names> {
         let (numbers, visible) = (SequenceNumberCounter::default(), SequenceNumberCounter::default());
         let tree = lsm_tree::Config::new(names, numbers, visible).open()?;
-        let latest = tree.get_highest_persisted_seqno().unwrap_or_default();
-        let mut found = Names { latest, ..Names::default() };
+        let mut found = Names::new();
         for entry in tree.prefix(b"n", SeqNo::MAX, None) {
             let (key, name) = entry.into_inner()?;
             if let Some(number) = key.get(1..).and_then(|number| number.try_into().ok()) {
-                found.of.insert(u64::from_be_bytes(number), String::from_utf8_lossy(&name).into_owned());
+                found.insert(u64::from_be_bytes(number), String::from_utf8_lossy(&name).into_owned());
             }
         }
         Ok(found)
@@ -158,8 +150,8 @@ fn named_keyspaces(names: &Path) -> Result<Names, String> {
     }
 }
 
-/// Takes the engine's lock, if the file exists yet. It must be released before the engine opens the database.
-fn lock(directory: &Path) -> Result<Option<File>, StoreError> {
+/// Takes the lock of a store, if the file exists yet.
+pub(super) fn lock(directory: &Path) -> Result<Option<File>, StoreError> {
     let Ok(file) = File::options().read(true).write(true).open(directory.join("lock")) else {
         return Ok(None);
     };
@@ -173,7 +165,9 @@ fn lock(directory: &Path) -> Result<Option<File>, StoreError> {
                 let text = format!("{} is in use by another process", directory.display());
                 return Err(StoreError::Locked(text));
             }
-            Err(TryLockError::Error(_)) => return Ok(None), // the engine will report this error
+            Err(TryLockError::Error(error)) => {
+                return Err(StoreError::Broken(format!("{} cannot be locked: {error}", directory.display())));
+            }
         }
     }
     Ok(Some(file))
@@ -184,8 +178,6 @@ pub(super) struct CheckedStore {
     place: StoreDirectory,
     /// Whether all tables have been checked.
     complete: bool,
-    /// The latest sequence number with which the engine has written the name of a keyspace.
-    pub(super) latest_of_names: SeqNo,
     /// Keyspaces that have a name but no directory. After a kill, the engine may have lost the removal of a keyspace,
     /// so only the owner of the data knows whether it is missing.
     pub(super) missing: Vec<(KeyspaceId, StoreError)>,
@@ -199,8 +191,7 @@ pub(super) fn check(directory: &Path, expected: bool) -> Result<CheckedStore, St
 
 fn check_within(directory: &Path, expected: bool, budget_bytes: u64) -> Result<CheckedStore, StoreError> {
     let place = StoreDirectory(directory.to_owned());
-    let (latest_of_names, missing) = Default::default();
-    let nothing = CheckedStore { place: place.clone(), complete: true, latest_of_names, missing };
+    let nothing = CheckedStore { place: place.clone(), complete: true, missing: Vec::new() };
     if !directory.join("version").exists() {
         return Ok(nothing);
     }
@@ -233,7 +224,7 @@ fn check_within(directory: &Path, expected: bool, budget_bytes: u64) -> Result<C
     let mut bytes = 0;
     let mut complete = true;
     let mut missing = Vec::new();
-    for (keyspace, name) in named.of {
+    for (keyspace, name) in named {
         if !numbers.contains(&keyspace) {
             let lost = place.damaged(&place.keyspace(keyspace).join("current"), "is missing");
             match KeyspaceId::parse(&name) {
@@ -259,7 +250,7 @@ fn check_within(directory: &Path, expected: bool, budget_bytes: u64) -> Result<C
     for Table { keyspace, number, checksum, .. } in chosen {
         place.compare(keyspace, number, checksum)?;
     }
-    Ok(CheckedStore { place, complete, latest_of_names: named.latest, missing })
+    Ok(CheckedStore { place, complete, missing })
 }
 
 impl StoreDirectory {

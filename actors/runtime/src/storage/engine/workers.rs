@@ -1,9 +1,11 @@
 //! The threads that flush buffers and merge tables while rows are written. `pace` decides what is flushed, and the
 //! engine what is merged. A failure ends them; the writer keeps it, and reports it to the next commit.
 
+use super::keyspace::DiskKeyspace;
 use super::writer::{State, Writer};
 use lsm_tree::AbstractTree;
 use ringwork_core::module::store::StoreError;
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, PoisonError};
 use std::thread::JoinHandle;
 use std::time::Duration;
@@ -45,6 +47,10 @@ impl Drop for Workers {
     }
 }
 
+fn can_merge(keyspace: &DiskKeyspace) -> bool {
+    !keyspace.is_rewritten.load(Ordering::Relaxed)
+}
+
 fn flush(writer: &Writer) -> Result<(), StoreError> {
     loop {
         let is_idle = |state: &mut State| {
@@ -65,7 +71,9 @@ fn flush(writer: &Writer) -> Result<(), StoreError> {
             writer.begin_journal()?;
         }
         let pause = match due {
-            Some((keyspace, _)) if keyspace.engine.tree.l0_run_count() >= UNMERGED_TABLES_MAX => {
+            Some((keyspace, _))
+                if can_merge(&keyspace) && keyspace.engine.tree.l0_run_count() >= UNMERGED_TABLES_MAX =>
+            {
                 writer.merge_later(keyspace.slot);
                 writer.check().map(|()| MERGE_POLL)?
             }
@@ -86,7 +94,9 @@ fn merge(writer: &Writer) -> Result<(), StoreError> {
         let mut state =
             writer.merge_due.wait_while(writer.state(), is_idle).unwrap_or_else(PoisonError::into_inner);
         let Some(slot) = state.unmerged.pop_front().filter(|_| !state.is_closing) else { return Ok(()) };
-        let Some(keyspace) = state.keyspaces[slot].clone() else { continue };
+        let Some(keyspace) = state.keyspaces[slot].clone().filter(|keyspace| can_merge(keyspace)) else {
+            continue;
+        };
         drop(state);
 
         // One merge can make the next one due.

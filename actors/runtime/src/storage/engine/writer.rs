@@ -8,27 +8,27 @@
 //! After any failure nothing more is written. The next start reads the journals into the buffers again.
 
 use super::buffer::Buffer;
+use super::catalog::{Catalog, NamedTree};
 use super::commit_log::{self, JOURNAL_BYTES, Journal, Record, Replayed};
 use super::disk::store_error;
 use super::keyspace::DiskKeyspace;
 use super::locked;
 use super::pace::Pace;
-use lsm_tree::{AbstractTree, SequenceNumberCounter};
+use lsm_tree::AbstractTree;
 use ringwork_core::module::store::{StoreError, Write};
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
-/// If a commit waits and no flush or merge ends for this long, the store is stuck.
+/// If a flush or a commit waits, and no flush or merge ends for this long, the store is stuck.
 const STANDSTILL_MAX: Duration = Duration::from_secs(60);
 
 pub(super) struct Writer {
     pub(super) directory: PathBuf,
-    /// Shared with the engine, so that commits have higher numbers than all rows in tables.
-    sequences: SequenceNumberCounter,
+    /// The sequence number of the last commit. No row in a table has a higher one.
     visible: Arc<AtomicU64>,
     state: Mutex<State>,
     /// The number of the oldest journal. Held while one is begun or removed.
@@ -50,8 +50,8 @@ pub(super) struct State {
     /// By slot. A slot is used only once.
     pub(super) keyspaces: Vec<Option<Arc<DiskKeyspace>>>,
     slots: BTreeMap<String, usize>,
-    /// The engine's numbers of dropped keyspaces that have rows in the journals. It may give them to new ones.
-    stale_numbers: BTreeSet<u64>,
+    /// How often [`Writer::check_progress`] has seen a flush since the last one ended.
+    flushing_checks: u64,
     pub(super) pace: Pace,
     /// The slots that have got a table since they were merged.
     pub(super) unmerged: VecDeque<usize>,
@@ -70,12 +70,12 @@ impl State {
 
     fn add_keyspace(
         &mut self,
-        engine: fjall::Keyspace,
+        engine: Arc<NamedTree>,
         buffer: Buffer,
         visible: &Arc<AtomicU64>,
     ) -> Arc<DiskKeyspace> {
         let slot = self.keyspaces.len();
-        self.slots.insert(engine.name().to_string(), slot);
+        self.slots.insert(engine.name.clone(), slot);
         let keyspace = Arc::new(DiskKeyspace::new(engine, slot, buffer, visible.clone()));
         self.keyspaces.push(Some(keyspace.clone()));
         keyspace
@@ -86,48 +86,42 @@ impl Writer {
     /// Reads the rows that the tables lack from the journals.
     pub(super) fn recover(
         directory: &Path,
-        engines: Vec<fjall::Keyspace>,
-        sequences: SequenceNumberCounter,
+        engines: Vec<Arc<NamedTree>>,
+        catalog: &mut Catalog,
     ) -> Result<Self, StoreError> {
         // A merge can drop the latest rows, so a keyspace may get commits again. It then gets all later ones, too.
         let flushed: Vec<_> =
             engines.iter().map(|engine| engine.tree.get_highest_persisted_seqno()).collect();
-        let slots: BTreeMap<u64, usize> = engines.iter().map(fjall::Keyspace::id).zip(0..).collect();
+        let slots: BTreeMap<u64, usize> = engines.iter().map(|engine| engine.number).zip(0..).collect();
         let mut buffers = vec![(Buffer::default(), 0); engines.len()];
-        let (mut pace, mut stale_numbers) = (Pace::default(), BTreeSet::new());
+        let mut pace = Pace::default();
         let mut last = flushed.iter().flatten().copied().max().unwrap_or(0);
 
         let mut apply = |Replayed { journal, sequence, keyspace, row }: Replayed<'_>| {
             last = last.max(sequence);
-            match (slots.get(&keyspace).copied(), row) {
-                (None, Some(_)) => _ = stale_numbers.insert(keyspace),
-                (None, None) => _ = stale_numbers.remove(&keyspace),
-                (Some(slot), _) if Some(sequence) <= flushed[slot] => {}
-                (Some(slot), Some(row)) => {
-                    let (buffer, removals) = &mut buffers[slot];
-                    if buffer.push(row) {
-                        buffer.sort(buffer.unsorted_rows());
-                    }
-                    *removals += u64::from(row.1.is_none());
-                    pace.add(slot, row, journal);
-                }
-                (Some(slot), None) => {
-                    buffers[slot] = Default::default();
-                    pace.forget(slot);
-                }
+            catalog.skip_number(keyspace);
+            let Some(&slot) = slots.get(&keyspace).filter(|slot| flushed[**slot] < Some(sequence)) else {
+                return;
+            };
+
+            let (buffer, removals) = &mut buffers[slot];
+            if buffer.push(row) {
+                buffer.sort(buffer.unsorted_rows());
             }
+            *removals += u64::from(row.1.is_none());
+            pace.add(slot, row, journal);
         };
         let (oldest_journal, journal) = commit_log::replay(directory, &mut apply)?;
-        sequences.fetch_max(last + 1);
 
         let visible = Arc::new(AtomicU64::new(last));
-        let (record, keyspaces, slots, unmerged, flusher_sleeps, is_closing) = Default::default();
+        let (record, keyspaces, slots, flusher_sleeps, is_closing) = Default::default();
+        let unmerged = (0..engines.len()).filter(|slot| flushed[*slot].is_some()).collect();
         let mut state = State {
             journal,
             record,
             keyspaces,
             slots,
-            stale_numbers,
+            flushing_checks: 0,
             pace,
             unmerged,
             flusher_sleeps,
@@ -139,7 +133,6 @@ impl Writer {
 
         Ok(Self {
             directory: directory.to_owned(),
-            sequences,
             visible,
             state: Mutex::new(state),
             oldest_journal: Mutex::new(oldest_journal),
@@ -159,6 +152,19 @@ impl Writer {
     /// Returns the first failure, if there was one.
     pub(super) fn check(&self) -> Result<(), StoreError> {
         self.failure.get().map_or(Ok(()), |failure| Err(failure.clone()))
+    }
+
+    /// The same, and fails if a flush is stuck. To be called every second. Calls are counted, not time, because the
+    /// whole process may have been paused.
+    pub(super) fn check_progress(&self) -> Result<(), StoreError> {
+        let mut state = self.state();
+        state.flushing_checks += u64::from(state.pace.is_flushing());
+        if state.flushing_checks <= STANDSTILL_MAX.as_secs() { self.check() } else { self.give_up() }
+    }
+
+    fn give_up(&self) -> Result<(), StoreError> {
+        let why = format!("no flush has ended for {} s", STANDSTILL_MAX.as_secs());
+        self.attempt("writing", || Err(std::io::Error::other(why)))
     }
 
     /// Runs a step that writes to disk. If it fails, so do all later ones. On some kinds of damage the engine panics.
@@ -190,30 +196,13 @@ impl Writer {
         state.keyspaces[*state.slots.get(name)?].clone()
     }
 
-    /// Adds a keyspace that the engine creates. Calls must not overlap.
-    pub(super) fn add_keyspace(
-        &self,
-        create: impl FnOnce() -> Result<fjall::Keyspace, StoreError>,
-    ) -> Result<Arc<DiskKeyspace>, StoreError> {
-        // If the new keyspace gets the number of a dropped one, the next start must not give it that one's rows.
-        let mut state = self.state();
-        let State { journal, record, stale_numbers, .. } = &mut *state;
-        let has_stale = !stale_numbers.is_empty();
-        if has_stale {
-            record.begin(self.sequences.next());
-            std::mem::take(stale_numbers).into_iter().for_each(|number| record.add_dropped(number));
-            self.attempt("writing", || journal.append(record))?;
-        }
-        drop(state);
-        if has_stale { self.sync() } else { self.check() }?;
-
-        let engine = create()?;
-        Ok(self.state().add_keyspace(engine, Buffer::default(), &self.visible))
+    pub(super) fn add_keyspace(&self, engine: Arc<NamedTree>) -> Arc<DiskKeyspace> {
+        self.state().add_keyspace(engine, Buffer::default(), &self.visible)
     }
 
     pub(super) fn forget_keyspace(&self, keyspace: &DiskKeyspace) {
         let mut state = self.state();
-        state.slots.remove::<str>(keyspace.engine.name());
+        state.slots.remove(&keyspace.engine.name);
         state.keyspaces[keyspace.slot] = None;
         state.pace.forget(keyspace.slot);
         self.progress.notify_all();
@@ -239,8 +228,7 @@ impl Writer {
             (state, waited) =
                 self.progress.wait_timeout(state, STANDSTILL_MAX).unwrap_or_else(PoisonError::into_inner);
             if waited.timed_out() {
-                let why = format!("no flush has ended for {} s", STANDSTILL_MAX.as_secs());
-                return self.attempt("writing", || Err(std::io::Error::other(why)));
+                self.give_up()?;
             }
         }
         Ok(state)
@@ -253,11 +241,11 @@ impl Writer {
         let State { journal, record, keyspaces, pace, .. } = &mut *state;
         let keyspace_of = |write: &Write| keyspaces.get(write.tree.0 as usize)?.as_ref();
 
-        let sequence = self.sequences.next();
+        let sequence = self.last_sequence() + 1;
         record.begin(sequence);
         for write in writes.as_slice() {
             if let Some(keyspace) = keyspace_of(write) {
-                record.add(keyspace.engine.id(), (&write.key, write.value.as_deref()))?;
+                record.add(keyspace.engine.number, (&write.key, write.value.as_deref()))?;
             }
         }
         self.attempt("writing", || journal.append(record))?;
@@ -307,7 +295,10 @@ impl Writer {
         self.sync()?;
         self.attempt("flushing", || keyspace.write_table(sequence))?;
 
-        self.state().pace.end_flush(keyspace.slot);
+        let mut state = self.state();
+        state.pace.end_flush(keyspace.slot);
+        state.flushing_checks = 0;
+        drop(state);
         self.progress.notify_all();
         self.merge_later(keyspace.slot);
         Ok(())
