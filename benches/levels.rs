@@ -188,7 +188,8 @@ impl Spent {
         for thread in std::fs::read_dir("/proc/self/task").into_iter().flatten().flatten() {
             let nanos = text(&thread.path().join("schedstat"));
             let nanos: u64 = nanos.split(' ').next().and_then(|word| word.parse().ok()).unwrap_or(0);
-            let is_engine = text(&thread.path().join("comm")).starts_with("fjall");
+            let is_engine =
+                matches!(text(&thread.path().join("comm")).trim(), "ringwork-flush" | "ringwork-merge");
             *(if is_engine { &mut spent.engine_nanos } else { &mut spent.others_nanos }) += nanos;
         }
         let io = text(Path::new("/proc/self/io"));

@@ -443,7 +443,7 @@ def timers(program: str, root: str, out: str) -> None:
 
 def journals(node):
     store = os.path.join(node.data, "store")
-    names = [name for name in os.listdir(store) if name.endswith(".jnl")]
+    names = [name for name in os.listdir(store) if name.endswith((".jnl", ".wal"))]
     return b"".join(open(os.path.join(store, name), "rb").read() for name in names)
 
 

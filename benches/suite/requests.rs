@@ -79,7 +79,7 @@ pub fn three_nodes(suite: &Suite, table: &mut Table) -> Outcome {
 
 /// The mean of the best three quarters of the rounds. Other processes on a shared machine can only increase tail
 /// latency, and affect between a few and half of the rounds. The nodes' own background work occurs in every round: they
-/// flush about ten memtables per second.
+/// flush about ten buffers per second.
 fn quieter_rounds(mut means_ms: Vec<f64>) -> Option<f64> {
     means_ms.sort_by(f64::total_cmp);
     let quieter = means_ms.get(..(3 * means_ms.len()).div_ceil(4)).filter(|quieter| !quieter.is_empty())?;

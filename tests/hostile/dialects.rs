@@ -37,6 +37,36 @@ fn a_connection_stays_usable_after_an_upgrade_offer() {
     });
 }
 
+/// A connection is served directly until its first request that is not for a key.
+#[test]
+fn answers_are_the_same_with_and_without_the_dispatcher() {
+    let requests = [
+        request("PUT", OBJECT, &[("Content-Type", "text/plain")], b"value"),
+        [request("GET", OBJECT, &[], b""), b"\r\n".to_vec()].concat(),
+        request("GET", "/buckets/dialects/keys/none", &[], b""),
+        request("GET", &format!("{OBJECT}?r=9"), &[], b""),
+        request("DELETE", OBJECT, &[], b""),
+        request("GET", "/ping", &[], b""),
+    ];
+    run(async {
+        let server = TestServer::start(settings());
+        let (mut direct, mut dispatched) =
+            (Connection::open(server.address).await, Connection::open(server.address).await);
+        dispatched.get("/ping").await;
+
+        let mut seen = [Vec::new(), Vec::new()];
+        for (client, seen) in [&mut direct, &mut dispatched].into_iter().zip(&mut seen) {
+            for request in &requests {
+                let answer = client.exchange(request, false).await.unwrap();
+                assert!(answer.header("date").is_some() && answer.header("connection").is_none());
+                seen.push((answer.status, answer.header("content-type").map(str::to_owned), answer.body));
+            }
+        }
+        assert_eq!(seen[0], seen[1]);
+        assert_eq!(seen[0].iter().map(|seen| seen.0).collect::<Vec<_>>(), [204, 200, 404, 400, 204, 200]);
+    });
+}
+
 #[test]
 fn pipelined_requests_are_answered_by_their_own_method_and_version() {
     run(async {

@@ -12,7 +12,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 /// How much more memory a node may use to list all users than to list a tenth of them. Concurrent sends grow the
-/// memtables, a listing buffers up to 4 MiB, and both are allocated from the system in larger blocks.
+/// new rows, a listing buffers up to 4 MiB, and both are allocated from the system in larger blocks.
 const RESIDENT_MIB_MORE_MAX: u64 = 24;
 
 /// Names are long so that the stream does not fit into the buffers between the node and a stalled client.

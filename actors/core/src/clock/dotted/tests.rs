@@ -144,6 +144,14 @@ proptest! {
     }
 
     #[test]
+    fn a_set_that_replaces_another_is_their_join([x, y, _] in triples()) {
+        for newer in [joined(&x, &y), x] {
+            let is_join = joined(&newer, &y) == newer;
+            prop_assert_eq!(newer.replaces(&y), is_join && values(&newer).is_disjoint(&values(&y)));
+        }
+    }
+
+    #[test]
     fn less_is_the_strict_partial_order_of_the_join([x, y, z] in triples()) {
         prop_assert!(!x.less(&x) && x.same_history(&x));
         prop_assert!(!(x.less(&y) && y.less(&x)));
