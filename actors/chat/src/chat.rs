@@ -431,7 +431,7 @@ impl Vnode for Chat {
 
     fn init(_: Partition, config: &ChatConfig, store: Keyspace) -> Result<Self, ChatError> {
         let config = config.clone();
-        let (heads, recent) = (CacheMap::default(), Recent::within(store.cache_share()));
+        let (heads, recent) = (store.cache_share().new_map(), Recent::within(store.cache_share()));
         Ok(Self {
             store,
             config,

@@ -132,7 +132,7 @@ impl Piece {
 
 impl Recent {
     pub(crate) fn within(share: CacheShare) -> Self {
-        Self { pieces: CacheMap::default(), share, evicted_last: 0 }
+        Self { pieces: share.new_map(), share, evicted_last: 0 }
     }
 
     /// Caches this part of the user's log instead of the previous one, unless it is too large.

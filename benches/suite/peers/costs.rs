@@ -1,5 +1,5 @@
-//! What the write path costs besides CPU time on one worker: counted work, several workers, and a store that flushes and
-//! merges. With `--before`, another build is measured in turn.
+//! What the write path costs besides CPU time on one worker: counted work, several workers, and a store that flushes
+//! and merges. With `--before`, another build is measured in turn.
 
 use super::client::{Protocol, Work};
 use super::load::{Load, Measured, USERS, VALUE_BYTES};
@@ -51,7 +51,7 @@ fn ratio(table: &mut Table, what: &str, bar: f64, unit: &'static str, [ours, oth
 
 /// A program that starts the node under callgrind.
 fn counting(programs: &Programs, directory: &Path) -> Outcome<Programs> {
-    // rustix asks the kernel where its clocks are, gets the answer for valgrind itself, and crashes. If that call fails,
+    // rustix asks the kernel where its clocks are, gets the answer for valgrind itself, and crashes. If that fails,
     // it reads a file that valgrind provides.
     let script = format!(
         "#!/bin/sh\nexec strace -D -f --seccomp-bpf -o /dev/null -e trace=prctl -e inject=prctl:error=EINVAL valgrind \

@@ -62,6 +62,7 @@ use ringwork_core::store::Store;
 use ringwork_core::store::memory::MemoryStore;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
+use std::hash::{BuildHasher, RandomState};
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -517,7 +518,11 @@ fn build_core(
         refills,
         modules: Default::default(),
         pause_detector: Default::default(),
-        caches: CacheBudget::new(options.keep.vnode_cache_bytes()),
+        // The seed affects no result, so simulations still repeat.
+        caches: CacheBudget::with_hash_seed(
+            options.keep.vnode_cache_bytes(),
+            RandomState::new().hash_one(()),
+        ),
         peers: Default::default(),
         checked_services: Default::default(),
         // Any partition may have hints elsewhere, until all members have answered.

@@ -3,7 +3,7 @@
 
 use crate::module::store::InlineKey;
 use indexmap::IndexMap;
-use std::hash::{BuildHasher, Hasher, RandomState};
+use std::hash::{BuildHasher, Hasher};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
@@ -20,6 +20,7 @@ pub struct CacheBudget {
     bytes: AtomicUsize,
     /// The number of caches that are not empty.
     caches: AtomicUsize,
+    hash_seed: u64,
 }
 
 /// What one cache has taken from a budget. It is returned on drop.
@@ -32,7 +33,13 @@ pub struct CacheShare {
 impl CacheBudget {
     /// An unused budget.
     pub fn new(bytes_max: usize) -> Arc<Self> {
-        Arc::new(Self { bytes_max, bytes: AtomicUsize::new(0), caches: AtomicUsize::new(0) })
+        Self::with_hash_seed(bytes_max, 0)
+    }
+
+    /// An unused budget for caches whose keys come from clients. They must not be able to guess the seed.
+    #[doc(hidden)]
+    pub fn with_hash_seed(bytes_max: usize, hash_seed: u64) -> Arc<Self> {
+        Arc::new(Self { bytes_max, bytes: AtomicUsize::new(0), caches: AtomicUsize::new(0), hash_seed })
     }
 
     /// An empty share.
@@ -53,6 +60,12 @@ impl CacheShare {
         self.budget.share()
     }
 
+    /// An empty map with the hash seed of the budget.
+    #[doc(hidden)]
+    pub fn new_map<V>(&self) -> CacheMap<V> {
+        CacheMap::with_hasher(SeededHash(self.budget.hash_seed))
+    }
+
     /// The size of the cache.
     pub fn bytes(&self) -> usize {
         self.bytes
@@ -61,7 +74,7 @@ impl CacheShare {
     /// Takes bytes from the budget. If that fails, the cache must evict something or keep nothing.
     #[must_use]
     pub fn grow(&mut self, more: usize) -> bool {
-        let CacheBudget { bytes_max, bytes, caches } = &*self.budget;
+        let CacheBudget { bytes_max, bytes, caches, .. } = &*self.budget;
         let total = bytes.load(Relaxed) + more;
         let common = bytes_max - bytes_max / RESERVED_PART;
         let is_below_average = || self.bytes + more <= common / caches.load(Relaxed).max(1);
@@ -103,15 +116,9 @@ pub fn evict<V>(entries: &mut CacheMap<V>, hand: &mut usize) -> Option<(InlineKe
     entries.swap_remove_index(*hand)
 }
 
-/// A fast hash with a random seed, because clients choose the keys.
+/// A fast hash with a seed, because clients choose the keys.
 #[derive(Clone, Copy)]
 pub struct SeededHash(u64);
-
-impl Default for SeededHash {
-    fn default() -> Self {
-        Self(RandomState::new().hash_one(()))
-    }
-}
 
 impl BuildHasher for SeededHash {
     type Hasher = Self;

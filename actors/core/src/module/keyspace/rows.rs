@@ -15,7 +15,6 @@ fn bytes_of(key: &[u8], value: &Option<Bytes>) -> usize {
 }
 
 /// The row cache of one keyspace.
-#[derive(Default)]
 pub(super) struct Rows {
     /// `None` means that the store has no such row.
     rows: CacheMap<Option<Bytes>>,
@@ -23,9 +22,15 @@ pub(super) struct Rows {
     evicted_last: usize,
 }
 
+impl Default for Rows {
+    fn default() -> Self {
+        Self::within(CacheShare::default())
+    }
+}
+
 impl Rows {
     pub(super) fn within(share: CacheShare) -> Self {
-        Self { rows: CacheMap::default(), share, evicted_last: 0 }
+        Self { rows: share.new_map(), share, evicted_last: 0 }
     }
 
     /// The cached value, or `Some(&None)` if the store has no such row; `None` if the row is not cached.

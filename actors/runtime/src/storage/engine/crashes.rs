@@ -1,5 +1,5 @@
 //! A crash or a full disk at every write and sync of a store, from the conversion of an earlier release's journal to a
-//! merge of tables. The test runs itself under strace, which injects the fault. Afterwards the store has a prefix of the
+//! merge of tables. The test runs itself under strace, which injects the fault. Then the store has a prefix of the
 //! commits, each of them whole, with all that were acknowledged. After a power loss it has all that were synced.
 
 use super::disk::{DiskOptions, DiskStore};
