@@ -13,11 +13,12 @@ use bytes::{Buf, BytesMut};
 use ringwork_runtime::platform::time::Alarm;
 use std::future::poll_fn;
 use std::io;
+use std::mem::MaybeUninit;
 use std::net::SocketAddr;
 use std::pin::{Pin, pin};
 use std::task::{Poll, ready};
 use std::time::Duration;
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, ReadBuf};
 
 const READ_BYTES: usize = 8 * 1024;
 /// Many clients send the body a moment after the head. Slower ones are left to the library and its timeouts.
@@ -56,6 +57,10 @@ impl<Io: AsyncRead + AsyncWrite + Unpin> Connection<Io> {
         }
 
         while codec.keep_alive() && self.has_input_within(&mut alarm, idle_max, |_| true).await? {
+            if self.ended && self.buffered.is_empty() {
+                break;
+            }
+
             let Some(first) =
                 alarm.within(REST_WITHIN, self.read_simple(&pipelines)).await.transpose()?.flatten()
             else {
@@ -79,10 +84,18 @@ impl<Io: AsyncRead + AsyncWrite + Unpin> Connection<Io> {
         Ok(Next::Nobody)
     }
 
+    /// Reads through the stack, so that a connection takes only as much memory as it has sent.
     async fn fill(&mut self) -> io::Result<()> {
-        self.buffered.reserve(READ_BYTES);
-        self.ended = self.io.read_buf(&mut self.buffered).await? == 0;
-        Ok(())
+        poll_fn(|context| {
+            let mut space = [const { MaybeUninit::uninit() }; READ_BYTES];
+            let mut read = ReadBuf::uninit(&mut space);
+            ready!(Pin::new(&mut self.io).poll_read(context, &mut read))?;
+
+            self.ended = read.filled().is_empty();
+            self.buffered.extend_from_slice(read.filled());
+            Poll::Ready(Ok(()))
+        })
+        .await
     }
 
     fn consume(&mut self, bytes: usize) {
