@@ -7,7 +7,7 @@
 #   scripts/guard.sh --record          renews the record; say in the commit why it changed
 #
 # What is counted is the code that .ci/run compiles for the clients anyway; a release build would
-# cost minutes more. Without valgrind it reports that it was skipped.
+# cost minutes more. Without valgrind or strace it reports that it was skipped.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
@@ -21,6 +21,7 @@ if [ "${1:-}" = --record ]; then renew=yes; shift; fi
 skip() { echo "SKIPPED scripts/guard.sh: $1" >&2; exit 0; }
 
 command -v valgrind >/dev/null || skip "valgrind is not here (apt-get install valgrind)."
+command -v strace >/dev/null || skip "strace is not here (apt-get install strace)."
 toolchain="$(rustc --version)"
 host="$(rustc -vV | sed -n 's/^host: //p')"
 if [ -z "$renew" ] && ! grep -qxF "host = \"$host\"" "$record"; then
@@ -40,7 +41,10 @@ export program work
 # the program is in them.
 count() {
   local name="$1" operations="$2" out="$work/$1"
-  if ! valgrind --tool=callgrind --collect-atstart=no --toggle-collect='*counted_section*' \
+  # rustix asks the kernel where its clocks are, gets the answer for valgrind itself, and crashes. If that call fails,
+  # it reads a file that valgrind provides.
+  if ! strace -f --seccomp-bpf -o /dev/null -e trace=prctl -e inject=prctl:error=EINVAL \
+    valgrind --tool=callgrind --collect-atstart=no --toggle-collect='*counted_section*' \
     --compress-strings=no --callgrind-out-file="$out.callgrind" "$program" "$name" "$operations" >"$out.log" 2>&1; then
     cat "$out.log" >&2
     return 1
