@@ -4,6 +4,7 @@
 
 use super::disk::{DiskOptions, DiskStore};
 use super::rescue::{JournalRescue, journals};
+use crate::storage::COMMIT_NUMBER_KEY;
 use ringwork_core::ids::{Boot, Generation, Partition};
 use ringwork_core::module::store::{Direction, Flow, KeyRange, KeyspaceId, Store, StoreError, Write};
 use std::fs::{self, File};
@@ -279,4 +280,29 @@ fn damage_before_the_last_journal_is_named() {
     assert!(refusal().contains("1.wal is missing"), "{}", refusal());
     fs::remove_file(directory.path().join("0.wal")).unwrap();
     assert!(refusal().contains("0.wal is missing"), "{}", refusal());
+}
+
+#[test]
+fn a_table_does_not_hide_lost_commits() {
+    let directory = tempfile::tempdir().unwrap();
+    as_earlier_release(directory.path());
+    let store = open(directory.path()).unwrap();
+    let tree = store.open(&KeyspaceId::Node).unwrap().slot;
+    let ends = [1, 2, 3].map(|number| {
+        let value = Some(vec![number].into());
+        store.commit(&mut vec![Write { tree, key: COMMIT_NUMBER_KEY.into(), value }]).unwrap();
+        store.writer().journal_bytes()
+    });
+    store.flush(&KeyspaceId::Node);
+    drop(store);
+
+    let number = || {
+        let store = open(directory.path()).unwrap();
+        store.open(&KeyspaceId::Node).unwrap().tree.get(COMMIT_NUMBER_KEY).unwrap().unwrap()[0]
+    };
+    assert_eq!(number(), 3);
+
+    let journal = File::options().write(true).open(directory.path().join("0.wal")).unwrap();
+    journal.write_all_at(b"?", ends[1] - 1).unwrap();
+    assert_eq!([number(), number()], [1, 1]);
 }

@@ -14,8 +14,9 @@ use super::disk::store_error;
 use super::keyspace::DiskKeyspace;
 use super::locked;
 use super::pace::Pace;
+use crate::storage::COMMIT_NUMBER_KEY;
 use lsm_tree::AbstractTree;
-use ringwork_core::module::store::{StoreError, Write};
+use ringwork_core::module::store::{KeyspaceId, StoreError, Write};
 use std::collections::{BTreeMap, VecDeque};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
@@ -96,13 +97,20 @@ impl Writer {
         let mut buffers = vec![(Buffer::default(), 0); engines.len()];
         let mut pace = Pace::default();
         let mut last = flushed.iter().flatten().copied().max().unwrap_or(0);
+        let node = engines.iter().position(|engine| engine.name == KeyspaceId::Node.to_string());
+        let mut last_commit = (0, Vec::new());
 
         let mut apply = |Replayed { journal, sequence, keyspace, row }: Replayed<'_>| {
             last = last.max(sequence);
             catalog.skip_number(keyspace);
-            let Some(&slot) = slots.get(&keyspace).filter(|slot| flushed[**slot] < Some(sequence)) else {
+            let Some(&slot) = slots.get(&keyspace) else { return };
+            if Some(slot) == node && row.0 == COMMIT_NUMBER_KEY {
+                last_commit.0 = sequence;
+                row.1.unwrap_or_default().clone_into(&mut last_commit.1);
+            }
+            if flushed[slot] >= Some(sequence) {
                 return;
-            };
+            }
 
             let (buffer, removals) = &mut buffers[slot];
             if buffer.push(row) {
@@ -112,6 +120,15 @@ impl Writer {
             pace.add(slot, row, journal);
         };
         let (oldest_journal, journal) = commit_log::replay(directory, &mut apply)?;
+
+        // A table that is ahead of the journals would claim commits that other keyspaces have lost. With the journals'
+        // last number, the start sees the loss.
+        if let Some(slot) = node.filter(|slot| last_commit.0 > 0 && flushed[*slot] > Some(last_commit.0)) {
+            let row = (COMMIT_NUMBER_KEY, Some(&last_commit.1[..]));
+            buffers[slot].0.push(row);
+            pace.add(slot, row, journal.number);
+            last += 1;
+        }
 
         let visible = Arc::new(AtomicU64::new(last));
         let (record, keyspaces, slots, flusher_sleeps, is_closing) = Default::default();
