@@ -359,6 +359,16 @@ mod tests {
     }
 
     #[test]
+    fn a_long_body_is_left_to_the_library() {
+        let read = |bytes: u64| {
+            let head = format!("PUT /k HTTP/1.1\r\nHost: h\r\nContent-Length: {bytes}\r\n\r\n");
+            read_simple((head + &"x".repeat(bytes as usize)).as_bytes(), |_| Some(()))
+        };
+        assert!(matches!(read(SIMPLE_BODY_BYTES_MAX), Simple::Whole(..)));
+        assert!(matches!(read(SIMPLE_BODY_BYTES_MAX + 1), Simple::Other));
+    }
+
+    #[test]
     fn the_body_ends_where_the_head_says() {
         for (rest, body) in [
             ("", Body::Bytes(0)),

@@ -304,3 +304,26 @@ impl Tree for DiskKeyspace {
         layers.estimate()
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::storage::engine::disk::{DiskOptions, DiskStore};
+    use ringwork_core::module::store::{KeyspaceId, Store, Write};
+
+    #[test]
+    fn many_searches_sort_only_visible_rows() {
+        let directory = tempfile::tempdir().unwrap();
+        let options = DiskOptions { directory: directory.path().join("store"), cache_bytes: 1 << 20 };
+        let store = DiskStore::open(&options, false).unwrap();
+        let tree = store.open(&KeyspaceId::Node).unwrap().slot;
+        store.commit(&mut vec![Write { tree, key: "key".into(), value: Some("old".into()) }]).unwrap();
+
+        let keyspace = store.writer().keyspace(&KeyspaceId::Node.to_string()).unwrap();
+        keyspace.add(store.writer().last_sequence() + 1, (b"key", Some(b"under way")));
+        for _ in 0..=UNSORTED_SEARCHES_MAX {
+            assert_eq!(keyspace.get(b"key").unwrap().unwrap(), "old");
+        }
+        assert_eq!(locked(&keyspace.state).layers.active.unsorted_rows(), 1);
+    }
+}

@@ -121,3 +121,47 @@ pub(super) fn flush_each<K: Sync, E: Send>(
             .try_for_each(|thread| thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)))
     })
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::storage::engine::disk::{DiskOptions, DiskStore};
+    use ringwork_core::module::store::{KeyspaceId, Store, Write};
+
+    #[test]
+    fn a_flush_waits_for_overdue_merges() {
+        let directory = tempfile::tempdir().unwrap();
+        let options = DiskOptions { directory: directory.path().join("store"), cache_bytes: 1 << 20 };
+        let store = DiskStore::open(&options, false).unwrap();
+        let (node, writer) = (store.open(&KeyspaceId::Node).unwrap(), store.writer());
+        let keyspace = writer.keyspace(&KeyspaceId::Node.to_string()).unwrap();
+        let commit = |number: usize| {
+            let value = Some(number.to_string().into());
+            store.commit(&mut vec![Write { tree: node.slot, key: "key".into(), value }]).unwrap();
+        };
+
+        // These tables ask for no merge.
+        for number in 0..UNMERGED_TABLES_MAX {
+            commit(number);
+            keyspace.freeze();
+            keyspace.write_table(writer.last_sequence()).unwrap();
+        }
+        commit(UNMERGED_TABLES_MAX);
+        assert_eq!(keyspace.engine.tree.l0_run_count(), UNMERGED_TABLES_MAX);
+
+        // A flush that came first would wait for this lock, and no merge would follow.
+        let no_flush = keyspace.flush_lock.lock().unwrap();
+        writer.state().pace.limit(1);
+        writer.flush_due.notify_one();
+        let is_merged = |_| {
+            drop(writer.progress.wait_timeout(writer.state(), MERGE_POLL));
+            keyspace.engine.tree.l0_run_count() < UNMERGED_TABLES_MAX
+        };
+        assert!((0..3000).any(is_merged));
+
+        // The buffers are beyond their limit, so this waits for the flush.
+        drop(no_flush);
+        commit(100);
+        assert_eq!(node.tree.get(b"key").unwrap().unwrap(), "100");
+    }
+}
