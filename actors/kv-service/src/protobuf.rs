@@ -192,14 +192,24 @@ impl Connection<'_> {
             timeout(within, self.fill(bytes)).await.map_err(timed_out)??;
         }
 
-        // Copy small requests, so that a stored value does not keep the buffer alive. Large ones take it with them.
-        let mut message = self.input.split_to(bytes).freeze();
-        if bytes < BUFFER_BYTES {
-            message = Bytes::copy_from_slice(&message);
-        } else {
+        Ok(Request::decode(code, self.take_input(bytes)).map(|request| (request, room)))
+    }
+
+    /// Copies a small request, so that a stored value does not keep the buffer alive. A large one takes it along.
+    fn take_input(&mut self, bytes: usize) -> Bytes {
+        if bytes >= BUFFER_BYTES {
+            let message = self.input.split_to(bytes).freeze();
             self.input = BytesMut::from(&self.input[..]);
+            return message;
         }
-        Ok(Request::decode(code, message).map(|request| (request, room)))
+
+        let message = Bytes::copy_from_slice(&self.input[..bytes]);
+        self.input.advance(bytes);
+        if self.input.is_empty() {
+            // Go back to the start of the buffer, which is in the processor's cache.
+            let _ = self.input.try_reclaim(self.input.capacity() + 1);
+        }
+        message
     }
 
     async fn write(&mut self, bytes: &[u8]) -> io::Result<()> {

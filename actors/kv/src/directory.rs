@@ -12,7 +12,7 @@ use crate::props::BucketProps;
 use crate::props::change::{Overrides, PropProblems, Target};
 use percent_encoding::percent_decode_str;
 use ringwork_core::cluster::metadata::lifecycle::ActivationRefusal;
-use ringwork_core::cluster::metadata::{At, EntryRefusal, Metadata, NamespaceName, Stage};
+use ringwork_core::cluster::metadata::{At, EntryRefusal, Metadata, Namespace, NamespaceName, Stage};
 use ringwork_core::ids::NodeId;
 use ringwork_core::limits::METADATA_KEY_BYTES_MAX;
 use ringwork_core::routing::quorum::QuorumDefaults;
@@ -108,7 +108,7 @@ pub fn search_indexes(metadata: &Metadata, quorum: QuorumDefaults) -> BTreeMap<S
         .filter_map(|name| Some((name.as_str(), type_props(metadata, name, quorum).ok()?.search_index)))
         .collect();
     of_types.iter().for_each(|(name, index)| note(index.as_ref(), format!("{name}\n")));
-    let buckets = NamespaceName::try_from(BUCKETS).ok().and_then(|name| metadata.namespace(&name));
+    let buckets = find_namespace(metadata, BUCKETS);
     for key in buckets.into_iter().flat_map(|all| all.keys()) {
         let Some((bucket_type, bucket)) = bucket_of(key) else { continue };
         let of_type = of_types.get(bucket_type.as_str()).and_then(Option::as_ref);
@@ -127,7 +127,7 @@ pub fn search_indexes(metadata: &Metadata, quorum: QuorumDefaults) -> BTreeMap<S
 pub fn indexes_of_datatypes(metadata: &Metadata, quorum: QuorumDefaults) -> Vec<String> {
     let of_types =
         types(metadata).into_iter().filter_map(|(name, _)| type_props(metadata, &name, quorum).ok());
-    let buckets = NamespaceName::try_from(BUCKETS).ok().and_then(|name| metadata.namespace(&name));
+    let buckets = find_namespace(metadata, BUCKETS);
     let of_buckets = buckets.into_iter().flat_map(|all| all.keys()).filter_map(|key| {
         let (bucket_type, bucket) = bucket_of(key)?;
         bucket_props(metadata, &bucket_type, &bucket, quorum).ok()
@@ -140,8 +140,12 @@ pub fn indexes_of_datatypes(metadata: &Metadata, quorum: QuorumDefaults) -> Vec<
 }
 
 fn given(metadata: &Metadata, of: &str, key: &str) -> Option<Overrides> {
-    let name = NamespaceName::try_from(of).ok()?;
-    metadata.namespace(&name)?.value(key).map(Overrides::from_bytes)
+    find_namespace(metadata, of)?.value(key).map(Overrides::from_bytes)
+}
+
+/// There are few namespaces, so a search is cheaper than building a name.
+fn find_namespace<'a>(metadata: &'a Metadata, name: &str) -> Option<&'a Namespace> {
+    metadata.namespaces().find_map(|(its, namespace)| (its.as_str() == name).then_some(namespace))
 }
 
 /// The stage of a type; `None` if it does not exist. The default type is always active.
@@ -149,12 +153,12 @@ pub fn type_stage(metadata: &Metadata, bucket_type: &str) -> Option<Stage> {
     if bucket_type == DEFAULT_TYPE {
         return Some(Stage::Active);
     }
-    metadata.namespace(&NamespaceName::try_from(TYPES).ok()?)?.stage(bucket_type)
+    find_namespace(metadata, TYPES)?.stage(bucket_type)
 }
 
 /// All types that were created, with their stages.
 pub fn types(metadata: &Metadata) -> Vec<(String, Stage)> {
-    let Some(all) = NamespaceName::try_from(TYPES).ok().and_then(|name| metadata.namespace(&name)) else {
+    let Some(all) = find_namespace(metadata, TYPES) else {
         return Vec::new();
     };
     all.keys().filter_map(|key| Some((key.to_owned(), all.stage(key)?))).collect()
@@ -190,15 +194,16 @@ pub fn bucket_props(
 ) -> Result<BucketProps, DirectoryError> {
     let of_type = of_type(metadata, bucket_type)?;
     // A bucket with a name that is too long has no properties of its own.
-    let own = bucket_key(bucket_type, bucket).ok().and_then(|key| given(metadata, BUCKETS, &key));
-    Ok(BucketProps::in_force(bucket_type != DEFAULT_TYPE, quorum, &of_type, &own.unwrap_or_default()))
+    let own =
+        find_namespace(metadata, BUCKETS).and_then(|all| all.value(&bucket_key(bucket_type, bucket).ok()?));
+    let own = own.map(Overrides::from_bytes).unwrap_or_default();
+    Ok(BucketProps::in_force(bucket_type != DEFAULT_TYPE, quorum, &of_type, &own))
 }
 
 /// The lowest number of replicas that this entry has ever had while active, in any of its versions; `None` if it never
 /// had one.
 fn least_given(metadata: &Metadata, of: &str, key: &str) -> Option<usize> {
-    let name = NamespaceName::try_from(of).ok()?;
-    let versions = metadata.namespace(&name)?.siblings(key);
+    let versions = find_namespace(metadata, of)?.siblings(key);
     let in_use = versions.filter(|version| version.stage == Stage::Active);
     in_use.filter_map(|version| Overrides::from_bytes(&version.value).least_n_val()).min()
 }
@@ -219,7 +224,7 @@ pub fn least_n_val_of_bucket(metadata: &Metadata, bucket_type: &str, bucket: &[u
 pub fn least_n_val_of_type(metadata: &Metadata, bucket_type: &str, n_val: usize) -> usize {
     let now = type_props(metadata, bucket_type, QuorumDefaults::of(n_val)).map_or(1, |props| props.n_val);
     let within = bucket_key(bucket_type, b"").unwrap_or_default();
-    let buckets = NamespaceName::try_from(BUCKETS).ok().and_then(|name| metadata.namespace(&name));
+    let buckets = find_namespace(metadata, BUCKETS);
     let keys = buckets.into_iter().flat_map(|all| all.keys()).filter(|key| key.starts_with(&within));
     let of_buckets = keys.filter_map(|key| least_given(metadata, BUCKETS, key));
     let ever = of_buckets.chain(least_given(metadata, TYPES, bucket_type)).min();

@@ -680,6 +680,8 @@ impl Vnode for Kv {
         }
     }
 
+    const KEEPS_SINGLE_REPLY: bool = true;
+
     fn resolve(command: &KvCommand, replies: &[KvReply]) -> Option<Resolution<Self>> {
         match command {
             KvCommand::Get(_) => joined(replies),

@@ -328,6 +328,9 @@ impl<V: Vnode> KeyRequest<'_, V> {
         let mut preflist = self.preflist(&rules);
         let mut local = LocalRead::begin(self.service, &rules, &preflist, &command, deadline);
         if let Some((entry, reply)) = local.as_ref().and_then(|local| local.take_complete()) {
+            if V::KEEPS_SINGLE_REPLY {
+                return Ok(Ok(ReadResult { reply, degraded: false }));
+            }
             return Ok(self.service.resolve(&command, deadline, false, &[entry], &[reply]));
         }
 

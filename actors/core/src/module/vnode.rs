@@ -265,6 +265,10 @@ pub trait Vnode: Sized + Send + Unpin + 'static {
         replies.first().map(|reply| Resolution { reply: reply.clone(), repairs: Vec::new() })
     }
 
+    /// Whether [`Self::resolve`] returns a single reply unchanged, so that it need not be copied.
+    #[doc(hidden)]
+    const KEEPS_SINGLE_REPLY: bool = false;
+
     /// The feature that all members must have before digest reads are used; `None` if every release of the module
     /// supports them.
     const GLANCE_FEATURE: Option<&'static str> = None;
