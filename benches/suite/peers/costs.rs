@@ -78,11 +78,16 @@ fn read_counts(text: &str) -> Option<[f64; 3]> {
     let mut totals =
         text.lines().find_map(|line| line.strip_prefix("totals: "))?.split(' ').flat_map(str::parse::<f64>);
     let calls_of = |name| {
-        let call = format!("\ncfn=mi_{name}_aligned\ncalls=");
-        text.split(&call).skip(1).filter_map(|rest| rest.split(' ').next()?.parse::<f64>().ok()).sum::<f64>()
+        let call = format!("\ncfn={name}");
+        let count = |rest: &str| rest.split_once("\ncalls=")?.1.split(' ').next()?.parse::<f64>().ok();
+        text.split(&call).skip(1).filter_map(count).sum::<f64>()
     };
-    let allocations = ["malloc", "zalloc", "realloc"].map(calls_of).iter().sum();
-    Some([totals.next()?, allocations, totals.next()?].map(|count| count / COUNTED as f64))
+    let allocations =
+        ["mi_malloc_aligned", "mi_zalloc_aligned", "mi_realloc_aligned"].map(calls_of).iter().sum();
+
+    // Reading the clock is a system call only under valgrind.
+    let counts = [totals.next()?, allocations, totals.next()? - calls_of("clock_gettime")];
+    Some(counts.map(|count| count / COUNTED as f64))
 }
 
 /// One node with three copies.
@@ -93,15 +98,18 @@ async fn counts(builds: &[Programs], directory: &Path, rounds: u32, table: &mut 
     let mut nodes = Vec::new();
     for ((programs, directory), host) in programs.iter().zip(&directories).zip(1..) {
         let node = Cluster::alone_at(host, programs, directory, &["http.workers=1"])?;
-        for row in [BATCH, PUT] {
-            load(&node, row).fill_with(3 * USERS, USERS, VALUE_BYTES).await?;
-        }
+        load(&node, PUT).fill_with(COUNTED, USERS, VALUE_BYTES).await?;
         tell_callgrind(node.node(0)?, "instrumentation on")?;
         nodes.push(node);
     }
 
+    // Gets come first. With more data, a store flushes all its buffers as soon as the writes pause.
     let mut dumps = 1..;
-    for (row, bar) in [(APPEND, 0.65), (BATCH, 0.65), (PUT, 0.65), (GET, 0.8)] {
+    for (row, bar) in [(GET, 0.8), (APPEND, 0.65), (BATCH, 0.65), (PUT, 0.65)] {
+        for node in &nodes {
+            load(node, row).fill_with(COUNTED, USERS, VALUE_BYTES).await?;
+        }
+
         let mut counted: [[Vec<f64>; 2]; 3] = Default::default();
         for dump in dumps.by_ref().take(rounds as usize) {
             for (number, node) in nodes.iter().enumerate() {
@@ -135,27 +143,37 @@ fn cpu_seconds(cluster: &Cluster<'_>) -> Outcome<(f64, f64)> {
     Ok((locked, cluster.running().map(Process::cpu_time).sum::<Duration>().as_secs_f64()))
 }
 
+/// Four clusters with one worker each show what workers would cost if they shared nothing, not even connections.
 async fn workers(programs: &Programs, directory: &Path, rounds: u32, table: &mut Table) -> Outcome {
-    let clusters = [
-        start(programs, directory, 0, &["http.workers=1"])?,
-        start(programs, directory, 1, &["http.workers=4"])?,
-    ];
+    let start = |number, workers| start(programs, directory, number, &[&format!("http.workers={workers}")]);
+    let clusters = [start(0, 1)?, start(1, 4)?];
+    let separate = [start(2, 1)?, start(3, 1)?, start(4, 1)?, start(5, 1)?];
+
     for row in [APPEND, BATCH, PUT] {
-        let (mut costs, mut shares): ([Vec<Measured>; 2], [Vec<f64>; 2]) = Default::default();
-        for cluster in &clusters {
+        // In this order even four connections reach all clusters.
+        let nodes = (0..3).flat_map(|number| separate.iter().flat_map(move |cluster| cluster.node(number)));
+        let of_separate = Systems([nodes.collect(), Vec::new(), Vec::new()]).load(0, row);
+        for cluster in clusters.iter().chain(&separate) {
             load(cluster, row).fill(2).await?;
         }
-        for (number, cluster) in (0..rounds).flat_map(|_| clusters.iter().enumerate()) {
-            let before = cpu_seconds(cluster)?;
-            costs[number].push(load(cluster, row).measure().await?);
-            let after = cpu_seconds(cluster)?;
-            shares[number].push(100.0 * (after.0 - before.0) / (after.1 - before.1));
+
+        let (mut costs, mut shares): ([Vec<Measured>; 3], [Vec<f64>; 2]) = Default::default();
+        for _ in 0..rounds {
+            for (number, cluster) in clusters.iter().enumerate() {
+                let before = cpu_seconds(cluster)?;
+                costs[number].push(load(cluster, row).measure().await?);
+                let after = cpu_seconds(cluster)?;
+                shares[number].push(100.0 * (after.0 - before.0) / (after.1 - before.1));
+            }
+            costs[2].push(of_separate.measure().await?);
         }
 
         compare(table, &format!("{}: four workers against one", row.what), 1.25, &costs[1], &costs[0]);
-        let [one, four] = shares.map(|shares| median(shares).unwrap_or(f64::NAN));
-        let what = format!("{}: CPU under the lock of commits", row.what);
-        table.row(&what, Bar::Most(12.0, 12.0), one, "%", format!("{four:.1} % with four workers"));
+        compare(table, &format!("{}: four clusters against one", row.what), 1.25, &costs[2], &costs[0]);
+        for (shares, workers) in shares.into_iter().zip(["one worker", "four workers"]) {
+            let what = format!("{}: CPU under the lock of commits, {workers}", row.what);
+            table.row(&what, Bar::Most(12.0, 12.0), median(shares).unwrap_or(f64::NAN), "%", "");
+        }
     }
     Ok(())
 }
