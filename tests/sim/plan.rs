@@ -81,6 +81,17 @@ fn plan_for(mutant: ringwork_core::mutant::Mutant, seed: u64) -> Plan {
         Mutant::ListIncomplete => {
             Plan { service: "chat", forgets: 0, transfer_bytes_per_second: Some(4000), ..only("wipe", 5) }
         }
+        // Two nodes stay to take writes. Long pauses, because degraded reads are checked only while no node is cut off.
+        Mutant::NeverAskStrays => Plan {
+            service: "chat",
+            founders: 5,
+            skews_ms: Vec::new(),
+            forgets: 0,
+            probes: false,
+            churn: false,
+            faults_for: Duration::from_secs(45),
+            ..only("replicas-away", 30)
+        },
         Mutant::IgnoreOldCopy => Plan { service: "chat", ..only("set-back", 5) },
         Mutant::TrustOwnClock => with_one_wrong_clock(seed),
         _ => plan_of(seed),
