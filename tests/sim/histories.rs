@@ -74,6 +74,7 @@ pub fn run(module: &str, seed: u64, readable: bool) -> Report {
         "busy-chat" => contention::run(seed, BusyChat::default(), readable),
         "chat-keys" => chat_keys::run(seed),
         "late-copies" => lagging_replicas::late_copies(seed),
+        "slow-fallback" => lagging_replicas::slow_fallback(seed),
         "paused-queries" => paused_queries::run(seed),
         "undelete" => recovery::run(seed, false),
         "rollback" => recovery::run(seed, true),

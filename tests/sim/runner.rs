@@ -64,6 +64,7 @@ fn wanted() -> Result<Option<Wanted>, String> {
                     "busy",
                     "chat-keys",
                     "late-copies",
+                    "slow-fallback",
                     "missing-parts",
                     "paused-queries",
                     "undelete",

@@ -165,6 +165,7 @@ impl Mutant {
         (Self::HideDegradedRead, "busy-items"),
         (Self::IgnoreReservation, "chat-keys"),
         (Self::IgnoreLateCopies, "late-copies"),
+        (Self::IgnoreLateCopies, "slow-fallback"),
         (Self::UndeleteTwice, "undelete"),
         (Self::RollBackByJoin, "rollback"),
     ];

@@ -2,8 +2,10 @@
 
 use super::of_kv::{object, update};
 use super::{Calls, Kv};
-use futures_util::future::join_all;
-use ringwork::kv::{BucketProps, Datatype, Request};
+use futures_util::future::{join, join_all};
+use ringwork::kv::{BucketProps, Content, Datatype, PutRequest, Request};
+use ringwork_core::routing::preflist::Role;
+use ringwork_core::routing::quorum::Count;
 use ringwork_kv::{KvCommand, KvReply};
 use ringwork_sim::host::Pace;
 use ringwork_sim::workload::run_script;
@@ -21,6 +23,11 @@ pub fn late_copies(seed: u64) -> Report {
     run_script::<Kv>(seed, |builder| builder, |world| Box::pin(return_quickly(world)))
 }
 
+/// The same for a node that returns while a copy is on its way to its fallback.
+pub fn slow_fallback(seed: u64) -> Report {
+    run_script::<Kv>(seed, |builder| builder, |world| Box::pin(overtake_fallback(world)))
+}
+
 /// An addition to a large set is acknowledged by two replicas, also if only one had the earlier members.
 pub fn missing_parts(seed: u64) -> Report {
     run_script::<Kv>(seed, |builder| builder, |world| Box::pin(add_to_large_set(world)))
@@ -35,6 +42,38 @@ async fn return_quickly(world: Rc<World>) {
     }
 
     returning.kill(&world.around).await;
+    return_with(&world, &keys).await;
+}
+
+async fn overtake_fallback(world: Rc<World>) {
+    world.machine(3).kill(&world.around).await;
+    sleep(Duration::from_secs(15)).await;
+
+    // n2 is the fallback for this key. A put with siblings runs at n1 all the same.
+    let calls = calls_at(&world, 1);
+    let fits = |key: &String| {
+        let replicas = calls.preflist(object(calls.clone(), key, None).1.bytes(), 3);
+        replicas.iter().any(|entry| entry.role == Role::Fallback && entry.node != calls.core().node.id)
+    };
+    let keys: Vec<_> = (0..200).map(|number| format!("key{number}")).filter(fits).take(1).collect();
+
+    world.around.network.cut(1, 2);
+    let (store, name, props) = object(calls, &keys[0], None);
+    let props = BucketProps { w: Count::One, dw: Count::One, allow_mult: true, ..props };
+    let put = PutRequest::of(Content::of("value"));
+    let putting = async move { store.put(&Request::new(&name, &props), put).await.map(drop) };
+    world.machine(1).inside(putting).await.unwrap().unwrap();
+
+    let mend = async {
+        sleep(Duration::from_secs(1)).await;
+        world.around.network.mend_at_once(1, 2);
+    };
+    join(return_with(&world, &keys), mend).await;
+}
+
+/// Starts n3, and checks that it has these objects as soon as it counts as complete.
+async fn return_with(world: &Rc<World>, keys: &[String]) {
+    let returning = world.machine(3);
     world.start(3);
     let is_complete = || returning.core().is_some_and(|core| core.ring.load().incomplete().is_empty());
     let deadline = world.now() + Duration::from_secs(10);
@@ -45,8 +84,8 @@ async fn return_quickly(world: Rc<World>) {
 
     // No further copy may arrive during the check.
     world.machine(1).set_pace(Pace::Stopped);
-    for key in &keys {
-        if !has(&world, 3, key).await {
+    for key in keys {
+        if !has(world, 3, key).await {
             world.breaks(format!("n3 is complete without {key}"));
             break;
         }

@@ -15,7 +15,7 @@ use ringwork_core::module::vnode::{Item, Vnode};
 use ringwork_core::ring::KeyHash;
 use ringwork_core::wire::codec;
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 use tokio::sync::Notify;
 
@@ -44,10 +44,19 @@ struct LateCopy<I> {
     pause: Duration,
 }
 
+/// A copy that a fallback has not confirmed yet. If the holder returns first, the fallback refuses it, and it is in no
+/// hints. So it counts as late for as long as this exists.
+pub(crate) struct FallbackCopy {
+    partition: Partition,
+    pub(crate) sent_at: Moment,
+}
+
 struct Queue<I> {
     copies: VecDeque<LateCopy<I>>,
     /// The replicas of the copies that are on their way, and when each was queued.
     in_flight: Vec<(Partition, Moment)>,
+    /// Bounded by the requests that are under way.
+    at_fallbacks: Vec<Weak<FallbackCopy>>,
     bytes: usize,
     given_up: usize,
 }
@@ -64,6 +73,7 @@ impl<V: Vnode> Default for LateCopies<V> {
             queue: Mutex::new(Queue {
                 copies: VecDeque::new(),
                 in_flight: Vec::new(),
+                at_fallbacks: Vec::new(),
                 bytes: 0,
                 given_up: 0,
             }),
@@ -118,9 +128,30 @@ impl<V: Vnode> ServiceCore<V> {
         self.late_copies.queue.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Queues the items of a write for those of its `n` replicas that have not confirmed them.
+    /// To be called before a copy is sent to a fallback.
     #[cold]
-    pub(crate) fn send_later(&self, items: Vec<V::Item>, partitions: &[Partition], n: usize) {
+    pub(crate) fn note_fallback_copy(&self, partition: Partition) -> Arc<FallbackCopy> {
+        let copy = Arc::new(FallbackCopy { partition, sent_at: self.node.clock.moment() });
+        let all = &mut self.late_copy_queue().at_fallbacks;
+        if all.len() == all.capacity() {
+            all.retain(|copy| copy.strong_count() > 0);
+            all.reserve(all.len());
+        }
+
+        all.push(Arc::downgrade(&copy));
+        copy
+    }
+
+    /// Queues the items of a write for those of its `n` replicas that have not confirmed them. They count as late from
+    /// `since`, or from now.
+    #[cold]
+    pub(crate) fn send_later(
+        &self,
+        items: Vec<V::Item>,
+        partitions: &[Partition],
+        n: usize,
+        since: Option<Moment>,
+    ) {
         // A copy must not arrive after a later deletion of its item was forgotten.
         let kept_for =
             V::forgets_deletions_after(&self.config).map_or(KEPT_FOR, |time| KEPT_FOR.min(time / 2));
@@ -141,7 +172,7 @@ impl<V: Vnode> ServiceCore<V> {
                     bytes,
                     partition,
                     n,
-                    queued_at: now,
+                    queued_at: since.unwrap_or(now),
                     due,
                     until,
                     pause,
@@ -160,7 +191,9 @@ impl<V: Vnode> ServiceCore<V> {
 
         let queue = self.late_copy_queue();
         let waiting = queue.copies.iter().map(|copy| (copy.partition, copy.queued_at));
-        waiting.chain(queue.in_flight.iter().copied()).any(|(partition, queued_at)| {
+        let at_fallbacks =
+            queue.at_fallbacks.iter().filter_map(Weak::upgrade).map(|copy| (copy.partition, copy.sent_at));
+        waiting.chain(queue.in_flight.iter().copied()).chain(at_fallbacks).any(|(partition, queued_at)| {
             queued_at <= up_to && view.state().holder(partition) == Some(holder)
         })
     }
@@ -250,7 +283,13 @@ mod tests {
 
     #[test]
     fn the_queue_is_bounded_in_bytes_and_time() {
-        let mut queue = Queue { copies: VecDeque::new(), in_flight: Vec::new(), bytes: 0, given_up: 0 };
+        let mut queue = Queue {
+            copies: VecDeque::new(),
+            in_flight: Vec::new(),
+            at_fallbacks: Vec::new(),
+            bytes: 0,
+            given_up: 0,
+        };
         queue.push(copy(BYTES_MAX - 1, 5));
         queue.push(copy(1, 1));
         queue.push(copy(1, 1));

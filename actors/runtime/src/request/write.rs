@@ -7,6 +7,7 @@
 //! queued as a late copy.
 
 use super::{MOVES_FOLLOWED_MAX, Objections, Service, WriteResult};
+use crate::partition::late_copies::FallbackCopy;
 use crate::partition::messages::{Lost, ReplyTo, Sink, VnodeAnswer};
 use crate::partition::remote::Ask;
 use crate::platform::time::Moment;
@@ -81,6 +82,8 @@ struct ReplicaWrite {
     answered: bool,
     /// The answer was that the replica has the items, or later ones.
     confirmed: bool,
+    /// Set from the first attempt at a fallback until the items are confirmed.
+    at_fallback: Option<Arc<FallbackCopy>>,
     /// How often the items were sent. Replies to earlier attempts do not count.
     attempt: u32,
     /// The node cannot be reached, and the replica has no other one yet.
@@ -103,6 +106,7 @@ impl ReplicaWrite {
             followed: 0,
             answered: false,
             confirmed: false,
+            at_fallback: None,
             attempt: 0,
             lost: None,
             may_be_done: false,
@@ -138,6 +142,9 @@ impl WriteState {
         if let Some(place) = self.places.get_mut(replica) {
             place.answered = true;
             place.confirmed = matches!(answer, Answer::Done { .. } | Answer::Declined);
+            if place.confirmed {
+                place.at_fallback = None;
+            }
             if place.may_be_done && matches!(answer, Answer::Refused(_)) {
                 answer = Answer::Failed;
             }
@@ -219,6 +226,11 @@ impl<V: Vnode> WriteGather<V> {
     pub(super) fn send(self: &Arc<Self>, replica: usize) {
         let found = self.state().places.get(replica).map(|place| (place.entry, place.attempt));
         let Some((entry, attempt)) = found else { return };
+        if entry.role == Role::Fallback {
+            let copy = self.service.0.note_fallback_copy(entry.partition);
+            self.state().places[replica].at_fallback.get_or_insert(copy);
+        }
+
         for number in 0..self.parts().min(self.window()) {
             self.send_item(replica, number, &entry, attempt);
         }
@@ -480,7 +492,9 @@ impl<V: Vnode> Drop for WriteGather<V> {
         ran.dedup_by(|one, other| one.1 == other.1);
         self.items.extend(ran.drain(..).flat_map(|(_, changed)| changed));
         if !self.items.is_empty() {
-            self.service.0.send_later(std::mem::take(&mut self.items), &lacking, n);
+            let since =
+                state.places.iter().filter_map(|place| Some(place.at_fallback.as_ref()?.sent_at)).min();
+            self.service.0.send_later(std::mem::take(&mut self.items), &lacking, n, since);
         }
     }
 }
