@@ -120,3 +120,19 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} leads groups of entities that cannot lose another voter."
           description: "Start the missing node, or replace it."
+      - alert: RingworkLinkLags
+        expr: ringwork_replication_lag_seconds > 300
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The link {{ $labels.link }} is more than five minutes behind at {{ $labels.instance }}."
+          description: "Run 'ringwork replication status' for its last error."
+      - alert: RingworkLinkExpires
+        expr: ringwork_replication_expires_in_seconds < ringwork_replication_lag_seconds
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "The link {{ $labels.link }} has used up half of the time for which it may be down."
+          description: "Repair it now. After it has expired, the target has to be filled anew. See docs/replication.md."

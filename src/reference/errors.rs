@@ -209,6 +209,18 @@ pub(super) const REQUESTS: &[Row] = &[
 
 /// Errors for cluster changes. Nothing was changed, except possibly after `deadline`.
 pub(super) const CHANGES: &[Row] = &[
+    (
+        "404",
+        &["unknown-link"],
+        "there is no link or stream with this name",
+        "see `ringwork replication status`",
+    ),
+    (
+        "409",
+        &["link-refused"],
+        "a link cannot reach its target, does not fit it, or has expired. Definitions may have been copied",
+        "the detail says what to do",
+    ),
     ("409", &["not-the-claimant"], "the claimant changed during the request", "try again"),
     (
         "400",

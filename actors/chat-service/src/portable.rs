@@ -1,5 +1,6 @@
 //! Chat in backups and exports: the items of one user, and a message as a line of JSON.
 
+use actix_web::web::Bytes;
 use awc::http::Method;
 use ringwork_chat::recovery::Logs;
 use ringwork_chat::{ChatItem, IdempotencyKey, MessageId, user_prefix, validate_user};
@@ -18,7 +19,7 @@ declare!(
     })
     .recovered_by(|part| recovery::begin(Logs::new(part.goal), part.saved))
 );
-declare!(Portable::new("chat", exporter, request));
+declare!(Portable::new("chat", exporter, request).with_deletions(deletion));
 
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -50,6 +51,12 @@ fn exporter(_: Metadata) -> Exporter {
         });
         Ok(line.iter().map(|line| json!(line)).collect())
     })
+}
+
+fn deletion(copies: &[Bytes]) -> Result<Option<Value>, String> {
+    let item: ChatItem = joined(copies)?;
+    let field = if matches!(item, ChatItem::Mark { .. }) { "through" } else { "id" };
+    Ok(Some(json!({ "user": item.user(), field: item.id().to_string() })))
 }
 
 fn request(line: Value) -> Result<ImportRequest, String> {

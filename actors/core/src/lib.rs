@@ -17,6 +17,7 @@
 //! | [`routing`] | preference lists, quorums, coordination |
 //! | [`repair`] | anti-entropy between replicas |
 //! | [`handoff`] | transfers of data between nodes |
+//! | `replication` | links to other clusters |
 //!
 //! **Invariant:** core does not depend on actix, tokio, HTTP or any storage engine.
 
@@ -41,6 +42,8 @@ pub mod mutant;
 pub mod placement;
 pub mod prelude;
 pub mod repair;
+#[doc(hidden)]
+pub mod replication;
 pub mod ring;
 pub mod routing;
 pub mod wire;

@@ -133,6 +133,34 @@ pub enum Mutant {
     UndeleteTwice,
     /// A rollback joins the backup's item with the current one.
     RollBackByJoin,
+    /// A link removes marks before the target has confirmed their items.
+    UnmarkBeforeConfirmed,
+    /// A link removes the mark of a key that has changed again.
+    UnmarkChangedKey,
+    /// The target of a link confirms items that are not synced.
+    ConfirmBeforeSync,
+    /// A new feed of a link does not send the items that exist.
+    SkipComparisonOfNewFeed,
+    /// Hints and repairs are not marked for links.
+    SkipRepairedItems,
+    /// Every item from another cluster is sent back.
+    MarkEveryArrival,
+    /// The target of a link finds replicas with the ring size of the source.
+    RouteBySourceRing,
+    /// Links do not send deletions.
+    SkipDeletions,
+    /// A link goes on although it was down for longer than deletions are remembered.
+    IgnoreExpiredLink,
+    /// All linked clusters run timers, messages and effects.
+    RunJobsEverywhere,
+    /// A cluster runs jobs as soon as it has asked for them.
+    TakeJobsEarly,
+    /// A link sends jobs before the data of their calls.
+    SendJobFirst,
+    /// Waiting for a link skips the partitions that no node sends.
+    IgnorePartitionWithoutSender,
+    /// All pages of a link's comparison are read from one snapshot.
+    SendPageOfOldSnapshot,
 }
 
 impl Mutant {
@@ -168,6 +196,20 @@ impl Mutant {
         (Self::IgnoreLateCopies, "slow-fallback"),
         (Self::UndeleteTwice, "undelete"),
         (Self::RollBackByJoin, "rollback"),
+        (Self::UnmarkBeforeConfirmed, "links"),
+        (Self::UnmarkChangedKey, "links"),
+        (Self::ConfirmBeforeSync, "link-power-loss"),
+        (Self::SkipComparisonOfNewFeed, "links"),
+        (Self::SkipRepairedItems, "links"),
+        (Self::MarkEveryArrival, "links"),
+        (Self::RouteBySourceRing, "links"),
+        (Self::SkipDeletions, "links"),
+        (Self::IgnoreExpiredLink, "link-expiry"),
+        (Self::RunJobsEverywhere, "link-jobs"),
+        (Self::TakeJobsEarly, "link-jobs"),
+        (Self::SendJobFirst, "link-jobs"),
+        (Self::IgnorePartitionWithoutSender, "link-takeover"),
+        (Self::SendPageOfOldSnapshot, "link-first-copy"),
     ];
 
     /// All other faults.

@@ -1,5 +1,6 @@
 //! kv in backups and exports: the items of one bucket, and a value as a line of JSON.
 
+use actix_web::web::Bytes;
 use awc::http::Method;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -11,6 +12,7 @@ use ringwork_kv::recovery::Objects;
 use ringwork_kv::{Conflicts, Content, KvItem, ObjectName, OperationKey, datatype, directory};
 use ringwork_node::declare;
 use ringwork_node::operate::backup::{Exporter, ImportRequest, Portable, Restorable, joined};
+use ringwork_node::operate::replication::Linkable;
 use ringwork_node::percent::encode;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -46,7 +48,11 @@ declare!(
         part.saved
     ))
 );
-declare!(Portable::new("kv", exporter, request));
+declare!(Portable::new("kv", exporter, request).with_deletions(deletion));
+declare!(Linkable::new("kv").unless(|metadata| {
+    let name = directory::kept_from_links(metadata)?;
+    Some(format!("{name} has repl=false, but a link sends all buckets of kv; change the property"))
+}));
 
 /// Bytes, as a text where they are one.
 #[derive(Clone, Serialize, Deserialize)]
@@ -257,6 +263,19 @@ fn exporter(metadata: Metadata) -> Exporter {
         let values = shown.siblings().filter(|sibling| !sibling.content.deleted);
         Ok(values.map(|sibling| json!(line_of(&name, sibling.content))).collect())
     })
+}
+
+fn deletion(copies: &[Bytes]) -> Result<Option<Value>, String> {
+    let KvItem { name, .. } = joined(copies)?;
+    if name.bytes().starts_with(&[ringwork_kv::name::RECEIPT]) {
+        return Ok(None);
+    }
+
+    let mut line = json!({ "bucket": Data::of(&name.bucket()), "key": Data::of(name.key()) });
+    if name.bucket_type() != DEFAULT_TYPE {
+        line["type"] = name.bucket_type().into();
+    }
+    Ok(Some(line))
 }
 
 fn request(line: Value) -> Result<ImportRequest, String> {

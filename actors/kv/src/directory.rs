@@ -15,6 +15,7 @@ use ringwork_core::cluster::metadata::lifecycle::ActivationRefusal;
 use ringwork_core::cluster::metadata::{At, EntryRefusal, Metadata, Namespace, NamespaceName, Stage};
 use ringwork_core::ids::NodeId;
 use ringwork_core::limits::METADATA_KEY_BYTES_MAX;
+use ringwork_core::replication::directory::Directory;
 use ringwork_core::routing::quorum::QuorumDefaults;
 use serde_json::{Map, Value};
 use std::collections::BTreeMap;
@@ -231,6 +232,31 @@ pub fn least_n_val_of_type(metadata: &Metadata, bucket_type: &str, n_val: usize)
     ever.map_or(now, |least| least.clamp(1, now))
 }
 
+fn forbids_links(repl: Option<&Value>) -> bool {
+    repl.is_some_and(|repl| *repl == false || *repl == "false")
+}
+
+/// A type or bucket with `repl=false`, which must not be sent to another cluster.
+#[doc(hidden)]
+pub fn kept_from_links(metadata: &Metadata) -> Option<String> {
+    [TYPES, BUCKETS].into_iter().filter_map(|name| find_namespace(metadata, name)).find_map(|all| {
+        let forbids = |key: &&str| {
+            all.latest(key)
+                .is_some_and(|(_, latest)| forbids_links(Overrides::from_bytes(&latest.value).get("repl")))
+        };
+        all.keys().find(forbids).map(str::to_owned)
+    })
+}
+
+fn check_repl(metadata: &Metadata, asked: &Map<String, Value>) -> Result<(), PropProblems> {
+    if !forbids_links(asked.get("repl")) || !Directory::of(metadata).replicates("kv") {
+        return Ok(());
+    }
+    let mut problems = PropProblems::default();
+    problems.add("repl", ("not_valid", "a link sends all buckets to another cluster".to_owned()));
+    Err(problems)
+}
+
 /// Creates a type, or replaces one that is not active yet. It can be activated as soon as every member has it.
 pub fn create_type(
     metadata: &mut Metadata,
@@ -247,6 +273,7 @@ pub fn create_type(
         return Err(DirectoryError::Active(bucket_type.to_owned()));
     }
     let (none, defaults) = (Overrides::default(), BucketProps::defaults(true, quorum));
+    check_repl(metadata, asked)?;
     let given = none.change(asked, &defaults, Target::NewType, quorum.n_val)?;
     Ok(metadata.create(&namespace(TYPES)?, bucket_type, given.to_bytes(), at)?)
 }
@@ -273,6 +300,7 @@ pub fn update_type(
     }
     let before = of_type(metadata, bucket_type)?;
     let now = type_props(metadata, bucket_type, quorum)?;
+    check_repl(metadata, asked)?;
     let after = before.change(asked, &now, Target::ActiveType, quorum.n_val)?;
     let after = after.remembering(least_given(metadata, TYPES, bucket_type));
     Ok(metadata.put(&namespace(TYPES)?, bucket_type, after.to_bytes(), at)?)
@@ -289,6 +317,7 @@ pub fn set_bucket(
     let now = bucket_props(metadata, bucket_type, bucket, quorum)?;
     let key = bucket_key(bucket_type, bucket)?;
     let before = given(metadata, BUCKETS, &key).unwrap_or_default();
+    check_repl(metadata, asked)?;
     let after = before.change(asked, &now, Target::Bucket, quorum.n_val)?;
     let after = after.remembering(least_given(metadata, BUCKETS, &key));
     Ok(metadata.put(&namespace(BUCKETS)?, &key, after.to_bytes(), at)?)

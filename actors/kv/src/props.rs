@@ -9,7 +9,7 @@
 //!   cause false siblings.
 //! - `dvv_enabled`: here histories always have dots.
 //! - `chash_keyfun` and `linkfun` accept only Riak's default.
-//! - `repl` configures replication between clusters, which does not exist here.
+//! - `repl` is only checked: links send all buckets, so it cannot be false while kv is linked.
 
 pub mod change;
 

@@ -1,6 +1,6 @@
 //! `ringwork dev`: runs a local cluster for experiments, with one process per node. This module chooses names, ports
 //! and directories, and the order in which nodes start and stop. `children` manages the processes, `formation` joins
-//! them into a settled cluster, and `lifeline` stops a node when this process exits.
+//! them into a settled cluster, `sites` links two clusters, and `lifeline` stops a node when this process exits.
 
 use crate::command::client::{CliError, NodeClient, write_line};
 use crate::command::table::{counted, in_words};
@@ -14,6 +14,7 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 
 mod children;
 mod formation;
+mod sites;
 #[cfg(test)]
 mod tests;
 
@@ -66,6 +67,8 @@ pub struct DevArguments {
 /// One node of the cluster on this machine.
 #[derive(Clone, PartialEq, Eq, Debug)]
 struct DevNode {
+    /// The number of its cluster, from 0.
+    site: u16,
     name: String,
     http: SocketAddr,
     cluster: SocketAddr,
@@ -93,17 +96,19 @@ impl DevNode {
     }
 }
 
-fn layout(arguments: &DevArguments, is_closed: bool) -> Vec<DevNode> {
+fn layout(arguments: &DevArguments, is_closed: bool, sites: u16) -> Vec<DevNode> {
     let access = is_closed.then(|| arguments.data_dir.join(CERTIFICATES).join("operator"));
-    let node = |number: u16| {
-        let name = format!("n{number}");
-        let http = arguments.base_port + PORT_STEP * number;
+    let node = |index: u16| {
+        let site = index / arguments.nodes;
+        let name = format!("{}{}", if site == 0 { 'n' } else { 's' }, index % arguments.nodes + 1);
+        let http = arguments.base_port + PORT_STEP * (index + 1);
         let directory = arguments.data_dir.join(&name);
         let local = |port| SocketAddr::from((Ipv4Addr::LOCALHOST, port));
         // A node also starts without such a port, if another program has it.
         let ports = inventory::iter::<DevPort>.into_iter();
         let ports = ports.filter_map(|port| Some((port, local(http.checked_add(port.offset)?))));
         DevNode {
+            site,
             ports: ports.filter(|(_, address)| std::net::TcpListener::bind(address).is_ok()).collect(),
             http: local(http),
             cluster: local(http + 1),
@@ -114,7 +119,7 @@ fn layout(arguments: &DevArguments, is_closed: bool) -> Vec<DevNode> {
             name,
         }
     };
-    (1..=arguments.nodes).map(node).collect()
+    (0..arguments.nodes * sites).map(node).collect()
 }
 
 /// Checks that all ports are free before any node starts.
@@ -196,12 +201,30 @@ pub async fn run(
 
 /// Like [`run`]. If `is_closed`, the nodes use certificates and require authentication.
 pub async fn run_closed(
-    mut arguments: DevArguments,
+    arguments: DevArguments,
     is_closed: bool,
     output: &mut dyn Write,
     errors: &mut dyn Write,
 ) -> Result<(), CliError> {
-    let nodes = layout(&arguments, is_closed);
+    run_sites(arguments, is_closed, 1, output, errors).await
+}
+
+/// The same with one cluster, or two that are linked.
+pub(crate) async fn run_sites(
+    mut arguments: DevArguments,
+    is_closed: bool,
+    sites: u16,
+    output: &mut dyn Write,
+    errors: &mut dyn Write,
+) -> Result<(), CliError> {
+    if sites > 1 && arguments.nodes * sites > NODES_MAX {
+        return Err(CliError::Usage(format!(
+            "each of {sites} sites has at most {} nodes",
+            NODES_MAX / sites
+        )));
+    }
+
+    let nodes = layout(&arguments, is_closed, sites);
     refuse_taken_ports(&nodes)?;
     prepare(&arguments.data_dir)?;
     if is_closed {
@@ -285,7 +308,7 @@ fn start_command(arguments: &DevArguments, nodes: &[DevNode], name: &str) -> Opt
         node.http,
         node.cluster
     );
-    if let Some(other) = nodes.iter().find(|other| other.name != name) {
+    if let Some(other) = nodes.iter().find(|other| other.name != name && other.site == node.site) {
         command.push_str(&format!(" --join {}", other.cluster));
     }
     for setting in &arguments.set {
@@ -294,10 +317,17 @@ fn start_command(arguments: &DevArguments, nodes: &[DevNode], name: &str) -> Opt
     Some(command)
 }
 
-/// Joins the nodes into one cluster and prints their URLs.
+/// Joins the nodes of each site into one cluster, and prints their URLs.
 async fn form(nodes: &[DevNode], output: &mut dyn Write, errors: &mut dyn Write) -> Result<(), CliError> {
-    if let Some(warning) = formation::form(nodes, errors).await? {
-        let _ = writeln!(errors, "{warning}");
+    let sites = Vec::from_iter(nodes.chunk_by(|one, next| one.site == next.site));
+    for site in &sites {
+        if let Some(warning) = formation::form(site, errors).await? {
+            let _ = writeln!(errors, "{warning}");
+        }
+    }
+    if let [first, second] = sites[..] {
+        sites::link(first, second).await?;
+        sites::link(second, first).await?;
     }
     greet(nodes, output)
 }
@@ -326,6 +356,10 @@ fn greet(nodes: &[DevNode], output: &mut dyn Write) -> Result<(), CliError> {
             .try_for_each(|one| line(&format!("  {one}")))?;
     }
     line(&format!("  ringwork cluster status --node {}", first.url()))?;
+    if last.site > 0 {
+        line(&format!("  ringwork replication status --node {}", first.url()))?;
+        line("the nodes n1, … and s1, … are two clusters, which send each other their data")?;
+    }
     line("Ctrl-C stops all; the data stays for the next run")?;
     output.flush().map_err(CliError::writing)
 }

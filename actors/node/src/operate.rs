@@ -15,6 +15,8 @@ pub(crate) mod metrics;
 pub(crate) mod outbox;
 pub(crate) mod overview;
 pub mod repair;
+#[doc(hidden)]
+pub mod replication;
 pub mod ring;
 pub mod setting;
 pub mod status;
@@ -38,5 +40,6 @@ pub fn routes(config: &mut web::ServiceConfig) {
         .configure(compact::routes)
         .configure(dashboard::routes)
         .configure(outbox::routes)
+        .configure(replication::routes::routes)
         .configure(admin::routes);
 }

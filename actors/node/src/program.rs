@@ -11,6 +11,7 @@ use crate::operate::compact::{self, CompactArguments};
 use crate::operate::doctor::{self, DoctorArguments};
 use crate::operate::handoff::{self, HandoffArguments};
 use crate::operate::repair::{self, RepairArguments};
+use crate::operate::replication::command::{self as replication, ReplicationArguments};
 use crate::operate::ring::{self, RingArguments};
 use crate::operate::setting::{self, GetArguments, SetArguments, UnsetArguments};
 use crate::operate::status::{self, StatusArguments, WaitArguments};
@@ -24,13 +25,14 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 /// The commands that only show something, and so can be repeated with `--watch`.
-const WATCHED: [&[&str]; 7] = [
+const WATCHED: [&[&str]; 8] = [
     &["status"],
     &["doctor"],
     &["cluster", "status"],
     &["ring", "status"],
     &["handoff", "status"],
     &["repair", "status"],
+    &["replication", "status"],
     &["outbox", "list"],
 ];
 /// The id of that flag, for the commands that do not have their own.
@@ -51,6 +53,9 @@ enum Command {
         /// Require TLS and authentication, and create an operator certificate.
         #[arg(long)]
         tls: bool,
+        /// With 2, run a second cluster of as many nodes, linked in both directions.
+        #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=2))]
+        sites: u16,
     },
     /// Checks the settings, shows their effective values, or prints their reference.
     Config {
@@ -92,6 +97,8 @@ enum Command {
     Backup(BackupArguments),
     /// Merges a backup into a cluster, brings deleted data back, or rolls a part back.
     Restore(RestoreArguments),
+    /// Sends data to other clusters, and changes to other systems.
+    Replication(ReplicationArguments),
     /// Prints the items of modules as JSON Lines.
     Export(ExportArguments),
     /// Writes the lines of an export.
@@ -265,7 +272,9 @@ async fn perform(command: Command, modules: Modules, out: &mut dyn Write) -> Res
                 other => CliError::Failed(other.to_string()),
             })
         }
-        Command::Dev { arguments, tls } => dev::run_closed(arguments, tls, out, &mut std::io::stderr()).await,
+        Command::Dev { arguments, tls, sites } => {
+            dev::run_sites(arguments, tls, sites, out, &mut std::io::stderr()).await
+        }
         Command::Cluster(arguments) => cluster::run(arguments, out).await,
         Command::Ring(arguments) => ring::run(arguments, out).await,
         Command::Handoff(arguments) => {
@@ -284,6 +293,7 @@ async fn perform(command: Command, modules: Modules, out: &mut dyn Write) -> Res
         Command::Doctor(arguments) => doctor::run(arguments, out).await,
         Command::Backup(arguments) => backup::backup(arguments, out).await,
         Command::Restore(arguments) => backup::restore(arguments, modules, out).await,
+        Command::Replication(arguments) => replication::run(arguments, out).await,
         Command::Export(arguments) => backup::export(arguments, out).await,
         Command::Import(arguments) => backup::import(arguments, out).await,
         Command::Compact(arguments) => compact::run(arguments, out).await,

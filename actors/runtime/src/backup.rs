@@ -9,19 +9,17 @@ pub use crate::context::modules::Page;
 use crate::context::groups::Groups;
 use crate::context::modules::Reachable;
 use crate::context::node_core::NodeCore;
-use crate::partition::items::{decode_items, read_partition};
+use crate::partition::items::{decode_items, read_partition, standing};
 use crate::partition::vnode::encode_item;
 use crate::platform::spawner::spawn;
 use crate::storage::groups;
 use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
-use ringwork_core::cluster::membership::Ownership;
-use ringwork_core::ids::{Generation, Partition};
+use ringwork_core::ids::Partition;
 use ringwork_core::module::keyspace::Snapshot;
 use ringwork_core::module::store::{Flow, KeyRange};
 use ringwork_core::module::vnode::{Item, Vnode};
 use ringwork_core::ring::{KeyHash, RingSize};
-use ringwork_core::routing::preflist::{Judgement, Role};
 use ringwork_core::wire::blob::Blob;
 use ringwork_core::wire::{Wire, codec};
 use serde::{Deserialize, Serialize};
@@ -29,7 +27,6 @@ use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 /// The name under which nodes ask each other. No service can have it.
@@ -199,21 +196,6 @@ async fn carry_out(node: Arc<NodeCore>, question: Question) -> Result<Page, Stri
             service.merge_items(partition, ownership, items).await.map(|_| Page::default())
         }
     }
-}
-
-/// What has to be the same before and after a page is read. An error unless this node has all data of the replica.
-fn standing<V: Vnode>(node: &NodeCore, partition: Partition) -> Result<(Ownership, Generation), String> {
-    let view = node.ring.load();
-    let is_complete = |ownership: &Ownership| {
-        view.judge(V::SERVICE, partition, Role::Primary, *ownership) == Judgement::Serve { complete: true }
-            && view.completeness_epoch() == node.completeness.epoch.load(Ordering::SeqCst)
-            && !node.completeness.leaving.load(Ordering::SeqCst)
-            && (!V::IN_MEMORY || node.refills.is_done(V::SERVICE, view.state(), partition))
-            && node.generations.sealed(partition).is_empty()
-    };
-    let ownership = view.ownership(partition).filter(is_complete);
-    let lacking = || format!("node {} does not have all data of partition {} now", node.name, partition.0);
-    Ok((ownership.ok_or_else(lacking)?, node.generation_of(partition)))
 }
 
 /// See [`read`]. It reads from the disk.

@@ -11,6 +11,7 @@ pub mod founding;
 #[doc(hidden)]
 pub mod groups;
 pub mod handoff_monitor;
+pub(crate) mod links;
 pub mod metadata;
 pub(crate) mod modules;
 pub mod node_calls;

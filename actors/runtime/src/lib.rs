@@ -16,6 +16,7 @@
 //! | [`actor`] | modules that are actix actors |
 //! | [`repair`] | anti-entropy |
 //! | [`handoff`] | transfers of partitions |
+//! | `replication` | links to other clusters, and change streams |
 //! | [`operator`] | requests of operators, status and metrics |
 //! | [`node`] | start, stop, wiring |
 //!
@@ -38,6 +39,8 @@ pub mod outbox;
 pub mod partition;
 pub mod platform;
 pub mod repair;
+#[doc(hidden)]
+pub mod replication;
 pub mod request;
 pub mod storage;
 

@@ -28,6 +28,7 @@ pub use crate::partition::service_core::ServiceCore;
 use crate::partition::vnode_master::VnodeMaster;
 use crate::platform::post::Postbox;
 use crate::repair::AntiEntropy;
+use crate::replication::{LinkHost, Replication};
 use crate::request::Service;
 pub use crate::storage::start_error::StartError;
 use identity::Identity;
@@ -216,6 +217,12 @@ impl Node {
     /// The interface for operators.
     pub fn administration(&self) -> Arc<dyn Administration> {
         Arc::new(ClusterAdministration::new(self.core.clone(), self.ring_manager.clone()))
+    }
+
+    /// Lets the node take part in links, for as long as the result is held. To be called once.
+    #[doc(hidden)]
+    pub fn start_replication(&self, host: Box<dyn LinkHost>) -> Arc<Replication> {
+        Replication::start(self.core.clone(), self.hosted.iter().map(|service| service.linked()), host)
     }
 
     /// Whether this node has heard of every other member: whether it can be reached, and its report. A node that has

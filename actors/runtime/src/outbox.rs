@@ -207,6 +207,10 @@ impl<V: Vnode> JobScan<V> {
             if node.is_stopping() || view.state().holder(partition) != Some(node.id) {
                 return Ok((u64::MAX, 0));
             }
+            if node.begin_attempt(V::SERVICE).is_none() {
+                return Ok((from_ms, RESCAN_AFTER_MS));
+            }
+
             let reader = node.clone();
             let part = range.clone();
             let page = node
@@ -243,6 +247,7 @@ impl<V: Vnode> JobScan<V> {
             return;
         };
         let core = self.service.core();
+        let Some(running) = core.node.begin_attempt(V::SERVICE) else { return };
         let request = by_majority(&self.service, &name);
         let claimed_ms = core.node.clock.wall_ms();
 
@@ -251,7 +256,7 @@ impl<V: Vnode> JobScan<V> {
         let Ok(written) = request.run_checked(outbox.command(claim), &mut objections).await else { return };
         if written.verdict == Verdict::Unknown || objections.declined.is_some() {
             let release = release(self.service.clone(), name, claimed_ms);
-            return drop(spawn(release.map(|()| drop(permit))));
+            return drop(spawn(release.map(|()| drop((permit, running)))));
         }
         if written.verdict != Verdict::Done {
             return;
@@ -263,7 +268,7 @@ impl<V: Vnode> JobScan<V> {
                 let attempt = attempt(core.node.clone(), V::SERVICE, core.clone(), job);
                 spawn(async move {
                     attempt.await;
-                    drop((permit, turn));
+                    drop((permit, turn, running));
                 });
             }
             // This replica or the first one has an old copy of the job. A read repairs that.

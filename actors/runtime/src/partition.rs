@@ -9,6 +9,7 @@ pub(crate) mod due_jobs;
 pub(crate) mod hosted;
 pub(crate) mod items;
 pub(crate) mod late_copies;
+pub(crate) mod linked;
 pub(crate) mod listings;
 pub mod messages;
 pub(crate) mod relay;

@@ -7,6 +7,7 @@
 
 mod comparing_roots;
 
+use crate::context::links::Ticket;
 use crate::context::node_core::NodeCore;
 use crate::context::repair_monitor::{RepairLine, RepairSettings};
 use crate::net::Channel;
@@ -29,7 +30,7 @@ use ringwork_core::repair::hash_trees::TreeState;
 use ringwork_core::repair::listing::Summing;
 use ringwork_core::repair::root_comparison::RootMatch;
 use ringwork_core::repair::schedule::{
-    Consequence, Decisions, Pair, RootComparison, Schedule, ScheduleInput, Start,
+    Consequence, Decisions, Pair, RootComparison, Schedule, ScheduleInput, Start, pairs_of,
 };
 use ringwork_core::routing::preflist::RingView;
 use ringwork_core::wire::codec;
@@ -75,6 +76,8 @@ pub(crate) struct AntiEntropy {
     counted: Option<(u64, Arc<BTreeSet<Partition>>, [usize; 4])>,
     /// The time until which nothing is due, and the conditions under which that is true.
     resting: Option<(u64, Circumstances)>,
+    /// The partitions that are being compared because somebody waits for a link.
+    for_links: BTreeMap<Partition, Ticket>,
 }
 
 /// Conditions that a check depends on, and whose changes are not announced to the actor.
@@ -82,13 +85,14 @@ struct Circumstances {
     view: Arc<RingView>,
     trees: u64,
     failures: u64,
+    wanted: Ticket,
     settings: RepairSettings,
     serves: bool,
 }
 
 impl PartialEq for Circumstances {
     fn eq(&self, other: &Self) -> bool {
-        let of = |it: &Self| (it.trees, it.failures, it.settings, it.serves);
+        let of = |it: &Self| (it.trees, it.failures, it.wanted, it.settings, it.serves);
         Arc::ptr_eq(&self.view, &other.view) && of(self) == of(other)
     }
 }
@@ -115,6 +119,7 @@ impl AntiEntropy {
             held: None,
             counted: None,
             resting: None,
+            for_links: BTreeMap::new(),
         };
         let permits = Permits::new(1);
         Self::create(|ctx| {
@@ -152,7 +157,8 @@ impl AntiEntropy {
         let settings = node.repair.settings();
         let trees = self.service.trees().changes();
         let failures = node.completeness.failures.load(Ordering::SeqCst);
-        let around = Circumstances { view: view.clone(), trees, failures, settings, serves };
+        let wanted = node.modules.links.of(self.service.name(), |links| links.repair_wanted);
+        let around = Circumstances { view: view.clone(), trees, failures, wanted, settings, serves };
         let now_ms = self.now_ms();
         if self.resting.as_ref().is_some_and(|(until_ms, as_of)| now_ms < *until_ms && *as_of == around) {
             return node.repair.grow_older(self.service.name(), self.schedule.oldest_ms(now_ms));
@@ -166,11 +172,13 @@ impl AntiEntropy {
             self.service.catching_up().store(Arc::new(CatchingUp { failures, partitions }));
         }
 
-        if serves && view.state().was_ever_shared() {
+        // A link reads only the first replica, which can miss a write on a single node, too.
+        if serves && (view.state().was_ever_shared() || !node.link_directory().links.is_empty()) {
             if node.repair.settings().compares() {
                 self.build_next(&held, ctx);
             }
             self.schedule.compare_anew(&node.unverified.take_missed(self.service.name()));
+            self.compare_for_links(&view, &held);
             self.begin_due(&held, ctx);
             self.verify(&held);
             self.note_refilled(view.state());
@@ -238,6 +246,34 @@ impl AntiEntropy {
                 run.into_actor(self).map(move |ending, actor, ctx| actor.ended(pair, partner, &ending, ctx));
             ctx.spawn(ended);
         }
+    }
+
+    /// Has each partition compared with the later replicas of its keys that are not down, and records the end of that.
+    fn compare_for_links(&mut self, view: &RingView, held: &BTreeSet<Partition>) {
+        let node = self.service.node();
+        let name = self.service.name();
+        let is_up =
+            |pair: &Pair| view.state().holder(pair.theirs).is_some_and(|at| view.can_be_asked(name, at));
+
+        let mut begun = BTreeSet::new();
+        node.modules.links.of(name, |links| {
+            self.for_links.retain(|partition, ticket| {
+                let mut pairs = pairs_of(view.size(), node.quorum.n_val, *partition).filter(is_up);
+                let is_done = pairs.all(|pair| self.schedule.was_compared(pair));
+                links.repaired.extend(is_done.then_some((*partition, *ticket)));
+                !is_done && held.contains(partition)
+            });
+
+            // A running comparison is finished first, or frequent requests would keep it from ending.
+            for partition in held {
+                let is_wanted = links.repaired.get(partition).copied().unwrap_or(0) < links.repair_wanted;
+                if is_wanted && !self.for_links.contains_key(partition) {
+                    self.for_links.insert(*partition, links.repair_wanted);
+                    begun.insert(*partition);
+                }
+            }
+        });
+        self.schedule.compare_anew(&begun);
     }
 
     /// Records which unverified partitions have been compared with all other replicas.

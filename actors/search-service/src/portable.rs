@@ -1,12 +1,15 @@
 //! search in backups and exports: the items of one index, and a document as a line of JSON.
 
+use actix_web::web::Bytes;
 use awc::http::Method;
 use ringwork_core::cluster::metadata::Metadata;
 use ringwork_core::module::item::record::Record;
 use ringwork_core::module::recovery;
+use ringwork_core::module::vnode::Item;
 use ringwork_node::command::client::percent_encode;
 use ringwork_node::declare;
 use ringwork_node::operate::backup::{Exporter, ImportRequest, Portable, Restorable, joined};
+use ringwork_node::operate::replication::Linkable;
 use ringwork_search::directory;
 use ringwork_search::document::block::{self, LABEL, PARENT, ROOT};
 use ringwork_search::document::{Fields, VERSION, id_of};
@@ -25,7 +28,8 @@ declare!(
     .recovered_by(|part| recovery::begin(OfIndex::new(part.goal, &part.prefix), part.saved))
     .renewed_by(renewed)
 );
-declare!(Portable::new("search", exporter, request));
+declare!(Portable::new("search", exporter, request).with_deletions(deletion));
+declare!(Linkable::new("search").without(directory::DELETED));
 
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -81,6 +85,12 @@ fn exporter(metadata: Metadata) -> Exporter {
             nested(schema, stored.text.value())?.into_iter().filter(|document| !document.is_empty());
         Ok(documents.map(|document| json!(Line { index: index.to_owned(), document })).collect())
     })
+}
+
+fn deletion(copies: &[Bytes]) -> Result<Option<Value>, String> {
+    let record: Record<StoredDocument> = joined(copies)?;
+    let key = String::from_utf8_lossy(record.routing_key());
+    Ok(parts(&key).map(|(index, _, id)| json!({ "index": index, "id": id })))
 }
 
 fn request(line: Value) -> Result<ImportRequest, String> {

@@ -10,7 +10,8 @@ use std::collections::BTreeMap;
 pub(crate) const INDEXES: &str = "search-indexes";
 const SCHEMAS: &str = "search-schemas";
 /// The deleted indexes whose documents are still stored, by the prefix of their keys.
-pub(crate) const DELETED: &str = "search-deleted";
+#[doc(hidden)]
+pub const DELETED: &str = "search-deleted";
 
 /// An index.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]

@@ -123,6 +123,17 @@ pub fn run_script_with<V: Vnode<Config: Default>>(
     run(plan, Rc::new(service), false)
 }
 
+/// A service that hosts `V` and whatever `host` adds, for [`crate::world::run_together`].
+#[doc(hidden)]
+pub fn service_with<V: Vnode>(
+    config: V::Config,
+    clients: Rc<dyn Clients>,
+    host: impl Fn(NodeBuilder) -> NodeBuilder + 'static,
+    started: impl Fn(&Node) + 'static,
+) -> Rc<dyn Service> {
+    Rc::new(Simulated::<V> { config, keys: &[], clients, host: Box::new(host), started: Box::new(started) })
+}
+
 struct Script(Box<dyn Fn(Rc<World>) -> Later<()>>);
 
 impl Clients for Script {

@@ -83,18 +83,23 @@ pub struct Report {
 
 /// Runs one plan on the calling thread. Time is virtual, so waiting takes no real time.
 pub fn run(plan: Plan, service: Rc<dyn Service>, readable: bool) -> Report {
+    run_together(vec![(plan, service)], readable).remove(0)
+}
+
+/// Runs several clusters side by side. They share only the time and the trace.
+pub fn run_together(clusters: Vec<(Plan, Rc<dyn Service>)>, readable: bool) -> Vec<Report> {
     ringwork_core::knobs::set_simulated(true);
     let runtime =
         tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build().unwrap();
     let tasks = tokio::task::LocalSet::new();
-    let report = tasks.block_on(&runtime, async move {
+    let reports = tasks.block_on(&runtime, async move {
         let trace = Trace::new(readable);
-        let world = World::new(plan, service, trace);
-        world.run().await
+        let runs = clusters.into_iter().map(|(plan, service)| World::new(plan, service, trace.clone()).run());
+        futures_util::future::join_all(runs).await
     });
     drop(tasks);
     ringwork_core::knobs::set_simulated(false);
-    report
+    reports
 }
 
 impl World {

@@ -299,6 +299,10 @@ impl<M: EntryModule> Vnode for OfEntries<M> {
         M::DURABLE.then_some(M::REMOVALS_KEPT)
     }
 
+    fn keeps_deletions_for(_: &M::Config) -> Option<Duration> {
+        Some(M::REMOVALS_KEPT)
+    }
+
     fn handle_command(
         &mut self,
         command: Self::Command,

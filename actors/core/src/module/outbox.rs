@@ -294,6 +294,11 @@ pub(crate) fn is_reserved(key: &[u8]) -> bool {
     key.starts_with(PREFIX)
 }
 
+/// All those keys.
+pub(crate) fn reserved_keys() -> KeyRange {
+    KeyRange::prefix(PREFIX)
+}
+
 /// Whether a row belongs to the index, and so is no item.
 pub(crate) fn is_index_row(key: &[u8]) -> bool {
     matches!(key.strip_prefix(PREFIX), Some([DUE | FAILING, ..]))

@@ -142,6 +142,13 @@ pub struct KeyRange {
 }
 
 impl KeyRange {
+    /// One key.
+    #[doc(hidden)]
+    pub fn only(key: &[u8]) -> Self {
+        let key = Bytes::copy_from_slice(key);
+        Self { start: Bound::Included(key.clone()), end: Bound::Included(key) }
+    }
+
     /// Every key.
     pub fn all() -> Self {
         Self { start: Bound::Unbounded, end: Bound::Unbounded }

@@ -223,6 +223,13 @@ pub trait Vnode: Sized + Send + Unpin + 'static {
         None
     }
 
+    /// The same for links between clusters. It differs for a module in memory, because a cluster keeps its data
+    /// although each node loses it.
+    #[doc(hidden)]
+    fn keeps_deletions_for(config: &Self::Config) -> Option<Duration> {
+        Self::forgets_deletions_after(config)
+    }
+
     /// The command for a second replica if the first one that got `command` is late or has failed. The first one may
     /// have run it, or may still run it; both runs together must have the effect of one. With `None`, the default, no
     /// second replica is asked, and the request ends as *unknown*.

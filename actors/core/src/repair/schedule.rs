@@ -443,8 +443,13 @@ impl Schedule {
 
     /// Whether a partition that was unverified has been compared with all other replicas since.
     pub fn is_verified(&self, size: RingSize, n: usize, partition: Partition) -> bool {
-        let was_compared = |pair| self.states.get(&pair).is_some_and(|state| state.was_compared);
-        pairs_with(size, n, partition).all(was_compared)
+        pairs_with(size, n, partition).all(|pair| self.was_compared(pair))
+    }
+
+    /// Whether a pair was compared completely since [`Self::compare_anew`].
+    #[doc(hidden)]
+    pub fn was_compared(&self, pair: Pair) -> bool {
+        self.states.get(&pair).is_some_and(|state| state.was_compared)
     }
 
     /// The number of pairs that this node begins.

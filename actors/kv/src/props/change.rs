@@ -60,7 +60,7 @@ impl PropProblems {
             .into()
     }
 
-    fn add(&mut self, name: &str, (word, expected): (&'static str, String)) {
+    pub(crate) fn add(&mut self, name: &str, (word, expected): (&'static str, String)) {
         let unknown = self.0.values().filter(|problem| problem.word == UNKNOWN).count();
         if word != UNKNOWN || unknown < UNKNOWN_NAMED_MAX {
             let name = name.chars().take(NAME_SHOWN_MAX).collect();

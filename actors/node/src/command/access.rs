@@ -5,8 +5,8 @@ use super::client::CliError;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use ringwork_runtime::net::certificates;
-use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::client::{VerifierBuilderError, WebPkiServerVerifier};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::{ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme};
@@ -51,18 +51,28 @@ pub fn encryption() -> Result<Arc<ClientConfig>, CliError> {
 /// Makes a configuration expect a certificate for `address`, whatever host the URL names. The HTTP client cannot use an
 /// IPv6 address as the name of a server.
 pub(crate) fn expecting(address: Ipv6Addr, config: Arc<ClientConfig>) -> Result<Arc<ClientConfig>, CliError> {
-    let mut trusted = RootCertStore::empty();
-    trusted.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
+    let mut trusted = rustls_native_certs::load_native_certs().certs;
     if let Some(directory) = var_os(CERTIFICATES_VARIABLE).filter(|directory| !directory.is_empty()) {
         let authorities =
             CertificateDer::pem_file_iter(Path::new(&directory).join(certificates::AUTHORITY_FILE));
-        trusted.add_parsable_certificates(authorities.into_iter().flatten().flatten());
+        trusted.extend(authorities.into_iter().flatten().flatten());
     }
+    expecting_from(address, config, trusted)
+        .map_err(|error| CliError::Failed(format!("{CERTIFICATES_VARIABLE}: {error}")))
+}
+
+/// The same with only these authorities.
+pub(crate) fn expecting_from(
+    address: Ipv6Addr,
+    config: Arc<ClientConfig>,
+    authorities: Vec<CertificateDer<'static>>,
+) -> Result<Arc<ClientConfig>, VerifierBuilderError> {
+    let mut trusted = RootCertStore::empty();
+    trusted.add_parsable_certificates(authorities);
 
     let mut config = Arc::unwrap_or_clone(config);
-    let usual =
-        WebPkiServerVerifier::builder_with_provider(trusted.into(), config.crypto_provider().clone()).build();
-    let usual = usual.map_err(|error| CliError::Failed(format!("{CERTIFICATES_VARIABLE}: {error}")))?;
+    let usual = WebPkiServerVerifier::builder_with_provider(trusted.into(), config.crypto_provider().clone())
+        .build()?;
     config.dangerous().set_certificate_verifier(Arc::new(ForAddress { usual, address }));
     config.enable_sni = false;
     Ok(Arc::new(config))

@@ -244,7 +244,7 @@ impl NodeStream {
 }
 
 /// Whether the peer responded with something other than TLS.
-fn is_not_tls(error: &io::Error) -> bool {
+pub(crate) fn is_not_tls(error: &io::Error) -> bool {
     let error = error.get_ref().and_then(|inner| inner.downcast_ref::<rustls::Error>());
     matches!(error, Some(rustls::Error::InvalidMessage(rustls::InvalidMessage::InvalidContentType)))
 }

@@ -54,8 +54,7 @@ impl Children {
     /// Starts all nodes. If one fails to start, those already started are killed.
     pub(super) fn start(program: &Path, nodes: &[DevNode], settings: &[String]) -> Result<Self, CliError> {
         let mut children = Self(Vec::new());
-        let seed = nodes.first().map(|node| node.cluster.to_string()).unwrap_or_default();
-        for (position, node) in nodes.iter().enumerate() {
+        for node in nodes {
             let cannot = |error| {
                 CliError::Failed(format!(
                     "{} cannot be started with its log {}: {error}",
@@ -70,8 +69,10 @@ impl Children {
             command.args(["--http", &node.http.to_string(), "--cluster", &node.cluster.to_string()]);
             command.arg(format!("--{LIFELINE_FLAG}"));
             // Existing members also need the seed to find each other after all ports have changed.
-            if position > 0 {
-                command.args(["--join", &seed]);
+            if let Some(seed) =
+                nodes.iter().find(|first| first.site == node.site).filter(|first| *first != node)
+            {
+                command.args(["--join", &seed.cluster.to_string()]);
             }
             command.args([
                 "--set",

@@ -206,7 +206,8 @@ mod tests {
     /// Three new nodes that all use the same URL.
     fn nodes(url: &str) -> Vec<DevNode> {
         let data_dir = PathBuf::from("/nowhere");
-        let mut nodes = layout(&DevArguments { nodes: 3, base_port: 8100, data_dir, set: Vec::new() }, false);
+        let mut nodes =
+            layout(&DevArguments { nodes: 3, base_port: 8100, data_dir, set: Vec::new() }, false, 1);
         let address = url.trim_start_matches("http://").parse().unwrap();
         nodes.iter_mut().for_each(|node| node.http = address);
         nodes

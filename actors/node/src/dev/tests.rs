@@ -15,7 +15,7 @@ fn parsed(words: &[&str]) -> Result<DevArguments, clap::Error> {
 
 #[test]
 fn nodes_have_names_ports_and_directories_of_their_own() {
-    let nodes = layout(&parsed(&[]).unwrap(), false);
+    let nodes = layout(&parsed(&[]).unwrap(), false, 1);
     let shown: Vec<String> =
         nodes.iter().map(|node| format!("{} {} {}", node.name, node.http, node.cluster)).collect();
     assert_eq!(
@@ -28,7 +28,7 @@ fn nodes_have_names_ports_and_directories_of_their_own() {
     );
     assert_eq!(nodes[2].directory, Path::new("./dev-data/n3"));
     assert_eq!(nodes[2].log, Path::new("./dev-data/n3.log"));
-    let most = layout(&parsed(&["--nodes", "16", "--base-port", "65374"]).unwrap(), false);
+    let most = layout(&parsed(&["--nodes", "16", "--base-port", "65374"]).unwrap(), false, 1);
     assert_eq!(most.last().unwrap().cluster.port(), 65_535);
     for wrong in [["--nodes", "0"], ["--nodes", "17"], ["--base-port", "65375"], ["--base-port", "0"]] {
         assert!(parsed(&wrong).is_err(), "{wrong:?}");
@@ -37,7 +37,7 @@ fn nodes_have_names_ports_and_directories_of_their_own() {
 
 #[test]
 fn a_port_in_use_is_reported_with_its_node_and_a_remedy() {
-    let mut nodes = layout(&parsed(&["--nodes", "1"]).unwrap(), false);
+    let mut nodes = layout(&parsed(&["--nodes", "1"]).unwrap(), false, 1);
     let taken = TcpListener::bind("127.0.0.1:0").unwrap();
     nodes[0].http = "127.0.0.1:0".parse().unwrap();
     nodes[0].cluster = taken.local_addr().unwrap();
@@ -52,7 +52,7 @@ fn a_port_in_use_is_reported_with_its_node_and_a_remedy() {
 #[test]
 fn the_greeting_says_where_the_nodes_are_and_what_to_try() {
     let mut output = Vec::new();
-    greet(&layout(&parsed(&[]).unwrap(), false), &mut output).unwrap();
+    greet(&layout(&parsed(&[]).unwrap(), false, 1), &mut output).unwrap();
     let text = String::from_utf8(output).unwrap();
     assert!(
         text.starts_with("three nodes serve:\n  n1  http://127.0.0.1:8110  (log: ./dev-data/n1.log)\n"),

@@ -139,7 +139,7 @@ impl Problem {
         let (status, title, retry) = match code.as_str() {
             "bad-location" | "bad-limit" | "bad-setting" | "bad-request" | "bad-account" | "seed-is-self"
             | "not-a-cluster-port" => (StatusCode::BAD_REQUEST, "The request is wrong", false),
-            "unknown-node" | "unknown-service" | "unknown-setting" | "unknown-partition" => {
+            "unknown-node" | "unknown-service" | "unknown-setting" | "unknown-partition" | "unknown-link" => {
                 (StatusCode::NOT_FOUND, "Not found", false)
             }
             "claimant-unreachable"

@@ -22,6 +22,7 @@ mod restoring;
 pub(super) mod routes;
 mod taking;
 
+pub(super) use entries::{ACCOUNTS, OF_THE_CLUSTER};
 pub(crate) use export::{ExportArguments, export};
 pub use export::{Exporter, Portable, joined};
 pub use import::ImportRequest;

@@ -142,7 +142,7 @@ fn of_authority(error: AuthorityError) -> CliError {
 }
 
 /// Atomically writes a file that only its owner can read.
-fn write_private(path: &Path, text: &str) -> Result<(), CliError> {
+pub(crate) fn write_private(path: &Path, text: &str) -> Result<(), CliError> {
     let next = path.with_extension("next");
     let written = || {
         let _ = std::fs::remove_file(&next);

@@ -3,6 +3,7 @@
 
 use super::cluster::understood;
 use super::overview::{Overview, Report};
+use super::replication;
 use crate::command::client::{CliError, NodeArguments, json_line, printable, write_line};
 use crate::command::table::{bytes, counted};
 use ringwork_runtime::cluster::administration::{Availability, RingStatus};
@@ -212,17 +213,27 @@ fn examine(overview: &Overview, ring: &RingStatus) -> Vec<Finding> {
             findings.add("entities", *is_problem, format!("at {name}, {found}"), advice);
         }
     }
+    for (is_problem, found) in overview.replication.iter().flat_map(replication::screen::findings) {
+        findings.add("replication", is_problem, found, "'ringwork replication status' has the details");
+    }
     findings.0
 }
 
 /// Runs `ringwork doctor`.
 pub(crate) async fn run(arguments: DoctorArguments, output: &mut dyn Write) -> Result<(), CliError> {
     let client = arguments.node.client()?;
-    let overview = understood(&client.get("/admin/overview").await?, client.url())?;
+    let mut overview: Overview = understood(&client.get("/admin/overview").await?, client.url())?;
+    // Only this route compares definitions. It is closed while a node starts.
+    if let Some(links) = &mut overview.replication
+        && let Ok(status) = client.get(replication::routes::STATUS).await
+    {
+        *links = understood(&status, client.url())?;
+    }
     let findings = examine(&overview, &understood(&client.get("/admin/ring").await?, client.url())?);
 
     let has_entities = overview.reports.values().any(|report| report.entities.is_some());
-    let checks = Vec::from_iter(CHECKS.into_iter().chain(has_entities.then_some("entities")));
+    let mut checks = Vec::from_iter(CHECKS.into_iter().chain(has_entities.then_some("entities")));
+    checks.extend(overview.replication.is_some().then_some("replication"));
     if arguments.node.json {
         write_line(output, &json_line(&json!({ "checks": checks, "findings": findings })))?;
     }

@@ -7,6 +7,8 @@ use ringwork_runtime::operator::handoff_metrics;
 use ringwork_runtime::outbox::failing;
 use ringwork_runtime::platform::metrics::Metrics;
 use ringwork_runtime::platform::{open_files, process};
+use ringwork_runtime::replication::Replication;
+use std::sync::Arc;
 
 pub(super) async fn answer(state: web::Data<AppState>) -> HttpResponse {
     HttpResponse::Ok().content_type("text/plain; version=0.0.4; charset=utf-8").body(of(&state).text())
@@ -23,6 +25,7 @@ pub(crate) fn of(state: &AppState) -> Metrics {
     add_security(state, &mut metrics);
     handoff_metrics::add_metrics(&core.handoff.snapshot(), &mut metrics);
     core.repair.add_metrics(&mut metrics);
+    state.module::<Arc<Replication>>().iter().for_each(|links| links.add_metrics(&mut metrics));
     failing::add_metrics(core, &mut metrics);
     metrics
         .gauge("actor_entries_unreadable", "Stored entries that the actors cannot read.")

@@ -8,14 +8,17 @@ use crate::front::changes;
 use crate::front::input::Query;
 use crate::front::traffic::{BOUNDS_SECONDS, ModuleTraffic};
 use actix_web::{HttpRequest, HttpResponse, web};
-use futures_util::future::join_all;
+use futures_util::future::{OptionFuture, join, join_all};
 use ringwork_core::gossip::detector::Availability;
 use ringwork_core::wire::codec;
 use ringwork_runtime::cluster::administration::{ClusterStatus, TransferStatus};
 use ringwork_runtime::platform::{open_files, process};
+use ringwork_runtime::replication::Replication;
+use ringwork_runtime::replication::status::ReplicationStatus;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 /// The name under which nodes ask each other. No service can have it.
@@ -38,6 +41,8 @@ pub(crate) struct Overview {
     pub(crate) latency_bounds_seconds: Vec<f64>,
     /// The reports by the names of the members. Members that are down, slow or of an earlier release have none.
     pub(crate) reports: BTreeMap<String, Report>,
+    /// Null if the cluster never had to do with a link.
+    pub(crate) replication: Option<ReplicationStatus>,
 }
 
 /// What a node says about itself. Nodes send it as JSON, so that it can gain fields.
@@ -123,7 +128,7 @@ fn report(state: &AppState) -> Report {
 
 /// Gives the other members this node's report from now on.
 pub(crate) fn answer_members(state: &web::Data<AppState>) {
-    let weak = std::sync::Arc::downgrade(&state.clone().into_inner());
+    let weak = Arc::downgrade(&state.clone().into_inner());
     state.core.calls.answer(NAME, move |_, answer| {
         let json = weak.upgrade().and_then(|state| serde_json::to_string(&report(&state)).ok());
         json.and_then(|json| codec::encode(&json).ok()).map(answer);
@@ -142,7 +147,11 @@ pub(super) async fn answer(state: web::Data<AppState>, request: HttpRequest) -> 
         let json: String = core.ask_node(node, NAME, &(), REPORT_WITHIN).await.ok()?;
         Some((view.name(node).to_string(), serde_json::from_str(&json).ok()?))
     };
-    let mut reports: BTreeMap<_, _> = join_all(others.map(&ask)).await.into_iter().flatten().collect();
+    let links = state.module::<Arc<Replication>>().ok().filter(|links| links.is_used());
+    let (reports, replication) =
+        join(join_all(others.map(&ask)), OptionFuture::from(links.map(|links| links.status()))).await;
+
+    let mut reports: BTreeMap<_, _> = reports.into_iter().flatten().collect();
     reports.insert(core.name.clone(), report(&state));
 
     changes::answer(Ok(Overview {
@@ -152,5 +161,6 @@ pub(super) async fn answer(state: web::Data<AppState>, request: HttpRequest) -> 
         last_backup: LastBackup::of(&core.metadata.current()),
         latency_bounds_seconds: BOUNDS_SECONDS.to_vec(),
         reports,
+        replication,
     }))
 }

@@ -10,8 +10,9 @@ use std::borrow::Cow;
 use std::fmt;
 
 /// The permissions of operators' routes.
-const OF_OPERATORS: Permissions =
-    Permissions::of("admin").others(&["read", "backup", "restore"]).administer(&["change", "users"]);
+const OF_OPERATORS: Permissions = Permissions::of("admin")
+    .others(&["read", "backup", "restore", "replicate"])
+    .administer(&["change", "users"]);
 /// What every user has. No permission of a service can have this name.
 pub(super) const LOGIN: &str = "login";
 /// The permissions of a service that declares none.
@@ -207,6 +208,7 @@ pub(super) fn of(classify: &[Classify], method: &Method, path: &str) -> Needed {
     match parts.as_slice() {
         ["admin", "users" | "revocations", ..] => Needed::new("admin.users", &[]),
         ["admin", "backup", ..] => Needed::new("admin.backup", &[]),
+        ["admin", "replication", "receive"] => Needed::new("admin.replicate", &[]),
         ["admin", "restore", "items" | "entities"] => Needed::new("admin.restore", &[]),
         // The metadata has the users.
         ["admin", "restore", ..] => Needed::new("admin.users", &[]),

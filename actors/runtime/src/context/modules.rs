@@ -2,6 +2,7 @@
 //! do not.
 
 use crate::context::groups::Groups;
+use crate::context::links::Links;
 use crate::context::tells::Tells;
 use crate::platform::post::Later;
 use arc_swap::ArcSwapOption;
@@ -67,6 +68,7 @@ pub(crate) struct Modules {
     pub(crate) entries_unreadable: AtomicU64,
     /// The messages to actors that this node still has to deliver.
     pub(crate) tells: Tells,
+    pub(crate) links: Links,
     /// They hold the node, so the stop removes them.
     pub(crate) groups: ArcSwapOption<Arc<dyn Groups>>,
 }

@@ -4,6 +4,7 @@
 use crate::net::Responder;
 use crate::partition::anti_entropy;
 use crate::partition::items::{self, Collecting, MergedItems, ScanRange, Scanned};
+use crate::partition::linked::LinkedService;
 use crate::partition::remote::{PageHead, RequestHead, RootsAsked, TreesAsked};
 use crate::partition::service_core::ServiceCore;
 use crate::partition::vnode::{Fetched, HandoffTask, Marking};
@@ -45,6 +46,8 @@ pub(crate) trait HostedService: Send + Sync {
     fn stop(&self) -> Later<()>;
     /// Whether a replica on `holder` still lacks a late copy that was queued up to this time.
     fn has_late_copies(&self, holder: NodeId, up_to: Moment) -> bool;
+    /// Its interface for links to other clusters.
+    fn linked(&self) -> Arc<dyn LinkedService>;
 
     /// Returns those partitions that are empty, and holds back requests to them until `thaw`.
     fn freeze(&self, partitions: Vec<Partition>) -> Later<BTreeSet<Partition>>;
@@ -141,6 +144,10 @@ impl<V: Vnode> HostedService for Hosting<V> {
 
     fn has_late_copies(&self, holder: NodeId, up_to: Moment) -> bool {
         self.0.has_late_copies(holder, up_to)
+    }
+
+    fn linked(&self) -> Arc<dyn LinkedService> {
+        Arc::new(Self(self.0.clone()))
     }
 
     fn stop(&self) -> Later<()> {

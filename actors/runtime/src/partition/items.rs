@@ -2,16 +2,17 @@
 //! into a generation that is not served. This module decides how items are encoded, and what happens if one cannot be
 //! read.
 
+use crate::context::node_core::NodeCore;
 use crate::partition::messages::{Asked, ReplyTo, Request, Sink, Task, VnodeAnswer};
 use crate::partition::service_core::ServiceCore;
 use crate::partition::vnode::encode_item;
 use crate::platform::post::Later;
 use crate::storage::generations::Generations;
 use bytes::Bytes;
-use ringwork_core::ids::{Generation, Partition};
+use ringwork_core::ids::{ClusterId, Generation, Partition};
 use ringwork_core::keyspace::{Keyspace, KeyspaceHost, Sequence, Snapshot};
 use ringwork_core::membership::Ownership;
-use ringwork_core::preflist::Role;
+use ringwork_core::preflist::{Judgement, Role};
 use ringwork_core::quorum::Refusal;
 use ringwork_core::ring::{KeyHash, RingSize};
 use ringwork_core::store::{Flow, KeyRange};
@@ -19,6 +20,7 @@ use ringwork_core::vnode::{Item, Vnode};
 use ringwork_core::wire::{Wire, codec};
 use std::ops::Bound;
 use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use tokio::sync::oneshot;
@@ -80,13 +82,24 @@ pub(crate) async fn merge<V: Vnode>(
     ownership: Ownership,
     items: Vec<Bytes>,
 ) -> MergedItems {
+    let asked = Asked { role: Role::Primary, possession: ownership, complete_only: false };
+    merge_as(service, partition, asked, items, None).await
+}
+
+/// The same in any role. `origin` is the other cluster that has sent the items.
+pub(crate) async fn merge_as<V: Vnode>(
+    service: Arc<ServiceCore<V>>,
+    partition: Partition,
+    asked: Asked,
+    items: Vec<Bytes>,
+    origin: Option<ClusterId>,
+) -> MergedItems {
     let deadline = service.node.clock.moment() + MERGE_WITHIN;
     for encoded in items.chunks(MERGED_AT_A_TIME) {
         loop {
             // A vnode rarely refuses them, so decoding them again then is cheaper than keeping a copy.
             let some = decode_items::<V>(encoded)?;
-            let asked = Asked { role: Role::Primary, possession: ownership, complete_only: false };
-            let (sink, answer) = Answer::pair();
+            let (sink, answer) = Answer::pair(origin);
             let reply = ReplyTo::new(sink, 0);
             let task = Task::MergeMany(some);
             service.post(partition, Request { asked, task, reply, deadline, sync: false });
@@ -137,9 +150,27 @@ pub(crate) async fn scan<V: Vnode>(
     scanned.map_err(|_| "the worker pool is full".to_owned())?
 }
 
+/// What has to be the same before and after a page is read. An error unless this node has all data of the replica.
+pub(crate) fn standing<V: Vnode>(
+    node: &NodeCore,
+    partition: Partition,
+) -> Result<(Ownership, Generation), String> {
+    let view = node.ring.load();
+    let is_complete = |ownership: &Ownership| {
+        view.judge(V::SERVICE, partition, Role::Primary, *ownership) == Judgement::Serve { complete: true }
+            && view.completeness_epoch() == node.completeness.epoch.load(Ordering::SeqCst)
+            && !node.completeness.leaving.load(Ordering::SeqCst)
+            && (!V::IN_MEMORY || node.refills.is_done(V::SERVICE, view.state(), partition))
+            && node.generations.sealed(partition).is_empty()
+    };
+    let ownership = view.ownership(partition).filter(is_complete);
+    let lacking = || format!("node {} does not have all data of partition {} now", node.name, partition.0);
+    Ok((ownership.ok_or_else(lacking)?, node.generation_of(partition)))
+}
+
 /// Reads the committed data of a partition, if it has any.
 pub(crate) fn read_partition(
-    node: &crate::context::node_core::NodeCore,
+    node: &NodeCore,
     service: &str,
     partition: Partition,
     read: impl FnOnce(&Snapshot) -> Result<(), String>,
@@ -150,20 +181,27 @@ pub(crate) fn read_partition(
 }
 
 /// Receives one reply of a vnode.
-struct Answer<V: Vnode>(Mutex<Option<oneshot::Sender<VnodeAnswer<V>>>>);
+struct Answer<V: Vnode> {
+    sender: Mutex<Option<oneshot::Sender<VnodeAnswer<V>>>>,
+    origin: Option<ClusterId>,
+}
 
 impl<V: Vnode> Answer<V> {
-    fn pair() -> (Arc<dyn Sink<V>>, oneshot::Receiver<VnodeAnswer<V>>) {
+    fn pair(origin: Option<ClusterId>) -> (Arc<dyn Sink<V>>, oneshot::Receiver<VnodeAnswer<V>>) {
         let (sender, receiver) = oneshot::channel();
-        (Arc::new(Self(Mutex::new(Some(sender)))), receiver)
+        (Arc::new(Self { sender: Mutex::new(Some(sender)), origin }), receiver)
     }
 }
 
 impl<V: Vnode> Sink<V> for Answer<V> {
     fn answer(&self, _: usize, answer: VnodeAnswer<V>) {
-        if let Some(sender) = self.0.lock().unwrap_or_else(PoisonError::into_inner).take() {
+        if let Some(sender) = self.sender.lock().unwrap_or_else(PoisonError::into_inner).take() {
             let _ = sender.send(answer);
         }
+    }
+
+    fn origin(&self) -> Option<ClusterId> {
+        self.origin
     }
 }
 
@@ -278,7 +316,7 @@ impl<V: Vnode> Collecting for GenerationCollector<V> {
                 .on_pool_in_turn(move || {
                     let items = decode_items::<V>(&items)?;
                     let mut open = open.lock().unwrap_or_else(PoisonError::into_inner);
-                    let committed = open.committed.load(std::sync::atomic::Ordering::Acquire);
+                    let committed = open.committed.load(Ordering::Acquire);
                     open.host.committed(Sequence(committed));
 
                     let merge = AssertUnwindSafe(|| {
@@ -295,7 +333,7 @@ impl<V: Vnode> Collecting for GenerationCollector<V> {
                     let written = sealed.sequence.0;
                     service.node.storage.submit(sealed.writes, false, move |result| {
                         if result.is_ok() && written > 0 {
-                            committed_through.store(written, std::sync::atomic::Ordering::Release);
+                            committed_through.store(written, Ordering::Release);
                         }
                     });
                     Ok(())

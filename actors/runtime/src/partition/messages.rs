@@ -3,6 +3,7 @@
 
 use crate::platform::time::Moment;
 use ringwork_core::cluster::membership::Ownership;
+use ringwork_core::ids::ClusterId;
 use ringwork_core::module::page::{Page, PageBounds};
 use ringwork_core::module::question::Question;
 use ringwork_core::module::vnode::{Merged, Vnode};
@@ -126,6 +127,12 @@ pub trait Sink<V: Vnode>: Send + Sync {
     fn lost(&self, replica: usize, lost: Lost) {
         self.answer(replica, lost.into());
     }
+
+    /// The other cluster that has sent the items of the request, if any.
+    #[doc(hidden)]
+    fn origin(&self) -> Option<ClusterId> {
+        None
+    }
 }
 
 /// Why a node that cannot be reached gives no reply.
@@ -184,6 +191,11 @@ impl<V: Vnode> ReplyTo<V> {
 
     pub(crate) fn request(&self) -> Option<ringwork_core::ids::RequestId> {
         self.request
+    }
+
+    /// See [`Sink::origin`].
+    pub(crate) fn origin(&self) -> Option<ClusterId> {
+        self.to.as_ref()?.0.origin()
     }
 
     /// Sends the reply.

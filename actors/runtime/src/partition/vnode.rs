@@ -1,14 +1,15 @@
 //! Runs one vnode: the module's turns one after another, with panics caught so that they affect only this vnode. It
 //! submits what a turn wrote to the storage, and sends the reply once that is committed. It decides nothing about data.
 //! `vnode/actor.rs` has the actor around it, `vnode/handoff.rs` its tasks for transfers, `vnode/change_feed.rs` those
-//! for indexes, `vnode/listing.rs` those for listings, `vnode/trees.rs` those for hash trees, `vnode/actor_link.rs`
-//! those for actor modules. The vnode master decides what happens after it ends.
+//! for indexes, `vnode/link_feed.rs` those for links, `vnode/listing.rs` those for listings, `vnode/trees.rs` those for
+//! hash trees, `vnode/actor_link.rs` those for actor modules. The vnode master decides what happens after it ends.
 
 mod actor;
 mod actor_link;
 mod change_feed;
 mod committed_reads;
 mod handoff;
+pub(crate) mod link_feed;
 mod listing;
 mod trees;
 
@@ -65,6 +66,8 @@ pub struct Opened<V: Vnode> {
     pub(crate) trees: Option<Trees>,
     /// What an index on this node follows; `None` if there is none.
     pub(crate) feed: Option<ChangeFeed>,
+    /// What links to other clusters follow.
+    pub(crate) link_feeds: link_feed::LinkFeeds,
 }
 
 /// What waits while a vnode is held back.
@@ -421,7 +424,7 @@ impl<V: Vnode> RunningVnode<V> {
                 let (merged, objection) = ended.value;
                 if matches!(merged, Merged::Changed | Merged::Conflicting) {
                     self.mark(key, &mut ended.sealed.writes);
-                    self.mark_fed(fed, &mut ended.sealed.writes);
+                    self.mark_fed(fed, None, &mut ended.sealed.writes);
                 }
                 if merged == Merged::Conflicting {
                     self.service.node.telemetry.merge_conflicts.increment();
@@ -480,9 +483,10 @@ impl<V: Vnode> RunningVnode<V> {
         if self.dirty_keys.is_some() {
             self.mark(changed.iter().map(Item::key), &mut sealed.writes);
         }
-        if self.feed.is_some() {
-            let fed: Vec<Vec<u8>> = changed.iter().filter_map(|item| self.fed_key(item)).collect();
-            self.mark_fed(fed, &mut sealed.writes);
+        if self.is_followed() {
+            for item in &changed {
+                self.mark_fed(self.fed_key(item), None, &mut sealed.writes);
+            }
         }
 
         match value {

@@ -9,6 +9,7 @@ use crate::context::node_core::NodeCore;
 use crate::partition::messages::{Request, VnodeAnswer};
 use crate::partition::sealed_read::with_sealed;
 use crate::partition::service_core::ServiceCore;
+use crate::partition::vnode::link_feed::LinkFeeds;
 use crate::partition::vnode::{ChangeFeed, Freeze, Opened, Route, Stop, Thaw, Trees, VnodeActor};
 use crate::platform::post::{Postbox, Posted};
 use crate::platform::time::Moment;
@@ -515,7 +516,8 @@ fn has_rows(opened: &OpenTree) -> bool {
 
 fn open<V: Vnode>(service: &ServiceCore<V>, partition: Partition) -> Result<Opened<V>, String> {
     let node = &service.node;
-    let generation = node.generation_of(partition);
+    let live = node.generations.live(partition);
+    let generation = live.map(|live| live.number).unwrap_or_default();
     let keyspace = KeyspaceId::Vnode { service: V::SERVICE.to_owned(), partition, generation };
     let text = |e: StoreError| e.to_string();
     let own = node.store.open(&KeyspaceId::Node).map_err(text)?;
@@ -548,9 +550,10 @@ fn open<V: Vnode>(service: &ServiceCore<V>, partition: Partition) -> Result<Open
         None => None,
     };
     let feed = ChangeFeed::found(node, V::SERVICE, partition, generation, &own).map_err(text)?;
+    let link_feeds = LinkFeeds::found(node, V::SERVICE, partition, live, own.clone()).map_err(text)?;
 
     let incarnation = Incarnation { slot: own.slot, key, actor, counter, kept };
-    Ok(Opened { vnode, host, incarnation, marked, trees, feed })
+    Ok(Opened { vnode, host, incarnation, marked, trees, feed, link_feeds })
 }
 
 impl<V: Vnode> Actor for VnodeMaster<V> {

@@ -83,10 +83,8 @@ impl<V: Vnode> Feed<'_, V> {
 
 /// The item with this key in a snapshot. Reads from disk, so this is not for threads that run vnodes.
 pub fn item_in<V: Vnode>(items: &Snapshot, key: &[u8]) -> Result<Option<V::Item>, V::Error> {
-    let point = || bytes::Bytes::copy_from_slice(key);
-    let range = KeyRange { start: Bound::Included(point()), end: Bound::Included(point()) };
     let mut found = None;
-    V::fold(items, &range, &mut |item| {
+    V::fold(items, &KeyRange::only(key), &mut |item| {
         found = Some(item);
         Flow::Break(())
     })?;

@@ -36,6 +36,15 @@ pub const COMPARED_PAGES: &str = "compared-pages";
 /// Members of kv's large sets are looked up and removed without reading the whole set.
 pub const MEMBER_LOOKUPS: &str = "member-lookups";
 
+/// Links between clusters. A node without this feature would neither send its changes nor leave jobs to the other
+/// cluster.
+#[doc(hidden)]
+pub const REPLICATION: &str = "replication";
+
+/// The features that the target of a link needs if its source has them.
+#[doc(hidden)]
+pub const OF_ITEMS: [&str; 4] = [LONG_OBJECT_NAMES, KV_INDEXES_AND_TYPES, KEY_LOOKUPS, REPLICATION];
+
 /// The features of commit fb13881; [`own`] has all. A release must not remove one that a member may still rely on.
 pub const FEATURES: [&str; 3] = [SHARED_SETTINGS, CHAT_DIGESTS, LONG_OBJECT_NAMES];
 
@@ -47,7 +56,7 @@ const _: () = {
     assert!(
         KV_INDEXES_AND_TYPES.len() <= FEATURE_NAME_BYTES_MAX && KEY_LOOKUPS.len() <= FEATURE_NAME_BYTES_MAX
     );
-    assert!(FEATURES.len() + 6 <= FEATURES_MAX && ORDERED_WRITES.len() <= FEATURE_NAME_BYTES_MAX);
+    assert!(FEATURES.len() + 7 <= FEATURES_MAX && ORDERED_WRITES.len() <= FEATURE_NAME_BYTES_MAX);
     assert!(SHARED_SETTINGS.len() <= FEATURE_NAME_BYTES_MAX && CHAT_DIGESTS.len() <= FEATURE_NAME_BYTES_MAX);
     assert!(
         LONG_OBJECT_NAMES.len() <= FEATURE_NAME_BYTES_MAX && SEARCH_DETAILS.len() <= FEATURE_NAME_BYTES_MAX
@@ -59,7 +68,7 @@ pub fn own() -> BTreeSet<String> {
     FEATURES
         .iter()
         .chain(&[ORDERED_WRITES, SEARCH_DETAILS, KV_INDEXES_AND_TYPES, KEY_LOOKUPS])
-        .chain(&[COMPARED_PAGES, MEMBER_LOOKUPS])
+        .chain(&[COMPARED_PAGES, MEMBER_LOOKUPS, REPLICATION])
         .map(|name| (*name).to_owned())
         .collect()
 }

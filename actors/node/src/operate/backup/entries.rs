@@ -8,14 +8,16 @@ use crate::security::SECURITY_REQUIRED;
 use crate::security::account::Account;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use ringwork_core::replication::directory;
 use std::collections::{BTreeMap, BTreeSet};
 
-pub(super) const ACCOUNTS: &str = "accounts";
+pub(crate) const ACCOUNTS: &str = "accounts";
 const REVOCATIONS: &str = "revocations";
 /// The namespaces that belong to the cluster, not to a module. A new cluster often has entries of its own there.
-pub(super) const OF_THE_CLUSTER: [&str; 4] = [ACCOUNTS, REVOCATIONS, "services", "settings"];
-/// The namespaces that no backup needs.
-pub(super) const ABOUT_BACKUPS: [&str; 2] = [origins::NAMESPACE, super::last::NAMESPACE];
+pub(crate) const OF_THE_CLUSTER: [&str; 4] = [ACCOUNTS, REVOCATIONS, "services", "settings"];
+/// The namespaces that no backup needs. A restored link would send old data to its target.
+pub(super) const NOT_BACKED_UP: [&str; 3] =
+    [origins::NAMESPACE, super::last::NAMESPACE, directory::NAMESPACE];
 
 /// Whether an entry means the same in a cluster of other nodes. Requiring logins would lock out nodes that have no
 /// certificates.
@@ -23,7 +25,7 @@ pub(super) fn is_portable(entry: &Entry) -> bool {
     match entry.namespace.as_str() {
         "settings" => !entry.key.contains('@') && entry.key != SECURITY_REQUIRED,
         REVOCATIONS => !entry.key.starts_with("node "),
-        other => !ABOUT_BACKUPS.contains(&other),
+        other => !NOT_BACKED_UP.contains(&other),
     }
 }
 

@@ -53,10 +53,13 @@ pub(crate) struct ExportArguments {
 /// Gets the encoded copies of each item in the order of their keys, and returns its lines.
 pub type Exporter = Box<dyn FnMut(&[Bytes]) -> Result<Vec<Value>, String>>;
 
+type Deletion = fn(&[Bytes]) -> Result<Option<Value>, String>;
+
 /// How a module's data is exported and imported, for [`declare!`](crate::declare).
 pub struct Portable {
-    pub(super) service: &'static str,
-    exporter: fn(Metadata) -> Exporter,
+    pub(crate) service: &'static str,
+    pub(crate) exporter: fn(Metadata) -> Exporter,
+    pub(crate) deletion: Deletion,
     pub(super) request: fn(Value) -> Result<ImportRequest, String>,
 }
 
@@ -69,7 +72,14 @@ impl Portable {
         exporter: fn(Metadata) -> Exporter,
         request: fn(Value) -> Result<ImportRequest, String>,
     ) -> Self {
-        Self { service, exporter, request }
+        Self { service, exporter, request, deletion: |_| Ok(Some(serde_json::json!({}))) }
+    }
+
+    /// For change streams: `deletion` gets an item that has no lines. It returns the fields that name what was deleted,
+    /// or `None` if the item is no deletion. By default such an item is a deletion without fields.
+    #[doc(hidden)]
+    pub const fn with_deletions(self, deletion: Deletion) -> Self {
+        Self { deletion, ..self }
     }
 }
 

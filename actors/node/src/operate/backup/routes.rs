@@ -1,6 +1,6 @@
 //! The routes that `ringwork backup` and `ringwork restore` use. Items travel as [`rows`].
 
-use super::entries::{ABOUT_BACKUPS, ACCOUNTS};
+use super::entries::{ACCOUNTS, NOT_BACKED_UP};
 use super::last;
 use super::origins::{self, Origin};
 use crate::front::changes::answer;
@@ -133,7 +133,7 @@ pub(crate) fn routes(config: &mut web::ServiceConfig) {
 }
 
 /// Routes of operators are open while a node starts, but then it does not know its cluster.
-pub(super) fn must_serve(state: &AppState) -> Result<(), Problem> {
+pub(crate) fn must_serve(state: &AppState) -> Result<(), Problem> {
     if state.is_ready() { Ok(()) } else { Err(Problem::starting()) }
 }
 
@@ -150,7 +150,7 @@ async fn contents(state: web::Data<AppState>, request: HttpRequest) -> Result<Co
 
     let current = core.metadata.current();
     let (mut metadata, mut restored) = (Vec::new(), Vec::new());
-    for (name, namespace) in current.namespaces().filter(|(name, _)| !ABOUT_BACKUPS.contains(&name.as_str()))
+    for (name, namespace) in current.namespaces().filter(|(name, _)| !NOT_BACKED_UP.contains(&name.as_str()))
     {
         for key in namespace.keys() {
             let active = namespace.value(key);

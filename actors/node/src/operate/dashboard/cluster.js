@@ -1,4 +1,4 @@
-// The tables of members, requests and transfers. Rates are the differences between the reports of each node.
+// The tables of members, requests, transfers and links. Rates are the differences between the reports of each node.
 
 /**
  * @typedef {{name: string, address: string, status: string, available: string, partitions: number,
@@ -12,8 +12,12 @@
  *   disk: {store_bytes: number, free_bytes: number, full: boolean} | null, modules: Record<string, Traffic>,
  *   entities: [boolean, string][] | null,
  *   transfers: Transfer[], transfers_waiting: number, transfers_paused: boolean}} NodeReport
+ * @typedef {{state: string, lag_ms: number, keys_waiting: number, bytes_sent: number,
+ *   last_error: {at_ms: number, node: string, message: string} | null}} LinkedModule
+ * @typedef {{links: Record<string, {modules: Record<string, LinkedModule>}>, sources: Record<string, string[]>,
+ *   jobs: Record<string, {run_here: boolean}>}} Replication
  * @typedef {{cluster: {node: string, settled: boolean, epoch: number, members: Member[], staged: Change[]},
- *   now_ms: number, last_backup: {finished_ms: number} | null,
+ *   now_ms: number, last_backup: {finished_ms: number} | null, replication: Replication | null,
  *   latency_bounds_seconds: number[], reports: Record<string, NodeReport>}} Overview
  */
 
@@ -169,13 +173,46 @@ function showTransfers({ reports }) {
   show("#transfers", ...running, make("p", "faint", summary));
 }
 
+/** @param {LinkedModule} module @returns {boolean} */
+function isBroken({ state }) {
+  return state === "failing" || state === "expired";
+}
+
+/** @param {Overview} overview */
+function showLinks({ replication, now_ms: now }) {
+  find("#links-card").hidden = !replication;
+  if (!replication) return;
+
+  const rows = [];
+  const notes = [];
+  for (const [name, link] of Object.entries(replication.links)) {
+    for (const [module, its] of Object.entries(link.modules)) {
+      const state = make("span", isBroken(its) ? "bad" : its.state === "running" ? "good" : "warn", its.state);
+      const lag = its.lag_ms < 10_000 ? `${(its.lag_ms / 1000).toFixed(1)} s` : duration(its.lag_ms);
+      rows.push([name, module, state, lag, String(its.keys_waiting), bytes(its.bytes_sent)]);
+    }
+    const [error] = Object.values(link.modules).flatMap((its) => its.last_error ?? []).sort((one, other) => other.at_ms - one.at_ms);
+    if (error) notes.push(`Last error of ${name}, ${duration(Math.max(0, now - error.at_ms))} ago on ${error.node}: ${error.message}`);
+  }
+
+  const sources = Object.keys(replication.sources).length;
+  const elsewhere = Object.keys(replication.jobs).filter((module) => !replication.jobs[module].run_here);
+  if (!rows.length) notes.push("No link sends from here.");
+  if (sources) notes.push(`Accepts items from ${counted(sources, "cluster")}.`);
+  if (elsewhere.length) notes.push(`Timers, messages and effects of ${elsewhere.join(", ")} do not run here.`);
+
+  const links = rows.length ? [table(["Link", "Module", "State", "#Lag", "#Keys waiting", "#Sent"], rows)] : [];
+  show("#links", ...links, ...notes.map((note) => make("p", "faint", note)));
+}
+
 /** @param {Overview} overview @returns {[string, string]} The class of the badge, and its text. */
-function healthOf({ cluster, reports }) {
+function healthOf({ cluster, reports, replication }) {
   const down = cluster.members.filter((member) => member.available === "down").length;
   const full = Object.values(reports).filter((report) => report.disk?.full).length;
   if (Object.values(reports).some((report) => report.entities?.some(([isProblem]) => isProblem))) return ["bad", "entities unavailable"];
   if (down) return ["bad", `${counted(down, "node")} down`];
   if (full) return ["bad", `${counted(full, "disk")} full`];
+  if (Object.values(replication?.links ?? {}).some((link) => Object.values(link.modules).some(isBroken))) return ["bad", "a link fails"];
   if (cluster.staged.length) return ["warn", "changes staged"];
   return cluster.settled ? ["good", "settled"] : ["warn", "settling"];
 }

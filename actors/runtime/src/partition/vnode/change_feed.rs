@@ -3,6 +3,7 @@
 //! changes themselves, until the reader has taken them for good. So a reader that stops, or a node that is killed,
 //! misses nothing. It does not know what readers do with items.
 
+use super::link_feed::LinkTask;
 use super::{RunningVnode, VnodeActor};
 use crate::context::node_core::NodeCore;
 use crate::platform::post::Posted;
@@ -10,8 +11,8 @@ use actix::Handler;
 use bytes::Bytes;
 use ringwork_core::handoff::dirty::Change;
 use ringwork_core::handoff::{DirtyKeys, Marked};
-use ringwork_core::ids::{Generation, Partition};
-use ringwork_core::module::keyspace::Snapshot;
+use ringwork_core::ids::{ClusterId, Generation, Partition};
+use ringwork_core::module::keyspace::{Sequence, Snapshot};
 use ringwork_core::module::page::KeyPartitions;
 use ringwork_core::module::store::{Direction, KeyRange, OpenTree, StoreError, TreeSlot, Write, read_stored};
 use ringwork_core::module::vnode::{Item, Vnode};
@@ -19,6 +20,7 @@ use ringwork_core::ring::KeyHash;
 use ringwork_core::wire::{Wire, stored};
 use serde::{Deserialize, Serialize};
 use std::ops::ControlFlow;
+use std::sync::atomic::Ordering;
 use tokio::sync::oneshot;
 
 /// Upper limit for the changes that one run of a vnode counts, as for transfers.
@@ -77,6 +79,16 @@ pub(crate) enum FeedTask {
     Taken(Vec<(Vec<u8>, Change)>),
     /// End the feed.
     End,
+    /// A task for the feed of a link.
+    OfLink(LinkTask),
+}
+
+/// The key of an item that a feed follows.
+pub(super) struct FedKey {
+    key: Vec<u8>,
+    /// The partition to which it hashes.
+    group: Partition,
+    is_indexed: bool,
 }
 
 fn record_key(service: &str, partition: Partition) -> Bytes {
@@ -87,8 +99,8 @@ fn dirty_prefix(service: &str, partition: Partition) -> String {
     format!("fed.{:05}.{service}.", partition.0)
 }
 
-fn marked(own: &OpenTree, service: &str, partition: Partition) -> Result<Vec<Vec<u8>>, StoreError> {
-    let prefix = dirty_prefix(service, partition);
+/// The keys whose marks are stored under a prefix.
+pub(super) fn marked(own: &OpenTree, prefix: &str) -> Result<Vec<Vec<u8>>, StoreError> {
     let mut keys = Vec::new();
     own.tree.scan(&KeyRange::prefix(prefix.as_bytes()), Direction::Ascending, &mut |key, _| {
         keys.push(key.get(prefix.len()..).unwrap_or_default().to_vec());
@@ -110,7 +122,7 @@ impl ChangeFeed {
         let record = read_stored::<FeedRecord>("the record of a change feed", &value)?;
         let Some(record) = record.filter(|record| record.generation == generation) else { return Ok(None) };
         let first = node.generations.next_life().wrapping_mul(CHANGES_PER_LIFE);
-        let dirty = DirtyKeys::found_after(first, marked(own, service, partition)?);
+        let dirty = DirtyKeys::found_after(first, marked(own, &dirty_prefix(service, partition))?);
         Ok(Some(Self { record, dirty, slot: own.slot, service, partition }))
     }
 
@@ -125,12 +137,28 @@ impl ChangeFeed {
 }
 
 impl<V: Vnode> RunningVnode<V> {
+    /// Whether there is any feed.
+    #[inline]
+    pub(super) fn is_followed(&self) -> bool {
+        self.feed.is_some() || self.state.as_ref().is_some_and(|state| !state.link_feeds.is_empty())
+    }
+
     /// The key of an item, if a reader must be notified when it changes.
-    pub(super) fn fed_key(&self, item: &V::Item) -> Option<Vec<u8>> {
-        let feed = self.feed.as_ref()?;
+    #[inline]
+    pub(super) fn fed_key(&self, item: &V::Item) -> Option<FedKey> {
+        if !self.is_followed() {
+            return None;
+        }
+
         let size = self.service.node.ring.load().size();
-        let first = size.partition_of(&KeyHash::of(V::SERVICE, item.routing_key()));
-        feed.record.keys.contains(size, self.partition, first).then(|| item.key())
+        let group = size.partition_of(&KeyHash::of(V::SERVICE, item.routing_key()));
+        let is_indexed =
+            self.feed.as_ref().is_some_and(|feed| feed.record.keys.contains(size, self.partition, group));
+        (is_indexed || self.state.as_ref()?.link_feeds.follow(group)).then(|| FedKey {
+            key: item.key(),
+            group,
+            is_indexed,
+        })
     }
 
     /// Tells the reader of changes that an earlier run of the vnode has left.
@@ -140,26 +168,41 @@ impl<V: Vnode> RunningVnode<V> {
         }
     }
 
-    /// Marks keys that a turn has changed, in the same batch as the changes themselves.
-    pub(super) fn mark_fed(&mut self, keys: impl IntoIterator<Item = Vec<u8>>, writes: &mut Vec<Write>) {
-        for key in keys {
-            let Some(feed) = &mut self.feed else { return };
-            if feed.dirty.unfetched() == 0 {
-                self.service.changed_feeds.ring(self.partition);
-            }
-            match feed.dirty.mark(key.clone()) {
-                Marked::New => writes.push(feed.write(&key, true)),
-                Marked::Again => {}
-                Marked::TooMany => {
-                    tracing::info!(
-                        service = V::SERVICE,
-                        partition = self.partition.0,
-                        "too many items have changed since an index has read them; it reads all of them again"
-                    );
-                    let key = record_key(V::SERVICE, self.partition);
-                    writes.push(Write { tree: feed.slot, key, value: None });
-                    self.feed = None;
-                }
+    /// Marks a key that a turn has changed, in the same batch as the change itself. `origin` is the other cluster that
+    /// has sent the change.
+    #[inline]
+    pub(super) fn mark_fed(
+        &mut self,
+        fed: Option<FedKey>,
+        origin: Option<ClusterId>,
+        writes: &mut Vec<Write>,
+    ) {
+        let Some(FedKey { key, group, is_indexed }) = fed else { return };
+        if let Some(state) = &mut self.state {
+            state.link_feeds.mark(&key, group, origin, writes);
+        }
+        if is_indexed {
+            self.mark_for_index(key, writes);
+        }
+    }
+
+    fn mark_for_index(&mut self, key: Vec<u8>, writes: &mut Vec<Write>) {
+        let Some(feed) = &mut self.feed else { return };
+        if feed.dirty.unfetched() == 0 {
+            self.service.changed_feeds.ring(self.partition);
+        }
+        match feed.dirty.mark(key.clone()) {
+            Marked::New => writes.push(feed.write(&key, true)),
+            Marked::Again => {}
+            Marked::TooMany => {
+                tracing::info!(
+                    service = V::SERVICE,
+                    partition = self.partition.0,
+                    "too many items have changed since an index has read them; it reads all of them again"
+                );
+                let key = record_key(V::SERVICE, self.partition);
+                writes.push(Write { tree: feed.slot, key, value: None });
+                self.feed = None;
             }
         }
     }
@@ -210,6 +253,8 @@ impl<V: Vnode> RunningVnode<V> {
                 }
             }
 
+            FeedTask::OfLink(task) => self.feed_link(task),
+
             FeedTask::End => {
                 let key = record_key(V::SERVICE, self.partition);
                 if let Some(feed) = self.feed.take() {
@@ -217,6 +262,22 @@ impl<V: Vnode> RunningVnode<V> {
                     self.service.node.storage.submit(vec![write], false, |_| {});
                 }
             }
+        }
+    }
+
+    fn feed_link(&mut self, task: LinkTask) {
+        let node = &self.service.node;
+        let Some(state) = &mut self.state else { return };
+        match task {
+            // The partition is about to get another holder, or other data. The sender asks again.
+            LinkTask::Read(..) if self.held_back.is_some() => {}
+            LinkTask::Read(wanted, done) => {
+                state.host.committed(Sequence(self.committed.load(Ordering::Acquire)));
+                let changes = state.link_feeds.read(node, wanted, V::IN_MEMORY, state.host.snapshot());
+                self.once_seen_is_committed(move || drop(done.send(changes)));
+            }
+            LinkTask::Confirm(confirmation) => state.link_feeds.confirm(node, confirmation),
+            LinkTask::End(feed, group) => state.link_feeds.end(feed, group),
         }
     }
 
@@ -234,7 +295,7 @@ impl<V: Vnode> RunningVnode<V> {
         let feed =
             ChangeFeed { record, dirty, slot: own.slot, service: V::SERVICE, partition: self.partition };
         // Dirty keys of an earlier feed: all items are read anyway.
-        let old = marked(&own, V::SERVICE, self.partition)?;
+        let old = marked(&own, &dirty_prefix(V::SERVICE, self.partition))?;
         let mut writes: Vec<Write> = old.iter().map(|key| feed.write(key, false)).collect();
         let key = record_key(V::SERVICE, self.partition);
         writes.push(Write { tree: own.slot, key, value: Some(stored(&record)?.into()) });

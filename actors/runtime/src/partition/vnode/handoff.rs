@@ -15,7 +15,7 @@ use ringwork_core::ids::Partition;
 use ringwork_core::module::keyspace::Snapshot;
 use ringwork_core::module::store::{Flow, KeyRange, TreeSlot, Write};
 use ringwork_core::module::vnode::{Item, Merged, Vnode};
-use std::ops::Bound;
+use ringwork_core::mutant::{Mutant, planted};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use tokio::sync::oneshot;
 
@@ -226,8 +226,7 @@ impl<V: Vnode> RunningVnode<V> {
                 continue;
             }
 
-            let point = Bytes::copy_from_slice(&key);
-            let range = KeyRange { start: Bound::Included(point.clone()), end: Bound::Included(point) };
+            let range = KeyRange::only(&key);
             let mut found = None;
             let read = catch_unwind(AssertUnwindSafe(|| {
                 V::fold(&snapshot, &range, &mut |item| {
@@ -269,9 +268,11 @@ impl<V: Vnode> RunningVnode<V> {
         let mut failure = None;
         let mut news = Vec::new();
         let watchers = self.service.watchers.clone();
+        let origin = reply.origin();
+        let is_echoed = planted(Mutant::MarkEveryArrival);
         for item in items {
             let key = self.dirty_keys.is_some().then(|| item.key());
-            let fed = self.fed_key(&item);
+            let fed = self.fed_key(&item).filter(|_| origin.is_some() || !planted(Mutant::SkipRepairedItems));
             let heard = watchers.interested_in(&item);
             match self.turn(|vnode, _| vnode.merge(item)) {
                 Ok(TurnOutput { value, sealed, .. }) => {
@@ -281,9 +282,9 @@ impl<V: Vnode> RunningVnode<V> {
                     if value == Merged::Conflicting {
                         self.service.node.telemetry.merge_conflicts.increment();
                     }
-                    if matches!(value, Merged::Changed | Merged::Conflicting) {
+                    if matches!(value, Merged::Changed | Merged::Conflicting) || is_echoed {
                         self.mark(key, &mut all.writes);
-                        self.mark_fed(fed, &mut all.writes);
+                        self.mark_fed(fed, origin.filter(|_| !is_echoed), &mut all.writes);
                     }
                     news.extend(heard.filter(|_| value == Merged::Changed));
                 }

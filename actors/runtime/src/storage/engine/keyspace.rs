@@ -12,6 +12,7 @@ use bytes::Bytes;
 use lsm_tree::table::filter::standard_bloom::Builder as Filter;
 use lsm_tree::{AbstractTree, InternalValue, SeqNo, ValueType};
 use ringwork_core::module::store::{Direction, Flow, KeyRange, StoreError, Tree, Visit};
+use std::ops::Bound;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 
@@ -134,6 +135,13 @@ impl Tree for Layers {
         if range.is_empty() {
             return Ok(());
         }
+
+        // Feeds read their items one by one. Unlike a scan, a lookup skips most tables.
+        if let (Bound::Included(key), true) = (&range.start, range.start == range.end) {
+            let _ = self.get(key)?.map(|value| visit(key, &value));
+            return Ok(());
+        }
+
         let tables = |visit: Visit<'_>| (self.tables.scan)(range, direction, visit);
         let older = |visit: Visit<'_>| scan_over(&self.flushing, (range, direction), visit, tables);
         scan_over(&self.active, (range, direction), visit, older).map_err(|error| self.tables.error(error))

@@ -1,0 +1,344 @@
+//! `ringwork replication`: its arguments, and the requests that it makes to a node.
+
+use super::routes::STATUS;
+use super::{host, screen};
+use crate::command::client::{
+    CliError, NodeArguments, NodeClient, json_line, percent_encode, printable, write_line,
+};
+use crate::command::progress::Progress;
+use crate::command::table::counted;
+use crate::operate::cluster::understood;
+use crate::settings::Rate;
+use awc::http::Method;
+use clap::{Args, Subcommand};
+use ringwork_runtime::replication::Copied;
+use ringwork_runtime::replication::status::{Awaited, ReplicationStatus};
+use serde_json::{Value, json};
+use std::io::Write;
+use std::path::PathBuf;
+use std::time::Duration;
+
+/// A change makes several requests to the other cluster.
+const CHANGE_WITHIN: Duration = Duration::from_secs(300);
+const POLL_PAUSE: Duration = Duration::from_millis(300);
+const AUTHORITY_BYTES_MAX: u64 = 24 * 1024;
+
+const HELP: &str = "\
+A link sends the items of modules to another cluster, which merges them. One link makes a standby,
+and two let both sides write. No client waits for the other cluster. Entities are not linked.
+docs/replication.md has the steps for a failover, and for the move to a larger ring.
+
+Examples:
+  ringwork replication add west https://10.1.0.1:8098 https://10.1.0.2:8098 \\
+    --authority west.pem --token-file /etc/ringwork/west.token
+  ringwork replication wait west";
+
+/// Arguments of `ringwork replication`.
+#[derive(Args)]
+#[command(after_help = HELP)]
+pub(crate) struct ReplicationArguments {
+    #[command(subcommand)]
+    command: ReplicationCommand,
+}
+
+#[derive(Subcommand)]
+enum ReplicationCommand {
+    /// Adds a link or a stream, or replaces the settings of one.
+    Add(AddArguments),
+    /// Shows the state, the lag and the last error of each link.
+    Status(NodeArguments),
+    /// Waits until the target has all earlier writes.
+    Wait(PollArguments),
+    /// Compares all items with the target, and counts and sends those that differ.
+    Compare(PollArguments),
+    /// Stops sending. Changes are sent later.
+    Pause(LinkArguments),
+    /// Goes on sending.
+    Resume {
+        #[command(flatten)]
+        link: LinkArguments,
+        /// Also if the link has expired. Deleted data may then stay, or come back.
+        #[arg(long)]
+        accept_old_data: bool,
+    },
+    /// Removes a link. The target keeps its data.
+    Remove(LinkArguments),
+    /// Copies the definitions of the modules that the target lacks.
+    CopyDefinitions {
+        #[command(flatten)]
+        link: LinkArguments,
+        /// Also users and roles. The link's user needs admin.users at the target for this.
+        #[arg(long)]
+        users: bool,
+    },
+    /// Makes this cluster the one that runs timers, messages and effects.
+    TakeJobs {
+        /// Do not wait for the other cluster, which must be off. Its last jobs may run again.
+        #[arg(long)]
+        force: bool,
+        /// How long to wait. The move goes on afterwards.
+        #[arg(long, value_name = "DURATION", default_value = "5m", value_parser = humantime::parse_duration)]
+        timeout: Duration,
+        #[command(flatten)]
+        node: NodeArguments,
+    },
+}
+
+#[derive(Args)]
+struct LinkArguments {
+    /// The name of the link.
+    #[arg(value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    name: String,
+    #[command(flatten)]
+    node: NodeArguments,
+}
+
+#[derive(Args)]
+struct PollArguments {
+    #[command(flatten)]
+    link: LinkArguments,
+    /// How long to wait. The link goes on afterwards.
+    #[arg(long, value_name = "DURATION", default_value = "1h", value_parser = humantime::parse_duration)]
+    timeout: Duration,
+}
+
+#[derive(Args)]
+struct AddArguments {
+    #[command(flatten)]
+    link: LinkArguments,
+    /// Nodes of the other cluster. If one fails, the next one is used.
+    #[arg(value_name = "URL", required = true)]
+    urls: Vec<String>,
+    /// Send only this module. May be repeated.
+    #[arg(long, value_name = "NAME", value_delimiter = ',')]
+    module: Vec<String>,
+    /// Post JSON Lines to the URL, which is not a cluster.
+    #[arg(long)]
+    stream: bool,
+    /// A file NAME.token with the token for the target. Each node needs it at this path.
+    #[arg(long, value_name = "FILE")]
+    token_file: Option<PathBuf>,
+    /// The certificate of the target's authority, if the system does not trust that.
+    #[arg(long, value_name = "FILE")]
+    authority: Option<PathBuf>,
+    /// The most that all nodes send in a second, such as 10MiB.
+    #[arg(long, value_name = "RATE", value_parser = rate)]
+    bytes_per_second: Option<Rate>,
+    /// Allow http:// to other machines, in a network that you trust.
+    #[arg(long)]
+    allow_http: bool,
+    /// Allow a target that has data. What one side has deleted may then stay, or come back.
+    #[arg(long, conflicts_with = "stream")]
+    accept_old_data: bool,
+}
+
+fn rate(text: &str) -> Result<Rate, &'static str> {
+    text.parse().map_err(|_| "it takes none, or a size such as 10MiB")
+}
+
+/// Runs `ringwork replication`.
+pub(crate) async fn run(arguments: ReplicationArguments, output: &mut dyn Write) -> Result<(), CliError> {
+    match arguments.command {
+        ReplicationCommand::Add(arguments) => add(&arguments, output).await,
+        ReplicationCommand::Status(node) => {
+            let status = node.client()?.get(STATUS).await?;
+            match node.json {
+                true => write_line(output, &json_line(&status)),
+                false => screen::write(&understood(&status, &node.node)?, output),
+            }
+        }
+
+        ReplicationCommand::Wait(arguments) => {
+            let awaited = arguments.poll("/wait").await?;
+            arguments.link.report(&json!(awaited), "the target has all earlier writes", output)
+        }
+        ReplicationCommand::Compare(arguments) => {
+            let awaited = arguments.poll("/compare").await?;
+            let text = match awaited.differences {
+                0 => "the target has all items of this cluster".to_owned(),
+                count => format!(
+                    "sent {} that the target did not show in this state",
+                    counted(count as usize, "item", "items")
+                ),
+            };
+            arguments.link.report(&json!(awaited), &text, output)
+        }
+
+        ReplicationCommand::Pause(link) => {
+            link.report(&link.ask(Method::POST, "/pause", json!({})).await?, "paused", output)
+        }
+        ReplicationCommand::Resume { link, accept_old_data } => {
+            let body = json!({ "accept_old_data": accept_old_data });
+            link.report(&link.ask(Method::POST, "/resume", body).await?, "resumed", output)
+        }
+        ReplicationCommand::Remove(link) => {
+            let status = link.ask(Method::DELETE, "", json!({})).await?;
+            link.report(&status, "removed", output)?;
+            write_notes(&link.node, &status, output)
+        }
+
+        ReplicationCommand::CopyDefinitions { link, users } => copy_definitions(&link, users, output).await,
+        ReplicationCommand::TakeJobs { force, timeout, node } => {
+            take_jobs(&node, force, timeout, output).await
+        }
+    }
+}
+
+fn write_notes(node: &NodeArguments, status: &Value, output: &mut dyn Write) -> Result<(), CliError> {
+    if node.json { Ok(()) } else { screen::write_notes(&understood(status, &node.node)?, output) }
+}
+
+impl LinkArguments {
+    fn path(&self, action: &str) -> String {
+        format!("{STATUS}/links/{}{action}", percent_encode(&self.name))
+    }
+
+    async fn ask(&self, method: Method, action: &str, body: Value) -> Result<Value, CliError> {
+        let client = self.node.client()?.with_answer_timeout(CHANGE_WITHIN);
+        client.ask(method, &self.path(action), &[], Some(&body)).await
+    }
+
+    fn report(&self, answer: &Value, text: &str, output: &mut dyn Write) -> Result<(), CliError> {
+        match self.node.json {
+            true => write_line(output, &json_line(answer)),
+            false => write_line(output, &printable(&format!("{}: {text}", self.name))),
+        }
+    }
+}
+
+async fn add(arguments: &AddArguments, output: &mut dyn Write) -> Result<(), CliError> {
+    let unusable = |flag| move |error| CliError::Failed(format!("cannot use the file of {flag}: {error}"));
+    let authority =
+        arguments.authority.as_ref().map(|file| host::read_text(file, AUTHORITY_BYTES_MAX)).transpose();
+    let token_file = arguments.token_file.as_ref().map(std::path::absolute).transpose();
+    let body = json!({
+        "urls": arguments.urls,
+        "modules": Vec::from_iter(arguments.module.iter().map(|module| module.trim())),
+        "stream": arguments.stream,
+        "token_file": token_file.map_err(unusable("--token-file"))?.map(|file| file.display().to_string()),
+        "authority": authority.map_err(unusable("--authority"))?,
+        "bytes_per_second": arguments.bytes_per_second.and_then(|rate| rate.bytes_per_second()),
+        "allow_http": arguments.allow_http,
+        "accept_old_data": arguments.accept_old_data,
+    });
+
+    let link = &arguments.link;
+    let status = link.ask(Method::PUT, "", body).await?;
+    let modules = status["links"][&link.name]["modules"].as_object().into_iter().flatten();
+    let modules = Vec::from_iter(modules.map(|(module, _)| module.as_str())).join(", ");
+    link.report(
+        &status,
+        &format!("sends {modules}; 'ringwork replication status' shows the progress"),
+        output,
+    )?;
+    write_notes(&link.node, &status, output)
+}
+
+impl PollArguments {
+    async fn poll(&self, action: &str) -> Result<Awaited, CliError> {
+        let client = self.link.node.client()?;
+        let mut progress = Progress::new();
+        let mut id = None;
+        let polling = async {
+            loop {
+                match client.post(&self.link.path(action), Some(&json!({ "id": id }))).await {
+                    Ok(answer) => {
+                        let awaited: Awaited = understood(&answer, client.url())?;
+                        if awaited.partitions_left == 0 {
+                            return Ok(awaited);
+                        }
+                        id = Some(awaited.id);
+                        progress.show(|| {
+                            format!("{} left", counted(awaited.partitions_left, "partition", "partitions"))
+                        });
+                    }
+                    // The node may be restarting.
+                    Err(error @ (CliError::Failed(_) | CliError::Refused { status: 503, .. }))
+                        if id.is_some() =>
+                    {
+                        progress.show(|| error.to_string());
+                        tokio::time::sleep(POLL_PAUSE).await;
+                    }
+                    Err(error) => return Err(error),
+                }
+            }
+        };
+
+        match tokio::time::timeout(self.timeout, polling).await {
+            Ok(outcome) => outcome,
+            Err(_) => {
+                let why = obstacle(&client, &self.link.name)
+                    .await
+                    .unwrap_or("see 'ringwork replication status'".into());
+                Err(CliError::Failed(format!(
+                    "not done within {}; {why}",
+                    humantime::format_duration(self.timeout)
+                )))
+            }
+        }
+    }
+}
+
+async fn obstacle(client: &NodeClient, name: &str) -> Option<String> {
+    let status: ReplicationStatus = understood(&client.get(STATUS).await.ok()?, client.url()).ok()?;
+    let failing = status.links.get(name)?.modules.values().find(|module| module.state == "failing")?;
+    Some(printable(&failing.last_error.as_ref()?.message).into_owned())
+}
+
+async fn copy_definitions(link: &LinkArguments, users: bool, output: &mut dyn Write) -> Result<(), CliError> {
+    let answer = link.ask(Method::POST, "/copy-definitions", json!({ "users": users })).await?;
+    let Copied { copied, different, kept, .. } = understood(&answer, &link.node.node)?;
+
+    let mut text = if copied.is_empty() {
+        "nothing was missing".to_owned()
+    } else {
+        format!("copied {}", copied.join(", "))
+    };
+    if !kept.is_empty() {
+        text += &format!("; the target keeps its own {}", kept.join(", "));
+    }
+    link.report(&answer, &text, output)?;
+
+    if different.is_empty() {
+        return Ok(());
+    }
+    Err(CliError::Failed(format!(
+        "these differ at the target; change them there: {}",
+        printable(&different.join(", "))
+    )))
+}
+
+async fn take_jobs(
+    node: &NodeArguments,
+    force: bool,
+    timeout: Duration,
+    output: &mut dyn Write,
+) -> Result<(), CliError> {
+    let client = node.client()?;
+    let mut progress = Progress::new();
+    let mut answer = client.post(&format!("{STATUS}/take-jobs"), Some(&json!({ "force": force }))).await?;
+    loop {
+        let status: ReplicationStatus = understood(&answer, client.url())?;
+        let Some(jobs) = status.jobs.values().find(|jobs| !jobs.run_here) else { break };
+        let holder = printable(&jobs.cluster);
+        if jobs.moving_to.as_ref() != Some(&status.cluster) {
+            return Err(CliError::Failed("another cluster has asked for the jobs meanwhile".to_owned()));
+        }
+        if progress.elapsed() >= timeout {
+            return Err(CliError::Failed(format!(
+                "the cluster {holder} has not handed the jobs over yet; it does when all its nodes are up and its link \
+                 has sent everything. If it is off, use --force"
+            )));
+        }
+
+        progress.show(|| format!("waiting for the cluster {holder}"));
+        tokio::time::sleep(POLL_PAUSE).await;
+        answer = client.get(STATUS).await?;
+    }
+
+    drop(progress);
+    write_line(
+        output,
+        &if node.json { json_line(&answer) } else { "timers, messages and effects run here".to_owned() },
+    )
+}

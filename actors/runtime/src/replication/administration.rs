@@ -1,0 +1,297 @@
+//! What operators change: links, and which cluster runs jobs. A new link is checked with its target before either side
+//! stores anything.
+
+use super::peer::Peer;
+use super::protocol::Operation;
+use super::{Outcome, Replication, expiry_of, refused, unknown_link};
+use crate::context::metadata::catch_up;
+use crate::context::refusal::AdministrationRefusal;
+use crate::partition::linked::ModuleFacts;
+use ringwork_core::cluster::metadata::features::REPLICATION;
+use ringwork_core::replication::directory::{Link, LinkedModule};
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+const LINKS_MAX: usize = 16;
+const NAME_BYTES_MAX: usize = 64;
+
+/// What a link leads to.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, serde::Serialize, serde::Deserialize, schemars::JsonSchema)]
+#[serde(rename_all = "lowercase")]
+#[non_exhaustive]
+pub enum LinkKind {
+    Cluster,
+    Stream,
+}
+
+impl LinkKind {
+    pub(super) fn of(link: &Link) -> Self {
+        if link.target.is_some() { Self::Cluster } else { Self::Stream }
+    }
+}
+
+fn check_name(name: &str) -> Outcome<()> {
+    let is_valid = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_');
+    if (1..=NAME_BYTES_MAX).contains(&name.len()) && name.bytes().all(is_valid) {
+        return Ok(());
+    }
+    let why =
+        format!("the name of a link has 1 to {NAME_BYTES_MAX} letters, digits, hyphens and underscores");
+    Err(AdministrationRefusal::new("bad-request", why))
+}
+
+impl Replication {
+    /// Adds a link, or gives one other settings and further modules. Without `modules` a new link gets all that can be
+    /// sent.
+    pub async fn add(
+        self: &Arc<Self>,
+        name: &str,
+        mut link: Link,
+        kind: LinkKind,
+        modules: &[String],
+        accepts_old_data: bool,
+    ) -> Outcome<()> {
+        check_name(name)?;
+        catch_up(&self.node).await;
+        let directory = self.directory().map_err(refused)?;
+        let before = directory.links.get(name).cloned();
+        if let Some(before) = &before {
+            if LinkKind::of(before) != kind {
+                return Err(refused(format!(
+                    "{name} cannot change between link and stream; remove it first"
+                )));
+            }
+            link.target = before.target;
+            link.modules = before.modules.clone();
+            link.is_paused = before.is_paused;
+        } else if directory.links.len() >= LINKS_MAX {
+            return Err(refused(format!("a cluster has at most {LINKS_MAX} links and streams")));
+        }
+
+        let mut chosen = self.choose_modules(&link, kind, modules).map_err(refused)?;
+        self.try_urls(&mut link, kind, &chosen).await.map_err(refused)?;
+
+        chosen.retain(|facts| !link.modules.contains_key(facts.name));
+        if kind == LinkKind::Cluster {
+            self.prepare_target(&link, &chosen, accepts_old_data).await.map_err(refused)?;
+        }
+        for facts in chosen {
+            link.modules.insert(facts.name.to_owned(), self.new_feed()?);
+        }
+        self.replace(name, before, link).await
+    }
+
+    fn choose_modules(
+        &self,
+        link: &Link,
+        kind: LinkKind,
+        named: &[String],
+    ) -> Result<Vec<ModuleFacts>, String> {
+        if !self.node.metadata.is_active(REPLICATION) {
+            return Err("not all members have a release with replication; finish the upgrade".to_owned());
+        }
+        self.check_repair()?;
+
+        let metadata = self.node.metadata.current();
+        let can_be_sent =
+            |module: &str| kind == LinkKind::Cluster || self.host.renderer(module, &metadata).is_some();
+        let mut names: BTreeSet<&str> = named.iter().map(String::as_str).collect();
+        if let Some(left_out) =
+            link.modules.keys().find(|module| !named.is_empty() && !named.contains(module))
+        {
+            return Err(format!("the link also sends {left_out}; name it, too, or remove the link first"));
+        }
+        names.extend(link.modules.keys().map(String::as_str));
+        if names.is_empty() {
+            names.extend(self.services.keys().filter(|module| can_be_sent(module)));
+        }
+
+        let mut chosen = Vec::new();
+        for module in names {
+            if self.node.groups().is_some_and(|groups| groups.hosts(module)) {
+                return Err(format!(
+                    "{module} has entities, which are not linked; move them by backup and restore"
+                ));
+            }
+            chosen.push(self.service(module)?.facts());
+            if !can_be_sent(module) {
+                return Err(format!("{module} cannot be streamed, because it cannot be exported"));
+            }
+            self.host
+                .obstacle(module, &metadata)
+                .filter(|_| kind == LinkKind::Cluster)
+                .map_or(Ok(()), Err)?;
+        }
+        if chosen.is_empty() {
+            Err("this node has no module that can be sent".to_owned())
+        } else {
+            Ok(chosen)
+        }
+    }
+
+    /// A link reads only one replica, so it relies on their comparison.
+    pub(super) fn check_repair(&self) -> Result<(), String> {
+        let compares = self.node.repair.settings().compares();
+        compares
+            .then_some(())
+            .ok_or_else(|| "links need the comparison of replicas, but repair.exchanges is 0".to_owned())
+    }
+
+    /// Makes a request to each URL, and learns the id of the target.
+    async fn try_urls(
+        self: &Arc<Self>,
+        link: &mut Link,
+        kind: LinkKind,
+        modules: &[ModuleFacts],
+    ) -> Result<(), String> {
+        for url in link.endpoint.urls.clone() {
+            let mut only = link.clone();
+            only.endpoint.urls = vec![url];
+            let peer = Peer::new(self, only);
+
+            if kind == LinkKind::Stream {
+                peer.post_lines(Default::default()).await?;
+                continue;
+            }
+            for facts in modules {
+                link.target = Some(peer.exchange(*facts, Operation::Identify, &[]).await?.cluster);
+            }
+        }
+        Ok(())
+    }
+
+    async fn prepare_target(
+        self: &Arc<Self>,
+        link: &Link,
+        modules: &[ModuleFacts],
+        accepts_old_data: bool,
+    ) -> Result<(), String> {
+        let peer = Peer::new(self, link.clone());
+        let directory = self.directory()?;
+        let mut missing = Vec::new();
+        for &facts in modules {
+            if let Some((other, _)) = link.target.and_then(|target| directory.link_to(target, facts.name)) {
+                return Err(format!("the link {other} sends {} to that cluster already", facts.name));
+            }
+            if !accepts_old_data {
+                peer.ask(facts, Operation::CheckEmpty, &[]).await?;
+            }
+
+            let found = peer.compare_definitions(facts).await?;
+            if let Some(name) = found.different.first() {
+                return Err(format!(
+                    "the definition {name} differs in the other cluster; make them equal, or delete it there to have it \
+                     copied"
+                ));
+            }
+            missing.push(found.missing);
+        }
+
+        for (&facts, missing) in modules.iter().zip(missing) {
+            peer.copy(facts, Operation::Define, &missing).await?;
+            peer.ask(facts, Operation::Admit, &[]).await?;
+            self.check_all_obey(facts.name, self.duty(facts.name)).await?;
+        }
+        Ok(())
+    }
+
+    fn new_feed(&self) -> Outcome<LinkedModule> {
+        Ok(LinkedModule::new(self.random_id()?, self.node.clock.wall_ms()))
+    }
+
+    /// Small enough for any reader of JSON.
+    pub(super) fn random_id(&self) -> Outcome<u64> {
+        let random =
+            self.node.randomness.bytes().map_err(|error| refused(format!("no randomness: {error}")))?;
+        Ok(u64::from_be_bytes(random) >> 11)
+    }
+
+    async fn replace(&self, name: &str, before: Option<Link>, after: Link) -> Outcome<()> {
+        let name = name.to_owned();
+        let replaced = self.change(move |directory| match directory.links.insert(name, after) == before {
+            true => Ok(()),
+            false => Err(refused("somebody else has changed the link meanwhile; try again")),
+        });
+        replaced.await
+    }
+
+    fn expired_modules(&self, link: &Link) -> Vec<&'static str> {
+        let modules = link
+            .modules
+            .iter()
+            .filter_map(|(name, linked)| Some((self.service(name).ok()?.facts(), *linked)));
+        modules
+            .filter(|(facts, linked)| self.is_expired(*linked, *facts))
+            .map(|(facts, _)| facts.name)
+            .collect()
+    }
+
+    /// Removes a link. If it has expired, the items of its target stay refused.
+    pub async fn remove(&self, name: &str) -> Outcome<()> {
+        catch_up(&self.node).await;
+        let expired = self.expired_modules(&self.link(name)?);
+
+        let name = name.to_owned();
+        let removed = self.change(move |directory| {
+            let link = directory.links.remove(&name).ok_or_else(|| unknown_link(&name))?;
+            directory
+                .sources
+                .retain(|(source, module)| Some(*source) != link.target || !expired.contains(&&**module));
+            Ok(())
+        });
+        removed.await
+    }
+
+    /// Stops sending. Changes are still marked.
+    pub async fn pause(&self, name: &str) -> Outcome<()> {
+        let name = name.to_owned();
+        let paused = self.change(move |directory| {
+            directory.links.get_mut(&name).ok_or_else(|| unknown_link(&name))?.is_paused = true;
+            Ok(())
+        });
+        paused.await
+    }
+
+    /// Goes on after a pause, or with `accepts_old_data` also after the link has expired.
+    pub async fn resume(self: &Arc<Self>, name: &str, accepts_old_data: bool) -> Outcome<()> {
+        catch_up(&self.node).await;
+        let before = self.link(name)?;
+        let mut link = before.clone();
+        link.is_paused = false;
+
+        for module in self.expired_modules(&before) {
+            if !accepts_old_data {
+                return Err(refused(expiry_of(name, module)));
+            }
+            link.modules.insert(module.to_owned(), self.new_feed()?);
+        }
+
+        let peer = Peer::new(self, link.clone());
+        for module in link.modules.keys().filter(|_| accepts_old_data && link.target.is_some()) {
+            let facts = self.service(module).map_err(refused)?.facts();
+            peer.ask_any(facts, Operation::Admit, &[]).await.map_err(refused)?;
+        }
+        self.replace(name, Some(before), link).await
+    }
+
+    /// Asks for the jobs of all linked modules. They come when the other cluster has sent its last results, or with
+    /// `is_forced` at once.
+    pub async fn take_jobs(&self, is_forced: bool) -> Outcome<()> {
+        let cluster = self.cluster();
+        let taken = self.change(move |directory| {
+            for (module, duty) in &mut directory.duties {
+                let holder = duty.holder();
+                let can_hand_over = holder == cluster || directory.sources.contains(&(holder, module.clone()));
+                if !is_forced && !can_hand_over {
+                    return Err(refused(format!(
+                        "the cluster {holder} runs the jobs of {module}, and has no link to this one; add that, or use \
+                         --force if it is off"
+                    )));
+                }
+                *duty = if is_forced { duty.forced_by(cluster) } else { duty.wanted_by(cluster).max(*duty) };
+            }
+            Ok(())
+        });
+        taken.await
+    }
+}

@@ -1,0 +1,198 @@
+//! Requests of one link to its target. This module chooses the URL, limits time and bandwidth, and checks who has
+//! replied, and that its clock is right.
+
+use super::protocol::{self, Head, Operation, Reply};
+use super::{LinkKind, Post, Replication};
+use crate::partition::linked::ModuleFacts;
+use crate::platform::time::Moment;
+use bytes::Bytes;
+use ringwork_core::cluster::metadata::features::OF_ITEMS;
+use ringwork_core::limits::CLOCK_AHEAD_MS_MAX;
+use ringwork_core::replication::directory::Link;
+use ringwork_core::replication::duty::Duty;
+use ringwork_core::wire::from_stored;
+use std::cell::{Cell, RefCell};
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// The time limit of a request, beside the time for its body at the lowest expected rate.
+const REPLY_WITHIN: Duration = Duration::from_secs(15);
+const BYTES_PER_SECOND_MIN: u64 = 16 * 1024;
+/// A batch is sent when it has this size.
+const BATCH_BYTES: usize = 1024 * 1024;
+/// With smaller batches, the heads of requests would take much of a limited bandwidth.
+const BATCH_BYTES_MIN: usize = 4 * 1024;
+
+/// A URL without its query, which may have a secret.
+pub fn shown_url(url: &str) -> &str {
+    url.split('?').next().unwrap_or_default()
+}
+
+pub(super) struct Peer {
+    pub(super) replication: Arc<Replication>,
+    pub(super) link: Link,
+    /// Selects the URL. It rises with each failure.
+    turn: Cell<usize>,
+    connection: RefCell<Option<Rc<Post>>>,
+    /// When the bandwidth allows the next request.
+    free_at: Cell<Moment>,
+    /// At least how far the target's clock is ahead.
+    pub(super) clock_offset_ms: Cell<i64>,
+}
+
+impl Peer {
+    pub(super) fn new(replication: &Arc<Replication>, link: Link) -> Self {
+        // The nodes begin with different URLs.
+        let node = &replication.node;
+        let place = node.ring.load().state().members().position(|(member, _)| member == node.id);
+        Self {
+            replication: replication.clone(),
+            link,
+            turn: Cell::new(place.unwrap_or(0)),
+            connection: RefCell::default(),
+            free_at: Cell::default(),
+            clock_offset_ms: Cell::new(0),
+        }
+    }
+
+    /// This node's share of the bandwidth, which is its share of the ring.
+    fn bytes_per_second(&self) -> Option<f64> {
+        let limit = self.link.bytes_per_second?.max(1);
+        let view = self.replication.node.ring.load();
+        Some(
+            limit as f64 * view.state().held_by(view.me()).count().max(1) as f64 / view.size().count() as f64,
+        )
+    }
+
+    pub(super) fn batch_bytes(&self) -> usize {
+        self.bytes_per_second()
+            .map_or(BATCH_BYTES, |rate| (rate as usize / 4).clamp(BATCH_BYTES_MIN, BATCH_BYTES))
+    }
+
+    /// Waits until so many bytes may be sent.
+    pub(super) async fn pace(&self, bytes: usize) {
+        let Some(rate) = self.bytes_per_second() else { return };
+        let now = self.replication.node.clock.moment();
+        let due = self.free_at.get().max(now);
+        self.free_at.set(due + Duration::from_secs_f64(bytes as f64 / rate));
+        tokio::time::sleep(due - now).await;
+    }
+
+    async fn post(&self, url: &str, kind: LinkKind, body: Bytes) -> Result<Bytes, String> {
+        let known = self.connection.borrow().clone();
+        let connect = || self.replication.host.connect(&self.link.endpoint, url, kind).map(Rc::new);
+        let post = known.map_or_else(connect, Ok)?;
+        self.connection.replace(Some(post.clone()));
+
+        let within = REPLY_WITHIN + Duration::from_secs(body.len() as u64 / BYTES_PER_SECOND_MIN);
+        let answer = tokio::time::timeout(within, post(body)).await;
+        answer.map_err(|_| format!("no answer within {} s", within.as_secs()))?
+    }
+
+    /// Makes a request to the present URL. If it fails, the next one gets another URL.
+    async fn at_url<T>(&self, request: impl AsyncFnOnce(&str) -> Result<T, String>) -> Result<T, String> {
+        let turn = self.turn.get();
+        let urls = &self.link.endpoint.urls;
+        let url = &urls[turn.checked_rem(urls.len()).ok_or("the link has no URL")?];
+
+        let outcome = request(url).await;
+        if outcome.is_err() && self.turn.get() == turn {
+            self.turn.set(turn + 1);
+            self.connection.take();
+        }
+        outcome.map_err(|why| format!("{}: {why}", shown_url(url)))
+    }
+
+    pub(super) async fn post_lines(&self, lines: Bytes) -> Result<(), String> {
+        self.at_url(async |url| self.post(url, LinkKind::Stream, lines).await.map(drop)).await
+    }
+
+    /// Asks the other cluster, and returns a reply that is no refusal.
+    pub(super) async fn exchange(
+        &self,
+        facts: ModuleFacts,
+        operation: Operation,
+        rows: &[u8],
+    ) -> Result<Reply, String> {
+        let replication = &self.replication;
+        let node = &replication.node;
+        let source = replication.cluster();
+        let first_duty = (operation == Operation::Admit && facts.has_jobs).then(|| Duty::first(source));
+        let head = Head {
+            operation,
+            source,
+            ring_size: node.ring.load().size(),
+            target: self.link.target,
+            module: facts.name.to_owned(),
+            item_version: facts.item_version,
+            deletions_kept_ms: facts.deletions_kept_ms,
+            features: OF_ITEMS
+                .into_iter()
+                .filter(|name| node.metadata.own().contains(*name))
+                .map(Into::into)
+                .collect(),
+            duty: replication.duty(facts.name).or(first_duty),
+        };
+        let body = protocol::encode(&head, rows)?;
+
+        let request = self.at_url(async |url| {
+            let sent_ms = node.clock.wall_ms();
+            let answer = self.post(url, LinkKind::Cluster, body).await?;
+            let reply: Reply =
+                from_stored(&answer).map_err(|_| "the answer is not that of a ringwork node")?;
+            let clock = self.check_clock(sent_ms, reply.now_ms);
+
+            // Also after a refusal: a cluster that was away must learn that its jobs were taken.
+            if self.link.target == Some(reply.cluster)
+                && matches!(operation, Operation::Admit | Operation::Merge)
+            {
+                replication.adopt(facts.name, reply.duty).await?;
+                node.modules.links.of(facts.name, |links| links.jobs_wait_until = Some(Moment::ZERO));
+            }
+            clock.and(reply.result.clone()).map(|_| reply)
+        });
+        Box::pin(request).await
+    }
+
+    /// The same with only the result.
+    pub(super) async fn ask(
+        &self,
+        facts: ModuleFacts,
+        operation: Operation,
+        rows: &[u8],
+    ) -> Result<Bytes, String> {
+        Ok(self.exchange(facts, operation, rows).await?.result?.0)
+    }
+
+    /// The same with one try for each URL.
+    pub(super) async fn ask_any(
+        &self,
+        facts: ModuleFacts,
+        operation: Operation,
+        rows: &[u8],
+    ) -> Result<Bytes, String> {
+        for _ in 1..self.link.endpoint.urls.len() {
+            if let Ok(answer) = self.ask(facts, operation, rows).await {
+                return Ok(answer);
+            }
+        }
+        self.ask(facts, operation, rows).await
+    }
+
+    fn check_clock(&self, sent_ms: u64, theirs_ms: u64) -> Result<(), String> {
+        let received_ms = self.replication.node.clock.wall_ms().max(sent_ms);
+        let offset_ms = theirs_ms.wrapping_sub(theirs_ms.clamp(sent_ms, received_ms)).cast_signed();
+        self.clock_offset_ms.set(offset_ms);
+        if offset_ms.unsigned_abs() < CLOCK_AHEAD_MS_MAX {
+            return Ok(());
+        }
+
+        let way = if offset_ms > 0 { "ahead of" } else { "behind" };
+        Err(format!(
+            "its clock is {} s {way} this cluster's, and less than {} s are allowed; run a time service at both sites",
+            offset_ms.unsigned_abs() / 1000,
+            CLOCK_AHEAD_MS_MAX / 1000
+        ))
+    }
+}

@@ -1,0 +1,120 @@
+//! The messages between clusters. A request is one [row](rows), with a [`Head`] as its key. Its value has further rows,
+//! which depend on the [`Operation`].
+
+use crate::backup::rows;
+use bytes::Bytes;
+use ringwork_core::ids::ClusterId;
+use ringwork_core::replication::duty::Duty;
+use ringwork_core::ring::RingSize;
+use ringwork_core::wire::blob::Blob;
+use ringwork_core::wire::{Wire, from_stored, stored};
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
+
+/// The most rows in one request.
+pub(super) const ROWS_MAX: usize = 1000;
+const HEAD_BYTES_MAX: usize = 8 * 1024;
+
+pub(super) type Row = (Bytes, Bytes);
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(super) enum Operation {
+    /// Only checks that the clusters fit together.
+    Identify,
+    /// Checks that a new link cannot bring deleted data back.
+    CheckEmpty,
+    /// Accept items of the source from now on.
+    Admit,
+    /// Rows: encoded items without keys. The reply comes when a majority of each item's replicas has synced it.
+    Merge,
+    /// Rows: keys, each with its fingerprint and routing key. The reply has a byte for each, which is 1 unless a
+    /// majority has the item in that state.
+    Compare,
+    /// The reply has rows with the name and the hash of each definition.
+    ListDefinitions,
+    /// Rows: definitions. Those that are missing are stored. The reply has a byte for each, which is 1 if it was.
+    Define,
+    /// The same for entries that are no definitions of the module, such as users.
+    DefineUsers,
+}
+
+#[derive(Serialize, Deserialize)]
+pub(super) struct Head {
+    pub(super) operation: Operation,
+    pub(super) source: ClusterId,
+    pub(super) ring_size: RingSize,
+    /// `None` until the source knows it.
+    pub(super) target: Option<ClusterId>,
+    pub(super) module: String,
+    pub(super) item_version: u16,
+    pub(super) deletions_kept_ms: Option<u64>,
+    /// What all members of the target need.
+    pub(super) features: BTreeSet<String>,
+    pub(super) duty: Option<Duty>,
+}
+
+#[derive(Serialize, Deserialize)]
+pub(super) struct Reply {
+    pub(super) cluster: ClusterId,
+    pub(super) now_ms: u64,
+    pub(super) duty: Option<Duty>,
+    pub(super) result: Result<Blob, String>,
+}
+
+impl Wire for Head {}
+impl Wire for Reply {}
+
+pub(super) fn encode(head: &Head, rows: &[u8]) -> Result<Bytes, String> {
+    let head = stored(head).map_err(|error| error.to_string())?;
+    let mut body = Vec::with_capacity(head.len() + rows.len() + 8);
+    rows::put(&mut body, &head, rows);
+    Ok(body.into())
+}
+
+pub(super) fn decode(mut body: Bytes) -> Result<(Head, Vec<Row>), String> {
+    let whole = rows::take(&mut body).filter(|(head, _)| body.is_empty() && head.len() <= HEAD_BYTES_MAX);
+    let (head, rest) = whole.ok_or("the body is not a request of a link")?;
+    let head =
+        from_stored(&head).map_err(|error| format!("the request of a link cannot be read: {error}"))?;
+    Ok((head, split(rest, ROWS_MAX)?))
+}
+
+pub(super) fn split(mut bytes: Bytes, rows_max: usize) -> Result<Vec<Row>, String> {
+    let mut all = Vec::new();
+    while !bytes.is_empty() {
+        if all.len() == rows_max {
+            return Err(format!("there are more than {rows_max} rows"));
+        }
+        all.push(rows::take(&mut bytes).ok_or("the last row is cut off")?);
+    }
+    Ok(all)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn request(rows: usize) -> Bytes {
+        let head = Head {
+            operation: Operation::Merge,
+            source: ClusterId([1; 16]),
+            ring_size: RingSize::DEFAULT,
+            target: None,
+            module: "kv".to_owned(),
+            item_version: 1,
+            deletions_kept_ms: None,
+            features: BTreeSet::new(),
+            duty: None,
+        };
+        encode(&head, &[0; 8].repeat(rows)).unwrap()
+    }
+
+    #[test]
+    fn requests_are_whole_and_bounded() {
+        assert_eq!(decode(request(ROWS_MAX)).unwrap().1.len(), ROWS_MAX);
+        assert!(decode(request(ROWS_MAX + 1)).is_err());
+
+        let whole = request(2);
+        assert!((0..whole.len()).all(|length| decode(whole.slice(..length)).is_err()));
+    }
+}

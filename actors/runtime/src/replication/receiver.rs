@@ -1,0 +1,156 @@
+//! The target's side of a link. Any node takes a request. This module decides whether its source may send items.
+
+use super::members::Question;
+use super::protocol::{self, Head, Operation, Reply, Row};
+use super::{Replication, expiry_of};
+use crate::context::metadata::catch_up;
+use crate::partition::linked::ModuleFacts;
+use crate::platform::post::Later;
+use bytes::Bytes;
+use ringwork_core::wire::stored;
+use std::sync::Arc;
+
+/// A request of another cluster.
+pub struct Incoming {
+    head: Head,
+    rows: Vec<Row>,
+}
+
+impl Incoming {
+    pub fn decode(body: Bytes) -> Result<Self, String> {
+        protocol::decode(body).map(|(head, rows)| Self { head, rows })
+    }
+
+    /// Whether its sender must be allowed to change users.
+    pub fn changes_users(&self) -> bool {
+        self.head.operation == Operation::DefineUsers
+    }
+
+    /// What it asks to change beside items, for the audit log.
+    pub fn change(&self) -> Option<String> {
+        let Head { operation, source, module, .. } = &self.head;
+        let names =
+            || Vec::from_iter(self.rows.iter().map(|(name, _)| String::from_utf8_lossy(name))).join(", ");
+        match operation {
+            Operation::Admit => Some(format!("accept {module} from the cluster {source}")),
+            Operation::Define | Operation::DefineUsers => Some(format!("add if missing: {}", names())),
+            _ => None,
+        }
+    }
+}
+
+impl Replication {
+    /// Carries out a request, and returns the encoded reply.
+    pub fn receive(self: Arc<Self>, incoming: Incoming) -> Later<Result<Bytes, String>> {
+        Box::pin(async move {
+            let Incoming { head, rows } = incoming;
+            let result = self.serve(&head, rows).await.map(Into::into);
+
+            let duty = self.duty(&head.module);
+            let reply = Reply { cluster: self.cluster(), now_ms: self.node.clock.wall_ms(), duty, result };
+            stored(&reply).map(Bytes::from).map_err(|error| error.to_string())
+        })
+    }
+
+    async fn serve(&self, head: &Head, rows: Vec<Row>) -> Result<Vec<u8>, String> {
+        let facts = self.check_fit(head)?;
+        match head.operation {
+            Operation::Identify => Ok(Vec::new()),
+            Operation::CheckEmpty => self.check_empty(head, facts).await.map(|()| Vec::new()),
+            Operation::Admit => self.admit(head, facts).await.map(|()| Vec::new()),
+            Operation::ListDefinitions => Ok(self.list_definitions(facts.name)),
+            Operation::Define | Operation::DefineUsers => self.define(head, rows).await,
+            Operation::Merge | Operation::Compare => {
+                if !self.directory()?.sources.contains(&(head.source, head.module.clone())) {
+                    return Err(format!(
+                        "it does not accept {} from this cluster, whose data may be outdated; to go on all the same, \
+                         resume the link with --accept-old-data",
+                        facts.name
+                    ));
+                }
+                self.adopt(facts.name, head.duty).await?;
+                self.has_link_back(head, facts)?;
+                self.pass_to_replicas(head, rows).await
+            }
+        }
+    }
+
+    /// Whether the two clusters can exchange items of the module. The source's operator reads the error.
+    fn check_fit(&self, head: &Head) -> Result<ModuleFacts, String> {
+        let cluster = self.cluster();
+        if head.source == cluster {
+            return Err(
+                "it is a node of this cluster, or of one that was started from copies of its data".into()
+            );
+        }
+        match head.target {
+            Some(target) if target != cluster => {
+                return Err(format!("it is a node of the cluster {cluster}, but the link leads to {target}"));
+            }
+            None if head.operation != Operation::Identify => return Err("the request names no target".into()),
+            _ => {}
+        }
+        if !self.node.metadata.is_confirmed() {
+            return Err("it has not heard from another member since its start".into());
+        }
+        if let Some(feature) = head.features.iter().find(|feature| !self.node.metadata.is_active(feature)) {
+            return Err(format!("not all of its members have the feature {feature:?}; finish their upgrade"));
+        }
+
+        let facts = self.service(&head.module)?.facts();
+        let ModuleFacts { name, item_version, deletions_kept_ms, .. } = facts;
+        if item_version != head.item_version {
+            return Err(format!(
+                "its items of {name} have version {item_version}, not {}",
+                head.item_version
+            ));
+        }
+        if deletions_kept_ms != head.deletions_kept_ms {
+            let [here, there] = [deletions_kept_ms, head.deletions_kept_ms]
+                .map(|kept_ms| kept_ms.map_or("ever".to_owned(), |ms| format!("{} s", ms / 1000)));
+            return Err(format!(
+                "it keeps deletions of {name} for {here}, and this cluster for {there}; make them equal"
+            ));
+        }
+        Ok(facts)
+    }
+
+    /// Whether this cluster sends the module to the source. If that link has expired, the source may have items whose
+    /// deletions are forgotten here.
+    fn has_link_back(&self, head: &Head, facts: ModuleFacts) -> Result<bool, String> {
+        match self.directory()?.link_to(head.source, facts.name) {
+            Some((name, linked)) if self.is_expired(linked, facts) => {
+                Err(format!("there, {}", expiry_of(name, facts.name)))
+            }
+            found => Ok(found.is_some()),
+        }
+    }
+
+    async fn check_empty(&self, head: &Head, facts: ModuleFacts) -> Result<(), String> {
+        catch_up(&self.node).await;
+        let question = Question::HasItems { module: head.module.clone() };
+        if self.has_link_back(head, facts)? || !self.ask_all(&question).await?.contains(&true) {
+            return Ok(());
+        }
+        Err(format!(
+            "it has items of {} already. What one cluster has deleted long ago could stay in the other, or come back; \
+             use an empty cluster, or --accept-old-data",
+            facts.name
+        ))
+    }
+
+    async fn admit(&self, head: &Head, facts: ModuleFacts) -> Result<(), String> {
+        // No job may arrive while a member would still run it.
+        self.adopt(facts.name, head.duty).await?;
+        self.check_all_obey(facts.name, self.duty(facts.name)).await?;
+
+        let source = (head.source, head.module.clone());
+        let admitted = self.change(move |directory| {
+            directory.sources.insert(source);
+            Ok(())
+        });
+        admitted.await.map_err(|refusal| refusal.detail)?;
+        tracing::info!(service = facts.name, cluster = %head.source, partitions = head.ring_size.count(), "accepted a link");
+        Ok(())
+    }
+}

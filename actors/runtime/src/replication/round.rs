@@ -1,0 +1,239 @@
+//! What a round sends of each group: its marked keys and one page of its comparison, both from one snapshot. Jobs wait
+//! until the target has confirmed all other items, because a job must not overtake the data of its call.
+
+use super::batch::{Batch, Failure, Key, Source};
+use super::protocol::{Operation, ROWS_MAX};
+use super::sender::{Group, Milestone, Sender};
+use crate::backup::rows;
+use crate::partition::vnode::link_feed::{Confirmation, LinkChanges, LinkTask};
+use ringwork_core::knobs;
+use ringwork_core::module::fingerprint::Fingerprints;
+use ringwork_core::module::keyspace::Snapshot;
+use ringwork_core::module::store::Flow;
+use ringwork_core::mutant::{Mutant, planted};
+use ringwork_core::replication::comparison::{Comparison, is_job};
+use ringwork_core::ring::KeyHash;
+use std::cell::RefCell;
+use std::rc::Rc;
+use std::time::Duration;
+use tokio::sync::oneshot;
+
+/// A page ends when this much was read, also if it belongs to other groups.
+const SCANNED_ITEMS_MAX: usize = 8 * ROWS_MAX;
+const SCANNED_BYTES_MAX: usize = 8 << 20;
+const VNODE_ANSWERS_WITHIN: Duration = Duration::from_secs(10);
+
+/// What is left to do for a group once its data is confirmed.
+struct Remainder {
+    jobs: Option<(Source, Vec<Key>)>,
+    milestone: Option<Milestone>,
+    /// The comparison after the page, if there was one.
+    comparison: Option<Comparison>,
+    differences: u64,
+}
+
+impl Sender {
+    /// Takes groups from `due` until none is left, with one request at a time. The flag says whether a group also
+    /// sends a page.
+    pub(super) async fn send_groups(&self, due: &RefCell<Vec<(&mut Group, bool)>>) -> Result<(), String> {
+        let mut batch = Batch::new(self);
+        let mut open = Vec::new();
+        while let Some((group, has_page)) = { due.borrow_mut().pop() } {
+            let sent = self.send_data(group, has_page, &mut batch).await;
+            open.extend(self.unless_local(group, sent)?.flatten().map(|remainder| (group, remainder)));
+        }
+        batch.flush().await?;
+
+        let mut done = Vec::new();
+        for (group, mut remainder) in open {
+            let added = match remainder.jobs.take() {
+                Some((source, jobs)) => batch.add(&source, jobs).await,
+                None => Ok(()),
+            };
+            done.extend(self.unless_local(group, added)?.map(|()| (group, remainder)));
+        }
+        batch.flush().await?;
+
+        done.into_iter().for_each(|(group, remainder)| self.finish(group, remainder));
+        Ok(())
+    }
+
+    /// A group that cannot be read does not hold up the others.
+    fn unless_local<T>(&self, group: &Group, outcome: Result<T, Failure>) -> Result<Option<T>, String> {
+        match outcome {
+            Ok(value) => Ok(Some(value)),
+            Err(Failure::Link(why)) => Err(why),
+            Err(Failure::Group(why)) => {
+                self.problem
+                    .set(Some(format!("cannot read partition {}: {why}", group.assignment.partition)));
+                Ok(None)
+            }
+        }
+    }
+
+    /// `None` if the vnode is starting or moving.
+    async fn read_feed(&self, group: &mut Group) -> Result<Option<LinkChanges>, Failure> {
+        let partition = group.assignment.partition;
+        let read = async {
+            if group.run.strong_count() == 0 && !self.service.start_vnode(partition).await {
+                return None;
+            }
+            let (done, changes) = oneshot::channel();
+            self.service.tell(partition, LinkTask::Read(group.name, done));
+            changes.await.ok()
+        };
+        let Ok(Some(changes)) = tokio::time::timeout(VNODE_ANSWERS_WITHIN, read).await else {
+            return Ok(None);
+        };
+        let changes = changes.map_err(|error| Failure::Group(error.to_string()))?;
+
+        if !changes.run.ptr_eq(&group.run) {
+            group.run = changes.run.clone();
+            group.generation = changes.generation;
+            group.comparison = changes.comparison.clone();
+            group.compares_for = 0;
+            self.reach(group, None);
+        }
+        Ok(self.is_current(group).then_some(changes))
+    }
+
+    async fn send_data(
+        &self,
+        group: &mut Group,
+        has_page: bool,
+        batch: &mut Batch<'_>,
+    ) -> Result<Option<Remainder>, Failure> {
+        let partition = group.assignment.partition;
+        let milestone = self.milestone(group);
+        // A replica that has missed writes may have a job without its data.
+        let may_send_jobs = milestone.is_some() && !self.service.is_catching_up(partition);
+        let Some(LinkChanges { run, keys, items, .. }) = self.read_feed(group).await? else {
+            return Ok(None);
+        };
+
+        // The items may need a definition that is as new as they are.
+        self.follow_metadata().map_err(Failure::Link)?;
+        let source = Source { partition, run, items: Rc::new(items), version: self.version(group) };
+        let mut keys = Vec::from_iter(keys.into_iter().map(|(key, change)| (key, Some(change))));
+        let mut remainder = Remainder { jobs: None, milestone, comparison: None, differences: 0 };
+
+        if has_page && group.comparison.runs() {
+            let (mut differing, next) = self.compare_page(group, &source.items).await?;
+            differing.retain(|(key, _)| keys.binary_search_by(|(marked, _)| marked.cmp(key)).is_err());
+            remainder.comparison = Some(next);
+            remainder.differences = differing.len() as u64;
+
+            if planted(Mutant::SendPageOfOldSnapshot) {
+                let items = group.old_items.get_or_insert_with(|| source.items.clone()).clone();
+                batch.add(&Source { items, ..source.clone() }, std::mem::take(&mut differing)).await?;
+            }
+            keys.extend(differing);
+        }
+
+        let mut jobs = Vec::from_iter(keys.extract_if(.., |(key, _)| self.facts.has_jobs && is_job(key)));
+        if planted(Mutant::SendJobFirst) && !jobs.is_empty() {
+            std::mem::swap(&mut jobs, &mut keys);
+        }
+        batch.add(&source, keys).await?;
+
+        if jobs.is_empty() {
+            return Ok(Some(remainder));
+        }
+        if self.is_stream() || group.comparison.postpones_jobs() {
+            jobs.into_iter().for_each(|job| batch.unmark(&source, job));
+            return Ok(Some(remainder));
+        }
+        Ok(may_send_jobs.then_some(Remainder { jobs: Some((source, jobs)), ..remainder }))
+    }
+
+    /// For streams: a text that sorts after those of all earlier snapshots of the group, on any node. Only a new feed
+    /// id relies on a clock.
+    fn version(&self, group: &Group) -> String {
+        if !self.is_stream() {
+            return String::new();
+        }
+        let node = self.node();
+        let ownership = group.name.ownership;
+        let since_ms = self.linked.since_ms;
+        format!(
+            "{since_ms:012x}{:08x}{:08x}{:08x}{:014x}",
+            ownership.fence,
+            ownership.hop,
+            node.boot.0,
+            node.ticket()
+        )
+    }
+
+    /// Returns the keys of the next page that have to be sent, and the comparison after it.
+    async fn compare_page(&self, group: &Group, items: &Snapshot) -> Result<(Vec<Key>, Comparison), Failure> {
+        let (mut keys, fingerprints, next) = self.read_page(group, items).map_err(Failure::Group)?;
+        if self.is_stream() || keys.is_empty() {
+            return Ok((keys, next));
+        }
+
+        self.peer.pace(fingerprints.len()).await;
+        let differs =
+            self.peer.ask(self.facts, Operation::Compare, &fingerprints).await.map_err(Failure::Link)?;
+        self.progress(|feed| feed.activity.bytes += fingerprints.len() as u64);
+
+        let mut differs = differs.iter();
+        keys.retain(|_| differs.next() != Some(&0));
+        Ok((keys, next))
+    }
+
+    /// Returns the keys of the next page, their rows for [`Operation::Compare`], and the comparison after it.
+    fn read_page(&self, group: &Group, items: &Snapshot) -> Result<(Vec<Key>, Vec<u8>, Comparison), String> {
+        let view = self.node().ring.load();
+        let prints = Fingerprints::new(view.state().cluster(), self.facts.name);
+        let keys_max = knobs::bound("keys in a page of a link", ROWS_MAX);
+        let bytes_max = self.peer.batch_bytes();
+
+        let mut keys = Vec::new();
+        let mut fingerprints = Vec::new();
+        let mut scratch = Vec::new();
+        let mut scanned_items = 0;
+        let mut scanned_bytes = 0;
+        let mut last = None;
+        self.service.fold(items, &group.comparison.range(), &mut |item| {
+            let its_group = view.size().partition_of(&KeyHash::of(self.facts.name, item.routing_key()));
+            let key = (its_group == group.name.group).then(|| item.key());
+            if let Some(key) = key.filter(|key| group.comparison.includes(key)) {
+                let print = item.fingerprint(&prints, &mut scratch)?;
+                rows::put(&mut fingerprints, &key, &[&print, item.routing_key()].concat());
+                keys.push((key, None));
+            }
+
+            scanned_items += 1;
+            scanned_bytes += item.bytes_about();
+            let is_full = keys.len() >= keys_max || fingerprints.len() >= bytes_max;
+            if is_full || scanned_items >= SCANNED_ITEMS_MAX || scanned_bytes >= SCANNED_BYTES_MAX {
+                last = Some(item.key().into());
+                return Ok(Flow::Break(()));
+            }
+            Ok(Flow::Continue(()))
+        })?;
+        Ok((keys, fingerprints, group.comparison.advanced(last, self.node().clock.wall_ms())))
+    }
+
+    fn finish(&self, group: &mut Group, remainder: Remainder) {
+        if let Some(comparison) = remainder.comparison {
+            self.hurries.set(self.hurries.get() || group.comparison.is_copying() || group.compares_for > 0);
+            group.comparison = comparison.clone();
+            group.differences += remainder.differences;
+
+            let confirmation =
+                Confirmation { run: group.run.clone(), keys: Vec::new(), comparison: Some(comparison) };
+            self.service.tell(group.assignment.partition, LinkTask::Confirm(confirmation));
+
+            self.progress(|feed| {
+                feed.activity.differences += remainder.differences;
+                if !group.comparison.runs() && group.compares_for > 0 {
+                    let known = feed.groups.entry(group.name.group).or_default();
+                    known.compared_for = std::mem::take(&mut group.compares_for);
+                    known.differences = group.differences;
+                }
+            });
+        }
+        self.reach(group, remainder.milestone);
+    }
+}
