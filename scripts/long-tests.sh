@@ -10,12 +10,14 @@ cd "$(dirname "$0")/.."
 if [ $# -eq 0 ]; then
   scripts/sim.sh --seeds 300
   scripts/sim.sh --seeds 500 --history busy
+  scripts/sim.sh --seeds 500 --history links
   for history in undelete rollback; do scripts/sim.sh --seeds 100 --history "$history"; done
   scripts/sim.sh
   scripts/sim.sh --mutants
   scripts/released-programs.sh
   for release in 53a7b6e fb13881 ae17ef0; do RINGWORK_OLD= scripts/upgrade.sh "$release"; done
-  cargo build --workspace --profile test --config .cargo/optimized.toml --bin ringwork
+  cargo build --workspace --profile test --config .cargo/optimized.toml --bin ringwork --example two_modules
+  scripts/replication-drill.py "${CARGO_TARGET_DIR:-target}/debug/examples/two_modules" sites move stream
   scripts/kills.py "${CARGO_TARGET_DIR:-target}/debug/ringwork"
   tests/clients/node --install
   tests/clients/node

@@ -52,7 +52,8 @@ struct Arguments {
     /// Measure entities beside etcd instead, with this program. The parts are `calls` and `idle`.
     #[arg(long, value_name = "FILE", conflicts_with = "peers")]
     entities: Option<PathBuf>,
-    /// Measure the write path instead. Parts: `counts` (needs valgrind and strace), `workers`, `growth`, `store`.
+    /// Measure the write path instead. Parts: `counts` (needs valgrind and strace), `workers`, `growth`, `store`,
+    /// `links`, `first-copy`.
     #[arg(long, conflicts_with_all = ["peers", "entities"])]
     costs: bool,
     /// Another build of `ringwork`, to compare `counts` and `store` with.

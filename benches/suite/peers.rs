@@ -4,6 +4,7 @@
 mod client;
 pub mod costs;
 pub mod entities;
+mod links;
 mod load;
 mod plot;
 mod servers;

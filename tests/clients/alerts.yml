@@ -141,3 +141,23 @@ tests:
       - expr: *firing
         eval_time: 7h
         exp_samples: [{labels: '{alertname="RingworkEntitiesAtRisk", job="ill"}', value: 1}]
+
+  - interval: 1m
+    input_series:
+      - {series: 'ringwork_replication_lag_seconds{job="well"}', values: 290x600}
+      - {series: 'ringwork_replication_lag_seconds{job="ill"}', values: 310x600}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 7h
+        exp_samples: [{labels: '{alertname="RingworkLinkLags", job="ill"}', value: 1}]
+
+  - interval: 1m
+    input_series:
+      - {series: 'ringwork_replication_lag_seconds{job="well"}', values: 200x600}
+      - {series: 'ringwork_replication_lag_seconds{job="ill"}', values: 200x600}
+      - {series: 'ringwork_replication_expires_in_seconds{job="well"}', values: 210x600}
+      - {series: 'ringwork_replication_expires_in_seconds{job="ill"}', values: 190x600}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 7h
+        exp_samples: [{labels: '{alertname="RingworkLinkExpires", job="ill"}', value: 1}]

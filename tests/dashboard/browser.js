@@ -239,3 +239,14 @@ test("entities are shown", async (context) => {
   second.child.kill("SIGKILL");
   await page.locator("#entities-groups").getByText("no majority").first().waitFor();
 });
+
+test("a link shows its state and its last error", async (context) => {
+  const [east, west] = [await start("east"), await start("west")];
+  east.run("replication", "add", "west", west.url, "--module", "kv");
+  const page = await open(east, context);
+  await page.locator("#links tr", { hasText: "west" }).getByText("running").waitFor();
+
+  west.child.kill("SIGKILL");
+  await page.locator("#links").getByText("connection refused").waitFor();
+  await page.locator("#health").getByText("a link fails").waitFor();
+});

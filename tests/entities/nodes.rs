@@ -330,3 +330,12 @@ fn the_examples_are_short() {
     assert!(lines(include_str!("../../examples/bank.rs")) <= 40);
     assert!(lines(include_str!("../../examples/rooms.rs")) <= 100);
 }
+
+#[test]
+fn links_say_that_entities_stay() {
+    let directory = tempfile::tempdir().unwrap();
+    let node = launch(directory.path()).attempt().unwrap();
+    let refusal = run(&node, &format!("replication add west {} --module accounts", node.url())).unwrap_err();
+    assert!(refusal.contains("accounts has entities, which are not linked"), "{refusal}");
+    assert!(run(&node, "replication status").unwrap().contains("entities are not linked"));
+}

@@ -57,7 +57,11 @@ impl Dev {
     }
 
     fn start_nodes(nodes: u16, data: &Path, base_port: u16, greeting: &str) -> Self {
-        let mut child = command_for(nodes, data, base_port).spawn().unwrap();
+        Self::run(&mut command_for(nodes, data, base_port), base_port, greeting)
+    }
+
+    fn run(command: &mut Command, base_port: u16, greeting: &str) -> Self {
+        let mut child = command.spawn().unwrap();
         let (output, mut errors) = (child.stdout.take().unwrap(), child.stderr.take().unwrap());
         let mut output = BufReader::new(output);
         let mut line = String::new();
@@ -281,4 +285,27 @@ fn until_stdin_closes_requires_a_pipe() {
     let said = String::from_utf8_lossy(&started.stderr).into_owned();
     assert_eq!(started.status.code(), Some(2), "{said}");
     assert!(said.contains("needs a pipe"), "{said}");
+}
+
+#[test]
+fn two_sites_are_linked_in_each_run() {
+    let directory = tempfile::tempdir().unwrap();
+    for (key, [from, to]) in [("there", [10, 20]), ("back", [20, 10])] {
+        let base_port = free_base_port(2);
+        let mut command = command(directory.path(), base_port);
+        let dev = Dev::run(
+            command.args(["--sites", "2", "--set", "cluster.ring_size=8"]),
+            base_port,
+            "two nodes serve:\n",
+        );
+
+        let status = |offset: u16, method, body| {
+            let node = SocketAddr::from(([127, 0, 0, 1], base_port + offset));
+            ask(node, method, &format!("/buckets/b/keys/{key}"), &[], body).unwrap().status
+        };
+        assert_eq!(status(from, "PUT", "1"), 204);
+        wait_until("the other site has the object", || status(to, "GET", "") == 200);
+        dev.signal("INT");
+        assert_eq!(dev.end().0, Some(0));
+    }
 }

@@ -16,5 +16,6 @@ mod endings;
 mod logs;
 mod modules;
 mod operating;
+mod replication;
 mod solr;
 mod tutorial;

@@ -1,11 +1,12 @@
 //! A node with a module of items and an actor module. Each keeps numbers under a key: POST adds one, GET reads them,
-//! and DELETE removes all.
+//! and DELETE removes all. `POST /sums/KEY/report` starts an effect, which appends the key to the file `$REPORTS`.
 
 use actix::{Actor, Context, Handler, Message};
 use actix_web::web::{Json, Path, ServiceConfig};
 use ringwork::prelude::*;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
+use std::io::Write;
 
 #[derive(Message, Serialize, Deserialize)]
 #[rtype("()")]
@@ -23,7 +24,7 @@ struct Sums;
 impl ItemModule for Sums {
     const SERVICE: &'static str = "sums";
     type Item = Sum;
-    const COMMANDS: &'static [Runs<Self>] = &[Runs::command::<Add>()];
+    const COMMANDS: &'static [Runs<Self>] = &[Runs::command::<Add>(), Runs::command::<Report>()];
 }
 
 impl Command<Sums> for Add {
@@ -35,6 +36,27 @@ impl Command<Sums> for Add {
         item.sum.add(items.replica_id(), self.0);
         items.save(item).map(drop)
     }
+}
+
+#[derive(Serialize, Deserialize)]
+struct Report(String);
+
+impl Effect for Report {
+    const NAME: &str = "report";
+}
+
+impl Command<Sums> for Report {
+    const NAME: &'static str = "report";
+    type Reply = ();
+
+    fn run(self, items: &mut SavedItems<Sums>) -> Result<(), ItemsError> {
+        items.start(self).map(drop)
+    }
+}
+
+async fn report(Report(key): Report, _: CallId) -> Result<(), String> {
+    let file = std::fs::File::options().append(true).open(std::env::var_os("REPORTS").unwrap_or_default());
+    file.and_then(|mut file| file.write_all(format!("{key}\n").as_bytes())).map_err(|error| error.to_string())
 }
 
 fn answer<T>(result: Result<T, impl Into<Problem>>) -> Result<Json<T>, Problem> {
@@ -49,6 +71,10 @@ fn routes_of_sums(app: &mut ServiceConfig) {
     };
     let clear = async |sums: Calls<Sums>, key: Path<String>| answer(sums.at(&*key).remove(()).await);
     app.service(web::resource("/sums/{key}").post(add).get(show).delete(clear));
+
+    let report =
+        async |sums: Calls<Sums>, key: Path<String>| answer(sums.at(&*key).run(Report(key.clone())).await);
+    app.route("/sums/{key}/report", web::post().to(report));
 }
 
 #[derive(Default)]
@@ -118,6 +144,9 @@ fn routes_of_lists(app: &mut ServiceConfig) {
 
 fn main() -> std::process::ExitCode {
     ringwork::program::run(
-        Modules::default().items::<Sums>(routes_of_sums).actor(|_| Lists::default(), routes_of_lists),
+        Modules::default()
+            .effect(report)
+            .items::<Sums>(routes_of_sums)
+            .actor(|_| Lists::default(), routes_of_lists),
     )
 }

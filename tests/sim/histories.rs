@@ -4,6 +4,7 @@ mod busy_actors;
 mod busy_kv;
 mod chat_keys;
 mod lagging_replicas;
+pub mod links;
 mod of_kv;
 mod paused_queries;
 mod pipelines;
@@ -72,6 +73,7 @@ pub fn run(module: &str, seed: u64, readable: bool) -> Report {
         "busy-actors" => contention::run(seed, busy_actors::Transfers::default(), readable),
         "busy-items" => contention::run(seed, BusyItems, readable),
         "busy-chat" => contention::run(seed, BusyChat::default(), readable),
+        name if links::ALL.contains(&name) => links::run(name, seed, readable),
         "chat-keys" => chat_keys::run(seed),
         "late-copies" => lagging_replicas::late_copies(seed),
         "slow-fallback" => lagging_replicas::slow_fallback(seed),

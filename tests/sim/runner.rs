@@ -60,6 +60,7 @@ fn wanted() -> Result<Option<Wanted>, String> {
             let all = [
                 &MODULES[..],
                 &BUSY,
+                &histories::links::ALL,
                 &[
                     "busy",
                     "chat-keys",

@@ -3,7 +3,7 @@
 
 use super::client::{Protocol, Work};
 use super::load::{Load, Measured, USERS, VALUE_BYTES};
-use super::{ROWS, Row, Systems, compare};
+use super::{ROWS, Row, Systems, compare, links};
 use crate::node::{Cluster, Process, Programs, ask, now, until};
 use crate::table::{Bar, Table, median};
 use crate::{Outcome, Suite};
@@ -12,23 +12,23 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-pub const PARTS: [&str; 4] = ["counts", "workers", "growth", "store"];
+pub const PARTS: [&str; 6] = ["counts", "workers", "growth", "store", "links", "first-copy"];
 
-const APPEND: &Row = &ROWS[0];
-const BATCH: &Row = &ROWS[2];
-const PUT: &Row = &ROWS[6];
+pub(super) const APPEND: &Row = &ROWS[0];
+pub(super) const BATCH: &Row = &ROWS[2];
+pub(super) const PUT: &Row = &ROWS[6];
 const GET: &Row = &ROWS[9];
 /// The operations of a round under valgrind.
 const COUNTED: u64 = 1280;
 /// More messages than the buffers of a node hold.
 const STORED: u64 = 320_000;
 
-fn load<'a>(cluster: &'a Cluster<'_>, row: &Row) -> Load<'a> {
+pub(super) fn load<'a>(cluster: &'a Cluster<'_>, row: &Row) -> Load<'a> {
     Systems([cluster.running().collect(), Vec::new(), Vec::new()]).load(0, row)
 }
 
 /// Each cluster that runs at the same time needs another number.
-fn start<'a>(
+pub(super) fn start<'a>(
     programs: &'a Programs,
     directory: &Path,
     number: u8,
@@ -251,6 +251,8 @@ pub async fn measure(suite: &Suite, before: Option<PathBuf>, only: &[String], ta
             "counts" => counts(&builds, directory, suite.rounds, table).await,
             "workers" => workers(&suite.programs, directory, suite.rounds, table).await,
             "growth" => growth(&suite.programs, directory, suite.rounds, table).await,
+            "links" => links::costs(&suite.programs, directory, suite.rounds, table).await,
+            "first-copy" => links::first_copy(&suite.programs, directory, table).await,
             _ => store(&builds, directory, suite.rounds, table).await,
         }?;
     }

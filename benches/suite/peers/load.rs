@@ -47,7 +47,7 @@ fn mixed(number: u64) -> u64 {
 }
 
 impl Load<'_> {
-    fn keys(&self) -> u64 {
+    pub fn keys(&self) -> u64 {
         match self.work {
             Work::Append | Work::Page => USERS,
             Work::CallOneKey => 1,

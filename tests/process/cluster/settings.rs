@@ -42,6 +42,7 @@ fn a_setting_is_changed_while_nodes_run_and_kept() {
                     "long-object-names",
                     "member-lookups",
                     "ordered-writes",
+                    "replication",
                     "search-details",
                     "shared-settings"
                 ])

@@ -1,0 +1,501 @@
+#!/usr/bin/env python3
+"""Tries replication with real, secured clusters under load, and compares their data with what they have acknowledged.
+
+sites    two active sites in network namespaces, with delay, loss, cuts, kills and a join; needs root
+move     clients move from a ring of 12 to one of 120, by the steps of the manual
+stream   examples/stream_to_sqlite.py, with kills of a node and of the receiver
+
+The program is the example two_modules.
+"""
+
+import argparse
+import fcntl
+import http.client
+import itertools
+import json
+import multiprocessing
+import os
+import random
+import select
+import sqlite3
+import ssl
+import struct
+import subprocess
+import sys
+import tempfile
+import time
+from collections import Counter, deque
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, closing, contextmanager, suppress
+from multiprocessing.synchronize import Event
+from pathlib import Path
+from typing import Any
+
+PORT, CLIENTS, PATIENCE_SECONDS = 8098, 8, 300
+DELAY_SECONDS, LOSS = 0.08, 0.01
+DATATYPES = ("counter", "set", "gset", "hll", "map")
+BEGUN = time.monotonic()
+
+
+def say(text: str) -> None:
+    print(f"{time.monotonic() - BEGUN:4.0f} s  {text}", flush=True)
+
+
+def require(holds: bool, why: str) -> None:
+    if not holds:
+        raise AssertionError(why)
+
+
+def until(what: str, holds: Callable[[], bool]) -> None:
+    deadline = time.monotonic() + PATIENCE_SECONDS
+    while not holds():
+        require(time.monotonic() < deadline, f"not within {PATIENCE_SECONDS} s: {what}")
+        time.sleep(0.3)
+
+
+class Drill(ExitStack):
+    """Ends all that a drill has started."""
+
+    def __init__(self, program: str, seconds: float) -> None:
+        super().__init__()
+        self.program, self.seconds = program, seconds
+        self.directory = Path(self.enter_context(tempfile.TemporaryDirectory()))
+        self.reports = self.directory / "reports"
+        self.reports.touch()
+
+    def spawn(self, name: str, command: list[str]) -> "subprocess.Popen[bytes]":
+        with (self.directory / f"{name}.log").open("a") as log:
+            variables = {**os.environ, "REPORTS": str(self.reports)}
+            process = self.enter_context(subprocess.Popen(command, stdout=log, stderr=log, env=variables))
+        self.callback(process.kill)
+        return process
+
+    def pause(self) -> None:
+        time.sleep(self.seconds)
+
+
+class Site:
+    """Three nodes with an authority of their own, and room for a fourth."""
+
+    def __init__(self, drill: Drill, name: str, ring_size: int, network: str = "", namespace: str = "") -> None:
+        self.drill, self.name, self.ring_size, self.namespace = drill, name, ring_size, namespace
+        self.network = network or f"127.{random.randrange(78, 250)}.{random.randrange(256)}"
+        self.directory = drill.directory / name
+        self.nodes: dict[int, subprocess.Popen[bytes]] = {}
+        self.members = [1, 2, 3]
+
+        hosts = [f"n{number}={self.network}.{number}" for number in range(1, 5)]
+        self.run("cert", "create", "--out", str(self.directory), *hosts)
+        self.authority = str(self.directory / "authority.pem")
+        self.tls = ssl.create_default_context(cafile=self.authority)
+
+        for number in self.members:
+            self.start(number)
+        self.commit_joins(2)
+        self.run("wait", "settled")
+        self.token_file = self.directory / "link.token"
+        self.token_file.write_text(self.json("user", "add", "link", "--token")["token"])
+        self.run("user", "grant", "link", "admin.replicate")
+
+    def url(self, number: int) -> str:
+        return f"https://{self.network}.{number}:{PORT}"
+
+    def run(self, *words: str, at: int = 1) -> str:
+        variables = {**os.environ, "RINGWORK_CERTIFICATES": f"{self.directory}/operator", "RINGWORK_NODE": self.url(at)}
+        done = subprocess.run([self.drill.program, *words], env=variables, capture_output=True, text=True, check=False)
+        if done.returncode:
+            raise RuntimeError(f"{self.name}: {' '.join(words)}: {done.stderr}")
+        return done.stdout
+
+    def json(self, *words: str) -> Any:
+        return json.loads(self.run(*words, "--json"))
+
+    def refuses(self, reason: str, *words: str) -> None:
+        try:
+            said = self.run(*words)
+        except RuntimeError as error:
+            if reason in str(error).split("error:")[-1]:
+                return
+            raise
+        raise AssertionError(f"not refused: {words}: {said}")
+
+    def start(self, number: int) -> None:
+        host = f"{self.network}.{number}"
+        command = ["ip", "netns", "exec", self.namespace] if self.namespace else []
+        command += [self.drill.program, "start", "--name", f"n{number}", "--data-dir", f"{self.directory}/data{number}"]
+        command += ["--http", f"{host}:{PORT}", "--cluster", f"{host}:8099"]
+        command += ["--join", f"{self.network}.1:8099"] if number > 1 else []
+        command += ["--set", f"cluster.ring_size={self.ring_size}", "--set", "security.required=true"]
+        command += ["--set", f"security.certificates={self.directory}/n{number}"]
+        self.nodes[number] = self.drill.spawn(f"{self.name}{number}", command)
+        self.run("wait", "ready", "--timeout", f"{PATIENCE_SECONDS}s", at=number)
+
+    def kill(self, number: int) -> None:
+        self.nodes[number].kill()
+        self.nodes[number].wait()
+
+    def commit_joins(self, count: int) -> None:
+        def commit() -> bool:
+            with suppress(RuntimeError):
+                return len(self.json("cluster", "plan")["changes"]) == count and bool(self.run("cluster", "commit"))
+            return False
+
+        until("the joins are committed", commit)
+
+    def define(self) -> str:
+        """Creates what the clients need, and returns their token."""
+        for datatype in DATATYPES:
+            self.run("bucket-type", "create", datatype, f"datatype={datatype}", "--activate")
+        self.run("search", "index", "create", "books")
+        return str(self.json("user", "add", "shop", "--role", "writer", "--token")["token"])
+
+    def link(self, other: "Site") -> None:
+        access = ["--authority", other.authority, "--token-file", str(other.token_file)]
+        self.run("replication", "add", other.name, *map(other.url, other.members), *access)
+
+    def copy_users(self, other: "Site") -> None:
+        command = ["replication", "copy-definitions", other.name, "--users"]
+        self.refuses("admin.users", *command)
+        other.run("user", "grant", "link", "admin.users")
+        self.run(*command)
+        other.run("user", "revoke", "link", "admin.users")
+
+    def wait(self, link: str) -> None:
+        self.run("replication", "wait", link, "--timeout", f"{PATIENCE_SECONDS}s")
+
+    def modules(self) -> list[Any]:
+        links = self.json("replication", "status")["links"].values()
+        return [module for link in links for module in link["modules"].values()]
+
+
+class Client:
+    """Writes and deletes keys of its own, and adds to keys that all clients share."""
+
+    def __init__(self, name: str, site: Site, token: str) -> None:
+        self.name, self.site, self.token = name, site, token
+        self.connections: dict[str, http.client.HTTPSConnection] = {}
+        self.serials = itertools.count()
+        self.may_retry = False
+        self.requests = 0
+        # For each name, whether it was kept or deleted.
+        self.names: dict[str, bool] = {}
+        self.sums_unknown = 0
+
+    def ask(self, site: Site, method: str, path: str, body: Any = None, once: bool = False) -> Any:
+        """Returns the answer, or None for 404."""
+        self.requests += 1
+        headers = {"content-type": "application/json", "authorization": f"Bearer {self.token}"}
+        headers |= {"idempotency-key": f"{self.name}-{self.requests}"} if once else {}
+        deadline = time.monotonic() + PATIENCE_SECONDS
+        while True:
+            host = f"{site.network}.{random.choice(site.members)}"
+            connection = self.connections.setdefault(host, http.client.HTTPSConnection(host, PORT, context=site.tls))
+            connection.timeout = 60
+            try:
+                connection.request(method, path, None if body is None else json.dumps(body).encode(), headers)
+                answer = connection.getresponse()
+                content = answer.read()
+                if answer.status < 300 or (answer.status == 404 and method in ("GET", "DELETE")):
+                    return json.loads(content) if content and answer.status < 300 else None
+                failure = f"{answer.status} {content[:300]!r}"
+                require(answer.status >= 500, f"{site.name}: {method} {path}: {failure}")
+            except (OSError, http.client.HTTPException) as error:
+                connection.close()
+                failure = repr(error)
+
+            require(self.may_retry and time.monotonic() < deadline, f"{site.name}: {method} {path}: {failure}")
+            self.sums_unknown += path == "/sums/all"
+            time.sleep(0.1)
+
+    def step(self) -> None:
+        site, name = self.site, f"{self.name}-{next(self.serials)}"
+        message = self.ask(site, "POST", f"/chat/users/{name}/messages", {"text": name}, once=True)
+        self.ask(site, "POST", "/chat/users/all/messages", {"text": name}, once=True)
+        self.ask(site, "PUT", f"/buckets/b/keys/{name}", name)
+        self.ask(site, "PUT", "/buckets/b/keys/all", name)
+        self.ask(site, "POST", "/solr/books/update", [{"id": name, "title_t": "dune"}])
+        self.ask(site, "POST", f"/lists/{name}", 7)
+        self.ask(site, "POST", "/sums/all", 1)
+        self.ask(site, "POST", f"/sums/{name}/report")
+        for datatype in DATATYPES:
+            special = {"counter": 1, "map": {"update": {"all_counter": 1, "last_register": name}}}
+            for key in ("all", name):
+                self.ask(site, "POST", path_of(datatype, key), special.get(datatype, {"add": name}), once=True)
+
+        self.names[name] = random.random() < 0.6
+        if self.names[name]:
+            return
+        self.ask(site, "DELETE", f"/chat/users/{name}/messages?through={message['id']}")
+        self.ask(site, "DELETE", f"/buckets/b/keys/{name}")
+        self.ask(site, "POST", "/solr/books/update", {"delete": {"id": name}})
+        self.ask(site, "DELETE", f"/lists/{name}")
+        context = self.ask(site, "GET", path_of("set", "all"))["context"]
+        self.ask(site, "POST", path_of("set", "all"), {"remove": name, "context": context}, once=True)
+        for datatype in DATATYPES:
+            self.ask(site, "DELETE", f"/types/{datatype}/buckets/d/keys/{name}")
+
+
+def path_of(datatype: str, key: str) -> str:
+    return f"/types/{datatype}/buckets/d/datatypes/{key}"
+
+
+@contextmanager
+def load(clients: list[Client], may_retry: bool) -> Iterator[None]:
+    goes_on = True
+
+    def run(client: Client) -> None:
+        client.may_retry = may_retry
+        client.connections.clear()
+        while goes_on:
+            client.step()
+            time.sleep(0.2)
+
+    with ThreadPoolExecutor(len(clients)) as pool:
+        running = [pool.submit(run, client) for client in clients]
+        try:
+            yield
+        finally:
+            goes_on = False
+        for each in running:
+            each.result()
+
+
+def check(site: Site, clients: list[Client]) -> list[str]:
+    """Compares a cluster with what was acknowledged, and returns its export."""
+    names = {name: is_kept for client in clients for name, is_kept in client.names.items()}
+    kept = sorted(name for name in names if names[name])
+    require(0 < len(kept) < len(names), "too little was written")
+    exported = sorted(site.run("export").splitlines())
+    lines = list(map(json.loads, exported))
+    reader = Client("reader", site, clients[0].token)
+
+    def get(path: str) -> Any:
+        return reader.ask(site, "GET", path)
+
+    def same(what: str, found: list[str], expected: list[str]) -> None:
+        require(sorted(found) == sorted(expected), f"{site.name}: {what} differ in {set(found) ^ set(expected)}")
+
+    same("messages", [line["text"] for line in lines if line["module"] == "chat"], kept + list(names))
+    same("documents", [line["document"]["id"] for line in lines if line["module"] == "search"], kept)
+    for bucket_type in (None, *DATATYPES):
+        keys = [line["key"] for line in lines if line["module"] == "kv" and line.get("type") == bucket_type]
+        same(f"the keys of {bucket_type}", keys, [*kept, "all"])
+    same("the members of the set", get(path_of("set", "all"))["value"], kept)
+    same("the members of the gset", get(path_of("gset", "all"))["value"], list(names))
+    same("lists", [name for name in names if get(f"/lists/{name}")], kept)
+
+    counts = [get(path_of("counter", "all"))["value"], get(path_of("map", "all"))["value"]["all_counter"]]
+    require(counts == [len(names)] * 2, f"{site.name} counts {counts}, not {len(names)}")
+    require(abs(get(path_of("hll", "all"))["value"] - len(names)) <= 2 + len(names) / 20, "the hll is wrong")
+    total, unknown = get("/sums/all"), sum(client.sums_unknown for client in clients)
+    require(len(names) <= total <= len(names) + unknown, f"{site.name} sums up {total}, not {len(names)}")
+
+    search = "/solr/books/select?q=title_t:dune&fl=id&rows=10000"
+    until("a search finds all", lambda: sorted(found["id"] for found in get(search)["response"]["docs"]) == kept)
+    return [*exported, str(total)]
+
+
+def check_effects(drill: Drill, clients: list[Client], may_repeat: bool) -> None:
+    names = {name for client in clients for name in client.names}
+    until("all effects have run", lambda: set(drill.reports.read_text().split()) == names)
+    repeated = [name for name, runs in Counter(drill.reports.read_text().split()).items() if runs > 1]
+    require(may_repeat or not repeated, f"effects ran twice: {repeated}")
+    say(f"{len(names)} effects have run, {len(repeated)} of them twice")
+
+
+def carry(devices: list[int], cuts: list[Event]) -> None:
+    """Passes packets between two devices. A cut drops the connections that one side opens."""
+    under_way: deque[tuple[float, int, bytes]] = deque()
+    while True:
+        pause = max(0, under_way[0][0] - time.monotonic()) if under_way else None
+        for device in select.select(devices, [], [], pause)[0]:
+            side, packet = devices.index(device), os.read(device, 2048)
+            is_cut = cuts[side].is_set() and packet[22:24] == PORT.to_bytes(2, "big")
+            if not is_cut and random.random() >= LOSS:
+                under_way.append((time.monotonic() + DELAY_SECONDS, devices[1 - side], packet))
+        while under_way and under_way[0][0] <= time.monotonic():
+            os.write(*under_way.popleft()[1:])
+
+
+def far_apart(drill: Drill) -> tuple[list[tuple[str, str]], list[Event]]:
+    """Makes two namespaces that this process reaches directly, and that reach each other through `carry`."""
+
+    def ip(line: str) -> None:
+        subprocess.run(["ip", *line.split()], check=True)
+
+    places = [(f"198.{18 + side}.{os.getpid() % 256}", f"rw{os.getpid()}-{side}") for side in (0, 1)]
+    devices = []
+    for (network, name), (other, _) in zip(places, reversed(places), strict=True):
+        ip(f"netns add {name}")
+        drill.callback(ip, f"netns delete {name}")
+        ip(f"link add name {name} type veth peer name near netns {name}")
+        ip(f"address add {network}.254/24 dev {name}")
+        ip(f"link set {name} up")
+
+        devices.append(os.open("/dev/net/tun", os.O_RDWR))
+        drill.callback(os.close, devices[-1])
+        set_interface, bare_packets = 0x400454CA, 0x1001
+        fcntl.ioctl(devices[-1], set_interface, struct.pack("16sH22x", f"{name}f".encode(), bare_packets))
+        ip(f"link set {name}f netns {name}")
+
+        for number in range(1, 5):
+            ip(f"-n {name} address add {network}.{number}/24 dev near")
+        for device in ("lo", "near", f"{name}f"):
+            ip(f"-n {name} link set {device} up")
+        ip(f"-n {name} route add {other}.0/24 dev {name}f")
+
+    context = multiprocessing.get_context("fork")
+    cuts = [context.Event(), context.Event()]
+    carrier = context.Process(target=carry, args=(devices, cuts))
+    carrier.start()
+    drill.callback(carrier.kill)
+    return places, cuts
+
+
+def sites(drill: Drill) -> None:
+    places, cuts = far_apart(drill)
+    east, west = Site(drill, "east", 12, *places[0]), Site(drill, "west", 30, *places[1])
+    token = east.define()
+    east.link(west)
+    west.link(east)
+    east.copy_users(west)
+    clients = [Client(f"c{number}", (east, west)[number % 2], token) for number in range(CLIENTS)]
+
+    def check_both(has_faults: bool) -> None:
+        east.wait("west")
+        west.wait("east")
+        require(check(east, clients) == check(west, clients), "the exports differ")
+        say(f"both have all of {sum(client.requests for client in clients)} requests, and equal exports")
+        check_effects(drill, clients, has_faults)
+
+    with load(clients, may_retry=False):
+        drill.pause()
+        say(f"linked, with a lag of {max(module['lag_ms'] for module in east.modules())} ms")
+        west.run("replication", "take-jobs")
+        drill.pause()
+    check_both(has_faults=False)
+
+    with load(clients, may_retry=True):
+        for cut, site in zip(cuts, (east, west), strict=True):
+            cut.set()
+            drill.pause()
+            site.kill(2)
+            drill.pause()
+            site.start(2)
+            say(f"the link of {site.name} is cut: {Counter(module['state'] for module in site.modules())}")
+
+        for cut, site in zip(cuts, (west, east), strict=True):
+            cut.clear()
+            drill.pause()
+            site.kill(3)
+            drill.pause()
+            site.start(3)
+
+        east.start(4)
+        east.commit_joins(1)
+        east.members.append(4)
+        say("the cuts are over, and a node joins")
+        drill.pause()
+    east.run("wait", "settled", "--timeout", f"{PATIENCE_SECONDS}s")
+    check_both(has_faults=True)
+
+    def is_silent() -> bool:
+        before = [module["bytes_sent"] for module in east.modules() + west.modules()]
+        time.sleep(20)
+        return before == [module["bytes_sent"] for module in east.modules() + west.modules()]
+
+    until("the links fall silent", is_silent)
+    say("the links are silent")
+
+
+def move(drill: Drill) -> None:
+    old, new = Site(drill, "old", 12), Site(drill, "new", 120)
+    token = old.define()
+    clients = [Client(f"c{number}", old, token) for number in range(CLIENTS)]
+
+    add = ["replication", "add", "new", new.url(1), "--authority"]
+    old.refuses("certificate", *add, old.authority, "--token-file", str(new.token_file))
+    old.refuses("check the token", *add, new.authority, "--token-file", str(old.token_file))
+
+    with load(clients, may_retry=False):
+        drill.pause()
+        old.link(new)
+        new.link(old)
+        old.copy_users(new)
+        old.wait("new")
+        say(old.run("replication", "compare", "new").strip())
+
+        for client in clients:
+            client.site = new
+            time.sleep(drill.seconds / CLIENTS)
+        # A client ends its step at the old cluster first.
+        steps = [(client, len(client.names)) for client in clients]
+        until("all clients have moved", lambda: all(len(client.names) > count + 1 for client, count in steps))
+
+        new.run("replication", "take-jobs")
+        old.wait("new")
+        old.run("replication", "remove", "new")
+        new.run("replication", "remove", "old")
+        for number in old.members:
+            old.kill(number)
+        drill.pause()
+
+    check(new, clients)
+    check_effects(drill, clients, may_repeat=False)
+    say(f"none of {sum(client.requests for client in clients)} requests has failed, and nothing is lost")
+
+
+def stream(drill: Drill) -> None:
+    site = Site(drill, "site", 12)
+    token = site.define()
+    clients = [Client(f"c{number}", site, token) for number in range(CLIENTS)]
+
+    database, login = str(drill.directory / "b.db"), ["--token-file", str(site.token_file)]
+    example = [sys.executable, str(Path(__file__).parent.parent / "examples/stream_to_sqlite.py"), "b", database, *login]
+    example += ["--host", f"{site.network}.4", "--port", str(PORT)]
+    example += ["--tls", f"{site.directory}/n4/certificate.pem", f"{site.directory}/n4/key.pem"]
+    receiver = drill.spawn("receiver", example)
+
+    with load(clients, may_retry=True):
+        drill.pause()
+        site.run("replication", "add", "sqlite", site.url(4), "--stream", "--authority", site.authority, *login)
+        for number in (2, 3):
+            drill.pause()
+            receiver.kill()
+            drill.pause()
+            site.kill(number)
+            receiver = drill.spawn("receiver", example)
+            drill.pause()
+            site.start(number)
+    site.wait("sqlite")
+
+    with closing(sqlite3.connect(database)) as connection:
+        rows = sorted(connection.execute("select key, value from objects"))
+    lines = map(json.loads, check(site, clients)[:-1])
+    objects = sorted((line["key"], line["value"]) for line in lines if line.get("bucket") == "b")
+    require(rows == objects, f"the table differs from the bucket in {set(rows) ^ set(objects)}")
+    say(f"the table has the {len(rows)} objects of the bucket")
+
+
+def main() -> None:
+    drills = {drill.__name__: drill for drill in (sites, move, stream)}
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("program")
+    parser.add_argument("drill", nargs="+", choices=drills)
+    parser.add_argument("--seconds", type=float, default=10, help="the time between two steps")
+    options = parser.parse_args()
+
+    for name in options.drill:
+        say(name)
+        with Drill(options.program, options.seconds) as drill:
+            try:
+                drills[name](drill)
+            except (AssertionError, RuntimeError):
+                for log in sorted(drill.directory.glob("*.log")):
+                    print(f"{log.name}:\n{log.read_text()[-1500:]}", file=sys.stderr)
+                raise
+
+
+if __name__ == "__main__":
+    main()

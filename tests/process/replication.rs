@@ -1,0 +1,211 @@
+//! `ringwork replication` between single nodes. The simulator and scripts/replication-drill.py have the faults.
+
+use ringwork_test_support::address::own_address;
+use ringwork_test_support::node::{Launch, RunningNode};
+use ringwork_test_support::wait::wait_until;
+use serde_json::{Value, json};
+use std::io::{BufRead, BufReader, Read, Write};
+use std::net::TcpListener;
+use tempfile::TempDir;
+
+fn launch(directory: &TempDir, name: &str, settings: &[&str]) -> Launch {
+    Launch::new(&directory.path().join(name))
+        .at(own_address(), own_address())
+        .set(&["cluster.ring_size=8"])
+        .set(settings)
+}
+
+fn two_nodes(settings: &[&str]) -> (TempDir, [RunningNode; 2]) {
+    let directory = tempfile::tempdir().unwrap();
+    let nodes = ["east", "west"].map(|name| launch(&directory, name, settings).attempt().unwrap());
+    (directory, nodes)
+}
+
+/// Runs a command. The error is all that it has printed.
+fn attempt(node: &RunningNode, line: &str) -> Result<String, String> {
+    let output = node.run(&Vec::from_iter(line.split(' ')));
+    let [printed, errors] = [output.stdout, output.stderr].map(|bytes| String::from_utf8(bytes).unwrap());
+    if output.status.success() { Ok(printed) } else { Err(printed + &errors) }
+}
+
+fn run(node: &RunningNode, line: &str) -> String {
+    attempt(node, line).unwrap()
+}
+
+#[track_caller]
+fn refused(node: &RunningNode, line: &str, words: &str) {
+    let error = attempt(node, line).unwrap_err();
+    assert!(error.contains(words), "{error}");
+}
+
+fn of_kv(node: &RunningNode) -> Value {
+    node.ask("GET", "/admin/overview", "").json()["replication"]["links"]["west"]["modules"]["kv"].take()
+}
+
+fn metric(node: &RunningNode, name: &str) -> f64 {
+    let start = format!("ringwork_replication_{name}{{link=\"west\",service=\"kv\"}} ");
+    node.ask("GET", "/metrics", "")
+        .body
+        .lines()
+        .find_map(|line| line.strip_prefix(&start))
+        .unwrap()
+        .parse()
+        .unwrap()
+}
+
+#[test]
+fn add_names_what_is_wrong() {
+    let (directory, [east, west]) = two_nodes(&[]);
+    let forgetful = launch(&directory, "north", &["kv.tombstone_keep=1h"]).attempt().unwrap();
+    let add = format!("replication add west {}", west.url());
+
+    refused(&east, &format!("replication add west {}", east.url()), "a node of this cluster");
+    refused(&east, &format!("replication add west {}", forgetful.url()), "deletions of kv for 3600 s");
+    refused(&east, &format!("{add} {}", forgetful.url()), "but the link leads to");
+    refused(&east, &format!("{add} http://{}", own_address()), "connection refused");
+    refused(&east, &format!("{add} --module mail"), "no module \"mail\"");
+    refused(&east, "replication wait west", "there is no link");
+
+    run(&west, "kv put b k old");
+    refused(&east, &add, "has items of kv already");
+    let add = format!("{add} --accept-old-data");
+
+    run(&east, "search index create books");
+    run(&west, "search index create books");
+    refused(&east, &add, "search-indexes/books differs");
+    assert_eq!(west.ask("GET", "/admin/overview", "").json()["replication"], Value::Null);
+    run(&west, "search index delete books");
+
+    let set_repl = |repl: bool| {
+        east.ask("PUT", "/buckets/b/props", &json!({"props": {"repl": repl}}).to_string()).status
+    };
+    assert_eq!(set_repl(false), 204);
+    refused(&east, &add, "default/b has repl=false");
+    assert_eq!(set_repl(true), 204);
+
+    run(&east, &add);
+    assert_eq!(set_repl(false), 400);
+    refused(&east, &add.replace("add west", "add second"), "the link west sends");
+}
+
+#[test]
+fn a_restart_sends_only_what_was_marked() {
+    let (directory, [east, west]) = two_nodes(&[]);
+    let put = |node: &RunningNode, key| {
+        assert_eq!(node.ask("PUT", &format!("/buckets/b/keys/{key}?w=3"), "1").status, 204)
+    };
+    (0..50).for_each(|key| put(&east, key));
+    run(&east, &format!("replication add west {}", west.url()));
+    run(&east, "replication wait west");
+
+    run(&east, "replication pause west");
+    (45..55).for_each(|key| put(&east, key));
+    refused(&east, "replication wait west", "is paused");
+    assert_eq!(metric(&east, "keys_waiting"), 10.0);
+    east.kill();
+
+    let east = launch(&directory, "east", &[]).attempt().unwrap();
+    run(&east, "replication resume west");
+    run(&east, "replication wait west");
+    assert_eq!(run(&east, "export"), run(&west, "export"));
+    assert_eq!(["items_sent_total", "differences_total"].map(|name| metric(&east, name)), [10.0, 0.0]);
+
+    put(&west, 1);
+    assert!(run(&east, "replication compare west --json").contains("\"differences\":1,"));
+
+    run(&east, "bucket-type create sets datatype=set --activate");
+    assert!(run(&east, "replication status").contains("kv-types/sets is missing there"));
+    assert_eq!(run(&east, "replication copy-definitions west"), "west: copied kv-types/sets\n");
+    run(&west, "kv update carts ann --add milk --type sets");
+    assert!(!east.ask("GET", "/admin/backup", "").body.contains("replication"));
+}
+
+#[test]
+fn an_outage_shows_and_the_link_expires() {
+    let directory = tempfile::tempdir().unwrap();
+    let launches = ["east", "west"].map(|name| launch(&directory, name, &["kv.tombstone_keep=60s"]));
+    let [east, west] = launches.each_ref().map(|launch| launch.attempt().unwrap());
+    run(&east, &format!("replication add west {}", west.url()));
+    west.kill();
+
+    run(&east, "kv put b k new");
+    wait_until("doctor has the error", || {
+        attempt(&east, "doctor").is_err_and(|found| found.contains("connection refused"))
+    });
+    wait_until("the link expires", || of_kv(&east)["state"] == "expired");
+    assert!(
+        metric(&east, "expires_in_seconds") < metric(&east, "lag_seconds")
+            && metric(&east, "errors_total") > 0.0
+    );
+
+    let west = launches[1].attempt().unwrap();
+    refused(&east, "replication resume west", "has expired");
+    assert_eq!(west.ask("GET", "/buckets/b/keys/k", "").status, 404);
+    run(&east, "replication resume west --accept-old-data");
+    run(&east, "replication wait west");
+    assert_eq!(west.ask("GET", "/buckets/b/keys/k", "").body, "new");
+}
+
+/// Confirms a request if one waits, and returns its lines.
+fn receive(listener: &TcpListener) -> Vec<Value> {
+    let Ok((connection, _)) = listener.accept() else { return Vec::new() };
+    let mut reader = BufReader::new(&connection);
+    let head =
+        Vec::from_iter(reader.by_ref().lines().map(Result::unwrap).take_while(|line| !line.is_empty()));
+    assert_eq!(head[0], "POST /changes?key=secret HTTP/1.1");
+
+    let length = head.iter().find_map(|line| line.strip_prefix("content-length: ")).unwrap().parse().unwrap();
+    let lines =
+        reader.take(length).lines().map(|line| serde_json::from_str(&line.unwrap()).unwrap()).collect();
+    (&connection).write_all(b"HTTP/1.1 204 No Content\r\nconnection: close\r\n\r\n").unwrap();
+    lines
+}
+
+#[test]
+fn a_stream_has_exports_and_deletions() {
+    let directory = tempfile::tempdir().unwrap();
+    let node = launch(&directory, "east", &["kv.delete_mode=keep"]).attempt().unwrap();
+    let listener = TcpListener::bind(own_address()).unwrap();
+    listener.set_nonblocking(true).unwrap();
+    let lines_during = |commands: &[&str]| {
+        let mut lines = Vec::new();
+        std::thread::scope(|scope| {
+            let operator = scope.spawn(|| commands.iter().for_each(|line| drop(run(&node, line))));
+            wait_until("the commands end", || {
+                lines.extend(receive(&listener));
+                operator.is_finished()
+            });
+        });
+        lines.sort_by_key(|line| line["module"].to_string());
+        let changes = Vec::from_iter(
+            lines.iter_mut().map(|line| line.as_object_mut().unwrap().remove("change").unwrap()),
+        );
+        (lines, changes)
+    };
+
+    for line in ["chat send ann hello", "kv put b k one", "search index create books"] {
+        run(&node, line);
+    }
+    node.ask("POST", "/solr/books/update", r#"[{"id": "1"}]"#);
+    let add =
+        format!("replication add out http://{}/changes?key=secret --stream", listener.local_addr().unwrap());
+    let (first, earlier) = lines_during(&[&add, "replication wait out"]);
+    assert_eq!(
+        first,
+        Vec::from_iter(run(&node, "export").lines().map(|line| line.parse::<Value>().unwrap()))
+    );
+    assert!(!run(&node, "replication status").contains("secret"));
+
+    node.ask("POST", "/solr/books/update", r#"{"delete": {"id": "1"}}"#);
+    let (second, later) = lines_during(&["chat delete ann --all", "kv delete b k", "replication wait out"]);
+    let expected = [
+        json!({"module": "chat", "user": "ann", "through": first[0]["id"], "deleted": true}),
+        json!({"module": "kv", "bucket": "b", "key": "k", "deleted": true}),
+        json!({"module": "search", "index": "books", "id": "1", "deleted": true}),
+    ];
+    assert_eq!(second, expected);
+    assert!(
+        later[1]["item"] == earlier[1]["item"]
+            && later[1]["version"].as_str() > earlier[1]["version"].as_str()
+    );
+}

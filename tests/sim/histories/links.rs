@@ -1,0 +1,264 @@
+//! Two linked clusters with different rings and clocks, and a stream from the first one. `sites` has the clusters and
+//! the network between them, `load` the clients and the checks, and `alarms` a module with jobs.
+
+mod alarms;
+mod load;
+mod sites;
+
+use futures_util::future::{join, join_all, join4};
+use load::Load;
+use ringwork_core::knobs;
+use ringwork_runtime::replication::Goal;
+use ringwork_runtime::storage::Durability;
+use ringwork_sim::faults;
+use ringwork_sim::plan::Plan;
+use ringwork_sim::world::Report;
+use sites::{Checked, LINK, STREAM, Sites, TO_STREAM, Weather, pass, require};
+use std::time::Duration;
+
+/// The names for `--history`.
+pub const ALL: [&str; 7] = [
+    "links",
+    "link-jobs",
+    "link-failover",
+    "link-power-loss",
+    "link-expiry",
+    "link-takeover",
+    "link-first-copy",
+];
+
+/// The faults within a cluster. None of them loses an acknowledged write.
+const FAULTS: [&str; 14] = [
+    "halves",
+    "isolate",
+    "kill",
+    "late-packets",
+    "latency",
+    "loss",
+    "membership",
+    "partial-cut",
+    "pause",
+    "power-loss",
+    "reset",
+    "slow-disk",
+    "starve",
+    "stop",
+];
+const TEN_DAYS: Duration = Duration::from_secs(10 * 86_400);
+
+pub fn run(name: &str, seed: u64, readable: bool) -> Report {
+    let plans = [0, 1].map(|site| plan(name, seed, site));
+    let tombstone_keep = if name == "link-expiry" { Duration::from_secs(60) } else { TEN_DAYS };
+    knobs::shrink((name == "links" && seed % 3 == 1).then_some(seed));
+
+    let name = name.to_owned();
+    let report = sites::run(plans, tombstone_keep, readable, async move |sites| match name.as_str() {
+        "link-jobs" => jobs_run_once(sites).await,
+        "link-failover" => failover(sites).await,
+        "link-power-loss" => power_loss(sites).await,
+        "link-expiry" => expiry(sites).await,
+        "link-takeover" => takeover(sites).await,
+        "link-first-copy" => first_copy(sites).await,
+        _ => all_faults(sites).await,
+    });
+    knobs::shrink(None);
+    report
+}
+
+fn plan(name: &str, seed: u64, site: u64) -> Plan {
+    let drawn = Plan::of(seed ^ site << 60, |_| "kv");
+    let is_random = name == "links";
+    let ahead_ms = if is_random { [0, 700, -3000, 20_000][seed as usize / 3 % 4] * site as i64 } else { 0 };
+    Plan {
+        founders: if is_random { drawn.founders.min(4) } else { 3 },
+        spares: u8::from(is_random),
+        ring_size: [9, 15][((seed + site) % 2) as usize],
+        durability: if name == "link-power-loss" { Durability::Os } else { drawn.durability },
+        skews_ms: (0..5).map(|node| drawn.skews_ms[node % 3] % 100 + ahead_ms).collect(),
+        rebuild_interval: TEN_DAYS,
+        transfer_bytes_per_second: None,
+        keys: 0,
+        faults: Vec::new(),
+        faults_for: Duration::ZERO,
+        ..drawn
+    }
+}
+
+async fn all_faults(sites: &Sites) -> Checked {
+    let load = Load::new(sites);
+    load.run_at(0, 2000).await;
+    sites.link_both().await?;
+    sites.add_stream().await?;
+
+    let weather = async {
+        for _ in 0..8 {
+            let weather =
+                [Weather::Calm, Weather::Lossy, Weather::Lossy, Weather::Cut][sites.below(4) as usize];
+            sites.weather[sites.below(3) as usize].set(weather);
+            pass(sites.below(5000)).await;
+        }
+    };
+    join4(load.run(20_000), disturb(sites, 0, 18_000), disturb(sites, 1, 18_000), weather).await;
+    sites.weather.iter().for_each(|weather| weather.set(Weather::Calm));
+
+    load.check_all().await?;
+    load.check_stream().await
+}
+
+/// Injects faults into one cluster, and undoes them.
+async fn disturb(sites: &Sites, site: usize, ms: u64) {
+    let world = sites.world(site);
+    let mut kinds = faults::all();
+    kinds
+        .retain(|kind| FAULTS.contains(&kind.name()) && (sites.below(2) == 0 || kind.name() == "membership"));
+    kinds.retain(|kind| kind.name() != "power-loss" || world.plan().durability == Durability::Sync);
+
+    world.around.faults_on.set(true);
+    let one = async |_| {
+        pass(sites.below(ms)).await;
+        let kind = kinds[sites.below(kinds.len() as u64) as usize];
+        if kind.happen(&world, &mut world.draw()).await {
+            *world.happened.borrow_mut().entry(kind.name()).or_default() += 1;
+        }
+    };
+    join_all((0..sites.below(8)).map(&one)).await;
+    world.around.faults_on.set(false);
+    world.around.network.mend_all();
+}
+
+/// Both clusters start jobs while the duty moves there and back.
+async fn jobs_run_once(sites: &Sites) -> Checked {
+    let load = Load::new(sites);
+    sites.link_both().await?;
+    let moves = async {
+        for site in [1, 0] {
+            pass(3000).await;
+            sites.operate(site, async |links| links.take_jobs(false).await).await?;
+            sites.until("the jobs move", async || require(sites.runs_jobs(site).await?, "they stay")).await?;
+        }
+        Checked::Ok(())
+    };
+    join(load.run(20_000), moves).await.1?;
+
+    load.check_all().await?;
+    sites.bells.check_once()
+}
+
+/// The standby takes over, and the old cluster returns with jobs that have run meanwhile.
+async fn failover(sites: &Sites) -> Checked {
+    let load = Load::new(sites);
+    sites.link(0).await?;
+    for _ in 0..20 {
+        load.set_alarm(0, 15_000).await;
+    }
+    sites.wait(0, LINK, Goal::Sent).await?;
+
+    let old = sites.world(0);
+    join_all((1..=3).map(|node| old.machine(node).kill(&old.around))).await;
+    sites.operate(1, async |links| links.take_jobs(true).await).await?;
+    load.run_at(1, 3000).await;
+    load.check_alarms().await?;
+
+    (1..=3).for_each(|node| old.start(node));
+    pass(15_000).await;
+    sites.link(1).await?;
+    sites.operate(0, async |links| links.take_jobs(false).await).await?;
+    sites.until("the jobs return", async || require(sites.runs_jobs(0).await?, "they stay")).await?;
+
+    load.check_all().await?;
+    sites.bells.check_once()
+}
+
+/// The target syncs only when it is asked to, and all its nodes lose power.
+async fn power_loss(sites: &Sites) -> Checked {
+    let load = Load::new(sites);
+    sites.link(0).await?;
+    load.run_at(0, 3000).await;
+    sites.wait(0, LINK, Goal::Sent).await?;
+
+    let target = sites.world(1);
+    join_all((1..=3).map(|node| target.lose_power(node, 0))).await;
+    (1..=3).for_each(|node| target.start(node));
+    load.check_equal().await
+}
+
+/// The first cluster cannot send a deletion, and forgets it. The second one still has the object.
+async fn expiry(sites: &Sites) -> Checked {
+    let load = Load::new(sites);
+    sites.link_both().await?;
+    load.put(0, "old").await;
+    pass(100_000).await;
+    sites.wait(0, LINK, Goal::Sent).await?;
+
+    sites.weather[0].set(Weather::Cut);
+    load.delete(0, "old").await;
+    pass(70_000).await;
+    sites.weather[0].set(Weather::Calm);
+
+    let send_again = async || {
+        let _ = tokio::time::timeout(Duration::from_secs(10), sites.wait(1, LINK, Goal::Compared)).await;
+        require(!load.has(0, "old").await?, "a deleted object has come back")
+    };
+    send_again().await?;
+    let resumed = sites.operate(0, async |links| links.resume(LINK, false).await).await;
+    require(resumed.is_err_and(|why| why.contains("has expired")), "an expired link is resumed")?;
+
+    sites.operate(0, async |links| links.remove(LINK).await).await?;
+    send_again().await?;
+
+    sites.operate(1, async |links| links.resume(LINK, true).await).await?;
+    sites.wait(1, LINK, Goal::Compared).await?;
+    require(load.has(0, "old").await?, "old data is not accepted")
+}
+
+/// A node of each cluster stays down.
+async fn takeover(sites: &Sites) -> Checked {
+    let load = Load::new(sites);
+    sites.link(0).await?;
+    sites.wait(0, LINK, Goal::Sent).await?;
+    for world in [0, 1].map(|site| sites.world(site)) {
+        world.machine(3).kill(&world.around).await;
+    }
+
+    pass(8000).await;
+    load.run_at(0, 3000).await;
+    sites.wait(0, LINK, Goal::Sent).await?;
+    load.check_writes(1).await?;
+
+    (0..2).for_each(|site| sites.world(site).start(3));
+    load.check_equal().await
+}
+
+/// Objects change while a link and a stream copy them in small pages, and a sender restarts.
+async fn first_copy(sites: &Sites) -> Checked {
+    let load = Load::new(sites);
+    let keys = Vec::from_iter((0..400).map(|number| format!("key{number}")));
+    let write_all = async || join_all(keys.iter().map(|key| load.put(0, key))).await;
+    write_all().await;
+
+    let has_small_pages = |seed: &u64| {
+        knobs::shrink(Some(*seed));
+        knobs::bound("keys in a page of a link", 9) == 1 && knobs::bound("dirty keys", 9) == 9
+    };
+    knobs::shrink((0..).find(has_small_pages));
+    sites.link(0).await?;
+    sites.add_stream().await?;
+    pass(1000).await;
+    write_all().await;
+
+    let source = sites.world(0);
+    source.machine(3).kill(&source.around).await;
+    source.start(3);
+    sites.wait(0, STREAM, Goal::Sent).await?;
+    load.check_stream().await?;
+
+    // Requests that arrive late must not undo these.
+    sites.weather[TO_STREAM].set(Weather::Lossy);
+    write_all().await;
+    pass(500).await;
+    join_all(keys.iter().step_by(2).map(|key| load.delete(0, key))).await;
+    sites.weather[TO_STREAM].set(Weather::Calm);
+    pass(25_000).await;
+    load.check_equal().await?;
+    load.check_stream().await
+}
