@@ -452,8 +452,8 @@ def stream(drill: Drill) -> None:
     clients = [Client(f"c{number}", site, token) for number in range(CLIENTS)]
 
     database, login = str(drill.directory / "b.db"), ["--token-file", str(site.token_file)]
-    example = [sys.executable, str(Path(__file__).parent.parent / "examples/stream_to_sqlite.py"), "b", database, *login]
-    example += ["--host", f"{site.network}.4", "--port", str(PORT)]
+    example = [sys.executable, str(Path(__file__).parent.parent / "examples/stream_to_sqlite.py"), "b", database]
+    example += [*login, "--host", f"{site.network}.4", "--port", str(PORT)]
     example += ["--tls", f"{site.directory}/n4/certificate.pem", f"{site.directory}/n4/key.pem"]
     receiver = drill.spawn("receiver", example)
 

@@ -115,9 +115,31 @@ fn a_restart_sends_only_what_was_marked() {
 
     run(&east, "bucket-type create sets datatype=set --activate");
     assert!(run(&east, "replication status").contains("kv-types/sets is missing there"));
+    assert!(run(&east, "replication wait west").contains("kv-types/sets is missing there"));
     assert_eq!(run(&east, "replication copy-definitions west"), "west: copied kv-types/sets\n");
     run(&west, "kv update carts ann --add milk --type sets");
     assert!(!east.ask("GET", "/admin/backup", "").body.contains("replication"));
+}
+
+#[test]
+fn a_standby_leaves_documents_to_its_source() {
+    let (_directory, [east, west]) = two_nodes(&[]);
+    let status = |node: &RunningNode| node.ask("GET", "/admin/replication", "").json();
+    run(&east, "search index create books");
+    east.ask("POST", "/solr/books/update", r#"[{"id": "1"}]"#);
+    run(&east, &format!("replication add west {}", west.url()));
+    run(&east, "replication wait west");
+
+    run(&west, "search index delete books");
+    run(&east, "replication copy-definitions west");
+    run(&west, &format!("replication add east {}", east.url()));
+    run(&west, "replication wait east");
+    assert_eq!([&east, &west].map(|node| run(node, "export").lines().count()), [1, 1]);
+
+    // Either side can end a link.
+    run(&east, "replication remove west");
+    run(&east, &format!("replication remove {}", status(&west)["cluster"].as_str().unwrap()));
+    assert_eq!([&east, &west].map(|node| status(node)["sources"].take()), [json!({}), json!({})]);
 }
 
 #[test]
@@ -132,6 +154,7 @@ fn an_outage_shows_and_the_link_expires() {
     wait_until("doctor has the error", || {
         attempt(&east, "doctor").is_err_and(|found| found.contains("connection refused"))
     });
+    wait_until("half of the time has passed", || metric(&east, "expires_in_seconds") < 27.0);
     wait_until("the link expires", || of_kv(&east)["state"] == "expired");
     assert!(
         metric(&east, "expires_in_seconds") < metric(&east, "lag_seconds")
@@ -140,6 +163,7 @@ fn an_outage_shows_and_the_link_expires() {
 
     let west = launches[1].attempt().unwrap();
     refused(&east, "replication resume west", "has expired");
+    refused(&east, &format!("replication add west {}", west.url()), "has expired");
     assert_eq!(west.ask("GET", "/buckets/b/keys/k", "").status, 404);
     run(&east, "replication resume west --accept-old-data");
     run(&east, "replication wait west");

@@ -1,4 +1,4 @@
-//! Replication between clusters, and change streams. Core has the rules, and vnodes the feeds. This module does not know
+//! Replication between clusters, and change streams. Core has the rules, vnodes the feeds. This module does not know
 //! HTTP: a [`LinkHost`] carries the requests.
 //!
 //! | at | file | about |

@@ -10,6 +10,7 @@ use actix_web::web::Payload;
 use actix_web::{HttpRequest, HttpResponse, web};
 use input::Query;
 use ringwork_core::cluster::metadata::{At, Metadata};
+use ringwork_core::replication::directory::Directory;
 use ringwork_kv::directory::search_indexes;
 use ringwork_node::front::access::Caller;
 use ringwork_node::front::changes::{answer, optional};
@@ -173,6 +174,8 @@ impl SearchNode {
 
             let of = name.to_owned();
             changed(self, move |metadata, at| match directory::delete_index(metadata, &of)? {
+                // The source may still use the documents, and a later link to it would carry their deletion there.
+                Some(_) if Directory::of(metadata).is_standby("search") => Ok(()),
                 Some(entry) => directory::note_deleted(metadata, &key(&of, entry.incarnation, ""), at),
                 None => Ok(()),
             })

@@ -139,8 +139,14 @@ async fn jobs_run_once(sites: &Sites) -> Checked {
         Checked::Ok(())
     };
     join(load.run(20_000), moves).await.1?;
-
     load.check_all().await?;
+
+    // A move that cannot end is cancelled.
+    sites.weather[0].set(Weather::Cut);
+    sites.operate(0, async |links| links.remove(LINK).await).await?;
+    sites.operate(1, async |links| links.take_jobs(false).await).await?;
+    pass(5000).await;
+    require(sites.runs_jobs(0).await?, "no cluster runs jobs")?;
     sites.bells.check_once()
 }
 
@@ -204,6 +210,10 @@ async fn expiry(sites: &Sites) -> Checked {
     require(resumed.is_err_and(|why| why.contains("has expired")), "an expired link is resumed")?;
 
     sites.operate(0, async |links| links.remove(LINK).await).await?;
+    require(
+        sites.link(0).await.is_err_and(|why| why.contains("deleted data")),
+        "an expired link is added again",
+    )?;
     send_again().await?;
 
     sites.operate(1, async |links| links.resume(LINK, true).await).await?;
@@ -220,12 +230,14 @@ async fn takeover(sites: &Sites) -> Checked {
         world.machine(3).kill(&world.around).await;
     }
 
+    // Long enough to write objects to the partitions of the node that is down.
     pass(8000).await;
-    load.run_at(0, 3000).await;
+    load.run_at(0, 15_000).await;
     sites.wait(0, LINK, Goal::Sent).await?;
     load.check_writes(1).await?;
 
     (0..2).for_each(|site| sites.world(site).start(3));
+    pass(20_000).await;
     load.check_equal().await
 }
 

@@ -76,6 +76,8 @@ pub struct Directory {
     pub confirmed_ms: BTreeMap<FeedId, u64>,
     /// The clusters from which this one accepts items, each with a module.
     pub sources: BTreeSet<(ClusterId, String)>,
+    /// For the target and module of each removed link, when that would have expired.
+    pub removed_expiry_ms: BTreeMap<(ClusterId, String), u64>,
     /// By module. A module without an entry runs its jobs here.
     pub duties: BTreeMap<String, Duty>,
     /// The key of an entry that cannot be read. Nothing may then be sent, accepted or run.
@@ -115,6 +117,7 @@ impl Directory {
             "link" => _ = self.links.insert(name.into(), serde_json::from_slice(entries.value(key)?).ok()?),
             "confirmed" => _ = self.confirmed_ms.insert(name.parse().ok()?, greatest(entries, key)?),
             "source" => _ = self.sources.insert(greatest(entries, key)?),
+            "removed" => self.removed_expiry_ms.extend([greatest::<(_, u64)>(entries, key)?]),
             "duty" => _ = self.duties.insert(name.into(), greatest(entries, key)?),
             _ => return None,
         }
@@ -128,7 +131,11 @@ impl Directory {
         let sources =
             self.sources.iter().map(|source| (format!("source/{}/{}", source.0, source.1), json!(source)));
         let duties = self.duties.iter().map(|(module, duty)| (format!("duty/{module}"), json!(duty)));
-        links.chain(times).chain(sources).chain(duties).collect()
+        let removed = self
+            .removed_expiry_ms
+            .iter()
+            .map(|(to, ms)| (format!("removed/{}/{}", to.0, to.1), json!((to, ms))));
+        links.chain(times).chain(sources).chain(removed).chain(duties).collect()
     }
 
     /// Writes the entries that have changed: all of them, or none.
@@ -158,6 +165,11 @@ impl Directory {
     /// Whether a link to another cluster has this module.
     pub fn replicates(&self, module: &str) -> bool {
         self.links.values().any(|link| link.target.is_some() && link.modules.contains_key(module))
+    }
+
+    /// Whether the module's items come from a cluster that does not learn what is deleted here.
+    pub fn is_standby(&self, module: &str) -> bool {
+        self.sources.iter().any(|(source, its)| its == module && self.link_to(*source, module).is_none())
     }
 
     /// The link that sends a module to a cluster, with its name.

@@ -18,7 +18,8 @@ const PAUSE: Duration = Duration::from_millis(250);
 pub(super) async fn link(from: &[DevNode], to: &[DevNode]) -> Result<(), CliError> {
     let (Some(source), Some(target)) = (from.first(), to.first()) else { return Ok(()) };
     let name = format!("site{}", target.site + 1);
-    let mut body = json!({ "urls": Vec::from_iter(to.iter().map(DevNode::url)) });
+    // The link may have expired since the last run.
+    let mut body = json!({ "urls": Vec::from_iter(to.iter().map(DevNode::url)), "accept_old_data": true });
 
     if let Some(access) = &target.access {
         let failed = |error| CliError::Failed(format!("{}: {error}", access.display()));

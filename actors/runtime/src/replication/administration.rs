@@ -7,13 +7,16 @@ use super::{Outcome, Replication, expiry_of, refused, unknown_link};
 use crate::context::metadata::catch_up;
 use crate::context::refusal::AdministrationRefusal;
 use crate::partition::linked::ModuleFacts;
+use futures_util::future::join_all;
 use ringwork_core::cluster::metadata::features::REPLICATION;
 use ringwork_core::replication::directory::{Link, LinkedModule};
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::time::Duration;
 
 const LINKS_MAX: usize = 16;
 const NAME_BYTES_MAX: usize = 64;
+const TARGET_TOLD_WITHIN: Duration = Duration::from_secs(5);
 
 /// What a link leads to.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, serde::Serialize, serde::Deserialize, schemars::JsonSchema)]
@@ -69,11 +72,17 @@ impl Replication {
         }
 
         let mut chosen = self.choose_modules(&link, kind, modules).map_err(refused)?;
+        for module in self.expired_modules(&link) {
+            if !accepts_old_data {
+                return Err(refused(expiry_of(name, module)));
+            }
+            link.modules.remove(module);
+        }
         self.try_urls(&mut link, kind, &chosen).await.map_err(refused)?;
 
         chosen.retain(|facts| !link.modules.contains_key(facts.name));
         if kind == LinkKind::Cluster {
-            self.prepare_target(&link, &chosen, accepts_old_data).await.map_err(refused)?;
+            self.prepare_target(name, &link, &chosen, accepts_old_data).await.map_err(refused)?;
         }
         for facts in chosen {
             link.modules.insert(facts.name.to_owned(), self.new_feed()?);
@@ -162,26 +171,38 @@ impl Replication {
 
     async fn prepare_target(
         self: &Arc<Self>,
+        name: &str,
         link: &Link,
         modules: &[ModuleFacts],
         accepts_old_data: bool,
     ) -> Result<(), String> {
         let peer = Peer::new(self, link.clone());
         let directory = self.directory()?;
+        let target = link.target.ok_or("the link has no URL")?;
         let mut missing = Vec::new();
         for &facts in modules {
-            if let Some((other, _)) = link.target.and_then(|target| directory.link_to(target, facts.name)) {
+            if let Some((other, _)) =
+                directory.link_to(target, facts.name).filter(|(other, _)| *other != name)
+            {
                 return Err(format!("the link {other} sends {} to that cluster already", facts.name));
             }
             if !accepts_old_data {
+                let expiry_ms = directory.removed_expiry_ms.get(&(target, facts.name.to_owned()));
+                if expiry_ms.is_some_and(|ms| *ms <= self.node.clock.wall_ms()) {
+                    return Err(format!(
+                        "that cluster has had no {} from here for so long that it may have deleted data; use an empty \
+                         cluster, or --accept-old-data",
+                        facts.name
+                    ));
+                }
                 peer.ask(facts, Operation::CheckEmpty, &[]).await?;
             }
 
             let found = peer.compare_definitions(facts).await?;
             if let Some(name) = found.different.first() {
                 return Err(format!(
-                    "the definition {name} differs in the other cluster; make them equal, or delete it there to have it \
-                     copied"
+                    "the definition {name} differs in the other cluster; make them equal, or delete it there to have \
+                     it copied"
                 ));
             }
             missing.push(found.missing);
@@ -226,14 +247,46 @@ impl Replication {
             .collect()
     }
 
-    /// Removes a link. If it has expired, the items of its target stay refused.
-    pub async fn remove(&self, name: &str) -> Outcome<()> {
+    /// Removes a link, or stops accepting items from the cluster whose id is `name`.
+    pub async fn remove(self: &Arc<Self>, name: &str) -> Outcome<()> {
         catch_up(&self.node).await;
-        let expired = self.expired_modules(&self.link(name)?);
+        let source =
+            self.node.link_directory().sources.iter().map(|(id, _)| *id).find(|id| id.to_string() == name);
+        if let Some(source) = source.filter(|_| self.link(name).is_err()) {
+            let forgotten = self.change(move |directory| {
+                directory.sources.retain(|(id, _)| *id != source);
+                Ok(())
+            });
+            return forgotten.await;
+        }
+
+        let peer = Peer::new(self, self.link(name)?);
+        self.remove_link(name, self.expired_modules(&peer.link)).await?;
+
+        // The target may be gone. If it is only away, its operator can remove the source there.
+        let modules = peer.link.modules.keys().filter(|_| peer.link.target.is_some());
+        let services = modules.filter_map(|module| self.service(module).ok());
+        let told = join_all(services.map(|service| peer.ask_any(service.facts(), Operation::Forget, &[])));
+        let _ = tokio::time::timeout(TARGET_TOLD_WITHIN, told).await;
+        Ok(())
+    }
+
+    /// This does not get around the link's expiry. The target's items of `expired` modules stay refused, and a later
+    /// link to that target is checked.
+    async fn remove_link(&self, name: &str, expired: Vec<&'static str>) -> Outcome<()> {
+        let modules = Vec::from_iter(self.services.values().map(|service| service.facts()));
 
         let name = name.to_owned();
         let removed = self.change(move |directory| {
             let link = directory.links.remove(&name).ok_or_else(|| unknown_link(&name))?;
+            for facts in modules {
+                let linked = link.modules.get(facts.name);
+                let expiry_ms =
+                    linked.and_then(|linked| directory.expires_ms(*linked, facts.deletions_kept_ms));
+                let to = link.target.map(|target| (target, facts.name.to_owned()));
+                directory.removed_expiry_ms.extend(to.zip(expiry_ms));
+            }
+
             directory
                 .sources
                 .retain(|(source, module)| Some(*source) != link.target || !expired.contains(&&**module));

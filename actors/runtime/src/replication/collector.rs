@@ -5,7 +5,7 @@ use super::members::Question;
 use super::progress::{Goal, Report};
 use super::status::Awaited;
 use super::{Outcome, Replication, expiry_of, refused};
-use ringwork_core::ids::Partition;
+use ringwork_core::ids::{ClusterId, Partition};
 use ringwork_core::mutant::{Mutant, planted};
 use ringwork_core::replication::directory::FeedId;
 use ringwork_core::replication::duty::Duty;
@@ -16,7 +16,7 @@ use std::time::Duration;
 const COLLECT_EVERY: Duration = Duration::from_secs(1);
 /// Progress is stored after a hundredth of the time for which deletions are kept, within these bounds.
 const STORED_EVERY_MS_MIN: u64 = 1000;
-const STORED_EVERY_MS_MAX: u64 = 600_000;
+const STORED_EVERY_MS_MAX: u64 = 60_000;
 
 impl Replication {
     /// The reports of the members that answer. Afterwards `through_ms` of each feed is up to date on this node.
@@ -137,8 +137,10 @@ impl Replication {
             return Ok(());
         };
         let linked = self.node.link_directory().link_to(successor, &module).map(|(_, linked)| linked);
-        let linked =
-            linked.ok_or_else(|| refused(format!("no link sends {module} to the cluster {successor}")))?;
+        let Some(linked) = linked else {
+            // The results of jobs cannot get there, so the move would never end.
+            return self.pass_duty(module, duty, duty.holder()).await;
+        };
 
         let id = match *wait {
             Some(id) => id,
@@ -152,11 +154,14 @@ impl Replication {
         if awaited.partitions_left > 0 {
             return Ok(());
         }
+        self.pass_duty(module, duty, successor).await
+    }
 
+    async fn pass_duty(&self, module: String, duty: Duty, holder: ClusterId) -> Outcome<()> {
         let passed = self.change(move |directory| {
             // An operator may have cancelled the move.
             if directory.duties.get(&module) == Some(&duty) {
-                directory.join_duty(&module, duty.passed_to(successor));
+                directory.join_duty(&module, duty.passed_to(holder));
             }
             Ok(())
         });

@@ -122,6 +122,7 @@ impl Peer {
         let head = Head {
             operation,
             source,
+            now_ms: node.clock.wall_ms(),
             ring_size: node.ring.load().size(),
             target: self.link.target,
             module: facts.name.to_owned(),

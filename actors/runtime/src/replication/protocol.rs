@@ -36,12 +36,15 @@ pub(super) enum Operation {
     Define,
     /// The same for entries that are no definitions of the module, such as users.
     DefineUsers,
+    /// The link is removed: undoes [`Operation::Admit`].
+    Forget,
 }
 
 #[derive(Serialize, Deserialize)]
 pub(super) struct Head {
     pub(super) operation: Operation,
     pub(super) source: ClusterId,
+    pub(super) now_ms: u64,
     pub(super) ring_size: RingSize,
     /// `None` until the source knows it.
     pub(super) target: Option<ClusterId>,
@@ -98,6 +101,7 @@ mod tests {
         let head = Head {
             operation: Operation::Merge,
             source: ClusterId([1; 16]),
+            now_ms: 0,
             ring_size: RingSize::DEFAULT,
             target: None,
             module: "kv".to_owned(),

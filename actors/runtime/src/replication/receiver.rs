@@ -7,6 +7,7 @@ use crate::context::metadata::catch_up;
 use crate::partition::linked::ModuleFacts;
 use crate::platform::post::Later;
 use bytes::Bytes;
+use ringwork_core::limits::CLOCK_AHEAD_MS_MAX;
 use ringwork_core::wire::stored;
 use std::sync::Arc;
 
@@ -33,6 +34,7 @@ impl Incoming {
             || Vec::from_iter(self.rows.iter().map(|(name, _)| String::from_utf8_lossy(name))).join(", ");
         match operation {
             Operation::Admit => Some(format!("accept {module} from the cluster {source}")),
+            Operation::Forget => Some(format!("no longer accept {module} from the cluster {source}")),
             Operation::Define | Operation::DefineUsers => Some(format!("add if missing: {}", names())),
             _ => None,
         }
@@ -58,6 +60,7 @@ impl Replication {
             Operation::Identify => Ok(Vec::new()),
             Operation::CheckEmpty => self.check_empty(head, facts).await.map(|()| Vec::new()),
             Operation::Admit => self.admit(head, facts).await.map(|()| Vec::new()),
+            Operation::Forget => self.accept(head, false).await.map(|()| Vec::new()),
             Operation::ListDefinitions => Ok(self.list_definitions(facts.name)),
             Operation::Define | Operation::DefineUsers => self.define(head, rows).await,
             Operation::Merge | Operation::Compare => {
@@ -85,10 +88,17 @@ impl Replication {
         }
         match head.target {
             Some(target) if target != cluster => {
-                return Err(format!("it is a node of the cluster {cluster}, but the link leads to {target}"));
+                return Err(format!(
+                    "it is a node of the cluster {cluster}, but the link leads to {target}; if that was replaced, \
+                     remove the link first"
+                ));
             }
             None if head.operation != Operation::Identify => return Err("the request names no target".into()),
             _ => {}
+        }
+        // The source checks the clocks only afterwards. Items from the future would win over later ones.
+        if head.now_ms.saturating_sub(self.node.clock.wall_ms()) >= CLOCK_AHEAD_MS_MAX {
+            return Err("its clock is too far behind this cluster's".into());
         }
         if !self.node.metadata.is_confirmed() {
             return Err("it has not heard from another member since its start".into());
@@ -139,18 +149,25 @@ impl Replication {
         ))
     }
 
+    /// Stores whether the source may send items of the module.
+    async fn accept(&self, head: &Head, is_accepted: bool) -> Result<(), String> {
+        let source = (head.source, head.module.clone());
+        let stored = self.change(move |directory| {
+            directory.sources.remove(&source);
+            directory.sources.extend(is_accepted.then_some(source));
+            Ok(())
+        });
+        stored.await.map_err(|refusal| refusal.detail)
+    }
+
     async fn admit(&self, head: &Head, facts: ModuleFacts) -> Result<(), String> {
         // No job may arrive while a member would still run it.
         self.adopt(facts.name, head.duty).await?;
         self.check_all_obey(facts.name, self.duty(facts.name)).await?;
 
-        let source = (head.source, head.module.clone());
-        let admitted = self.change(move |directory| {
-            directory.sources.insert(source);
-            Ok(())
-        });
-        admitted.await.map_err(|refusal| refusal.detail)?;
-        tracing::info!(service = facts.name, cluster = %head.source, partitions = head.ring_size.count(), "accepted a link");
+        self.accept(head, true).await?;
+        let partitions = head.ring_size.count();
+        tracing::info!(service = facts.name, cluster = %head.source, partitions, "accepted a link");
         Ok(())
     }
 }

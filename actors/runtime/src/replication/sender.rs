@@ -312,6 +312,9 @@ impl Sender {
         let partition = group.assignment.partition;
         let patience =
             Duration::from_secs(knobs::bound("seconds until a takeover", TAKE_OVER_AFTER_SECONDS) as u64);
+        // The link must not expire meanwhile.
+        let patience =
+            patience.min(Duration::from_millis(self.facts.deletions_kept_ms.unwrap_or(u64::MAX) / 10));
         let is_its_turn =
             partition == group.name.group || self.node().clock.moment() >= group.assigned_at + patience;
 

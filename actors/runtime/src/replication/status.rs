@@ -15,6 +15,7 @@ use std::time::Duration;
 
 /// How long a status waits for the definitions of a target.
 const DEFINITIONS_WITHIN: Duration = Duration::from_secs(3);
+const USUAL_LAG_MS_MAX: u64 = 10_000;
 
 /// Replication in one cluster.
 #[derive(Serialize, Deserialize, JsonSchema)]
@@ -29,6 +30,8 @@ pub struct ReplicationStatus {
     pub sources: BTreeMap<String, Vec<String>>,
     /// Who runs timers, messages and effects, by module. Those of other modules run here.
     pub jobs: BTreeMap<String, JobsStatus>,
+    /// The members of this cluster that are down. Their keys are sent late, and are missing in the counts.
+    pub members_down: Vec<String>,
     /// Whether there are entities. They are never linked.
     pub has_entities: bool,
     /// What keeps all links from working.
@@ -65,7 +68,7 @@ pub struct LinkStatus {
 #[derive(Serialize, Deserialize, JsonSchema)]
 #[non_exhaustive]
 pub struct LinkedModuleStatus {
-    /// `expired`, `paused`, `failing`, `copying` or `running`.
+    /// `expired`, `paused`, `failing`, `copying`, `lagging` or `running`.
     pub state: String,
     /// The target may lack the changes of this last span of time.
     pub lag_ms: u64,
@@ -98,6 +101,8 @@ pub struct Awaited {
     pub partitions_left: usize,
     /// The items that a comparison has found in another state at the target, and has sent.
     pub differences: u64,
+    /// When no partition is left: how the target's definitions differ. It cannot serve items without theirs.
+    pub definitions: Option<Vec<String>>,
 }
 
 impl Replication {
@@ -124,6 +129,9 @@ impl Replication {
             (module.clone(), status)
         });
 
+        let (view, up) = (self.node.ring.load(), self.members_up());
+        let down = view.state().members().filter(|(member, _)| !up.contains(member));
+
         ReplicationStatus {
             cluster: self.cluster().to_string(),
             now_ms: self.node.clock.wall_ms(),
@@ -134,6 +142,7 @@ impl Replication {
                 .collect(),
             sources,
             jobs: jobs.collect(),
+            members_down: down.map(|(member, _)| view.name(member).to_string()).collect(),
             has_entities: self.node.groups().is_some(),
             problem: self.directory().err(),
         }
@@ -143,11 +152,15 @@ impl Replication {
     pub async fn status_with_definitions(self: &Arc<Self>) -> ReplicationStatus {
         let mut status = self.status().await;
         let asked = status.links.iter_mut().map(async |(name, link)| {
-            link.definitions =
-                tokio::time::timeout(DEFINITIONS_WITHIN, self.differing(name)).await.ok().flatten();
+            link.definitions = self.differing_definitions(name).await;
         });
         join_all(asked).await;
         status
+    }
+
+    /// A line for each definition that differs at the target of a link. `None` if that does not answer soon.
+    pub async fn differing_definitions(self: &Arc<Self>, name: &str) -> Option<Vec<String>> {
+        tokio::time::timeout(DEFINITIONS_WITHIN, self.differing(name)).await.ok().flatten()
     }
 
     async fn differing(self: &Arc<Self>, name: &str) -> Option<Vec<String>> {
@@ -186,6 +199,7 @@ impl Replication {
     fn module_status(&self, link: &Link, module: &str, reports: &[&FeedReport]) -> LinkedModuleStatus {
         let linked = link.modules[module];
         let through_ms = self.progress.of(linked.feed, |its| its.through_ms).max(linked.since_ms);
+        let lag_ms = self.node.clock.wall_ms().saturating_sub(through_ms);
         let expires_in_ms = self.expires_in_ms(module, linked);
         let partitions_copying = reports.iter().map(|report| report.groups_copying).sum();
         let activities = || reports.iter().map(|report| &report.activity);
@@ -195,13 +209,14 @@ impl Replication {
             () if link.is_paused => "paused",
             () if activities().any(|activity| activity.is_failing) => "failing",
             () if partitions_copying > 0 || through_ms == linked.since_ms => "copying",
+            () if lag_ms > USUAL_LAG_MS_MAX => "lagging",
             () => "running",
         };
         let worst =
             activities().max_by_key(|its| (its.is_failing, its.last_error.as_ref().map(|error| error.at_ms)));
         LinkedModuleStatus {
             state: state.to_owned(),
-            lag_ms: self.node.clock.wall_ms().saturating_sub(through_ms),
+            lag_ms,
             expires_in_ms,
             partitions_copying,
             keys_waiting: reports.iter().map(|report| report.marked_keys).sum(),

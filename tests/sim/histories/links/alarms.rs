@@ -1,4 +1,4 @@
-//! A module whose call saves an item and sets a timer. The timer starts an effect, which says whether it found the item.
+//! A module whose call saves an item and sets a timer. The timer starts an effect that says whether it found the item.
 
 use super::sites::{Checked, require};
 use ringwork::prelude::*;

@@ -61,7 +61,7 @@ enum ReplicationCommand {
         #[arg(long)]
         accept_old_data: bool,
     },
-    /// Removes a link. The target keeps its data.
+    /// Removes a link, or with a cluster's id stops accepting that one's. All data stays.
     Remove(LinkArguments),
     /// Copies the definitions of the modules that the target lacks.
     CopyDefinitions {
@@ -127,13 +127,13 @@ struct AddArguments {
     /// Allow http:// to other machines, in a network that you trust.
     #[arg(long)]
     allow_http: bool,
-    /// Allow a target that has data. What one side has deleted may then stay, or come back.
-    #[arg(long, conflicts_with = "stream")]
+    /// Allow a target that has data, or an expired link. Deleted data may then stay, or come back.
+    #[arg(long)]
     accept_old_data: bool,
 }
 
 fn rate(text: &str) -> Result<Rate, &'static str> {
-    text.parse().map_err(|_| "it takes none, or a size such as 10MiB")
+    text.parse().map_err(|_| "it takes none, or a size of at least 16KiB, such as 10MiB")
 }
 
 /// Runs `ringwork replication`.
@@ -150,7 +150,7 @@ pub(crate) async fn run(arguments: ReplicationArguments, output: &mut dyn Write)
 
         ReplicationCommand::Wait(arguments) => {
             let awaited = arguments.poll("/wait").await?;
-            arguments.link.report(&json!(awaited), "the target has all earlier writes", output)
+            arguments.report(&awaited, "the target has all earlier writes", output)
         }
         ReplicationCommand::Compare(arguments) => {
             let awaited = arguments.poll("/compare").await?;
@@ -161,7 +161,7 @@ pub(crate) async fn run(arguments: ReplicationArguments, output: &mut dyn Write)
                     counted(count as usize, "item", "items")
                 ),
             };
-            arguments.link.report(&json!(awaited), &text, output)
+            arguments.report(&awaited, &text, output)
         }
 
         ReplicationCommand::Pause(link) => {
@@ -225,16 +225,23 @@ async fn add(arguments: &AddArguments, output: &mut dyn Write) -> Result<(), Cli
     let link = &arguments.link;
     let status = link.ask(Method::PUT, "", body).await?;
     let modules = status["links"][&link.name]["modules"].as_object().into_iter().flatten();
+    let is_paused = modules.clone().any(|(_, its)| its["state"] == "paused");
     let modules = Vec::from_iter(modules.map(|(module, _)| module.as_str())).join(", ");
-    link.report(
-        &status,
-        &format!("sends {modules}; 'ringwork replication status' shows the progress"),
-        output,
-    )?;
+    let next =
+        if is_paused { " once it is resumed" } else { "; 'ringwork replication status' shows the progress" };
+    link.report(&status, &format!("sends {modules}{next}"), output)?;
     write_notes(&link.node, &status, output)
 }
 
 impl PollArguments {
+    fn report(&self, awaited: &Awaited, text: &str, output: &mut dyn Write) -> Result<(), CliError> {
+        self.link.report(&json!(awaited), text, output)?;
+        for line in awaited.definitions.iter().flatten().filter(|_| !self.link.node.json) {
+            write_line(output, &printable(&format!("warning: the definition {line}")))?;
+        }
+        Ok(())
+    }
+
     async fn poll(&self, action: &str) -> Result<Awaited, CliError> {
         let client = self.link.node.client()?;
         let mut progress = Progress::new();
@@ -281,8 +288,9 @@ impl PollArguments {
 
 async fn obstacle(client: &NodeClient, name: &str) -> Option<String> {
     let status: ReplicationStatus = understood(&client.get(STATUS).await.ok()?, client.url()).ok()?;
-    let failing = status.links.get(name)?.modules.values().find(|module| module.state == "failing")?;
-    Some(printable(&failing.last_error.as_ref()?.message).into_owned())
+    let failing = status.links.get(name)?.modules.values().find(|module| module.state == "failing");
+    let error = failing.and_then(|module| Some(module.last_error.as_ref()?.message.clone()));
+    Some(printable(&error.or_else(|| screen::delay_by_members(&status))?).into_owned())
 }
 
 async fn copy_definitions(link: &LinkArguments, users: bool, output: &mut dyn Write) -> Result<(), CliError> {
@@ -322,7 +330,9 @@ async fn take_jobs(
         let Some(jobs) = status.jobs.values().find(|jobs| !jobs.run_here) else { break };
         let holder = printable(&jobs.cluster);
         if jobs.moving_to.as_ref() != Some(&status.cluster) {
-            return Err(CliError::Failed("another cluster has asked for the jobs meanwhile".to_owned()));
+            return Err(CliError::Failed(format!(
+                "the move is cancelled: {holder} has no link to here, or another cluster has asked"
+            )));
         }
         if progress.elapsed() >= timeout {
             return Err(CliError::Failed(format!(

@@ -172,7 +172,10 @@ fn read_token(file: &str) -> Result<String, String> {
 
     let text = read_text(Path::new(file), TOKEN_BYTES_MAX);
     let text = text.map_err(|error| format!("the node cannot read the token file {file}: {error}"))?;
-    let token = Some(text.trim())
+
+    // The file may have all that `user add --token` has printed.
+    let printed = text.lines().find_map(|line| line.strip_prefix("token: "));
+    let token = Some(printed.unwrap_or(&text).trim())
         .filter(|token| !token.is_empty() && token.bytes().all(|byte| byte.is_ascii_graphic()));
     token
         .map(str::to_owned)
@@ -260,6 +263,11 @@ async fn answer_to(request: awc::SendClientRequest, kind: LinkKind) -> Result<By
     let problem: Value = serde_json::from_slice(&body.unwrap_or_default()).unwrap_or_default();
     let detail =
         problem["detail"].as_str().map(|detail| format!(" ({})", explanation(detail))).unwrap_or_default();
+    if kind == LinkKind::Cluster && status == 403 && detail.contains("admin.change") {
+        // Earlier releases ask for that permission at routes that they do not know.
+        return Err("it runs a release without replication; upgrade it".to_owned());
+    }
+
     let advice = match status.as_u16() {
         401 => "; check the token in --token-file",
         404 | 405 | 501 if kind == LinkKind::Cluster => {
@@ -326,6 +334,7 @@ mod tests {
         for saved in [&b"ab"[..], b" ab\r\n", b"\xef\xbb\xbfab\n", b"\xff\xfea\0b\0\r\0\n\0"] {
             assert_eq!(read(saved).as_deref(), Ok("ab"));
         }
+        assert_eq!(read(b"token: ab\nit is not shown again\n").as_deref(), Ok("ab"));
         assert!([&b""[..], b"a\nb", &[b'a'; 5000]].into_iter().all(|wrong| read(wrong).is_err()));
     }
 }

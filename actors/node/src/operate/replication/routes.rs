@@ -213,11 +213,6 @@ impl LinkBody {
         if self.bytes_per_second.is_some_and(|rate| rate < BYTES_PER_SECOND_MIN) {
             return Err(format!("a link needs at least {} KiB a second", BYTES_PER_SECOND_MIN / 1024));
         }
-        if self.stream && self.accept_old_data {
-            return Err(
-                "a new stream does not check the receiver's data; leave out accept_old_data".to_owned()
-            );
-        }
 
         let kind = if self.stream { LinkKind::Stream } else { LinkKind::Cluster };
         let urls = self.urls.iter().map(|url| url.trim().to_owned()).collect();
@@ -228,7 +223,7 @@ impl LinkBody {
 }
 
 async fn poll(
-    links: &Replication,
+    links: &Arc<Replication>,
     state: &AppState,
     name: &str,
     goal: Goal,
@@ -236,7 +231,10 @@ async fn poll(
 ) -> Result<Awaited, Problem> {
     let until = state.core.clock.moment() + POLL_FOR;
     loop {
-        let awaited = links.poll(name, goal, id).await.map_err(Problem::administration)?;
+        let mut awaited = links.poll(name, goal, id).await.map_err(Problem::administration)?;
+        if awaited.partitions_left == 0 {
+            awaited.definitions = links.differing_definitions(name).await;
+        }
         if awaited.partitions_left == 0 || state.core.clock.moment() >= until || state.core.is_stopping() {
             return Ok(awaited);
         }

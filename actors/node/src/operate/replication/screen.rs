@@ -114,6 +114,11 @@ fn write_link(name: &str, link: &LinkStatus, now_ms: u64, output: &mut dyn Write
     lines.iter().try_for_each(|line| write_line(output, &printable(line)))
 }
 
+pub(super) fn delay_by_members(status: &ReplicationStatus) -> Option<String> {
+    let delays = !status.members_down.is_empty() && !status.links.is_empty();
+    delays.then(|| format!("links can lag while nodes are down: {}", status.members_down.join(", ")))
+}
+
 /// What holds for the whole cluster.
 pub(super) fn write_notes(status: &ReplicationStatus, output: &mut dyn Write) -> Result<(), CliError> {
     let mut modules = BTreeMap::<_, Vec<&str>>::new();
@@ -128,6 +133,14 @@ pub(super) fn write_notes(status: &ReplicationStatus, output: &mut dyn Write) ->
         };
         lines.push(format!("timers, messages and effects of {} {place}", modules.join(", ")));
     }
+    for source in status.sources.keys() {
+        if status.links.values().all(|link| link.target.as_ref() != Some(source)) {
+            lines.push(format!(
+                "no link leads back to {source}; while that sends, what is deleted here can come back"
+            ));
+        }
+    }
+    lines.extend(delay_by_members(status));
     lines.extend(status.has_entities.then(|| "entities are not linked; only backups have them".to_owned()));
     lines.extend(status.problem.iter().map(|problem| format!("problem: {problem}")));
     lines.iter().try_for_each(|line| write_line(output, &printable(line)))
