@@ -89,6 +89,33 @@ fn add_names_what_is_wrong() {
 }
 
 #[test]
+fn add_keeps_its_bounds() {
+    let (directory, [east, west]) = two_nodes(&[]);
+    let url = west.url();
+    let add = format!("replication add west {url}");
+    let authority = directory.path().join("long.pem");
+    std::fs::write(&authority, [b'x'; 24 * 1024 + 1]).unwrap();
+
+    refused(&east, &format!("replication add {} {url}", "n".repeat(65)), "1 to 64 letters");
+    refused(&east, &format!("{add}{}", format!(" {url}").repeat(32)), "1 to 32 URLs");
+    refused(&east, &format!("{add}/{} --stream", "x".repeat(1024)), "longer than 1024 bytes");
+    refused(&east, &format!("{add} --authority {}", authority.display()), "up to 24576 bytes");
+
+    // More definitions than one request takes.
+    let paths = Vec::from_iter((0..101).map(|number| format!("/buckets/b{number}/props")));
+    for path in &paths {
+        assert_eq!(east.ask("PUT", path, r#"{"props": {"allow_mult": true}}"#).status, 204);
+    }
+    run(&east, &add);
+    assert!(paths.iter().all(|path| west.ask("GET", path, "").json()["props"]["allow_mult"] == true));
+
+    // Any route that confirms a POST can receive a stream.
+    let stream = |number| format!("replication add s{number} {url}/buckets/in/keys --stream");
+    (2..=16).for_each(|number| drop(run(&east, &stream(number))));
+    refused(&east, &stream(17), "at most 16 links");
+}
+
+#[test]
 fn a_restart_sends_only_what_was_marked() {
     let (directory, [east, west]) = two_nodes(&[]);
     let put = |node: &RunningNode, key| {

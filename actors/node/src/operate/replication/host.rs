@@ -93,8 +93,10 @@ impl Address {
     fn parse(url: &str, kind: LinkKind) -> Result<Self, String> {
         let example =
             if kind == LinkKind::Stream { "https://example.org/changes" } else { "https://10.0.0.1:8098" };
-        let wrong =
-            |why: &str| format!("the URL {:?} {why}; write it like {example}", explanation(shown_url(url)));
+        // The URL comes last, because a long message is cut off.
+        let wrong = |why: &str| {
+            format!("a URL {why}; write it like {example}, not {:?}", explanation(shown_url(url)))
+        };
         if url.len() > URL_BYTES_MAX {
             return Err(wrong(&format!("is longer than {URL_BYTES_MAX} bytes")));
         }
