@@ -197,19 +197,53 @@ fn an_outage_shows_and_the_link_expires() {
     assert_eq!(west.ask("GET", "/buckets/b/keys/k", "").body, "new");
 }
 
-/// Confirms a request if one waits, and returns its lines.
-fn receive(listener: &TcpListener) -> Vec<Value> {
-    let Ok((connection, _)) = listener.accept() else { return Vec::new() };
+/// Answers a request if one waits, and returns its first line and its body.
+fn answer(listener: &TcpListener, status: &str, text: &str) -> Option<(String, Vec<u8>)> {
+    let (connection, _) = listener.accept().ok()?;
     let mut reader = BufReader::new(&connection);
     let head =
         Vec::from_iter(reader.by_ref().lines().map(Result::unwrap).take_while(|line| !line.is_empty()));
-    assert_eq!(head[0], "POST /changes?key=secret HTTP/1.1");
-
     let length = head.iter().find_map(|line| line.strip_prefix("content-length: ")).unwrap().parse().unwrap();
-    let lines =
-        reader.take(length).lines().map(|line| serde_json::from_str(&line.unwrap()).unwrap()).collect();
-    (&connection).write_all(b"HTTP/1.1 204 No Content\r\nconnection: close\r\n\r\n").unwrap();
-    lines
+    let mut body = vec![0; length];
+    reader.read_exact(&mut body).unwrap();
+
+    // The node does not read an answer that is too long.
+    let bytes = text.len();
+    let _ = write!(
+        &connection,
+        "HTTP/1.1 {status}\r\nconnection: close\r\ncontent-length: {bytes}\r\n\r\n{text}"
+    );
+    Some((head[0].clone(), body))
+}
+
+/// Confirms a request if one waits, and returns its lines.
+fn receive(listener: &TcpListener) -> Vec<Value> {
+    let Some((request, body)) = answer(listener, "204 No Content", "") else { return Vec::new() };
+    assert_eq!(request, "POST /changes?key=secret HTTP/1.1");
+    body.lines().map(|line| serde_json::from_str(&line.unwrap()).unwrap()).collect()
+}
+
+#[test]
+fn add_explains_other_servers() {
+    let directory = tempfile::tempdir().unwrap();
+    let node = launch(&directory, "east", &[]).attempt().unwrap();
+    let listener = TcpListener::bind(own_address()).unwrap();
+    listener.set_nonblocking(true).unwrap();
+    let add = format!("replication add west http://{}", listener.local_addr().unwrap());
+
+    for (status, text, words) in [
+        ("200 OK", "<html>", "not that of a ringwork node"),
+        ("200 OK", &"x".repeat((16 << 20) + 1), "the answer broke off"),
+        ("403 Forbidden", r#"{"detail": "this needs admin.change"}"#, "a release without replication"),
+    ] {
+        std::thread::scope(|scope| {
+            let operator = scope.spawn(|| refused(&node, &add, words));
+            wait_until("the command ends", || {
+                answer(&listener, status, text);
+                operator.is_finished()
+            });
+        });
+    }
 }
 
 #[test]

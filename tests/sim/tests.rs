@@ -15,7 +15,7 @@ use std::time::Duration;
 const REGRESSIONS: [u64; 9] = [35, 53, 200_410, 820_158, 830_689, 830_778, 850_272, 860_337, 850_752];
 
 /// The same for the history check.
-const HISTORY_REGRESSIONS: [(&str, &str, u64); 22] = [
+const HISTORY_REGRESSIONS: [(&str, &str, u64); 25] = [
     ("late_send_at_start_stays_deleted", "chat", 3_600_359),
     ("delete_by_query_at_start_keeps_new_version", "search", 3_600_035),
     ("absence_right_after_join_is_noticed", "kv", 3_600_315),
@@ -33,10 +33,13 @@ const HISTORY_REGRESSIONS: [(&str, &str, u64); 22] = [
     ("rollback_of_items", "rollback", 1),
     ("linked_clusters_become_equal", "links", 0),
     ("linked_jobs_run_once", "link-jobs", 0),
+    ("linked_timer_finds_its_data", "link-job-data", 0),
     ("returning_cluster_repeats_no_job", "link-failover", 0),
     ("confirmed_items_survive_power_loss", "link-power-loss", 0),
     ("expired_link_brings_nothing_back", "link-expiry", 0),
     ("next_replica_takes_link_over", "link-takeover", 0),
+    ("takeover_comes_before_expiry", "link-early-takeover", 0),
+    ("link_refuses_items_from_the_future", "link-clock", 0),
     ("first_copy_keeps_later_changes", "link-first-copy", 0),
 ];
 

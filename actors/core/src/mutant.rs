@@ -157,6 +157,8 @@ pub enum Mutant {
     TakeJobsEarly,
     /// A link sends jobs before the data of their calls.
     SendJobFirst,
+    /// A link sends a job without asking other replicas for its data.
+    SendJobOfOneReplica,
     /// Waiting for a link skips the partitions that no node sends.
     IgnorePartitionWithoutSender,
     /// All pages of a link's comparison are read from one snapshot.
@@ -208,6 +210,7 @@ impl Mutant {
         (Self::RunJobsEverywhere, "link-jobs"),
         (Self::TakeJobsEarly, "link-jobs"),
         (Self::SendJobFirst, "link-jobs"),
+        (Self::SendJobOfOneReplica, "link-job-data"),
         (Self::IgnorePartitionWithoutSender, "link-takeover"),
         (Self::SendPageOfOldSnapshot, "link-first-copy"),
     ];

@@ -5,6 +5,7 @@
 //! |---|---|---|
 //! | the source | `supervisor` | starts a sender for each link and module, and removes old feeds |
 //! | | `sender`, `round`, `batch` | which groups are sent, what is read, and how it is packed |
+//! | | `job_data` | finds the data of jobs that only other replicas have |
 //! | | `peer` | requests to the target: URLs, deadlines, bandwidth |
 //! | | `progress`, `collector`, `status` | how far this node and the cluster have got |
 //! | | `administration`, `definitions` | what operators change |
@@ -15,6 +16,7 @@ mod administration;
 mod batch;
 mod collector;
 mod definitions;
+mod job_data;
 mod members;
 mod peer;
 mod progress;

@@ -5,9 +5,11 @@ mod alarms;
 mod load;
 mod sites;
 
-use futures_util::future::{join, join_all, join4};
+use alarms::{Alarm, Alarms, Step};
+use futures_util::future::{join, join_all, join4, try_join_all};
 use load::Load;
 use ringwork_core::knobs;
+use ringwork_core::module::item_module::{ItemsCommand, OfItems};
 use ringwork_runtime::replication::Goal;
 use ringwork_runtime::storage::Durability;
 use ringwork_sim::faults;
@@ -17,13 +19,16 @@ use sites::{Checked, LINK, STREAM, Sites, TO_STREAM, Weather, pass, require};
 use std::time::Duration;
 
 /// The names for `--history`.
-pub const ALL: [&str; 7] = [
+pub const ALL: [&str; 10] = [
     "links",
     "link-jobs",
+    "link-job-data",
     "link-failover",
     "link-power-loss",
     "link-expiry",
     "link-takeover",
+    "link-early-takeover",
+    "link-clock",
     "link-first-copy",
 ];
 
@@ -48,16 +53,20 @@ const TEN_DAYS: Duration = Duration::from_secs(10 * 86_400);
 
 pub fn run(name: &str, seed: u64, readable: bool) -> Report {
     let plans = [0, 1].map(|site| plan(name, seed, site));
-    let tombstone_keep = if name == "link-expiry" { Duration::from_secs(60) } else { TEN_DAYS };
+    let forgets_soon = matches!(name, "link-expiry" | "link-early-takeover");
+    let tombstone_keep = if forgets_soon { Duration::from_secs(60) } else { TEN_DAYS };
     knobs::shrink((name == "links" && seed % 3 == 1).then_some(seed));
 
     let name = name.to_owned();
     let report = sites::run(plans, tombstone_keep, readable, async move |sites| match name.as_str() {
         "link-jobs" => jobs_run_once(sites).await,
+        "link-job-data" => job_data(sites).await,
         "link-failover" => failover(sites).await,
         "link-power-loss" => power_loss(sites).await,
         "link-expiry" => expiry(sites).await,
         "link-takeover" => takeover(sites).await,
+        "link-early-takeover" => early_takeover(sites).await,
+        "link-clock" => clock_ahead(sites).await,
         "link-first-copy" => first_copy(sites).await,
         _ => all_faults(sites).await,
     });
@@ -70,7 +79,12 @@ fn plan(name: &str, seed: u64, site: u64) -> Plan {
     let is_random = name == "links";
     let ahead_ms = if is_random { [0, 700, -3000, 20_000][seed as usize / 3 % 4] * site as i64 } else { 0 };
     Plan {
-        founders: if is_random { drawn.founders.min(4) } else { 3 },
+        founders: match name {
+            "links" => drawn.founders.min(4),
+            // Three members would correct each other's clocks for a while.
+            "link-clock" => 2,
+            _ => 3,
+        },
         spares: u8::from(is_random),
         ring_size: [9, 15][((seed + site) % 2) as usize],
         durability: if name == "link-power-loss" { Durability::Os } else { drawn.durability },
@@ -82,6 +96,10 @@ fn plan(name: &str, seed: u64, site: u64) -> Plan {
         faults_for: Duration::ZERO,
         ..drawn
     }
+}
+
+fn keeps_all_marks() -> bool {
+    ["dirty keys", "marks of a feed of a link"].iter().all(|name| knobs::bound(name, 9) == 9)
 }
 
 async fn all_faults(sites: &Sites) -> Checked {
@@ -148,6 +166,40 @@ async fn jobs_run_once(sites: &Sites) -> Checked {
     pass(5000).await;
     require(sites.runs_jobs(0).await?, "no cluster runs jobs")?;
     sites.bells.check_once()
+}
+
+/// Each item of a timer's key is at only one replica, and the timer runs in the other cluster. The second half of the
+/// keys is compared in small pages.
+async fn job_data(sites: &Sites) -> Checked {
+    sites.link_both().await?;
+    sites.wait(1, LINK, Goal::Sent).await?;
+
+    let ring = async |number| {
+        let name = format!("key{number}");
+        let key = name.clone();
+        let parts = Alarm::parts(&name).map(|part| (sites.below(3) as usize, part));
+        let scatter = sites.call(1, async move |calls, _| {
+            let alarms = calls.module::<OfItems<Alarms>>().unwrap();
+            let replicas = alarms.preflist(key.as_bytes(), 3);
+            for (replica, part) in parts {
+                let save = ItemsCommand::Save(Box::new(part));
+                alarms.sync_command(&replicas[replica], &save, Duration::from_secs(10)).await.unwrap();
+            }
+            alarms.at(key).run(Step::Wake).await.unwrap();
+        });
+        scatter.await?;
+        sites.until("the timer runs", async || sites.bells.check_rung(&name)).await
+    };
+    try_join_all((0..40).map(&ring)).await?;
+
+    let has_small_pages = |seed: &u64| {
+        knobs::shrink(Some(*seed));
+        knobs::bound("items in a page of a job's data", 9) < 9
+            && knobs::bound("routing keys in a page of a job's data", 9) < 9
+            && keeps_all_marks()
+    };
+    knobs::shrink((sites.below(1 << 32)..).find(has_small_pages));
+    try_join_all((40..80).map(&ring)).await.map(drop)
 }
 
 /// The standby takes over, and the old cluster returns with jobs that have run meanwhile.
@@ -226,6 +278,7 @@ async fn takeover(sites: &Sites) -> Checked {
     let load = Load::new(sites);
     sites.link(0).await?;
     sites.wait(0, LINK, Goal::Sent).await?;
+    sites.until("the first copy ends", async || sites.check_state(0, "running").await).await?;
     for world in [0, 1].map(|site| sites.world(site)) {
         world.machine(3).kill(&world.around).await;
     }
@@ -233,12 +286,42 @@ async fn takeover(sites: &Sites) -> Checked {
     // Long enough to write objects to the partitions of the node that is down.
     pass(8000).await;
     load.run_at(0, 15_000).await;
+    sites.until("the lag shows", async || sites.check_state(0, "lagging").await).await?;
     sites.wait(0, LINK, Goal::Sent).await?;
     load.check_writes(1).await?;
 
     (0..2).for_each(|site| sites.world(site).start(3));
     pass(20_000).await;
     load.check_equal().await
+}
+
+/// A node is down for longer than deletions are kept.
+async fn early_takeover(sites: &Sites) -> Checked {
+    sites.link(0).await?;
+    sites.wait(0, LINK, Goal::Sent).await?;
+
+    let source = sites.world(0);
+    source.machine(3).kill(&source.around).await;
+    pass(90_000).await;
+    sites.check_state(0, "running").await
+}
+
+/// The target's clocks are set back by an hour, so the source's items come from its future.
+async fn clock_ahead(sites: &Sites) -> Checked {
+    let load = Load::new(sites);
+    sites.link(0).await?;
+    sites.wait(0, LINK, Goal::Sent).await?;
+
+    let set_clocks = |ms| (1..=2).for_each(|node| sites.world(1).machine(node).clock.set_skew_ms(ms));
+    set_clocks(-3_600_000);
+    load.put(0, "early").await;
+    pass(10_000).await;
+    require(!load.has(1, "early").await?, "an item from the future was accepted")?;
+    require(sites.status(0).await?.to_string().contains("its clock is"), "no error names the clock")?;
+
+    set_clocks(0);
+    sites.wait(0, LINK, Goal::Sent).await?;
+    require(load.has(1, "early").await?, "the refused item is lost")
 }
 
 /// Objects change while a link and a stream copy them in small pages, and a sender restarts.
@@ -250,7 +333,7 @@ async fn first_copy(sites: &Sites) -> Checked {
 
     let has_small_pages = |seed: &u64| {
         knobs::shrink(Some(*seed));
-        knobs::bound("keys in a page of a link", 9) == 1 && knobs::bound("dirty keys", 9) == 9
+        knobs::bound("keys in a page of a link", 9) == 1 && keeps_all_marks()
     };
     knobs::shrink((0..).find(has_small_pages));
     sites.link(0).await?;

@@ -266,6 +266,7 @@ impl<M: EntryModule> Vnode for OfEntries<M> {
         item: Stored::of_job,
         job_in_reply: |reply| if let EntriesReply::Job(job) = reply { job.map(|job| *job) } else { None },
         job_in_item: Stored::job,
+        data_range: |key| KeyRange::prefix(&prefix_of(key)),
         deliver: None,
     });
     type Config = M::Config;

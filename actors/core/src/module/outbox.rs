@@ -452,6 +452,7 @@ pub struct Outbox<V: Vnode> {
     pub(crate) item: fn(Job) -> V::Item,
     pub(crate) job_in_reply: fn(V::Reply) -> Option<Job>,
     pub(crate) job_in_item: fn(&V::Item) -> Option<&Job>,
+    pub(crate) data_range: fn(&[u8]) -> KeyRange,
     pub(crate) deliver: Option<Deliver<V>>,
 }
 
@@ -474,6 +475,12 @@ impl<V: Vnode> Outbox<V> {
     /// The job that an item is.
     pub fn job_in_item(&self, item: &V::Item) -> Option<Job> {
         (self.job_in_item)(item).cloned()
+    }
+
+    /// Where the items of a routing key are stored, apart from its jobs.
+    #[doc(hidden)]
+    pub fn data_range(&self, routing_key: &[u8]) -> KeyRange {
+        (self.data_range)(routing_key)
     }
 
     /// How messages reach the module, unless the runtime knows that itself.

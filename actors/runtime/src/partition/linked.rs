@@ -34,14 +34,16 @@ pub(crate) trait AnyItem {
     fn routing_key(&self) -> &[u8];
     fn bytes_about(&self) -> usize;
     fn is_deletion(&self) -> bool;
+    /// Whether it is a job that is not done.
+    fn is_open_job(&self) -> bool;
     /// Replaces the content of `out` by the item, as it is encoded in transfers.
     fn encode(&self, out: &mut Vec<u8>) -> Result<(), String>;
     fn fingerprint(&self, prints: &Fingerprints, scratch: &mut Vec<u8>) -> Result<[u8; 8], String>;
 }
 
-struct Erased<I>(I);
+struct Erased<V: Vnode>(V::Item);
 
-impl<I: Item> AnyItem for Erased<I> {
+impl<V: Vnode> AnyItem for Erased<V> {
     fn key(&self) -> Vec<u8> {
         self.0.key()
     }
@@ -58,9 +60,13 @@ impl<I: Item> AnyItem for Erased<I> {
         self.0.is_deletion()
     }
 
+    fn is_open_job(&self) -> bool {
+        V::OUTBOX.and_then(|outbox| outbox.job_in_item(&self.0)).is_some_and(|job| job.action().is_some())
+    }
+
     fn encode(&self, out: &mut Vec<u8>) -> Result<(), String> {
         out.clear();
-        out.extend(I::VERSION.to_be_bytes());
+        out.extend(V::Item::VERSION.to_be_bytes());
         codec::encode_into(&self.0, out).map_err(|error| error.to_string())
     }
 
@@ -75,8 +81,8 @@ pub(crate) trait LinkedService: Send + Sync {
     fn facts(&self) -> ModuleFacts;
     /// Whether this node holds the partition, and has all its data.
     fn is_complete(&self, partition: Partition) -> bool;
-    /// See [`crate::partition::catching_up`].
-    fn is_catching_up(&self, partition: Partition) -> bool;
+    /// Where the items of a routing key are, apart from its jobs. `None` if the module has no jobs.
+    fn data_range(&self, routing_key: &[u8]) -> Option<KeyRange>;
     /// Returns whether the vnode runs.
     fn start_vnode(&self, partition: Partition) -> Later<bool>;
     /// The task is dropped if the vnode does not run.
@@ -105,8 +111,8 @@ impl<V: Vnode> LinkedService for Hosting<V> {
         standing::<V>(&self.0.node, partition).is_ok()
     }
 
-    fn is_catching_up(&self, partition: Partition) -> bool {
-        self.0.is_catching_up(partition)
+    fn data_range(&self, routing_key: &[u8]) -> Option<KeyRange> {
+        V::OUTBOX.map(|outbox| outbox.data_range(routing_key))
     }
 
     fn start_vnode(&self, partition: Partition) -> Later<bool> {
@@ -120,7 +126,7 @@ impl<V: Vnode> LinkedService for Hosting<V> {
     fn fold(&self, snapshot: &Snapshot, range: &KeyRange, visit: VisitAny<'_>) -> Result<(), String> {
         let mut outcome = Ok(());
         let mut each = |item| {
-            visit(&Erased(item)).unwrap_or_else(|why| {
+            visit(&Erased::<V>(item)).unwrap_or_else(|why| {
                 outcome = Err(why);
                 Flow::Break(())
             })

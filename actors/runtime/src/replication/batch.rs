@@ -35,20 +35,24 @@ pub(super) enum Failure {
 pub(super) struct Batch<'a> {
     sender: &'a Sender,
     body: Vec<u8>,
+    bytes_max: usize,
     items: usize,
     confirmations: Vec<(Partition, Confirmation)>,
 }
 
 impl<'a> Batch<'a> {
     pub(super) fn new(sender: &'a Sender) -> Self {
-        Self { sender, body: Vec::new(), items: 0, confirmations: Vec::new() }
+        Self {
+            sender,
+            body: Vec::new(),
+            bytes_max: sender.peer.batch_bytes(),
+            items: 0,
+            confirmations: Vec::new(),
+        }
     }
 
     /// Adds the items with these keys, and sends whenever the batch is full. An item that cannot be read stays marked.
     pub(super) async fn add(&mut self, source: &Source, keys: Vec<Key>) -> Result<(), Failure> {
-        let items_max = knobs::bound("items in a batch of a link", ROWS_MAX);
-        let bytes_max = self.sender.peer.batch_bytes();
-
         let mut scratch = Vec::new();
         let mut outcome = Ok(());
         for key in keys {
@@ -56,11 +60,24 @@ impl<'a> Batch<'a> {
                 Ok(()) => self.unmark(source, key),
                 Err(why) => outcome = Err(Failure::Group(why)),
             }
-            if self.items >= items_max || self.body.len() >= bytes_max {
+            if self.is_full() {
                 self.flush().await.map_err(Failure::Link)?;
             }
         }
         outcome
+    }
+
+    /// Adds an item of another replica.
+    pub(super) async fn add_encoded(&mut self, item: &[u8]) -> Result<(), Failure> {
+        debug_assert!(!self.sender.is_stream(), "the versions of a stream come from one replica");
+        rows::put(&mut self.body, &[], item);
+        self.items += 1;
+        if self.is_full() { self.flush().await.map_err(Failure::Link) } else { Ok(()) }
+    }
+
+    fn is_full(&self) -> bool {
+        self.items >= knobs::bound("items in a batch of a link", ROWS_MAX)
+            || self.body.len() >= self.bytes_max
     }
 
     /// A key has no item if that has expired, or if another item hides it.

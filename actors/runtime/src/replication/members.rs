@@ -1,13 +1,14 @@
 //! The questions about replication that the members of one cluster ask each other.
 
 use super::Replication;
+use super::job_data::DataPage;
 use super::progress::Goal;
 use super::replicas::ReplicaRequest;
 use crate::partition::items::read_partition;
 use crate::platform::spawner::spawn;
 use futures_util::future::join_all;
 use ringwork_core::gossip::detector::Availability;
-use ringwork_core::ids::NodeId;
+use ringwork_core::ids::{NodeId, Partition};
 use ringwork_core::module::store::{Flow, KeyRange};
 use ringwork_core::replication::directory::FeedId;
 use ringwork_core::replication::duty::Duty;
@@ -23,6 +24,8 @@ use std::time::Duration;
 const NAME: &str = "\0replication";
 /// Short, because the dashboard asks every second.
 const REPORT_WITHIN: Duration = Duration::from_millis(800);
+/// Short, because the next round of a sender waits for it.
+const ITEMS_WITHIN: Duration = Duration::from_secs(2);
 const ANSWER_WITHIN: Duration = Duration::from_secs(10);
 
 #[derive(Serialize, Deserialize)]
@@ -48,6 +51,12 @@ pub(super) enum Question {
         duty: Option<Duty>,
     },
     Replicas(ReplicaRequest),
+    /// The items of a page that this replica has and the sender lacks.
+    MissingItems {
+        module: String,
+        partition: Partition,
+        page: DataPage,
+    },
 }
 
 #[derive(Serialize, Deserialize)]
@@ -79,6 +88,9 @@ impl Replication {
                 return self.check_obeys(&module, duty).map(|()| Blob::default());
             }
             Question::Replicas(request) => codec::encode(&self.serve_replicas(request).await?),
+            Question::MissingItems { module, partition, page } => {
+                codec::encode(&self.missing_items(&module, partition, page).await?)
+            }
         };
         encoded.map(Blob::from).map_err(|error| error.to_string())
     }
@@ -118,7 +130,11 @@ impl Replication {
     }
 
     async fn ask_encoded(&self, member: NodeId, question: &Question) -> Result<Blob, String> {
-        let within = if matches!(question, Question::Report { .. }) { REPORT_WITHIN } else { ANSWER_WITHIN };
+        let within = match question {
+            Question::Report { .. } => REPORT_WITHIN,
+            Question::MissingItems { .. } => ITEMS_WITHIN,
+            _ => ANSWER_WITHIN,
+        };
         let answer = self.node.ask_node::<_, Answer>(member, NAME, question, within).await;
         answer.map_err(|error| error.to_string())?.0
     }

@@ -2,6 +2,7 @@
 //! until the target has confirmed all other items, because a job must not overtake the data of its call.
 
 use super::batch::{Batch, Failure, Key, Source};
+use super::job_data::JobData;
 use super::protocol::{Operation, ROWS_MAX};
 use super::sender::{Group, Milestone, Sender};
 use crate::backup::rows;
@@ -44,8 +45,19 @@ impl Sender {
         }
         batch.flush().await?;
 
+        let mut job_data = JobData::new(self);
+        let mut ready = Vec::new();
+        for (group, remainder) in open {
+            let is_ready = match &remainder.jobs {
+                Some((source, jobs)) => job_data.add_missing(group, &source.items, jobs, &mut batch).await,
+                None => Ok(true),
+            };
+            ready.extend((self.unless_local(group, is_ready)? == Some(true)).then_some((group, remainder)));
+        }
+        batch.flush().await?;
+
         let mut done = Vec::new();
-        for (group, mut remainder) in open {
+        for (group, mut remainder) in ready {
             let added = match remainder.jobs.take() {
                 Some((source, jobs)) => batch.add(&source, jobs).await,
                 None => Ok(()),
@@ -105,8 +117,6 @@ impl Sender {
     ) -> Result<Option<Remainder>, Failure> {
         let partition = group.assignment.partition;
         let milestone = self.milestone(group);
-        // A replica that has missed writes may have a job without its data.
-        let may_send_jobs = milestone.is_some() && !self.service.is_catching_up(partition);
         let Some(LinkChanges { run, keys, items, .. }) = self.read_feed(group).await? else {
             return Ok(None);
         };
@@ -143,7 +153,8 @@ impl Sender {
             jobs.into_iter().for_each(|job| batch.unmark(&source, job));
             return Ok(Some(remainder));
         }
-        Ok(may_send_jobs.then_some(Remainder { jobs: Some((source, jobs)), ..remainder }))
+        // Without a milestone, this replica does not count for the data of a job.
+        Ok(milestone.map(|_| Remainder { jobs: Some((source, jobs)), ..remainder }))
     }
 
     /// For streams: a text that sorts after those of all earlier snapshots of the group, on any node. Only a new feed

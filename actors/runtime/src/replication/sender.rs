@@ -21,6 +21,7 @@ use ringwork_core::module::keyspace::Snapshot;
 use ringwork_core::replication::comparison::Comparison;
 use ringwork_core::replication::directory::LinkedModule;
 use ringwork_core::replication::duty::Duty;
+use ringwork_core::routing::preflist::RingView;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -48,15 +49,24 @@ pub(super) struct Assignment {
     sees_half: bool,
 }
 
+/// The replicas of a group that are not down, in their order.
+pub(super) fn replicas_up(
+    view: &RingView,
+    module: &str,
+    group: Partition,
+    replicas: usize,
+) -> impl Iterator<Item = (Partition, Ownership)> {
+    let all = (0..replicas).map(move |step| view.size().clockwise(group, step));
+    let all = all.filter_map(|partition| Some((partition, view.ownership(partition)?)));
+    all.filter(|(_, ownership)| view.can_be_asked(module, ownership.holder))
+}
+
 /// The groups of which this node has the first replica that is not down.
 pub(super) fn assignments(node: &NodeCore, module: &str) -> BTreeMap<Partition, Assignment> {
     let view = node.ring.load();
     let replicas = node.quorum.n_val;
     let assign = |group| {
-        let all = (0..replicas).map(|step| view.size().clockwise(group, step));
-        let all = all.filter_map(|partition| Some((partition, view.ownership(partition)?)));
-        let mut up = all.filter(|(_, ownership)| view.can_be_asked(module, ownership.holder));
-
+        let mut up = replicas_up(&view, module, group, replicas);
         let (partition, ownership) = up.next().filter(|(_, ownership)| ownership.holder == node.id)?;
         Some((group, Assignment { partition, ownership, sees_half: 2 * (1 + up.count()) >= replicas }))
     };
@@ -75,6 +85,8 @@ pub(super) struct Group {
     /// The request of an operator for which the comparison runs, and what it has found.
     pub(super) compares_for: Ticket,
     pub(super) differences: u64,
+    /// Set while jobs wait for the answer of another replica.
+    pub(super) jobs_wait_since: Option<Moment>,
     /// Groups take turns with their pages.
     paged_at: Ticket,
     /// Only for a planted fault.
@@ -138,7 +150,7 @@ impl Sender {
         }
     }
 
-    fn replication(&self) -> &Replication {
+    pub(super) fn replication(&self) -> &Replication {
         &self.peer.replication
     }
 
@@ -227,6 +239,7 @@ impl Sender {
                 comparison: Comparison::first(),
                 compares_for: 0,
                 differences: 0,
+                jobs_wait_since: None,
                 paged_at: 0,
                 old_items: None,
             });

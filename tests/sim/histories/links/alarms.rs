@@ -1,4 +1,4 @@
-//! A module whose call saves an item and sets a timer. The timer starts an effect that says whether it found the item.
+//! A module whose call saves items and sets a timer. The timer starts an effect that says whether it found them all.
 
 use super::sites::{Checked, require};
 use ringwork::prelude::*;
@@ -11,7 +11,15 @@ use std::time::Duration;
 pub struct Alarm {
     #[item(key)]
     name: String,
+    #[item(id)]
+    part: u32,
     is_set: Max<bool>,
+}
+
+impl Alarm {
+    pub fn parts(name: &str) -> [Self; 4] {
+        [0, 1, 2, 3].map(|part| Self { name: name.to_owned(), part, is_set: Max(true) })
+    }
 }
 
 pub struct Alarms;
@@ -24,7 +32,11 @@ impl ItemModule for Alarms {
 
 #[derive(Serialize, Deserialize)]
 pub enum Step {
-    Set { after_ms: u64 },
+    Set {
+        after_ms: u64,
+    },
+    /// Sets only the timer. It reads nothing, and so repairs no replica.
+    Wake,
     Ring,
 }
 
@@ -43,12 +55,19 @@ impl Command<Alarms> for Step {
     type Reply = ();
 
     fn run(self, items: &mut SavedItems<Alarms>) -> Result<(), ItemsError> {
-        let mut alarm = items.load(())?;
-        let Step::Set { after_ms } = self else {
-            return items.start(Bell { name: alarm.name, was_set: alarm.is_set.0 }).map(drop);
+        let name = items.key().clone();
+        let parts = Alarm::parts(&name);
+        let after_ms = match self {
+            Step::Set { after_ms } => {
+                parts.into_iter().try_for_each(|part| items.save(part).map(drop))?;
+                after_ms
+            }
+            Step::Wake => 0,
+            Step::Ring => {
+                let was_set = items.list(None, parts.len())? == parts;
+                return items.start(Bell { name, was_set }).map(drop);
+            }
         };
-        alarm.is_set.raise(true);
-        items.save(alarm)?;
         items.set_timer("ring", Duration::from_millis(after_ms), Step::Ring).map(drop)
     }
 }

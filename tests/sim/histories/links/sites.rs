@@ -329,6 +329,11 @@ impl Sites {
         self.call(site, async |_, links| serde_json::json!(links.status().await)).await
     }
 
+    pub async fn check_state(&self, site: usize, state: &str) -> Checked {
+        let of_kv = self.status(site).await?["links"][LINK]["modules"]["kv"].take();
+        require(of_kv["state"] == state, format!("the link is not {state}: {of_kv}"))
+    }
+
     pub async fn runs_jobs(&self, site: usize) -> Checked<bool> {
         Ok(self.status(site).await?["jobs"]["alarms"]["run_here"] == true)
     }

@@ -1,5 +1,6 @@
 //! The outbox of a module of items: its jobs are records, and messages for it are commands.
 
+use super::listed::range_of;
 use super::prepared::{Applied, Knowledge, Prepared};
 use super::{ItemModule, ItemsCommand, ItemsReply, OfItems};
 use crate::clock::hybrid::{HybridTime, Stamp};
@@ -21,6 +22,7 @@ pub(super) const fn outbox<M: ItemModule>() -> Outbox<OfItems<M>> {
         item: Record::of_job,
         job_in_reply,
         job_in_item: Record::job,
+        data_range: |key| range_of::<M::Item>(key, None),
         deliver: Some(deliver::<M>),
     }
 }

@@ -13,6 +13,7 @@ use ringwork_core::cluster::membership::Ownership;
 use ringwork_core::handoff::dirty::Change;
 use ringwork_core::handoff::{DirtyKeys, GenerationId, Marked};
 use ringwork_core::ids::{ClusterId, Generation, Partition};
+use ringwork_core::knobs;
 use ringwork_core::module::keyspace::Snapshot;
 use ringwork_core::module::store::{
     Direction, Flow, KeyRange, OpenTree, StoreError, TreeSlot, Write, read_stored,
@@ -154,7 +155,8 @@ impl LinkFeed {
         let count = Arc::new(AtomicUsize::new(dirty.len()));
         node.modules.links.show_marks(record.name.id, record.name.group, Arc::downgrade(&count));
 
-        let marks_max = MARKS_OF_A_NODE_MAX / node.ring.load().state().held_by(node.id).count().max(1);
+        let share = MARKS_OF_A_NODE_MAX / node.ring.load().state().held_by(node.id).count().max(1);
+        let marks_max = knobs::bound("marks of a feed of a link", share);
         Self { record, rows, dirty, count, marks_max }
     }
 
