@@ -213,6 +213,8 @@ pub struct Chat {
     /// Heads of recently used logs. The map is emptied when it is full, because reading a head again takes only two
     /// look-ups.
     pub(crate) heads: CacheMap<KnownHead>,
+    /// Whether every user with a row is in `heads`.
+    has_all_heads: bool,
     /// Pages of recently read logs.
     pub(crate) recent: Recent,
     pub(crate) reservations: Reservations,
@@ -263,13 +265,38 @@ impl Chat {
         Ok(mark)
     }
 
+    /// For a user who is not in the cache. If the log is known to be new, this caches that and returns true. So an
+    /// empty vnode reads nothing while a transfer or a link fills it, and loads no blocks into the store's cache.
+    pub(crate) fn begin_log(&mut self, user: &str) -> bool {
+        debug_assert!(!self.heads.contains_key(user.as_bytes()));
+        if self.heads.is_empty() {
+            let mut has_rows = false;
+            let scanned = self.store.scan(&KeyRange::all(), Direction::Ascending, &mut |_, _| {
+                has_rows = true;
+                Flow::Break(())
+            });
+            self.has_all_heads = scanned.is_ok() && !has_rows;
+        }
+
+        let is_new = self.has_all_heads;
+        if is_new {
+            self.know(user, KnownHead { mark: None, tail: Some(None), written: self.store.observed() });
+        }
+        is_new
+    }
+
+    fn forget_heads(&mut self) {
+        self.heads.clear();
+        self.has_all_heads = false;
+    }
+
     fn know(&mut self, user: &str, head: KnownHead) {
         if let Some(known) = self.heads.get_mut(user.as_bytes()) {
             *known = head;
             return;
         }
         if self.heads.len() >= HEADS_MAX {
-            self.heads.clear();
+            self.forget_heads();
         }
         self.heads.insert(user.as_bytes().into(), head);
     }
@@ -278,7 +305,7 @@ impl Chat {
     fn or_forget<T>(&mut self, run: impl FnOnce(&mut Self) -> Result<T, ChatError>) -> Result<T, ChatError> {
         let result = run(self);
         if result.is_err() {
-            self.heads.clear();
+            self.forget_heads();
             self.recent.clear();
         }
         result
@@ -436,6 +463,7 @@ impl Vnode for Chat {
             store,
             config,
             heads,
+            has_all_heads: false,
             recent,
             reservations: Reservations::default(),
             scanning_until_ms: 0,
@@ -477,7 +505,7 @@ impl Vnode for Chat {
         for key in keys {
             self.store.remove(key);
         }
-        self.heads.clear();
+        self.forget_heads();
         self.recent.clear();
         Ok(())
     }

@@ -50,6 +50,7 @@ impl Chat {
                 let head = self.head(&user)?;
                 (head.mark, Some(head.tail), Sequence::default())
             }
+            None if self.begin_log(&user) => (None, Some(None), Sequence::default()),
             None => (self.mark(&user)?, None, Sequence::default()),
         };
         if mark >= Some(id) {

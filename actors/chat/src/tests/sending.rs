@@ -385,8 +385,22 @@ impl Tree for Counting {
 }
 
 #[test]
-fn a_new_message_at_the_end_reads_nothing() {
+fn filling_an_empty_vnode_reads_once() {
     let (mut chat, _host, asked) = counting(u64::MAX);
+    for number in 0..100 {
+        chat.merge(message(&format!("u{}", number % 10), id_at(number), "x")).unwrap();
+    }
+    assert_eq!(asked.load(Ordering::Relaxed), 1);
+}
+
+#[test]
+fn a_new_message_at_the_end_reads_nothing() {
+    let (mut earlier, _host, asked) = counting(u64::MAX);
+    earlier.merge(message("other", id_at(1), "x")).unwrap();
+    let mut chat = Chat::init(Partition(0), &ChatConfig::default(), earlier.store).unwrap();
+    assert_eq!(chat.merge(message("other", id_at(1), "x")).unwrap(), Merged::Unchanged);
+    asked.store(0, Ordering::Relaxed);
+
     chat.merge(message(USER, id_at(1), "x")).unwrap();
     assert_eq!(asked.load(Ordering::Relaxed), 2, "the first touch looks for the mark and for the row");
     for ms in 2..100 {

@@ -5,6 +5,7 @@
 use super::disk::DiskOptions;
 use crate::platform::open_files;
 use lsm_tree::compaction::Leveled;
+use lsm_tree::config::PartitioningPolicy;
 use lsm_tree::{AbstractTree, AnyTree, Cache, Config, DescriptorTable, Guard, SeqNo, SequenceNumberCounter};
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
@@ -110,7 +111,7 @@ impl Catalog {
     }
 
     fn open_tree(&self, number: u64, name: &str) -> lsm_tree::Result<Arc<NamedTree>> {
-        // All trees share the caches. Their tables have the options that fjall gave them in earlier releases.
+        // All trees share the caches. Their tables are compressed and filtered as by fjall in earlier releases.
         let (shared, options) = (self.names.tree_config(), fjall::KeyspaceCreateOptions::default());
         let tree =
             Config::new(self.directory.join(number.to_string()), Default::default(), Default::default())
@@ -119,6 +120,10 @@ impl Catalog {
                 .data_block_compression_policy(options.data_block_compression_policy)
                 .data_block_restart_interval_policy(options.data_block_restart_interval_policy)
                 .filter_policy(options.filter_policy)
+                // Merged tables get indexes and filters in parts, which are read through the cache. Whole indexes
+                // would stay in memory, also after a move to a deeper level, and so grow with the data.
+                .index_block_partitioning_policy(PartitioningPolicy::new([false, true]))
+                .filter_block_partitioning_policy(PartitioningPolicy::new([false, true]))
                 .open()?;
 
         let (name, is_removed) = (name.to_owned(), AtomicBool::new(false));

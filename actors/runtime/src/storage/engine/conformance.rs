@@ -1,8 +1,10 @@
 //! One test suite for both engines: checks what core's `Store` promises, in memory and on disk.
 
-use super::catalog::flushed_tables;
+use super::catalog::{Catalog, flushed_tables};
 use super::disk::{DiskOptions, DiskStore};
+use super::keyspace::DiskKeyspace;
 use bytes::Bytes;
+use lsm_tree::AbstractTree;
 use proptest::prelude::*;
 use ringwork_core::ids::{Generation, Partition};
 use ringwork_core::limits::STORE_VALUE_BYTES_MAX;
@@ -212,6 +214,43 @@ fn many_keyspaces_with_unmerged_tables_open() {
 
     drop(store);
     assert_eq!(open_disk(&directory, true).keyspaces().unwrap().len(), 1010);
+}
+
+#[test]
+fn merged_indexes_do_not_stay_in_memory() {
+    let directory = tempfile::tempdir().unwrap();
+    let options = DiskOptions { directory: directory.path().to_owned(), cache_bytes: 1 << 20 };
+    let engine = Catalog::open(&options, None).unwrap().0.create("test").unwrap();
+    let keys = Vec::from_iter((0..4000u32).map(|number| number.to_be_bytes().repeat(8)));
+    for table in 0..10 {
+        for key in keys.iter().skip(table).step_by(10) {
+            engine.tree.insert(key, [7; 400], 0);
+        }
+        engine.tree.flush_active_memtable(0).unwrap();
+    }
+
+    let flushed_bytes = engine.tree.pinned_block_index_size();
+    let keyspace = DiskKeyspace::new(engine.clone(), 0, Default::default(), Default::default());
+    assert!(keyspace.merge().unwrap());
+    assert!(engine.tree.pinned_block_index_size() < flushed_bytes / 10);
+
+    // Ranges begin and end at each border between the parts of an index.
+    for three in keys.windows(3) {
+        let range = KeyRange {
+            start: Bound::Excluded(three[0].clone().into()),
+            end: Bound::Excluded(three[2].clone().into()),
+        };
+        for direction in [Direction::Ascending, Direction::Descending] {
+            let mut found = Vec::new();
+            let mut add = |key: &[u8], _: &[u8]| {
+                found.push(key.to_vec());
+                Flow::Continue(())
+            };
+            keyspace.scan(&range, direction, &mut add).unwrap();
+            assert_eq!(found, three[1..2]);
+        }
+        assert!(keyspace.get(&three[1]).unwrap().is_some());
+    }
 }
 
 #[test]
