@@ -191,6 +191,9 @@ fn audit_names_change_but_no_password() {
     assert!(
         operator.run(&["user", "revoke", "ann", "kv.put", "--on", "default/fruit"]).contains("still has")
     );
+    assert!(
+        operator.run(&["user", "grant", "ann", "admin.replicate", "--on", "default"]).contains("counts only")
+    );
 }
 
 #[test]

@@ -108,7 +108,7 @@ pub(in crate::operate) struct ShownAccount {
     password: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     token: Option<String>,
-    /// After a revocation: the permissions that the account still has in another way.
+    /// Granted permissions that have no effect, or revoked ones that the account still has in another way.
     #[serde(skip_serializing_if = "Option::is_none")]
     warnings: Option<Vec<String>>,
 }
@@ -360,13 +360,21 @@ async fn grant(state: web::Data<AppState>, request: HttpRequest, payload: Payloa
         let name = name(&request)?;
         let (permissions, on) = permissions(&state, &request, payload).await?;
         let is_role = name.starts_with(ROLE_PREFIX);
-        changed(&state, &name, move |known| {
+        let unused = permissions.iter().filter(|permission| permission.starts_with("admin.") && on != ANY);
+        let warnings =
+            Vec::from_iter(unused.map(|permission| format!("{permission} counts only in a grant on {ANY}")));
+
+        let mut account = changed(&state, &name, move |known| {
             // The first grant to a role creates it.
             let mut account = if is_role { known.unwrap_or_default() } else { existing(known)? };
             account.grant(&permissions, &on);
             Ok(Some(account))
         })
-        .await
+        .await?;
+        if let Changed::Account(account) = &mut account {
+            account.warnings = Some(warnings).filter(|all| !all.is_empty());
+        }
+        Ok(account)
     };
     answer(granted.await)
 }
