@@ -1,5 +1,6 @@
 //! `ringwork replication` between single nodes. The simulator and scripts/replication-drill.py have the faults.
 
+use crate::modules::example;
 use ringwork_test_support::address::own_address;
 use ringwork_test_support::node::{Launch, RunningNode};
 use ringwork_test_support::wait::wait_until;
@@ -167,6 +168,28 @@ fn a_standby_leaves_documents_to_its_source() {
     run(&east, "replication remove west");
     run(&east, &format!("replication remove {}", status(&west)["cluster"].as_str().unwrap()));
     assert_eq!([&east, &west].map(|node| status(node)["sources"].take()), [json!({}), json!({})]);
+}
+
+#[test]
+fn later_sources_do_not_take_the_jobs() {
+    let directory = tempfile::tempdir().unwrap();
+    let start = |name| launch(&directory, name, &[]).by(&example("two_modules")).attempt().unwrap();
+    let status = |node: &RunningNode| node.ask("GET", "/admin/replication", "").json();
+    let add = |name: &str, to: &RunningNode| format!("replication add {name} {}", to.url());
+
+    // Of two claims to be the first source, that with the higher id would win.
+    let mut nodes = ["a", "b", "c"].map(start);
+    nodes.sort_by_key(|node| status(node)["cluster"].to_string());
+    let [east, west, north] = &nodes;
+    run(east, &add("west", west));
+    refused(north, &add("west", west), "link to that cluster first");
+
+    run(north, &add("east", east));
+    run(north, &add("west", west));
+    assert_eq!(
+        nodes.each_ref().map(|node| status(node)["jobs"]["sums"]["run_here"] == true),
+        [true, false, false]
+    );
 }
 
 #[test]

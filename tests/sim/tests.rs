@@ -15,7 +15,7 @@ use std::time::Duration;
 const REGRESSIONS: [u64; 9] = [35, 53, 200_410, 820_158, 830_689, 830_778, 850_272, 860_337, 850_752];
 
 /// The same for the history check.
-const HISTORY_REGRESSIONS: [(&str, &str, u64); 25] = [
+const HISTORY_REGRESSIONS: [(&str, &str, u64); 26] = [
     ("late_send_at_start_stays_deleted", "chat", 3_600_359),
     ("delete_by_query_at_start_keeps_new_version", "search", 3_600_035),
     ("absence_right_after_join_is_noticed", "kv", 3_600_315),
@@ -40,6 +40,7 @@ const HISTORY_REGRESSIONS: [(&str, &str, u64); 25] = [
     ("next_replica_takes_link_over", "link-takeover", 0),
     ("takeover_comes_before_expiry", "link-early-takeover", 0),
     ("link_refuses_items_from_the_future", "link-clock", 0),
+    ("lost_partition_stops_only_its_keys", "link-no-majority", 0),
     ("first_copy_keeps_later_changes", "link-first-copy", 0),
 ];
 

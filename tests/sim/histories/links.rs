@@ -5,6 +5,7 @@ mod alarms;
 mod load;
 mod sites;
 
+use super::lagging_replicas::calls_at;
 use alarms::{Alarm, Alarms, Step};
 use futures_util::future::{join, join_all, join4, try_join_all};
 use load::Load;
@@ -19,7 +20,7 @@ use sites::{Checked, LINK, STREAM, Sites, TO_STREAM, Weather, pass, require};
 use std::time::Duration;
 
 /// The names for `--history`.
-pub const ALL: [&str; 10] = [
+pub const ALL: [&str; 11] = [
     "links",
     "link-jobs",
     "link-job-data",
@@ -29,6 +30,7 @@ pub const ALL: [&str; 10] = [
     "link-takeover",
     "link-early-takeover",
     "link-clock",
+    "link-no-majority",
     "link-first-copy",
 ];
 
@@ -67,6 +69,7 @@ pub fn run(name: &str, seed: u64, readable: bool) -> Report {
         "link-takeover" => takeover(sites).await,
         "link-early-takeover" => early_takeover(sites).await,
         "link-clock" => clock_ahead(sites).await,
+        "link-no-majority" => no_majority(sites).await,
         "link-first-copy" => first_copy(sites).await,
         _ => all_faults(sites).await,
     });
@@ -86,7 +89,7 @@ fn plan(name: &str, seed: u64, site: u64) -> Plan {
             _ => 3,
         },
         spares: u8::from(is_random),
-        ring_size: [9, 15][((seed + site) % 2) as usize],
+        ring_size: if name == "link-no-majority" { 16 } else { [9, 15][((seed + site) % 2) as usize] },
         durability: if name == "link-power-loss" { Durability::Os } else { drawn.durability },
         skews_ms: (0..5).map(|node| drawn.skews_ms[node % 3] % 100 + ahead_ms).collect(),
         rebuild_interval: TEN_DAYS,
@@ -304,6 +307,43 @@ async fn early_takeover(sites: &Sites) -> Checked {
     source.machine(3).kill(&source.around).await;
     pass(90_000).await;
     sites.check_state(0, "running").await
+}
+
+/// The target loses a node that has two replicas of some keys. The timers of all other keys still get there and run.
+async fn no_majority(sites: &Sites) -> Checked {
+    sites.link_both().await?;
+    sites.wait(1, LINK, Goal::Sent).await?;
+
+    let target = sites.world(0);
+    let alarms = calls_at(&target, 1).module::<OfItems<Alarms>>().unwrap();
+    let keys = Vec::from_iter((0..100).map(|number| format!("key{number}")));
+    let depends_on = |key: &String, node| {
+        let id = target.machine(node).core().unwrap().id;
+        alarms.preflist(key.as_bytes(), 3).iter().filter(|replica| replica.node == id).count() > 1
+    };
+    let lost = (1..=3)
+        .find(|node| keys.iter().any(|key| depends_on(key, *node)))
+        .ok_or("no node has two replicas")?;
+    let others = Vec::from_iter(keys.iter().filter(|key| !depends_on(key, lost)).cloned());
+    drop(alarms);
+    target.machine(lost).kill(&target.around).await;
+    pass(10_000).await;
+
+    let set = keys.clone().into_iter().map(|key| {
+        sites.call(1, async |calls, _| {
+            calls.module::<OfItems<Alarms>>().unwrap().at(key).run(Step::Set { after_ms: 0 }).await.unwrap();
+        })
+    });
+    try_join_all(set).await?;
+    let have_rung = |keys: &[String]| keys.iter().try_for_each(|key| sites.bells.check_rung(key));
+    sites.until("the other timers run", async || have_rung(&others)).await?;
+    let is_shown =
+        async || require(sites.status(1).await?.to_string().contains("has no majority"), "no error");
+    sites.until("the status has the cause", is_shown).await?;
+
+    target.start(lost);
+    sites.until("all timers run", async || have_rung(&keys)).await?;
+    Load::new(sites).check_equal().await
 }
 
 /// The target's clocks are set back by an hour, so the source's items come from its future.

@@ -90,9 +90,40 @@ impl Comparison {
     }
 }
 
+/// Decides which pages of a first comparison are sent without asking the target, because it has had nothing of the
+/// pages before. So an empty target is rarely asked. The pages that are sent in vain are at most as many as were sent
+/// before them.
+#[derive(Clone, Copy, Default)]
+pub struct Skipping {
+    /// The pages since the last one of which the target has had an item.
+    missing_pages: u64,
+}
+
+impl Skipping {
+    pub fn skips_next(self) -> bool {
+        !(self.missing_pages + 1).is_power_of_two()
+    }
+
+    /// The state after a page. One that was skipped counts as missing.
+    pub fn after(self, was_missing: bool) -> Self {
+        Self { missing_pages: if was_missing { self.missing_pages + 1 } else { 0 } }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_missing_pages_cause_skips() {
+        let mut skipping = Skipping::default();
+        let asked = (0..18).filter(|page| {
+            let skips = skipping.skips_next();
+            skipping = skipping.after(skips || *page < 10);
+            !skips
+        });
+        assert_eq!(Vec::from_iter(asked), [0, 1, 3, 7, 15, 16, 17]);
+    }
 
     #[test]
     fn jobs_come_after_all_data() {

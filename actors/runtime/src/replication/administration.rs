@@ -10,6 +10,7 @@ use crate::partition::linked::ModuleFacts;
 use futures_util::future::join_all;
 use ringwork_core::cluster::metadata::features::REPLICATION;
 use ringwork_core::replication::directory::{Link, LinkedModule};
+use ringwork_core::replication::duty::Duty;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
@@ -198,6 +199,8 @@ impl Replication {
                 peer.ask(facts, Operation::CheckEmpty, &[]).await?;
             }
 
+            self.check_jobs_can_run(&peer, facts).await?;
+
             let found = peer.compare_definitions(facts).await?;
             if let Some(name) = found.different.first() {
                 return Err(format!(
@@ -214,6 +217,24 @@ impl Replication {
             self.check_all_obey(facts.name, self.duty(facts.name)).await?;
         }
         Ok(())
+    }
+
+    /// A link must not pass this cluster's jobs to a third one, which they might never reach.
+    async fn check_jobs_can_run(&self, peer: &Peer, facts: ModuleFacts) -> Result<(), String> {
+        let module = facts.name;
+        let theirs = peer.exchange(facts, Operation::Identify, &[]).await?;
+        let Some(holder) = theirs.duty.map(Duty::holder) else { return Ok(()) };
+
+        let is_known = [self.cluster(), theirs.cluster].contains(&holder)
+            || self.duty(module).is_some_and(|ours| ours.holder() == holder)
+            || self.directory()?.link_to(holder, module).is_some();
+        if is_known {
+            return Ok(());
+        }
+        Err(format!(
+            "the target's jobs of {module} run in the cluster {holder}, and those of this one would, too; link to that \
+             cluster first, or if it is gone, run 'take-jobs --force' at the target"
+        ))
     }
 
     fn new_feed(&self) -> Outcome<LinkedModule> {

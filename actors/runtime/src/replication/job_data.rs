@@ -117,6 +117,7 @@ impl<'a> JobData<'a> {
         let mut after = None;
 
         while !left.is_empty() {
+            batch.check(group.name.group)?;
             let page = self.read_page(items, left, after).map_err(Failure::Group)?;
             let answers = match self.ask_replicas(group, &page, needs_all).await {
                 Ok(answers) => answers,
@@ -125,7 +126,7 @@ impl<'a> JobData<'a> {
             };
 
             for item in BTreeSet::from_iter(answers.iter().flat_map(|answer| &answer.items)) {
-                batch.add_encoded(item).await?;
+                batch.add_encoded(group.name.group, item).await?;
             }
             after = answers.into_iter().filter_map(|answer| answer.last).chain(page.last).min();
             left = &left[self.position(&page.routing_keys, after.as_ref())..];

@@ -1,7 +1,7 @@
 //! Requests of one link to its target. This module chooses the URL, limits time and bandwidth, and checks who has
 //! replied, and that its clock is right.
 
-use super::protocol::{self, Head, Operation, Reply};
+use super::protocol::{self, Head, Operation, Reply, RequestError};
 use super::{LinkKind, Post, Replication};
 use crate::partition::linked::ModuleFacts;
 use crate::platform::time::Moment;
@@ -9,7 +9,6 @@ use bytes::Bytes;
 use ringwork_core::cluster::metadata::features::OF_ITEMS;
 use ringwork_core::limits::CLOCK_AHEAD_MS_MAX;
 use ringwork_core::replication::directory::Link;
-use ringwork_core::replication::duty::Duty;
 use ringwork_core::wire::from_stored;
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -91,21 +90,25 @@ impl Peer {
     }
 
     /// Makes a request to the present URL. If it fails, the next one gets another URL.
-    async fn at_url<T>(&self, request: impl AsyncFnOnce(&str) -> Result<T, String>) -> Result<T, String> {
+    async fn at_url<T>(
+        &self,
+        request: impl AsyncFnOnce(&str) -> Result<T, RequestError>,
+    ) -> Result<T, RequestError> {
         let turn = self.turn.get();
         let urls = &self.link.endpoint.urls;
-        let url = &urls[turn.checked_rem(urls.len()).ok_or("the link has no URL")?];
+        let url = &urls[turn.checked_rem(urls.len()).ok_or_else(|| "the link has no URL".to_owned())?];
 
         let outcome = request(url).await;
         if outcome.is_err() && self.turn.get() == turn {
             self.turn.set(turn + 1);
             self.connection.take();
         }
-        outcome.map_err(|why| format!("{}: {why}", shown_url(url)))
+        outcome.map_err(|error| RequestError { why: format!("{}: {}", shown_url(url), error.why), ..error })
     }
 
     pub(super) async fn post_lines(&self, lines: Bytes) -> Result<(), String> {
-        self.at_url(async |url| self.post(url, LinkKind::Stream, lines).await.map(drop)).await
+        self.at_url(async |url| Ok(self.post(url, LinkKind::Stream, lines).await?)).await?;
+        Ok(())
     }
 
     /// Asks the other cluster, and returns a reply that is no refusal.
@@ -114,11 +117,10 @@ impl Peer {
         facts: ModuleFacts,
         operation: Operation,
         rows: &[u8],
-    ) -> Result<Reply, String> {
+    ) -> Result<Reply, RequestError> {
         let replication = &self.replication;
         let node = &replication.node;
         let source = replication.cluster();
-        let first_duty = (operation == Operation::Admit && facts.has_jobs).then(|| Duty::first(source));
         let head = Head {
             operation,
             source,
@@ -133,7 +135,7 @@ impl Peer {
                 .filter(|name| node.metadata.own().contains(*name))
                 .map(Into::into)
                 .collect(),
-            duty: replication.duty(facts.name).or(first_duty),
+            duty: replication.duty(facts.name),
         };
         let body = protocol::encode(&head, rows)?;
 
@@ -141,7 +143,7 @@ impl Peer {
             let sent_ms = node.clock.wall_ms();
             let answer = self.post(url, LinkKind::Cluster, body).await?;
             let reply: Reply =
-                from_stored(&answer).map_err(|_| "the answer is not that of a ringwork node")?;
+                from_stored(&answer).map_err(|_| "the answer is not that of a ringwork node".to_owned())?;
             let clock = self.check_clock(sent_ms, reply.now_ms);
 
             // Also after a refusal: a cluster that was away must learn that its jobs were taken.
@@ -151,7 +153,8 @@ impl Peer {
                 replication.adopt(facts.name, reply.duty).await?;
                 node.modules.links.of(facts.name, |links| links.jobs_wait_until = Some(Moment::ZERO));
             }
-            clock.and(reply.result.clone()).map(|_| reply)
+            clock?;
+            reply.result.clone().map(|_| reply)
         });
         Box::pin(request).await
     }

@@ -61,7 +61,27 @@ pub(super) struct Reply {
     pub(super) cluster: ClusterId,
     pub(super) now_ms: u64,
     pub(super) duty: Option<Duty>,
-    pub(super) result: Result<Blob, String>,
+    pub(super) result: Result<Blob, RequestError>,
+}
+
+/// Why a request has failed.
+#[derive(Clone, Serialize, Deserialize)]
+pub(super) struct RequestError {
+    pub(super) why: String,
+    /// The positions of the rows that have no majority. If there are any, a merge has stored all others.
+    pub(super) rows: Vec<usize>,
+}
+
+impl From<String> for RequestError {
+    fn from(why: String) -> Self {
+        Self { why, rows: Vec::new() }
+    }
+}
+
+impl From<RequestError> for String {
+    fn from(error: RequestError) -> Self {
+        error.why
+    }
 }
 
 impl Wire for Head {}

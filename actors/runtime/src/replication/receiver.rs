@@ -1,13 +1,14 @@
 //! The target's side of a link. Any node takes a request. This module decides whether its source may send items.
 
 use super::members::Question;
-use super::protocol::{self, Head, Operation, Reply, Row};
+use super::protocol::{self, Head, Operation, Reply, RequestError, Row};
 use super::{Replication, expiry_of};
 use crate::context::metadata::catch_up;
 use crate::partition::linked::ModuleFacts;
 use crate::platform::post::Later;
 use bytes::Bytes;
 use ringwork_core::limits::CLOCK_AHEAD_MS_MAX;
+use ringwork_core::replication::duty::Duty;
 use ringwork_core::wire::stored;
 use std::sync::Arc;
 
@@ -54,9 +55,9 @@ impl Replication {
         })
     }
 
-    async fn serve(&self, head: &Head, rows: Vec<Row>) -> Result<Vec<u8>, String> {
+    async fn serve(&self, head: &Head, rows: Vec<Row>) -> Result<Vec<u8>, RequestError> {
         let facts = self.check_fit(head)?;
-        match head.operation {
+        let answer = match head.operation {
             Operation::Identify => Ok(Vec::new()),
             Operation::CheckEmpty => self.check_empty(head, facts).await.map(|()| Vec::new()),
             Operation::Admit => self.admit(head, facts).await.map(|()| Vec::new()),
@@ -69,13 +70,14 @@ impl Replication {
                         "it does not accept {} from this cluster, whose data may be outdated; to go on all the same, \
                          resume the link with --accept-old-data",
                         facts.name
-                    ));
+                    ).into());
                 }
                 self.adopt(facts.name, head.duty).await?;
                 self.has_link_back(head, facts)?;
-                self.pass_to_replicas(head, rows).await
+                return self.pass_to_replicas(head, rows).await;
             }
-        }
+        };
+        Ok(answer?)
     }
 
     /// Whether the two clusters can exchange items of the module. The source's operator reads the error.
@@ -161,8 +163,12 @@ impl Replication {
     }
 
     async fn admit(&self, head: &Head, facts: ModuleFacts) -> Result<(), String> {
+        // Only the source of the first link gets the jobs.
+        catch_up(&self.node).await;
+        let duty = head.duty.or(self.duty(facts.name)).or(facts.has_jobs.then(|| Duty::first(head.source)));
+
         // No job may arrive while a member would still run it.
-        self.adopt(facts.name, head.duty).await?;
+        self.adopt(facts.name, duty).await?;
         self.check_all_obey(facts.name, self.duty(facts.name)).await?;
 
         self.accept(head, true).await?;

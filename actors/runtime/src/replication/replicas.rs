@@ -3,7 +3,7 @@
 
 use super::Replication;
 use super::members::Question;
-use super::protocol::{Head, Operation, ROWS_MAX, Row, split};
+use super::protocol::{Head, Operation, ROWS_MAX, RequestError, Row, split};
 use crate::backup::rows;
 use crate::context::node_core::NodeCore;
 use crate::partition::items::read_partition;
@@ -66,7 +66,11 @@ type Groups = BTreeMap<Partition, Group>;
 
 impl Replication {
     /// Carries out [`Operation::Merge`] or [`Operation::Compare`].
-    pub(super) async fn pass_to_replicas(&self, head: &Head, rows: Vec<Row>) -> Result<Vec<u8>, String> {
+    pub(super) async fn pass_to_replicas(
+        &self,
+        head: &Head,
+        rows: Vec<Row>,
+    ) -> Result<Vec<u8>, RequestError> {
         let begun = self.node.clock.moment();
         let mut groups = Groups::new();
         for (position, group) in self.groups_of(head, &rows).await?.into_iter().enumerate() {
@@ -76,17 +80,22 @@ impl Replication {
         let majority = self.node.quorum.n_val / 2 + 1;
         let requests = self.requests(head, &rows, &mut groups);
         self.gather(requests, &mut groups, majority).await;
-        if let Some((first, group)) = groups.iter().find(|(_, group)| group.results.len() < majority) {
-            let why = group.problem.as_deref().unwrap_or("too many nodes are down");
-            return Err(format!("its partition {first} has no majority: {why}"));
-        }
+
+        let failed = Vec::from_iter(groups.extract_if(.., |_, group| group.results.len() < majority));
+        let outcome = failed.first().map_or(Ok(()), |(first, group)| {
+            let why = group.problem.as_deref().unwrap_or("too many of its replicas are down");
+            Err(RequestError {
+                why: format!("its partition {first} has no majority: {why}"),
+                rows: failed.iter().flat_map(|(_, group)| &group.positions).copied().collect(),
+            })
+        });
 
         if head.operation == Operation::Merge {
             for group in groups.values().filter(|group| !group.unconfirmed.is_empty()) {
                 let items = Vec::from_iter(group.positions.iter().map(|position| rows[*position].1.clone()));
                 self.service(&head.module)?.send_later(&items, &group.unconfirmed, begun);
             }
-            return Ok(Vec::new());
+            return outcome.map(|()| Vec::new());
         }
 
         let mut differs = vec![1; rows.len()];
@@ -96,7 +105,7 @@ impl Replication {
                 differs[*position] = u8::from(equal < majority);
             }
         }
-        Ok(differs)
+        outcome.map(|()| differs)
     }
 
     async fn groups_of(&self, head: &Head, rows: &[Row]) -> Result<Vec<Partition>, String> {

@@ -12,7 +12,7 @@ use ringwork_core::module::fingerprint::Fingerprints;
 use ringwork_core::module::keyspace::Snapshot;
 use ringwork_core::module::store::Flow;
 use ringwork_core::mutant::{Mutant, planted};
-use ringwork_core::replication::comparison::{Comparison, is_job};
+use ringwork_core::replication::comparison::{Comparison, Skipping, is_job};
 use ringwork_core::ring::KeyHash;
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -22,6 +22,8 @@ use tokio::sync::oneshot;
 /// A page ends when this much was read, also if it belongs to other groups.
 const SCANNED_ITEMS_MAX: usize = 8 * ROWS_MAX;
 const SCANNED_BYTES_MAX: usize = 8 << 20;
+/// A group that was refused first tries this many keys, which saves bandwidth during a long outage.
+const RETRIED_KEYS_MAX: usize = 16;
 const VNODE_ANSWERS_WITHIN: Duration = Duration::from_secs(10);
 
 /// What is left to do for a group once its data is confirmed.
@@ -66,15 +68,23 @@ impl Sender {
         }
         batch.flush().await?;
 
-        done.into_iter().for_each(|(group, remainder)| self.finish(group, remainder));
+        for (group, remainder) in done {
+            if self.unless_local(group, batch.check(group.name.group))?.is_some() {
+                self.finish(group, remainder);
+            }
+        }
         Ok(())
     }
 
-    /// A group that cannot be read does not hold up the others.
-    fn unless_local<T>(&self, group: &Group, outcome: Result<T, Failure>) -> Result<Option<T>, String> {
+    /// A group that cannot be read or stored does not hold up the others.
+    fn unless_local<T>(&self, group: &mut Group, outcome: Result<T, Failure>) -> Result<Option<T>, String> {
         match outcome {
             Ok(value) => Ok(Some(value)),
             Err(Failure::Link(why)) => Err(why),
+            Err(Failure::Refused(why)) => {
+                self.retry_later(group, why);
+                Ok(None)
+            }
             Err(Failure::Group(why)) => {
                 self.problem
                     .set(Some(format!("cannot read partition {}: {why}", group.assignment.partition)));
@@ -103,6 +113,7 @@ impl Sender {
             group.run = changes.run.clone();
             group.generation = changes.generation;
             group.comparison = changes.comparison.clone();
+            group.skipping = Skipping::default();
             group.compares_for = 0;
             self.reach(group, None);
         }
@@ -123,7 +134,13 @@ impl Sender {
 
         // The items may need a definition that is as new as they are.
         self.follow_metadata().map_err(Failure::Link)?;
-        let source = Source { partition, run, items: Rc::new(items), version: self.version(group) };
+        let source = Source {
+            group: group.name.group,
+            partition,
+            run,
+            items: Rc::new(items),
+            version: self.version(group),
+        };
         let mut keys = Vec::from_iter(keys.into_iter().map(|(key, change)| (key, Some(change))));
         let mut remainder = Remainder { jobs: None, milestone, comparison: None, differences: 0 };
 
@@ -143,6 +160,10 @@ impl Sender {
         let mut jobs = Vec::from_iter(keys.extract_if(.., |(key, _)| self.facts.has_jobs && is_job(key)));
         if planted(Mutant::SendJobFirst) && !jobs.is_empty() {
             std::mem::swap(&mut jobs, &mut keys);
+        }
+        if group.retry.is_some() {
+            batch.add(&source, keys.drain(..keys.len().min(RETRIED_KEYS_MAX)).collect()).await?;
+            batch.flush().await.map_err(Failure::Link)?;
         }
         batch.add(&source, keys).await?;
 
@@ -176,17 +197,28 @@ impl Sender {
     }
 
     /// Returns the keys of the next page that have to be sent, and the comparison after it.
-    async fn compare_page(&self, group: &Group, items: &Snapshot) -> Result<(Vec<Key>, Comparison), Failure> {
+    async fn compare_page(
+        &self,
+        group: &mut Group,
+        items: &Snapshot,
+    ) -> Result<(Vec<Key>, Comparison), Failure> {
         let (mut keys, fingerprints, next) = self.read_page(group, items).map_err(Failure::Group)?;
         if self.is_stream() || keys.is_empty() {
             return Ok((keys, next));
         }
+        if group.comparison.is_copying() && group.skipping.skips_next() {
+            group.skipping = group.skipping.after(true);
+            return Ok((keys, next));
+        }
 
         self.peer.pace(fingerprints.len()).await;
-        let differs =
-            self.peer.ask(self.facts, Operation::Compare, &fingerprints).await.map_err(Failure::Link)?;
+        let reply = self.peer.exchange(self.facts, Operation::Compare, &fingerprints).await;
+        let differs = reply.and_then(|reply| reply.result).map_err(|error| {
+            if error.rows.is_empty() { Failure::Link(error.why) } else { Failure::Refused(error.why) }
+        })?;
         self.progress(|feed| feed.activity.bytes += fingerprints.len() as u64);
 
+        group.skipping = group.skipping.after(!differs.contains(&0));
         let mut differs = differs.iter();
         keys.retain(|_| differs.next() != Some(&0));
         Ok((keys, next))
@@ -227,6 +259,7 @@ impl Sender {
     }
 
     fn finish(&self, group: &mut Group, remainder: Remainder) {
+        group.retry = None;
         if let Some(comparison) = remainder.comparison {
             self.hurries.set(self.hurries.get() || group.comparison.is_copying() || group.compares_for > 0);
             group.comparison = comparison.clone();

@@ -18,7 +18,7 @@ use ringwork_core::cluster::metadata::Metadata;
 use ringwork_core::ids::{Generation, Partition};
 use ringwork_core::knobs;
 use ringwork_core::module::keyspace::Snapshot;
-use ringwork_core::replication::comparison::Comparison;
+use ringwork_core::replication::comparison::{Comparison, Skipping};
 use ringwork_core::replication::directory::LinkedModule;
 use ringwork_core::replication::duty::Duty;
 use ringwork_core::routing::preflist::RingView;
@@ -73,6 +73,13 @@ pub(super) fn assignments(node: &NodeCore, module: &str) -> BTreeMap<Partition, 
     view.size().partitions().filter_map(assign).collect()
 }
 
+/// The pause of a group after the target has refused it.
+pub(super) struct Retry {
+    at: Moment,
+    pause: Duration,
+    why: String,
+}
+
 /// What a sender knows of the feed of a group.
 pub(super) struct Group {
     service: Arc<dyn LinkedService>,
@@ -82,11 +89,13 @@ pub(super) struct Group {
     pub(super) run: MarkCount,
     pub(super) generation: Generation,
     pub(super) comparison: Comparison,
+    pub(super) skipping: Skipping,
     /// The request of an operator for which the comparison runs, and what it has found.
     pub(super) compares_for: Ticket,
     pub(super) differences: u64,
     /// Set while jobs wait for the answer of another replica.
     pub(super) jobs_wait_since: Option<Moment>,
+    pub(super) retry: Option<Retry>,
     /// Groups take turns with their pages.
     paged_at: Ticket,
     /// Only for a planted fault.
@@ -237,9 +246,11 @@ impl Sender {
                 run: MarkCount::new(),
                 generation: Generation::default(),
                 comparison: Comparison::first(),
+                skipping: Skipping::default(),
                 compares_for: 0,
                 differences: 0,
                 jobs_wait_since: None,
+                retry: None,
                 paged_at: 0,
                 old_items: None,
             });
@@ -258,6 +269,11 @@ impl Sender {
         let mut pages = 0;
         let mut keys = 0;
         for group in active {
+            if let Some(retry) = group.retry.as_ref().filter(|retry| self.node().clock.moment() < retry.at) {
+                self.problem.set(Some(retry.why.clone()));
+                continue;
+            }
+
             let milestone = self.milestone(group);
             let marks = group.run.upgrade().map(|count| count.load(Ordering::Acquire));
             if marks == Some(0) {
@@ -279,6 +295,13 @@ impl Sender {
         let lanes = (pages + keys.div_ceil(ROWS_MAX)).clamp(1, REQUESTS_IN_FLIGHT_MAX);
         let due = RefCell::new(due);
         join_all((0..lanes).map(|_| self.send_groups(&due))).await.into_iter().collect()
+    }
+
+    pub(super) fn retry_later(&self, group: &mut Group, why: String) {
+        let pause = group.retry.as_ref().map_or(ROUND_EVERY, |retry| PAUSE_MAX.min(2 * retry.pause));
+        self.problem.set(Some(why.clone()));
+        group.skipping = Skipping::default();
+        group.retry = Some(Retry { at: self.node().clock.moment() + pause, pause, why });
     }
 
     /// Makes an empty request now and then. It finds errors before there is anything to send, and exchanges the duty.

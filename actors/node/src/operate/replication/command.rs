@@ -341,7 +341,7 @@ async fn take_jobs(
             )));
         }
 
-        progress.show(|| format!("waiting for the cluster {holder}"));
+        progress.show(|| format!("waiting for the cluster {holder}; if it is off, use --force"));
         tokio::time::sleep(POLL_PAUSE).await;
         answer = client.get(STATUS).await?;
     }

@@ -272,7 +272,7 @@ async fn answer_to(request: awc::SendClientRequest, kind: LinkKind) -> Result<By
 
     let advice = match status.as_u16() {
         401 => "; check the token in --token-file",
-        404 | 405 | 501 if kind == LinkKind::Cluster => {
+        404 | 405 | 501 if kind == LinkKind::Cluster && !detail.contains("operators_address") => {
             "; is it a ringwork node of a release with replication?"
         }
         _ => "",

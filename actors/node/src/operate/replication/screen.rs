@@ -43,6 +43,7 @@ pub(crate) fn findings(status: &ReplicationStatus) -> Vec<(bool, String)> {
                 let error = its
                     .last_error
                     .as_ref()
+                    .filter(|_| matches!(its.state.as_str(), "failing" | "expired"))
                     .map(|error| format!("; last error: {}", error.message))
                     .unwrap_or_default();
                 found.push((
