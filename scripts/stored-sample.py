@@ -1,16 +1,19 @@
 #!/usr/bin/env python3
 """Makes a stored sample: data directories as a released program leaves them, with every kind of row and file, and a list
-of what must be found in them. tests/process/cluster/stored.rs starts today's program on copies of the samples that are kept.
+of what must be found in them. tests/process/cluster/stored.rs and tests/entities/stored.rs start today's program on
+copies of the samples that are kept.
 
-  scripts/stored-sample.py PROGRAM COMMIT        writes tests/process/stored/COMMIT-*.{tar.gz,json}
+  scripts/stored-sample.py PROGRAM COMMIT [KIND]       writes tests/process/stored/COMMIT-*.{tar.gz,json}
 
-PROGRAM is that commit's example `notes`, a whole node with a module of items. Its examples `durable_chat` and `auction`
-must be in the same directory.
+PROGRAM is that commit's example `notes`, a whole node with a module of items. Its examples `durable_chat` and `auction`,
+and `ledger` of tests/entities, must be in the same directory.
 `alone` is one node that was stopped in peace. `cluster` is three nodes that were killed: one was down and hints wait for
 it, one was being given partitions, and one idempotency key got two ids on two sides that did not see each other.
-`actors` and `timers` are one killed node each, of those two examples. All samples of one node also have backups of it.
-Ports: PORT (24900) and the nine after it. It wants tar; nothing but Python's standard library."""
-import atexit, http.client, json, os, shutil, signal, subprocess, sys, tempfile, time
+`actors` and `timers` are one killed node each, of those two examples. `entities` is one killed node of `ledger`, and
+`groups` is three that were stopped in peace. All samples of one node also have backups of it.
+`link` is a source with a paused link, and its target, which lacks the last changes.
+Ports: PORT (24900) and the nine after it. It wants tar and faketime; nothing but Python's standard library."""
+import atexit, http.client, json, os, shutil, signal, subprocess, sys, tempfile, time, urllib.parse
 
 PORT = int(os.environ.get("PORT", "24900"))
 PATIENCE_S = 60
@@ -23,14 +26,14 @@ class Node:
         self.http, self.cluster = PORT + 2 * number, PORT + 2 * number + 1
         self.seed, self.settings, self.process = seed, settings, None
 
-    def start(self, ready=True):
+    def start(self, ready=True, environment=None):
         command = [self.program, "start", "--name", self.name, "--data-dir", self.data]
         command += ["--http", "127.0.0.1:%d" % self.http, "--cluster", "127.0.0.1:%d" % self.cluster]
         command += ["--join", "127.0.0.1:%d" % self.seed.cluster] if self.seed else []
         for setting in self.settings:
             command += ["--set", setting]
         with open(self.data + ".log", "a") as log:
-            self.process = subprocess.Popen(command, stdout=log, stderr=log)
+            self.process = subprocess.Popen(command, stdout=log, stderr=log, env=environment)
         atexit.register(self.kill)
         until(self.name + " answers", lambda: self.status("/health/ready" if ready else "/health/live") == 200)
 
@@ -321,6 +324,7 @@ def alone(program, root, out):
     paths = fill_kv(node)
     datatypes, contexts = fill_datatypes([node])
     back_up(node, root)
+    cli(node, "compact")  # what was written so far is then in tables
     update(node, "set", "large", {"add": "after the first backup"})
     items = fill_items(node) + fill_indexes(node) + datatypes
     back_up(node, root)
@@ -441,6 +445,143 @@ def timers(program: str, root: str, out: str) -> None:
     keep(root, out, [node], what)
 
 
+def probe(node: Node, key: str, token: int, *also: object) -> None:
+    node.must("POST", f"/probes/{key}/change", {"token": token, "also": also})
+
+
+def fill_entities(nodes: list[Node]) -> None:
+    """Stores states, events, a lasting timer, a failing message and a failing effect."""
+    node = nodes[0]
+    node.must("POST", "/accounts/ann/deposit", {"cents": 500})
+    node.must("POST", "/accounts/ann/transfer", {"to": "zo\u00eb/home", "cents": 200})
+    for token in range(48):  # enough keys for each group to have some
+        probe(nodes[token % len(nodes)], f"k{token % 24}", token)
+    for token in (1, 2):  # more events than are kept
+        probe(node, "busy", token, {"publish": 599})
+    probe(node, "deleted", 1, {"timer": 3_000_000_000_000})
+    probe(node, "deleted", 2, "delete")
+    cli(node, "compact")
+
+    probe(node, "k0", 48)
+    probe(node, "large", 1, {"pad": 5000})
+    probe(node, "lasting", 1, {"timer": 3_000_000_000_000})
+    probe(node, "unlucky", 13, "ring")
+    probe(node, "creditor", 1, {"transfer": ["debtor", -150]})  # it fails until the debtor has money
+    until("the transfer has arrived", lambda: node.json("/accounts/zo%C3%AB%2Fhome/balance") == 200)
+    until("two jobs have failed", lambda: len(node.json("/admin/outbox")["jobs"]) == 2)
+
+
+def found_entities(node: Node) -> dict[str, object]:
+    """Returns the answers that show all keys, and the failing jobs."""
+    answers = {}
+    for entity in ("accounts", "probes"):
+        path = f"/admin/backup/entities/keys?entity={entity}"
+        answers[path] = node.json(path)
+        for key in answers[path]["keys"] + (["deleted"] if entity == "probes" else []):
+            shown = f"/admin/backup/entities/key?entity={entity}&key={urllib.parse.quote(key, safe='')}"
+            answer = node.json(shown)
+            if key != "overdue":
+                answers[shown] = {name: answer[name] for name in ("group", "state", "newest_event", "timers")}
+
+    jobs = node.json("/admin/outbox")["jobs"]
+    return {"json": answers, "failing": [{name: job[name] for name in ("id", "key")} for job in jobs]}
+
+
+def set_overdue_timer(node: Node) -> float:
+    """Returns the time before which the nodes have to end."""
+    due = time.monotonic() + 20
+    probe(node, "overdue", 1, {"timer": 20_000})
+    return due
+
+
+def in_a_century() -> dict[str, str]:
+    """The environment of a program whose clock is 100 years ahead."""
+    library = subprocess.check_output(["faketime", "-m", "-f", "+0", "printenv", "LD_PRELOAD"], text=True).strip()
+    return {**os.environ, "LD_PRELOAD": library, "FAKETIME": "+100y", "FAKETIME_DONT_FAKE_MONOTONIC": "1"}
+
+
+def ledger(program: str, root: str, number: int, seed: Node | None = None) -> Node:
+    return Node(os.path.join(os.path.dirname(program), "ledger"), root, number, seed, ("cluster.ring_size=8",))
+
+
+def entities(program: str, root: str, out: str) -> None:
+    node = ledger(program, root, 1)
+    node.start()
+    probe(node, "first", 1)  # creates the groups
+    node.end(signal.SIGTERM)
+
+    # The receipt of an idempotency key is kept for a day. These have to outlast the sample.
+    node.start(environment=in_a_century())
+    assert node.ask("POST", "/accounts/keyed/withdraw", {"cents": 5}, {"Idempotency-Key": "declined"})[0] == 409
+    node.must("POST", "/accounts/keyed/deposit", {"cents": 7}, {"Idempotency-Key": "paid"})
+    node.end(signal.SIGTERM)
+
+    node.start()
+    fill_entities([node])
+    due = set_overdue_timer(node)
+    back_up(node, root)
+    what = found_entities(node)
+    node.end(signal.SIGKILL)
+    assert time.monotonic() < due, "the timer may have fired"
+    keep(root, out, [node], what)
+
+
+def groups(program: str, root: str, out: str) -> None:
+    nodes = [ledger(program, root, 1)]
+    nodes[0].start()
+    probe(nodes[0], "first", 1)  # creates the groups, so that the joins change their voters
+    for number in (2, 3):
+        nodes.append(ledger(program, root, number, nodes[0]))
+        nodes[-1].start(ready=False)
+        join(nodes[0], number)
+        until("settled", lambda: all(settled(node) and member(node, nodes[-1].name)["id"] for node in nodes))
+    cli(nodes[0], "wait", "settled")
+
+    fill_entities(nodes)
+    due = set_overdue_timer(nodes[0])
+    what = found_entities(nodes[0])
+    for node in nodes:
+        node.end(signal.SIGTERM)
+        assert node.process.returncode == 0
+    assert time.monotonic() < due, "the timer may have fired"
+    keep(root, out, nodes, what)
+
+
+def exported(node: Node) -> list[object]:
+    command = [node.program, "export", "--node", f"http://127.0.0.1:{node.http}"]
+    return [json.loads(line) for line in subprocess.check_output(command, timeout=PATIENCE_S).splitlines()]
+
+
+def link(program: str, root: str, out: str) -> None:
+    # A link of chat never expires, and one of kv with this setting after nine years.
+    source, target = (Node(program, root, number, settings=(*KV, "kv.tombstone_keep=3650d")) for number in (1, 2))
+    source.start()
+    target.start()
+    cli(source, "bucket-type", "create", "counters", "datatype=counter", "--activate")
+    cli(source, "replication", "add", "west", f"http://127.0.0.1:{target.http}", "--module", "chat", "--module", "kv")
+
+    for key in ("kept", "replaced", "deleted"):
+        source.put(f"/buckets/fruit/keys/{key}?w=all", "confirmed")
+    update(source, "counter", "visits", {"increment": 40})
+    source.send("ann", "confirmed", query="?w=all")
+    cli(source, "replication", "wait", "west")
+
+    # The pause also keeps a test from sending to the address that the target has now.
+    cli(source, "replication", "pause", "west")
+    for key in ("replaced", "new"):
+        source.put(f"/buckets/fruit/keys/{key}?w=all", "waiting")
+    source.must("DELETE", "/buckets/fruit/keys/deleted?w=all")
+    update(source, "counter", "visits", {"increment": 2})
+    source.send("ann", "waiting", query="?w=all")
+
+    what = {"source": exported(source), "target": exported(target), "keys_waiting": {"chat": 1, "kv": 4}}
+    for node in (source, target):
+        node.end(signal.SIGTERM)
+        # Without this file a node does not know that it runs on a copy, where it would drop the marks of the changes.
+        os.remove(os.path.join(node.data, "place"))
+    keep(root, out, [source, target], what)
+
+
 def journals(node):
     store = os.path.join(node.data, "store")
     names = [name for name in os.listdir(store) if name.endswith((".jnl", ".wal"))]
@@ -472,7 +613,7 @@ def main():
     program, commit = os.path.abspath(sys.argv[1]), sys.argv[2]
     out = os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "tests", "process", "stored", commit)
     os.makedirs(os.path.dirname(out), exist_ok=True)
-    for make in (alone, cluster, actors, timers):
+    for make in (alone, cluster, actors, timers, entities, groups, link):
         if len(sys.argv) == 4 and sys.argv[3] != make.__name__:
             continue
         root = tempfile.mkdtemp(prefix="ringwork-sample-")

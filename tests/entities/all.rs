@@ -9,6 +9,7 @@ mod nodes;
 mod probe;
 mod scripts;
 mod seeds;
+mod stored;
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;

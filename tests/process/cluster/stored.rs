@@ -12,10 +12,12 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 /// The released commits. The samples of the second one also have documents, users, and items of the example `notes`.
-/// The third adds data types, secondary indexes, durable actors, timers and backups.
+/// The third adds data types, secondary indexes, durable actors, timers and backups. The fourth adds journals of
+/// its own and a link; tests/entities/stored.rs opens its entities.
 const FIRST: &str = "53a7b6e";
 const SECOND: &str = "fb13881";
 const THIRD: &str = "ae17ef0";
+const FOURTH: &str = "8d0a28a1";
 /// The settings that the samples were created with, plus a tombstone retention that outlasts the samples.
 const SETTINGS: [&str; 3] = ["cluster.ring_size=8", "kv.delete_mode=keep", "kv.tombstone_keep=3650d"];
 
@@ -36,7 +38,11 @@ fn unpack(name: &str, into: &Path) -> Value {
 }
 
 fn start(program: &Path, data: &Path) -> RunningNode {
-    let launch = Launch::new(data).by(program).named("n1").set(&SETTINGS);
+    start_as("n1", program, data)
+}
+
+fn start_as(name: &str, program: &Path, data: &Path) -> RunningNode {
+    let launch = Launch::new(data).by(program).named(name).set(&SETTINGS);
     launch.attempt().unwrap_or_else(|(code, said)| panic!("no start: {code:?}\n{said}"))
 }
 
@@ -281,7 +287,7 @@ fn wait_for_json(node: SocketAddr, path: &str, expected: &Value) {
 
 #[test]
 fn all_data_of_a_gracefully_stopped_node_is_served() {
-    [FIRST, SECOND, THIRD].into_iter().for_each(check_node);
+    [FIRST, SECOND, THIRD, FOURTH].into_iter().for_each(check_node);
 }
 
 fn check_node(release: &str) {
@@ -302,7 +308,7 @@ fn check_node(release: &str) {
 
 #[test]
 fn all_data_of_a_cluster_killed_with_hints_and_a_running_transfer_is_served() {
-    [FIRST, SECOND, THIRD].into_iter().for_each(check_cluster);
+    [FIRST, SECOND, THIRD, FOURTH].into_iter().for_each(check_cluster);
 }
 
 fn check_cluster(release: &str) {
@@ -334,24 +340,28 @@ fn check_cluster(release: &str) {
 
 #[test]
 fn all_data_of_a_backup_is_restored() {
-    let directory = tempfile::tempdir().unwrap();
-    let list = unpack(&format!("{THIRD}-alone"), directory.path());
+    for release in [THIRD, FOURTH] {
+        let directory = tempfile::tempdir().unwrap();
+        let list = unpack(&format!("{release}-alone"), directory.path());
 
-    let node = restore(&program_for(THIRD), directory.path());
-    check_found(node.address, &list);
-    check_goes_on(node.address, &list);
+        let node = restore(&program_for(release), directory.path());
+        check_found(node.address, &list);
+        check_goes_on(node.address, &list);
+    }
 }
 
-/// Checks the sample of an example twice: on its data directory, and restored from its backup.
+/// Checks each sample of an example twice: on its data directory, and restored from its backup.
 fn check_example(program: &str, name: &str, check: impl Fn(&RunningNode)) {
-    let (program, directory) = (example(program), tempfile::tempdir().unwrap());
-    let list = unpack(&format!("{THIRD}-{name}"), directory.path());
+    for release in [THIRD, FOURTH] {
+        let (program, directory) = (example(program), tempfile::tempdir().unwrap());
+        let list = unpack(&format!("{release}-{name}"), directory.path());
 
-    for node in [start(&program, &directory.path().join("n1")), restore(&program, directory.path())] {
-        for (path, answer) in entries(&list, "json") {
-            wait_for_json(node.address, path, answer);
+        for node in [start(&program, &directory.path().join("n1")), restore(&program, directory.path())] {
+            for (path, answer) in entries(&list, "json") {
+                wait_for_json(node.address, path, answer);
+            }
+            check(&node);
         }
-        check(&node);
     }
 }
 
@@ -379,8 +389,12 @@ fn overdue_timers_fire() {
 
 #[test]
 fn a_rollback_starts_no_timer_again() {
+    [THIRD, FOURTH].into_iter().for_each(check_rollback);
+}
+
+fn check_rollback(release: &str) {
     let directory = tempfile::tempdir().unwrap();
-    unpack(&format!("{THIRD}-timers"), directory.path());
+    unpack(&format!("{release}-timers"), directory.path());
     let node = restore(&example("auction"), directory.path());
     wait_for_json(node.address, "/wallets/bob", &json!([["overdue", 7]]));
 
@@ -395,4 +409,48 @@ fn a_rollback_starts_no_timer_again() {
 
     // If the timer came back, the second run would find it waiting, or the auction closed again.
     assert_eq!([roll_back("--yes"), roll_back("--yes")], [[1, 1], [0, 1]]);
+}
+
+/// Runs a command that has to succeed, and returns what it prints.
+fn run(node: &RunningNode, line: &str) -> String {
+    let output = node.run(&Vec::from_iter(line.split(' ')));
+    assert!(output.status.success(), "{line}: {}", String::from_utf8_lossy(&output.stderr));
+    String::from_utf8(output.stdout).unwrap()
+}
+
+#[track_caller]
+fn check_export(node: &RunningNode, expected: &Value) {
+    let lines: Value =
+        run(node, "export").lines().map(|line| serde_json::from_str::<Value>(line).unwrap()).collect();
+    assert!(says_as_much(&lines, expected), "{lines} in place of {expected}");
+}
+
+#[test]
+fn a_link_sends_its_waiting_changes() {
+    let directory = tempfile::tempdir().unwrap();
+    let list = unpack(&format!("{FOURTH}-link"), directory.path());
+    let [source, target] =
+        ["n1", "n2"].map(|name| start_as(name, &program_for(FOURTH), &directory.path().join(name)));
+    check_export(&source, &list["source"]);
+    check_export(&target, &list["target"]);
+
+    // A comparison would also find the changes, so count their marks.
+    for (module, keys) in entries(&list, "keys_waiting") {
+        wait_until("the changes are marked", || {
+            let overview = json_of(source.address, "/admin/overview");
+            let linked = &overview["replication"]["links"]["west"]["modules"][module];
+            linked["state"] == "paused" && linked["keys_waiting"] == *keys
+        });
+    }
+
+    // The target has a new address.
+    run(&source, &format!("replication add west {}", target.url()));
+    run(&source, "replication resume west");
+    run(&source, "replication wait west --timeout 1m");
+    check_export(&target, &list["source"]);
+
+    let counter = "/types/counters/buckets/b/datatypes/visits";
+    assert_eq!(updated(source.address, counter, &[], json!({"increment": 1})), 43);
+    run(&source, "replication wait west --timeout 1m");
+    assert_eq!(json_of(target.address, counter)["value"], 43);
 }
