@@ -40,5 +40,5 @@ fn main() -> std::process::ExitCode {
 }
 
 #[cfg(test)]
-#[path = "../tests/entities/template.rs"]
+#[path = "../tests/examples/bank_tests.rs"]
 mod tests;

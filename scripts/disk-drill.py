@@ -54,7 +54,7 @@ UNSENT, UNANSWERED = 0, 1
 SYNCS_AT, DELAY_AT, JOURNALS_AT, JOURNALS, JOURNAL = 0, 8, 16, 1021, struct.Struct("3q")
 ENVIRONMENT = {name: value for name, value in os.environ.items() if not name.startswith("RINGWORK")}
 
-# For each kind of file, its weight and its pattern in the data directory. No pattern reaches into `damaged`.
+# For each kind of file, its weight and its pattern in the data directory. No pattern reaches into `store.damaged`.
 FILES = {
     "journal": (10, "store/*.wal"),
     "table": (10, "store/keyspaces/*/tables/*"),
@@ -168,7 +168,7 @@ class Node:
             log.write(f"drill {clock()}: {text}\n")
 
     def kept_files(self) -> set[tuple[str, str]]:
-        return {(folder, name) for folder, _, names in os.walk(self.data / "damaged") for name in names}
+        return {(folder, name) for folder, _, names in os.walk(self.data / "store.damaged") for name in names}
 
     def ask(self, path: str, method: str = "GET", body: object = None, key: str = "") -> Answer:
         if getattr(self.local, "starts", None) != self.starts:
@@ -715,7 +715,7 @@ def heal(directory: Path, arguments: argparse.Namespace) -> None:
     print(f"heal: {len(seconds)} rounds; {len(clients.keys)} keys are right at each of {arguments.nodes} nodes")
     clients.counts.report()
     print(f"  until whole: median {statistics.median(seconds):.1f} s, longest {max(seconds):.1f} s")
-    print(f"  {rounds_with_kept_files} rounds left files in damaged/")
+    print(f"  {rounds_with_kept_files} rounds left files in store.damaged")
 
 
 def partitions_of(key: Key, node: Node) -> set[int]:

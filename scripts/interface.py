@@ -23,7 +23,7 @@ from typing import Any
 
 ROOT = Path(__file__).resolve().parent.parent
 # Oldest first.
-RELEASES = ["53a7b6e", "fb13881", "ae17ef0"]
+RELEASES = ["53a7b6e", "fb13881", "ae17ef0", "8d0a28a1"]
 FACADE_CRATES = ["ringwork", "ringwork_node", "ringwork_sim"]
 FACADE_ITEMS_MAX = 300
 # The compiler implements these by itself, and programs cannot or should not rely on them.

@@ -7,7 +7,7 @@
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
-[ $# -gt 0 ] || set -- 53a7b6e fb13881 ae17ef0
+[ $# -gt 0 ] || set -- 53a7b6e fb13881 ae17ef0 8d0a28a1
 
 for release in "$@"; do
   commit="$(git rev-parse --verify "$release^{commit}" | cut -c1-7)"
@@ -24,12 +24,18 @@ for release in "$@"; do
 
   sed -i -e '/^\(default-\)\?members = /d' -e '/^\[lib\]/,/^$/d' -e 's|path = "actors/|path = "../../../actors/|' \
     -e '/^\[package\]/,/^$/s/^name = .*/name = "programs"/' \
-    -e 's|^\[dependencies\]|&\nringwork = { path = "../../..", version = "0.1" }|' "$programs/Cargo.toml"
+    -e '/^ringwork/s/, version = "[^"]*"//' -e 's|^entities = \[|&"ringwork/entities", |' \
+    -e 's|^\[dependencies\]|&\nringwork = { path = "../../.." }|' "$programs/Cargo.toml"
   # Since ae17ef0 the benchmarks are a package of their own.
   if [ -e "$programs/benches/Cargo.toml" ]; then
     sed -i -e 's|^\[workspace\]|&\nmembers = ["benches"]|' \
       -e 's|^ringwork = { path = "\."|ringwork = { path = "../../.."|' "$programs/Cargo.toml"
     sed -i 's/^name = "ringwork-benches"/name = "programs-benches"/' "$programs/benches/Cargo.toml"
+  fi
+  # Since 8d0a28a1 the programs with entities are, too.
+  if [ -e "$programs/tests/entities/Cargo.toml" ]; then
+    sed -i 's|^members = \["benches"|&, "tests/entities"|' "$programs/Cargo.toml"
+    sed -i 's|path = "../../actors/|path = "../../../../../actors/|' "$programs/tests/entities/Cargo.toml"
   fi
 
   cargo check --manifest-path "$programs/Cargo.toml" --target-dir "${CARGO_TARGET_DIR:-target}" --workspace \

@@ -27,7 +27,7 @@ fn no_message_is_lost_while_nodes_fail() {
 /// The same for `--entity`.
 const ENTITY: &str = include_str!("../examples/bank.rs");
 const ENTITY_EXAMPLE: &str = "accounts";
-const ENTITY_TESTS: &str = include_str!("../tests/entities/template.rs");
+const ENTITY_TESTS: &str = include_str!("../tests/examples/bank_tests.rs");
 /// The modules and routes of a node, the dependencies of a project, and the names that cargo reserves.
 const TAKEN: &str = "admin buckets chat health kv mapred metrics ping riak search solr stats types \
     actix alloc core ringwork serde std test \

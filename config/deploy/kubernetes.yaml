@@ -79,7 +79,7 @@ spec:
             matchLabels: {app: ringwork}
       containers:
         - name: ringwork
-          image: ringwork:0.1.1
+          image: ringwork:0.2.0
           env:
             - name: POD
               valueFrom:

@@ -72,6 +72,29 @@ groups:
         annotations:
           summary: "The disk of {{ $labels.instance }} will be full within a day."
           description: "Enlarge the disk, or join more nodes."
+      - alert: RingworkDiskDamaged
+        expr: ringwork_store_damage_kept > 0
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} has met damage on its disk."
+          description: "Check the disk. When the cluster is settled, delete store.damaged in the node's data directory."
+      - alert: RingworkDamageDoesNotHeal
+        expr: ringwork_store_keyspaces_damaged > 0
+        for: 15m
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $labels.instance }} has damaged data that it cannot replace."
+          description: "Start the nodes that have the other copies. See docs/failures.md."
+      - alert: RingworkDiskSlow
+        expr: ringwork_disk_slow == 1 or ringwork_disk_hung == 1
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The disk of {{ $labels.instance }} takes 100 ms or more for a sync."
+          description: "Check the disk, and what else uses it."
       - alert: RingworkMemoryHigh
         expr: ringwork_memory_resident_bytes / ringwork_memory_limit_bytes > 0.9
         for: 15m

@@ -2,10 +2,14 @@
 
 use crate::probe::{Also, Probe};
 use crate::seeds::{RUNG, check_backup, host};
+use bytes::Bytes;
 use ringwork::core::knobs;
+use ringwork::core::module::store::{KeyspaceId, Store};
+use ringwork::core::mutant::{Mutant as DiskMutant, plant as plant_in_disks};
 use ringwork::entities::*;
 use ringwork::mutant::{Mutant, plant};
 use ringwork::simulation::run_script;
+use ringwork_sim::disk::JournalDamage;
 use ringwork_sim::host::Pace;
 use ringwork_sim::network::LinkQuality;
 use ringwork_sim::service::Later;
@@ -182,8 +186,15 @@ fn a_method_ends_with_its_leadership() {
     });
 }
 
+/// How a node loses the last call.
+enum Loss {
+    Disk,
+    Rollback,
+    Journal(JournalDamage),
+}
+
 /// The third voter lacks a call, the second one loses it, and the first one is down.
-async fn lose_a_call(cluster: Cluster, is_emptied: bool) {
+async fn lose_a_call(cluster: Cluster, loss: Loss) {
     let world = cluster.world();
     let [leader, second, third] = voters(&cluster).await;
     let snapshot = world.machine(second).disk.copy();
@@ -192,12 +203,18 @@ async fn lose_a_call(cluster: Cluster, is_emptied: bool) {
         cluster.at(third, async move |client| client.at(key.to_string()).put("x".into()).await).await;
     }
     cut(&cluster, third, &[leader, second]);
+    let commits = world.machine(second).disk.commits();
     change(&cluster, leader, 7).await;
 
     kill(&cluster, leader).await;
-    match is_emptied {
-        true => world.machine(second).wipe(&world.around, true).await,
-        false => world.machine(second).set_back(&world.around, &snapshot, true).await,
+    let machine = world.machine(second);
+    match loss {
+        Loss::Disk => machine.wipe(&world.around, true).await,
+        Loss::Rollback => machine.set_back(&world.around, &snapshot, true).await,
+        Loss::Journal(how) => {
+            let back = machine.disk.commits() - commits - 1;
+            machine.damage_journal(&world.around, back as usize, how, true).await;
+        }
     }
     pause(6000).await;
     world.around.network.mend_all();
@@ -213,17 +230,77 @@ async fn lose_a_call(cluster: Cluster, is_emptied: bool) {
 
 #[test]
 fn an_emptied_disk_has_no_vote() {
-    finds(Mutant::KeepReplicaId, 3, async |cluster| lose_a_call(cluster, true).await);
+    finds(Mutant::KeepReplicaId, 3, async |cluster| lose_a_call(cluster, Loss::Disk).await);
 }
 
 #[test]
 fn a_rolled_back_disk_has_no_vote() {
-    finds(Mutant::KeepReplicaId, 3, async |cluster| lose_a_call(cluster, false).await);
+    finds(Mutant::KeepReplicaId, 3, async |cluster| lose_a_call(cluster, Loss::Rollback).await);
 }
 
 #[test]
 fn a_missing_group_stays_missing() {
-    finds(Mutant::CreateMissingGroup, 3, async |cluster| lose_a_call(cluster, true).await);
+    finds(Mutant::CreateMissingGroup, 3, async |cluster| lose_a_call(cluster, Loss::Disk).await);
+}
+
+#[test]
+fn a_cut_journal_has_no_vote() {
+    for mutant in [DiskMutant::TrustCutJournal, DiskMutant::ForgetSyncedCommits] {
+        let script = async |cluster| lose_a_call(cluster, Loss::Journal(JournalDamage::Cut)).await;
+        passes(3, script);
+        plant_in_disks(Some(mutant));
+        assert_ne!(run_script(host, 3, script), [""; 0], "{mutant:?} is not found");
+        plant_in_disks(None);
+    }
+}
+
+/// The keyspace with the rows of `KEY` on a node, and the keys of these rows.
+fn rows_of_key(cluster: &Cluster, node: u8) -> (KeyspaceId, Vec<Bytes>) {
+    let disk = &cluster.world().machine(node).disk;
+    let has_key = |row: &Bytes| row.windows(KEY.len()).any(|part| part == KEY.as_bytes());
+    let rows = |keyspace| Vec::from_iter(disk.keys(&keyspace).into_iter().filter(has_key));
+    let all = disk.memory.keyspaces().unwrap().into_iter().map(|keyspace| (keyspace.clone(), rows(keyspace)));
+    all.into_iter().find(|(_, rows)| !rows.is_empty()).unwrap()
+}
+
+#[test]
+fn two_damaged_replicas_heal_from_the_third() {
+    passes(3, async |cluster| {
+        let [leader, second, third] = voters(&cluster).await;
+        change(&cluster, leader, 7).await;
+        pause(1000).await;
+        for node in [leader, second] {
+            let (keyspace, rows) = rows_of_key(&cluster, node);
+            cluster.world().machine(node).disk.damage_rows(&keyspace, rows);
+        }
+
+        assert_eq!(tokens(&cluster, leader).await, Ok(vec![7]));
+        heal(&cluster).await;
+        kill(&cluster, third).await;
+        assert_eq!(tokens(&cluster, leader).await, Ok(vec![7]));
+        heal(&cluster).await;
+    });
+}
+
+#[test]
+fn a_replica_that_differs_is_replaced() {
+    let comparing = |node| host(node).scrub_every(Duration::from_secs(10), u64::MAX);
+    for place in 0..2 {
+        let violations = run_script(comparing, 3, async move |cluster: Cluster| {
+            let voters = voters(&cluster).await;
+            change(&cluster, 1, 7).await;
+            pause(1000).await;
+            let (keyspace, rows) = rows_of_key(&cluster, voters[place]);
+            let disk = &cluster.world().machine(voters[place]).disk;
+            rows.iter().for_each(|row| disk.falsify(&keyspace, row.clone(), None));
+
+            pause(40_000).await;
+            cluster.quiet().await;
+            assert_eq!(rows_of_key(&cluster, voters[place]).1, rows_of_key(&cluster, voters[2]).1);
+            assert_eq!(tokens(&cluster, 1).await, Ok(vec![7]));
+        });
+        assert_eq!(violations, [""; 0]);
+    }
 }
 
 /// A call takes effect, its answer is lost, and its node is paused before it can repeat it.

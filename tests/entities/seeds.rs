@@ -1,6 +1,7 @@
 //! Calls, transfers, timers, followers and backups under random faults. `ENTITY_SEEDS=1000..1500` chooses other seeds.
 
 use crate::probe::{Also, Probe, Ring};
+use ringwork::core::mutant::{Mutant, plant};
 use ringwork::entities::*;
 use ringwork::node::NodeBuilder;
 use ringwork::simulation::{Client, run_seed};
@@ -10,6 +11,7 @@ use std::time::Duration;
 
 const KEYS: [&str; 5] = ["ann", "bob", "eve", "joe", "sue"];
 const TIMER_MS_MAX: u64 = 5000;
+const SEEDS: std::ops::Range<u64> = 0..6;
 
 thread_local! {
     /// The tokens of the effects that have run.
@@ -198,7 +200,7 @@ async fn check(client: Client<Probe>) {
 
 #[test]
 fn seeds_pass_and_repeat() {
-    let chosen = std::env::var("ENTITY_SEEDS").unwrap_or_else(|_| "0..6".to_owned());
+    let chosen = std::env::var("ENTITY_SEEDS").unwrap_or_else(|_| format!("{SEEDS:?}"));
     let (first, end) = chosen.split_once("..").expect("ENTITY_SEEDS is a range");
 
     ringwork_sim::workload::run_seeds(first.parse().unwrap()..end.parse().unwrap(), &|seed, is_readable| {
@@ -212,4 +214,21 @@ fn seeds_pass_and_repeat() {
         }
         report
     });
+}
+
+/// Each of these bugs once lost acknowledged writes after one flipped bit.
+#[test]
+fn seeds_find_trust_in_damaged_journals() {
+    ringwork_sim::runs::quiet_planted_panics();
+    for mutant in [Mutant::ReplayAcrossGap, Mutant::TrustCutJournal, Mutant::ForgetSyncedCommits] {
+        plant(Some(mutant));
+        let fails = |seed: &u64| {
+            RUNG.take();
+            let run = std::panic::catch_unwind(|| run_seed(host, *seed, false, step, check));
+            !run.is_ok_and(|report| report.violations.is_empty())
+        };
+        let found = SEEDS.into_iter().find(fails);
+        println!("{mutant:?}: {found:?}");
+        assert!(found.is_some(), "{mutant:?} is not found");
+    }
 }

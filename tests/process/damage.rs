@@ -1,5 +1,5 @@
-//! With a damaged file the node refuses to start, names the file and says what to do. It never silently starts with
-//! empty data.
+//! With a damaged file, a single node has all its data, or refuses to start, names the file and says what to do. It never
+//! silently starts without some of its data.
 
 use ringwork::core::wire::{self, Kind};
 use ringwork::runtime::platform::files;
@@ -105,7 +105,7 @@ fn a_journal_that_was_cut_or_damaged_stops_the_start() {
         fs::remove_dir_all(&data).unwrap();
         copy(&aside, &data);
     }
-    assert!(refusals >= places.len() - 2, "{refusals} of {} places were noticed", places.len());
+    assert!(refusals == places.len(), "{refusals} of {} places were noticed", places.len());
     fs::write(&path, &whole[..used / 2]).unwrap();
     assert!(refusal(&data).contains("Way out"));
     fs::write(&path, &whole).unwrap();
@@ -159,13 +159,19 @@ fn a_loss_of_power_stops_no_start_whatever_the_durability() {
         put("first");
         let path = journal(&data);
         let synced = fs::read(&path).unwrap().iter().rposition(|byte| *byte != 0).unwrap();
+        let mark = fs::read(data.join("store/synced-commit")).unwrap();
         put("last");
         node.kill();
+
+        // The power went before the sync of the last write, so nothing follows that write, and nothing says more.
         let page = (synced / 4096 + 3) * 4096;
         let mut torn = fs::read(&path).unwrap();
         assert!(torn[page..page + 4096].iter().any(|byte| *byte != 0));
         torn[page..page + 4096].fill(0);
+        torn[page + 3 * 4096..].fill(0);
         fs::write(&path, torn).unwrap();
+        fs::write(data.join("store/synced-commit"), mark).unwrap();
+
         // Without a reboot a torn write is impossible, so the node treats it as damage.
         let aside = directory.path().join("aside");
         copy(&data, &aside);
@@ -182,6 +188,110 @@ fn a_loss_of_power_stops_no_start_whatever_the_durability() {
         node.stop();
         RunningNode::start(&data, &settings).stop();
     }
+}
+
+const SWEPT_SETTINGS: [&str; 2] = ["cluster.ring_size=8", "store.durability=sync"];
+const SWEPT_KEYS: usize = 12;
+
+/// A killed node with half of its keys in tables, and the others in its journal.
+fn killed_with_tables(data: &Path) {
+    let node = RunningNode::start(data, &SWEPT_SETTINGS);
+    for key in 0..SWEPT_KEYS {
+        assert_eq!(node.ask("PUT", &format!("/buckets/b/keys/{key}"), &format!("value{key}")).status, 204);
+        if key == SWEPT_KEYS / 2 {
+            assert!(node.run(&["set", "log.level", "warn"]).status.success());
+            assert!(node.run(&["compact"]).status.success());
+        }
+    }
+    node.kill();
+
+    let path = journal(data);
+    let used = fs::read(&path).unwrap().iter().rposition(|byte| *byte != 0).unwrap();
+    fs::File::options().write(true).open(path).unwrap().set_len(used as u64 + 64).unwrap();
+}
+
+/// The number of keys that can be read. No value may be wrong.
+fn swept_keys(node: &RunningNode) -> usize {
+    let has = |key: &usize| {
+        let answer = node.ask("GET", &format!("/buckets/b/keys/{key}"), "");
+        assert!(answer.status == 404 || answer.body == format!("value{key}"), "{}", answer.body);
+        answer.status == 200
+    };
+    (0..SWEPT_KEYS).filter(has).count()
+}
+
+/// The store's own files are swept more closely in `storage/engine/damage/sweep.rs`.
+fn sweep(is_reboot: bool) {
+    let directory = tempfile::tempdir().unwrap();
+    let (data, whole) = (directory.path().join("data"), directory.path().join("whole"));
+    killed_with_tables(&data);
+    if is_reboot {
+        restart_machine(&data);
+    }
+    copy(&data, &whole);
+
+    let files = fs::read_dir(&data).unwrap().flatten().map(|entry| entry.path());
+    let files = files.filter(|path| path.is_file() && path.extension().is_none() && !path.ends_with("lock"));
+    let files = Vec::from_iter(files.chain([journal(&data)]));
+    assert!(files.len() >= 7, "{files:?}");
+
+    let damages: [fn(&mut Vec<u8>); 5] = [
+        |content| content[0] ^= 1,
+        |content| content.iter_mut().rev().find(|byte| **byte != 0).into_iter().for_each(|byte| *byte ^= 1),
+        |content| content.fill(0),
+        |content| content.truncate(content.len() / 2),
+        Vec::clear,
+    ];
+    for (path, (number, damage)) in files.iter().flat_map(|path| (0..).zip(damages).map(move |it| (path, it)))
+    {
+        fs::remove_dir_all(&data).unwrap();
+        copy(&whole, &data);
+        let mut content = fs::read(path).unwrap();
+        damage(&mut content);
+        if content.is_empty() { fs::remove_file(path) } else { fs::write(path, content) }.unwrap();
+
+        let what = format!("damage {number} of {}", path.display());
+        match Launch::new(&data).set(&SWEPT_SETTINGS).attempt() {
+            Ok(node) => assert_eq!(swept_keys(&node), SWEPT_KEYS, "{what}"),
+            Err((_, said)) => {
+                assert!(said.contains("Way out") && said.contains(&*data.to_string_lossy()), "{what}: {said}")
+            }
+        }
+    }
+}
+
+#[test]
+fn all_data_or_a_refusal_after_a_kill() {
+    sweep(false);
+}
+
+#[test]
+fn all_data_or_a_refusal_after_a_reboot() {
+    sweep(true);
+}
+
+#[test]
+fn an_operator_accepts_a_loss() {
+    let directory = tempfile::tempdir().unwrap();
+    let data = directory.path().join("data");
+    killed_with_tables(&data);
+    restart_machine(&data);
+    let path = journal(&data);
+    let at = fs::read(&path).unwrap().windows(6).position(|window| window == b"value9").unwrap();
+    flip(&path, at);
+
+    // A refusal changes nothing, so a service manager may try as often as it likes.
+    for _ in 0..2 {
+        let said = refusal(&data);
+        assert!(said.contains(&*path.to_string_lossy()) && said.contains("--accept-loss"), "{said}");
+    }
+    let node = Launch::new(&data).flag("--accept-loss").attempt().unwrap();
+    assert_eq!(swept_keys(&node), SWEPT_KEYS - 1);
+    assert!(String::from_utf8_lossy(&node.run(&["doctor"]).stdout).contains("store.damaged"));
+    assert!(node.ask("GET", "/metrics", "").body.contains("\nringwork_store_damage_kept 1\n"));
+
+    node.stop();
+    assert_eq!(swept_keys(&RunningNode::start(&data, &[])), SWEPT_KEYS - 1);
 }
 
 #[test]

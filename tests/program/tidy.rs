@@ -186,7 +186,7 @@ fn the_guide_for_modules_shows_the_code_of_the_examples() {
         "examples/notes.rs",
         "examples/bank.rs",
         "examples/rooms.rs",
-        "tests/entities/template.rs",
+        "tests/examples/bank_tests.rs",
         "examples/job_queue.rs",
         "examples/memory_chat.rs",
         "examples/auction.rs",

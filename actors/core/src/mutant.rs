@@ -163,6 +163,12 @@ pub enum Mutant {
     IgnorePartitionWithoutSender,
     /// All pages of a link's comparison are read from one snapshot.
     SendPageOfOldSnapshot,
+    /// A start does not check that the records of the journals follow each other.
+    ReplayAcrossGap,
+    /// A node that knows that it has lost synced commits still votes, and counts as complete.
+    TrustCutJournal,
+    /// Nothing records how far the journal was synced, so all damage passes for a power loss.
+    ForgetSyncedCommits,
 }
 
 impl Mutant {
@@ -268,13 +274,13 @@ impl Mutant {
     }
 }
 
-#[cfg(any(test, feature = "mutants"))]
+#[cfg(any(test, feature = "disk-mutants"))]
 thread_local! {
     static PLANTED: std::cell::Cell<Option<Mutant>> = const { std::cell::Cell::new(None) };
 }
 
 /// Activates a fault, or none, for everything that runs on this thread.
-#[cfg(any(test, feature = "mutants"))]
+#[cfg(any(test, feature = "disk-mutants"))]
 pub fn plant(mutant: Option<Mutant>) {
     PLANTED.set(mutant);
 }
@@ -282,13 +288,14 @@ pub fn plant(mutant: Option<Mutant>) {
 /// Whether this fault is active on this thread.
 #[inline(always)]
 pub fn planted(mutant: Mutant) -> bool {
-    #[cfg(any(test, feature = "mutants"))]
-    return PLANTED.get() == Some(mutant);
-    #[cfg(not(any(test, feature = "mutants")))]
+    #[cfg(any(test, feature = "disk-mutants"))]
+    if cfg!(any(test, feature = "mutants"))
+        || matches!(mutant, Mutant::ReplayAcrossGap | Mutant::TrustCutJournal | Mutant::ForgetSyncedCommits)
     {
-        let _ = mutant;
-        false
+        return PLANTED.get() == Some(mutant);
     }
+    let _ = mutant;
+    false
 }
 
 /// Whether a fault is active that needs a second replica to run a command which must run once.

@@ -1,5 +1,6 @@
 //! The groups of one node as a whole: opens them, starts their hosts, and passes requests on to these.
 
+mod comparing;
 mod creating;
 mod hooks;
 mod opening;
@@ -16,6 +17,7 @@ use ringwork_core::ids::NodeId;
 use ringwork_runtime::node::NodeCore;
 use ringwork_runtime::platform::post::{Full, Postbox};
 use std::any::Any;
+use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, OnceLock};
 use tokio::sync::{Notify, Semaphore, oneshot};
 
@@ -27,6 +29,8 @@ pub(crate) struct Consensus {
     hosts: OnceLock<Vec<Postbox<Host>>>,
     /// The stored replicas, until the hosts run.
     opened: Mutex<Vec<Stored>>,
+    /// The other nodes of those replicas' groups.
+    fellows: OnceLock<BTreeSet<NodeId>>,
     creating: Mutex<creating::Creating>,
     /// Wakes the task that greets members and creates the groups.
     wake: Notify,
@@ -70,8 +74,9 @@ impl Consensus {
         let Some(number) = usize::from(group).checked_rem(hosts.len()) else {
             return reply.send(Err(Fault::Elsewhere));
         };
-        if let Err(Full(Event::Task { reply, .. } | Event::Order(_, _, reply))) =
-            hosts[number].post(event(reply))
+        if let Err(Full(
+            Event::Task { reply, .. } | Event::Compare { reply, .. } | Event::Order(_, _, reply),
+        )) = hosts[number].post(event(reply))
         {
             reply.send(Err(EntityError::overloaded().into()));
         }
@@ -88,6 +93,11 @@ impl Consensus {
         }
 
         let mut rest = frame.messages;
+        for (group, _) in rest.extract_if(.., |(_, message)| !message.is_plausible()) {
+            self.local.node.telemetry.datagrams_refused.increment();
+            tracing::warn!(group, %from, "a message for a group of entities is impossible, and is refused");
+        }
+
         let hosts = self.hosts();
         for (number, host) in hosts.iter().enumerate() {
             let own =

@@ -8,7 +8,7 @@
 const ENTITY_KEYS_SHOWN = 50;
 const GROUPS_EVERY_MS = 2000;
 /** The worst comes first. */
-const GROUP_STATES = ["lost", "no majority", "no leader", "at risk", "moving", "ok"];
+const GROUP_STATES = ["lost", "no majority", "no leader", "at risk", "healing", "moving", "ok"];
 
 /** @param {{entities: string[], groups: EntityGroup[], waits_for: string | null}} status */
 function showGroups({ entities, groups, waits_for: waitsFor }) {

@@ -1,7 +1,7 @@
 //! The keyspaces of the groups: one with the rows of each replica, and one with the records and entries of all.
 
-use crate::raft::Replica;
 use crate::raft::message::{Entry, Record};
+use crate::raft::{Output, Replica};
 use crate::rows::join;
 use bytes::Bytes;
 use ringwork_core::ids::{Generation, Partition};
@@ -13,12 +13,16 @@ use ringwork_core::wire::{Wire, WireError, stored};
 use ringwork_runtime::storage::groups::SERVICE;
 use serde::{Deserialize, Serialize};
 use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
 
 /// The number of a group.
 pub(crate) type GroupId = u16;
 
 /// Keys in the keyspace of the logs.
 pub(crate) const CREATION: &[u8] = b"creation";
+pub(crate) const DISK: &[u8] = b"d";
 const ENTRY: &[u8] = b"e";
 pub(crate) const OWN_ROUNDS: &[u8] = b"o";
 pub(crate) const PROGRESS: &[u8] = b"p";
@@ -52,13 +56,12 @@ pub(crate) struct Page {
     pub(crate) next: Option<Blob>,
 }
 
-/// An open keyspace. The engine panics on some kinds of damage; here that is an error of the one read.
+/// An open keyspace.
 #[derive(Clone)]
-pub(crate) struct Table(OpenTree);
-
-fn guarded<T>(read: impl FnOnce() -> Result<T, StoreError>) -> Result<T, StoreError> {
-    catch_unwind(AssertUnwindSafe(read))
-        .unwrap_or_else(|_| Err(StoreError::Damaged("the engine has panicked".into())))
+pub(crate) struct Table {
+    open: OpenTree,
+    /// Shared with its clones and snapshots.
+    is_damaged: Arc<AtomicBool>,
 }
 
 pub(crate) fn parse<T: Wire>(value: &[u8]) -> Result<T, StoreError> {
@@ -69,15 +72,32 @@ pub(crate) fn parse<T: Wire>(value: &[u8]) -> Result<T, StoreError> {
 impl Table {
     /// It may wait for the disk.
     pub(crate) fn open(store: &dyn Store, id: &KeyspaceId) -> Result<Self, StoreError> {
-        store.open(id).map(Self)
+        store.open(id).map(|open| Self { open, is_damaged: Arc::default() })
     }
 
     pub(crate) fn snapshot(&self) -> Self {
-        Self(OpenTree { slot: self.0.slot, tree: self.0.tree.snapshot() })
+        Self { open: OpenTree { slot: self.open.slot, tree: self.open.tree.snapshot() }, ..self.clone() }
+    }
+
+    pub(crate) fn is_damaged(&self) -> bool {
+        self.is_damaged.load(Relaxed)
+    }
+
+    pub(crate) fn set_damaged(&self, is_damaged: bool) {
+        self.is_damaged.store(is_damaged, Relaxed);
+    }
+
+    /// A panic costs the one read.
+    fn guarded<T>(&self, read: impl FnOnce() -> Result<T, StoreError>) -> Result<T, StoreError> {
+        let result = catch_unwind(AssertUnwindSafe(read));
+        if matches!(result, Ok(Err(StoreError::Damaged(_)))) {
+            self.set_damaged(true);
+        }
+        result.unwrap_or_else(|_| Err(StoreError::Broken("the engine has panicked".into())))
     }
 
     pub(crate) fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
-        guarded(|| self.0.tree.get(key))
+        self.guarded(|| self.open.tree.get(key))
     }
 
     pub(crate) fn read<T: Wire>(&self, key: &[u8]) -> Result<Option<T>, StoreError> {
@@ -94,7 +114,7 @@ impl Table {
         }
         let mut visit =
             |key: &[u8], value: &[u8]| if goes_on(key, value) { Flow::Continue(()) } else { Flow::Break(()) };
-        guarded(|| self.0.tree.scan(range, Direction::Ascending, &mut visit))
+        self.guarded(|| self.open.tree.scan(range, Direction::Ascending, &mut visit))
     }
 
     pub(crate) fn last_key(&self, range: &KeyRange) -> Result<Option<Bytes>, StoreError> {
@@ -103,7 +123,7 @@ impl Table {
             last = Some(Bytes::copy_from_slice(key));
             Flow::Break(())
         };
-        guarded(|| self.0.tree.scan(range, Direction::Descending, &mut visit))?;
+        self.guarded(|| self.open.tree.scan(range, Direction::Descending, &mut visit))?;
         Ok(last)
     }
 
@@ -133,24 +153,58 @@ impl Table {
     }
 
     pub(crate) fn write(&self, key: Bytes, value: Option<Bytes>) -> Write {
-        Write { tree: self.0.slot, key, value }
+        Write { tree: self.open.slot, key, value }
     }
 
     pub(crate) fn put<T: Wire>(&self, key: Bytes, value: &T) -> Result<Write, WireError> {
         Ok(self.write(key, Some(stored(value)?.into())))
     }
 
-    /// Opens a replica from the keyspace of the logs. One entry is in memory at a time.
-    pub(crate) fn replica(&self, group: GroupId, record: Record, seed: u64) -> Result<Replica, StoreError> {
+    /// The rows of an entry, from the keyspace of the logs.
+    pub(crate) fn entry_rows(&self, group: GroupId, index: u64) -> Option<Blob> {
+        match self.read(&entry_key(group, index)) {
+            Ok(Some(Entry::Rows(rows))) => Some(rows),
+            other => {
+                tracing::error!(group, index, error = ?other.err(), "cannot read an entry of a log of entities");
+                None
+            }
+        }
+    }
+
+    /// Takes what a replica stores in the keyspace of the logs.
+    pub(crate) fn add_writes(
+        &self,
+        group: GroupId,
+        output: &mut Output,
+        writes: &mut Vec<Write>,
+    ) -> Result<(), WireError> {
+        for (index, entry) in std::mem::take(&mut output.entries) {
+            let key = entry_key(group, index);
+            writes.push(if let Some(entry) = entry { self.put(key, &entry)? } else { self.write(key, None) });
+        }
+        writes.extend(output.record.take().map(|record| self.put(record_key(group), &record)).transpose()?);
+        Ok(())
+    }
+
+    /// Opens a replica from the keyspace of the logs, with the reason if its log is incomplete. One entry is in memory
+    /// at a time.
+    pub(crate) fn replica(&self, group: GroupId, record: Record, seed: u64) -> (Replica, Option<StoreError>) {
         let mut failure = None;
+        let (mut term, latest) = (record.base.term, record.term);
         let entries = (record.base.index + 1..).map_while(|index| {
-            self.read::<Entry>(&entry_key(group, index)).map_err(|error| failure = Some(error)).ok()?
+            let read = self.read::<Entry>(&entry_key(group, index)).and_then(|entry| match entry {
+                Some(entry) if !entry.can_follow(&mut term, latest) => {
+                    Err(StoreError::Damaged(format!("entry {index} of group {group} is impossible")))
+                }
+                entry => Ok(entry),
+            });
+            read.map_err(|error| failure = Some(error)).ok()?
         });
         let replica = Replica::open(record, entries, seed);
 
         if replica.last().index < replica.record().applied && !replica.record().needs_copy {
             failure.get_or_insert(StoreError::Damaged(format!("the log of group {group} lacks entries")));
         }
-        failure.map_or(Ok(replica), Err)
+        (replica, failure)
     }
 }

@@ -1,6 +1,7 @@
 //! The actor that hosts the groups of one worker thread. It runs their rounds together: one write to the store, one
 //! sync, and one frame for each other node. Calls run as they arrive; all that changes a replica waits for a round.
 
+mod damage;
 mod moving;
 mod round;
 
@@ -12,10 +13,11 @@ use crate::local::{Local, Summary};
 use crate::mutant::{Mutant, planted};
 use crate::placement;
 use crate::protocol::{Fault, Order, ReplicaStatus, ReplyTo, Task, encoded};
-use crate::raft::message::{Config, Message, Position, ReplicaId};
+use crate::raft::message::{Config, Fitness, Message, Position, ReplicaId};
 use crate::raft::{Replica, Situation};
 use actix::{Actor, AsyncContext, Context, Handler, SpawnHandle};
 use ringwork_core::cluster::membership::TargetKey;
+use ringwork_core::cluster::metadata::features::DISK_HEALTH;
 use ringwork_core::ids::{Generation, NodeId};
 use ringwork_core::knobs;
 use ringwork_core::wire::WireError;
@@ -49,6 +51,14 @@ pub(crate) enum Event {
         reply: ReplyTo,
     },
     Order(GroupId, Order, ReplyTo),
+    /// For a leader. It replies with the nodes of the voters.
+    Compare {
+        group: GroupId,
+        id: u64,
+        reply: ReplyTo,
+    },
+    /// The store has found damage in these rows.
+    Damaged(GroupId, Generation),
     Completion {
         group: GroupId,
         term: u64,
@@ -67,6 +77,7 @@ pub(crate) enum Event {
 pub(crate) enum Change {
     Messages(NodeId, Vec<(GroupId, Message)>),
     Reconnected(NodeId),
+    StoreLogsAgain(ReplyTo),
     /// It changes nothing, but needs the applied rows in the store.
     Copy(GroupId, Blob, ReplyTo),
     /// The end of a copy; `None` if it has failed.
@@ -104,6 +115,7 @@ struct Group {
     /// No leader has answered the last question.
     is_silent: bool,
     is_doubted: bool,
+    comparand: Option<damage::Comparand>,
 }
 
 /// What all groups of a round know about the node.
@@ -114,15 +126,37 @@ struct Surroundings {
     reachable: Vec<NodeId>,
     may_vote: bool,
     may_lead: bool,
+    fitness: Fitness,
+    may_tell_fitness: bool,
     disk: u64,
     log_bytes_max: usize,
     target: Option<TargetKey>,
 }
 
 impl Surroundings {
-    fn of<'a>(&'a self, intended: &'a [NodeId]) -> Situation<'a> {
-        let Self { now, slack, may_lead, log_bytes_max, .. } = *self;
-        Situation { now, slack, reachable: &self.reachable, intended, may_lead, log_bytes_max }
+    fn of<'a>(&'a self, intended: &'a [NodeId], rows: Option<&Table>) -> Situation<'a> {
+        let Self { now, slack, fitness, may_tell_fitness, log_bytes_max, .. } = *self;
+        let has_damaged_rows = rows.is_some_and(Table::is_damaged);
+        Situation {
+            now,
+            slack,
+            reachable: &self.reachable,
+            intended,
+            may_lead: self.may_lead && !has_damaged_rows,
+            has_damaged_rows,
+            fitness,
+            may_tell_fitness,
+            log_bytes_max,
+        }
+    }
+}
+
+impl Group {
+    /// Whether its replica cannot serve before it has rows of another one.
+    fn needs_copy(&self) -> bool {
+        let lacks_rows =
+            |replica: &Replica| replica.record().needs_copy || self.is_copying && !replica.leads();
+        self.is_damaged() || self.replica.as_ref().is_some_and(lacks_rows)
     }
 }
 
@@ -211,6 +245,14 @@ impl Host {
             Event::Order(group, Order::Recreate { term }, reply) => {
                 self.prepare_to_recreate(group, term, reply)
             }
+            Event::Order(group, Order::Checksum { id }, reply) => {
+                reply.send(encoded(&self.checksum(group, id)))
+            }
+            Event::Order(group, Order::Condemn { generation }, reply) => {
+                self.condemn(group, generation, reply)
+            }
+            Event::Compare { group, id, reply } => self.begin_comparison(group, id, reply),
+            Event::Damaged(group, generation) => self.note_damage(group, generation),
             Event::Open(replicas) => {
                 for (group, replica, rows) in replicas {
                     let group = self.groups.entry(group).or_default();
@@ -270,7 +312,7 @@ impl Host {
             term: replica.term(),
             leader: replica.leader(),
             last: replica.last(),
-            needs_copy: replica.record().needs_copy,
+            needs_copy: group.needs_copy(),
             missing: BTreeSet::from_iter(missing.map(|(_, node)| node)).into_iter().collect(),
             config,
         })
@@ -293,12 +335,19 @@ impl Host {
         reachable.retain(|member| caller.reaches(*member));
 
         let groups = placement::groups(state.size());
+        let fitness = match () {
+            () if node.store.space().is_some_and(|space| space.is_full()) => Fitness::Full,
+            () if node.storage.is_slow() => Fitness::Slow,
+            () => Fitness::Fit,
+        };
         let now = Surroundings {
             now: node.clock.moment(),
             slack: self.surroundings.slack,
             reachable,
             may_vote,
             may_lead: !node.is_stopping(),
+            fitness,
+            may_tell_fitness: fitness != Fitness::Fit && node.metadata.is_active(DISK_HEALTH),
             disk,
             log_bytes_max: knobs::bound("KiB of a log", LOG_KIB_MAX / groups.len()) * 1024,
             target: Some(state.target().key()),
@@ -314,6 +363,12 @@ impl Host {
         for member in now.reachable.iter().filter(|member| !before.reachable.contains(member)) {
             self.changes.push((Change::Reconnected(*member), None));
         }
+        let has_other_fitness =
+            (before.fitness, before.may_tell_fitness) != (now.fitness, now.may_tell_fitness);
+        if has_other_fitness {
+            // A leader learns of it with the next acknowledgement.
+            self.groups.values_mut().for_each(|group| group.is_doubted = true);
+        }
         if before.disk != now.disk || self.is_tick_due {
             // Before any further message is read.
             let replicas = self.groups.values_mut().filter_map(|group| group.replica.as_mut());
@@ -321,7 +376,8 @@ impl Host {
                 .filter(|it| it.record().disk != disk)
                 .for_each(|it| it.retire(self.local.random(), disk));
         }
-        (before.target, &before.reachable, before.disk) != (now.target, &now.reachable, now.disk)
+        has_other_fitness
+            || (before.target, &before.reachable, before.disk) != (now.target, &now.reachable, now.disk)
     }
 
     fn publish_summary(&mut self) {
@@ -329,6 +385,8 @@ impl Host {
         let mut summary = Summary { target, ..Summary::default() };
 
         for group in self.groups.values_mut() {
+            group.comparand.take_if(|comparand| comparand.is_forgotten(now));
+            let is_damaged = group.is_damaged();
             let Some(replica) = &group.replica else {
                 let is_lacking = group.intended.contains(&self.local.node.id);
                 summary.misplaced += usize::from(is_lacking);
@@ -337,12 +395,16 @@ impl Host {
             };
             summary.replicas += 1;
             summary.led += usize::from(group.leader.is_some());
-            summary.passable += usize::from(replica.could_pass_on(self.surroundings.of(&group.intended)));
+            summary.passable += usize::from(
+                replica.could_pass_on(self.surroundings.of(&group.intended, group.rows.as_ref())),
+            );
             summary.misplaced += usize::from(!may_vote || !replica.is_placed(&group.intended));
+            summary.damaged += usize::from(is_damaged);
 
             // A replica that is no member hears of no leader, so it has to ask.
             let is_member = replica.config().is_voter(replica.id());
-            let is_leaderless = replica.leader().is_none() && (is_member || group.is_silent);
+            let is_leaderless =
+                replica.leader().is_none() && (is_member || group.is_silent) || is_damaged && replica.leads();
             group.leaderless_since = is_leaderless.then(|| group.leaderless_since.unwrap_or(now));
             let is_leaderless = group.leaderless_since.is_some_and(|since| now > since + LEADERLESS_AFTER);
 
@@ -355,7 +417,9 @@ impl Host {
         }
 
         let before = std::mem::replace(&mut locked(&self.local.summaries)[self.number], summary);
-        let for_ring = |summary: Summary| (summary.target, summary.misplaced == 0, summary.replicas == 0);
+        let for_ring = |summary: Summary| {
+            (summary.target, summary.misplaced + summary.damaged == 0, summary.replicas == 0)
+        };
         if for_ring(before) != for_ring(summary) {
             groups::note_change(&self.local.node);
         }

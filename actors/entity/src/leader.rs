@@ -16,16 +16,18 @@ use crate::local::Local;
 use crate::method::Outcome;
 use crate::mutant::{Mutant, planted};
 use crate::protocol::{Answer, Fault, Read, ReplyTo, Task, encoded};
-use crate::raft::Replica;
+use crate::raft::{Replica, Situation};
 use crate::rows::{self, Address};
 use calls::Invocation;
 pub(crate) use jobs::{StoredJob, deliver};
 pub(crate) use pending::EntryRows;
 use pending::{Deferred, Pending};
+use ringwork_core::ids::NodeId;
 use ringwork_core::module::outbox::Job;
 use ringwork_core::module::store::KeyRange;
 use ringwork_core::wire::WireError;
 use ringwork_core::wire::blob::Blob;
+use ringwork_runtime::context::groups;
 use ringwork_runtime::platform::time::Moment;
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -72,6 +74,8 @@ pub(crate) struct Leader {
     /// The snapshots for which messages are held back, and until when.
     holds: BTreeMap<u64, Moment>,
     restore: Option<backup::Restore>,
+    /// See [`Replica::needed_full_followers`].
+    full_followers: Vec<NodeId>,
 }
 
 impl Leader {
@@ -93,6 +97,7 @@ impl Leader {
             jobs: Default::default(),
             followers: Default::default(),
             holds: BTreeMap::new(),
+            full_followers: Vec::new(),
             local,
             shared,
             group,
@@ -149,6 +154,25 @@ impl Leader {
         self.pending.reply(reply, done.map(|()| Blob::default()).map_err(Fault::Error));
     }
 
+    /// Adds the entry after which all replicas compare their rows. `answer` is sent when it is committed.
+    pub(crate) fn ask_for_comparison(&mut self, id: u64, reply: ReplyTo, answer: Answer) {
+        let row = vec![rows::COMPARISON].into();
+        self.pending.write([(row, Some(id.to_be_bytes().to_vec().into()))].into());
+        self.pending.reply(reply, answer);
+    }
+
+    /// Why the group takes only reads and deletes, if it does.
+    fn lack_of_space(&self) -> Option<String> {
+        let of_followers = || {
+            let names = self.local.caller.names(&self.full_followers);
+            format!(
+                "the disk of {names} is nearly full, and no majority has room; the group takes only reads and deletes"
+            )
+        };
+        let own = groups::without_space(&self.local.node).map(|refusal| refusal.to_string());
+        own.or_else(|| (!self.full_followers.is_empty()).then(of_followers))
+    }
+
     pub(crate) fn complete(&mut self, completion: Completion) {
         match completion {
             Completion::Method(address, outcome) => self.unlock(&address, outcome.map_err(Fault::Error)),
@@ -157,7 +181,9 @@ impl Leader {
     }
 
     /// The leader's part of a round.
-    pub(crate) fn advance(&mut self, replica: &mut Replica, now: Moment) -> Result<(), WireError> {
+    pub(crate) fn advance(&mut self, replica: &mut Replica, situation: Situation) -> Result<(), WireError> {
+        let now = situation.now;
+        self.full_followers = replica.needed_full_followers(situation);
         self.holds.retain(|_, until| now < *until);
         self.followers.release_expired(now);
 
@@ -215,6 +241,8 @@ impl Leader {
     /// If the pool is full, the reply is dropped, and the caller asks again.
     fn read_on_pool(&self, reply: ReplyTo, read: impl FnOnce(&Table) -> Answer + Send + 'static) {
         let rows = self.pending.stored.snapshot();
-        let _ = self.local.node.spawner.on_pool(move || reply.send(read(&rows)));
+        let answer =
+            move || read(&rows).map_err(|fault| if rows.is_damaged() { Fault::Later } else { fault });
+        let _ = self.local.node.spawner.on_pool(move || reply.send(answer()));
     }
 }

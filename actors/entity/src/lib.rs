@@ -22,6 +22,8 @@ mod disk;
 mod encoding;
 mod entity;
 mod error;
+#[cfg(any(test, fuzzing))]
+pub mod fuzzing;
 #[doc(hidden)]
 pub mod generated;
 mod host;

@@ -16,6 +16,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex, OnceLock};
+use std::time::Duration;
 
 /// Makes a shared value for one thread.
 pub(crate) type MakeShared = Box<dyn Fn() -> Rc<dyn Any> + Send + Sync>;
@@ -34,6 +35,8 @@ pub(crate) struct Summary {
     pub(crate) without_majority: usize,
     /// They lack a voter, and cannot lose another one.
     pub(crate) at_risk: usize,
+    /// Their rows here are damaged.
+    pub(crate) damaged: usize,
 }
 
 /// What shows that a disk was rolled back: see [`Progress`].
@@ -49,11 +52,18 @@ pub(crate) struct Witness {
     pub(crate) greeted: BTreeSet<NodeId>,
     /// All members have been asked, or have been waited for long enough.
     pub(crate) may_vote: bool,
+    /// The data directory is a copy, and not every member has said yet that it is not old. It is waited for without a
+    /// limit, because the one that is missing may be the only other node with an entry that the copy lacks.
+    pub(crate) is_unconfirmed_copy: bool,
 }
 
 impl Witness {
     pub(crate) fn trusts(&self, node: NodeId) -> bool {
         self.may_vote && self.greeted.contains(&node)
+    }
+
+    pub(crate) fn store_again(&mut self) {
+        self.unstored.extend(self.heard.keys());
     }
 
     pub(crate) fn hear(&mut self, progress: Progress) {
@@ -86,6 +96,14 @@ pub(crate) struct Local {
     pub(crate) snapshots: Mutex<BTreeMap<u64, Snapshot>>,
     pub(crate) draw: Mutex<Draw>,
     pub(crate) counters: Counters,
+    pub(crate) scrub_interval: Duration,
+    pub(crate) scrub_bytes_per_second: u64,
+    /// When each replica here has last applied the entry of a comparison.
+    pub(crate) compared_at: Mutex<BTreeMap<GroupId, Moment>>,
+    /// The groups whose last comparison from here has found differences, and no majority.
+    pub(crate) differing: Mutex<BTreeSet<GroupId>>,
+    /// Held while a checksum is computed.
+    pub(crate) checksums: tokio::sync::Semaphore,
 }
 
 #[derive(Default)]
@@ -94,6 +112,7 @@ pub(crate) struct Counters {
     pub(crate) failures: AtomicU64,
     pub(crate) leaderships: AtomicU64,
     pub(crate) messages: AtomicU64,
+    pub(crate) replaced: AtomicU64,
 }
 
 impl Local {

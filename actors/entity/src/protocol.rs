@@ -4,7 +4,7 @@ use crate::disk::{GroupId, Page};
 use crate::error::EntityError;
 use crate::raft::message::{Config, Members, Message, Position, ReplicaId};
 use crate::rows::Address;
-use ringwork_core::ids::NodeId;
+use ringwork_core::ids::{Generation, NodeId};
 use ringwork_core::module::call_id::CallId;
 use ringwork_core::module::outbox::Job;
 use ringwork_core::wire::blob::Blob;
@@ -95,6 +95,25 @@ pub(crate) enum Order {
     Retire { id: ReplicaId, term: Option<u64> },
     /// `()`. Creates the group again, empty.
     Recreate { term: u64 },
+    /// [`Checksumming`]. Of the rows just after the entry that has this id. The first question begins it.
+    Checksum { id: u64 },
+    /// `()`. These rows differ from those of a majority.
+    Condemn { generation: Generation },
+}
+
+#[derive(Clone, Copy, Serialize, Deserialize)]
+pub(crate) enum Checksumming {
+    NotReached,
+    Running,
+    Failed,
+    Done(Checksum),
+}
+
+#[derive(Clone, Copy, Serialize, Deserialize)]
+pub(crate) struct Checksum {
+    pub(crate) sum: u128,
+    /// The node's boot number, and the keyspace.
+    pub(crate) rows: (u32, Generation),
 }
 
 #[derive(Serialize, Deserialize)]
@@ -104,6 +123,7 @@ pub(crate) struct ReplicaStatus {
     pub(crate) leader: Option<NodeId>,
     pub(crate) last: Position,
     pub(crate) config: Config,
+    /// Its rows are missing, damaged, or too old for the leader's log.
     pub(crate) needs_copy: bool,
     /// The voters that it cannot reach, if that leaves no majority.
     pub(crate) missing: Vec<NodeId>,

@@ -11,13 +11,19 @@ mod leading;
 mod log;
 mod members;
 pub(crate) mod message;
+#[cfg(test)]
+mod tests;
+#[cfg(any(test, fuzzing))]
+pub(crate) mod trial;
 
 use crate::mutant::{Mutant, planted};
 use election::Election;
 use leading::Leading;
 pub(crate) use leading::Ticket;
 use log::Payloads;
-use message::{Acknowledgement, Append, Body, Config, Entry, Members, Message, Position, Record, ReplicaId};
+use message::{
+    Acknowledgement, Append, Body, Config, Entry, Fitness, Members, Message, Position, Record, ReplicaId,
+};
 use ringwork_core::ids::NodeId;
 use ringwork_core::wire::blob::Blob;
 use ringwork_runtime::platform::time::Moment;
@@ -34,7 +40,12 @@ pub(crate) struct Situation<'a> {
     pub(crate) reachable: &'a [NodeId],
     /// The nodes that should be the voters. The first one should lead.
     pub(crate) intended: &'a [NodeId],
+    /// The node does not stop, and the replica's rows are not damaged.
     pub(crate) may_lead: bool,
+    pub(crate) has_damaged_rows: bool,
+    pub(crate) fitness: Fitness,
+    /// All members know [`Body::Unfit`].
+    pub(crate) may_tell_fitness: bool,
     /// How much of the log is kept for a follower that is away.
     pub(crate) log_bytes_max: usize,
 }
@@ -110,6 +121,10 @@ impl Replica {
         self.raft.log().last_position().into()
     }
 
+    pub(crate) fn leads(&self) -> bool {
+        self.leading.is_some()
+    }
+
     pub(crate) fn config(&self) -> &Config {
         &self.config
     }
@@ -172,6 +187,7 @@ impl Replica {
             Body::Invite => self.send(from, node, Body::Accept),
             Body::Accept => self.note_accepted(from, node),
             Body::Gone => _ = self.gone.insert(from),
+            Body::Unfit(fitness) => self.note_unfit(from, fitness),
         }
     }
 
@@ -221,8 +237,13 @@ impl Replica {
         }
 
         let last = if self.record.needs_copy { Position::default() } else { self.last() };
-        let acknowledgement =
-            Acknowledgement { term: self.term(), sequence, last, may_lead: situation.may_lead };
+        let is_fit = situation.fitness == Fitness::Fit;
+        if !is_fit && situation.may_tell_fitness {
+            self.send(from, node, Body::Unfit(situation.fitness));
+        }
+
+        let may_lead = situation.may_lead && (is_fit || situation.may_tell_fitness);
+        let acknowledgement = Acknowledgement { term: self.term(), sequence, last, may_lead };
         self.send(from, node, Body::Acknowledge(acknowledgement));
     }
 
@@ -250,6 +271,10 @@ impl Replica {
     pub(crate) fn end_round(&mut self, situation: Situation, read: &dyn Fn(u64) -> Option<Blob>) -> Output {
         self.replicate(situation, read);
         self.checkpoint(situation);
+        self.take_output()
+    }
+
+    pub(crate) fn take_output(&mut self) -> Output {
         self.output.record = std::mem::take(&mut self.has_new_record).then(|| self.record.clone());
         std::mem::take(&mut self.output)
     }

@@ -13,6 +13,8 @@ use std::ops::Bound;
 
 pub(crate) const KEY_BYTES_MAX: usize = 1024;
 
+/// The id of the last comparison of the replicas. First, so that it begins the entry that has it.
+pub(crate) const COMPARISON: u8 = b'a';
 /// The backup that is or was restored.
 pub(crate) const RESTORE: u8 = b'b';
 /// A time, and the row of the message or effect that was started then. It is due whatever the leader's clock says.

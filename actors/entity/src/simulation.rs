@@ -35,6 +35,9 @@ use tokio::time::{sleep, timeout};
 
 /// A rollback that no other node can witness loses writes. The others concern only modules that merge.
 const OTHER_FAULTS: [&str; 3] = ["unheard-life", "metadata", "handoff-paused"];
+const DAMAGE_FAULTS: [&str; 4] =
+    ["bad-block", "bad-journal", "bad-journal-while-away", "bad-journal-while-away"];
+const DAMAGE_FOR: Duration = Duration::from_secs(100);
 const STEP_WITHIN: Duration = Duration::from_secs(120);
 const CLOCK_JUMP_MS_MAX: i64 = 3_600_000;
 const POLL: Duration = Duration::from_millis(500);
@@ -360,6 +363,11 @@ pub fn run_seed<E: Hosted>(
 ) -> Report {
     let mut plan = Plan { keys: 0, ..Plan::of(seed, |_| E::NAME) };
     plan.faults.retain(|name| !OTHER_FAULTS.contains(name));
+    if seed % 6 == 1 {
+        // A disk is only damaged while the cluster is whole, which is rare among other faults.
+        plan =
+            Plan { faults: DAMAGE_FAULTS.into(), founders: 3, churn: false, faults_for: DAMAGE_FOR, ..plan };
+    }
     let end = Box::new(move |cluster: Cluster<E>| -> Later<()> {
         Box::pin(async move {
             advance_clocks(cluster.world());

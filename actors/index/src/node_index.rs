@@ -165,7 +165,13 @@ impl NodeIndex {
 
     /// Checks the files if a search has failed since the last call. A damaged index has to be built again.
     pub fn check(&self) -> Result<(), IndexError> {
-        if self.is_suspect.swap(false, Ordering::Relaxed) { check_files(&self.index) } else { Ok(()) }
+        if self.is_suspect.swap(false, Ordering::Relaxed) { self.verify() } else { Ok(()) }
+    }
+
+    /// Checks the files.
+    #[doc(hidden)]
+    pub fn verify(&self) -> Result<(), IndexError> {
+        check_files(&self.index)
     }
 
     fn writing(&self) -> MutexGuard<'_, Writing> {

@@ -582,6 +582,11 @@ impl Vnode for Kv {
         .and_then(|item| parts::whole(snapshot, item))
         {
             Ok(item) => visit(item),
+            // Of a damaged keyspace only some rows are left, and the other objects must still move.
+            Err(KvError::MissingPart(_)) => {
+                snapshot.skipped_unreadable();
+                Flow::Continue(())
+            }
             Err(error) => {
                 failed = Some(error);
                 Flow::Break(())

@@ -92,6 +92,7 @@ impl AppState {
             && !self.core.is_stopping()
             && !self.core.is_outside()
             && !access::is_locked(self)
+            && !self.core.is_disk_hung()
     }
 
     /// Returns a module's handler state. Fails if the node does not run the module.

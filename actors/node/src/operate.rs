@@ -7,6 +7,7 @@ pub mod cluster;
 pub(crate) mod compact;
 mod dashboard;
 mod described;
+mod disk;
 pub(crate) mod doctor;
 pub mod handoff;
 pub(crate) mod health;

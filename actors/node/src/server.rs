@@ -10,6 +10,7 @@ use crate::operate;
 use crate::security::proxies::Proxies;
 use crate::security::{SECURITY_REQUIRED, Security, TRUSTED_PROXIES};
 use crate::settings::resources::{MemoryShares, free_bytes_min};
+use crate::settings::scrub::ScrubSettings;
 use crate::settings::{self, ClusterSettings, Engine, QuorumSetting, Settings};
 use actix_web::dev::ServerHandle;
 use actix_web::{App, web};
@@ -105,7 +106,17 @@ pub struct Served {
 
 /// Starts the node that `settings` describe, with `modules`, and serves HTTP. Must run in an actix system.
 pub async fn serve(settings: &Settings, modules: Modules) -> Result<Served, ServeError> {
-    serve_over(settings, keep_of(settings), false, Vec::new(), modules).await
+    serve_recovering(settings, Recovery::None, Vec::new(), modules).await
+}
+
+/// What an operator has allowed a start to do about lost data.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Recovery {
+    None,
+    /// Replace a lost store with an empty one, and fetch the data from other replicas.
+    Rebuild,
+    /// Go on without the data that a damaged store has lost, although there is no other copy.
+    AcceptLoss,
 }
 
 fn keep_of(settings: &Settings) -> DataLocation {
@@ -127,7 +138,17 @@ pub async fn serve_program(
     run_time: Vec<RunTimeSetting>,
     modules: Modules,
 ) -> Result<Served, ServeError> {
-    serve_over(settings, keep_of(settings), rebuild, run_time, modules).await
+    let recovery = if rebuild { Recovery::Rebuild } else { Recovery::None };
+    serve_recovering(settings, recovery, run_time, modules).await
+}
+
+pub(crate) async fn serve_recovering(
+    settings: &Settings,
+    recovery: Recovery,
+    run_time: Vec<RunTimeSetting>,
+    modules: Modules,
+) -> Result<Served, ServeError> {
+    serve_over(settings, keep_of(settings), recovery, run_time, modules).await
 }
 
 /// Like [`serve`], with a store supplied by the caller.
@@ -138,24 +159,24 @@ pub async fn serve_given(
     modules: Modules,
 ) -> Result<Served, ServeError> {
     let keep = DataLocation::Given { store, directory: None, machine_boot: None };
-    serve_over(settings, keep, false, Vec::new(), modules).await
+    serve_over(settings, keep, Recovery::None, Vec::new(), modules).await
 }
 
 /// The future is boxed, or each crate that awaits it would compile the node and its HTTP server again.
 fn serve_over(
     settings: &Settings,
     keep: DataLocation,
-    rebuild: bool,
+    recovery: Recovery,
     run_time: Vec<RunTimeSetting>,
     modules: Modules,
 ) -> LocalBoxFuture<'_, Result<Served, ServeError>> {
-    Box::pin(start_serving(settings, keep, rebuild, run_time, modules))
+    Box::pin(start_serving(settings, keep, recovery, run_time, modules))
 }
 
 async fn start_serving(
     settings: &Settings,
     keep: DataLocation,
-    rebuild: bool,
+    recovery: Recovery,
     run_time: Vec<RunTimeSetting>,
     modules: Modules,
 ) -> Result<Served, ServeError> {
@@ -173,8 +194,9 @@ async fn start_serving(
     let certificates = certificates(settings)?;
     let mut options = node_options(settings, keep, Placement::Adopted(workers))?;
     options.transport = Transport::secured(certificates.clone());
-    options.rebuild = rebuild;
+    options.rebuild = recovery == Recovery::Rebuild;
     let builder = member_builder(settings, options);
+    let builder = if recovery == Recovery::AcceptLoss { builder.accept_loss() } else { builder };
 
     // A path is looked up in this order: most requests are for the modules that come with ringwork, and no other
     // module can take a path of the operators.
@@ -262,6 +284,9 @@ fn member_builder(settings: &Settings, options: NodeOptions) -> NodeBuilder {
         crate::settings::TransferPriority::Requests => TransferPriority::Requests,
         crate::settings::TransferPriority::Transfers => TransferPriority::Transfers,
     });
+    let scrub = settings.section::<ScrubSettings>();
+    let builder = builder.scrub_every(scrub.scrub_interval.duration(), scrub.scrub_bytes_per_second.bytes());
+
     if settings.cluster.ring_size == 0 { builder.take_any_ring_size() } else { builder }
 }
 

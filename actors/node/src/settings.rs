@@ -18,6 +18,7 @@ mod reference;
 #[doc(hidden)]
 pub mod resources;
 mod schema;
+pub(crate) mod scrub;
 mod sources;
 mod table;
 mod values;

@@ -5,7 +5,7 @@ use crate::command::client::{CliError, conclude};
 use crate::command::lifeline::{LIFELINE_FLAG, Lifeline};
 use crate::logging::{self, Log};
 use crate::modules::{Examples, Modules};
-use crate::server::{self, Served};
+use crate::server::{self, Recovery, Served};
 use crate::settings::{Override, Settings, Sources, environment};
 use clap::{Args, Parser};
 use futures_util::future::select_all;
@@ -32,6 +32,10 @@ pub struct StartArguments {
     /// member with --join.
     #[arg(long)]
     rebuild: bool,
+    /// Start a node that has no other copies although its store is damaged, without the data that is lost. The
+    /// damaged files are kept. Members of a cluster heal without it.
+    #[arg(long, conflicts_with = "rebuild")]
+    accept_loss: bool,
     /// Stop gracefully when the pipe on standard input closes; for programs that start nodes.
     #[arg(long = LIFELINE_FLAG, hide = true)]
     lifeline: bool,
@@ -177,7 +181,12 @@ async fn serve(
     let lifeline = arguments.lifeline.then(Lifeline::stdin).transpose();
     let mut lifeline = lifeline
         .map_err(|e| CliError::Usage(format!("--{} needs a pipe as standard input: {e}", LIFELINE_FLAG)))?;
-    let served = server::serve_program(settings, arguments.rebuild, vec![log_level], modules).await;
+    let recovery = match (arguments.rebuild, arguments.accept_loss) {
+        (true, _) => Recovery::Rebuild,
+        (_, true) => Recovery::AcceptLoss,
+        _ => Recovery::None,
+    };
+    let served = server::serve_recovering(settings, recovery, vec![log_level], modules).await;
     let served = served.map_err(|e| failed(e.to_string()))?;
     let core = served.node().core();
     tracing::info!(

@@ -6,6 +6,8 @@
 //! ones that update them (`cluster`, `repair`, `handoff`).
 
 pub(crate) mod completeness;
+#[doc(hidden)]
+pub mod disk;
 mod foreground;
 pub mod founding;
 #[doc(hidden)]

@@ -3,8 +3,10 @@
 
 mod certificate_care;
 mod copied;
+mod damage;
 mod directory;
 mod groups;
+mod healing;
 mod identity;
 mod keyspaces;
 mod old_data;
@@ -40,6 +42,7 @@ use ringwork_core::gossip::detector::Availability;
 use ringwork_core::module::call_id::CallId;
 use ringwork_core::module::entries;
 use ringwork_core::module::outbox::Effect;
+use ringwork_core::module::store::integrity::{SCRUB_BYTES_PER_SECOND, SCRUB_INTERVAL};
 use ringwork_core::module::vnode::{Vnode, service_name};
 use std::any::{Any, TypeId};
 use std::collections::BTreeMap;
@@ -86,6 +89,9 @@ pub struct NodeBuilder {
     settings: Vec<RunTimeSetting>,
     pub(crate) takes_any_ring_size: bool,
     pub(crate) transfer_priority: TransferPriority,
+    accepts_loss: bool,
+    scrub_interval: Duration,
+    scrub_bytes_per_second: u64,
 }
 
 impl NodeBuilder {
@@ -200,6 +206,9 @@ impl Node {
             settings,
             takes_any_ring_size: false,
             transfer_priority,
+            accepts_loss: false,
+            scrub_interval: SCRUB_INTERVAL,
+            scrub_bytes_per_second: SCRUB_BYTES_PER_SECOND,
         }
     }
 

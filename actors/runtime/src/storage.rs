@@ -26,6 +26,7 @@ mod shard;
 pub mod start_error;
 mod syncer;
 pub(crate) mod unverified;
+mod watch;
 
 pub use commit_file::LastCommitFile;
 #[doc(hidden)]
@@ -39,13 +40,14 @@ use crate::platform::time::{Clock, HybridClock, Moment, thread_cpu_time};
 use bytes::Bytes;
 use committer::{Committer, LastCommit};
 use queue::Queue;
-use ringwork_core::module::store::{KeyspaceId, OpenTree, Store, StoreError, Write};
+use ringwork_core::module::store::{KeyspaceId, OpenTree, Store, StoreError, TreeSlot, Write};
 use shard::Shard;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering, fence};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
-use tokio::sync::{Notify, oneshot, watch};
+use tokio::sync::{Notify, oneshot};
+use watch::DiskWatch;
 
 /// When an acknowledgement may be sent.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -80,6 +82,8 @@ const SHARD_PAUSE_TIMES: u32 = 20;
 const SHARD_PAUSE_MAX: Duration = Duration::from_secs(5);
 /// The CPU time of one in so many commits is measured, because reading it takes a system call.
 const MEASURED_EVERY: u64 = 31;
+/// The store has failed if a commit or a sync takes this long.
+const STALL_MAX: Duration = Duration::from_secs(60);
 /// The key in the node's keyspace whose value contains two numbers of 8 bytes each: the number of the last commit, and
 /// the latest time of the hybrid clock at any commit, in milliseconds.
 pub const COMMIT_NUMBER_KEY: &[u8] = b"commit-number";
@@ -117,7 +121,7 @@ struct Shared {
     stopping: AtomicBool,
     /// The committer ends as soon as nothing waits.
     may_end: AtomicBool,
-    failed: watch::Sender<Option<StoreError>>,
+    failed: tokio::sync::watch::Sender<Option<StoreError>>,
     /// The thread that holds this lock commits, and only it may take entries out of the queue, so that commits keep the
     /// order of the queue. `None` when no more commits are possible.
     state: Mutex<Option<CommitState>>,
@@ -128,6 +132,10 @@ struct Shared {
     is_wanted: AtomicBool,
     /// See [`Storage::locked_cpu_time`].
     locked_ns: AtomicU64,
+    disk: Arc<DiskWatch>,
+    node_slot: TreeSlot,
+    /// See [`Storage::last_acknowledged`].
+    acknowledged: AtomicU64,
     telemetry: Arc<Telemetry>,
 }
 
@@ -312,6 +320,7 @@ impl Storage {
         commit_file: Option<LastCommitFile>,
     ) -> Result<Self, StoreError> {
         let node = store.open(&KeyspaceId::Node)?;
+        let node_slot = node.slot;
         let (number, latest_ms) = read_last_commit(&node)?;
         let mut commit_file = commit_file;
         if let Some(commit_file) = &mut commit_file {
@@ -322,8 +331,9 @@ impl Storage {
         let mut committer =
             Committer::starting(store, node, last, durability, clock, hybrid, telemetry.clone());
         let no_thread = |error| StoreError::Broken(format!("the storage thread cannot be started: {error}"));
+        let disk = Arc::<DiskWatch>::default();
         if !as_task {
-            committer.sync_on_own_thread().map_err(no_thread)?;
+            committer.sync_on_own_thread(disk.clone()).map_err(no_thread)?;
         }
 
         let shared = Arc::new(Shared {
@@ -333,10 +343,13 @@ impl Storage {
             wake: as_task.then(Notify::new),
             stopping: AtomicBool::new(false),
             may_end: AtomicBool::new(false),
-            failed: watch::Sender::new(None),
+            failed: tokio::sync::watch::Sender::new(None),
             state: Mutex::new(Some(CommitState { committer, shards_pause_until: Moment::ZERO, rounds: 0 })),
             is_wanted: AtomicBool::new(false),
             locked_ns: AtomicU64::new(0),
+            disk,
+            node_slot,
+            acknowledged: AtomicU64::new(number),
             telemetry,
             syncs_always: durability == Durability::Sync,
         });
@@ -403,6 +416,40 @@ impl Storage {
     #[doc(hidden)]
     pub fn locked_cpu_time(&self) -> Duration {
         Duration::from_nanos(self.0.locked_ns.load(Ordering::Relaxed))
+    }
+
+    /// The number of the last commit that is as durable as an acknowledgement promises. Only a loss of data can take the
+    /// store back to before it, unless the node knows that it may have lost unsynced writes.
+    pub(crate) fn last_acknowledged(&self) -> u64 {
+        self.0.acknowledged.load(Ordering::Relaxed)
+    }
+
+    /// Whether the last syncs have taken long.
+    #[doc(hidden)]
+    pub fn is_slow(&self) -> bool {
+        self.0.disk.is_slow()
+    }
+
+    /// For how long a commit or a sync has not returned.
+    pub(crate) fn stalled_for(&self) -> Duration {
+        self.0.disk.stalled_for()
+    }
+
+    /// To be called every second, by a thread that does not wait for the disk. Fails the store if it hangs.
+    pub(crate) fn watch_disk(&self) {
+        self.0.disk.check();
+        if self.stalled_for() >= STALL_MAX {
+            let why =
+                format!("the disk hangs: a write or a sync has not returned for {} s", STALL_MAX.as_secs());
+            self.0.fail(StoreError::Broken(why));
+        }
+
+        // An idle node would never learn that its disk is fast again. The commit writes its number anyway.
+        if self.is_slow() && self.0.queue.is_empty() {
+            let probe =
+                Write { tree: self.0.node_slot, key: Bytes::from_static(COMMIT_NUMBER_KEY), value: None };
+            self.submit(vec![probe], true, drop);
+        }
     }
 
     /// Waits until everything submitted so far is committed, and also synced if `sync` is set.

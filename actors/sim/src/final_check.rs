@@ -81,6 +81,7 @@ impl World {
             })
         };
         self.down() == 0
+            && !self.machines.iter().any(|machine| machine.disk.is_damaged() && machine.is_up())
             && self.around.service.can_lose_a_disk(self)
             && self.serving().iter().all(distinct)
             && !history.power_losses.iter().chain(&history.wipes).any(soon)

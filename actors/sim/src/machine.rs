@@ -3,13 +3,14 @@
 //! one ends.
 
 use crate::clock::MachineClock;
-use crate::disk::{Disk, DiskCopy};
+use crate::disk::{Disk, DiskCopy, JournalDamage};
 use crate::history::{Operation, Outcome};
 use crate::host::{Host, Pace};
 use crate::network::{SimulatedNetwork, address_of};
 use crate::plan::Plan;
 use crate::service::{Service, ServiceClient};
 use crate::trace::Trace;
+use ringwork_core::module::store::integrity::SCRUB_BYTES_PER_SECOND;
 use ringwork_core::mutant::{Mutant, planted};
 use ringwork_core::ring::RingSize;
 use ringwork_node::server::{trial_options, wait_for_members};
@@ -34,6 +35,8 @@ const PATIENCE: Duration = Duration::from_secs(2);
 const SUPERVISED_AFTER: Duration = Duration::from_secs(2);
 /// A clone's number is its original's plus this.
 const CLONES_FROM: u8 = 100;
+/// How often the replicas of entities compare their rows, in half of the runs with faults.
+const COMPARE_EVERY: Duration = Duration::from_secs(10);
 
 /// A simulated machine that runs one node.
 pub struct Machine {
@@ -169,7 +172,11 @@ impl Machine {
         around.network.power_on(self.number);
         around.trace.note(&format!("{} starts", self.name()));
         self.started_at.borrow_mut().push(self.clock.moment());
-        let builder = around.service.host(Node::builder(self.options(around, seeds)));
+        let mut builder = Node::builder(self.options(around, seeds));
+        if !around.plan.faults.is_empty() && around.plan.seed % 4 < 2 {
+            builder = builder.scrub_every(COMPARE_EVERY, SCRUB_BYTES_PER_SECOND);
+        }
+        let builder = around.service.host(builder);
         let handles: Rc<RefCell<ProcessHandles>> = Rc::default();
         let (ours, service, rebuild) = (handles.clone(), around.service.clone(), self.rebuild.clone());
         let host = Host::start(async move {
@@ -351,6 +358,26 @@ impl Machine {
         self.disk.wipe(keep_ring);
         self.rings_lost.set(self.rings_lost.get() + u64::from(!keep_ring));
         self.rebuild.set(true);
+    }
+
+    /// Kills the process, and damages the record of its journal that is `back` before the last one.
+    #[doc(hidden)]
+    pub async fn damage_journal(
+        &self,
+        around: &Surroundings,
+        back: usize,
+        how: JournalDamage,
+        is_reboot: bool,
+    ) {
+        let name = self.name();
+        around
+            .trace
+            .note(&format!("the journal of {name} gets a {how:?} {back} from its end; reboot: {is_reboot}"));
+        if is_reboot {
+            around.network.power_off(self.number);
+        }
+        self.kill(around).await;
+        self.disk.damage_journal(back, how, is_reboot);
     }
 
     /// Kills the process and restores an old snapshot of the disk.

@@ -25,8 +25,19 @@ use tokio::time::{sleep, timeout};
 
 /// Faults that can lose acknowledged writes by destroying disks, or that violate the manual's requirements for clocks.
 /// They need an oracle that knows which writes may be lost.
-const NOT_FOR_WORKLOADS: [&str; 8] =
-    ["wipe", "gone", "removed-alive", "set-back", "snapshot", "unheard-life", "clock-jump", "metadata"];
+const NOT_FOR_WORKLOADS: [&str; 11] = [
+    "wipe",
+    "bad-block",
+    "bad-journal",
+    "bad-journal-while-away",
+    "gone",
+    "removed-alive",
+    "set-back",
+    "snapshot",
+    "unheard-life",
+    "clock-jump",
+    "metadata",
+];
 /// Faults that can end several processes at once. A module in memory does not outlast that.
 const NOT_FOR_MEMORY: [&str; 3] = ["power-loss", "replicas-away", "long-absence"];
 /// How far the clocks of two nodes differ at most, as with a time server.

@@ -521,6 +521,7 @@ impl World {
             faults.delay_ms.store(0, std::sync::atomic::Ordering::Relaxed);
             // A pending panic that no read has triggered yet would otherwise fire after healing.
             faults.panics.store(false, std::sync::atomic::Ordering::Relaxed);
+            machine.disk.verify_tables();
             machine.set_pace(Pace::Running);
             if let Some(core) = machine.core() {
                 let _ = core.handoff.set(None, Some(None));

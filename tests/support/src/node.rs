@@ -53,7 +53,7 @@ pub struct Launch {
     settings: Vec<String>,
     namespace: Option<String>,
     open_files: Option<u32>,
-    rebuild: bool,
+    flag: Option<&'static str>,
     variable: Option<(&'static str, &'static str)>,
 }
 
@@ -72,7 +72,7 @@ impl Launch {
             settings: Vec::new(),
             namespace: None,
             open_files: None,
-            rebuild: false,
+            flag: None,
             variable: None,
         }
     }
@@ -102,7 +102,12 @@ impl Launch {
 
     /// Passes `--rebuild`, which replaces a lost store with an empty one.
     pub fn rebuilding(self) -> Self {
-        Self { rebuild: true, ..self }
+        self.flag("--rebuild")
+    }
+
+    /// Passes one more flag.
+    pub fn flag(self, flag: &'static str) -> Self {
+        Self { flag: Some(flag), ..self }
     }
 
     /// Sets an environment variable.
@@ -152,9 +157,7 @@ impl Launch {
         for seed in &self.seeds {
             command.args(["--join", &seed.to_string()]);
         }
-        if self.rebuild {
-            command.arg("--rebuild");
-        }
+        command.args(self.flag);
         for setting in &self.settings {
             command.args(["--set", setting]);
         }

@@ -2,6 +2,8 @@
 //! of whole keyspaces. It decides what a storage engine has to guarantee and what each error means. It does not know
 //! any engine, nor when to commit or sync (the runtime's storage thread does).
 
+#[doc(hidden)]
+pub mod integrity;
 pub mod memory;
 
 use crate::ids::{Generation, Partition};
@@ -322,6 +324,12 @@ pub trait Store: Send + Sync + 'static {
     /// The space that the store uses, if it is on a disk.
     #[doc(hidden)]
     fn space(&self) -> Option<&dyn Space> {
+        None
+    }
+
+    /// What the store knows about its damage, if it can be damaged.
+    #[doc(hidden)]
+    fn integrity(&self) -> Option<&dyn integrity::Integrity> {
         None
     }
 }

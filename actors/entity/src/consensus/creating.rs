@@ -6,10 +6,10 @@
 //! node that is asked this gives up its own attempt. So of two attempts, one sees the other. A node opens its first
 //! replicas only if its disk is still the one that the creation names, so lost data never becomes an empty group.
 
-use super::opening::{Failure, disk_write};
+use super::opening::{COPIED_KEY, Failure, creation_writes, disk_writes};
 use super::{Consensus, hand_over};
 use crate::caller::locked;
-use crate::disk::{CREATION, Table, logs_id, record_key, rows_id};
+use crate::disk::{Table, logs_id, progress_key, record_key, rows_id};
 use crate::error::EntityError;
 use crate::host::{Event, Stored};
 use crate::mutant::{Mutant, planted};
@@ -21,9 +21,11 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 use ringwork_core::cluster::membership::{Before, ClusterState, Status, TargetKey};
 use ringwork_core::ids::{Generation, NodeId};
+use ringwork_core::module::store::KeyspaceId;
 use ringwork_runtime::context::groups;
 use ringwork_runtime::platform::time::Moment;
 use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -104,6 +106,7 @@ impl Consensus {
             let asked_at = node.clock.moment();
             let has_greeted_all = self.greet(at_start).await?;
             if (has_greeted_all || asked_at > started + WITNESS_WITHIN)
+                && self.confirm_copy(at_start).await?
                 && !std::mem::replace(&mut locked(&self.local.witness).may_vote, true)
             {
                 self.tell_hosts(|| Event::Tick);
@@ -128,6 +131,41 @@ impl Consensus {
         Ok(())
     }
 
+    /// The members that have not said yet what they have heard of this node.
+    fn missing_witnesses(&self) -> Vec<NodeId> {
+        let mut members = admitted(self.local.node.ring.load().state());
+        members.retain(|member| !locked(&self.local.witness).greeted.contains(member));
+        members
+    }
+
+    /// Why the replicas of a copied data directory do not vote, if they do not.
+    pub(super) fn unconfirmed_copy(&self) -> Option<String> {
+        let is_unconfirmed = locked(&self.local.witness).is_unconfirmed_copy;
+        let missing =
+            Some(self.missing_witnesses()).filter(|missing| is_unconfirmed && !missing.is_empty())?;
+        Some(format!(
+            "the data directory is a copy, and its replicas do not vote until {} can tell whether it is old",
+            self.local.caller.names(&missing)
+        ))
+    }
+
+    /// Returns false while the data directory is a copy that may be old, and its replicas still have their ids.
+    async fn confirm_copy(&self, at_start: Progress) -> Result<bool, Failure> {
+        let node = &self.local.node;
+        if !locked(&self.local.witness).is_unconfirmed_copy {
+            return Ok(true);
+        }
+        if self.local.disk() == at_start.disk && !self.missing_witnesses().is_empty() {
+            return Ok(false);
+        }
+
+        let own = Table::open(&*node.store, &KeyspaceId::Node)?;
+        node.storage.submit(vec![own.write(Bytes::from_static(COPIED_KEY), None)], true, drop);
+        node.storage.barrier(true).await?;
+        locked(&self.local.witness).is_unconfirmed_copy = false;
+        Ok(true)
+    }
+
     /// Returns the answers, after it has checked them for a rollback.
     async fn ask(
         &self,
@@ -150,17 +188,35 @@ impl Consensus {
         let knows_more = |(member, greeting): (&NodeId, &Greeting)| {
             !locked(&local.witness).greeted.contains(member) && greeting.your_rounds > at_start.rounds
         };
-        let is_rolled_back = greetings.iter().any(knows_more) || groups::was_set_back(&local.node);
+        // A fellow voter that has lost its own data cannot tell whether a copy is old.
+        let may_have_forgotten = |(member, greeting): (&NodeId, &Greeting)| {
+            let witness = locked(&local.witness);
+            witness.is_unconfirmed_copy
+                && self.fellows.get().is_some_and(|all| all.contains(member))
+                && !witness.heard.contains_key(&greeting.disk)
+        };
+        let is_rolled_back = greetings.iter().any(|answer| knows_more(answer) || may_have_forgotten(answer))
+            || groups::was_set_back(&local.node);
+        let logs = local.creation.get().map(|(_, logs)| logs);
         if is_rolled_back && local.disk() == at_start.disk && !planted(Mutant::KeepReplicaId) {
             tracing::warn!(
                 "the data directory is an old copy: its replicas of entities join their groups anew"
             );
             let disk = local.random();
-            local.node.storage.submit(vec![disk_write(&*local.node.store, disk)?], true, drop);
+            local.node.storage.submit(disk_writes(&*local.node.store, logs, disk)?, true, drop);
             local.node.storage.barrier(true).await?;
             locked(&local.witness).own.disk = disk;
         }
 
+        for (greeting, logs) in greetings.values().zip(logs.into_iter().cycle()) {
+            if let Entry::Vacant(unheard) = locked(&local.witness).heard.entry(greeting.disk) {
+                local.node.storage.submit(
+                    vec![logs.put(progress_key(greeting.disk), unheard.insert(0))?],
+                    false,
+                    drop,
+                );
+            }
+        }
         locked(&local.witness).greeted.extend(greetings.keys());
         if !greetings.is_empty() {
             self.tell_hosts(|| Event::Tick);
@@ -235,7 +291,8 @@ impl Consensus {
         let disk = self.local.disk();
         let logs = Table::open(&*node.store, &logs_id())?;
 
-        let mut writes = vec![logs.put(Bytes::from_static(CREATION), creation)?];
+        let mut writes = creation_writes(&*node.store, &logs, creation)?;
+        writes.extend(disk_writes(&*node.store, Some(&logs), disk)?);
         let mut replicas = Vec::new();
         for (group, voters) in (0..).zip(&creation.voters).filter(|(_, voters)| voters.contains_key(&disk)) {
             let generation = Generation(self.local.random() as u32);

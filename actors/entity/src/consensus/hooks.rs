@@ -1,9 +1,12 @@
 //! What the rest of the node asks of the groups.
 
 use super::Consensus;
+use super::opening::{Failure, creation_writes, disk_writes};
 use crate::caller::locked;
+use crate::disk::logs_id;
 use crate::error::EntityError;
 use crate::host::{Change, Event};
+use crate::leader::Background;
 use crate::local::Summary;
 use crate::operate::{backup, outbox};
 use crate::protocol::{Identity, ReplyTo};
@@ -14,6 +17,7 @@ use futures_util::future::LocalBoxFuture;
 use ringwork_core::cluster::membership::ClusterState;
 use ringwork_core::ids::NodeId;
 use ringwork_core::module::outbox::{Delivery, Job};
+use ringwork_core::module::store::KeyspaceId;
 use ringwork_core::wire::codec;
 use ringwork_node::command::table::counted;
 use ringwork_runtime::backup::Page;
@@ -23,6 +27,7 @@ use ringwork_runtime::platform::metrics::Metrics;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
+use tokio::sync::oneshot;
 
 /// How often a stopping node looks whether it has passed its leaderships on, and how many times.
 const STOP_POLL: Duration = Duration::from_millis(20);
@@ -36,7 +41,10 @@ impl Groups for Consensus {
     fn start(self: Arc<Self>) {
         actix_rt::spawn(async move {
             let result = match self.start_hosts().await {
-                Some(()) => self.keep_in_touch().await,
+                Some(()) => {
+                    let _comparing = Background::spawn(self.clone().compare_replicas());
+                    self.keep_in_touch().await
+                }
                 None => Err("a shared value could not be made".into()),
             };
             if let Some(error) = result.err().filter(|_| !self.local.node.is_stopping()) {
@@ -92,8 +100,9 @@ impl Groups for Consensus {
         if !self.exist() {
             return !self.expects_creation(state) || self.obstacle(state).is_some();
         }
-        let is_placed =
-            |summary: &Summary| summary.target == Some(state.target().key()) && summary.misplaced == 0;
+        let is_placed = |summary: &Summary| {
+            summary.target == Some(state.target().key()) && summary.misplaced + summary.damaged == 0
+        };
         locked(&self.local.summaries).iter().all(is_placed)
     }
 
@@ -145,11 +154,29 @@ impl Groups for Consensus {
         eventually(async move { backup::write(&self.local, &id, items).await })
     }
 
+    fn set_aside(self: Arc<Self>, keyspace: KeyspaceId) -> Eventually<bool> {
+        Box::pin(async move {
+            match keyspace {
+                KeyspaceId::Vnode { partition, generation, .. } if keyspace != logs_id() => {
+                    self.tell_hosts(|| Event::Damaged(partition.0, generation));
+                    Ok(false)
+                }
+                _ => self.store_logs_again().await.map_err(|error| error.to_string()),
+            }
+        })
+    }
+
     fn findings(&self) -> Vec<(bool, String)> {
         let total = |figure| self.local.total(figure);
         let counts = [
             (true, total(|it| it.without_majority), "no majority"),
             (true, total(|it| it.without_leader - it.without_majority), "no leader"),
+            (
+                true,
+                locked(&self.local.differing).len(),
+                "replicas that differ, and no majority of equal ones",
+            ),
+            (false, total(|it| it.damaged), "damaged rows here, which are fetched again"),
             (false, total(|it| it.at_risk), "no voter to spare"),
             (false, total(|it| it.misplaced), "yet to move"),
         ];
@@ -158,7 +185,9 @@ impl Groups for Consensus {
         let found = found.map(|(is_problem, count, what)| {
             (is_problem, format!("{} {what}", counted(count, "group has", "groups have")))
         });
-        found.chain(self.obstacle(self.local.node.ring.load().state()).map(|why| (true, why))).collect()
+        let obstacles =
+            self.obstacle(self.local.node.ring.load().state()).into_iter().chain(self.unconfirmed_copy());
+        found.chain(obstacles.map(|why| (true, why))).collect()
     }
 
     fn add_metrics(&self, metrics: &mut Metrics) {
@@ -186,6 +215,12 @@ impl Groups for Consensus {
                 "Led groups that lack a voter, and cannot lose another.",
                 total(|it| it.at_risk),
             ),
+            ("groups_damaged", "Groups whose rows here are damaged.", total(|it| it.damaged)),
+            (
+                "groups_differing",
+                "Groups whose replicas differ without a majority of equal ones.",
+                locked(&self.local.differing).len(),
+            ),
         ] {
             metrics.gauge(&format!("entity_{name}"), help).set(value);
         }
@@ -200,6 +235,11 @@ impl Groups for Consensus {
             ),
             ("leaderships", "Elections that this node has won.", &counters.leaderships),
             ("raft_messages", "Raft messages that this node has sent.", &counters.messages),
+            (
+                "replicas_replaced",
+                "Replicas that differed from the others in a comparison.",
+                &counters.replaced,
+            ),
         ] {
             metrics.counter(&format!("entity_{name}"), help).set(value.load(Relaxed));
         }
@@ -207,6 +247,26 @@ impl Groups for Consensus {
 }
 
 impl Consensus {
+    /// Writes all that the keyspace of the logs must have again. Returns false if the hosts do not run yet.
+    async fn store_logs_again(&self) -> Result<bool, Failure> {
+        let Some((creation, logs)) = self.local.creation.get().filter(|_| !self.hosts().is_empty()) else {
+            return Ok(false);
+        };
+        for host in self.hosts() {
+            let (sender, stored) = oneshot::channel();
+            let reply = ReplyTo::new(|answer| drop(sender.send(answer)));
+            host.post_control(Event::Change(Change::StoreLogsAgain(reply)));
+            stored.await?.map_err(|fault| format!("{fault:?}"))?;
+        }
+
+        let node = &self.local.node;
+        let mut writes = creation_writes(&*node.store, logs, creation)?;
+        writes.extend(disk_writes(&*node.store, Some(logs), self.local.disk())?);
+        self.local.submit(logs, writes, true, || {})?;
+        node.storage.barrier(true).await?;
+        Ok(true)
+    }
+
     /// Whether this is a single node without groups. An operator's question should not create them.
     pub(crate) fn is_unused(&self) -> bool {
         !self.exist() && self.local.caller.members().len() == 1

@@ -89,7 +89,7 @@ impl Host {
         let source = self.groups.get(&group).and_then(|group| {
             let replica =
                 group.replica.as_ref().filter(|replica| replica.leader() == Some(self.local.node.id))?;
-            Some((replica.applied()?, group.rows.as_ref()?.snapshot()))
+            Some((replica.applied()?, group.rows.as_ref().filter(|rows| !rows.is_damaged())?.snapshot()))
         });
         let Some((applied, table)) = source else { return reply.send(Err(Fault::Elsewhere)) };
 
@@ -128,17 +128,29 @@ impl Host {
         });
     }
 
-    pub(super) fn install(&mut self, group: GroupId, copied: Option<CopiedRows>, round: &mut Round) {
+    pub(super) fn install(
+        &mut self,
+        group: GroupId,
+        copied: Option<CopiedRows>,
+        logs: &Table,
+        round: &mut Round,
+    ) {
         let hosted = self.groups.entry(group).or_default();
         hosted.is_copying = false;
         let Some(CopiedRows { id, base, config, generation, rows }) = copied else { return };
         self.due.insert(group);
 
         let mut unused = Some(generation);
+        let is_damaged = hosted.is_damaged();
         if let Some(replica) = hosted.replica.as_mut().filter(|replica| replica.id() == id) {
             let before = replica.record().generation;
-            if replica.install(base, config, generation) {
+            let read = |index| logs.entry_rows(group, index);
+            if is_damaged && replica.replace_rows(base, generation, &read)
+                || replica.install(base, config, generation)
+            {
                 hosted.rows = Some(rows);
+                // Its leader has heard that it cannot lead.
+                hosted.is_doubted |= is_damaged;
                 unused = before;
             }
         }
@@ -205,10 +217,20 @@ impl Host {
         reply: ReplyTo,
         round: &mut Round,
     ) {
-        let replica = self.groups.get_mut(&group).and_then(|group| group.replica.as_mut());
-        let Some(replica) = replica.filter(|replica| replica.id() == id && replica.leader().is_none()) else {
+        let Some(hosted) = self.groups.get_mut(&group) else { return reply.send(Err(Fault::Elsewhere)) };
+        let needs_copy = hosted.needs_copy();
+        let damaged_rows = hosted.rows.clone().filter(|rows| rows.is_damaged() && term.is_some());
+        let may_retire =
+            |replica: &&mut Replica| replica.id() == id && (replica.leader().is_none() || needs_copy);
+        let Some(replica) = hosted.replica.as_mut().filter(may_retire) else {
             return reply.send(Err(Fault::Elsewhere));
         };
+        if let Some((rows, generation)) = damaged_rows.zip(replica.record().generation) {
+            // Without this it could serve as the leader that it is, before the group has been restarted.
+            replica.distrust_rows();
+            self.due.insert(group);
+            return self.salvage_before(group, rows, generation, Change::Retire { group, id, term, reply });
+        }
 
         replica.retire(self.local.random(), self.surroundings.disk);
         if let Some(term) = term {

@@ -2,12 +2,13 @@
 
 use super::{ACTIVE_TICK, Change, Event, Group, Host, IDLE_TICK};
 use crate::caller::locked;
-use crate::disk::{GroupId, Table, entry_key, record_key, rows_id};
+use crate::disk::{GroupId, Table, rows_id};
 use crate::leader::{EntryRows, Leader};
 use crate::mutant::{Mutant, planted};
 use crate::protocol::{Frame, ReplyTo, encoded};
 use crate::raft::Replica;
 use crate::raft::message::{Body, Entry, Message, Record};
+use crate::rows::COMPARISON;
 use ringwork_core::ids::{Generation, NodeId};
 use ringwork_core::module::store::Write;
 use ringwork_core::wire::{WireError, codec};
@@ -44,6 +45,13 @@ pub(super) struct Round {
     send_when_stored: Outbox,
     send_now: Outbox,
     groups: BTreeSet<GroupId>,
+    /// The groups that have applied the entry of a comparison last, with its id.
+    comparisons: Vec<(GroupId, u64)>,
+}
+
+fn comparison_in(entry: &EntryRows) -> Option<u64> {
+    let (_, id) = entry.first().filter(|(row, _)| **row == [COMPARISON])?;
+    id.as_ref()?.first_chunk().copied().map(u64::from_be_bytes)
 }
 
 fn bytes_of(message: &Message) -> usize {
@@ -106,8 +114,9 @@ impl Host {
                 replicas.for_each(|replica| replica.reconnected(node, self.surroundings.now));
                 self.due.extend(self.groups.keys());
             }
+            Change::StoreLogsAgain(reply) => self.store_logs_again(reply, round),
             Change::Copy(group, from, reply) => self.serve_copy(group, from, reply),
-            Change::Install(group, copied) => self.install(group, copied, round),
+            Change::Install(group, copied) => self.install(group, copied, logs, round),
             Change::Members(group, members) => self.compare_members(group, members, logs, round),
             Change::Retire { group, id, term, reply } => self.retire(group, id, term, reply, round),
             Change::Recreate { group, term, rows, reply } => self.recreate(group, term, rows, reply, round),
@@ -133,7 +142,9 @@ impl Host {
         }
 
         match group.replica.as_mut().filter(|replica| is_invitation || replica.id() == message.to) {
-            Some(replica) => replica.receive(node, message, self.surroundings.of(&group.intended)),
+            Some(replica) => {
+                replica.receive(node, message, self.surroundings.of(&group.intended, group.rows.as_ref()))
+            }
             None if matches!(message.body, Body::Gone) => {}
             None => round
                 .send_when_stored
@@ -144,12 +155,20 @@ impl Host {
     fn advance(&mut self, id: GroupId, logs: &Table, round: &mut Round) -> Result<Duration, WireError> {
         let Some(group) = self.groups.get_mut(&id) else { return Ok(IDLE_TICK) };
         let Some(replica) = &mut group.replica else { return Ok(IDLE_TICK) };
-        let situation = self.surroundings.of(&group.intended);
+        let situation = self.surroundings.of(&group.intended, group.rows.as_ref());
 
         if let Some(table) = &group.rows {
-            for entry in replica.take_committed() {
-                let rows = codec::decode::<EntryRows>(&entry)?.into_iter();
-                round.writes.extend(rows.map(|(row, value)| table.write(row.0, value.map(|value| value.0))));
+            while let Some(entry) = replica.take_committed() {
+                let rows = codec::decode::<EntryRows>(&entry)?;
+                let comparison = comparison_in(&rows);
+                let writes =
+                    rows.into_iter().map(|(row, value)| table.write(row.0, value.map(|value| value.0)));
+                round.writes.extend(writes);
+
+                if let Some(comparison) = comparison {
+                    round.comparisons.push((id, comparison));
+                    break;
+                }
             }
         }
         if std::mem::take(&mut group.is_doubted) {
@@ -160,41 +179,28 @@ impl Host {
         }
 
         let mut next_tick = if replica.is_active() { ACTIVE_TICK } else { IDLE_TICK };
-        if let Some(ended) =
-            group.leader.take_if(|leader| !replica.may_serve() || leader.term != replica.term())
-        {
+        // A call that has met the damage gets no answer, so it is repeated at the next leader.
+        let may_serve = replica.may_serve() && !situation.has_damaged_rows;
+        if let Some(ended) = group.leader.take_if(|leader| !may_serve || leader.term != replica.term()) {
             let is_kept = planted(Mutant::KeepRejectedRows) || planted(Mutant::ProposeUnderLaterLeadership);
             group.earlier_leader = is_kept.then_some(ended);
         }
         if let Some(leader) = &mut group.leader {
-            leader.advance(replica, situation.now)?;
+            leader.advance(replica, situation)?;
             let due_in =
                 Duration::from_millis(leader.next_due_ms().saturating_sub(self.local.node.clock.wall_ms()));
             next_tick = next_tick.min(due_in.max(ACTIVE_TICK / 2));
         }
         replica.pass_on(group.leader.as_ref().is_none_or(Leader::is_drained), situation.now);
 
-        let output = replica.end_round(situation, &|index| match logs.read(&entry_key(id, index)) {
-            Ok(Some(Entry::Rows(rows))) => Some(rows),
-            other => {
-                tracing::error!(group = id, index, error = ?other.err(), "cannot read an entry for a follower");
-                None
-            }
-        });
-        for (index, entry) in output.entries {
-            let key = entry_key(id, index);
-            round.writes.push(if let Some(entry) = entry {
-                logs.put(key, &entry)?
-            } else {
-                logs.write(key, None)
-            });
-        }
-        round.writes.extend(output.record.map(|record| logs.put(record_key(id), &record)).transpose()?);
+        let wants_rows = situation.has_damaged_rows && !replica.leads() && replica.leader().is_some();
+        let mut output = replica.end_round(situation, &|index| logs.entry_rows(id, index));
+        logs.add_writes(id, &mut output, &mut round.writes)?;
         round.needs_sync |= output.needs_sync;
         round.send_now.add(id, output.send_now);
         round.send_when_stored.add(id, output.send_when_stored);
 
-        if output.wants_copy {
+        if output.wants_copy || wants_rows {
             self.copy(id);
         }
         Ok(next_tick)
@@ -208,6 +214,13 @@ impl Host {
         round.replies.into_iter().for_each(|reply| reply.send(encoded(&())));
         for (group, generation) in round.dropped {
             super::moving::drop_rows(&self.local.node, rows_id(group, generation));
+        }
+
+        for (id, comparison) in round.comparisons {
+            let now = self.surroundings.now;
+            self.groups.entry(id).or_default().keep_for_comparison(comparison, now);
+            locked(&self.local.compared_at).insert(id, now);
+            self.due.insert(id);
         }
 
         for id in round.groups {
@@ -232,6 +245,9 @@ impl Host {
         else {
             return false;
         };
+        if rows.is_damaged() || replica.record().needs_copy {
+            return false;
+        }
         let term = replica.term();
         let postbox = self.postbox.clone();
         let notify =

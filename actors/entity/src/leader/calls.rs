@@ -10,7 +10,6 @@ use crate::protocol::{Answer, Call, Fault, Identity, ReplyTo};
 use crate::rows::Address;
 use futures_util::FutureExt;
 use ringwork_core::wire::blob::Blob;
-use ringwork_runtime::context::groups;
 use ringwork_runtime::platform::time::Moment;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::Ordering::Relaxed;
@@ -216,8 +215,8 @@ impl Leader {
             }
             _ => {}
         }
-        if let Some(refusal) = groups::without_space(&self.local.node).filter(|_| !effects.deletes) {
-            return Err(EntityError::Refused(refusal.to_string()));
+        if let Some(refusal) = self.lack_of_space().filter(|_| !effects.deletes) {
+            return Err(EntityError::Refused(refusal));
         }
 
         let mut changes = Changes::new();

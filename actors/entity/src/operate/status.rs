@@ -23,7 +23,7 @@ const SKIPPED_TERMS: u64 = 1_000_000;
 #[derive(Serialize, Deserialize, JsonSchema)]
 pub(crate) struct EntityGroup {
     pub(crate) group: GroupId,
-    /// `ok`, `moving`, `at risk`, `no leader`, `no majority`, or `lost`: the majority cannot come back.
+    /// `ok`, `moving`, `healing`, `at risk`, `no leader`, `no majority`, or `lost`: the majority cannot come back.
     pub(crate) state: String,
     pub(crate) leader: Option<String>,
     pub(crate) term: u64,
@@ -95,7 +95,9 @@ impl Survey {
         let latest = voters.max_by_key(|replica| replica.last);
         let may_come_back =
             latest.map_or(!self.silent.is_empty(), |replica| replica.config.has_majority(may_exist));
-        self.leader().is_none() && !may_come_back
+        let mut replicas = self.replicas.values();
+        let has_no_rows = self.silent.is_empty() && replicas.all(|replica| replica.needs_copy);
+        has_no_rows || self.leader().is_none() && !may_come_back
     }
 
     fn shown(&self, caller: &Caller) -> EntityGroup {
@@ -111,6 +113,9 @@ impl Survey {
             None => "no majority",
             _ if self.leader().is_none() => "no leader",
             Some(0) if !missing.is_empty() => "at risk",
+            _ if voters().any(|(_, node)| self.replicas.get(&node).is_some_and(|it| it.needs_copy)) => {
+                "healing"
+            }
             _ if config.all().count() != nodes.len() || nodes != self.intended.iter().copied().collect() => {
                 "moving"
             }

@@ -1,7 +1,7 @@
 //! When a replica campaigns. There are no heartbeats: a follower gives its leader up if the node is down, or if it does
 //! not answer a ping. A pre-vote keeps one follower from deposing a leader that the others still have.
 
-use super::message::{Body, Position, ReplicaId};
+use super::message::{Body, Fitness, Position, ReplicaId};
 use super::{Replica, Situation};
 use ringwork_core::ids::NodeId;
 use ringwork_core::module::testing::Draw;
@@ -119,7 +119,8 @@ impl Replica {
             return;
         }
         let own = self.nodes[&self.id()];
-        let before = situation.intended.iter().take_while(|node| **node != own || !situation.may_lead);
+        let is_fit = situation.may_lead && situation.fitness == Fitness::Fit;
+        let before = situation.intended.iter().take_while(|node| **node != own || !is_fit);
         let rank = before.filter(|node| situation.reachable.contains(node)).count() as u32;
         if situation.now < *self.election.campaign_at.get_or_insert(situation.now + STAGGER * rank) {
             return;

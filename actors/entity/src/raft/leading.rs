@@ -1,6 +1,6 @@
 //! What a leader sends to each follower. One append is under way at a time, so entries gather while it is.
 
-use super::message::{Acknowledgement, Append, Body, Entry, Message, Position, ReplicaId};
+use super::message::{Acknowledgement, Append, Body, Entry, Fitness, Message, Position, ReplicaId};
 use super::{Replica, Situation};
 use crate::mutant::{Mutant, planted};
 use ringwork_core::ids::NodeId;
@@ -13,6 +13,8 @@ use std::time::Duration;
 pub(super) const RESEND_AFTER: Duration = Duration::from_millis(400);
 /// A follower that owes an answer for so long does not count. A leader without a majority steps down.
 const ANSWER_WITHIN: Duration = Duration::from_secs(3);
+/// A follower with a full disk gets no entries while the others are a majority. It is only asked whether it has room.
+const FULL_ASKED_EVERY: Duration = Duration::from_secs(2);
 /// Followers hear of a commit with the next entry, or after this time.
 const COMMIT_DELAY: Duration = Duration::from_millis(200);
 /// An append takes no further entry beyond these.
@@ -30,6 +32,9 @@ pub(crate) struct Ticket {
 pub(super) struct Follower {
     pub(super) matched: u64,
     pub(super) may_lead: bool,
+    pub(super) fitness: Fitness,
+    /// What it has said since its last acknowledgement.
+    announced_fitness: Fitness,
     /// The entry after which the next append begins.
     previous: u64,
     must_copy: bool,
@@ -86,8 +91,10 @@ impl Leading {
 
     pub(super) fn has_follower_catching_up(&self, situation: Situation) -> bool {
         let least = self.matched_by_all();
-        let answers =
-            |follower: &Follower| follower.heard_at.is_some_and(|at| situation.now < at + ANSWER_WITHIN);
+        let answers = |follower: &Follower| {
+            follower.fitness != Fitness::Full
+                && follower.heard_at.is_some_and(|at| situation.now < at + ANSWER_WITHIN)
+        };
         self.followers
             .values()
             .any(|follower| (follower.must_copy || follower.matched == least) && answers(follower))
@@ -147,6 +154,28 @@ impl Replica {
         }
     }
 
+    pub(super) fn note_unfit(&mut self, id: ReplicaId, fitness: Fitness) {
+        if let Some(follower) = self.leading.as_mut().and_then(|leading| leading.followers.get_mut(&id)) {
+            follower.announced_fitness = fitness;
+        }
+    }
+
+    fn is_full(&self, id: ReplicaId) -> bool {
+        self.follower(id).is_some_and(|follower| follower.fitness == Fitness::Full)
+    }
+
+    /// The followers whose disks are nearly full, if no majority is left without them. They then get all entries, so
+    /// the leader has to refuse what needs room.
+    pub(crate) fn needed_full_followers(&self, situation: Situation) -> Vec<NodeId> {
+        let mut followers = self.leading.iter().flat_map(|leading| leading.followers.values());
+        if followers.all(|follower| follower.fitness != Fitness::Full)
+            || self.config.has_majority(|id, node| !self.is_full(id) && self.answers(id, node, situation))
+        {
+            return Vec::new();
+        }
+        self.config.all().filter(|(id, _)| self.is_full(*id)).map(|(_, node)| node).collect()
+    }
+
     pub(super) fn count(&mut self, from: ReplicaId, acknowledgement: Acknowledgement, situation: Situation) {
         let Acknowledgement { term, sequence, last, may_lead } = acknowledgement;
         // A leader that commits its own removal may stop before the others know of it. They could then need its vote,
@@ -165,6 +194,7 @@ impl Replica {
         let own_last = self.last().index;
         let leading = self.leading.as_mut().filter(|_| is_current);
         let Some(follower) = leading.and_then(|leading| leading.followers.get_mut(&from)) else { return };
+        let fitness = std::mem::take(&mut follower.announced_fitness);
         if sequence <= follower.acknowledged_sequence {
             return;
         }
@@ -173,6 +203,7 @@ impl Replica {
         follower.silent_since = (sequence < follower.sent_sequence).then_some(situation.now);
         follower.heard_at = Some(situation.now);
         follower.may_lead = may_lead;
+        follower.fitness = fitness;
         // If the logs differ there, the follower removes that entry, and names the one before it.
         follower.previous = last.index.min(own_last);
         follower.must_copy = !is_match && last.index <= self.record.base.index;
@@ -182,6 +213,7 @@ impl Replica {
     }
 
     pub(super) fn replicate(&mut self, situation: Situation, read: &dyn Fn(u64) -> Option<Blob>) {
+        let needs_all = !self.needed_full_followers(situation).is_empty();
         let Some(mut leading) = self.leading.take() else { return };
         let now = situation.now;
         let last = self.last().index;
@@ -191,7 +223,10 @@ impl Replica {
             let follower =
                 leading.followers.entry(id).or_insert(Follower { previous: last - 1, ..Follower::default() });
             follower.must_copy |= follower.previous < self.record.base.index;
-            let is_due = if follower.silent_since.is_some() || follower.must_copy {
+            let is_spared = follower.fitness == Fitness::Full && !needs_all;
+            let is_due = if is_spared {
+                now >= follower.sent_at + FULL_ASKED_EVERY
+            } else if follower.silent_since.is_some() || follower.must_copy {
                 now >= follower.sent_at + RESEND_AFTER + situation.slack
             } else {
                 follower.matched < last
@@ -203,7 +238,7 @@ impl Replica {
                 continue;
             }
 
-            let Some(append) = self.next_append(follower, leading.sequence + 1, read) else {
+            let Some(append) = self.next_append(follower, leading.sequence + 1, is_spared, read) else {
                 leading.unreadable = self.applied;
                 continue;
             };
@@ -233,6 +268,7 @@ impl Replica {
         &self,
         follower: &Follower,
         sequence: u64,
+        is_spared: bool,
         read: &dyn Fn(u64) -> Option<Blob>,
     ) -> Option<Append> {
         let index = if follower.must_copy { self.last().index } else { follower.previous };
@@ -240,7 +276,11 @@ impl Replica {
 
         // A silent follower is only asked where it is. It may have the entries already, or read nothing at all.
         let is_silent = follower.acknowledged_sequence < follower.carrying_sequence;
-        let count = if is_silent { 0 } else { knobs::bound("entries of an append", APPEND_ENTRIES_MAX) + 1 };
+        let count = if is_silent || is_spared {
+            0
+        } else {
+            knobs::bound("entries of an append", APPEND_ENTRIES_MAX) + 1
+        };
         let mut entries = Vec::new();
         let mut bytes = 0;
         for index in (index + 1..=self.last().index).take(count) {

@@ -171,14 +171,15 @@ impl Replica {
         }
     }
 
-    /// The rows of the entries that are committed and not applied yet. They must be written with this round.
-    pub(crate) fn take_committed(&mut self) -> Vec<Blob> {
+    /// The rows of the next entry that is committed and not applied yet. They must be written with this round.
+    pub(crate) fn take_committed(&mut self) -> Option<Blob> {
         let commit = self.raft.commit_index().get().min(self.synced);
         if commit <= self.applied || self.record.needs_copy {
-            return Vec::new();
+            return None;
         }
-        let first = std::mem::replace(&mut self.applied, commit) + 1;
-        self.payloads.cached.range(first..=commit).map(|(_, rows)| rows.clone()).collect()
+        let next = self.payloads.cached.range(self.applied + 1..=commit).next();
+        self.applied = next.map_or(commit, |(index, _)| *index);
+        next.map(|(_, rows)| rows.clone())
     }
 
     /// The last applied entry, and the members at that time.
@@ -215,7 +216,11 @@ impl Replica {
             oldest.remove();
         }
 
-        let trim = self.trim.min(self.applied_durably).clamp(base, base + TRIMMED_AT_A_TIME_MAX);
+        // New rows need the entries that were applied while they were copied.
+        let waits_for_rows =
+            situation.has_damaged_rows && self.payloads.bytes < situation.log_bytes_max * CATCHING_UP_TIMES;
+        let trim = if waits_for_rows { base } else { self.trim.min(self.applied_durably) };
+        let trim = trim.clamp(base, base + TRIMMED_AT_A_TIME_MAX);
         let is_large = self.payloads.bytes > CHECKPOINT_BYTES;
         let is_urgent = self.leading.as_ref().is_some_and(|leading| leading.unreadable > base);
         self.has_new_record |= is_urgent;
@@ -228,7 +233,11 @@ impl Replica {
         if (self.applied_durably - self.record.applied).max(trim - base) < every as u64 {
             return;
         }
+        self.trim_through(trim);
+    }
 
+    fn trim_through(&mut self, trim: u64) {
+        let base = self.record.base.index;
         let Some((position, config)) = self.raft.log().get_position_and_config(trim.into()) else { return };
         let config = config.clone();
         if self.raft.handle_snapshot_installed(position, config.clone()) {
@@ -239,6 +248,45 @@ impl Replica {
             self.record.applied = self.applied_durably;
             self.has_new_record = true;
         }
+    }
+
+    /// Stores the record and the log with this round, from memory. Entries that are only on the disk are trimmed.
+    pub(crate) fn store_again(&mut self) {
+        let first_cached = self.payloads.cached.keys().next().map_or(u64::MAX, |index| index - 1);
+        let trim = first_cached.min(self.applied).min(self.last().index);
+        if trim > self.record.base.index {
+            self.applied_durably = self.applied;
+            self.trim_through(trim);
+        }
+
+        for index in self.indexes() {
+            let entry = self.entry(index, &|_| None);
+            debug_assert!(entry.is_some(), "what is not applied is in memory");
+            self.output.entries.extend(entry.map(|entry| (index, Some(entry))));
+        }
+        self.save();
+    }
+
+    /// Replaces damaged rows by copied ones that have at least the entry at `base`. The log stays, because a majority
+    /// may need it. Returns false if it does not reach back that far.
+    pub(crate) fn replace_rows(
+        &mut self,
+        base: Position,
+        generation: Generation,
+        read: &dyn Fn(u64) -> Option<Blob>,
+    ) -> bool {
+        if self.leading.is_some() || self.record.needs_copy || !self.contains(base) {
+            return false;
+        }
+        let again = (base.index + 1..=self.applied).map(|index| Some((index, self.entry(index, read)?)));
+        let Some(again) = again.collect::<Option<Vec<_>>>() else { return false };
+
+        let rows = |(index, entry)| if let Entry::Rows(rows) = entry { Some((index, rows)) } else { None };
+        self.payloads.cached.extend(again.into_iter().filter_map(rows));
+        self.record.generation = Some(generation);
+        (self.record.applied, self.applied, self.applied_durably) = (base.index, base.index, base.index);
+        self.save();
+        true
     }
 
     /// Goes on with copied rows that have at least the entry at `base`. Returns false if they are not needed any more.

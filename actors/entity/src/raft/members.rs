@@ -117,16 +117,26 @@ impl Replica {
     pub(super) fn choose_successor(&mut self, situation: Situation, is_busy: bool) {
         let own = self.nodes[&self.id()];
         let must_go = !situation.may_lead || self.is_being_removed();
-        let is_urgent = must_go || !situation.intended.contains(&own);
 
-        // The intended nodes before this one come first.
+        // The intended nodes before this one come first. Later ones only follow a leader that is less fit, or must go.
         let voters =
             if self.config.new_voters.is_empty() { &self.config.voters } else { &self.config.new_voters };
-        let preferred = situation.intended.iter().take_while(|node| must_go || **node != own);
-        let successor = preferred.chain(voters.values().filter(|_| must_go)).find_map(|node| {
+        let rank = situation.intended.iter().take_while(|node| **node != own).count();
+        let candidates = situation.intended.iter().chain(voters.values().filter(|_| must_go)).enumerate();
+        let candidates = candidates.filter_map(|(place, node)| {
             let id = self.on_node(voters, *node)?;
-            (self.follower(id)?.may_lead && self.has_caught_up(id, *node, situation)).then_some(id)
+            let follower = self.follower(id).filter(|follower| follower.may_lead)?;
+            let is_better = (follower.fitness, place) < (situation.fitness, rank);
+            ((must_go || is_better) && self.has_caught_up(id, *node, situation)).then_some((
+                follower.fitness,
+                place,
+                id,
+            ))
         });
+        let best = candidates.min();
+        let successor = best.map(|(.., id)| id);
+        let is_less_fit = best.is_some_and(|(fitness, ..)| fitness < situation.fitness);
+        let is_urgent = must_go || is_less_fit || !situation.intended.contains(&own);
 
         let Some(leading) = &mut self.leading else { return };
         let now = situation.now;

@@ -9,6 +9,9 @@ use std::collections::BTreeMap;
 /// Random. A replica that may have forgotten anything never has its id again.
 pub(crate) type ReplicaId = u64;
 
+/// No term, index or sequence number gets this far, so adding to one cannot overflow.
+const NUMBER_MAX: u64 = 1 << 62;
+
 /// Replicas, each with its node.
 pub(crate) type Members = BTreeMap<ReplicaId, NodeId>;
 
@@ -45,6 +48,10 @@ impl Config {
         self.voters.iter().chain(&self.new_voters).chain(&self.learners).map(|(id, node)| (*id, *node))
     }
 
+    fn is_plausible(&self) -> bool {
+        !self.voters.is_empty() && self.learners.keys().all(|id| !self.is_voter(*id))
+    }
+
     pub(crate) fn is_voter(&self, id: ReplicaId) -> bool {
         self.voters.contains_key(&id) || self.new_voters.contains_key(&id)
     }
@@ -77,6 +84,17 @@ pub(crate) enum Entry {
 
 impl Wire for Entry {}
 
+impl Entry {
+    /// Whether it can follow an entry of the term `last`, in a log that ends no later than in `latest`. Raises `last`.
+    pub(crate) fn can_follow(&self, last: &mut u64, latest: u64) -> bool {
+        match self {
+            Self::Term(term) => std::mem::replace(last, *term) < *term && *term <= latest,
+            Self::Config(config) => config.is_plausible(),
+            Self::Rows(_) => true,
+        }
+    }
+}
+
 /// What a replica stores besides its entries and rows.
 #[derive(Clone, Default, Debug, Serialize, Deserialize)]
 pub(crate) struct Record {
@@ -99,6 +117,13 @@ pub(crate) struct Record {
 impl Wire for Record {}
 
 impl Record {
+    /// Whether a replica can have stored this.
+    pub(crate) fn is_plausible(&self) -> bool {
+        self.term.max(self.applied) <= NUMBER_MAX
+            && self.base.index <= self.applied
+            && self.base.term <= self.term
+    }
+
     /// A replica of a group that has just been created.
     pub(crate) fn first(id: ReplicaId, disk: u64, voters: Members, generation: Generation) -> Self {
         Self {
@@ -163,6 +188,17 @@ pub(crate) enum Body {
     Accept,
     /// The node does not have the replica, and never will.
     Gone,
+    /// Comes before each acknowledgement of a node that is not fit, once all members know this message.
+    Unfit(Fitness),
+}
+
+/// How well the disk of a node suits a leader, the best first.
+#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+pub(crate) enum Fitness {
+    #[default]
+    Fit,
+    Slow,
+    Full,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -170,4 +206,23 @@ pub(crate) struct Message {
     pub(crate) from: ReplicaId,
     pub(crate) to: ReplicaId,
     pub(crate) body: Body,
+}
+
+impl Message {
+    /// Whether a replica can have sent this. The library trusts its input.
+    pub(crate) fn is_plausible(&self) -> bool {
+        let fits = |term: u64, last: Position| term.max(last.index) <= NUMBER_MAX && last.term <= term;
+        let has_numbers = match &self.body {
+            Body::Append(Append { term, previous, entries, .. }) => {
+                let mut last = previous.term;
+                fits(*term, *previous) && entries.iter().all(|entry| entry.can_follow(&mut last, *term))
+            }
+            Body::Acknowledge(Acknowledgement { term, last, .. }) | Body::AskVote { term, last } => {
+                fits(*term, *last)
+            }
+            Body::Vote { term, .. } => *term <= NUMBER_MAX,
+            _ => true,
+        };
+        has_numbers && self.from != self.to
+    }
 }

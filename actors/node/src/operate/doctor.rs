@@ -2,6 +2,7 @@
 //! do about each finding.
 
 use super::cluster::understood;
+use super::disk::DiskState;
 use super::overview::{Overview, Report};
 use super::replication;
 use crate::command::client::{CliError, NodeArguments, json_line, printable, write_line};
@@ -185,6 +186,37 @@ impl Findings {
         }
     }
 
+    fn check_disk(&mut self, name: &str, disk: &DiskState) {
+        if disk.hung {
+            let advice = "check the disk; the node ends if it does not answer for a minute";
+            self.add("disks", true, format!("the disk of {name} does not answer"), advice);
+        } else if disk.slow {
+            let advice = "check the disk, and what else uses it; other nodes lead its entities meanwhile";
+            self.add("disks", false, format!("the disk of {name} takes 100 ms or more for a sync"), advice);
+        }
+
+        if let Some(first) = disk.damage.first() {
+            let keyspaces = counted(disk.keyspaces_damaged, "damaged keyspace", "damaged keyspaces");
+            let advice = "the node fetches the data again; if this lasts, see docs/failures.md";
+            self.add("disks", true, format!("{name} has {keyspaces}: {first}"), advice);
+        }
+        if disk.partitions_rebuilding > 0 {
+            let partitions = counted(disk.partitions_rebuilding, "partition", "partitions");
+            let advice = "keep the other nodes running; 'ringwork handoff status' shows the progress";
+            self.add("disks", false, format!("{name} fetches the data of {partitions} again"), advice);
+        }
+        if disk.kept_for_inspection > 0 {
+            let found = format!(
+                "{name} has met damage, and keeps {} in store.damaged ({})",
+                counted(disk.kept_for_inspection as usize, "directory", "directories"),
+                bytes(disk.kept_bytes)
+            );
+            let advice =
+                "check the disk; when the cluster is settled, delete store.damaged in its data directory";
+            self.add("disks", false, found, advice);
+        }
+    }
+
     fn check_security(&mut self, name: &str, report: &Report, now_ms: u64) {
         let days_left = report.certificate_expires_s.map(|at_s| at_s.saturating_sub(now_ms / 1000) / 86_400);
         if let Some(days) = days_left.filter(|days| *days < EXPIRY_DAYS[0]) {
@@ -207,6 +239,7 @@ fn examine(overview: &Overview, ring: &RingStatus) -> Vec<Finding> {
     for (name, report) in &overview.reports {
         findings.check_limits(name, report);
         findings.check_machine(name, report);
+        findings.check_disk(name, &report.disk_state);
         findings.check_security(name, report, overview.now_ms);
         for (is_problem, found) in report.entities.iter().flatten() {
             let advice = "the command 'entities status' has the details";
@@ -267,6 +300,7 @@ mod tests {
             change(&mut report);
             findings.check_limits("n1", &report);
             findings.check_machine("n1", &report);
+            findings.check_disk("n1", &report.disk_state);
             findings.check_security("n1", &report, 0);
             findings
                 .0
@@ -284,6 +318,14 @@ mod tests {
         );
         assert_eq!(found(|report| report.clock_offset_ms = Some(-1500)), "clocks problem");
         assert_eq!(found(|it| it.disk = Some(Disk { size_bytes: 100, ..Disk::default() })), "disks warning");
+        assert_eq!(found(|report| report.disk_state.hung = true), "disks problem");
+        assert_eq!(
+            found(|report| report.disk_state.damage = vec!["kv/3: a bad block".into()]),
+            "disks problem"
+        );
+        assert_eq!(found(|report| report.disk_state.slow = true), "disks warning");
+        assert_eq!(found(|report| report.disk_state.partitions_rebuilding = 1), "disks warning");
+        assert_eq!(found(|report| report.disk_state.kept_for_inspection = 1), "disks warning");
         assert_eq!(found(|report| report.certificate_expires_s = Some(20 * 86_400)), "certificates warning");
         assert_eq!(found(|report| report.certificate_expires_s = Some(0)), "certificates problem");
         assert_eq!(found(|report| report.http_address = "0.0.0.0:1".into()), "security warning");

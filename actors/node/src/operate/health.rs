@@ -1,5 +1,6 @@
 //! Read-only routes for monitoring: liveness, readiness, metrics and status.
 
+use super::disk::DiskState;
 use crate::front::AppState;
 use actix_web::{HttpResponse, web};
 use ringwork_runtime::cluster::administration::MemberStatus;
@@ -47,6 +48,7 @@ pub(super) struct NodeStatus {
     ring_size: usize,
     partitions_owned: usize,
     durability: &'static str,
+    disk: DiskState,
     vnodes_running: usize,
     services: Vec<ServiceCensus>,
     handoff: TransferCounts,
@@ -82,6 +84,7 @@ pub(super) async fn ready(state: web::Data<AppState>) -> HttpResponse {
         let why = match (state.core.is_stopping(), state.core.is_outside()) {
             (true, _) => "stopping",
             (false, true) => "waiting to be taken into a cluster by one of its seeds",
+            _ if state.core.is_disk_hung() => "waiting for its disk, which does not answer",
             _ if is_revoked => "the certificate of this node is revoked",
             _ if crate::front::access::is_locked(&state) => {
                 "waiting for another member to confirm its security settings"
@@ -136,6 +139,7 @@ pub(super) async fn status(state: web::Data<AppState>) -> HttpResponse {
         ring_size: view.size().count(),
         partitions_owned: view.state().held_by(core.id).count(),
         durability: state.durability,
+        disk: DiskState::of(core),
         vnodes_running: vnodes,
         services: census,
         handoff: TransferCounts {

@@ -20,6 +20,7 @@ pub(crate) fn of(state: &AppState) -> Metrics {
     state.modules.traffic.add_metrics(&mut metrics);
     add_cluster(state, &mut metrics);
     add_resources(state, &mut metrics);
+    super::disk::add_metrics(core, &mut metrics);
     core.telemetry.add_metrics(&mut metrics);
     add_queues(state, &mut metrics);
     add_security(state, &mut metrics);

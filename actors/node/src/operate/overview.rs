@@ -2,6 +2,7 @@
 //! `ringwork doctor` ask one node, and that asks the others.
 
 use super::backup::last::LastBackup;
+use super::disk::DiskState;
 use super::metrics::certificate_expires_s;
 use crate::front::AppState;
 use crate::front::changes;
@@ -65,6 +66,7 @@ pub(crate) struct Report {
     pub(crate) open_files_max: u64,
     /// Null if the node keeps its data in memory.
     pub(crate) disk: Option<Disk>,
+    pub(crate) disk_state: DiskState,
     /// Vnodes that wait to be restarted after a failure.
     pub(crate) vnodes_resting: usize,
     /// Stored entries that the actors of this node cannot read.
@@ -116,6 +118,7 @@ fn report(state: &AppState) -> Report {
         open_files: process::open_files(),
         open_files_max: open_files::allowed() as u64,
         disk,
+        disk_state: DiskState::of(core),
         vnodes_resting: core.resting.all().len(),
         entries_unreadable: core.entries_unreadable(),
         entities: core.groups().map(|groups| groups.findings()),

@@ -10,10 +10,12 @@ use futures_util::future::LocalBoxFuture;
 use ringwork_core::cluster::membership::ClusterState;
 use ringwork_core::ids::NodeId;
 use ringwork_core::module::outbox::{Delivery, Job};
+use ringwork_core::module::store::KeyspaceId;
 use ringwork_core::routing::quorum::Refusal;
 use std::any::Any;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 /// A result that takes time. The error is a text for people.
 pub type Eventually<T> = LocalBoxFuture<'static, Result<T, String>>;
@@ -57,6 +59,12 @@ pub trait Groups: Any + Send + Sync {
     /// Writes items of the backup that is being restored.
     fn restore(self: Arc<Self>, backup: String, items: Vec<Bytes>) -> Eventually<()>;
 
+    /// Stops relying on one of their keyspaces, which is damaged. Returns true if it is to be salvaged now. Otherwise the
+    /// groups replace it, and this is called again while it exists.
+    fn set_aside(self: Arc<Self>, keyspace: KeyspaceId) -> Eventually<bool> {
+        Box::pin(async move { Err(format!("nothing can replace {keyspace}")) })
+    }
+
     /// What an operator should look at, each with whether it needs action now.
     fn findings(&self) -> Vec<(bool, String)>;
     /// Adds the metrics.
@@ -74,8 +82,15 @@ pub trait GroupsBuilder: Any {
 pub struct GroupsStart {
     /// The node. It has no connections yet.
     pub node: Arc<NodeCore>,
-    /// The data directory was copied while the node ran, so its files may be of different moments.
+    /// Synced commits are lost, or the data directory was copied while the node ran. Its files may be of different
+    /// moments.
     pub is_torn: bool,
+    /// The data directory is a copy, so it may be old.
+    pub is_copy: bool,
+    /// How often the replicas of each group are compared.
+    pub scrub_interval: Duration,
+    /// How fast their rows are read for that.
+    pub scrub_bytes_per_second: u64,
 }
 
 /// Lets the ring manager ask the groups again.

@@ -60,6 +60,8 @@ pub(super) fn now_and_then(clock: Clock, tell: impl Fn()) -> impl FnMut() {
 const IN_FLIGHT_MAX: usize = 4096;
 /// The pause after hints could not be merged.
 const ABSORB_PAUSE: Duration = Duration::from_secs(1);
+/// The partitions whose hints are merged at a time. Until that ends, their data takes its room twice.
+const ABSORBING_MAX: usize = 4;
 /// How often the manager checks without a message. Some changes are not announced, such as a vnode that is no longer
 /// busy.
 const RECONCILE_INTERVAL: Duration = Duration::from_secs(1);
@@ -133,6 +135,8 @@ pub(crate) struct HandoffManager {
     wanted: Repairs,
     /// Partitions that are repaired, but not yet in the cluster state.
     whole: BTreeSet<Partition>,
+    /// The generation into which each lost partition is being rebuilt.
+    rebuilt_into: BTreeMap<Partition, GenerationId>,
     /// Pairs of partitions on this node where the first gets data from the second.
     merging: BTreeSet<(Partition, Partition)>,
     sessions: u64,
@@ -168,6 +172,7 @@ impl HandoffManager {
             repairs: BTreeSet::new(),
             wanted: Repairs::default(),
             whole: BTreeSet::new(),
+            rebuilt_into: BTreeMap::new(),
             merging: BTreeSet::new(),
             sessions: 0,
             absorbing: BTreeSet::new(),
@@ -500,7 +505,7 @@ impl HandoffManager {
     /// Merges hints of a partition that this node holds now.
     fn absorb(&mut self, partition: Partition, now_ms: u64, ctx: &mut Context<Self>) {
         let waits = self.absorb_after_ms.get(&partition).is_some_and(|after| *after > now_ms);
-        if waits || !self.absorbing.insert(partition) {
+        if waits || self.absorbing.len() >= ABSORBING_MAX || !self.absorbing.insert(partition) {
             return;
         }
         let context = self.context.clone();
@@ -618,8 +623,9 @@ impl Handler<Posted<ManagerMessage>> for HandoffManager {
             ManagerMessage::Offered(offered) => self.offered(offered),
             ManagerMessage::Sent(session, outcome) => self.sent(session, &outcome, ctx),
             ManagerMessage::ReceiverEnded(session, repaired) => {
-                self.coming.remove(&session);
-                if let Some((partition, source)) = repaired {
+                let generation = self.coming.remove(&session).map(|coming| coming.generation);
+                let is_live = |(partition, _): &(_, _)| self.generations().live(*partition) == generation;
+                if let Some((partition, source)) = repaired.filter(is_live) {
                     self.wanted.received(partition, source);
                 }
                 self.reconcile(ctx);

@@ -7,8 +7,9 @@ use crate::platform::files::{self, FileError};
 use ringwork_core::wire::Kind;
 use std::path::Path;
 
-/// The layout that this release writes. Version 2 has added Raft groups, and 3 the journals `*.wal`.
-const VERSION: u16 = 3;
+/// The layout that this release writes. Version 2 has added Raft groups, 3 the journals `*.wal`, and 4 has moved the
+/// names of keyspaces into them.
+const VERSION: u16 = 4;
 const FILE: &str = "layout";
 
 /// Refuses a directory that a later release has written. Returns its layout, which is 1 without the file.
@@ -47,7 +48,7 @@ mod tests {
         files::write_whole(&path.join(FILE), Kind::Directory, VERSION + 1, &7u64).unwrap();
         for refused in [check(path).map(drop), raise(path)] {
             let why = refused.unwrap_err().to_string();
-            assert!(why.contains("layout has version 4") && why.contains("start a newer one"), "{why}");
+            assert!(why.contains("layout has version 5") && why.contains("start a newer one"), "{why}");
         }
     }
 }

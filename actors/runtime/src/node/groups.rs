@@ -1,16 +1,12 @@
 //! Opens the Raft groups of entities when a node starts.
 
 use crate::context::groups::{GroupsBuilder, GroupsStart};
-use crate::context::node_core::NodeCore;
 use crate::storage::groups::is_of_groups;
 use crate::storage::start_error::StartError;
 use std::sync::Arc;
 
-pub(super) fn open(
-    node: &Arc<NodeCore>,
-    builder: Option<Box<dyn GroupsBuilder>>,
-    is_torn: bool,
-) -> Result<(), StartError> {
+pub(super) fn open(builder: Option<Box<dyn GroupsBuilder>>, start: GroupsStart) -> Result<(), StartError> {
+    let node = start.node.clone();
     let Some(builder) = builder else {
         // It could leave the cluster with replicas that the groups need, and its backups would lack them.
         let why =
@@ -19,7 +15,6 @@ pub(super) fn open(
         return if has_groups { Err(StartError::Module(why.to_owned())) } else { Ok(()) };
     };
 
-    let start = GroupsStart { node: node.clone(), is_torn };
     node.modules.groups.store(Some(Arc::new(builder.open(start).map_err(StartError::Module)?)));
     Ok(())
 }

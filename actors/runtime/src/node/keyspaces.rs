@@ -6,12 +6,9 @@ use crate::partition::vnode_master::has_no_rows;
 use crate::storage::groups::is_of_groups;
 use ringwork_core::module::store::{KeyspaceId, StoreError};
 use ringwork_core::mutant::{Mutant, planted};
-use std::time::Duration;
 
-/// How long a start may spend on creating keyspaces. Enough for the 60 of a default ring on any disk.
-const CREATE_KEYSPACES_WITHIN: Duration = Duration::from_secs(2);
 /// How many keyspaces of a service a start creates: enough for a default ring. A node that holds more partitions gets
-/// the others when they are needed, because each keyspace takes memory and files even if it is empty.
+/// the others when they are needed, because each keyspace takes memory even if it is empty.
 const CREATE_KEYSPACES_MAX: usize = 64;
 
 /// Marks the partitions of which this node has data without holding them: hints from before this start.
@@ -33,16 +30,10 @@ pub(super) fn mark_hinted(core: &NodeCore) -> Result<(), StoreError> {
     Ok(())
 }
 
-/// Creates the keyspaces of a service that this node will need, before it serves requests. Creating one takes several
-/// syncs, during which an engine may block all writes. Those that do not fit into the time limit are created when their
-/// vnode gets its first request.
+/// Creates the keyspaces of a service that this node will need, before it serves requests. The others are created when
+/// their vnode gets its first request.
 pub(super) fn create_keyspaces(core: &NodeCore, service: &str) -> Result<(), StoreError> {
-    let begun = core.clock.moment();
-    for (number, partition) in core.ring.load().state().held_by(core.id).enumerate() {
-        if number == CREATE_KEYSPACES_MAX || core.clock.moment() - begun > CREATE_KEYSPACES_WITHIN {
-            tracing::info!(service, "the remaining keyspaces are created when they are needed");
-            break;
-        }
+    for partition in core.ring.load().state().held_by(core.id).take(CREATE_KEYSPACES_MAX) {
         let generation = core.generation_of(partition);
         core.store.open(&KeyspaceId::Vnode { service: service.to_owned(), partition, generation })?;
     }

@@ -1,6 +1,6 @@
 //! Finds out from the other members that this node's data is older than it looks.
 //!
-//! - Members tell each other the number of their last commit. If one has heard a later number than the store has, the
+//! - Members tell each other the number of their last acknowledged commit. If one has heard a later number than the store has, the
 //!   disk was rolled back, and the node fetches its data again.
 //! - If the node has missed deletions that are forgotten by now ([`Uptime`]), it ends. The message that shows this is
 //!   the first one on each connection, so the node has not exchanged any data by then.
@@ -8,7 +8,6 @@
 use crate::context::node_core::{Ending, NodeCore, RingNotice};
 use crate::net::{Channel, families};
 use crate::platform::files::{self, FileError};
-use crate::storage::last_commit_number;
 use ringwork_core::cluster::uptime::{Retention, Uptime};
 use ringwork_core::gossip::detector::Availability;
 use ringwork_core::ids::{Boot, NodeId};
@@ -113,7 +112,7 @@ impl OldDataCheck {
                 (stored, stored_ms) = (situation, now_ms);
             }
 
-            let commit = last_commit_number(&*node.store);
+            let commit = node.storage.last_acknowledged();
             if std::mem::replace(&mut told, commit) != commit || is_due {
                 let view = node.ring.load();
                 view.state()
@@ -141,7 +140,7 @@ impl OldDataCheck {
     /// Sends this node's progress to a member. Without a connection it is sent when there is one.
     pub(super) fn tell(&self, node: &NodeCore, to: NodeId, channel: Channel) {
         let Some(network) = node.network() else { return };
-        let own = (node.boot, last_commit_number(&*node.store));
+        let own = (node.boot, node.storage.last_acknowledged());
         let progress = {
             let known = self.known();
             Progress {
@@ -175,7 +174,7 @@ impl OldDataCheck {
         }
 
         // The present run can be rolled back, too: with a snapshot that includes the memory of the machine.
-        let ours = [self.last_run, Some((node.boot, last_commit_number(&*node.store)))];
+        let ours = [self.last_run, Some((node.boot, node.storage.last_acknowledged()))];
         let is_ahead =
             |heard: &Position| ours.iter().flatten().any(|ours| ours.0 == heard.0 && ours.1 < heard.1);
         if yours.iter().flatten().any(is_ahead)

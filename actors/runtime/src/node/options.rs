@@ -120,6 +120,20 @@ impl NodeBuilder {
         self
     }
 
+    /// Lets a node without other copies start with a damaged store, and go on with what can be read.
+    #[doc(hidden)]
+    pub fn accept_loss(mut self) -> Self {
+        self.accepts_loss = true;
+        self
+    }
+
+    /// How often all tables are verified and the replicas of entities compared, and how fast.
+    #[doc(hidden)]
+    pub fn scrub_every(mut self, interval: std::time::Duration, bytes_per_second: u64) -> Self {
+        (self.scrub_interval, self.scrub_bytes_per_second) = (interval, bytes_per_second);
+        self
+    }
+
     /// Whether transfers or requests have priority, until an operator changes it.
     #[doc(hidden)]
     pub fn transfer_priority(mut self, priority: TransferPriority) -> Self {

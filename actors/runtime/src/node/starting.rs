@@ -1,25 +1,24 @@
 //! The start of a node, in phases. Each phase uses the results of the previous ones. This module decides the order of
 //! the steps, and what must be on disk before the next phase begins.
 
-use super::copied::DirectoryIdentity;
-use super::identity::{Identity, Life, NOWHERE, count_boot, identify, lock, machine_boot, own_member};
+mod directory;
+
+use super::identity::{Identity, NOWHERE};
 use super::keyspaces::{create_keyspaces, mark_hinted};
-use super::old_data::{OldDataCheck, Position};
+use super::old_data::OldDataCheck;
 use super::wiring::{Parts, Wiring};
-use super::{
-    DataLocation, Node, NodeBuilder, NodeOptions, ServiceStart, StartedService, certificate_care, directory,
-    rebuild,
-};
+use super::{Node, NodeBuilder, NodeOptions, ServiceStart, StartedService, certificate_care, healing};
 use crate::cluster::founding::{self, Seeds, find_cluster};
 use crate::cluster::gossip_agent::{GossipAgent, HealthCheck};
 use crate::cluster::joining::announce_address;
 use crate::cluster::metadata_manager::{self, MetadataManager};
-use crate::cluster::ring_manager::file::{RingFile, load_or_create};
+use crate::cluster::ring_manager::file::RingFile;
 use crate::cluster::ring_manager::{RingManager, SetAgent};
 use crate::cluster::twin::{is_twin, twin_text};
 use crate::context::completeness::CompletenessState;
+use crate::context::groups::GroupsStart;
 use crate::context::handoff_monitor::HandoffMonitor;
-use crate::context::metadata::{Origin, PublishedMetadata};
+use crate::context::metadata::PublishedMetadata;
 use crate::context::modules::RunEffect;
 use crate::context::node_calls::NodeCalls;
 use crate::context::node_core::{NodeCore, Started};
@@ -29,42 +28,25 @@ use crate::handoff::manager::{HandoffContext, HandoffManager};
 use crate::net::cluster_clock::ClusterClock;
 use crate::net::{Network, NetworkLimits, NetworkOptions};
 use crate::partition::hosted::Services;
-use crate::platform::files::NumberFile;
 use crate::platform::post::Postbox;
 use crate::platform::spawner::{Spawner, spawn};
-use crate::platform::telemetry::Telemetry;
 use crate::platform::ticker::Ticker;
-use crate::platform::time::{Clock, HybridClock};
-use crate::storage::engine::disk::{DiskOptions, DiskStore};
-use crate::storage::engine::rescue::{JournalRescue, with_rescue};
-use crate::storage::generations::Generations;
-use crate::storage::generations::renew_nonces;
+use crate::platform::time::Clock;
 use crate::storage::hinted::HintedPartitions;
-use crate::storage::in_memory::WithMemory;
-use crate::storage::incarnation::{OldDataState, forget_incarnations};
+use crate::storage::incarnation::OldDataState;
 use crate::storage::refills::Refills;
 use crate::storage::start_error::StartError;
-use crate::storage::unverified::Unverified;
-use crate::storage::{
-    Durability, LastCommitFile, Storage, last_commit_ms, last_commit_number, machine_went_on,
-};
 use arc_swap::ArcSwap;
-use ringwork_core::clock::hybrid::HybridTime;
-use ringwork_core::ids::{Boot, ClusterId};
+use directory::{DataDirectory, KeptCluster, NewRun};
 use ringwork_core::limits::RING_SIZE_MAX;
 use ringwork_core::membership::ClusterState;
 use ringwork_core::metadata::Metadata;
 use ringwork_core::module::keyspace::cache::CacheBudget;
 use ringwork_core::module::vnode::is_service_name;
-use ringwork_core::mutant::{Mutant, planted};
 use ringwork_core::preflist::RingView;
-use ringwork_core::store::Store;
-use ringwork_core::store::memory::MemoryStore;
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs::File;
 use std::hash::{BuildHasher, RandomState};
 use std::io;
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::time::Duration;
@@ -72,9 +54,6 @@ use tokio::sync::{oneshot, watch};
 
 /// Time limit for the first write of the ring file at a start.
 const PUBLISH_WITHIN: Duration = Duration::from_secs(30);
-
-/// The bits of a stamp's boot number that fit into a message id.
-const STAMP_LIFE_MASK: u32 = 0x00ff_ffff;
 
 impl NodeBuilder {
     /// Starts the node. A vnode starts with its first request.
@@ -88,16 +67,16 @@ impl NodeBuilder {
         let mut directory = DataDirectory::open(&options)?;
         let in_memory = self.services.iter().filter(|service| service.is_in_memory);
         let in_memory: Vec<_> = in_memory.map(|service| service.name).collect();
-        let opened = directory.open_store(&options)?.with_memory(&in_memory, &options)?;
-        let cluster = KeptCluster::load(&options, &directory, self.takes_any_ring_size)?;
+        let mut cluster = KeptCluster::load(&options, &directory, self.takes_any_ring_size)?;
+        let opened = directory.open_store(&options, &cluster, self.accepts_loss)?;
+        let opened = opened.with_memory(&in_memory, &options)?;
         let spawner =
             Spawner::start(options.placement, options.limits.pool_threads, options.limits.pool_queue_max)
                 .map_err(StartError::Thread)?;
-        let new_run = directory.begin_life(&options, opened, &cluster.state)?;
-        let KeptCluster { ring_file, metadata_file, mut state, mut metadata, outside } = cluster;
+        let new_run = directory.begin_life(&options, opened, &mut cluster)?;
+        let KeptCluster { ring_file, metadata_file, mut state, mut metadata, outside, .. } = cluster;
         metadata_manager::file::join_copy(&mut metadata, &*new_run.store)?;
-        let last_run = new_run.last_run;
-        let is_torn = new_run.is_torn;
+        let NewRun { last_run, is_torn, is_copy, .. } = new_run;
 
         let parts = CoreParts {
             metadata,
@@ -114,7 +93,11 @@ impl NodeBuilder {
         let old_data = OldDataCheck::open(&core, directory.file("uptime"), forgets_after, last_run)?;
         let mut run_time_settings = self.settings;
         let services = start_services(&core, self.services, &mut run_time_settings).await?;
-        super::groups::open(&core, self.groups, is_torn)?;
+        let (scrub_interval, scrub_bytes_per_second) = (self.scrub_interval, self.scrub_bytes_per_second);
+        let start =
+            GroupsStart { node: core.clone(), is_torn, is_copy, scrub_interval, scrub_bytes_per_second };
+        super::groups::open(self.groups, start)?;
+        directory.end_start(&*core.store)?;
         core.handoff.set_priority(self.transfer_priority);
         run_time_settings.extend(run_time_settings::of_node(&core));
         core.metadata.register(RunTimeSettings::new(run_time_settings));
@@ -149,6 +132,12 @@ impl NodeBuilder {
             look_for_cluster(&core, &ring_manager, cluster.seeds, outside, moved);
         }
         start_jobs(&core);
+
+        let integrity = core.store.integrity();
+        integrity.inspect(|store| store.scrub_every(scrub_interval, scrub_bytes_per_second));
+        let accepted =
+            integrity.filter(|_| self.accepts_loss).map(|store| store.damaged()).unwrap_or_default();
+        healing::start(&core, services.hosted.clone(), accepted.into_keys().collect());
         Ok(Node {
             core,
             services: services.handles,
@@ -182,293 +171,6 @@ fn effects_by_name(
         }
     }
     Ok(by_name)
-}
-
-/// Phase 1: identify the data directory and how its last run ended.
-struct DataDirectory {
-    path: Option<PathBuf>,
-    lock: Option<File>,
-    place: Option<DirectoryIdentity>,
-    rebuild: bool,
-    identity: Identity,
-    before: Option<Identity>,
-    /// It was started before, so all files that a node keeps must exist.
-    born: bool,
-    machine_went_on: bool,
-}
-
-impl DataDirectory {
-    fn open(options: &NodeOptions) -> Result<Self, StartError> {
-        let path = match &options.keep {
-            DataLocation::Directory { path, .. } => Some(path.clone()),
-            DataLocation::Given { directory, .. } => directory.clone(),
-            DataLocation::Nowhere => None,
-        };
-        let lock = path.as_deref().map(lock).transpose()?;
-        path.as_deref().map(directory::check).transpose()?;
-        let place = path.as_deref().map(DirectoryIdentity::of).transpose()?;
-        let rebuild = match &path {
-            Some(path) => rebuild::prepare(path, options.rebuild)?,
-            None => false,
-        };
-
-        let machine_boot = match &options.keep {
-            DataLocation::Given { machine_boot: Some(given), .. } => given.clone(),
-            _ => machine_boot(),
-        };
-        let life = Life { machine_boot, synced: options.durability == Durability::Sync };
-        let (identity, before) = identify(path.as_deref(), &options.randomness, life)?;
-        // Boot 0 means that the first start was interrupted: the other files need not exist yet.
-        let born = before.as_ref().is_some_and(|before| before.boot.0 > 0);
-        let machine_went_on = before
-            .as_ref()
-            .is_some_and(|before| machine_went_on(&before.machine_boot, &identity.machine_boot));
-        Ok(Self { path, lock, place, rebuild, identity, before, born, machine_went_on })
-    }
-
-    fn file(&self, name: &str) -> Option<PathBuf> {
-        self.path.as_ref().map(|path| path.join(name))
-    }
-
-    fn stopped_cleanly(&self) -> bool {
-        self.before.as_ref().is_some_and(|before| before.stopped_cleanly)
-    }
-}
-
-/// Phase 2: the opened store, after all checks that are possible now.
-struct OpenedStore {
-    store: Arc<dyn Store>,
-    rescue: Option<JournalRescue>,
-    /// The machine went down before all acknowledged writes were synced.
-    may_have_lost: bool,
-}
-
-impl OpenedStore {
-    /// Keeps the keyspaces of these services in memory.
-    fn with_memory(self, services: &[&'static str], options: &NodeOptions) -> Result<Self, StartError> {
-        let Some(first) = services.first() else { return Ok(self) };
-        if options.cluster.is_some() && !options.repair.compares() {
-            let why = format!(
-                "{first} is not DURABLE, and is refilled by anti-entropy: repair.exchanges must not be 0"
-            );
-            return Err(StartError::Module(why));
-        }
-
-        let store = WithMemory::over(self.store, services.to_vec())?.map_err(|service| {
-            StartError::Module(format!("{service} has data in the store, so it has to stay DURABLE"))
-        })?;
-        Ok(Self { store: Arc::new(store), ..self })
-    }
-}
-
-impl DataDirectory {
-    fn open_store(&self, options: &NodeOptions) -> Result<OpenedStore, StartError> {
-        let missed = self.born && !self.rebuild;
-        let rescue = match &options.keep {
-            DataLocation::Directory { path, .. } => {
-                let restarted = (!self.machine_went_on).then_some(self.identity.boot);
-                JournalRescue::prepare(&path.join("store"), restarted, missed)?
-            }
-            _ => None,
-        };
-        let unsynced = self.before.as_ref().is_some_and(|before| !before.stopped_cleanly && !before.synced);
-        let may_have_lost =
-            rescue.as_ref().is_some_and(JournalRescue::is_cut) || unsynced && !self.machine_went_on;
-        self.path.as_deref().map(directory::raise).transpose()?;
-        let store: Arc<dyn Store> = match &options.keep {
-            DataLocation::Directory { path, cache_bytes } => {
-                let disk = DiskOptions { directory: path.join("store"), cache_bytes: *cache_bytes };
-                let opened = DiskStore::open(&disk, missed);
-                Arc::new(opened.map_err(|error| with_rescue(error, rescue.as_ref()))?)
-            }
-            DataLocation::Nowhere => Arc::new(MemoryStore::without_crashes()),
-            DataLocation::Given { store, .. } => store.clone(),
-        };
-        Ok(OpenedStore { store, rescue, may_have_lost })
-    }
-}
-
-/// Phase 3: the cluster state and metadata that this node had last.
-struct KeptCluster {
-    ring_file: RingFile,
-    metadata_file: metadata_manager::file::MetadataFile,
-    state: ClusterState,
-    metadata: Metadata,
-    /// It has seeds and has never been in a cluster with another node.
-    outside: bool,
-}
-
-impl KeptCluster {
-    fn load(
-        options: &NodeOptions,
-        directory: &DataDirectory,
-        takes_any_ring_size: bool,
-    ) -> Result<Self, StartError> {
-        let seeded = options.cluster.as_ref().is_some_and(|cluster| !cluster.seeds.is_empty());
-        let missing = directory.file("ring").filter(|ring| directory.born && !ring.exists());
-        if let (Some(ring), Some(path)) = (missing, &directory.path) {
-            match (directory.rebuild, seeded) {
-                (false, _) => return Err(StartError::Missing(ring)),
-                (true, false) => return Err(StartError::NoSeeds(path.clone())),
-                (true, true) => {}
-            }
-        }
-
-        let identity = &directory.identity;
-        let member = own_member(options, identity)?;
-        let random = || options.randomness.bytes().map(ClusterId::from_random);
-        let (ring_file, metadata_file) = (directory.file("ring"), directory.file("metadata"));
-        let state = load_or_create(
-            &ring_file,
-            options.ring_size,
-            takes_any_ring_size,
-            identity.node,
-            member,
-            random,
-        )?;
-        let metadata = metadata_manager::file::load(&metadata_file, state.cluster())?;
-        // A node that had other members beside it is a member, even if it is the last one.
-        let outside = seeded && state.everybody().len() == 1;
-        Ok(Self { ring_file, metadata_file, state, metadata, outside })
-    }
-}
-
-/// Phase 4: the new boot number is written, and it is known what the last run may have lost.
-struct NewRun {
-    store: Arc<dyn Store>,
-    storage: Storage,
-    hybrid: Arc<HybridClock>,
-    telemetry: Arc<Telemetry>,
-    generations: Arc<Generations>,
-    unverified: Unverified,
-    /// The last run was in a cluster, and did not stop in order.
-    has_failed: bool,
-    is_torn: bool,
-    stamp_life: Boot,
-    /// Where the last run ended, unless it is known that the store may lack writes.
-    last_run: Option<Position>,
-    origin: Origin,
-}
-
-impl DataDirectory {
-    fn origin_of_metadata(&self, options: &NodeOptions, copied: bool) -> Result<Origin, StartError> {
-        let file = self.file("metadata");
-        // A cluster without users or settings has no such file, but one with certificates nearly always has.
-        let is_missing = self.born && file.as_ref().is_some_and(|file| !file.exists());
-        let has_certificate = options.transport.certificates().is_some_and(|own| own.current().is_some());
-
-        let found = match () {
-            () if self.rebuild && is_missing => Origin::Rebuild,
-            () if self.rebuild || copied || is_missing && has_certificate => Origin::Copy,
-            () => Origin::LastRun,
-        };
-        Ok(metadata_manager::file::keep_origin(&file, found)?)
-    }
-
-    fn begin_life(
-        &mut self,
-        options: &NodeOptions,
-        opened: OpenedStore,
-        state: &ClusterState,
-    ) -> Result<NewRun, StartError> {
-        let OpenedStore { store, rescue, may_have_lost } = opened;
-        let telemetry = Arc::new(Telemetry::default());
-        let commit_file = match self.file("commit-mark") {
-            Some(path) => Some(LastCommitFile::new(NumberFile::open(&path)?, self.machine_went_on)),
-            None => None,
-        };
-        let (boot, counted) = count_boot(&*store, self.identity.boot)?;
-        self.identity.boot = boot;
-        let last_run = (!may_have_lost && !self.rebuild).then(|| (counted, last_commit_number(&*store)));
-        let copied = self.born && self.place.as_ref().is_some_and(DirectoryIdentity::is_copy);
-        if copied {
-            tracing::info!("the data directory is a copy: its vnodes take new replica ids");
-        }
-        let origin = self.origin_of_metadata(options, copied)?;
-
-        // Other nodes may have seen later writes of this directory than it contains, or its parts are of different
-        // moments: it was restored from a copy, or opened after a data loss was accepted.
-        let mixed = copied
-            || self.before.as_ref().is_some_and(|before| before.boot != counted)
-            || commit_file
-                .as_ref()
-                .is_some_and(|commit_file| commit_file.is_not_of(last_commit_number(&*store)));
-        let hybrid = Arc::new(HybridClock::new(options.clock.clone()));
-        // The wall clock may have been set back since. New ids must still sort after existing ones.
-        if let Err(error) = hybrid.observe(HybridTime::at_ms(last_commit_ms(&*store)? + 1)) {
-            tracing::warn!(
-                %error,
-                "the clock has been set back since the last commit; new messages sort below older ones until it \
-                 has caught up"
-            );
-        }
-
-        let storage = Storage::start(
-            store.clone(),
-            options.durability,
-            options.queue,
-            options.placement,
-            (options.clock.clone(), hybrid.clone()),
-            telemetry.clone(),
-            commit_file,
-        )
-        .map_err(|error| with_rescue(error, rescue.as_ref()))?;
-        if let Some(rescue) = rescue {
-            rescue.done();
-        }
-        if self.born && !self.stopped_cleanly() {
-            // Syncs what the last run wrote without a sync; nothing else would.
-            store.sync()?;
-        }
-        // A snapshot of a running node looks exactly like the result of a crash.
-        let may_be_snapshot =
-            !self.stopped_cleanly() && !planted(Mutant::IgnoreSnapshot) && !planted(Mutant::IgnoreOldCopy);
-        if (may_have_lost || self.born && (mixed || may_be_snapshot)) && !planted(Mutant::ReuseActor) {
-            // This must happen before the identity file records this start. If this start is interrupted, the next one
-            // may find that the machine kept running, and would then keep replica ids that have to be replaced.
-            forget_incarnations(&*store)?;
-        }
-        if self.born && mixed {
-            renew_nonces(&*store, &options.randomness)?;
-        }
-        if let Some(path) = &self.path {
-            self.identity.keep(path)?;
-        }
-        if let Some(place) = &mut self.place {
-            place.settle()?;
-        }
-
-        let is_shared = state.members().count() > 1;
-        // If the directory was copied while the node ran, its files are of different moments, and it is unknown what is
-        // missing.
-        let has_failed = self.before.is_some() && !self.stopped_cleanly() && is_shared;
-        let torn = copied && has_failed;
-        let node = self.identity.node;
-        let random = options.randomness.clone();
-        let lost = self.rebuild || torn;
-        let generations = Generations::load(store.clone(), storage.clone(), random, state, node, lost)?;
-        if let Some(path) = self.path.as_deref().filter(|_| self.rebuild) {
-            store.sync()?;
-            rebuild::prepared(path)?;
-            tracing::info!("the store is new: the data of this node is fetched from the other replicas");
-        }
-        let unverified = Unverified::begin(&*store, may_have_lost && is_shared, state.held_set(node))?;
-        let random = options.randomness.bytes().map_err(StartError::Randomness)?;
-        let stamp_life = Boot(u32::from_be_bytes(random) & STAMP_LIFE_MASK);
-        Ok(NewRun {
-            store,
-            storage,
-            hybrid,
-            telemetry,
-            generations,
-            unverified,
-            has_failed,
-            is_torn: torn,
-            stamp_life,
-            last_run,
-            origin,
-        })
-    }
 }
 
 /// The fields of [`NodeCore`] that come neither from the options nor from phase 4.

@@ -87,7 +87,8 @@ impl ClusterAdministration {
         let behind = state.waiting_for(state.stamp());
         let caught_up = behind.iter().all(|node| view.availability(*node) == detector::Availability::Down);
         let whole = state.unrepaired().next().is_none()
-            && self.node.generations.lacking(state, self.node.id).is_empty();
+            && self.node.generations.lacking(state, self.node.id).is_empty()
+            && !self.node.has_damage();
         state.is_settled()
             && whole
             && caught_up

@@ -7,7 +7,7 @@ use crate::context::node_core::NodeCore;
 use crate::partition::vnode_master::HeldBack;
 use crate::storage::generations::{Generations, PartitionLock};
 use ringwork_core::handoff::{GenerationId, Outbound};
-use ringwork_core::ids::Partition;
+use ringwork_core::ids::{Generation, Partition};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -118,6 +118,41 @@ pub(crate) async fn seal(
     held.reopen().await;
     node.storage.barrier(true).await.map_err(|error| error.to_string())?;
     sealed.ok_or_else(|| "there is no such partition".to_owned())
+}
+
+/// Stops using a damaged generation of a partition, or all of them. If the partition is held here, it is rebuilt. The
+/// caller has to sync this.
+pub(crate) async fn set_aside(
+    node: &Arc<NodeCore>,
+    services: &Services,
+    partition: Partition,
+    damaged: Option<Generation>,
+) -> Result<(), String> {
+    // A node that has joined a cluster with a smaller ring.
+    if node.generations.held(partition).is_none() {
+        return Ok(());
+    }
+    let Some(held) = hold_in_turn(&node.generations, services, partition).await else {
+        return Err("the partition is held back by something else".to_owned());
+    };
+
+    let is_held = || node.ring.load().state().holder(partition) == Some(node.id);
+    let was_held = is_held();
+    node.generations.set_aside(partition, damaged, was_held).map_err(|error| error.to_string())?;
+    if was_held {
+        services.iter().for_each(|service| service.forget(partition));
+    } else {
+        node.strays.mark(partition);
+    }
+
+    // No request may find the empty generation while it counts as complete. If the ring cannot be stored, the node ends.
+    node.note_complete();
+    while was_held && is_held() && !node.ring.load().incomplete().contains(&partition) && !node.is_stopping()
+    {
+        tokio::time::sleep(LOCK_PAUSE).await;
+    }
+    held.reopen().await;
+    Ok(())
 }
 
 /// This node has become the holder of a partition: the generation that was collected for it becomes the live one. Must

@@ -24,21 +24,32 @@ impl LastCommitFile {
         self.file.value().map_or(number > 0, |marked| number < marked)
     }
 
+    /// Describes the loss, if a store whose last commit has this number lacks some that no power loss can have taken.
+    pub(crate) fn loss(&self, number: u64) -> Option<String> {
+        let marked = self.file.value().filter(|marked| self.boot_unchanged && number < *marked)?;
+        Some(format!("the store ends at commit {number}, but commit {marked} was acknowledged"))
+    }
+
+    pub(crate) fn store(&self) -> std::path::PathBuf {
+        self.file.path().with_file_name("store")
+    }
+
+    /// The caller has dealt with the commits that the store lacks.
+    pub(crate) fn accept_loss(&mut self) {
+        self.boot_unchanged = false;
+    }
+
     pub(super) fn check(&mut self, number: u64) -> Result<(), StoreError> {
         match self.file.value() {
             // After a restart of the machine, commits that were not synced may be lost for good. The recorded number is
             // set back, so that the next start does not miss them, even if this run ends before its first commit.
             //
-            // If each commit is synced before it is acknowledged, the recorded number is set between the commit and the
-            // sync. So the store may end one commit below the recorded number, and that one was not acknowledged. If it
-            // ends further below, the disk has lost writes that it had reported as synced. That does not stop a start
-            // either: a node that ends below the recorded number takes new replica ids, the other replicas have the
-            // writes, and for a single node there is no more to do than to log it.
+            // The store itself knows whether it has lost commits that were synced.
             Some(marked) if !self.boot_unchanged && number < marked => {
                 tracing::warn!(
                     commit = number,
                     marked,
-                    "the store ends at an earlier commit than before the machine was restarted"
+                    "the store ends at an earlier commit than in its last run"
                 );
                 self.file.set(number).map_err(|e| StoreError::Broken(e.to_string()))
             }

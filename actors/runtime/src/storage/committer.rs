@@ -6,6 +6,7 @@ use super::commit_file::LastCommitFile;
 use super::in_memory::is_in_memory;
 use super::queue::Queue;
 use super::syncer::Syncer;
+use super::watch::DiskWatch;
 use super::{COMMIT_NUMBER_KEY, Committed, Durability, Entry, Shared};
 use crate::platform::telemetry::Telemetry;
 use crate::platform::time::{Clock, HybridClock, Moment};
@@ -108,9 +109,9 @@ impl Committer {
 
     /// Lets commits go on during the syncs at intervals. These then begin twice as often, and commits only wait for one
     /// that takes half of the interval. So no more than the commits of one interval are ever unsynced.
-    pub(super) fn sync_on_own_thread(&mut self) -> std::io::Result<()> {
+    pub(super) fn sync_on_own_thread(&mut self, disk: Arc<DiskWatch>) -> std::io::Result<()> {
         if let Durability::Interval(every) = &mut self.durability {
-            self.syncer = Some(Syncer::start(self.store.clone())?);
+            self.syncer = Some(Syncer::start(self.store.clone(), self.clock.clone(), disk)?);
             *every /= 2;
         }
         Ok(())
@@ -170,13 +171,14 @@ impl Committer {
                 self.telemetry.storage_syncs.increment();
                 (self.needs_sync, self.synced_at) = (false, now);
             } else {
-                self.sync(shared);
+                shared.disk.commits.run(|| self.sync(shared));
             }
         }
 
         if now >= self.checked_at + PROGRESS_INTERVAL {
             self.checked_at = now;
-            if let Err(error) = self.store.check_progress(now.as_millis() as u64) {
+            if let Err(error) = shared.disk.commits.run(|| self.store.check_progress(now.as_millis() as u64))
+            {
                 self.fail(shared, error);
             }
         }
@@ -207,7 +209,7 @@ impl Committer {
         }
 
         let count = writes.len();
-        let result = self.apply(shared, &mut writes, sync);
+        let result = shared.disk.commits.run(|| self.apply(shared, &mut writes, sync));
         shared.waiting.writes.fetch_sub(count, Ordering::Relaxed);
         shared.waiting.bytes.fetch_sub(bytes, Ordering::Relaxed);
 
@@ -263,20 +265,23 @@ impl Committer {
         if (sync || self.durability == Durability::Sync) && self.unsynced {
             self.sync(shared);
         }
-        match &self.broken {
-            Some(error) => Err(error.clone()),
-            None => Ok(Committed { durable: !self.unsynced }),
+        if let Some(error) = &self.broken {
+            return Err(error.clone());
         }
+        shared.acknowledged.store(self.number, Ordering::Relaxed);
+        Ok(Committed { durable: !self.unsynced })
     }
 
     fn sync(&mut self, shared: &Shared) {
         // Replies to earlier commits must not wait for the disk.
         self.left.wake();
         self.telemetry.storage_syncs.increment();
+        let begun = self.clock.moment();
         match self.store.sync() {
             Ok(()) => {
                 (self.unsynced, self.needs_sync) = (false, false);
                 self.synced_at = self.clock.moment();
+                shared.disk.note_sync(self.synced_at.saturating_sub(begun) + self.store.simulated_delay());
             }
             Err(error) => {
                 self.fail(shared, error);

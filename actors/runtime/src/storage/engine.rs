@@ -6,10 +6,16 @@ mod catalog;
 mod commit_log;
 pub mod disk;
 pub mod engine_log;
+mod format;
 mod journal;
+pub(crate) mod kept;
 mod keyspace;
 mod pace;
+mod recovery;
+mod replay;
 pub mod rescue;
+mod salvage;
+mod scrub;
 mod upkeep;
 mod verify;
 mod workers;
@@ -23,6 +29,10 @@ mod crashes;
 mod damage;
 #[cfg(test)]
 mod power_loss;
+
+#[cfg(any(test, fuzzing))]
+pub use commit_log::fuzz_journal;
+pub(crate) use verify::is_damage;
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 

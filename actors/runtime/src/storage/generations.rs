@@ -21,7 +21,7 @@ use crate::storage::start_error::StartError;
 use bytes::Bytes;
 use census::Census;
 use found::find;
-pub(crate) use losses::renew_nonces;
+pub(crate) use losses::{Loss, renew_nonces};
 use places::{Places, StoreNonce};
 use ringwork_core::cluster::membership::{ClusterState, Ownership};
 use ringwork_core::handoff::receiving::{InboundAction, fate_of};
@@ -147,16 +147,16 @@ pub(crate) fn dirty_prefix(service: &str, partition: Partition) -> String {
 impl Generations {
     /// Reads the records of the store and completes what the last run left unfinished: partitions that were passed on
     /// are sealed, collected generations of partitions that this node holds become live, keyspaces without a record are
-    /// treated as hints, and removals are completed. `lost` means that the store replaces one that was lost. Must run
-    /// before any vnode.
+    /// treated as hints, and removals are completed. Must run before any vnode.
     pub(crate) fn load(
         store: Arc<dyn Store>,
         storage: Storage,
         randomness: Randomness,
         state: &ClusterState,
         me: NodeId,
-        lost: bool,
+        loss: Loss,
     ) -> Result<Arc<Self>, StartError> {
+        let lost = loss != Loss::None;
         let own = store.open(&KeyspaceId::Node)?;
         let found = find(&*store, &own)?;
         let mut writes = Vec::new();
@@ -231,6 +231,9 @@ impl Generations {
                 now.seal(fresh()?);
             }
 
+            if loss == Loss::Consistency {
+                now.set_aside(None, true, fresh()?);
+            }
             for empty in now.sealed.clone().into_iter().filter(|id| !is_filled(id)) {
                 now.sealed.remove(&empty);
                 removed.push((partition, empty.number));

@@ -170,6 +170,10 @@ impl Store for WithMemory {
         self.disk.space()
     }
 
+    fn integrity(&self) -> Option<&dyn ringwork_core::module::store::integrity::Integrity> {
+        self.disk.integrity()
+    }
+
     fn check_progress(&self, now_ms: u64) -> Result<(), StoreError> {
         self.disk.check_progress(now_ms)
     }

@@ -1,5 +1,7 @@
 //! A thread that syncs the store while commits go on. The committer decides when.
 
+use super::watch::DiskWatch;
+use crate::platform::time::Clock;
 use crossbeam_channel::{Receiver, Sender, bounded};
 use ringwork_core::module::store::{Store, StoreError};
 use std::sync::Arc;
@@ -14,10 +16,16 @@ pub(super) struct Syncer {
 }
 
 impl Syncer {
-    pub(super) fn start(store: Arc<dyn Store>) -> std::io::Result<Self> {
+    pub(super) fn start(store: Arc<dyn Store>, clock: Clock, disk: Arc<DiskWatch>) -> std::io::Result<Self> {
         let (requests, requested) = bounded(1);
         let (ended, results) = bounded(1);
-        let body = move || requested.iter().for_each(|()| _ = ended.send(store.sync_beside_commits()));
+        let sync = move || {
+            let begun = clock.moment();
+            let result = disk.background_syncs.run(|| store.sync_beside_commits());
+            disk.note_sync(clock.moment().saturating_sub(begun));
+            result
+        };
+        let body = move || requested.iter().for_each(|()| _ = ended.send(sync()));
         let thread = std::thread::Builder::new().name("ringwork-sync".to_owned()).spawn(body)?;
         Ok(Self { requests: Some(requests), results, is_busy: false, thread: Some(thread) })
     }

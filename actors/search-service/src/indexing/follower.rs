@@ -72,6 +72,8 @@ pub(super) struct Follower<S: Source> {
     begun: Moment,
     /// How often an operator had asked for a compaction at the last commit.
     compactions: u64,
+    /// How often the store had been verified at the last commit. Opening an index counts as the first time.
+    scrub_passes: u64,
     /// Pending refresh requests.
     waiting: Vec<oneshot::Sender<()>>,
 }
@@ -101,6 +103,7 @@ impl<S: Source> Follower<S> {
             broken,
             begun,
             compactions: 0,
+            scrub_passes: 1,
             waiting,
         }
     }
@@ -461,13 +464,17 @@ impl<S: Source> Follower<S> {
         let now = self.core.clock.moment();
         let compactions = self.core.store.space().map_or(0, |space| space.usage().compactions.0);
         let compacts = std::mem::replace(&mut self.compactions, compactions) < compactions;
+        let passes = self.core.store.integrity().map_or(0, |store| store.scrubbing().passes).max(1);
+        let verifies = std::mem::replace(&mut self.scrub_passes, passes) < passes;
+
         let state = |(version, open): (&Version, &mut OpenIndex)| {
             open.changed_at = if compacts || open.index.is_dirty() { now } else { open.changed_at };
             (version.clone(), open.index.clone(), open.notes(), now > open.changed_at + IDLE_AFTER)
         };
         let all: Vec<(_, _, Notes, _)> = self.indexes.change(|all| all.iter_mut().map(state).collect());
         for (version, index, notes, is_idle) in all {
-            let committed = index.check().and_then(|()| index.commit(&notes));
+            let checked = if verifies { index.verify() } else { index.check() };
+            let committed = checked.and_then(|()| index.commit(&notes));
             let committed = committed.and_then(|()| if compacts { index.compact() } else { Ok(()) });
             if is_idle {
                 index.rest();

@@ -41,6 +41,10 @@ pub const MEMBER_LOOKUPS: &str = "member-lookups";
 #[doc(hidden)]
 pub const REPLICATION: &str = "replication";
 
+/// Replicas of entities compare checksums, and tell their leader about a full or slow disk.
+#[doc(hidden)]
+pub const DISK_HEALTH: &str = "disk-health";
+
 /// The features that the target of a link needs if its source has them.
 #[doc(hidden)]
 pub const OF_ITEMS: [&str; 4] = [LONG_OBJECT_NAMES, KV_INDEXES_AND_TYPES, KEY_LOOKUPS, REPLICATION];
@@ -56,7 +60,7 @@ const _: () = {
     assert!(
         KV_INDEXES_AND_TYPES.len() <= FEATURE_NAME_BYTES_MAX && KEY_LOOKUPS.len() <= FEATURE_NAME_BYTES_MAX
     );
-    assert!(FEATURES.len() + 7 <= FEATURES_MAX && ORDERED_WRITES.len() <= FEATURE_NAME_BYTES_MAX);
+    assert!(FEATURES.len() + 8 <= FEATURES_MAX && ORDERED_WRITES.len() <= FEATURE_NAME_BYTES_MAX);
     assert!(SHARED_SETTINGS.len() <= FEATURE_NAME_BYTES_MAX && CHAT_DIGESTS.len() <= FEATURE_NAME_BYTES_MAX);
     assert!(
         LONG_OBJECT_NAMES.len() <= FEATURE_NAME_BYTES_MAX && SEARCH_DETAILS.len() <= FEATURE_NAME_BYTES_MAX
@@ -68,7 +72,7 @@ pub fn own() -> BTreeSet<String> {
     FEATURES
         .iter()
         .chain(&[ORDERED_WRITES, SEARCH_DETAILS, KV_INDEXES_AND_TYPES, KEY_LOOKUPS])
-        .chain(&[COMPARED_PAGES, MEMBER_LOOKUPS, REPLICATION])
+        .chain(&[COMPARED_PAGES, MEMBER_LOOKUPS, REPLICATION, DISK_HEALTH])
         .map(|name| (*name).to_owned())
         .collect()
 }

@@ -10,7 +10,7 @@
  * @typedef {{version: string, http_address: string, open_files: number | null, open_files_max: number,
  *   clock_offset_ms: number | null, uptime_ms: number, cpu_seconds: number, memory_bytes: number | null,
  *   disk: {store_bytes: number, free_bytes: number, full: boolean} | null, modules: Record<string, Traffic>,
- *   entities: [boolean, string][] | null,
+ *   disk_state: {state: string, kept_for_inspection: number, kept_bytes: number}, entities: [boolean, string][] | null,
  *   transfers: Transfer[], transfers_waiting: number, transfers_paused: boolean}} NodeReport
  * @typedef {{state: string, lag_ms: number, keys_waiting: number, bytes_sent: number,
  *   last_error: {at_ms: number, node: string, message: string} | null}} LinkedModule
@@ -23,6 +23,8 @@
 
 const OVERVIEWS_KEPT = 61;
 const RATE_OVER = 10;
+/** The worst comes first. */
+const BAD_DISK_STATES = ["hung", "damaged", "full"];
 
 /**
  * One for each of the last seconds, the newest last.
@@ -91,11 +93,20 @@ function quantile({ requests, within }, bounds, share) {
   return `${ms < 1 ? ms.toFixed(2) : amount(ms)} ms`;
 }
 
+/**
+ * Earlier releases report only a full disk.
+ * @param {NodeReport} report @returns {string}
+ */
+function diskStateOf(report) {
+  return report.disk_state.state || (report.disk?.full ? "full" : "ok");
+}
+
 /** @param {Member} member @param {NodeReport | undefined} report @returns {HTMLElement} */
 function stateOf(member, report) {
   const status = member.status === "valid" ? "" : `, ${member.status}`;
   if (member.available !== "up") return make("b", member.available === "down" ? "bad" : "warn", member.available + status);
-  if (report?.disk?.full) return make("b", "bad", `disk full${status}`);
+  const disk = report ? diskStateOf(report) : "ok";
+  if (disk !== "ok") return make("b", BAD_DISK_STATES.includes(disk) ? "bad" : "warn", `disk ${disk}${status}`);
   return make("span", status ? "warn" : "good", `up${status}`);
 }
 
@@ -208,11 +219,13 @@ function showLinks({ replication, now_ms: now }) {
 /** @param {Overview} overview @returns {[string, string]} The class of the badge, and its text. */
 function healthOf({ cluster, reports, replication }) {
   const down = cluster.members.filter((member) => member.available === "down").length;
-  const full = Object.values(reports).filter((report) => report.disk?.full).length;
+  const disks = (/** @type {string} */ state) => Object.values(reports).filter((report) => diskStateOf(report) === state).length;
+  const [bad, troubled] = [BAD_DISK_STATES, ["healing", "slow"]].map((states) => states.find(disks));
   if (Object.values(reports).some((report) => report.entities?.some(([isProblem]) => isProblem))) return ["bad", "entities unavailable"];
   if (down) return ["bad", `${counted(down, "node")} down`];
-  if (full) return ["bad", `${counted(full, "disk")} full`];
+  if (bad) return ["bad", `${counted(disks(bad), "disk")} ${bad}`];
   if (Object.values(replication?.links ?? {}).some((link) => Object.values(link.modules).some(isBroken))) return ["bad", "a link fails"];
+  if (troubled) return ["warn", `${counted(disks(troubled), "disk")} ${troubled}`];
   if (cluster.staged.length) return ["warn", "changes staged"];
   return cluster.settled ? ["good", "settled"] : ["warn", "settling"];
 }

@@ -37,6 +37,8 @@ function showMember({ cluster, reports }) {
       ["HTTP address", report.http_address],
       ["Version", report.version],
       ["Up for", duration(report.uptime_ms)],
+      ["Disk", diskStateOf(report)],
+      ["Damaged files", report.disk_state.kept_for_inspection ? `${bytes(report.disk_state.kept_bytes)} in store.damaged` : "none"],
       ["Disk free", bytes(report.disk?.free_bytes)],
       ["Open files", `${report.open_files ?? "–"} of ${report.open_files_max}`],
       ["Clock offset", `${report.clock_offset_ms ?? "–"} ms`],

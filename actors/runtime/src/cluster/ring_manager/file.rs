@@ -63,6 +63,11 @@ pub(crate) fn load_or_create(
     Ok(state)
 }
 
+/// Reads a file of the present format.
+pub(crate) fn read(path: &std::path::Path) -> Result<Option<ClusterState>, FileError> {
+    files::read_whole(path, Kind::Ring, RING_FILE_VERSION)
+}
+
 /// Writes the state to its file and syncs it.
 pub(crate) fn keep(file: &RingFile, state: &ClusterState) -> Result<(), FileError> {
     match file {

@@ -15,8 +15,8 @@ use ringwork_core::cluster::membership::ClusterState;
 use ringwork_core::handoff::message::{ForReceiver, SenderSays};
 use ringwork_core::handoff::receiving::{InboundAction, OfferContext, Outgoing, fate_of, judge};
 use ringwork_core::handoff::{
-    ForSender, Inbound, Kind, MergeTarget, Offer, OfferDecision, ReceiverSays, ReceivingEvent, Refusal,
-    SendingEvent, SessionId,
+    ForSender, GenerationId, Inbound, Kind, MergeTarget, Offer, OfferDecision, ReceiverSays, ReceivingEvent,
+    Refusal, SendingEvent, SessionId,
 };
 use ringwork_core::ids::{NodeId, Partition};
 use ringwork_core::wire::codec;
@@ -51,6 +51,7 @@ pub(super) struct IncomingTransfer {
     pub(super) partition: Partition,
     pub(super) from: NodeId,
     pub(super) kind: Kind,
+    pub(super) generation: GenerationId,
 }
 
 impl HandoffManager {
@@ -214,10 +215,11 @@ impl HandoffManager {
 
         let Offered { from, session, offer, connection: (reader, writer), .. } = offered;
         let kind = offer.kind;
+        let generation = record.generation;
         let accepted = AcceptedTransfer { session, record, into, partition, estimate: offer.estimate };
         let Some(me) = self.me.clone() else { return };
         let postbox = HandoffReceiver::start(self.context.clone(), me, accepted, reader, writer);
-        self.coming.insert(session, IncomingTransfer { postbox, partition, from, kind });
+        self.coming.insert(session, IncomingTransfer { postbox, partition, from, kind, generation });
     }
 
     pub(super) fn judge_crossed(&mut self) {

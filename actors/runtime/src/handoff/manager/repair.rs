@@ -41,6 +41,7 @@ impl HandoffManager {
         let lacking = node.generations.lacking(state, node.id);
         // The state shows a little later that a holder by force has its data now.
         self.whole.retain(|partition| lacking.contains(partition));
+        self.begin_damaged_rebuilds_anew(state, &lacking);
         self.wanted.observe(state, node.id, &lacking.difference(&self.whole).copied().collect(), n);
         self.wanted.wish(state, node.id, node.handoff.take_wished_repairs(), n);
         for coming in self.coming.values() {
@@ -51,7 +52,11 @@ impl HandoffManager {
 
         if !node.is_stopping() {
             let in_doubt = node.completeness.maybe_hinted.load();
-            let may = |repair| may_be_asked(state, &in_doubt, repair);
+            // What is sealed here is merged first, so that no data takes its room twice for long.
+            let sealed = node.generations.with_sealed();
+            let may = |repair: Repair| {
+                may_be_asked(state, &in_doubt, repair) && !sealed.contains(&repair.partition)
+            };
             for (holder, repairs) in self.wanted.to_ask(now_ms, state, node.id, up, may) {
                 self.ask(holder, repairs, ctx);
             }
@@ -78,6 +83,20 @@ impl HandoffManager {
         node.generations.lacking(state, node.id)
     }
 
+    /// What has arrived so far does not count if its generation has been set aside since.
+    fn begin_damaged_rebuilds_anew(&mut self, state: &ClusterState, lacking: &BTreeSet<Partition>) {
+        let node = &self.context.node;
+        self.rebuilt_into.retain(|partition, _| lacking.contains(partition));
+
+        for &partition in lacking {
+            let Some(live) = node.generations.live(partition) else { continue };
+            if self.rebuilt_into.insert(partition, live) != Some(live) {
+                self.whole.remove(&partition);
+                self.wanted.wish(state, node.id, [partition], node.quorum.n_val);
+            }
+        }
+    }
+
     /// Merges sources that are on this node, too, without a transfer.
     fn merge_own(&mut self, state: &ClusterState, ctx: &mut Context<Self>) {
         let node = self.context.node.clone();
@@ -91,10 +110,12 @@ impl HandoffManager {
                 continue;
             }
             let context = self.context.clone();
+            let live = node.generations.live(partition);
             let merged = async move { merge_from(&context, partition, source).await };
             ctx.spawn(merged.into_actor(self).map(move |merged, manager, ctx| {
                 manager.merging.remove(&(partition, source));
                 match merged {
+                    Ok(()) if manager.generations().live(partition) != live => {}
                     Ok(()) => {
                         manager.wanted.received(partition, source);
                         manager.reconcile(ctx);
@@ -131,10 +152,10 @@ impl HandoffManager {
         tracing::info!(partition = partition.0, "a partition has been repaired from its other replicas");
         let ring_manager = self.context.ring_manager.clone();
         self.whole.insert(partition);
+        let live = self.rebuilt_into.get(&partition).copied();
         let kept = async move {
             // If the node restarts before this is on disk, it repairs the partition once more.
-            if node.storage.barrier(true).await.is_ok() {
-                node.generations.repaired(partition);
+            if node.storage.barrier(true).await.is_ok() && node.generations.repaired_into(partition, live) {
                 ring_manager.post_control(RingMessage::Repaired(partition));
             }
         };

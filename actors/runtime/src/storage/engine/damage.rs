@@ -1,14 +1,18 @@
-//! Damage to the files of the disk store, one kind after the other. Each stops the start with the file's name and a way
-//! out. What only looks like damage, because of a crash at a bad moment, does not. Journals are not tested here: the
-//! last-commit file detects a lost end.
+//! Damage to the files of the disk store. The store has all synced rows afterwards, or knows which it may lack. What only
+//! looks like damage, because of a crash at a bad moment, is none.
+
+mod sweep;
 
 use super::disk::{DiskOptions, DiskStore};
 use bytes::Bytes;
 use ringwork_core::ids::{Generation, Partition};
+use ringwork_core::module::store::integrity::Integrity;
 use ringwork_core::module::store::{KeyspaceId, Store, StoreError, Write};
 use std::collections::BTreeSet;
-use std::fs;
+use std::fs::{self, File};
+use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 const VALUE_BYTES: usize = 100_000;
 
@@ -63,16 +67,6 @@ fn files_below(folder: &Path) -> BTreeSet<PathBuf> {
     found
 }
 
-fn name(path: &Path) -> &str {
-    path.file_name().unwrap().to_str().unwrap()
-}
-
-/// Whether a version file is the one that `current` names.
-fn is_current(version: &Path) -> bool {
-    let current = fs::read(version.with_file_name("current")).unwrap();
-    name(version) == format!("v{}", u64::from_le_bytes(current[..8].try_into().unwrap()))
-}
-
 pub(super) fn tables(directory: &Path) -> Vec<PathBuf> {
     let all = files_below(&directory.join("store/keyspaces"));
     all.into_iter().filter(|path| path.parent().unwrap().ends_with("tables")).collect()
@@ -99,60 +93,6 @@ fn assert_named(directory: &Path, path: &Path, damage: &str) {
     assert!(message.contains("Way out"), "{message}");
 }
 
-fn flip(path: &Path, at: usize) {
-    let mut bytes = fs::read(path).unwrap();
-    bytes[at] ^= 0x10;
-    fs::write(path, bytes).unwrap();
-}
-
-#[test]
-fn damage_of_any_file_stops_the_start_and_is_named() {
-    let directory = tempfile::tempdir().unwrap();
-    let directory = directory.path();
-    filled(directory);
-
-    let mut seen = BTreeSet::new();
-    for path in files_below(&directory.join("store")) {
-        let kind = match name(&path) {
-            "lock" | "oldest-journal" => continue,
-            name if name.ends_with(".wal") => continue,
-            "current" => "current",
-            "version" => "version marker",
-            // Older versions are never read again, and the engine deletes them at its next start.
-            name if name.starts_with('v') && !is_current(&path) => continue,
-            name if name.starts_with('v') => "version",
-            _ => "table",
-        };
-
-        let whole = fs::read(&path).unwrap();
-        let last = whole.len() - 1;
-        // Testing every byte would be too slow. For tables, three positions are enough.
-        let step = if kind == "table" { last.div_ceil(2) } else { last.div_ceil(10) };
-        for at in (0..whole.len()).step_by(step).chain([last]) {
-            flip(&path, at);
-            assert_named(directory, &path, &format!("byte {at}"));
-            fs::write(&path, &whole).unwrap();
-        }
-
-        for length in [0, last] {
-            fs::write(&path, &whole[..length]).unwrap();
-            assert_named(directory, &path, &format!("{length} bytes left"));
-        }
-
-        fs::remove_file(&path).unwrap();
-        let named = if kind == "version marker" { path.parent().unwrap() } else { &path };
-        assert_named(directory, named, "loss");
-        fs::write(&path, &whole).unwrap();
-        seen.insert(kind);
-    }
-
-    assert_eq!(seen, BTreeSet::from(["current", "table", "version", "version marker"]));
-    assert!(tables(directory).len() >= 3);
-    let store = open(directory, true).unwrap();
-    let tree = store.open(&id(2)).unwrap().tree;
-    assert_eq!(tree.get(&7u32.to_be_bytes()).unwrap(), Some(noise(7)), "whole again, it opens");
-}
-
 #[test]
 fn a_copy_without_its_lock_opens() {
     let directory = tempfile::tempdir().unwrap();
@@ -162,28 +102,45 @@ fn a_copy_without_its_lock_opens() {
 }
 
 #[test]
-fn a_keyspace_that_is_gone_stops_the_start() {
+fn a_keyspace_that_is_gone_is_named() {
     let directory = tempfile::tempdir().unwrap();
-    let directory = directory.path();
-    let store = open(directory, false).unwrap();
-    fill(&store, 1..3, 1);
-    drop(store);
-    let names = directory.join("store/keyspaces/0");
-    fs::rename(&names, directory.join("aside")).unwrap();
-    assert_named(directory, &names.join("current"), "loss");
-    fs::rename(directory.join("aside"), &names).unwrap();
-    fs::rename(directory.join("store/keyspaces"), directory.join("aside")).unwrap();
-    assert_named(directory, &directory.join("store/keyspaces"), "loss");
-    fs::rename(directory.join("aside"), directory.join("store/keyspaces")).unwrap();
-    // The engine would create these keyspaces again, without data.
-    for number in ["0", "1", "2"] {
-        let current = directory.join("store/keyspaces").join(number).join("current");
-        let whole = fs::read(&current).unwrap();
-        fs::remove_file(&current).unwrap();
-        assert_named(directory, &current, "loss");
-        fs::write(&current, whole).unwrap();
+    let (directory, keyspaces) = (directory.path(), directory.path().join("store/keyspaces"));
+    filled(directory);
+
+    for gone in [keyspaces.join("2/current"), keyspaces.join("2"), keyspaces.clone()] {
+        fs::rename(&gone, directory.join("aside")).unwrap();
+        assert_named(directory, &gone, "loss");
+        let _ = fs::remove_dir(&gone);
+        fs::rename(directory.join("aside"), &gone).unwrap();
     }
     open(directory, true).unwrap();
+}
+
+#[test]
+fn damage_is_found_in_the_background() {
+    let directory = tempfile::tempdir().unwrap();
+    filled(directory.path());
+    let store = open(directory.path(), true).unwrap();
+    let table = directory.path().join("store/keyspaces/2/tables/0");
+    File::options().write(true).open(&table).unwrap().write_all_at(b"rot", 5 * VALUE_BYTES as u64).unwrap();
+
+    store.scrub_every(Duration::from_secs(1), u64::MAX);
+    let is_found = |_| {
+        let _ = crossbeam_channel::never::<()>().recv_timeout(Duration::from_millis(100));
+        !store.damaged().is_empty()
+    };
+    assert!((0..600).any(is_found));
+    assert_eq!(Vec::from_iter(store.damaged().into_keys()), [id(2)]);
+
+    // The rows on both sides of the damage are saved, and the table is kept as it is.
+    let damaged = fs::read(&table).unwrap();
+    store.salvage(&id(2)).unwrap();
+    let tree = store.open(&id(2)).unwrap().tree;
+    let has = |number: u32| tree.get(&number.to_be_bytes()).unwrap().is_some();
+    assert_eq!([0, 9].map(has), [true; 2]);
+    assert!(!(0..10).all(has) && store.damaged().is_empty());
+    let kept = files_below(&directory.path().join("store.damaged"));
+    assert!(kept.iter().any(|path| fs::read(path).unwrap() == damaged), "{kept:?}");
 }
 
 /// The files of a new store of this or an earlier release, in order. The machine may go down between any two.
@@ -229,6 +186,7 @@ fn an_interrupted_creation_or_removal_does_not_stop_the_start() {
     let store = open(directory, false).unwrap();
     // So little data that nothing is flushed or compacted while the files are copied.
     fill(&store, 1..3, 1);
+    store.flush(&id(2));
 
     // The handle keeps the files of the removed keyspace. This is the state after the engine's first step of the
     // removal.

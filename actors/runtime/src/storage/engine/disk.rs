@@ -1,29 +1,35 @@
 //! The store on disk: lsm-tree keeps the tables, with a keyspace for each data generation of a vnode (`catalog`). Rows
 //! reach them through journals and buffers of our own (`writer`). This module opens these parts and converts their
-//! errors. `storage` decides when to commit and sync. This module also checks what the engine does not: a store that is
-//! missing although this node had one, and (in `verify`) files that have changed.
+//! errors. `storage` decides when to commit and sync, and the node what to do about damage.
 
-use super::catalog::Catalog;
+use super::engine_log;
+use super::format::{self, Format};
 use super::journal::{self, numbered_files};
+use super::recovery::Recovery;
+use super::scrub::Scrubber;
 use super::upkeep::Upkeep;
-use super::verify::{self, Comparison};
+use super::verify::{self, Fault};
 use super::workers::{Workers, flush_each};
 use super::writer::Writer;
-use super::{engine_log, locked};
 use crate::platform::open_files;
 use lsm_tree::AbstractTree;
+use ringwork_core::module::store::integrity::{Integrity, Scrubbing};
 use ringwork_core::module::store::{
     AfterCommit, HeldBack, KeyspaceId, OpenTree, Space, Store, StoreError, TreeSlot, Write,
 };
-use std::fs::{self, File};
+use std::collections::BTreeMap;
+use std::fs::{self, File, TryLockError};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, PoisonError};
+use std::time::Duration;
 
-/// The content of the file `version`.
-const VERSION: &[u8] = b"ringwork store 2\n";
-/// Up to release 0.1.1 the store was a database of fjall, which has the same tables.
-const FJALL_VERSION: &[u8] = b"FJL\x03";
+/// Number of bytes of tables that a start verifies, about half a second on a plain disk.
+pub(crate) const VERIFIED_AT_START_BYTES_MAX: u64 = 256 * 1024 * 1024;
+/// Number of attempts to get the lock. A database that was just closed may still be locked for a moment.
+const LOCK_ATTEMPTS: usize = 3;
+const LOCK_PAUSE: Duration = Duration::from_millis(100);
 
 /// Options for opening a disk store.
 #[derive(Clone, Debug)]
@@ -36,63 +42,63 @@ pub struct DiskOptions {
 
 /// The persistent store of a node: its keyspaces, and the threads that maintain it.
 pub struct DiskStore {
-    /// These two must be the first fields, so that they are dropped first: their threads use the files.
+    /// These three must be the first fields, so that they are dropped first: their threads use the files.
+    scrubber: Scrubber,
     upkeep: Upkeep,
     _workers: Workers,
     writer: Arc<Writer>,
-    catalog: Mutex<Catalog>,
-    comparison: Comparison,
+    lost_commits: Option<String>,
     missing: Vec<(KeyspaceId, StoreError)>,
 }
 
+/// The damage that a start has found.
+pub(crate) struct Findings {
+    pub(crate) lost_commits: Option<String>,
+    pub(crate) damaged: BTreeMap<KeyspaceId, String>,
+}
+
+impl Findings {
+    /// Names the loss and the first damaged file; `None` if nothing is damaged.
+    pub(crate) fn text(&self) -> Option<String> {
+        let first = self.damaged.iter().next().map(|(keyspace, cause)| match self.damaged.len() - 1 {
+            0 => format!("{cause} (keyspace {keyspace})"),
+            others => format!("{cause} (keyspace {keyspace}, and {others} more)"),
+        });
+        self.lost_commits.clone().or(first)
+    }
+}
+
 impl DiskStore {
-    /// Opens the store, or creates it. With `expected` it must exist, because this node had one.
+    /// Opens the store, or creates it. With `expected` it must exist, because this node had one. Damage is an error.
     pub fn open(options: &DiskOptions, expected: bool) -> Result<Self, StoreError> {
-        let directory = options.directory.clone();
-        if expected && !directory.join("version").exists() {
-            return Err(StoreError::Damaged(format!(
-                "{} is missing or has lost its file 'version', although this node has kept data there. {}",
-                directory.display(),
-                way_out(&directory)
-            )));
-        }
+        Self::open_damaged(options, expected, VERIFIED_AT_START_BYTES_MAX, |findings| {
+            let refusal = |what| StoreError::Damaged(format!("{what}. {}", way_out(&options.directory)));
+            findings.text().map(refusal).map_or(Ok(()), Err)
+        })
+    }
 
-        let mut checked = verify::check(&directory, expected)?;
-        let missing = std::mem::take(&mut checked.missing);
-        let version = match fs::read(directory.join("version")) {
-            Err(error) if error.kind() == std::io::ErrorKind::NotFound => Vec::new(),
-            read => read.map_err(|error| store_error(&directory, "reading the version", &error.into()))?,
-        };
-        let is_new = version.is_empty() && !expected && !directory.join("keyspaces/1").exists();
-        if !is_new && ![VERSION, FJALL_VERSION].contains(&version.as_slice()) {
-            return Err(open_error(&directory, &fjall::Error::InvalidVersion(None)));
-        }
+    /// The same, but `accept` decides about damage. Once it has agreed, no later start finds the lost commits.
+    pub(crate) fn open_damaged<E: From<StoreError>>(
+        options: &DiskOptions,
+        expected: bool,
+        verified_bytes_max: u64,
+        accept: impl FnOnce(&Findings) -> Result<(), E>,
+    ) -> Result<Self, E> {
+        let directory = &options.directory;
+        let (format, lock) = prepare(directory, expected)?;
+        let (mut recovery, survey) = Recovery::read(options, lock, format, expected)?;
+        let is_verified = recovery.verify_tables(verified_bytes_max)?;
 
-        // A copy that was made without empty files lacks the lock.
-        opening(&directory, || {
-            fs::create_dir_all(directory.join("keyspaces"))?;
-            Ok(File::options().create(true).append(true).open(directory.join("lock"))?)
-        })?;
-        if version == FJALL_VERSION {
-            opening(&directory, || flush_fjall_journals(&directory))?;
-        }
-        let lock = verify::lock(&directory)?;
-        let (mut catalog, tables) = opening(&directory, || {
-            if version != VERSION {
-                write_version(&directory)?;
-            }
-            numbered_files(&directory, journal::EXTENSION)?
-                .iter()
-                .try_for_each(|(_, path)| fs::remove_file(path))?;
-            Ok(Catalog::open(options, lock)?)
-        })?;
-        let writer = Arc::new(Writer::recover(&directory, tables, &mut catalog)?);
+        let findings = Findings { lost_commits: survey.loss.clone(), damaged: recovery.damaged() };
+        accept(&findings)?;
+        let missing = recovery.missing();
+        let writer = Arc::new(recovery.finish(survey)?);
 
-        let comparison = checked.start()?;
         let no_thread = |error| StoreError::Broken(format!("a thread of the store cannot start: {error}"));
         let _workers = Workers::start(&writer).map_err(no_thread)?;
-        let upkeep = Upkeep::start(writer.clone(), &directory).map_err(no_thread)?;
-        Ok(Self { upkeep, _workers, writer, catalog: Mutex::new(catalog), comparison, missing })
+        let upkeep = Upkeep::start(writer.clone(), directory).map_err(no_thread)?;
+        let scrubber = Scrubber::start(writer.clone(), is_verified).map_err(no_thread)?;
+        Ok(Self { scrubber, upkeep, _workers, writer, lost_commits: findings.lost_commits, missing })
     }
 
     #[cfg(test)]
@@ -103,7 +109,9 @@ impl DiskStore {
     /// The number of tables of a keyspace on disk.
     #[cfg(test)]
     pub(super) fn tables(&self, keyspace: &KeyspaceId) -> usize {
-        self.writer.keyspace(&keyspace.to_string()).map_or(0, |keyspace| keyspace.engine.tree.table_count())
+        self.writer
+            .keyspace(&keyspace.to_string())
+            .map_or(0, |keyspace| keyspace.figure(AbstractTree::table_count))
     }
 
     /// Writes the buffer of a keyspace to a table.
@@ -113,20 +121,90 @@ impl DiskStore {
     }
 }
 
-/// Runs a step of opening. On some kinds of damage the engine panics.
-fn opening<T>(directory: &Path, step: impl FnOnce() -> fjall::Result<T>) -> Result<T, StoreError> {
-    match catch_unwind(AssertUnwindSafe(step)) {
-        Ok(Err(fjall::Error::Locked)) => {
-            Err(StoreError::Locked(format!("{} is in use by another process", directory.display())))
-        }
-        Ok(done) => done.map_err(|error| open_error(directory, &error)),
-        Err(_) => {
-            let suspect = verify::find_cut_table(directory).unwrap_or_else(|| directory.to_owned());
+/// Takes the lock of the store, and converts a database of fjall.
+fn prepare(directory: &Path, expected: bool) -> Result<(Format, File), StoreError> {
+    let failed = |error: std::io::Error| store_error(directory, "opening", &error.into());
+    let damaged = |what: String| StoreError::Damaged(format!("{what}. {}", way_out(directory)));
+    let has_files = |extension| numbered_files(directory, extension).is_ok_and(|files| !files.is_empty());
+    let has_tree = |number: &str| directory.join("keyspaces").join(number).exists();
+    let version = directory.join("version");
+
+    // The first start of an earlier release may have ended before it had a keyspace.
+    let is_new = !expected && !has_files(super::commit_log::EXTENSION) && !has_tree("1");
+    let format = match Format::read(directory).map_err(failed)? {
+        Format::Later => {
             let what =
-                format!("{} is damaged: the engine found it in a state it cannot read", suspect.display());
-            Err(StoreError::Damaged(format!("{what}. {}", way_out(directory))))
+                format!("{} names a later release, which wrote the store: start that one", version.display());
+            return Err(StoreError::Broken(what));
+        }
+        _ if is_new => Format::Missing,
+        // A disk that is not mounted is not lost.
+        Format::Missing if !has_files(super::commit_log::EXTENSION) => {
+            return Err(damaged(format!(
+                "{} is missing or has lost its file 'version', although this node has kept data there",
+                directory.display()
+            )));
+        }
+        Format::Missing | Format::Damaged if has_files(journal::EXTENSION) => {
+            return Err(damaged(format!("{} is damaged", version.display())));
+        }
+        Format::Missing | Format::Damaged if has_tree("0") => Format::Second,
+        Format::Missing if expected => Format::Damaged,
+        format => format,
+    };
+
+    fs::create_dir_all(directory.join("keyspaces")).map_err(failed)?;
+    let mut lock = lock(directory)?;
+    if format == Format::Fjall {
+        // fjall takes the lock itself, and does not check what it reads.
+        check_fjall_files(directory).map_err(|fault| match fault {
+            Fault::Damaged(what) => damaged(what),
+            Fault::Other(error) => error,
+        })?;
+        drop(lock);
+        let flushed = catch_unwind(AssertUnwindSafe(|| flush_fjall_journals(directory)));
+        flushed.unwrap_or(Err(fjall::Error::Unrecoverable)).map_err(|error| open_error(directory, &error))?;
+
+        lock = self::lock(directory)?;
+        format::write(directory, format::SECOND).map_err(failed)?;
+    }
+
+    let earlier_journals = numbered_files(directory, journal::EXTENSION).map_err(failed)?;
+    earlier_journals.iter().try_for_each(|(_, path)| fs::remove_file(path)).map_err(failed)?;
+    forget_record(directory);
+    Ok((if format == Format::Fjall { Format::Second } else { format }, lock))
+}
+
+fn lock(directory: &Path) -> Result<File, StoreError> {
+    let failed = |error| StoreError::Broken(format!("{} cannot be locked: {error}", directory.display()));
+    let file = File::options().create(true).append(true).open(directory.join("lock")).map_err(failed)?;
+    for _ in 0..LOCK_ATTEMPTS {
+        match file.try_lock() {
+            Ok(()) => return Ok(file),
+            Err(TryLockError::WouldBlock) => _ = crossbeam_channel::never::<()>().recv_timeout(LOCK_PAUSE),
+            Err(TryLockError::Error(error)) => return Err(failed(error)),
         }
     }
+    Err(StoreError::Locked(format!("{} is in use by another process", directory.display())))
+}
+
+/// Removes the record of all tables that the first release kept beside the store.
+fn forget_record(directory: &Path) {
+    for suffix in [".audit", ".audit.previous", ".audit.next"] {
+        let _ = fs::remove_file(super::rescue::with_suffix(directory, suffix));
+    }
+}
+
+/// fjall would delete a keyspace without `current`, and all of them without their names.
+fn check_fjall_files(directory: &Path) -> Result<(), Fault> {
+    let keyspaces = directory.join("keyspaces");
+    let names = keyspaces.join("0");
+    verify::check_structure(&names)?;
+    verify::find_damaged_table(&names).map_or(Ok(()), Err)?;
+
+    let named =
+        super::catalog::names_in(&names)?.into_keys().map(|number| keyspaces.join(number.to_string()));
+    named.filter(|folder| folder.exists()).try_for_each(|folder| verify::check_structure(&folder))
 }
 
 /// Moves what an earlier release has left in its journals into tables. This can be repeated after a crash.
@@ -138,15 +216,6 @@ fn flush_fjall_journals(directory: &Path) -> fjall::Result<()> {
     let all = &database.supervisor.keyspaces;
     let keyspaces: Vec<_> = all.read().unwrap_or_else(PoisonError::into_inner).values().cloned().collect();
     Ok(flush_each(&keyspaces, |keyspace| keyspace.tree.flush_active_memtable(0))?)
-}
-
-fn write_version(directory: &Path) -> std::io::Result<()> {
-    let next = directory.join("version.next");
-    fs::write(&next, VERSION)?;
-    File::open(&next)?.sync_all()?;
-
-    fs::rename(next, directory.join("version"))?;
-    File::open(directory)?.sync_all()
 }
 
 pub(super) fn store_error(directory: &Path, doing: &str, error: &fjall::Error) -> StoreError {
@@ -163,7 +232,7 @@ fn is_io(error: &(dyn std::error::Error + 'static)) -> bool {
 }
 
 /// The engine's own text, without the name of its error type.
-pub(super) fn reason(error: &fjall::Error) -> String {
+fn reason(error: &fjall::Error) -> String {
     match error {
         fjall::Error::Io(error) | fjall::Error::Storage(lsm_tree::Error::Io(error)) => error.to_string(),
         fjall::Error::Poisoned => {
@@ -187,9 +256,7 @@ fn open_error(directory: &Path, error: &fjall::Error) -> StoreError {
             last.map_or_else(|| directory.to_owned(), |(_, path)| path)
         }
         fjall::Error::InvalidVersion(_) => directory.join("version"),
-        fjall::Error::Storage(_) => {
-            verify::find_cut_table(directory).unwrap_or_else(|| directory.join("keyspaces"))
-        }
+        fjall::Error::Storage(_) => directory.join("keyspaces"),
         _ => directory.to_owned(),
     };
     let text = format!("{} is damaged or cannot be read ({})", suspect.display(), reason(error));
@@ -214,25 +281,13 @@ pub(crate) fn way_out(directory: &Path) -> String {
 impl Store for DiskStore {
     fn open(&self, keyspace: &KeyspaceId) -> Result<OpenTree, StoreError> {
         let name = keyspace.to_string();
-        let create = || {
-            let mut catalog = locked(&self.catalog);
-            if let Some(created_meanwhile) = self.writer.keyspace(&name) {
-                return Ok(created_meanwhile);
-            }
-            let failed = |error: lsm_tree::Error| {
-                store_error(&self.writer.directory, &format!("opening {name}"), &error.into())
-            };
-            catalog.create(&name).map(|tables| self.writer.add_keyspace(tables)).map_err(failed)
-        };
-
-        let tree = self.writer.keyspace(&name).map_or_else(create, Ok)?;
+        let tree = self.writer.keyspace(&name).map_or_else(|| self.writer.create_keyspace(name), Ok)?;
         Ok(OpenTree { slot: TreeSlot(tree.slot as u32), tree })
     }
 
     fn keyspaces(&self) -> Result<Vec<KeyspaceId>, StoreError> {
         let all = self.writer.keyspaces();
-        let mut ids: Vec<_> =
-            all.iter().filter_map(|keyspace| KeyspaceId::parse(&keyspace.engine.name)).collect();
+        let mut ids: Vec<_> = all.iter().filter_map(|keyspace| KeyspaceId::parse(&keyspace.name)).collect();
         ids.sort();
         Ok(ids)
     }
@@ -263,25 +318,82 @@ impl Store for DiskStore {
     }
 
     fn drop_keyspace(&self, keyspace: &KeyspaceId) -> Result<(), StoreError> {
-        let (catalog, name) = (locked(&self.catalog), keyspace.to_string());
-        let Some(keyspace) = self.writer.keyspace(&name) else { return Ok(()) };
-
-        let dropped = catalog.remove(&keyspace.engine).map_err(fjall::Error::from);
-        dropped.map_err(|error| store_error(&self.writer.directory, &format!("dropping {name}"), &error))?;
-        self.writer.forget_keyspace(&keyspace);
-        Ok(())
+        self.writer
+            .keyspace(&keyspace.to_string())
+            .map_or(Ok(()), |keyspace| self.writer.drop_keyspace(&keyspace))
     }
 
     fn prepare_to_close(&self) {
         self.upkeep.flush_before_closing();
+        self.writer.sync_mark();
     }
 
     fn space(&self) -> Option<&dyn Space> {
         Some(&self.upkeep)
     }
 
+    fn integrity(&self) -> Option<&dyn Integrity> {
+        Some(self)
+    }
+
     fn check_progress(&self, _: u64) -> Result<(), StoreError> {
         self.upkeep.measure_disk();
-        self.comparison.fault().map_or_else(|| self.writer.check_progress(), Err)
+        self.writer.check_progress()
+    }
+}
+
+impl Integrity for DiskStore {
+    fn lost_commits(&self) -> Option<String> {
+        self.lost_commits.clone()
+    }
+
+    fn damaged(&self) -> BTreeMap<KeyspaceId, String> {
+        let has_damage = &self.writer.signals.has_damage;
+        if !has_damage.load(Ordering::SeqCst) {
+            return BTreeMap::new();
+        }
+
+        let list = || {
+            let all = self.writer.keyspaces().into_iter();
+            BTreeMap::from_iter(
+                all.filter_map(|it| Some((KeyspaceId::parse(&it.name)?, it.health().cause()?.to_owned()))),
+            )
+        };
+        let damaged = list();
+        if damaged.is_empty() {
+            // Damage may be noted between the list and this line.
+            has_damage.store(false, Ordering::SeqCst);
+            has_damage.fetch_or(!list().is_empty(), Ordering::SeqCst);
+        }
+        damaged
+    }
+
+    fn condemn(&self, keyspace: &KeyspaceId, cause: String) -> Result<(), StoreError> {
+        let Some(keyspace) = self.writer.keyspace(&keyspace.to_string()) else { return Ok(()) };
+        keyspace.health().condemn(cause);
+        self.writer.write_names()?;
+        self.writer.sync()
+    }
+
+    fn salvage(&self, keyspace: &KeyspaceId) -> Result<(), StoreError> {
+        let Some(keyspace) = self.writer.keyspace(&keyspace.to_string()) else { return Ok(()) };
+
+        // The new tables exist beside the old ones, and a full disk would stop the node.
+        let needed_bytes = keyspace.figure(AbstractTree::disk_space);
+        if needed_bytes > self.upkeep.usage().free_bytes {
+            let name = &keyspace.name;
+            return Err(StoreError::Broken(format!(
+                "saving the rows of {name} needs {needed_bytes} free bytes"
+            )));
+        }
+        self.writer.salvage(&keyspace)
+    }
+
+    fn scrub_every(&self, interval: Duration, bytes_per_second: u64) {
+        self.scrubber.plan(interval, bytes_per_second);
+    }
+
+    fn scrubbing(&self) -> Scrubbing {
+        self.scrubber.figures()
     }
 }

@@ -11,7 +11,6 @@ use ringwork_core::ids::{Boot, Generation, Partition};
 use ringwork_core::module::store::{KeyspaceId, Store, Write};
 use std::fs::{self, File};
 use std::io::Read;
-use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 const PAGE_BYTES: usize = 4096;
@@ -61,6 +60,14 @@ fn used(journal: &[u8]) -> usize {
     journal.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1)
 }
 
+/// The whole records at the start of a journal.
+fn front(content: &[u8]) -> Front {
+    let mut bytes = 0;
+    let torn =
+        commit_log::read(std::io::Cursor::new(content), None, &mut |found| bytes = found.range.end).unwrap();
+    Front { bytes, torn }
+}
+
 fn write_journal(path: &Path, content: &[u8]) {
     let mut padded = content.to_vec();
     // Shorter than a new journal, which makes no difference and is faster to copy.
@@ -87,7 +94,8 @@ struct Written {
     /// The used part of the journal at the end. `synced` is the same after the last sync.
     last: Vec<u8>,
     synced: Vec<u8>,
-    /// The end position of each commit.
+    /// The position of the first commit, and the end position of each.
+    begin: usize,
     ends: Vec<usize>,
 }
 
@@ -100,10 +108,13 @@ impl Written {
             let mut content = Vec::new();
             // The file is much longer than what is written here.
             File::open(&journal).unwrap().take(1 << 20).read_to_end(&mut content).unwrap();
-            content.truncate(used(&content));
             content
         };
-        let (mut ends, mut synced) = (Vec::new(), Vec::new());
+        // The last bytes of a record can be zeros.
+        let read = || Vec::from(&read()[..front(&read()).bytes as usize]);
+        [1, 2].into_iter().for_each(|partition| _ = open.open(&id(partition)).unwrap());
+        open.sync().unwrap();
+        let (begin, mut ends, mut synced) = (read().len(), Vec::new(), read());
         for number in 0..COMMITS {
             commit(&open, number);
             ends.push(read().len());
@@ -113,9 +124,12 @@ impl Written {
             }
         }
         let last = read();
+        // A power loss comes before the sync with which a store may be closed.
+        let mark = fs::read(store.join(commit_log::SYNCED_FILE)).unwrap();
         drop(open);
+        fs::write(store.join(commit_log::SYNCED_FILE), mark).unwrap();
         let journal = journal.file_name().unwrap().to_str().unwrap().to_owned();
-        Self { store, journal, last, synced, ends }
+        Self { store, journal, last, synced, begin, ends }
     }
 
     /// Number of commits before the first byte that differs from the original journal.
@@ -125,9 +139,8 @@ impl Written {
     }
 
     fn check_front(&self, what: &str, content: &[u8]) {
-        let front = commit_log::front(std::io::Cursor::new(content)).unwrap();
-        let end = self.whole(content).checked_sub(1).map_or(0, |last| self.ends[last]);
-        assert_eq!(front, Front { bytes: end as u64, torn: used(content) > end }, "{what}");
+        let end = self.whole(content).checked_sub(1).map_or(self.begin, |last| self.ends[last]);
+        assert_eq!(front(content), Front { bytes: end as u64, torn: used(content) > end }, "{what}");
     }
 
     /// Opens the store with such a journal after a restart of the machine.
@@ -196,9 +209,6 @@ fn with_a_sync_after_each_commit_the_last_may_be_torn() {
     let torn = written.with_zeros((synced + end) / 2, 500);
     assert_eq!(written.whole(&torn), COMMITS as usize - 1, "all that was acknowledged");
     written.check("the last", &torn);
-    // A power loss does not damage synced data unless the disk has reported a sync that it did not do. That does not
-    // stop a start either.
-    written.check("a synced one", &written.with_zeros(written.ends[9] + 100, 1));
 }
 
 #[test]
@@ -215,7 +225,6 @@ fn without_a_sync_any_page_may_be_missing() {
 fn a_whole_journal_is_distinguished_from_a_half_written_end() {
     let directory = tempfile::tempdir().unwrap();
     let written = Written::new(directory.path(), |_| false);
-    let front = |content: &[u8]| commit_log::front(std::io::Cursor::new(content)).unwrap();
     let bytes = written.last.len() as u64;
     assert_eq!(front(&written.last), Front { bytes, torn: false });
     assert_eq!(front(&[written.last.as_slice(), &[0; 5000]].concat()), Front { bytes, torn: false });
@@ -229,45 +238,6 @@ fn a_whole_journal_is_distinguished_from_a_half_written_end() {
     assert_eq!(Front::of(std::io::Cursor::new(claims)).unwrap(), Front { bytes: 0, torn: true });
 }
 
-/// An older journal is synced before the next one is begun. A disk may lose one of its pages nevertheless.
-#[test]
-fn of_two_journals_the_whole_batches_of_the_later_are_kept() {
-    let directory = tempfile::tempdir().unwrap();
-    let path = directory.path().join("store");
-    let store = open(&path).unwrap();
-    let [small, large] = [8, 9].map(|partition| store.open(&id(partition)).unwrap().slot);
-
-    let noise: Bytes = (0..80).flat_map(|number| value(2 * number)).collect();
-    let mut number = 0;
-    let mut commit = |large_too: bool| {
-        let key = Bytes::copy_from_slice(&u32::to_be_bytes(number));
-        let mut writes = vec![Write { tree: small, key: key.clone(), value: Some(key.clone()) }];
-        writes.extend(large_too.then(|| Write { tree: large, key, value: Some(noise.clone()) }));
-        store.commit(&mut writes).unwrap();
-        number += 1;
-        number
-    };
-
-    (0..4).for_each(|_| _ = commit(true));
-    store.writer().begin_journal().unwrap();
-    let later = commit(false) - 1;
-    let all = commit(false);
-    drop(store);
-
-    let older = path.join("0.wal");
-    let journal = File::options().write(true).open(&older).unwrap();
-    journal.write_all_at(&[0; PAGE_BYTES], 2 * noise.len() as u64).unwrap();
-
-    let rescue = JournalRescue::prepare(&path, Some(Boot(2)), true).unwrap().unwrap();
-    assert!(rescue.is_cut());
-    let tree = open(&path).unwrap().open(&id(8)).unwrap().tree;
-    let found: Vec<u32> =
-        (0..all).filter(|number| tree.get(&number.to_be_bytes()).unwrap().is_some()).collect();
-    let first = found.iter().zip(0..).take_while(|(is, at)| **is == *at).count();
-    assert!(first > 0 && first < later as usize, "{found:?}");
-    assert!(found[first..].ends_with(&[later, all - 1]), "{found:?}");
-}
-
 #[test]
 fn copies_of_a_start_that_failed_before_the_restart_are_kept() {
     let directory = tempfile::tempdir().unwrap();
@@ -279,10 +249,7 @@ fn copies_of_a_start_that_failed_before_the_restart_are_kept() {
     let journal = store.join(&written.journal);
     write_journal(&journal, &torn);
     let refused = JournalRescue::prepare(&store, None, true).unwrap().unwrap();
-    assert!(
-        !refused.is_cut() && commit_log::front(File::open(&journal).unwrap()).unwrap().torn,
-        "not restarted"
-    );
+    assert!(!refused.is_cut() && front(&fs::read(&journal).unwrap()).torn, "not restarted");
     // What a start does to the journal.
     File::options().write(true).open(&journal).unwrap().set_len(written.ends[10] as u64).unwrap();
     let rescue = JournalRescue::prepare(&store, Some(Boot(3)), true).unwrap().unwrap();

@@ -3,11 +3,13 @@
 //! the last-commit file). The rest of the journal would be lost by then.
 //!
 //! If the machine was restarted, or may have been, any page of a journal that was not synced may be missing. So the
-//! journal is cut here at its first incomplete commit, and the copy is kept. Each journal is cut separately, and
-//! complete commits of a later one are kept, although they are newer than lost ones.
+//! journal is cut here at its first incomplete commit, and the copy is kept. Journals that lack a synced commit are
+//! damaged, and are left as they are.
 
 use super::commit_log;
+use super::format::Format;
 use super::journal::{self, Front, is_zeros, numbered_files};
+use super::replay::{self, Expectation};
 use crate::platform::files::{FileError, io_error};
 use crate::storage::engine::disk::way_out;
 use ringwork_core::ids::Boot;
@@ -48,7 +50,7 @@ impl JournalRescue {
                 Ok(Some(rescue))
             }
             Err(error) => {
-                if restarted.is_some() && are_torn(directory)? {
+                if restarted.is_some() && !torn_ends(directory)?.is_empty() {
                     return Err(error); // never cut a journal without a copy
                 }
                 // A full disk must not prevent the start of a node whose journals are intact.
@@ -92,10 +94,8 @@ impl JournalRescue {
             *self = Self::begin(&self.store)?;
         }
 
-        for journal in journals(&self.store) {
-            let (Front { bytes, torn: true }, Some(name)) = (front(&journal)?, journal.file_name()) else {
-                continue;
-            };
+        for (journal, bytes) in torn_ends(&self.store)? {
+            let name = journal.file_name().unwrap_or_default();
 
             // The copy must be on disk before the journal is cut.
             let (copy, kept_copy) = (self.copies.join(name), kept.join(name));
@@ -109,7 +109,7 @@ impl JournalRescue {
                 File::open(&kept).and_then(|folder| folder.sync_all()).map_err(io_error(&kept))?;
             }
 
-            // One of our own journals would count as damaged if it were short.
+            // Our own journals have their full length from the start.
             let length = if is_ours(&journal) { bytes.max(commit_log::JOURNAL_BYTES) } else { bytes };
             let cut = |file: File| {
                 file.set_len(bytes).and_then(|()| file.set_len(length)).and_then(|()| file.sync_all())
@@ -154,6 +154,12 @@ impl JournalRescue {
         }
     }
 
+    /// Keeps the copies for inspection, because the journals have lost acknowledged commits.
+    pub(crate) fn keep_as_damaged(&self, cause: &str) -> Result<(), FileError> {
+        let kept = super::kept::keep(&self.store, "journals", cause, &journals(&self.copies));
+        kept.map(drop).map_err(io_error(&self.copies))
+    }
+
     fn forget_old_cuts(&self) {
         let (Some(parent), Some(store)) = (self.store.parent(), self.store.file_name()) else { return };
         let prefix = format!("{}{CUT_SUFFIX}", store.to_string_lossy());
@@ -175,15 +181,44 @@ impl JournalRescue {
 
 const CUT_SUFFIX: &str = ".cut-";
 
-fn with_suffix(store: &Path, suffix: &str) -> PathBuf {
+pub(super) fn with_suffix(store: &Path, suffix: &str) -> PathBuf {
     let mut name = store.as_os_str().to_owned();
     name.push(suffix);
     PathBuf::from(name)
 }
 
-fn are_torn(directory: &Path) -> Result<bool, FileError> {
-    for journal in journals(directory) {
-        if front(&journal)?.torn {
+/// The journals that a power loss can have torn, each with the length of its whole part.
+fn torn_ends(store: &Path) -> Result<Vec<(PathBuf, u64)>, FileError> {
+    let (ours, earlier): (Vec<_>, Vec<_>) = journals(store).into_iter().partition(|journal| is_ours(journal));
+    let mut torn = Vec::new();
+    for journal in earlier {
+        if let Front { bytes, torn: true } =
+            File::open(&journal).and_then(Front::of).map_err(io_error(&journal))?
+        {
+            torn.push((journal, bytes));
+        }
+    }
+    if ours.is_empty() {
+        return Ok(torn);
+    }
+
+    let format = Format::read(store).map_err(io_error(store))?;
+    let has_records = format.salt().is_some();
+    let expectation = Expectation { format, has_records, may_have_lost_power: true, flushed: 0 };
+    let survey = replay::survey(store, expectation, &mut |_, _| {})?;
+    let cut = survey.journals.into_iter().filter(|journal| journal.is_torn && survey.loss.is_none());
+    torn.extend(cut.map(|journal| (journal.path, journal.bytes)));
+    Ok(torn)
+}
+
+/// Whether copies of journals have anything besides whole records.
+fn are_torn(copies: &Path) -> Result<bool, FileError> {
+    for journal in journals(copies) {
+        let read = |file| match is_ours(&journal) {
+            true => commit_log::read(file, None, &mut |_| {}),
+            false => Front::of(file).map(|front| front.torn),
+        };
+        if File::open(&journal).and_then(read).map_err(io_error(&journal))? {
             return Ok(true);
         }
     }
@@ -194,12 +229,6 @@ fn is_ours(journal: &Path) -> bool {
     journal.extension().is_some_and(|extension| extension == commit_log::EXTENSION)
 }
 
-fn front(journal: &Path) -> Result<Front, FileError> {
-    File::open(journal)
-        .and_then(if is_ours(journal) { commit_log::front } else { Front::of })
-        .map_err(io_error(journal))
-}
-
 /// The journal files of the store in `directory`, the oldest first.
 pub(crate) fn journals(directory: &Path) -> Vec<PathBuf> {
     let of_kind = |extension| numbered_files(directory, extension).unwrap_or_default();
@@ -208,7 +237,7 @@ pub(crate) fn journals(directory: &Path) -> Vec<PathBuf> {
 
 /// Journals are preallocated and contain mostly zeros, which become holes in the copy.
 fn copy_sparse(from: &Path, to: &Path) -> Result<(), FileError> {
-    let mut source = File::open(from).map_err(io_error(from))?;
+    let mut source = commit_log::PastBadPages(File::open(from).map_err(io_error(from))?);
     let mut target = File::create(to).map_err(io_error(to))?;
     let mut buffer = vec![0; CHUNK_BYTES];
     let mut length: u64 = 0;

@@ -34,6 +34,9 @@ const ROUNDS_IN_A_DAY: u64 = 24 * 3600 / ROUND_EVERY.as_secs();
 /// The rounds until a keyspace is rewritten again, and until all are flushed again.
 const ROUNDS_AFTER_REWRITE: u64 = 12;
 const ROUNDS_AFTER_FLUSH: u64 = 4;
+/// Everything is flushed once an hour. Otherwise a lost journal could take a quiet node back to before deletions that
+/// the other replicas have forgotten.
+const ROUNDS_IN_AN_HOUR: u64 = 3600 / ROUND_EVERY.as_secs();
 
 /// The thread, and what it shares with the store. The thread ends when this is dropped.
 pub(super) struct Upkeep {
@@ -134,7 +137,7 @@ impl Shared {
         let journals =
             super::rescue::journals(&self.directory).into_iter().filter_map(|path| path.metadata().ok());
         let tables: u64 =
-            self.writer.keyspaces().iter().map(|keyspace| keyspace.engine.tree.disk_space()).sum();
+            self.writer.keyspaces().iter().map(|keyspace| keyspace.figure(AbstractTree::disk_space)).sum();
         let used_bytes = tables + journals.map(|file| file.blocks() * 512).sum::<u64>();
         locked(&self.usage).used_bytes = used_bytes;
     }
@@ -197,7 +200,7 @@ impl Rounds {
 
         // On a full disk, the small ones make room for the large ones.
         let mut due = if asked > done { writer.keyspaces() } else { self.due() };
-        due.sort_by_cached_key(|keyspace| keyspace.engine.tree.disk_space());
+        due.sort_by_cached_key(|keyspace| keyspace.figure(AbstractTree::disk_space));
         let mut needed_bytes = 0;
         for (at, keyspace) in due.iter().enumerate() {
             locked(&self.shared.usage).keyspaces_left = (due.len() - at) as u64;
@@ -209,7 +212,7 @@ impl Rounds {
             // The new tables exist beside the old ones for a moment, and a full disk would stop the node.
             self.shared.measure_disk();
             let (bytes, free_bytes) =
-                (keyspace.engine.tree.disk_space(), locked(&self.shared.usage).free_bytes);
+                (keyspace.figure(AbstractTree::disk_space), locked(&self.shared.usage).free_bytes);
             if bytes <= free_bytes {
                 self.rewrite(keyspace)?;
             } else {
@@ -223,7 +226,9 @@ impl Rounds {
             locked(&self.shared.usage).needed_bytes = needed_bytes;
         }
 
-        if is_quiet && self.number >= self.flushes_from && self.shared.holds_much() {
+        let is_hourly =
+            self.number.is_multiple_of(ROUNDS_IN_AN_HOUR) && writer.state().pace.total_bytes() > 0;
+        if is_hourly || is_quiet && self.number >= self.flushes_from && self.shared.holds_much() {
             self.flushes_from = self.number + ROUNDS_AFTER_FLUSH;
             writer.begin_journal()?;
             for keyspace in writer.keyspaces().iter().take_while(|_| !self.is_closing()) {
@@ -251,7 +256,7 @@ impl Rounds {
         all.retain(|keyspace| {
             let counted = self.removals.get(&keyspace.slot);
             // The tables also know the removals of earlier runs.
-            let removals = keyspace.engine.tree.tombstone_count().max(counted.copied().unwrap_or(0));
+            let removals = keyspace.figure(AbstractTree::tombstone_count).max(counted.copied().unwrap_or(0));
             let (rows, table_bytes) = keyspace.estimate();
             let bytes = table_bytes + self.shared.writer.state().pace.bytes_of(keyspace.slot);
 

@@ -1,363 +1,156 @@
-//! Checks the engine's files before the engine opens them, against checksums that the engine stores itself. The engine
-//! reads them late or never, names no file in its errors, and takes a keyspace without a `current` file for a
-//! new one. A start only waits until a limited part of the tables is checked; the others are read
-//! once while the store is open. This module decides which files are checked, and what a difference means. `layout` has
-//! the formats. Journals are not checked here (the last-commit file covers them).
+//! Checks the files of a keyspace against checksums that the engine stores itself. The engine reads them late or never,
+//! names no file in its errors, and takes a keyspace without a `current` file for a new one. `layout` has the formats.
 
 mod layout;
 
-use super::disk::way_out;
-use crate::platform::spawner::start_thread;
-use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, bounded};
 use layout::{Layout, Unknown, has_end};
-use lsm_tree::{AbstractTree, Guard, SeqNo, SequenceNumberCounter};
-use ringwork_core::module::store::{KeyspaceId, StoreError};
-use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
-use std::fs::{self, File, TryLockError};
+use ringwork_core::module::store::StoreError;
+use rustix::io::Errno;
+use std::fs::File;
 use std::io::{self, ErrorKind, Read};
-use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, OnceLock};
-use std::time::Duration;
 use xxhash_rust::xxh3::Xxh3;
 
-/// Number of bytes that a start checks, about half a second on a plain disk. It begins with the smallest tables, so
-/// that most of them are included.
-const CHECKED_AT_START_BYTES_MAX: u64 = 256 * 1024 * 1024;
-/// Pause between two tables that are checked while the store is open, to leave time for its own reads.
-const COMPARE_PAUSE: Duration = Duration::from_millis(100);
-/// How often the layout of a keyspace is read again if it has changed meanwhile.
-const LAYOUT_ATTEMPTS: usize = 5;
-const CHUNK_BYTES: usize = 64 * 1024;
-/// Number of attempts to get the lock. A database that was just closed may still be locked for a moment.
-const LOCK_ATTEMPTS: usize = 3;
-const LOCK_PAUSE: Duration = Duration::from_millis(100);
+const CHUNK_BYTES: usize = 256 * 1024;
+/// Of a buffer for reads that bypass the system's cache.
+const ALIGNMENT: usize = 4096;
 
-/// The engine's own keyspace, which contains the names of the others. Without it the engine would delete all other
-/// keyspaces as leftovers.
-const NAMES_KEYSPACE: u64 = 0;
+/// Why files cannot be used.
+#[derive(Debug)]
+pub(super) enum Fault {
+    /// It names the file.
+    Damaged(String),
+    /// The files may be whole.
+    Other(StoreError),
+}
 
-#[derive(Clone)]
-struct StoreDirectory(PathBuf);
+/// Whether an error of a read is about the file, and not about a limit of the process or a permission.
+pub(crate) fn is_damage(error: &io::Error) -> bool {
+    // File systems report their own checksums and structures with the last two.
+    const EUCLEAN: Errno = Errno::from_raw_os_error(117);
+    Errno::from_io_error(error).is_some_and(|errno| [Errno::IO, Errno::BADMSG, EUCLEAN].contains(&errno))
+        || matches!(error.kind(), ErrorKind::NotFound | ErrorKind::UnexpectedEof | ErrorKind::InvalidData)
+}
+
+impl Fault {
+    fn damaged(path: &Path, what: &str) -> Self {
+        Self::Damaged(format!("{} {what}", path.display()))
+    }
+
+    fn of_read(path: &Path, error: &io::Error) -> Self {
+        match error.kind() {
+            ErrorKind::NotFound => Self::damaged(path, "is missing"),
+            _ if is_damage(error) => Self::damaged(path, &format!("is damaged: {error}")),
+            _ => Self::Other(StoreError::Broken(format!("{} cannot be read: {error}", path.display()))),
+        }
+    }
+
+    /// For an error of the engine while it reads `path`.
+    pub(super) fn of_engine(path: &Path, error: &lsm_tree::Error) -> Self {
+        match error {
+            lsm_tree::Error::Io(error) if !is_damage(error) => Self::of_read(path, error),
+            lsm_tree::Error::Io(error) => Self::damaged(path, &format!("is damaged: {error}")),
+            lsm_tree::Error::ChecksumMismatch { .. } => {
+                Self::damaged(path, "is damaged: a block does not have its checksum")
+            }
+            other => Self::damaged(path, &format!("is damaged: the engine cannot read it ({other:?})")),
+        }
+    }
+}
+
+/// Checks that the engine can safely open the tree in `folder`: its lists are whole, and each table has its index.
+pub(super) fn check_structure(folder: &Path) -> Result<(), Fault> {
+    let layout = Layout::read(folder).map_err(|unknown| match unknown {
+        Unknown::Damaged(path, what) => Fault::damaged(&path, &what),
+        Unknown::Io(path, error) => Fault::of_read(&path, &error),
+    })?;
+
+    layout.tables.keys().try_for_each(|number| {
+        let path = folder.join("tables").join(number.to_string());
+        match has_end(&path) {
+            Ok(true) => Ok(()),
+            Ok(false) => Err(Fault::damaged(&path, "is damaged: it does not end as a table")),
+            Err(error) => Err(Fault::of_read(&path, &error)),
+        }
+    })
+}
 
 /// A table to check. The order begins with the smallest.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
-struct Table {
-    size_bytes: u64,
-    keyspace: u64,
-    number: u64,
+pub(super) struct TableFile {
+    pub(super) bytes: u64,
+    path: PathBuf,
     checksum: u128,
 }
 
-impl StoreDirectory {
-    fn damaged(&self, path: &Path, what: &str) -> StoreError {
-        StoreError::Damaged(format!("{} {what}. {}", path.display(), way_out(&self.0)))
+impl TableFile {
+    pub(super) fn of(table: &lsm_tree::Table) -> Self {
+        let checksum = table.checksum().into_u128();
+        Self { bytes: table.metadata.file_size, path: table.path.to_path_buf(), checksum }
     }
 
-    fn keyspaces(&self) -> PathBuf {
-        self.0.join("keyspaces")
-    }
-
-    fn keyspace(&self, number: u64) -> PathBuf {
-        self.keyspaces().join(number.to_string())
-    }
-
-    fn table(&self, keyspace: u64, number: u64) -> PathBuf {
-        self.keyspace(keyspace).join("tables").join(number.to_string())
-    }
-
-    /// The numbers of the keyspaces that have a directory; `None` if the directory for all of them is missing.
-    fn keyspace_numbers(&self) -> io::Result<Option<BTreeSet<u64>>> {
-        let entries = match fs::read_dir(self.keyspaces()) {
-            Ok(entries) => entries,
-            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
-            Err(error) => return Err(error),
+    /// Reads the whole table. `pace` gets the size of each chunk, and can end the check by returning false.
+    pub(super) fn check(&self, source: Source, pace: &mut dyn FnMut(usize) -> bool) -> Result<(), Fault> {
+        let found = match checksum_of(&self.path, source, pace) {
+            // Not every file system can bypass its cache.
+            Err(error) if error.kind() == ErrorKind::InvalidInput => {
+                checksum_of(&self.path, Source::Cache, pace)
+            }
+            found => found,
         };
-        let mut numbers = BTreeSet::new();
-        for entry in entries {
-            if let Some(number) = entry?.file_name().to_str().and_then(|name| name.parse().ok()) {
-                numbers.insert(number);
-            }
-        }
-        Ok(Some(numbers))
-    }
-
-    /// The layout of a keyspace; `None` if it cannot be read for a reason that the engine will report.
-    fn layout(&self, number: u64) -> Result<Option<Layout>, StoreError> {
-        match Layout::read(&self.keyspace(number)) {
-            Ok(layout) => Ok(Some(layout)),
-            Err(Unknown::Damaged(path, what)) => Err(self.damaged(&path, &what)),
-            Err(Unknown::NoCurrent(path)) => Err(self.damaged(&path, "is missing")),
-            Err(Unknown::Io(path, error)) => {
-                tracing::warn!(path = %path.display(), %error, "cannot check a file of the store");
-                Ok(None)
-            }
-        }
-    }
-
-    /// Returns an error if a table differs from what the engine wrote. A table that no longer exists has been merged
-    /// into others.
-    fn compare(&self, keyspace: u64, number: u64, checksum: u128) -> Result<(), StoreError> {
-        let path = self.table(keyspace, number);
-        match checksum_of(&path) {
-            Ok(found) if found != checksum => Err(self.damaged(
-                &path,
+        match found.map_err(|error| Fault::of_read(&self.path, &error))? {
+            Some(found) if found != self.checksum => Err(Fault::damaged(
+                &self.path,
                 "is damaged: its content does not have the checksum that it was written with",
             )),
-            Ok(_) => Ok(()),
-            Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
-            Err(error) => {
-                tracing::warn!(path = %path.display(), %error, "cannot check a file of the store");
-                Ok(())
-            }
+            _ => Ok(()),
         }
     }
 }
 
-fn checksum_of(path: &Path) -> io::Result<u128> {
-    let mut file = File::open(path)?;
+/// Where a check reads.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Source {
+    /// What a read of the store would get.
+    Cache,
+    /// The cache could hide damage, and the check would push other pages out of it.
+    Disk,
+}
+
+fn checksum_of(path: &Path, source: Source, pace: &mut dyn FnMut(usize) -> bool) -> io::Result<Option<u128>> {
+    let mut options = File::options();
+    #[cfg(target_os = "linux")]
+    if source == Source::Disk {
+        use std::os::unix::fs::OpenOptionsExt;
+        options.custom_flags(rustix::fs::OFlags::DIRECT.bits() as i32);
+    }
+    let mut file = options.read(true).open(path)?;
+
+    let mut buffer = vec![0u8; CHUNK_BYTES + ALIGNMENT];
+    let start = buffer.as_ptr().align_offset(ALIGNMENT);
+    let chunk = &mut buffer[start..][..CHUNK_BYTES];
     let mut checksum = Xxh3::new();
-    let mut chunk = vec![0u8; CHUNK_BYTES];
-    loop {
-        match file.read(&mut chunk) {
-            Ok(0) => return Ok(checksum.digest128()),
-            Ok(count) => checksum.update(&chunk[..count]),
-            Err(error) if error.kind() == ErrorKind::Interrupted => {}
+    let mut left = file.metadata()?.len();
+    while left > 0 {
+        let count = match file.read(chunk) {
+            Ok(0) => break,
+            Ok(count) => count,
+            Err(error) if error.kind() == ErrorKind::Interrupted => continue,
             Err(error) => return Err(error),
+        };
+        checksum.update(&chunk[..count]);
+        left = left.saturating_sub(count as u64);
+        if !pace(count) {
+            return Ok(None);
         }
     }
+    Ok(Some(checksum.digest128()))
 }
 
-/// The name of each keyspace. Every keyspace with a name must exist completely.
-type Names = BTreeMap<u64, String>;
-
-fn named_keyspaces(names: &Path) -> Result<Names, String> {
-    let read = || -> lsm_tree::Result<Names> {
-        let (numbers, visible) = (SequenceNumberCounter::default(), SequenceNumberCounter::default());
-        let tree = lsm_tree::Config::new(names, numbers, visible).open()?;
-        let mut found = Names::new();
-        for entry in tree.prefix(b"n", SeqNo::MAX, None) {
-            let (key, name) = entry.into_inner()?;
-            if let Some(number) = key.get(1..).and_then(|number| number.try_into().ok()) {
-                found.insert(u64::from_be_bytes(number), String::from_utf8_lossy(&name).into_owned());
-            }
-        }
-        Ok(found)
-    };
-    match catch_unwind(AssertUnwindSafe(read)) {
-        Ok(found) => found.map_err(|error| format!("{error:?}")),
-        Err(_) => Err("the engine panicked".to_owned()),
-    }
+/// Names the table, if the engine cannot open a tree and does not say why.
+pub(super) fn find_damaged_table(folder: &Path) -> Option<Fault> {
+    Layout::read(folder).ok()?.tables.into_iter().find_map(|(number, checksum)| {
+        let table = TableFile { bytes: 0, path: folder.join("tables").join(number.to_string()), checksum };
+        table.check(Source::Cache, &mut |_| true).err()
+    })
 }
-
-/// Takes the lock of a store, if the file exists yet.
-pub(super) fn lock(directory: &Path) -> Result<Option<File>, StoreError> {
-    let Ok(file) = File::options().read(true).write(true).open(directory.join("lock")) else {
-        return Ok(None);
-    };
-    for attempt in 1.. {
-        match file.try_lock() {
-            Ok(()) => break,
-            Err(TryLockError::WouldBlock) if attempt < LOCK_ATTEMPTS => {
-                let _ = crossbeam_channel::never::<()>().recv_timeout(LOCK_PAUSE);
-            }
-            Err(TryLockError::WouldBlock) => {
-                let text = format!("{} is in use by another process", directory.display());
-                return Err(StoreError::Locked(text));
-            }
-            Err(TryLockError::Error(error)) => {
-                return Err(StoreError::Broken(format!("{} cannot be locked: {error}", directory.display())));
-            }
-        }
-    }
-    Ok(Some(file))
-}
-
-/// A store whose files have been checked as far as a start waits for that.
-pub(super) struct CheckedStore {
-    place: StoreDirectory,
-    /// Whether all tables have been checked.
-    complete: bool,
-    /// Keyspaces that have a name but no directory. After a kill, the engine may have lost the removal of a keyspace,
-    /// so only the owner of the data knows whether it is missing.
-    pub(super) missing: Vec<(KeyspaceId, StoreError)>,
-}
-
-/// Checks the files of the store in `directory`. Must be called before the engine opens it, because the engine deletes
-/// what it considers leftovers. `expected` means that the store has had keyspaces.
-pub(super) fn check(directory: &Path, expected: bool) -> Result<CheckedStore, StoreError> {
-    check_within(directory, expected, CHECKED_AT_START_BYTES_MAX)
-}
-
-fn check_within(directory: &Path, expected: bool, budget_bytes: u64) -> Result<CheckedStore, StoreError> {
-    let place = StoreDirectory(directory.to_owned());
-    let nothing = CheckedStore { place: place.clone(), complete: true, missing: Vec::new() };
-    if !directory.join("version").exists() {
-        return Ok(nothing);
-    }
-
-    // Another process could change files during the check.
-    let _lock = lock(directory)?;
-    let numbers = match place.keyspace_numbers() {
-        Ok(Some(numbers)) => numbers,
-        Ok(None) if expected => return Err(place.damaged(&place.keyspaces(), "is missing")),
-        // Either the creation was interrupted, or the engine will report the error.
-        Ok(None) | Err(_) => return Ok(nothing),
-    };
-    let names = place.keyspace(NAMES_KEYSPACE);
-    if !expected && !names.join("current").exists() && numbers.iter().all(|number| *number == NAMES_KEYSPACE)
-    {
-        return Ok(nothing);
-    }
-
-    let Some(layout) = place.layout(NAMES_KEYSPACE)? else { return Ok(nothing) };
-    for (number, checksum) in &layout.tables {
-        // These are checked whatever their size, because they decide what the engine deletes.
-        place.require(NAMES_KEYSPACE, *number, &layout)?;
-        place.compare(NAMES_KEYSPACE, *number, *checksum)?;
-    }
-    let named = named_keyspaces(&names)
-        .map_err(|error| place.damaged(&names, &format!("is damaged: its names are unreadable ({error})")))?;
-
-    // Choose the smallest tables that fit into the budget. The others are checked after the start.
-    let mut chosen = BinaryHeap::new();
-    let mut bytes = 0;
-    let mut complete = true;
-    let mut missing = Vec::new();
-    for (keyspace, name) in named {
-        if !numbers.contains(&keyspace) {
-            let lost = place.damaged(&place.keyspace(keyspace).join("current"), "is missing");
-            match KeyspaceId::parse(&name) {
-                Some(KeyspaceId::Node) => return Err(lost),
-                Some(id) => missing.push((id, lost)),
-                None => {}
-            }
-            continue;
-        }
-
-        let Some(layout) = place.layout(keyspace)? else { continue };
-        for (number, checksum) in &layout.tables {
-            let Some(size_bytes) = place.require(keyspace, *number, &layout)? else { continue };
-            chosen.push(Table { size_bytes, keyspace, number: *number, checksum: *checksum });
-            bytes += size_bytes;
-            while bytes > budget_bytes {
-                bytes -= chosen.pop().map_or(bytes, |largest| largest.size_bytes);
-                complete = false;
-            }
-        }
-    }
-
-    for Table { keyspace, number, checksum, .. } in chosen {
-        place.compare(keyspace, number, checksum)?;
-    }
-    Ok(CheckedStore { place, complete, missing })
-}
-
-impl StoreDirectory {
-    /// The size of a table that must exist; `None` if it cannot be read.
-    fn require(&self, keyspace: u64, number: u64, layout: &Layout) -> Result<Option<u64>, StoreError> {
-        let path = self.table(keyspace, number);
-        match fs::metadata(&path) {
-            Ok(metadata) => Ok(Some(metadata.len())),
-            Err(error) if error.kind() == ErrorKind::NotFound => {
-                let what = format!("is missing, but {} lists it", layout.version_path.display());
-                Err(self.damaged(&path, &what))
-            }
-            Err(error) => {
-                tracing::warn!(path = %path.display(), %error, "cannot check a file of the store");
-                Ok(None)
-            }
-        }
-    }
-
-    /// Checks all tables, one after the other, until `stop` is dropped.
-    fn compare_all(&self, stop: &Receiver<()>) -> Result<(), StoreError> {
-        let rest = || stop.recv_timeout(COMPARE_PAUSE) == Err(RecvTimeoutError::Disconnected);
-        for keyspace in self.keyspace_numbers().ok().flatten().unwrap_or_default() {
-            // The engine may replace a version between the reads of `current` and of the version file. A keyspace may
-            // also be removed, or incomplete.
-            let mut layout = None;
-            for _ in 0..LAYOUT_ATTEMPTS {
-                layout = Layout::read(&self.keyspace(keyspace)).ok();
-                if layout.is_some() {
-                    break;
-                }
-                if rest() {
-                    return Ok(());
-                }
-            }
-            for (number, checksum) in layout.into_iter().flat_map(|layout| layout.tables) {
-                self.compare(keyspace, number, checksum)?;
-                if rest() {
-                    return Ok(());
-                }
-            }
-        }
-        Ok(())
-    }
-}
-
-impl CheckedStore {
-    /// Checks the remaining tables in the background. The database is open now.
-    pub(super) fn start(self) -> Result<Comparison, StoreError> {
-        self.forget_record();
-        let (stop, stopped) = bounded(0);
-        let fault = Arc::new(OnceLock::new());
-        if !self.complete {
-            let place = self.place;
-            let found = fault.clone();
-            let compare = move || {
-                if let Err(error) = place.compare_all(&stopped) {
-                    let _ = found.set(error);
-                }
-            };
-            start_thread("tables", compare).map_err(|e| {
-                StoreError::Broken(format!("the thread that checks tables cannot be started: {e}"))
-            })?;
-        }
-        Ok(Comparison { fault, _stop: stop })
-    }
-
-    /// Removes the record of all tables that earlier releases kept beside the store. It is no longer used, and if an
-    /// earlier release were started again, it would trust the outdated record.
-    fn forget_record(&self) {
-        for suffix in ["audit", "audit.previous", "audit.next"] {
-            let mut path = self.place.0.as_os_str().to_owned();
-            path.push(format!(".{suffix}"));
-            match fs::remove_file(&path) {
-                Err(error) if error.kind() != ErrorKind::NotFound => {
-                    tracing::warn!(path = %PathBuf::from(path).display(), %error, "cannot remove an obsolete file");
-                }
-                _ => {}
-            }
-        }
-    }
-}
-
-/// The check of the tables that a start did not wait for. Ends when dropped.
-pub(super) struct Comparison {
-    fault: Arc<OnceLock<StoreError>>,
-    _stop: Sender<()>,
-}
-
-impl Comparison {
-    /// The damage found since the start, if any.
-    pub(super) fn fault(&self) -> Option<StoreError> {
-        self.fault.get().cloned()
-    }
-}
-
-/// The first table without a valid end. Used when the engine cannot open the store and does not say why.
-pub(super) fn find_cut_table(directory: &Path) -> Option<PathBuf> {
-    let place = StoreDirectory(directory.to_owned());
-    let keyspaces = place.keyspace_numbers().ok().flatten()?;
-    let mut tables = keyspaces.into_iter().flat_map(|keyspace| {
-        let layout = Layout::read(&place.keyspace(keyspace)).ok();
-        let numbers = layout.into_iter().flat_map(|layout| layout.tables.into_keys());
-        numbers.map(|number| place.table(keyspace, number)).collect::<Vec<_>>()
-    });
-    tables.find(|path| has_end(path).is_ok_and(|whole| !whole))
-}
-
-#[cfg(test)]
-mod tests;

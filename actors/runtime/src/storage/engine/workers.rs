@@ -48,7 +48,7 @@ impl Drop for Workers {
 }
 
 fn can_merge(keyspace: &DiskKeyspace) -> bool {
-    !keyspace.is_rewritten.load(Ordering::Relaxed)
+    !keyspace.is_rewritten.load(Ordering::Relaxed) && keyspace.health().cause().is_none()
 }
 
 fn flush(writer: &Writer) -> Result<(), StoreError> {
@@ -72,7 +72,8 @@ fn flush(writer: &Writer) -> Result<(), StoreError> {
         }
         let pause = match due {
             Some((keyspace, _))
-                if can_merge(&keyspace) && keyspace.engine.tree.l0_run_count() >= UNMERGED_TABLES_MAX =>
+                if can_merge(&keyspace)
+                    && keyspace.figure(AbstractTree::l0_run_count) >= UNMERGED_TABLES_MAX =>
             {
                 writer.merge_later(keyspace.slot);
                 writer.check().map(|()| MERGE_POLL)?
@@ -144,10 +145,10 @@ mod tests {
         for number in 0..UNMERGED_TABLES_MAX {
             commit(number);
             keyspace.freeze();
-            keyspace.write_table(writer.last_sequence()).unwrap();
+            keyspace.write_table(&writer.catalog, writer.last_sequence()).unwrap();
         }
         commit(UNMERGED_TABLES_MAX);
-        assert_eq!(keyspace.engine.tree.l0_run_count(), UNMERGED_TABLES_MAX);
+        assert_eq!(keyspace.figure(AbstractTree::l0_run_count), UNMERGED_TABLES_MAX);
 
         // A flush that came first would wait for this lock, and no merge would follow.
         let no_flush = keyspace.flush_lock.lock().unwrap();
@@ -155,7 +156,7 @@ mod tests {
         writer.flush_due.notify_one();
         let is_merged = |_| {
             drop(writer.progress.wait_timeout(writer.state(), MERGE_POLL));
-            keyspace.engine.tree.l0_run_count() < UNMERGED_TABLES_MAX
+            keyspace.figure(AbstractTree::l0_run_count) < UNMERGED_TABLES_MAX
         };
         assert!((0..3000).any(is_merged));
 

@@ -3,21 +3,24 @@
 //!
 //! - A commit is in the journal before it is visible.
 //! - A journal is synced before any of its rows goes to a table, and before the next journal gets a commit.
-//! - A journal is removed when all its rows, and those of earlier ones, are in tables.
+//! - A journal is removed when all its rows, and those of earlier ones, are in tables, and a later one has the names.
+//! - Each sync is recorded, so that a start can tell damage from a power loss.
 //!
 //! After any failure nothing more is written. The next start reads the journals into the buffers again.
 
-use super::buffer::Buffer;
-use super::catalog::{Catalog, NamedTree};
-use super::commit_log::{self, JOURNAL_BYTES, Journal, Record, Replayed};
+mod names;
+
+use super::catalog::{Catalog, Name};
+use super::commit_log::{self, JOURNAL_BYTES, Journal, Record, SYNCED_FILE};
 use super::disk::store_error;
-use super::keyspace::DiskKeyspace;
+use super::format::Salt;
+use super::keyspace::{DiskKeyspace, Signals};
 use super::locked;
 use super::pace::Pace;
-use crate::storage::COMMIT_NUMBER_KEY;
-use lsm_tree::AbstractTree;
-use ringwork_core::module::store::{KeyspaceId, StoreError, Write};
+use crate::platform::files::NumberFile;
+use ringwork_core::module::store::{StoreError, Write};
 use std::collections::{BTreeMap, VecDeque};
+use std::fs::File;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -29,13 +32,19 @@ const STANDSTILL_MAX: Duration = Duration::from_secs(60);
 
 pub(super) struct Writer {
     pub(super) directory: PathBuf,
-    /// The sequence number of the last commit. No row in a table has a higher one.
-    visible: Arc<AtomicU64>,
+    pub(super) catalog: Catalog,
+    salt: Salt,
+    pub(super) signals: Arc<Signals>,
+    /// The sequence number of the last commit that is synced.
+    synced: AtomicU64,
+    /// The same, as far as the file with that number is synced itself.
+    marked: AtomicU64,
     state: Mutex<State>,
     /// The number of the oldest journal. Held while one is begun or removed.
     oldest_journal: Mutex<u64>,
-    /// Held during a sync of the journal. The system reports a failure to only one of two that overlap.
-    sync_lock: Mutex<()>,
+    /// Records each sync of the journal, and is held during it. The system reports a failure to only one of two that
+    /// overlap.
+    sync_lock: Mutex<NumberFile>,
     is_changing_journal: AtomicBool,
     failure: OnceLock<StoreError>,
     pub(super) flush_due: Condvar,
@@ -51,6 +60,9 @@ pub(super) struct State {
     /// By slot. A slot is used only once.
     pub(super) keyspaces: Vec<Option<Arc<DiskKeyspace>>>,
     slots: BTreeMap<String, usize>,
+    /// Names that an earlier release has left without a directory.
+    unknown: BTreeMap<u64, Name>,
+    free_number: u64,
     /// How often [`Writer::check_progress`] has seen a flush since the last one ended.
     flushing_checks: u64,
     pub(super) pace: Pace,
@@ -68,92 +80,54 @@ impl State {
     pub(super) fn is_journal_full(&self) -> bool {
         self.journal.bytes >= JOURNAL_BYTES
     }
+}
 
-    fn add_keyspace(
-        &mut self,
-        engine: Arc<NamedTree>,
-        buffer: Buffer,
-        visible: &Arc<AtomicU64>,
-    ) -> Arc<DiskKeyspace> {
-        let slot = self.keyspaces.len();
-        self.slots.insert(engine.name.clone(), slot);
-        let keyspace = Arc::new(DiskKeyspace::new(engine, slot, buffer, visible.clone()));
-        self.keyspaces.push(Some(keyspace.clone()));
-        keyspace
-    }
+/// What a start has read.
+pub(super) struct Opened {
+    pub(super) catalog: Catalog,
+    pub(super) salt: Salt,
+    pub(super) signals: Arc<Signals>,
+    pub(super) keyspaces: Vec<Option<Arc<DiskKeyspace>>>,
+    pub(super) unknown: BTreeMap<u64, Name>,
+    pub(super) pace: Pace,
+    pub(super) free_number: u64,
+    pub(super) oldest_journal: u64,
+    /// All records in it, and in earlier ones, are synced.
+    pub(super) journal: Journal,
 }
 
 impl Writer {
-    /// Reads the rows that the tables lack from the journals.
-    pub(super) fn recover(
-        directory: &Path,
-        engines: Vec<Arc<NamedTree>>,
-        catalog: &mut Catalog,
-    ) -> Result<Self, StoreError> {
-        // A merge can drop the latest rows, so a keyspace may get commits again. It then gets all later ones, too.
-        let flushed: Vec<_> =
-            engines.iter().map(|engine| engine.tree.get_highest_persisted_seqno()).collect();
-        let slots: BTreeMap<u64, usize> = engines.iter().map(|engine| engine.number).zip(0..).collect();
-        let mut buffers = vec![(Buffer::default(), 0); engines.len()];
-        let mut pace = Pace::default();
-        let mut last = flushed.iter().flatten().copied().max().unwrap_or(0);
-        let node = engines.iter().position(|engine| engine.name == KeyspaceId::Node.to_string());
-        let mut last_commit = (0, Vec::new());
+    pub(super) fn new(directory: &Path, opened: Opened) -> Result<Self, StoreError> {
+        let Opened { catalog, salt, signals, keyspaces, unknown, pace, free_number, oldest_journal, journal } =
+            opened;
+        let mark = NumberFile::open(&directory.join(SYNCED_FILE));
+        let mark = mark.map_err(|error| StoreError::Broken(error.to_string()))?;
 
-        let mut apply = |Replayed { journal, sequence, keyspace, row }: Replayed<'_>| {
-            last = last.max(sequence);
-            catalog.skip_number(keyspace);
-            let Some(&slot) = slots.get(&keyspace) else { return };
-            if Some(slot) == node && row.0 == COMMIT_NUMBER_KEY {
-                last_commit.0 = sequence;
-                row.1.unwrap_or_default().clone_into(&mut last_commit.1);
-            }
-            if flushed[slot] >= Some(sequence) {
-                return;
-            }
-
-            let (buffer, removals) = &mut buffers[slot];
-            if buffer.push(row) {
-                buffer.sort(buffer.unsorted_rows());
-            }
-            *removals += u64::from(row.1.is_none());
-            pace.add(slot, row, journal);
-        };
-        let (oldest_journal, journal) = commit_log::replay(directory, &mut apply)?;
-
-        // A table that is ahead of the journals would claim commits that other keyspaces have lost. With the journals'
-        // last number, the start sees the loss.
-        if let Some(slot) = node.filter(|slot| last_commit.0 > 0 && flushed[*slot] > Some(last_commit.0)) {
-            let row = (COMMIT_NUMBER_KEY, Some(&last_commit.1[..]));
-            buffers[slot].0.push(row);
-            pace.add(slot, row, journal.number);
-            last += 1;
-        }
-
-        let visible = Arc::new(AtomicU64::new(last));
-        let (record, keyspaces, slots, flusher_sleeps, is_closing) = Default::default();
-        let unmerged = (0..engines.len()).filter(|slot| flushed[*slot].is_some()).collect();
-        let mut state = State {
+        let all = || keyspaces.iter().flatten();
+        let state = State {
             journal,
-            record,
+            record: Record::default(),
+            slots: all().map(|keyspace| (keyspace.name.clone(), keyspace.slot)).collect(),
+            unmerged: all().filter(|keyspace| keyspace.tree().is_some()).map(|it| it.slot).collect(),
             keyspaces,
-            slots,
+            unknown,
+            free_number,
             flushing_checks: 0,
             pace,
-            unmerged,
-            flusher_sleeps,
-            is_closing,
+            flusher_sleeps: false,
+            is_closing: false,
         };
-        for (engine, (buffer, removals)) in engines.into_iter().zip(buffers) {
-            state.add_keyspace(engine, buffer, &visible).removals.store(removals, Ordering::Relaxed);
-        }
 
         Ok(Self {
             directory: directory.to_owned(),
-            visible,
+            catalog,
+            salt,
+            synced: AtomicU64::new(signals.visible.load(Ordering::Relaxed)),
+            marked: AtomicU64::new(0),
+            signals,
             state: Mutex::new(state),
             oldest_journal: Mutex::new(oldest_journal),
-            sync_lock: Mutex::default(),
+            sync_lock: Mutex::new(mark),
             is_changing_journal: AtomicBool::new(false),
             failure: OnceLock::new(),
             flush_due: Condvar::new(),
@@ -213,21 +187,9 @@ impl Writer {
         state.keyspaces[*state.slots.get(name)?].clone()
     }
 
-    pub(super) fn add_keyspace(&self, engine: Arc<NamedTree>) -> Arc<DiskKeyspace> {
-        self.state().add_keyspace(engine, Buffer::default(), &self.visible)
-    }
-
-    pub(super) fn forget_keyspace(&self, keyspace: &DiskKeyspace) {
-        let mut state = self.state();
-        state.slots.remove(&keyspace.engine.name);
-        state.keyspaces[keyspace.slot] = None;
-        state.pace.forget(keyspace.slot);
-        self.progress.notify_all();
-    }
-
     /// The sequence number of the last commit.
     pub(super) fn last_sequence(&self) -> u64 {
-        self.visible.load(Ordering::Acquire)
+        self.signals.visible.load(Ordering::Acquire)
     }
 
     /// Whether a commit may have to wait for the disk.
@@ -259,10 +221,10 @@ impl Writer {
         let keyspace_of = |write: &Write| keyspaces.get(write.tree.0 as usize)?.as_ref();
 
         let sequence = self.last_sequence() + 1;
-        record.begin(sequence);
+        record.begin(sequence, &self.salt, self.synced.load(Ordering::Relaxed));
         for write in writes.as_slice() {
             if let Some(keyspace) = keyspace_of(write) {
-                record.add(keyspace.engine.number, (&write.key, write.value.as_deref()))?;
+                record.add(keyspace.number.load(Ordering::Relaxed), (&write.key, write.value.as_deref()))?;
             }
         }
         self.attempt("writing", || journal.append(record))?;
@@ -277,7 +239,7 @@ impl Writer {
                 unsorted.push(keyspace.clone());
             }
         }
-        self.visible.store(sequence, Ordering::Release);
+        self.signals.visible.store(sequence, Ordering::Release);
 
         if state.flusher_sleeps && (state.is_journal_full() || state.due_flush().is_some()) {
             state.flusher_sleeps = false;
@@ -289,9 +251,31 @@ impl Writer {
 
     /// Makes all earlier commits durable. Others can commit meanwhile.
     pub(super) fn sync(&self) -> Result<(), StoreError> {
-        let _alone = locked(&self.sync_lock);
-        let file = self.state().journal.file.clone();
-        self.attempt("syncing", || file.sync_data())
+        let mut mark = locked(&self.sync_lock);
+        let (file, sequence) = {
+            let state = self.state();
+            (state.journal.file.clone(), self.last_sequence())
+        };
+        self.sync_through(&file, sequence, &mut mark)
+    }
+
+    fn sync_through(&self, file: &File, sequence: u64, mark: &mut NumberFile) -> Result<(), StoreError> {
+        if self.synced.load(Ordering::Relaxed) == sequence {
+            return self.check();
+        }
+        self.attempt("syncing", || file.sync_data())?;
+        self.synced.store(sequence, Ordering::Relaxed);
+        self.attempt("recording a sync", || mark.set(sequence).map_err(std::io::Error::other))
+    }
+
+    /// Makes the record of the last sync durable. No commit waits for that, because it would take a second sync.
+    pub(super) fn sync_mark(&self) {
+        let synced = self.synced.load(Ordering::Relaxed);
+        if self.marked.swap(synced, Ordering::Relaxed) != synced
+            && let Err(error) = File::open(self.directory.join(SYNCED_FILE)).and_then(|file| file.sync_data())
+        {
+            tracing::warn!(%error, "cannot sync the record of the last sync");
+        }
     }
 
     /// Writes the buffer of a keyspace to a table.
@@ -310,7 +294,7 @@ impl Writer {
         drop(state);
 
         self.sync()?;
-        self.attempt("flushing", || keyspace.write_table(sequence))?;
+        self.attempt("flushing", || keyspace.write_table(&self.catalog, sequence))?;
 
         let mut state = self.state();
         state.pace.end_flush(keyspace.slot);
@@ -344,25 +328,30 @@ impl Writer {
 
         // The first sync leaves little for the second, for which commits wait.
         self.sync()?;
-        let _alone = locked(&self.sync_lock);
+        let mut mark = locked(&self.sync_lock);
         self.is_changing_journal.store(true, Ordering::Relaxed);
         let mut state = self.state();
-        let synced = self.attempt("syncing", || state.journal.file.sync_data());
+        let synced = self.sync_through(&state.journal.file, self.last_sequence(), &mut mark);
         state.journal = next;
+        let begun = synced.and_then(|()| self.append_names(&mut state));
         self.is_changing_journal.store(false, Ordering::Relaxed);
-        synced
+        begun
     }
 
     pub(super) fn remove_flushed_journals(&self) -> Result<(), StoreError> {
         let mut oldest = locked(&self.oldest_journal);
-        let state = self.state();
+        let mut state = self.state();
         let needed = state.pace.oldest_needed().unwrap_or(state.journal.number);
-        drop(state);
-
-        while *oldest < needed {
-            self.attempt("removing a journal", || commit_log::remove(&self.directory, *oldest))?;
-            *oldest += 1;
+        if *oldest >= needed {
+            return Ok(());
         }
+
+        // The list says which tables have the rows now.
+        self.append_names(&mut state)?;
+        drop(state);
+        self.sync()?;
+        self.attempt("removing a journal", || commit_log::remove(&self.directory, *oldest..needed))?;
+        *oldest = needed;
         Ok(())
     }
 }

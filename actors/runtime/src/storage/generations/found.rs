@@ -83,9 +83,14 @@ pub(super) fn find(store: &dyn Store, own: &OpenTree) -> Result<StoreInventory, 
 
 fn has_rows(store: &dyn Store, keyspace: &KeyspaceId) -> Result<bool, StoreError> {
     let mut filled = false;
-    store.open(keyspace)?.tree.scan(&KeyRange::all(), Direction::Ascending, &mut |_, _| {
+    let scanned = store.open(keyspace)?.tree.scan(&KeyRange::all(), Direction::Ascending, &mut |_, _| {
         filled = true;
         Flow::Break(())
-    })?;
-    Ok(filled)
+    });
+
+    // The node sets a damaged keyspace aside once it runs.
+    match scanned {
+        Err(StoreError::Damaged(_)) if store.integrity().is_some() => Ok(true),
+        scanned => scanned.map(|()| filled),
+    }
 }

@@ -6,10 +6,21 @@ use crate::platform::randomness::Randomness;
 use crate::storage::start_error::StartError;
 use bytes::Bytes;
 use ringwork_core::handoff::GenerationId;
-use ringwork_core::ids::Partition;
-use ringwork_core::module::store::{KeyspaceId, Store, Write};
+use ringwork_core::ids::{Generation, Partition};
+use ringwork_core::module::store::{KeyspaceId, Store, StoreError, Write};
 use ringwork_core::ring::RingSize;
 use ringwork_core::wire::stored;
+use std::collections::BTreeSet;
+
+/// What a start knows about the data in the store.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(crate) enum Loss {
+    None,
+    /// The store replaces a lost one, or may be old. All partitions are rebuilt.
+    Writes,
+    /// It also has rows of different moments, or lacks some of what the runtime keeps about them.
+    Consistency,
+}
 
 /// Gives all generations of a store other nonces before it is used, because it is an old copy. Receivers of transfers
 /// remember how much of a generation they have, and this store writes to a generation for the second time: they would
@@ -32,6 +43,23 @@ pub(crate) fn renew_nonces(store: &dyn Store, randomness: &Randomness) -> Result
 }
 
 impl Held {
+    /// Stops using a generation whose rows may not fit together, or all of them. As a sealed one, it is merged item by
+    /// item, so indexes, trees and feeds are built anew. The live one is sealed if the partition has to be rebuilt.
+    pub(super) fn set_aside(&mut self, damaged: Option<Generation>, is_held: bool, nonce: u64) {
+        let is_damaged = |id: GenerationId| damaged.is_none_or(|number| number == id.number);
+        if let Some((_, inbound)) = self.inbound.take_if(|(_, id)| is_damaged(*id)) {
+            // The ownership may be on its way here already.
+            self.sealed.insert(inbound);
+            self.lost = true;
+        }
+
+        if is_held || is_damaged(self.live) {
+            self.seal(nonce);
+            self.outbound = None;
+        }
+        self.lost |= is_held;
+    }
+
     /// Changes the nonces of its generations.
     fn renew(&mut self, change: u64) {
         self.live.mark ^= change;
@@ -80,7 +108,38 @@ impl Generations {
     }
 
     /// Records that a partition has everything that the other replicas have. The caller has to sync this.
-    pub(crate) fn repaired(&self, partition: Partition) {
-        self.update(partition, |held| held.lost = false);
+    /// Returns false if the generation that was rebuilt, where one is named, is no longer the live one.
+    pub(crate) fn repaired_into(&self, partition: Partition, generation: Option<GenerationId>) -> bool {
+        let repaired = self.update(partition, |held| {
+            let is_live = generation.is_none_or(|generation| generation == held.live);
+            held.lost &= !is_live;
+            is_live
+        });
+        repaired == Some(true)
+    }
+
+    /// See [`Held::set_aside`]. The partition must be held back.
+    pub(crate) fn set_aside(
+        &self,
+        partition: Partition,
+        damaged: Option<Generation>,
+        is_held: bool,
+    ) -> Result<(), StoreError> {
+        let nonce = self.fresh(partition)?.mark;
+        self.update(partition, |held| held.set_aside(damaged, is_held, nonce));
+        Ok(())
+    }
+
+    /// The partitions that have a keyspace or a record.
+    pub(crate) fn with_data(&self) -> BTreeSet<Partition> {
+        let mut partitions = self.those(|_| true);
+        for keyspace in self.store.keyspaces().unwrap_or_default() {
+            if let KeyspaceId::Vnode { partition, .. } = keyspace
+                && !crate::storage::groups::is_of_groups(&keyspace)
+            {
+                partitions.insert(partition);
+            }
+        }
+        partitions
     }
 }

@@ -26,7 +26,15 @@ fn life(store: &Arc<MemoryStore>, seed: u64, lost: bool) -> Arc<Generations> {
         Storage::start(store.clone(), Durability::Os, limits, placement, clocks, Arc::default(), None);
     let storage = storage.unwrap();
     let random = Randomness::seeded(seed);
-    Generations::load(store.clone(), storage, random, &state(), ME, lost).unwrap()
+    Generations::load(
+        store.clone(),
+        storage,
+        random,
+        &state(),
+        ME,
+        if lost { Loss::Writes } else { Loss::None },
+    )
+    .unwrap()
 }
 
 /// Number of partition records in the store.
@@ -74,7 +82,7 @@ fn a_lost_store_has_lost_the_partitions_of_the_ring_that_is_joined_too() {
     lost.fit(8);
     assert_eq!((is_lost(&lost, 7), is_lost(&lost, 8)), (Some(true), None));
     lost.fit(8);
-    (0..8).for_each(|number| lost.repaired(Partition(number)));
+    (0..8).for_each(|number| _ = lost.repaired_into(Partition(number), None));
     assert!(!lost.has_lost());
 }
 
@@ -154,7 +162,7 @@ fn replaced_store_marks_partitions_lost_until_rebuilt() {
     let store = Arc::new(MemoryStore::new());
     let rebuilt = life(&store, 1, true);
     assert_eq!(rebuilt.lacking(&state(), ME).len(), 64);
-    rebuilt.repaired(Partition(7));
+    rebuilt.repaired_into(Partition(7), None);
     settled(&rebuilt);
     let next = life(&store, 2, false);
     let lacking = next.lacking(&state(), ME);

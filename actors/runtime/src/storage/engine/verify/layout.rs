@@ -13,18 +13,17 @@ const CURRENT_BYTES: usize = 25;
 /// Length of the trailer of a version file and of a table: magic bytes, version, kind of checksum, checksum of the
 /// table of contents (16 bytes), position and length of the table of contents.
 const TRAILER_BYTES: usize = 38;
+/// A table has a few sections.
+const CONTENTS_BYTES_MAX: u64 = 64 * 1024;
 
 /// Why the layout of a keyspace cannot be read.
 pub(super) enum Unknown {
-    /// The file `current` is missing.
-    NoCurrent(PathBuf),
     Damaged(PathBuf, String),
     Io(PathBuf, io::Error),
 }
 
 /// The content of `current` and of the version file that it names.
 pub(super) struct Layout {
-    pub(super) version_path: PathBuf,
     /// Numbers and checksums of the tables.
     pub(super) tables: BTreeMap<u64, u128>,
 }
@@ -32,13 +31,7 @@ pub(super) struct Layout {
 impl Layout {
     pub(super) fn read(folder: &Path) -> Result<Self, Unknown> {
         let current_path = folder.join("current");
-        let current = match fs::read(&current_path) {
-            Ok(current) => current,
-            Err(error) if error.kind() == ErrorKind::NotFound => {
-                return Err(Unknown::NoCurrent(current_path));
-            }
-            Err(error) => return Err(Unknown::Io(current_path, error)),
-        };
+        let current = fs::read(&current_path).map_err(|error| Unknown::Io(current_path.clone(), error))?;
 
         let mut fields = Cursor(&current);
         let (Some(version), Some(checksum), Some(0), CURRENT_BYTES) =
@@ -65,7 +58,7 @@ impl Layout {
         }
 
         match listed_tables(&bytes) {
-            Some(tables) => Ok(Self { version_path, tables }),
+            Some(tables) => Ok(Self { tables }),
             None => {
                 Err(Unknown::Damaged(version_path, "is damaged: its list of tables is unreadable".into()))
             }
@@ -102,14 +95,21 @@ fn contents(trailer: &[u8]) -> Option<(u64, u64)> {
     Some((trailer.u64()?, trailer.u64()?))
 }
 
-/// Whether a table has a trailer that matches its length.
+/// Whether a table ends with its table of contents. The engine allocates what that says before it checks it.
 pub(super) fn has_end(table: &Path) -> io::Result<bool> {
     let file = File::open(table)?;
     let length = file.metadata()?.len();
     let Some(end) = length.checked_sub(TRAILER_BYTES as u64) else { return Ok(false) };
     let mut trailer = [0; TRAILER_BYTES];
     file.read_exact_at(&mut trailer, end)?;
-    Ok(contents(&trailer).is_some_and(|(start, length)| start.checked_add(length) == Some(end)))
+
+    let fits = |(start, length): &(u64, u64)| {
+        start.checked_add(*length) == Some(end) && *length <= CONTENTS_BYTES_MAX
+    };
+    let Some((start, length)) = contents(&trailer).filter(fits) else { return Ok(false) };
+    let mut contents = vec![0; length as usize];
+    file.read_exact_at(&mut contents, start)?;
+    Ok(trailer[6..22] == xxh3_128(&contents).to_le_bytes())
 }
 
 /// Parses the section: levels contain runs, and runs contain tables.
@@ -186,8 +186,9 @@ mod tests {
         file.extend_from_slice(&0u64.to_le_bytes());
         file.extend_from_slice(&length.to_le_bytes());
         file.extend_from_slice(b"\x06\0tables");
+        let checksum = xxh3_128(&file[contents_at as usize..]);
         file.extend_from_slice(b"SFA!\x01\0");
-        file.extend_from_slice(&[0; 16]);
+        file.extend_from_slice(&checksum.to_le_bytes());
         file.extend_from_slice(&contents_at.to_le_bytes());
         file.extend_from_slice(&32u64.to_le_bytes());
         assert_eq!(listed_tables(&file), Some(BTreeMap::from([(3, 15), (9, 45)])));

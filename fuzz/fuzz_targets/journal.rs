@@ -1,0 +1,5 @@
+//! The reader of the store's journals.
+
+#![no_main]
+
+libfuzzer_sys::fuzz_target!(|data: &[u8]| ringwork_runtime::storage::engine::fuzz_journal(data));

@@ -1,0 +1,49 @@
+#!/usr/bin/env bash
+# Builds the program, and a project with entities, from the unpacked results of `cargo package`. A file that a package
+# leaves out is noticed here, and not by the first user of a release.
+#
+#   scripts/packages.sh PROGRAM    PROGRAM is a build of this tree; it creates the project
+set -euo pipefail
+program="$(realpath "${1:?name a build of ringwork}")"
+cd "$(dirname "$0")/.."
+
+target="$(realpath "${CARGO_TARGET_DIR:-target}")"
+unpacked="$target/packages"
+rm -rf "$unpacked" "$target/package"
+mkdir -p "$unpacked"
+
+packages=(--package ringwork)
+for directory in actors/*; do
+  packages+=(--package "ringwork-${directory#actors/}")
+done
+cargo package --quiet --no-verify --allow-dirty --exclude-lockfile "${packages[@]}"
+
+# They are laid out as in a checkout, where `ringwork new` looks for them.
+{
+  printf '[workspace]\nresolver = "3"\nmembers = ["ringwork", "shop"]\n\n'
+  sed -n '/^\[profile\./,/^$/p' Cargo.toml
+  echo '[patch.crates-io]'
+} >"$unpacked/Cargo.toml"
+for archive in "$target"/package/*.crate; do
+  name="$(basename "${archive%-*}")"
+  directory="ringwork/actors/${name#ringwork-}"
+  [ "$name" != ringwork ] || directory=ringwork
+
+  mkdir -p "$unpacked/$directory"
+  tar --extract --touch --strip-components=1 --file "$archive" --directory "$unpacked/$directory"
+  [ "$name" = ringwork ] || echo "$name = { path = \"$directory\" }" >>"$unpacked/Cargo.toml"
+done
+cp Cargo.lock "$unpacked"
+cp Cargo.lock "$unpacked/ringwork"
+
+cd "$unpacked"
+"$program" new shop --entity --ringwork ringwork >/dev/null
+sed -i '/^\[profile/,$d' shop/Cargo.toml
+cargo build --quiet --profile test --target-dir "$target" --package ringwork --package shop --bins
+
+# The packaged program must have the same templates.
+mkdir again
+(cd again && "$target/debug/ringwork" new shop --entity --ringwork ../ringwork >/dev/null)
+diff --recursive shop/src again/shop/src
+"$target/debug/shop" --help >/dev/null
+echo "the packages build: $("$target/debug/ringwork" --version)"
