@@ -205,3 +205,27 @@ fn troubles_of_security() {
     std::io::Write::write_all(&mut client, head.as_bytes()).unwrap();
     assert!(value_in(&std::io::read_to_string(client).unwrap(), "logins_failed_total", "") >= 1.0);
 }
+
+#[test]
+fn a_member_reports_damage_and_heals() {
+    let cluster = Cluster::start(3, &["cluster.ring_size=9", "store.scrub_interval=1s"]);
+    assert_eq!(cluster.ask(0, "PUT", "/buckets/b/keys/k?w=3", "precious").status, 204);
+    let node = cluster.node(2);
+    assert!(node.run(&["compact"]).status.success());
+
+    let keyspaces = std::fs::read_dir(cluster.launches[2].data().join("store/keyspaces")).unwrap().flatten();
+    let tables = keyspaces.flat_map(|keyspace| std::fs::read_dir(keyspace.path().join("tables")).unwrap().flatten());
+    let mut tables = tables.map(|table| (std::fs::read(table.path()).unwrap(), table.path()));
+    let (mut content, table) = tables.find(|(content, _)| content.windows(8).any(|it| it == b"precious")).unwrap();
+    content[60] ^= 1;
+    std::fs::write(table, content).unwrap();
+
+    wait_until("the damage is found", || metric(node, "store_damage_kept", "") == 1.0);
+    assert!(node.run(&["wait", "settled"]).status.success());
+    assert_eq!(["store_keyspaces_damaged", "disk_hung"].map(|name| metric(node, name, "")), [0.0; 2]);
+    assert_eq!(node.ask("GET", "/admin/status", "").json()["disk"]["partitions_rebuilding"], 0);
+    assert_eq!(node.ask("GET", "/buckets/b/keys/k?r=3&notfound_ok=false", "").body, "precious");
+
+    let doctor = cluster.node(0).run(&["doctor"]);
+    assert!(String::from_utf8_lossy(&doctor.stdout).contains("n3 has met damage"), "{doctor:?}");
+}

@@ -153,7 +153,7 @@ fn a_loss_of_power_stops_no_start_whatever_the_durability() {
                 char::from(b'0' + (state >> 24) as u8 % 75)
             });
             let value: String = noise.take(30_000).collect();
-            let answer = node.ask("PUT", &format!("/buckets/b/keys/{key}"), &value);
+            let answer = node.ask("PUT", &format!("/buckets/b/keys/{key}?w=3"), &value);
             assert!(answer.status < 300, "{} {}", answer.status, answer.body);
         };
         put("first");
@@ -197,9 +197,12 @@ const SWEPT_KEYS: usize = 12;
 fn killed_with_tables(data: &Path) {
     let node = RunningNode::start(data, &SWEPT_SETTINGS);
     for key in 0..SWEPT_KEYS {
-        assert_eq!(node.ask("PUT", &format!("/buckets/b/keys/{key}"), &format!("value{key}")).status, 204);
+        assert_eq!(
+            node.ask("PUT", &format!("/buckets/b/keys/{key}?w=3"), &format!("value{key}")).status,
+            204
+        );
         if key == SWEPT_KEYS / 2 {
-            assert!(node.run(&["set", "log.level", "warn"]).status.success());
+            assert!(node.run(&["set", "repair.items_per_second", "500"]).status.success());
             assert!(node.run(&["compact"]).status.success());
         }
     }

@@ -251,6 +251,10 @@ impl Host {
             Event::Order(group, Order::Condemn { generation }, reply) => {
                 self.condemn(group, generation, reply)
             }
+            Event::Order(group, Order::Rows, reply) => {
+                let rows = |group: &Group| Some((group.generation()?, group.is_damaged()));
+                reply.send(encoded(&self.groups.get(&group).and_then(rows)))
+            }
             Event::Compare { group, id, reply } => self.begin_comparison(group, id, reply),
             Event::Damaged(group, generation) => self.note_damage(group, generation),
             Event::Open(replicas) => {

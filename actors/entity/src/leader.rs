@@ -192,7 +192,9 @@ impl Leader {
                 tracing::error!(group = self.group, %error, "cannot read the jobs or receipts of entities");
             }
         }
-        self.pending.advance(replica)
+
+        // A job that has just met the damage must not count as a failed attempt.
+        if self.pending.stored.is_damaged() { Ok(()) } else { self.pending.advance(replica) }
     }
 
     /// The round has been stored. Returns whether there is work for another one.

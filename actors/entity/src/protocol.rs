@@ -97,8 +97,10 @@ pub(crate) enum Order {
     Recreate { term: u64 },
     /// [`Checksumming`]. Of the rows just after the entry that has this id. The first question begins it.
     Checksum { id: u64 },
-    /// `()`. These rows differ from those of a majority.
+    /// `()`. These rows are to be replaced, and their files kept.
     Condemn { generation: Generation },
+    /// `Option<(Generation, bool)>`: the replica's rows, and whether they are damaged.
+    Rows,
 }
 
 #[derive(Clone, Copy, Serialize, Deserialize)]

@@ -485,7 +485,12 @@ impl Storage {
             shared.may_end.store(true, Ordering::Relaxed);
             let _ = sender.send(result.map(drop));
         });
-        receiver.await.unwrap_or_else(|_| Err(stopped()))
+        tokio::select! {
+            biased;
+            result = receiver => result.unwrap_or_else(|_| Err(stopped())),
+            // A disk that hangs never answers.
+            error = self.failure() => Err(error),
+        }
     }
 
     /// The limits of the queue.

@@ -298,8 +298,8 @@ impl Integrity for DiskStore {
         self.damage.get().known()
     }
 
-    fn condemn(&self, keyspace: &KeyspaceId, _: String) -> Result<(), StoreError> {
-        self.damage.get().condemn(keyspace);
+    fn condemn(&self, keyspace: &KeyspaceId, cause: String) -> Result<(), StoreError> {
+        self.damage.get().condemn(keyspace, &cause);
         Ok(())
     }
 

@@ -61,7 +61,8 @@ impl Consensus {
             sleep(interval.min(LOOK_EVERY)).await;
             for group in local.caller.groups() {
                 let due_at = locked(&local.compared_at).get(&group).map_or(first_at, |at| *at + interval);
-                if local.node.clock.moment() >= due_at && local.node.metadata.is_active(DISK_HEALTH) {
+                let is_due = local.node.clock.moment() >= due_at || locked(&local.differing).contains(&group);
+                if is_due && local.node.metadata.is_active(DISK_HEALTH) {
                     self.check(group).await;
                 }
             }
@@ -70,7 +71,10 @@ impl Consensus {
 
     async fn check(&self, group: GroupId) -> Option<()> {
         let local = &self.local;
-        let first = self.compare(group).await?;
+        let Some(first) = self.compare(group).await else {
+            locked(&local.differing).remove(&group);
+            return None;
+        };
         let mut second = if first.agrees() { None } else { Some(self.compare(group).await?) };
         if let Some(second) = &mut second {
             second
@@ -83,7 +87,10 @@ impl Consensus {
         };
 
         let outvoted = Vec::from_iter(second.outvoted());
-        if outvoted.is_empty() {
+        if outvoted.is_empty() && second.checksums.len() < second.voters {
+            // The missing voter may decide it.
+            locked(&local.compared_at).remove(&group);
+        } else if outvoted.is_empty() {
             tracing::error!(
                 group,
                 "the replicas of a group of entities differ, and no majority has the same rows"

@@ -126,13 +126,16 @@ fn load(local: &Local, is_torn: bool, is_copy: bool) -> Result<Vec<Stored>, Fail
 
     let mut creation = own.read::<Creation>(CREATION_KEY)?;
     let mut disk = own.read::<u64>(DISK_KEY)?;
+    let mut is_creation_lost = false;
     if let Some(logs) = &logs {
-        creation = unless_damaged(logs.read(CREATION))?.flatten().or(creation);
+        let in_logs = unless_damaged(logs.read(CREATION))?;
+        is_creation_lost = in_logs.is_none() && creation.is_none();
+        creation = in_logs.flatten().or(creation);
         disk = disk.or(unless_damaged(logs.read(DISK))?.flatten());
     }
 
     // Without its id, the disk may have forgotten votes. Its replicas then take new ids, too.
-    let is_torn = is_torn || creation.is_some() && logs.is_none();
+    let is_torn = is_torn || is_creation_lost || creation.is_some() && logs.is_none();
     let new =
         if planted(Mutant::KeepReplicaId) { u64::from_be_bytes(local.node.id.tag()) } else { local.random() };
     let kept = disk.filter(|_| !is_torn);
@@ -155,8 +158,13 @@ fn load(local: &Local, is_torn: bool, is_copy: bool) -> Result<Vec<Stored>, Fail
             locked(&local.witness).is_unconfirmed_copy = true;
             writes.push(own.write(Bytes::from_static(COPIED_KEY), Some(Bytes::new())));
         }
+        // The first search can meet damage that no read has met, and that is salvaged next.
+        unless_damaged(stray_entries(&logs, &replicas))?;
         store_findings(local, &logs, &mut replicas, writes)?;
-        remove_stray_entries(store, &logs, &replicas)?;
+        let mut removals = stray_entries(&logs, &replicas)?;
+        if !removals.is_empty() {
+            store.commit(&mut removals)?;
+        }
         let _ = local.creation.set((creation, logs));
     } else if kept.is_none() {
         store.commit(&mut disk_writes(store, None, disk)?)?;
@@ -254,8 +262,9 @@ fn store_findings(
     Ok(damaged.map_or(Ok(()), |store| store.salvage(&logs_id()))?)
 }
 
-/// Entries behind a gap could later pass for the continuation of a log. Only a replica that needs a copy can have any.
-fn remove_stray_entries(store: &dyn Store, logs: &Table, replicas: &[Stored]) -> Result<(), Failure> {
+/// Returns the removals of entries behind a gap, which could later pass for the continuation of a log. Only a replica
+/// that needs a copy can have any.
+fn stray_entries(logs: &Table, replicas: &[Stored]) -> Result<Vec<Write>, StoreError> {
     let mut writes = Vec::new();
     for (group, replica, _) in replicas.iter().filter(|(_, replica, _)| replica.record().needs_copy) {
         let before = between(entry_key(*group, 0), entry_key(*group, replica.record().base.index + 1));
@@ -264,7 +273,7 @@ fn remove_stray_entries(store: &dyn Store, logs: &Table, replicas: &[Stored]) ->
             writes.extend(logs.keys(&range, usize::MAX)?.into_iter().map(|key| logs.write(key, None)));
         }
     }
-    if writes.is_empty() { Ok(()) } else { Ok(store.commit(&mut writes)?) }
+    Ok(writes)
 }
 
 fn load_progress(local: &Local, logs: &Table, creation: &Creation) -> Result<(), Failure> {

@@ -90,7 +90,7 @@ impl Group {
         self.rows.as_ref().is_some_and(Table::is_damaged)
     }
 
-    fn generation(&self) -> Option<Generation> {
+    pub(super) fn generation(&self) -> Option<Generation> {
         self.replica.as_ref()?.record().generation
     }
 
@@ -155,7 +155,7 @@ impl Host {
         self.note_damage(id, generation);
         let local = self.local.clone();
         actix_rt::spawn(async move {
-            let cause = "its rows differ from those of the other replicas".to_owned();
+            let cause = "its rows differ from those of other replicas, which replace them".to_owned();
             let condemned =
                 in_store(&local, move |store| store.condemn(&rows_id(id, generation), cause)).await;
             reply.send(condemned.and_then(|()| encoded(&())));

@@ -104,6 +104,8 @@ impl Leader {
                 let until = self.now() + EVENTS_WAIT;
                 self.followers.by_key.entry(address).or_default().push(Waiting { after, until, reply });
             }
+            // The next leader can read them.
+            (Err(_), _) if self.pending.stored.is_damaged() => reply.send(Err(Fault::Later)),
             (found, _) => reply.send(found.map_err(Fault::Error).and_then(|found| encoded(&found))),
         }
     }

@@ -9,7 +9,8 @@ use crate::protocol::{Order, ReplicaStatus, Request};
 use crate::raft::message::{Config, ReplicaId};
 use futures_util::future::join_all;
 use ringwork_core::cluster::membership::Status;
-use ringwork_core::ids::NodeId;
+use ringwork_core::cluster::metadata::features::DISK_HEALTH;
+use ringwork_core::ids::{Generation, NodeId};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -47,6 +48,8 @@ struct Survey {
     intended: Vec<NodeId>,
     replicas: BTreeMap<NodeId, ReplicaStatus>,
     silent: Vec<NodeId>,
+    /// The rows of each replica, with whether they are damaged. Only a recovery asks for them.
+    rows: BTreeMap<NodeId, (Generation, bool)>,
 }
 
 impl Survey {
@@ -61,7 +64,8 @@ impl Survey {
         };
 
         let intended = placement::intended(&state, group, copies);
-        let mut survey = Self { group, intended, replicas: BTreeMap::new(), silent: Vec::new() };
+        let (replicas, silent, rows) = Default::default();
+        let mut survey = Self { group, intended, replicas, silent, rows };
         for (node, answer) in join_all(members.map(ask)).await {
             match answer {
                 Ok(replica) => survey.replicas.extend(replica.map(|replica| (node, replica))),
@@ -71,9 +75,22 @@ impl Survey {
         survey
     }
 
+    async fn ask_for_rows(&mut self, caller: &Caller) -> Result<(), EntityError> {
+        for node in self.replicas.keys() {
+            let request = Request::Replica { group: self.group, order: Order::Rows };
+            let rows = caller.ask_node::<Option<_>>(*node, request, ANSWER_WITHIN).await;
+            let rows =
+                rows.map_err(|_| EntityError::Refused(format!("no answer from {}", caller.names(&[*node]))))?;
+            self.rows.extend(rows.map(|rows| (*node, rows)));
+        }
+        Ok(())
+    }
+
+    /// Old rows come before damaged ones, in which any key can be missing.
     fn best(&self) -> Option<(&NodeId, &ReplicaStatus)> {
+        let is_damaged = |node| self.rows.get(node).is_some_and(|(_, is_damaged)| *is_damaged);
         let with_rows = self.replicas.iter().filter(|(_, replica)| replica.last.index > 0);
-        with_rows.max_by_key(|(_, replica)| (!replica.needs_copy, replica.last))
+        with_rows.max_by_key(|(node, replica)| (!replica.needs_copy, !is_damaged(*node), replica.last))
     }
 
     fn term(&self) -> u64 {
@@ -149,9 +166,16 @@ impl Survey {
         };
         let others = self.replicas.iter().filter(|(node, _)| **node != last.0);
 
-        for (node, order) in
-            others.map(|(node, it)| (*node, Order::Retire { id: it.id, term: None })).chain([last])
-        {
+        // Unless the chosen rows are whole, the others may have the last copy of something.
+        let keeps_others = self.best().is_some_and(|(_, best)| best.needs_copy);
+        let kept = self
+            .rows
+            .iter()
+            .filter(|(node, (_, is_damaged))| keeps_others && **node != last.0 && !is_damaged);
+        let kept = kept.map(|(node, (generation, _))| (*node, Order::Condemn { generation: *generation }));
+        let retired = others.map(|(node, it)| (*node, Order::Retire { id: it.id, term: None }));
+
+        for (node, order) in kept.chain(retired).chain([last]) {
             let done =
                 caller.ask_node::<()>(node, Request::Replica { group: self.group, order }, WITHIN).await;
             done.map_err(|_| EntityError::Unknown)?;
@@ -180,6 +204,10 @@ pub(crate) async fn recover(local: &Local, is_dry: bool) -> Result<Vec<Recovered
     }
 
     surveys.retain(Survey::is_lost);
+    for survey in surveys.iter_mut().filter(|_| local.node.metadata.is_active(DISK_HEALTH)) {
+        survey.ask_for_rows(caller).await?;
+    }
+
     let recoveries = surveys.iter().filter(|_| !is_dry).map(|survey| survey.recover(caller));
     join_all(recoveries).await.into_iter().collect::<Result<(), _>>()?;
     let from = |survey: &Survey| survey.best().map(|(node, _)| caller.names(&[*node]));

@@ -59,8 +59,9 @@ impl Replica {
         let mut lacking = Vec::new();
         for &node in situation.intended {
             let accepted = self.leading.as_mut().and_then(|leading| leading.accepted.remove(&node));
-            let learner =
-                self.on_node(&self.config.learners, node).or(accepted.filter(|id| !self.gone.contains(id)));
+            let learner = self
+                .on_node(&self.config.learners, node)
+                .or(accepted.filter(|id| !self.gone.contains(id) && !self.config.is_voter(*id)));
             match (self.on_node(&self.config.voters, node), learner) {
                 (Some(id), _) => _ = staying.insert(id, node),
                 (None, Some(id)) => _ = learners.insert(id, node),
@@ -125,7 +126,9 @@ impl Replica {
         let candidates = situation.intended.iter().chain(voters.values().filter(|_| must_go)).enumerate();
         let candidates = candidates.filter_map(|(place, node)| {
             let id = self.on_node(voters, *node)?;
-            let follower = self.follower(id).filter(|follower| follower.may_lead)?;
+            // Until all members tell their fitness, a follower that is only slow or full says that it may not lead.
+            let takes_any = situation.has_damaged_rows && !situation.may_tell_fitness;
+            let follower = self.follower(id).filter(|follower| follower.may_lead || takes_any)?;
             let is_better = (follower.fitness, place) < (situation.fitness, rank);
             ((must_go || is_better) && self.has_caught_up(id, *node, situation)).then_some((
                 follower.fitness,

@@ -260,7 +260,7 @@ impl Group {
         let Some(source) = leader.map(|leader| &self.members[usize::from(leader.0[0]) % NODES]) else {
             return;
         };
-        let serves = |it: &&Replica| it.may_serve() && !source.has_damaged_rows && !source.is_cut_off;
+        let serves = |it: &&Replica| it.leads() && !source.has_damaged_rows && !source.is_cut_off;
         let Some((base, config)) = source.replica.as_ref().filter(serves).and_then(Replica::applied) else {
             return;
         };

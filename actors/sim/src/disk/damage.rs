@@ -45,7 +45,7 @@ pub(super) struct Damage {
     synced: u64,
     bad_rows: BTreeMap<KeyspaceId, BadRows>,
     pub(super) lost_commits: Option<String>,
-    /// Keyspaces that the node has called wrong, and rows that a script has changed.
+    /// Keyspaces that differed in a comparison, and rows that a script has changed.
     pub(super) condemned: u64,
     pub(super) falsified: u64,
 }
@@ -170,8 +170,8 @@ impl Damage {
         known.map(|(keyspace, _)| (keyspace.clone(), "a block has a wrong checksum".to_owned())).collect()
     }
 
-    pub(super) fn condemn(&mut self, keyspace: &KeyspaceId) {
-        self.condemned += 1;
+    pub(super) fn condemn(&mut self, keyspace: &KeyspaceId, cause: &str) {
+        self.condemned += u64::from(cause.contains("differ"));
         self.bad_rows.entry(keyspace.clone()).or_default().is_known = true;
     }
 

@@ -155,7 +155,10 @@ impl HandoffManager {
         let live = self.rebuilt_into.get(&partition).copied();
         let kept = async move {
             // If the node restarts before this is on disk, it repairs the partition once more.
-            if node.storage.barrier(true).await.is_ok() && node.generations.repaired_into(partition, live) {
+            // One that an operator has asked for must not end a loss that has begun since.
+            if node.storage.barrier(true).await.is_ok()
+                && live.is_none_or(|live| node.generations.repaired_into(partition, Some(live)))
+            {
                 ring_manager.post_control(RingMessage::Repaired(partition));
             }
         };

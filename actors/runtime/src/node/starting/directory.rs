@@ -259,7 +259,7 @@ impl DataDirectory {
             self.path.as_deref().map(damage::mark).transpose()?;
             tracing::error!(
                 cause = what,
-                "the store is damaged; all its data is set aside, and fetched again"
+                "the store is damaged; all its data is set aside, and is completed from any other copies"
             );
         }
         Ok(())

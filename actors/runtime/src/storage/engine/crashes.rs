@@ -296,13 +296,9 @@ fn a_table_does_not_hide_lost_commits() {
     store.flush(&KeyspaceId::Node);
     drop(store);
 
-    let number = || {
-        let store = open(directory.path()).unwrap();
-        store.open(&KeyspaceId::Node).unwrap().tree.get(COMMIT_NUMBER_KEY).unwrap().unwrap()[0]
-    };
-    assert_eq!(number(), 3);
-
     let journal = File::options().write(true).open(directory.path().join("0.wal")).unwrap();
-    journal.write_all_at(b"?", ends[1] - 1).unwrap();
-    assert_eq!([number(), number()], [1, 1]);
+    journal.set_len(ends[1]).unwrap();
+    fs::remove_file(directory.path().join(super::commit_log::SYNCED_FILE)).unwrap();
+    let refusal = open(directory.path()).err().unwrap().to_string();
+    assert!(refusal.contains("0.wal is damaged"), "{refusal}");
 }

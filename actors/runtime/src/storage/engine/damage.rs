@@ -51,6 +51,8 @@ fn filled(directory: &Path) {
     for partition in 1..4 {
         store.flush(&id(partition));
     }
+    store.writer().begin_journal().unwrap();
+    store.writer().remove_flushed_journals().unwrap();
     store.sync().unwrap();
 }
 
@@ -76,7 +78,8 @@ fn copy(from: &Path, to: &Path) {
     for path in files_below(from) {
         let target = to.join(path.strip_prefix(from).unwrap());
         fs::create_dir_all(target.parent().unwrap()).unwrap();
-        fs::copy(path, target).unwrap();
+        // A merge may remove an old list of tables meanwhile.
+        let _ = fs::copy(path, target);
     }
     for path in fs::read_dir(from.join("store/keyspaces")).unwrap() {
         let number = path.unwrap().file_name();

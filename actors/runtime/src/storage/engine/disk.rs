@@ -386,6 +386,11 @@ impl Integrity for DiskStore {
                 "saving the rows of {name} needs {needed_bytes} free bytes"
             )));
         }
+
+        // All other flushes would wait behind one of this keyspace that became due during a long salvage.
+        if needed_bytes > super::catalog::TABLE_BYTES {
+            self.writer.flush(&keyspace)?;
+        }
         self.writer.salvage(&keyspace)
     }
 

@@ -121,9 +121,11 @@ fn suspect(store: &Path, oldest: u64, journals: &[Extent]) -> String {
         .find(|number| journals.iter().all(|journal| journal.number != *number))
         .filter(|number| journals.last().is_none_or(|last| *number < last.number));
 
-    match (missing, journals.get(last_used)) {
-        (None, Some(journal)) => {
-            format!("{} is damaged, or a later journal is missing", journal.path.display())
+    match (missing, &journals[last_used..]) {
+        (None, [journal, ..]) if journal.is_torn => format!("{} is damaged", journal.path.display()),
+        (None, [journal]) => format!("{} is damaged, or a later journal is missing", journal.path.display()),
+        (None, [journal, next, ..]) => {
+            format!("{} is damaged, or {} is cut", next.path.display(), journal.path.display())
         }
         (missing, _) => format!("{} is missing", path_of(store, missing.unwrap_or(oldest)).display()),
     }

@@ -40,6 +40,8 @@ pub(super) struct Writer {
     /// The same, as far as the file with that number is synced itself.
     marked: AtomicU64,
     state: Mutex<State>,
+    /// The keyspaces by slot, for those who must not wait for a commit that hangs.
+    listed: Mutex<BTreeMap<usize, Arc<DiskKeyspace>>>,
     /// The number of the oldest journal. Held while one is begun or removed.
     oldest_journal: Mutex<u64>,
     /// Records each sync of the journal, and is held during it. The system reports a failure to only one of two that
@@ -104,6 +106,7 @@ impl Writer {
         let mark = mark.map_err(|error| StoreError::Broken(error.to_string()))?;
 
         let all = || keyspaces.iter().flatten();
+        let listed = Mutex::new(all().map(|keyspace| (keyspace.slot, keyspace.clone())).collect());
         let state = State {
             journal,
             record: Record::default(),
@@ -126,6 +129,7 @@ impl Writer {
             marked: AtomicU64::new(0),
             signals,
             state: Mutex::new(state),
+            listed,
             oldest_journal: Mutex::new(oldest_journal),
             sync_lock: Mutex::new(mark),
             is_changing_journal: AtomicBool::new(false),
@@ -179,7 +183,7 @@ impl Writer {
     }
 
     pub(super) fn keyspaces(&self) -> Vec<Arc<DiskKeyspace>> {
-        self.state().keyspaces.iter().flatten().cloned().collect()
+        locked(&self.listed).values().cloned().collect()
     }
 
     pub(super) fn keyspace(&self, name: &str) -> Option<Arc<DiskKeyspace>> {
@@ -264,8 +268,9 @@ impl Writer {
             return self.check();
         }
         self.attempt("syncing", || file.sync_data())?;
+        self.attempt("recording a sync", || mark.set(sequence).map_err(std::io::Error::other))?;
         self.synced.store(sequence, Ordering::Relaxed);
-        self.attempt("recording a sync", || mark.set(sequence).map_err(std::io::Error::other))
+        Ok(())
     }
 
     /// Makes the record of the last sync durable. No commit waits for that, because it would take a second sync.

@@ -89,6 +89,7 @@ impl Writer {
         state.free_number += 1;
         state.slots.insert(keyspace.name.clone(), slot);
         state.keyspaces.push(Some(keyspace.clone()));
+        locked(&self.listed).insert(slot, keyspace.clone());
         Ok(keyspace)
     }
 
@@ -116,6 +117,7 @@ impl Writer {
         self.append(&mut state, |record, _| add_name(record, keyspace.number.load(Relaxed), None))?;
         state.slots.remove(&keyspace.name);
         state.keyspaces[keyspace.slot] = None;
+        locked(&self.listed).remove(&keyspace.slot);
         state.pace.forget(keyspace.slot);
         drop(state);
         self.progress.notify_all();
