@@ -28,7 +28,7 @@ if [ -z "$renew" ] && ! grep -qxF "host = \"$host\"" "$record"; then
   skip "$record is of another kind of machine than $host."
 fi
 
-program="$(cargo build --profile test --config .cargo/optimized.toml --workspace --bench counted \
+program="$(cargo build --profile test --config .cargo/optimized.toml --workspace --features entities --bench counted \
   --message-format=json-render-diagnostics |
   sed -n 's/.*"executable":"\([^"]*\/counted-[^"]*\)".*/\1/p' | tail -n 1)"
 [ -x "$program" ] || { echo "cargo has not said where it put benches/counted" >&2; exit 1; }

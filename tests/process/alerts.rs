@@ -214,9 +214,11 @@ fn a_member_reports_damage_and_heals() {
     assert!(node.run(&["compact"]).status.success());
 
     let keyspaces = std::fs::read_dir(cluster.launches[2].data().join("store/keyspaces")).unwrap().flatten();
-    let tables = keyspaces.flat_map(|keyspace| std::fs::read_dir(keyspace.path().join("tables")).unwrap().flatten());
+    let tables =
+        keyspaces.flat_map(|keyspace| std::fs::read_dir(keyspace.path().join("tables")).unwrap().flatten());
     let mut tables = tables.map(|table| (std::fs::read(table.path()).unwrap(), table.path()));
-    let (mut content, table) = tables.find(|(content, _)| content.windows(8).any(|it| it == b"precious")).unwrap();
+    let (mut content, table) =
+        tables.find(|(content, _)| content.windows(8).any(|it| it == b"precious")).unwrap();
     content[60] ^= 1;
     std::fs::write(table, content).unwrap();
 

@@ -1,5 +1,5 @@
-//! With a damaged file, a single node has all its data, or refuses to start, names the file and says what to do. It never
-//! silently starts without some of its data.
+//! With a damaged file, a single node has all its data, or refuses to start, names the file and says what to do. It
+//! never silently starts without some of its data.
 
 use ringwork::core::wire::{self, Kind};
 use ringwork::runtime::platform::files;

@@ -246,6 +246,7 @@ const LAYERS: [(&str, &[&str]); 5] = [
             "hosting",
             "generated",
             "simulation",
+            "fuzzing",
         ],
     ),
     (

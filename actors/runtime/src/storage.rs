@@ -418,8 +418,8 @@ impl Storage {
         Duration::from_nanos(self.0.locked_ns.load(Ordering::Relaxed))
     }
 
-    /// The number of the last commit that is as durable as an acknowledgement promises. Only a loss of data can take the
-    /// store back to before it, unless the node knows that it may have lost unsynced writes.
+    /// The number of the last commit that is as durable as an acknowledgement promises. Only a loss of data can take
+    /// the store back to before it, unless the node knows that it may have lost unsynced writes.
     pub(crate) fn last_acknowledged(&self) -> u64 {
         self.0.acknowledged.load(Ordering::Relaxed)
     }

@@ -1,5 +1,5 @@
-//! Reads the groups from the store when a node starts. A replica whose record or log cannot be read may have forgotten a
-//! vote or an entry, so it takes a new id, and with that stops being a voter.
+//! Reads the groups from the store when a node starts. A replica whose record or log cannot be read may have forgotten
+//! a vote or an entry, so it takes a new id, and with that stops being a voter.
 
 use super::Consensus;
 use crate::caller::{Caller, locked};

@@ -59,8 +59,8 @@ pub trait Groups: Any + Send + Sync {
     /// Writes items of the backup that is being restored.
     fn restore(self: Arc<Self>, backup: String, items: Vec<Bytes>) -> Eventually<()>;
 
-    /// Stops relying on one of their keyspaces, which is damaged. Returns true if it is to be salvaged now. Otherwise the
-    /// groups replace it, and this is called again while it exists.
+    /// Stops relying on one of their keyspaces, which is damaged. Returns true if it is to be salvaged now. Otherwise
+    /// the groups replace it, and this is called again while it exists.
     fn set_aside(self: Arc<Self>, keyspace: KeyspaceId) -> Eventually<bool> {
         Box::pin(async move { Err(format!("nothing can replace {keyspace}")) })
     }

@@ -1,7 +1,7 @@
 //! Finds out from the other members that this node's data is older than it looks.
 //!
-//! - Members tell each other the number of their last acknowledged commit. If one has heard a later number than the store has, the
-//!   disk was rolled back, and the node fetches its data again.
+//! - Members tell each other the number of their last acknowledged commit. If one has heard a later number than the
+//!   store has, the disk was rolled back, and the node fetches its data again.
 //! - If the node has missed deletions that are forgotten by now ([`Uptime`]), it ends. The message that shows this is
 //!   the first one on each connection, so the node has not exchanged any data by then.
 

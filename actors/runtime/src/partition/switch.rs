@@ -145,7 +145,8 @@ pub(crate) async fn set_aside(
         node.strays.mark(partition);
     }
 
-    // No request may find the empty generation while it counts as complete. If the ring cannot be stored, the node ends.
+    // No request may find the empty generation while it counts as complete. If the ring cannot be stored, the node
+    // ends.
     node.note_complete();
     let is_lost = || is_held() && node.generations.held(partition).is_some_and(|held| held.lost);
     while is_lost() && !node.ring.load().incomplete().contains(&partition) && !node.is_stopping() {

@@ -1,5 +1,5 @@
-//! The replicas of a group of entities never differ, unless a script has changed a row. Damage shows as an error or as a
-//! known loss, so a comparison of their checksums has nothing to find.
+//! The replicas of a group of entities never differ, unless a script has changed a row. Damage shows as an error or as
+//! a known loss, so a comparison of their checksums has nothing to find.
 
 use super::{Invariant, Promise};
 use crate::world::World;

@@ -272,8 +272,8 @@ impl<R: Read + Seek> Records<R> {
     }
 }
 
-/// Visits all records of a journal that can be read. Without the salt it stops at the first that cannot. Returns whether
-/// the journal has anything besides these and zeros.
+/// Visits all records of a journal that can be read. Without the salt it stops at the first that cannot. Returns
+/// whether the journal has anything besides these and zeros.
 pub(super) fn read(
     mut journal: impl Read + Seek,
     salt: Option<Salt>,

@@ -1,5 +1,5 @@
-//! Damage to the files of the disk store. The store has all synced rows afterwards, or knows which it may lack. What only
-//! looks like damage, because of a crash at a bad moment, is none.
+//! Damage to the files of the disk store. The store has all synced rows afterwards, or knows which it may lack. What
+//! only looks like damage, because of a crash at a bad moment, is none.
 
 mod sweep;
 

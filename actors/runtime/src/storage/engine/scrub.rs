@@ -1,5 +1,5 @@
-//! The thread that looks for damage: it verifies all tables after the start and then once in each interval, at a limited
-//! rate. Once a second it also syncs the record of how far the journal is synced.
+//! The thread that looks for damage: it verifies all tables after the start and then once in each interval, at a
+//! limited rate. Once a second it also syncs the record of how far the journal is synced.
 
 use super::kept;
 use super::keyspace::DiskKeyspace;

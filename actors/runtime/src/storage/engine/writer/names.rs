@@ -127,7 +127,8 @@ impl Writer {
         self.sync().map(|()| tree.remove())
     }
 
-    /// Copies the readable rows of a damaged keyspace to a new tree. One record then gives that the name and the buffer.
+    /// Copies the readable rows of a damaged keyspace to a new tree. One record then gives that the name and the
+    /// buffer.
     pub(in crate::storage::engine) fn salvage(&self, keyspace: &DiskKeyspace) -> Result<(), StoreError> {
         let _no_flush = locked(&keyspace.flush_lock);
         let mut state = self.state();
