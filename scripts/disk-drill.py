@@ -1,11 +1,12 @@
 #!/usr/bin/env python3
 """Damages the files of real nodes, which must heal without a command and lose nothing. Needs Linux with glibc, and cc.
 
-The program is examples/bank.rs, built with `--features entities`. Without the name of a part, all three run.
+The program is examples/bank.rs, built with `--features entities`. Without the name of a part, all run.
 
 - heal: under load, one node after the other is killed or loses power, and one of its files is damaged.
 - pairs: tables are damaged on two nodes of three at the same time.
 - syncs: counts the syncs of a first start, and times a join on slow disks.
+- scrub: measures the share of a loaded node's CPU that goes to checking ten million stored items, without a pause.
 
 Each client has keys of its own, and does not write a key again after an unknown outcome. So a read has one right answer,
 or two after an unknown outcome. A write that one node confirmed alone counts as unknown, because that disk may be next.
@@ -737,14 +738,13 @@ def written_key(clients: Clients, kind: type[Key], avoided: set[int]) -> Key:
 
 def places_of(key: Key, node: Node) -> list[tuple[Path, int]]:
     """The tables that have the key, without those of the Raft logs, and its offset in each."""
-    # A table leaves out the start that a key shares with the one before it.
-    marker, places = key.name[6:].encode(), []
+    # A table leaves out the start that a key shares with the one before it, and compression can split the rest.
+    markers, places = [key.name[start : start + 7].encode() for start in range(4, len(key.name) - 6)], []
     for path in files_of(node, "table"):
         with contextlib.suppress(FileNotFoundError):
-            label = path.parent.parent / "name"
-            name = label.read_bytes() if label.exists() else None
-            is_wanted = name is None or (f"{key.module}.".encode() in name and b".65535." not in name)
-            if is_wanted and (at := path.read_bytes().find(marker)) >= 0:
+            name = (path.parent.parent / "name").read_bytes()
+            is_wanted = f"{key.module}.".encode() in name and b".65535." not in name
+            if is_wanted and (at := max(map(path.read_bytes().find, markers))) >= 0:
                 places.append((path, at))
     return places
 
@@ -808,9 +808,8 @@ def damage_pair(cluster: Cluster, clients: Clients, targets: list[tuple[Key, Nod
 
 
 def pairs(directory: Path, arguments: argparse.Namespace) -> None:
-    chance, scrub = random.Random(arguments.seed), "store.scrub_interval=2s"
-    check = subprocess.run([arguments.program, "config", "check", "--set", scrub], capture_output=True, check=False)
-    settings = ["cluster.ring_size=12"] + ([] if check.returncode else [scrub])
+    chance = random.Random(arguments.seed)
+    settings = ["cluster.ring_size=12", "store.scrub_interval=2s"]
     cases: list[tuple[str, list[type[Key]], bool]] = [
         ("different partitions of kv", [KvObject], False),
         ("different groups", [Account], False),
@@ -866,7 +865,44 @@ def syncs(directory: Path, arguments: argparse.Namespace) -> None:
             raise Failure("a limit is not kept")
 
 
-PARTS = {"heal": heal, "pairs": pairs, "syncs": syncs}
+def cpu_seconds(node: Node) -> tuple[float, float]:
+    """The CPU time of the thread that checks the tables, and of all threads."""
+    threads = list(Path(f"/proc/{node.ask('/admin/status').json()['pid']}/task").iterdir())
+    times = [((thread / "comm").read_text(), int((thread / "schedstat").read_text().split()[0]) / 1e9) for thread in threads]
+    return sum(seconds for name, seconds in times if "scrub" in name), sum(seconds for _, seconds in times)
+
+
+def metric(node: Node, name: str) -> float:
+    return next(float(line.split()[1]) for line in node.ask("/metrics").text.splitlines() if line.startswith(f"ringwork_{name} "))
+
+
+def scrub(directory: Path, arguments: argparse.Namespace) -> None:
+    with contextlib.closing(Cluster(arguments.program, directory, ["store.scrub_interval=1s"])) as cluster:
+        node = cluster.add()
+        wait_until("n1 is ready", node.is_ready)
+
+        def fill(number: int) -> None:
+            messages = [{"user": f"u{(number + at) % 10_000}", "text": os.urandom(50).hex()} for at in range(1000)]
+            answer = node.ask("/chat/messages", "POST", {"messages": messages})
+            if answer.status != 200 or answer.json()["failed"]:
+                raise Failure(f"a batch is not stored: {answer.text[:200]}")
+
+        # A single node stores three copies of each message.
+        with ThreadPoolExecutor(2) as pool:
+            list(pool.map(fill, range(0, SCRUBBED_ITEMS // 3 + 1, 1000)))
+
+        before, verified_bytes = cpu_seconds(node), metric(node, "scrub_bytes_total")
+        node.run("bench chat --duration 30s --read-share 0.5")
+        checking, total = (now - then for now, then in zip(cpu_seconds(node), before, strict=True))
+        verified_mib = (metric(node, "scrub_bytes_total") - verified_bytes) / 2**20
+        print(f"scrub: {verified_mib:.0f} of {metric(node, 'store_bytes') / 2**20:.0f} MiB checked", end=" ")
+        print(f"in {checking:.2f} of {total:.1f} s of CPU: {checking / total:.2%} (limit {SCRUB_SHARE_MAX:.0%})")
+
+        if not verified_mib or checking / total > SCRUB_SHARE_MAX:
+            raise Failure("a limit is not kept")
+
+
+PARTS = {"heal": heal, "pairs": pairs, "syncs": syncs, "scrub": scrub}
 
 
 def parse_arguments() -> argparse.Namespace:
