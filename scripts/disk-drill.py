@@ -48,6 +48,7 @@ WHOLE_WITHIN_SECONDS = 90
 # Without a confirmed commit, a search may show an earlier value until the replicas are compared.
 FOUND_WITHIN_SECONDS = 45
 SYNCS_MAX, SYNC_DELAY_MS, JOINED_WITHIN_SECONDS = 100, 120, 30
+SCRUBBED_ITEMS, SCRUB_SHARE_MAX = 10_000_000, 0.02
 PAGE_BYTES = 4096
 # In place of a status: there was no connection, or it broke.
 UNSENT, UNANSWERED = 0, 1

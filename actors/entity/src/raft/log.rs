@@ -255,6 +255,10 @@ impl Replica {
         let first_cached = self.payloads.cached.keys().next().map_or(u64::MAX, |index| index - 1);
         let trim = first_cached.min(self.applied).min(self.last().index);
         if trim > self.record.base.index {
+            // The library lets a leader trim only what it has committed itself.
+            if self.leading.is_some() && self.raft.commit_index().get() < trim {
+                self.restart(self.raft.log().clone());
+            }
             self.applied_durably = self.applied;
             self.trim_through(trim);
         }

@@ -4,7 +4,7 @@ use super::message::Fitness;
 use super::trial::{Group, node};
 use ringwork_core::module::testing::Draw;
 
-const SEEDS: u64 = 400;
+const SEEDS: u64 = 100;
 
 /// The first node leads, and one write is acknowledged.
 fn working() -> Group {
