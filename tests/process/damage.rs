@@ -280,8 +280,9 @@ fn an_operator_accepts_a_loss() {
     killed_with_tables(&data);
     restart_machine(&data);
     let path = journal(&data);
-    let at = fs::read(&path).unwrap().windows(6).position(|window| window == b"value9").unwrap();
-    flip(&path, at);
+    for (at, _) in fs::read(&path).unwrap().windows(6).enumerate().filter(|(_, bytes)| bytes == b"value9") {
+        flip(&path, at);
+    }
 
     // A refusal changes nothing, so a service manager may try as often as it likes.
     for _ in 0..2 {

@@ -77,6 +77,8 @@ fn the_table_of_keys_and_the_settings_agree_on_names_and_defaults() {
     for key in [
         "node.memory_bytes_max",
         "store.free_bytes_min",
+        "store.scrub_interval",
+        "store.scrub_bytes_per_second",
         "kv.pb_enabled",
         "kv.pb_address",
         "search.duplicate_ids",

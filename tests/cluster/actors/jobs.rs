@@ -214,7 +214,10 @@ fn a_retry_by_hand_runs_each_effect_once() {
         let failing = async || order(cluster.nodes[2].core(), Order::List).await.jobs;
         eventually("all wait for a late attempt", async || {
             let jobs = failing().await;
-            jobs.len() == 30 && jobs.iter().all(|job| job.attempts > 2)
+            // An attempt that runs is due again in 15 s. None may run or begin while the order is under way.
+            let now_ms = cluster.nodes[2].core().clock.wall_ms();
+            let is_late = |due_ms| (now_ms + 3000..now_ms + 9000).contains(&due_ms);
+            jobs.len() == 30 && jobs.iter().all(|job| job.attempts > 2 && job.next_ms.is_some_and(is_late))
         })
         .await;
 

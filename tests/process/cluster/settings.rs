@@ -37,6 +37,7 @@ fn a_setting_is_changed_while_nodes_run_and_kept() {
                 == serde_json::json!([
                     "chat-digests",
                     "compared-pages",
+                    "disk-health",
                     "key-lookups",
                     "kv-indexes-and-types",
                     "long-object-names",

@@ -197,7 +197,7 @@ impl Findings {
 
         if let Some(first) = disk.damage.first() {
             let keyspaces = counted(disk.keyspaces_damaged, "damaged keyspace", "damaged keyspaces");
-            let advice = "the node fetches the data again; if this lasts, see docs/failures.md";
+            let advice = "it is replaced from other copies; if this lasts, see docs/failures.md";
             self.add("disks", true, format!("{name} has {keyspaces}: {first}"), advice);
         }
         if disk.partitions_rebuilding > 0 {

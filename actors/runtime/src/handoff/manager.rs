@@ -505,6 +505,7 @@ impl HandoffManager {
     /// Merges hints of a partition that this node holds now.
     fn absorb(&mut self, partition: Partition, now_ms: u64, ctx: &mut Context<Self>) {
         let waits = self.absorb_after_ms.get(&partition).is_some_and(|after| *after > now_ms);
+        let waits = waits || !self.context.node.spawner.complete();
         if waits || self.absorbing.len() >= ABSORBING_MAX || !self.absorbing.insert(partition) {
             return;
         }

@@ -15,6 +15,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 const LOOK_EVERY: Duration = Duration::from_secs(1);
+const SHARDS_POLL: Duration = Duration::from_millis(10);
 /// The disk fails again and again if it has more incidents than these within that time.
 const INCIDENTS_MAX: usize = 10;
 const INCIDENTS_WITHIN: Duration = Duration::from_secs(3600);
@@ -35,8 +36,16 @@ pub(super) fn start(node: &Arc<NodeCore>, services: Services, accepted: BTreeSet
 
         spawn(async move {
             let mut healer = Healer { accepted, ..Healer::default() };
-            while let Some((node, services)) = next_look(&for_healer).await.zip(services.upgrade()) {
+            while for_healer.upgrade().is_some_and(|node| !node.spawner.complete()) {
+                tokio::time::sleep(SHARDS_POLL).await;
+            }
+
+            // What the start has found is dealt with at once.
+            let mut next = for_healer.upgrade();
+            while let Some((node, services)) = next.zip(services.upgrade()) {
                 healer.look(&node, &services).await;
+                drop((node, services));
+                next = next_look(&for_healer).await;
             }
         });
     });

@@ -68,7 +68,8 @@ impl NodeBuilder {
         let in_memory = self.services.iter().filter(|service| service.is_in_memory);
         let in_memory: Vec<_> = in_memory.map(|service| service.name).collect();
         let mut cluster = KeptCluster::load(&options, &directory, self.takes_any_ring_size)?;
-        let opened = directory.open_store(&options, &cluster, self.accepts_loss)?;
+        let forgets_after = self.services.iter().filter_map(|service| service.forgets_after).min();
+        let opened = directory.open_store(&options, &cluster, self.accepts_loss, forgets_after)?;
         let opened = opened.with_memory(&in_memory, &options)?;
         let spawner =
             Spawner::start(options.placement, options.limits.pool_threads, options.limits.pool_queue_max)
@@ -89,7 +90,6 @@ impl NodeBuilder {
         let core = build_core(&options, &directory.identity, new_run, &state, parts);
         let _ = core.checked_services.set(self.checks.iter().map(|check| check.service).collect());
         let _ = core.modules.effects.set(effects);
-        let forgets_after = self.services.iter().filter_map(|service| service.forgets_after).min();
         let old_data = OldDataCheck::open(&core, directory.file("uptime"), forgets_after, last_run)?;
         let mut run_time_settings = self.settings;
         let services = start_services(&core, self.services, &mut run_time_settings).await?;

@@ -32,6 +32,7 @@ use ringwork_core::mutant::{Mutant, planted};
 use std::fs::File;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::Duration;
 
 /// The bits of a stamp's boot number that fit into a message id.
 const STAMP_LIFE_MASK: u32 = 0x00ff_ffff;
@@ -180,6 +181,7 @@ impl DataDirectory {
         options: &NodeOptions,
         cluster: &KeptCluster,
         accepts_loss: bool,
+        forgets_after: Option<Duration>,
     ) -> Result<OpenedStore, StartError> {
         let missed = self.born && !self.rebuild;
         let may_have_lost_power = !self.machine_went_on && !self.stopped_cleanly();
@@ -205,10 +207,12 @@ impl DataDirectory {
                 // The operator accepts only what the start has found.
                 let verified_bytes_max = if accepts_loss { u64::MAX } else { VERIFIED_AT_START_BYTES_MAX };
                 let opened = DiskStore::open_damaged(&disk, missed, verified_bytes_max, accept);
-                Arc::new(opened.map_err(|error| match error {
+                let opened = opened.map_err(|error| match error {
                     StartError::Store(error) => with_rescue(error, rescue.as_ref()).into(),
                     other => other,
-                })?)
+                })?;
+                forgets_after.inspect(|time| opened.flush_deletions_within(*time));
+                Arc::new(opened)
             }
             DataLocation::Nowhere => Arc::new(MemoryStore::without_crashes()),
             DataLocation::Given { store, .. } => {
@@ -259,7 +263,7 @@ impl DataDirectory {
             self.path.as_deref().map(damage::mark).transpose()?;
             tracing::error!(
                 cause = what,
-                "the store is damaged; all its data is set aside, and is completed from any other copies"
+                "the store is damaged; what can be read is kept, and is completed from any other copies"
             );
         }
         Ok(())

@@ -110,6 +110,12 @@ impl DiskTree {
         self.tree.current_version().iter_tables().map(TableFile::of).collect()
     }
 
+    /// Whether reads would take a table that has failed its check for a right one.
+    pub(super) fn is_misled_by(&self, file: &TableFile) -> bool {
+        let version = self.tree.current_version();
+        version.iter_tables().any(|table| TableFile::of(table) == *file && super::salvage::is_readable(table))
+    }
+
     /// The files stay for as long as they are read.
     pub(super) fn remove(&self) {
         self.is_removed.store(true, Ordering::Relaxed);

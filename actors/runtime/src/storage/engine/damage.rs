@@ -120,6 +120,37 @@ fn a_keyspace_that_is_gone_is_named() {
 }
 
 #[test]
+fn a_table_in_the_wrong_place_is_not_read() {
+    let directory = tempfile::tempdir().unwrap();
+    let store = open(directory.path(), false).unwrap();
+    for partition in 1..3 {
+        fill(&store, partition..partition + 1, partition.into());
+        store.flush(&id(partition));
+    }
+    drop(store);
+    let table = |number| directory.path().join(format!("store/keyspaces/{number}/tables/0"));
+    fs::copy(table(1), table(2)).unwrap();
+
+    let options = DiskOptions { directory: directory.path().join("store"), cache_bytes: 1 << 20 };
+    let store = DiskStore::open_damaged(&options, true, u64::MAX, |_| Ok::<_, StoreError>(())).unwrap();
+    assert!(!matches!(store.open(&id(2)).unwrap().tree.get(&1u32.to_be_bytes()), Ok(None)));
+}
+
+#[test]
+fn rows_leave_the_journal_before_deletions_are_forgotten() {
+    let directory = tempfile::tempdir().unwrap();
+    let store = open(directory.path(), false).unwrap();
+    store.flush_deletions_within(Duration::from_secs(20));
+    fill(&store, 1..2, 1);
+    assert!(comes_true(|| store.tables(&id(1)) > 0));
+}
+
+fn comes_true(condition: impl Fn() -> bool) -> bool {
+    let pause = || crossbeam_channel::never::<()>().recv_timeout(Duration::from_millis(100));
+    (0..600).any(|_| pause().is_err() && condition())
+}
+
+#[test]
 fn damage_is_found_in_the_background() {
     let directory = tempfile::tempdir().unwrap();
     filled(directory.path());
@@ -128,11 +159,7 @@ fn damage_is_found_in_the_background() {
     File::options().write(true).open(&table).unwrap().write_all_at(b"rot", 5 * VALUE_BYTES as u64).unwrap();
 
     store.scrub_every(Duration::from_secs(1), u64::MAX);
-    let is_found = |_| {
-        let _ = crossbeam_channel::never::<()>().recv_timeout(Duration::from_millis(100));
-        !store.damaged().is_empty()
-    };
-    assert!((0..600).any(is_found));
+    assert!(comes_true(|| !store.damaged().is_empty()));
     assert_eq!(Vec::from_iter(store.damaged().into_keys()), [id(2)]);
 
     // The rows on both sides of the damage are saved, and the table is kept as it is.

@@ -101,6 +101,11 @@ impl DiskStore {
         Ok(Self { scrubber, upkeep, _workers, writer, lost_commits: findings.lost_commits, missing })
     }
 
+    /// A lost journal must not take the node back to before deletions that the other replicas forget after this time.
+    pub(crate) fn flush_deletions_within(&self, remembered_for: Duration) {
+        self.upkeep.flush_every(remembered_for / 4);
+    }
+
     #[cfg(test)]
     pub(super) fn writer(&self) -> &Arc<Writer> {
         &self.writer

@@ -171,7 +171,7 @@ impl Recovery {
         for (number, _) in self.traces.iter().filter(|(_, trace)| trace.has_directory) {
             let text = self.catalog.copied_name(*number).filter(|text| KeyspaceId::parse(text).is_some());
             if let Some(text) = text {
-                self.names.entry(*number).or_insert(Name { text, needed: Needed::Version(1) });
+                self.names.entry(*number).or_insert(Name { text, needed: Needed::Version(0) });
             }
         }
 
@@ -221,7 +221,11 @@ impl Recovery {
             }
             match table.check(Source::Cache, &mut |_| true) {
                 Ok(()) => {}
-                Err(Fault::Damaged(cause)) => _ = self.trace(number).damage.get_or_insert(cause),
+                Err(Fault::Damaged(cause)) => {
+                    let Trace { tree, lost, damage, .. } = self.trace(number);
+                    let is_misled = tree.as_ref().is_some_and(|tree| tree.is_misled_by(&table));
+                    if is_misled { lost } else { damage }.get_or_insert(cause);
+                }
                 Err(Fault::Other(error)) => return Err(error),
             }
         }

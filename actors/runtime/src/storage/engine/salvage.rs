@@ -2,7 +2,8 @@
 //! these, it may have replaced or removed any row of an older table, so those are left out, too.
 
 use super::catalog::DiskTree;
-use lsm_tree::{AbstractTree, InternalValue, Table, UserKey};
+use lsm_tree::table::filter::standard_bloom::Builder as Filter;
+use lsm_tree::{AbstractTree, InternalValue, SeqNo, Table, UserKey};
 use std::iter::Peekable;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
@@ -24,6 +25,15 @@ impl Piece {
 /// `Err` for damage, on some kinds of which the engine panics.
 fn read(next: impl FnOnce() -> Option<lsm_tree::Result<InternalValue>>) -> Result<Option<InternalValue>, ()> {
     catch_unwind(AssertUnwindSafe(next)).map_err(drop)?.transpose().map_err(drop)
+}
+
+/// Whether no read meets damage. If the file has a wrong checksum all the same, it has the content of another table.
+pub(super) fn is_readable(table: &Table) -> bool {
+    let is_found = |row: lsm_tree::Result<InternalValue>| {
+        row.and_then(|row| table.get(&row.key.user_key, SeqNo::MAX, Filter::get_hash(&row.key.user_key)))
+            .is_ok()
+    };
+    catch_unwind(AssertUnwindSafe(|| table.iter().all(is_found))).unwrap_or(false)
 }
 
 fn pieces(table: Table) -> impl Iterator<Item = Piece> {

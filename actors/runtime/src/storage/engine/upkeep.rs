@@ -34,8 +34,7 @@ const ROUNDS_IN_A_DAY: u64 = 24 * 3600 / ROUND_EVERY.as_secs();
 /// The rounds until a keyspace is rewritten again, and until all are flushed again.
 const ROUNDS_AFTER_REWRITE: u64 = 12;
 const ROUNDS_AFTER_FLUSH: u64 = 4;
-/// Everything is flushed once an hour. Otherwise a lost journal could take a quiet node back to before deletions that
-/// the other replicas have forgotten.
+/// Everything is flushed at least once an hour.
 const ROUNDS_IN_AN_HOUR: u64 = 3600 / ROUND_EVERY.as_secs();
 
 /// The thread, and what it shares with the store. The thread ends when this is dropped.
@@ -52,6 +51,7 @@ struct Shared {
     usage: Mutex<Usage>,
     free_bytes_min: AtomicU64,
     is_full: AtomicBool,
+    rounds_between_flushes: AtomicU64,
 }
 
 /// Whether rewriting a keyspace is worth it.
@@ -62,8 +62,9 @@ fn is_due(removals: u64, rows: u64, bytes: u64, is_daily: bool) -> bool {
 impl Upkeep {
     pub(super) fn start(writer: Arc<Writer>, directory: &Path) -> std::io::Result<Self> {
         let (usage, free_bytes_min, is_full) = Default::default();
+        let (directory, rounds_between_flushes) = (directory.to_owned(), ROUNDS_IN_AN_HOUR.into());
         let shared =
-            Arc::new(Shared { writer, directory: directory.to_owned(), usage, free_bytes_min, is_full });
+            Arc::new(Shared { writer, directory, usage, free_bytes_min, is_full, rounds_between_flushes });
         shared.measure_store();
         shared.measure_disk();
 
@@ -73,6 +74,12 @@ impl Upkeep {
             Rounds { shared: shared.clone(), woken, seqno, removals, number, rewritten_in, flushes_from };
         let thread = std::thread::Builder::new().name("ringwork-upkeep".to_owned()).spawn(|| rounds.run())?;
         Ok(Self { shared, wake: Some(wake), thread: Some(thread) })
+    }
+
+    /// Shortens the longest time for which a row stays only in a journal.
+    pub(super) fn flush_every(&self, time: Duration) {
+        let rounds = time.as_secs() / ROUND_EVERY.as_secs();
+        self.shared.rounds_between_flushes.fetch_min(rounds.max(1), Ordering::Relaxed);
     }
 
     /// To be called every second.
@@ -226,9 +233,9 @@ impl Rounds {
             locked(&self.shared.usage).needed_bytes = needed_bytes;
         }
 
-        let is_hourly =
-            self.number.is_multiple_of(ROUNDS_IN_AN_HOUR) && writer.state().pace.total_bytes() > 0;
-        if is_hourly || is_quiet && self.number >= self.flushes_from && self.shared.holds_much() {
+        let is_time = self.number.is_multiple_of(self.shared.rounds_between_flushes.load(Ordering::Relaxed));
+        let is_time = is_time && writer.state().pace.total_bytes() > 0;
+        if is_time || is_quiet && self.number >= self.flushes_from && self.shared.holds_much() {
             self.flushes_from = self.number + ROUNDS_AFTER_FLUSH;
             writer.begin_journal()?;
             for keyspace in writer.keyspaces().iter().take_while(|_| !self.is_closing()) {
