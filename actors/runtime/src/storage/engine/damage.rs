@@ -21,7 +21,13 @@ fn id(partition: u16) -> KeyspaceId {
 }
 
 fn open(directory: &Path, expected: bool) -> Result<DiskStore, StoreError> {
-    DiskStore::open(&DiskOptions { directory: directory.join("store"), cache_bytes: 1 << 20 }, expected)
+    // Other tests start programs. A child has this process's locks until it has begun to run its own.
+    let options = DiskOptions { directory: directory.join("store"), cache_bytes: 1 << 20 };
+    let attempt = || DiskStore::open(&options, expected);
+    (0..20)
+        .map(|_| attempt())
+        .find(|opened| !matches!(opened, Err(StoreError::Locked(_))))
+        .unwrap_or_else(attempt)
 }
 
 /// Bytes that cannot be compressed.
