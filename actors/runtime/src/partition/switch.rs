@@ -205,5 +205,6 @@ pub(crate) async fn drop_generation(
     let generations = node.generations.clone();
     let dropped =
         node.spawner.on_pool_in_turn(move || generations.drop_generation(partition, generation)).await;
+    node.note_complete();
     dropped.map_err(|_| "the worker pool is full".to_owned())?.map_err(|error| error.to_string())
 }

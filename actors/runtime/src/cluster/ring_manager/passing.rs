@@ -109,9 +109,13 @@ impl RingManager {
     /// Partitions of this node whose replicas are incomplete.
     pub(super) fn incomplete(&self) -> BTreeSet<Partition> {
         let mut incomplete = self.completeness.incomplete(&self.state);
+        let held = |partition: &&Partition| self.state.holder(**partition) == Some(self.node.id);
+
+        // Reads do not see what this node has sealed as hints, until it is merged.
+        incomplete.extend(self.node.generations.with_sealed().iter().filter(held));
+
         let unverified = self.node.unverified.partitions();
         if !unverified.is_empty() && self.node.repair.settings().compares() {
-            let held = |partition: &&Partition| self.state.holder(**partition) == Some(self.node.id);
             incomplete.extend(unverified.iter().filter(held));
         }
         incomplete
