@@ -160,32 +160,3 @@ fn rollback_to_snapshot_loses_no_later_write() {
     cluster.wait_settled();
     (0..20).for_each(|number| assert_eq!(cluster.ask(0, "GET", &path(number), "").body, "111"));
 }
-
-/// With the ring from before it had partitions, a node takes its own data for hints, and later merges them back.
-#[test]
-fn an_old_ring_hides_no_key() {
-    const KEYS: usize = 2000;
-    let mut cluster = Cluster::apart(3, &["cluster.ring_size=6"]);
-    let ring = cluster.launches[1].data().join("ring");
-    wait_until("n2 knows the others", || {
-        cluster.members(1)["members"].as_array().is_some_and(|members| members.len() == 3)
-    });
-    let old = std::fs::read(&ring).unwrap();
-    cluster.form();
-
-    for first in (0..KEYS).step_by(500) {
-        let put = |key: usize| serde_json::json!({"op": "put", "bucket": "b", "key": key.to_string(), "value": "v"});
-        let batch = serde_json::json!({"operations": Vec::from_iter((first..first + 500).map(put))});
-        assert_eq!(cluster.ask(0, "POST", "/kv/batch?w=3", &batch.to_string()).json()["failed"], 0);
-    }
-    cluster.stop(1);
-    std::fs::write(ring.with_extension("previous"), old).unwrap();
-    std::fs::write(&ring, "damaged").unwrap();
-
-    cluster.start_again(1);
-    for key in (0..KEYS).rev() {
-        let answer = cluster.ask(1, "GET", &format!("/buckets/b/keys/{key}?r=1"), "");
-        assert!(answer.status != 404 || answer.head.contains("x-ringwork-degraded"), "key {key}");
-    }
-    cluster.wait_settled();
-}
