@@ -868,6 +868,8 @@ def syncs(directory: Path, arguments: argparse.Namespace) -> None:
 
 def cpu_seconds(node: Node) -> tuple[float, float]:
     """The CPU time of the thread that checks the tables, and of all threads."""
+    # The node may have closed an idle connection.
+    wait_until(f"{node.name} answers", node.is_ready)
     threads = list(Path(f"/proc/{node.ask('/admin/status').json()['pid']}/task").iterdir())
     times = [((thread / "comm").read_text(), int((thread / "schedstat").read_text().split()[0]) / 1e9) for thread in threads]
     return sum(seconds for name, seconds in times if "scrub" in name), sum(seconds for _, seconds in times)
