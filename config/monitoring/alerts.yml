@@ -159,3 +159,19 @@ groups:
         annotations:
           summary: "The link {{ $labels.link }} has used up half of the time for which it may be down."
           description: "Repair it now. After it has expired, the target has to be filled anew. See docs/replication.md."
+      - alert: RingworkCallInQuarantine
+        expr: max without (instance) (ringwork_quarantined_calls) > 0
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $labels.method }} of {{ $labels.module }} {{ $labels.key }} has ended a node, and is refused."
+          description: "Correct the program, and run 'ringwork quarantine release'. See docs/quarantine.md."
+      - alert: RingworkJobsWait
+        expr: ringwork_outbox_oldest_due_seconds > 60
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Timers, messages or effects have waited for more than a minute at {{ $labels.instance }}."
+          description: "A receiver or an effect is slow. 'ringwork doctor' names the key."

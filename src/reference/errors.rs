@@ -162,6 +162,12 @@ pub(super) const REQUESTS: &[Row] = &[
          Nothing was written; `/ping`, `/metrics`, `/health/…` and `/admin/…` are served",
         "if it lasts, the node [waits for the security settings](security.md#a-node-that-starts)",
     ),
+    (
+        "503",
+        &["quarantined"],
+        "the same call has crashed or blocked a node, or several calls of its method have. Nothing was written",
+        "correct the program, and [release it](quarantine.md)",
+    ),
     ("503", &["stopping"], "the node is shutting down. Nothing was written", ""),
     (
         "503",
@@ -204,6 +210,7 @@ pub(super) const REQUESTS: &[Row] = &[
         "",
     ),
     ("404", &["not-failing"], "no timer, message or effect with this id fails", ""),
+    ("404", &["not-quarantined"], "no call with this id is in quarantine", ""),
     ("404", &["no-such-module"], "the node does not run the module of this route", ""),
 ];
 

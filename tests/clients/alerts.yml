@@ -161,3 +161,20 @@ tests:
       - expr: *firing
         eval_time: 7h
         exp_samples: [{labels: '{alertname="RingworkLinkExpires", job="ill"}', value: 1}]
+
+  - interval: 1m
+    input_series:
+      - {series: 'ringwork_quarantined_calls{job="ill", module="rooms", key="a", method="say"}', values: 1x600}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 7h
+        exp_samples: [{labels: '{alertname="RingworkCallInQuarantine", job="ill"}', value: 1}]
+
+  - interval: 1m
+    input_series:
+      - {series: 'ringwork_outbox_oldest_due_seconds{job="well"}', values: 50x600}
+      - {series: 'ringwork_outbox_oldest_due_seconds{job="ill"}', values: 70x600}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 7h
+        exp_samples: [{labels: '{alertname="RingworkJobsWait", job="ill"}', value: 1}]

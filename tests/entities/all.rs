@@ -1,12 +1,15 @@
 //! Tests of entities: in the simulator with random faults and with scripted ones, and with real processes.
 
 #![allow(clippy::unwrap_used, clippy::expect_used)] // also in the helpers of tests
+#![allow(clippy::disallowed_methods)] // a test of processes may sleep
 
 #[allow(dead_code)] // its `main`
 #[path = "../../examples/bank.rs"]
 mod bank;
+mod jobs;
 mod nodes;
 mod probe;
+mod quarantine;
 mod scripts;
 mod seeds;
 mod stored;

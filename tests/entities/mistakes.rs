@@ -35,6 +35,13 @@ impl Good {
     fn routed(&self) {}
     #[route]
     fn lonely() {} // error: add `&self`
+    #[convert(from = 1)] // error: raise the version
+    fn unraised(_old: Other) {}
+    #[convert] // error: write `#[convert(from = 1)]`
+    fn from_what(_old: Other) {}
+    fn kept(&self) {}
+    #[formerly("kept")]
+    fn twin(&self) {} // error: has or had this name
 }
 
 #[ringwork::entity("a")]

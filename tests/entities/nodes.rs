@@ -10,10 +10,10 @@ use serde_json::{Value, json};
 use std::path::Path;
 use std::process::Command;
 
-const LEDGER: &str = env!("CARGO_BIN_EXE_ledger");
+pub(crate) const LEDGER: &str = env!("CARGO_BIN_EXE_ledger");
 const SETTINGS: [&str; 2] = ["cluster.ring_size=8", "http.request_timeout=40s"];
 
-fn launch(directory: &Path) -> Launch {
+pub(crate) fn launch(directory: &Path) -> Launch {
     Launch::new(&directory.join("data")).by(LEDGER.as_ref()).set(&SETTINGS)
 }
 
@@ -27,13 +27,13 @@ fn cluster_of(program: &str, settings: &[&str]) -> Cluster {
 }
 
 /// Runs a command. The error is all that it has printed.
-fn run(node: &RunningNode, line: &str) -> Result<String, String> {
+pub(crate) fn run(node: &RunningNode, line: &str) -> Result<String, String> {
     let output = Command::new(LEDGER).args(line.split(' ')).args(["--node", &node.url()]).output().unwrap();
     let [printed, errors] = [output.stdout, output.stderr].map(|bytes| String::from_utf8(bytes).unwrap());
     if output.status.success() { Ok(printed) } else { Err(printed + &errors) }
 }
 
-fn shown(node: &RunningNode, entity: &str, key: &str) -> Value {
+pub(crate) fn shown(node: &RunningNode, entity: &str, key: &str) -> Value {
     serde_json::from_str(&run(node, &format!("entities show {entity} {key} --json")).unwrap()).unwrap()
 }
 
@@ -171,16 +171,89 @@ fn versions_keep_each_others_state() {
 }
 
 #[test]
+fn a_version_drops_and_converts() {
+    for (version, state) in
+        [("smaller", json!({ "cents": 2 })), ("wallets", json!({ "millicents": 2000, "note": null }))]
+    {
+        let directory = tempfile::tempdir().unwrap();
+        let start = |version| launch(directory.path()).variable("LEDGER_VERSION", version).attempt().unwrap();
+        let deposit = |node: RunningNode, body| node.ask("POST", "/accounts/ann/deposit", body);
+        assert_eq!(deposit(start("newer"), r#"{"cents": 1, "note": "a phone number"}"#).status, 200);
+        assert_eq!(deposit(start(version), r#"{"cents": 1}"#).status, 200);
+
+        let refused = deposit(start("newer"), r#"{"cents": 1}"#);
+        assert!(refused.status == 503 && refused.body.contains("has version 2"), "{refused:?}");
+        assert_eq!(shown(&start(version), "accounts", "ann")["state"], state);
+    }
+}
+
+#[test]
+fn an_operator_repairs_a_key() {
+    let directory = tempfile::tempdir().unwrap();
+    let start = |version| launch(directory.path()).variable("LEDGER_VERSION", version).attempt().unwrap();
+    let deposit = |node: &RunningNode| node.ask("POST", "/accounts/ann/deposit", r#"{"cents": 1}"#).status;
+    assert_eq!(deposit(&start("first")), 200);
+
+    let node = start("renamed");
+    assert_eq!(deposit(&node), 500);
+    for (state, why) in [(r#"{"balance":7}"#, "add --yes"), (r#"{"cents":7} --yes"#, "missing field")] {
+        assert!(run(&node, &format!("entities set accounts ann {state}")).unwrap_err().contains(why));
+    }
+    assert!(
+        run(&node, r#"entities set accounts ann {"balance":7} --yes"#).unwrap().contains(r#"{"cents":1}"#)
+    );
+    assert_eq!((deposit(&node), &shown(&node, "accounts", "ann")["state"]), (200, &json!({ "balance": 8 })));
+    node.kill();
+
+    let node = start("echo");
+    wait_until("doctor notices the keys", || {
+        run(&node, "doctor").unwrap().contains("keys of accounts are stored")
+    });
+    assert_eq!(run(&node, "entities keys accounts").unwrap(), "ann\n");
+    assert!(run(&node, "entities delete accounts ann").is_err());
+    run(&node, "entities delete accounts ann --yes").unwrap();
+    wait_until("they are gone", || run(&node, "doctor").unwrap().contains("ok       entities"));
+    assert!(run(&node, "entities keys accounts").unwrap_err().contains("no entity is named"));
+}
+
+#[test]
+fn queries_keep_texts() {
+    let directory = tempfile::tempdir().unwrap();
+    let node = launch(directory.path()).variable("LEDGER_VERSION", "echo").attempt().unwrap();
+    let get = |rest| node.ask("GET", &format!("/echoes/a/{rest}"), "");
+    for (query, reply) in [
+        ("lists?tags=a&tags=1&text=123&maybe=null", json!([["a", "1"], "123", "null", null, []])),
+        ("lists?tags=null&text=%5B%5D&numbers=7&colours=red", json!([["null"], "[]", null, [7], ["red"]])),
+        ("lists?tags=%5B%22a%22%5D&text=&numbers=%5B1,2%5D", json!([["a"], "", null, [1, 2], []])),
+        ("lists?tags=%5B1%5D&text=true&numbers=null", json!([["[1]"], "true", null, null, []])),
+        ("lists?text=x", json!([[], "x", null, null, []])),
+    ] {
+        assert_eq!(get(query).json(), reply, "{query}");
+    }
+    for (query, code) in
+        [("lists?text=a&text=b", "doubled-parameter"), ("lists?text=a&numbers=x", "bad-parameter")]
+    {
+        assert_eq!(get(query).json()["code"], code, "{query}");
+    }
+    assert!(!node.ask("GET", "/openapi.json", "").body.contains(r#""schema":true"#));
+
+    let answer = get("by_pairs");
+    assert!(answer.status == 500 && answer.body.contains("key must be a string"), "{answer:?}");
+}
+
+#[test]
 fn a_rolling_upgrade_fails_no_call() {
     let mut cluster = cluster_of(LEDGER, &[]);
     let mut rounds = 0;
-    for number in 0..3 {
+    for (version, number) in
+        ["newer", "wallets"].into_iter().flat_map(|version| [0, 1, 2].map(|it| (version, it)))
+    {
         let other = cluster.address((number + 1) % 3);
         std::thread::scope(|scope| {
             let upgrade = scope.spawn(|| {
                 cluster.stop(number);
                 cluster.launches[number] =
-                    cluster.launches[number].clone().variable("LEDGER_VERSION", "newer");
+                    cluster.launches[number].clone().variable("LEDGER_VERSION", version);
                 cluster.start_again(number);
                 cluster.wait_settled();
             });
@@ -194,6 +267,7 @@ fn a_rolling_upgrade_fails_no_call() {
             }
         });
     }
+    assert_eq!(cluster.ask(0, "POST", "/wallets/0/add", r#"{"cents": 1}"#).json(), rounds + 1);
 }
 
 #[test]

@@ -1,7 +1,10 @@
 //! A node with the probe, and with accounts like those of examples/bank.rs whose withdrawals await.
 //!
-//! `LEDGER_BUG` plants a bug. `LEDGER_VERSION` chooses another version of the accounts.
+//! `LEDGER_BUG` plants a bug. `LEDGER_VERSION` chooses another version of the accounts, or adds the modules of
+//! `faulty` or `echo`.
 
+mod echo;
+mod faulty;
 mod probe;
 
 use ringwork::entities::*;
@@ -76,6 +79,43 @@ impl Renamed {
     }
 }
 
+/// It has other names, counts in another unit, and has dropped the note.
+#[derive(Default, Serialize, Deserialize)]
+struct Wallet {
+    millicents: u64,
+    /// Another field than that of `Newer`.
+    note: Option<u64>,
+}
+
+#[ringwork::entity("wallets", formerly = "accounts", version = 2)]
+impl Wallet {
+    #[convert(from = 1)]
+    fn from_account(old: Account) -> Self {
+        Self { millicents: old.cents * 1000, note: None }
+    }
+
+    #[route]
+    #[formerly("deposit")]
+    fn add(&mut self, cents: u64) -> u64 {
+        self.millicents += cents * 1000;
+        self.millicents / 1000
+    }
+}
+
+/// It has only dropped the note.
+#[derive(Default, Serialize, Deserialize)]
+struct Smaller {
+    cents: u64,
+}
+
+#[ringwork::entity("accounts", version = 2)]
+impl Smaller {
+    #[route]
+    fn deposit(&mut self, cents: u64) {
+        self.cents += cents;
+    }
+}
+
 fn main() -> std::process::ExitCode {
     let bug = std::env::var("LEDGER_BUG").ok().map(|name| match name.as_str() {
         "UnlockEarly" => Mutant::UnlockEarly,
@@ -89,6 +129,10 @@ fn main() -> std::process::ExitCode {
     ringwork::program::run(match std::env::var("LEDGER_VERSION").as_deref() {
         Ok("newer") => modules.entity::<Newer>(),
         Ok("renamed") => modules.entity::<Renamed>(),
+        Ok("wallets") => modules.entity::<Wallet>(),
+        Ok("smaller") => modules.entity::<Smaller>(),
+        Ok("faulty") => faulty::add(modules.entity::<Account>()),
+        Ok("echo") => modules.entity::<echo::Echo>(),
         _ => modules.entity::<Account>(),
     })
 }

@@ -16,7 +16,7 @@ use ringwork_sim::service::Later;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-type Cluster = ringwork::simulation::Cluster<Probe>;
+pub(crate) type Cluster = ringwork::simulation::Cluster<Probe>;
 type Changed = Option<Result<Result<usize, String>, EntityError>>;
 
 const KEY: &str = "ann";
@@ -38,7 +38,7 @@ fn shrink(limit: &str) {
     assert!((0..100).inspect(|seed| knobs::shrink(Some(*seed))).any(|_| knobs::bound(limit, 4) < 4));
 }
 
-async fn pause(ms: u64) {
+pub(crate) async fn pause(ms: u64) {
     tokio::time::sleep(Duration::from_millis(ms)).await;
 }
 
@@ -79,11 +79,11 @@ fn cut(cluster: &Cluster, node: u8, others: &[u8]) {
     }
 }
 
-async fn kill(cluster: &Cluster, node: u8) {
+pub(crate) async fn kill(cluster: &Cluster, node: u8) {
     cluster.world().machine(node).kill(&cluster.world().around).await;
 }
 
-async fn heal(cluster: &Cluster) {
+pub(crate) async fn heal(cluster: &Cluster) {
     let world = cluster.world();
     world.around.network.mend_all();
     (1..=world.plan().nodes()).for_each(|node| world.start(node));

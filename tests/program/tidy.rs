@@ -231,6 +231,7 @@ const LAYERS: [(&str, &[&str]); 5] = [
             "caller",
             "entity",
             "state",
+            "inner_calls",
             "client",
             "context",
             "method",

@@ -25,7 +25,8 @@ fn message_of(method: &Method) -> Ident {
 }
 
 pub(crate) fn entity(entity: &Entity) -> TokenStream {
-    let Entity { name, state, has_events_route, methods, errors } = entity;
+    let Entity { name, present_name, state, has_events_route, version, conversions, methods, errors } =
+        entity;
     let ringwork = our_crate();
     let check = quote_spanned!(state.span()=> __ringwork::is_state::<#state>(););
     let messages = methods.iter().map(|method| message(entity, method));
@@ -36,6 +37,12 @@ pub(crate) fn entity(entity: &Entity) -> TokenStream {
     let calls = methods.iter().map(|method| listed(quote!(Method), method));
     let routes =
         methods.iter().filter(|it| it.permission.is_some()).map(|method| listed(quote!(MethodRoute), method));
+
+    let conversions = conversions.iter().map(|(from, function)| {
+        let converted =
+            quote_spanned!(function.span()=> __ringwork::decode(encoded).map(<#state>::#function));
+        quote!(if version <= #from { return ::core::option::Option::Some(#converted); })
+    });
 
     // A permission that any write needs is not one of readers.
     let verbs = |writes| {
@@ -57,11 +64,21 @@ pub(crate) fn entity(entity: &Entity) -> TokenStream {
 
             impl __ringwork::Entity for #state {
                 const NAME: &'static str = #name;
+                const PRESENT_NAME: &'static str = #present_name;
+                const VERSION: u32 = #version;
                 type State = #state;
                 type Client<__T: __ringwork::Target> = __Client<__T>;
 
                 fn client<__T: __ringwork::Target>(target: __T) -> __Client<__T> {
                     __Client(target)
+                }
+
+                fn convert(
+                    version: u32,
+                    encoded: &[u8],
+                ) -> ::core::option::Option<::core::result::Result<#state, __ringwork::WireError>> {
+                    #(#conversions)*
+                    ::core::option::Option::None
                 }
             }
 
@@ -81,10 +98,9 @@ pub(crate) fn entity(entity: &Entity) -> TokenStream {
 }
 
 fn message(entity: &Entity, method: &Method) -> TokenStream {
-    let Method { ident, conditions, summary, writes, is_async, arguments, reply, .. } = method;
+    let Method { ident, name, conditions, summary, writes, is_async, arguments, reply, .. } = method;
     let state = &entity.state;
     let message = message_of(method);
-    let name = ident.unraw().to_string();
 
     let idents = Vec::from_iter(arguments.iter().map(|argument| &argument.ident));
     let parameters = arguments.iter().map(|Argument { ident, kind, .. }| quote!(#ident: #kind));
@@ -115,6 +131,10 @@ fn message(entity: &Entity, method: &Method) -> TokenStream {
                 type Reply = #reply;
                 const NAME: &'static str = #name;
                 const WRITES: bool = #writes;
+
+                fn is_declined(reply: &#reply) -> bool {
+                    __ringwork::Type::<#reply>::OF.is_error(reply)
+                }
             }
 
             impl __ringwork::Handle for #message {
@@ -125,7 +145,7 @@ fn message(entity: &Entity, method: &Method) -> TokenStream {
                 }
 
                 fn is_error(reply: &#reply) -> bool {
-                    __ringwork::Type::<#reply>::OF.is_error(reply)
+                    <Self as __ringwork::Message>::is_declined(reply)
                 }
             }
 
@@ -143,7 +163,7 @@ fn message(entity: &Entity, method: &Method) -> TokenStream {
 
 fn route(permission: &str, method: &Method) -> TokenStream {
     let Method { summary, arguments, reply, .. } = method;
-    let message = message_of(method);
+    let (message, present_name) = (message_of(method), method.ident.unraw().to_string());
     let name = |argument: &Argument| argument.ident.unraw().to_string();
     let names = arguments.iter().map(name);
     let required = arguments.iter().filter(|argument| argument.is_required).map(name);
@@ -152,6 +172,7 @@ fn route(permission: &str, method: &Method) -> TokenStream {
     quote! {
         impl __ringwork::Routed for #message {
             const PERMISSION: &'static str = #permission;
+            const PRESENT_NAME: &'static str = #present_name;
             const SUMMARY: &'static str = #summary;
             const ARGUMENTS: &'static [&'static str] = &[#(#names),*];
             const REQUIRED: &'static [&'static str] = &[#(#required),*];

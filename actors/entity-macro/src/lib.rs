@@ -13,6 +13,9 @@ use quote::quote;
 /// - `&mut Context` or `&Context` may follow `self`. All other arguments and the reply are sent between nodes.
 /// - `#[route]` adds an HTTP route for a method. `#[route(permission = "pay")]` gives it a permission of its own.
 /// - `#[serde(default)]` lets callers leave an argument out.
+/// - `#[entity("accounts", version = 2)]` drops the stored fields that the struct no longer has.
+///   `#[convert(from = 1)]` on a function `fn(OldState) -> Self` converts the states of that version and earlier ones.
+/// - `#[entity("wallets", formerly = "accounts")]` renames the entity, and `#[formerly("withdraw")]` a method.
 #[proc_macro_attribute]
 pub fn entity(arguments: TokenStream, item: TokenStream) -> TokenStream {
     let Ok(mut block) = syn::parse::<syn::ItemImpl>(item.clone()) else {

@@ -2,11 +2,13 @@
 
 use proc_macro2::{Group, Span, TokenStream, TokenTree};
 use quote::{ToTokens, quote_spanned};
+use std::collections::BTreeMap;
+use syn::ext::IdentExt;
 use syn::parse::{ParseStream, Parser};
 use syn::spanned::Spanned;
 use syn::{
-    Attribute, Error, Expr, FnArg, Ident, ImplItem, ImplItemFn, ItemImpl, Lit, LitStr, Meta, Pat, PatType,
-    ReceiverKind, Result, ReturnType, Token, Type,
+    Attribute, Error, Expr, FnArg, Ident, ImplItem, ImplItemFn, ItemImpl, Lit, LitInt, LitStr, Meta, Pat,
+    PatType, ReceiverKind, Result, ReturnType, Token, Type,
 };
 
 /// The routes of a node and of its built-in modules begin with these.
@@ -14,9 +16,14 @@ const TAKEN: &str = "admin buckets chat entities health kv mapred metrics ping r
 const NAME_BYTES_MAX: usize = 32;
 
 pub(crate) struct Entity {
+    /// The name under which it is stored, and that which it has now.
     pub(crate) name: String,
+    pub(crate) present_name: String,
     pub(crate) state: Type,
     pub(crate) has_events_route: bool,
+    pub(crate) version: u32,
+    /// The functions that convert a state, by the last version that they take.
+    pub(crate) conversions: BTreeMap<u32, Ident>,
     pub(crate) methods: Vec<Method>,
     /// Of single methods. The others are still generated, so that their callers get no further errors.
     pub(crate) errors: TokenStream,
@@ -24,6 +31,8 @@ pub(crate) struct Entity {
 
 pub(crate) struct Method {
     pub(crate) ident: Ident,
+    /// The name under which it is sent and stored.
+    pub(crate) name: String,
     /// Its `#[cfg]`.
     pub(crate) conditions: Vec<Attribute>,
     pub(crate) summary: String,
@@ -67,24 +76,53 @@ fn word(literal: &LitStr) -> Result<String> {
     Ok(word)
 }
 
-fn options(input: ParseStream) -> Result<(String, bool)> {
-    let unnamed = |_| Error::new(Span::call_site(), "give the entity a name: `#[entity(\"accounts\")]`");
-    let literal: LitStr = input.parse().map_err(unnamed)?;
-    let name = word(&literal)?;
-    require(
-        !TAKEN.split(' ').any(|taken| taken == name),
-        &literal,
-        "the node uses this name; choose another one",
-    )?;
+fn entity_name(literal: &LitStr) -> Result<String> {
+    let name = word(literal)?;
+    let is_free = !TAKEN.split(' ').any(|taken| taken == name);
+    require(is_free, literal, "the node uses this name; choose another one").map(|()| name)
+}
 
-    input.parse::<Option<Token![,]>>()?;
-    let rest: TokenStream = input.parse()?;
-    require(rest.is_empty() || rest.to_string() == "events", &rest, "only `events` may follow the name")?;
-    Ok((name, !rest.is_empty()))
+fn version(input: ParseStream) -> Result<u32> {
+    input.parse::<Token![=]>()?;
+    let literal: LitInt = input.parse()?;
+    let version = literal.base10_parse()?;
+    require(version > 0, &literal, "versions begin with 1").map(|()| version)
+}
+
+/// The entity without its methods.
+fn options(input: ParseStream, state: &Type) -> Result<Entity> {
+    let unnamed = |_| Error::new(Span::call_site(), "give the entity a name: `#[entity(\"accounts\")]`");
+    let name = entity_name(&input.parse().map_err(unnamed)?)?;
+    let (conversions, methods, errors) = Default::default();
+    let (present_name, state) = (name.clone(), state.clone());
+    let mut entity = Entity {
+        name,
+        present_name,
+        state,
+        has_events_route: false,
+        version: 1,
+        conversions,
+        methods,
+        errors,
+    };
+
+    let advice = "only `events`, `version = 2` and `formerly = \"name\"` may follow the name";
+    while input.parse::<Option<Token![,]>>().is_ok() && !input.is_empty() {
+        let option: Ident = input.parse().map_err(|error| Error::new(error.span(), advice))?;
+        match option.to_string().as_str() {
+            "events" => entity.has_events_route = true,
+            "version" => entity.version = version(input)?,
+            "formerly" => {
+                entity.name = entity_name(&input.parse::<Token![=]>().and_then(|_| input.parse())?)?
+            }
+            _ => return Err(Error::new(option.span(), advice)),
+        }
+    }
+    Ok(entity)
 }
 
 pub(crate) fn entity(arguments: TokenStream, block: &ItemImpl) -> Result<Entity> {
-    let (name, has_events_route) = options.parse2(arguments)?;
+    let mut entity = (|input: ParseStream| options(input, &block.self_ty)).parse2(arguments)?;
     require(block.trait_.is_none(), &block.self_ty, "put `#[entity]` on an `impl` without a trait")?;
     require(
         block.generics.params.is_empty(),
@@ -92,21 +130,56 @@ pub(crate) fn entity(arguments: TokenStream, block: &ItemImpl) -> Result<Entity>
         "an entity is one type: remove the parameters",
     )?;
 
-    let mut entity = Entity {
-        name,
-        state: (*block.self_ty).clone(),
-        has_events_route,
-        methods: Vec::new(),
-        errors: TokenStream::new(),
-    };
     for item in &block.items {
         let ImplItem::Fn(function) = item else { continue };
-        match method(function, &entity) {
-            Ok(method) => entity.methods.extend(method),
-            Err(error) => entity.errors.extend(error.into_compile_error()),
-        }
+        let added = match named(&function.attrs, "convert").next() {
+            Some(attribute) => add_conversion(attribute, function, &mut entity),
+            None => method(function, &entity).map(|method| entity.methods.extend(method)),
+        };
+        entity.errors.extend(added.err().map(Error::into_compile_error));
     }
     Ok(entity)
+}
+
+fn add_conversion(attribute: &Attribute, function: &ImplItemFn, entity: &mut Entity) -> Result<()> {
+    let from = attribute.parse_args_with(|input: ParseStream| {
+        require(input.parse::<Ident>()? == "from", attribute, "")?;
+        version(input)
+    });
+    let from = from.map_err(|_| Error::new(attribute.span(), "write `#[convert(from = 1)]`"))?;
+
+    let signature = &function.sig;
+    let has_form =
+        signature.receiver().is_none() && signature.inputs.len() == 1 && signature.asyncness.is_none();
+    require(has_form, &signature.ident, "a conversion is `fn name(old: OldState) -> Self`")?;
+    let advice = format!(
+        "raise the version of the entity: `#[entity(\"{}\", version = {})]`",
+        entity.present_name,
+        from.saturating_add(1)
+    );
+    require(from < entity.version, attribute, &advice)?;
+    let is_first = entity.conversions.insert(from, signature.ident.clone()).is_none();
+    require(is_first, attribute, "another function converts this version")
+}
+
+/// The name under which a method is sent and stored.
+fn stored_name(function: &ImplItemFn, entity: &Entity) -> Result<String> {
+    let ident = function.sig.ident.unraw();
+    let name = match named(&function.attrs, "formerly").next() {
+        Some(attribute) => {
+            let former = attribute.parse_args::<LitStr>().and_then(|name| name.parse_with(Ident::parse_any));
+            former.map_err(|_| Error::new(attribute.span(), "write `#[formerly(\"name\")]`"))?.to_string()
+        }
+        None => ident.to_string(),
+    };
+
+    // Methods with one name can exclude each other by `#[cfg]`.
+    let is_taken = |other: &Method| {
+        other.ident.unraw() != ident
+            && (other.name == name || other.ident.unraw() == name || ident == other.name)
+    };
+    let advice = "another method has or had this name; choose another one";
+    require(!entity.methods.iter().any(is_taken), &ident, advice).map(|()| name)
 }
 
 /// A function without `self` is no call.
@@ -145,6 +218,7 @@ fn method(function: &ImplItemFn, entity: &Entity) -> Result<Option<Method>> {
     }
 
     Ok(Some(Method {
+        name: stored_name(function, entity)?,
         conditions: named(&function.attrs, "cfg").cloned().collect(),
         summary: summary(&function.attrs).unwrap_or_else(|| ident.to_string()),
         writes,
@@ -228,7 +302,9 @@ fn owned(kind: TokenStream, state: &Type) -> Result<TokenStream> {
 pub(crate) fn remove_our_attributes(block: &mut ItemImpl) {
     for item in &mut block.items {
         let ImplItem::Fn(function) = item else { continue };
-        function.attrs.retain(|attribute| !attribute.path().is_ident("route"));
+        function
+            .attrs
+            .retain(|it| !["route", "convert", "formerly"].iter().any(|ours| it.path().is_ident(ours)));
         for input in &mut function.sig.inputs {
             if let FnArg::Typed(typed) = input {
                 typed.attrs.retain(|attribute| !attribute.path().is_ident("serde"));

@@ -2,14 +2,18 @@
 
 use crate::consensus::Consensus;
 use crate::error::EntityError;
+use crate::local::Local;
+use crate::method::{DELETE, SET};
 use crate::operate::backup;
 use crate::operate::keys::{self, EntityKey, EntityKeys, KEYS_MAX};
 use crate::operate::status::{self, EntityGroup, RecoveredGroup};
 use crate::rows::{Address, KEY_BYTES_MAX};
+use crate::state::STATE_BYTES_MAX;
 use actix_web::HttpRequest;
 use actix_web::web::{self, Data, Json, Payload};
+use ringwork_core::module::vnode::is_service_name;
 use ringwork_core::routing::quorum::Refusal;
-use ringwork_node::front::input::Query;
+use ringwork_node::front::input::{self, Query};
 use ringwork_node::front::openapi::{Api, number, text};
 use ringwork_node::front::problem::quoted;
 use ringwork_node::front::{AppState, Problem, changes, only_get, only_post};
@@ -23,8 +27,14 @@ pub(crate) const RECOVER: &str = "/admin/entities/recover";
 /// These show users' data, so they need the permission for backups.
 pub(crate) const KEYS: &str = "/admin/backup/entities/keys";
 pub(crate) const KEY: &str = "/admin/backup/entities/key";
+/// These change users' data, so they need the permission for restores.
+pub(crate) const SET_KEY: &str = "/admin/restore/entities/set";
+pub(crate) const DELETE_KEY: &str = "/admin/restore/entities/delete";
 const SNAPSHOT: &str = "/admin/backup/entities";
 const RESTORE: &str = "/admin/restore/entities";
+
+/// JSON can be larger than what is stored.
+pub(crate) const STATE_JSON_BYTES_MAX: usize = 4 * STATE_BYTES_MAX;
 
 /// The entities of a program, and the groups that they share.
 #[derive(Serialize, Deserialize, JsonSchema)]
@@ -39,6 +49,12 @@ pub(crate) struct EntityStatus {
 #[serde(deny_unknown_fields)]
 struct RecoverOrder {
     dry_run: bool,
+}
+
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+struct SetOrder {
+    state: Value,
 }
 
 #[derive(Deserialize, JsonSchema)]
@@ -57,6 +73,8 @@ pub(crate) fn routes(config: &mut web::ServiceConfig) {
         .service(only_get(STATUS, web::get().to(show_status)))
         .service(only_get(KEYS, web::get().to(list_keys)))
         .service(only_get(KEY, web::get().to(show_key)))
+        .service(only_post(SET_KEY, web::post().to(set_key)))
+        .service(only_post(DELETE_KEY, web::post().to(delete_key)))
         .service(only_post(RECOVER, web::post().to(recover)))
         .service(only_post(SNAPSHOT, web::post().to(snapshot)))
         .service(only_post(RESTORE, web::post().to(restore)));
@@ -75,6 +93,15 @@ pub(crate) fn describe(api: &mut Api) {
         .needs("entity", text(1, 32), "Its name")
         .needs("key", key(), "The key")
         .answers::<EntityKey>(200);
+    api.route(&format!("POST {SET_KEY}"), "Replaces the state of a key")
+        .needs("entity", text(1, 32), "Its name")
+        .needs("key", key(), "The key")
+        .takes::<SetOrder>()
+        .answers::<Value>(200);
+    api.route(&format!("POST {DELETE_KEY}"), "Deletes the state and the timers of a key")
+        .needs("entity", text(1, 32), "Its name")
+        .needs("key", key(), "The key")
+        .answers::<Value>(200);
     api.route(&format!("POST {RECOVER}"), "Restarts the groups that are lost")
         .takes::<RecoverOrder>()
         .answers::<Vec<RecoveredGroup>>(200);
@@ -96,22 +123,32 @@ async fn show_status(state: Data<AppState>, request: HttpRequest) -> Result<Json
     });
     let groups = if waits_for.is_none() { status::groups(local).await } else { Vec::new() };
     Ok(Json(EntityStatus {
-        entities: local.entities.keys().map(|name| (*name).to_owned()).collect(),
+        entities: local.entities.values().map(|kind| kind.present_name.to_owned()).collect(),
         groups,
         waits_for,
     }))
 }
 
-fn entity_in<'a>(query: &'a Query, consensus: &Consensus) -> Result<&'a str, Problem> {
+/// The name under which an entity is stored. The program need not have it if it has keys.
+async fn entity_in<'a>(query: &'a Query, consensus: &Consensus) -> Result<&'a str, Problem> {
     let name = query.get("entity").unwrap_or_default();
-    let known = &consensus.local.entities;
-    known.contains_key(name).then_some(name).ok_or_else(|| {
-        let known = Vec::from_iter(known.keys().copied()).join(", ");
-        Problem::not_found(
-            "unknown-service",
-            format!("no entity is named {:?}; there are: {known}", quoted(name)),
-        )
-    })
+    let Local { entities, caller, .. } = &*consensus.local;
+    if let Some(kind) = entities.values().find(|kind| [kind.name, kind.present_name].contains(&name)) {
+        return Ok(kind.name);
+    }
+
+    let may_have_keys = is_service_name(name) && !consensus.is_unused();
+    if may_have_keys && !keys::list(caller, name, "", None, 1).await.map_err(of_a_read)?.keys.is_empty() {
+        return Ok(name);
+    }
+    let known = Vec::from_iter(entities.values().map(|kind| kind.present_name)).join(", ");
+    let why = format!("no entity is named {:?}; there are: {known}", quoted(name));
+    Err(Problem::not_found("unknown-service", why))
+}
+
+async fn address_in(request: &HttpRequest, consensus: &Consensus) -> Result<Address, Problem> {
+    let query = Query::parse_only(request, &["entity", "key"])?;
+    Ok(Address::new(entity_in(&query, consensus).await?, query.get("key").unwrap_or_default().as_bytes())?)
 }
 
 fn of_a_read(error: EntityError) -> Problem {
@@ -121,7 +158,7 @@ fn of_a_read(error: EntityError) -> Problem {
 async fn list_keys(state: Data<AppState>, request: HttpRequest) -> Result<Json<EntityKeys>, Problem> {
     let query = Query::parse_only(&request, &["entity", "prefix", "after", "limit"])?;
     let consensus = consensus(&state)?;
-    let entity = entity_in(&query, &consensus)?;
+    let entity = entity_in(&query, &consensus).await?;
     let most = query.number("limit", 1, KEYS_MAX as u64)?.map_or(KEYS_MAX, |limit| limit as usize);
     let (prefix, after) = (query.get("prefix").unwrap_or_default(), query.get("after"));
     EntityError::limit("bytes in a key", prefix.len().max(after.map_or(0, str::len)), KEY_BYTES_MAX)?;
@@ -133,15 +170,37 @@ async fn list_keys(state: Data<AppState>, request: HttpRequest) -> Result<Json<E
 }
 
 async fn show_key(state: Data<AppState>, request: HttpRequest) -> Result<Json<EntityKey>, Problem> {
-    let query = Query::parse_only(&request, &["entity", "key"])?;
     let consensus = consensus(&state)?;
-    let address =
-        Address::new(entity_in(&query, &consensus)?, query.get("key").unwrap_or_default().as_bytes())?;
+    let address = address_in(&request, &consensus).await?;
 
     if consensus.is_unused() {
         return Ok(Json(EntityKey::unused(consensus.local.caller.group_of(&address))));
     }
     keys::show(&consensus.local.caller, &address).await.map(Json).map_err(of_a_read)
+}
+
+async fn set_key(
+    state: Data<AppState>,
+    request: HttpRequest,
+    payload: Payload,
+) -> Result<Json<Value>, Problem> {
+    input::same_origin(&request)?;
+    let consensus = consensus(&state)?;
+    let address = address_in(&request, &consensus).await?;
+    let body = input::body(&request, payload, STATE_JSON_BYTES_MAX, state.request_timeout).await?;
+    let order: SetOrder = input::json(&request, &body, r#"{"state": {"cents": 500}}"#)?;
+
+    keys::repair(&consensus.local.caller, address, SET, order.state.to_string().into_bytes().into()).await?;
+    Ok(Json(json!({})))
+}
+
+async fn delete_key(state: Data<AppState>, request: HttpRequest) -> Result<Json<Value>, Problem> {
+    input::same_origin(&request)?;
+    let consensus = consensus(&state)?;
+    let address = address_in(&request, &consensus).await?;
+
+    keys::repair(&consensus.local.caller, address, DELETE, Default::default()).await?;
+    Ok(Json(json!({})))
 }
 
 async fn recover(

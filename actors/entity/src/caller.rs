@@ -270,6 +270,8 @@ impl Caller {
             };
             match (answer, &mut task) {
                 (Ok(reply), _) => return Ok(reply),
+                (Err(Fault::Error(error)), _) if error.is_final() => return Err(error),
+                (Err(Fault::Error(error)), _) if error.is_quarantined() => break error,
                 // An earlier attempt may have a receipt, so wait until the leader has room to look.
                 (Err(Fault::Error(EntityError::Refused(_))), _) if may_be_done => {}
                 (Err(Fault::Error(error)), _) => break error,

@@ -1,21 +1,23 @@
 //! How a program calls entities, and follows their events.
 
-use crate::caller::{Caller, WITHIN, locked};
+use crate::caller::{Caller, WITHIN};
 use crate::encoding::encode;
 use crate::entity::{Entity, Message, Target, Value};
 use crate::error::EntityError;
+use crate::inner_calls::{Begun, Origin};
 use crate::protocol::{Call, Events, Identity, Read, Task};
 use crate::rows::Address;
 use futures_util::future::BoxFuture;
 use ringwork_core::module::entries::decode;
+use ringwork_core::wire::WireError;
 use ringwork_core::wire::blob::Blob;
 use ringwork_runtime::platform::post::Permit;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use sha1::{Digest, Sha1};
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::marker::PhantomData;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 const ARGUMENT_BYTES_MAX: usize = 1024 * 1024;
@@ -25,36 +27,6 @@ pub(crate) const WITHIN_MAX: Duration = Duration::from_secs(90);
 
 /// An idempotency key, with the arguments that are compared in place of the encoded ones.
 type Once = (String, Option<serde_json::Value>);
-
-/// The call whose method makes further calls. It runs again if its leader fails, and these must not.
-pub(crate) struct Origin {
-    name: String,
-    /// How often this run has made each call.
-    counts: Mutex<BTreeMap<String, u32>>,
-}
-
-impl Origin {
-    pub(crate) fn of(call: &Call) -> Option<Arc<Self>> {
-        let name = match &call.identity {
-            Identity::Read => return None,
-            Identity::Call(id) | Identity::Message(id) | Identity::Foreign(id) => id.to_string(),
-            Identity::Timer(job) => job.id().to_string(),
-            Identity::Once(name, digest) => {
-                format!("{:?}", (call.address.entity(), call.address.key(), name, digest))
-            }
-        };
-        Some(Arc::new(Self { name, counts: Mutex::default() }))
-    }
-
-    /// An idempotency key that the same call has in every run.
-    fn key_of(&self, call: &Call) -> String {
-        let what =
-            format!("{:?}", (&self.name, call.address.entity(), call.address.key(), digest(call, None)));
-        let what = String::from_iter(Sha1::digest(what).iter().map(|byte| format!("{byte:02x}")));
-        let count = *locked(&self.counts).entry(what.clone()).and_modify(|count| *count += 1).or_default();
-        format!("\0{what}{count}")
-    }
-}
 
 /// The entities of one type, as in `accounts.at("ann").withdraw(500).await`. An HTTP handler takes it as an argument.
 pub struct Entities<E> {
@@ -120,8 +92,8 @@ impl Target for Key {
                 identity,
             })
         });
-        let once = self.origin.zip(call.as_ref().ok()).map(|(origin, call)| (origin.key_of(call), None));
-        Request { caller: self.caller, call, once, within: WITHIN, reply: PhantomData }
+        let Self { caller, origin, .. } = self;
+        Request { caller, origin, call, once: None, within: WITHIN, is_declined: M::is_declined }
     }
 }
 
@@ -129,10 +101,11 @@ impl Target for Key {
 #[must_use = "a call is sent when it is awaited"]
 pub struct Request<R> {
     caller: Arc<Caller>,
+    origin: Option<Arc<Origin>>,
     call: Result<Call, EntityError>,
     once: Option<Once>,
     within: Duration,
-    reply: PhantomData<fn() -> R>,
+    is_declined: fn(&R) -> bool,
 }
 
 impl<R> Request<R> {
@@ -162,7 +135,7 @@ impl<R> Request<R> {
 
 /// Equal calls have equal digests, also with hash maps, and after the method has gained an optional argument.
 fn digest(call: &Call, written: Option<serde_json::Value>) -> [u8; 20] {
-    let mut arguments = written.unwrap_or_else(|| crate::state::shown(&call.arguments));
+    let mut arguments = written.unwrap_or_else(|| crate::state::for_digest(&call.arguments));
     arguments.sort_all_objects();
     if let Some(fields) = arguments.as_object_mut() {
         fields.retain(|_, value| !value.is_null());
@@ -170,24 +143,64 @@ fn digest(call: &Call, written: Option<serde_json::Value>) -> [u8; 20] {
     Sha1::digest(serde_json::json!([call.method, call.user, arguments]).to_string()).into()
 }
 
+/// A reply, and the place of its call among those of its method.
+type Sent = (Blob, Option<usize>);
+
 fn send(
     caller: Arc<Caller>,
+    origin: Option<Arc<Origin>>,
     mut call: Call,
     once: Option<Once>,
     within: Duration,
-) -> BoxFuture<'static, Result<Blob, EntityError>> {
+) -> BoxFuture<'static, Result<Sent, EntityError>> {
     Box::pin(async move {
         if within > WITHIN_MAX {
             return Err(EntityError::Wrong(format!(
                 "a deadline of {within:?}: up to {WITHIN_MAX:?} are allowed"
             )));
         }
-        if let (Some((name, written)), Identity::Call(_)) = (once, &call.identity) {
-            EntityError::limit("bytes in an idempotency key", name.len(), IDEMPOTENCY_KEY_BYTES_MAX)?;
-            call.identity = Identity::Once(name, digest(&call, written));
+        let group = caller.group_of(&call.address);
+        match (once, origin, &call.identity) {
+            (Some((name, written)), _, Identity::Call(_)) => {
+                EntityError::limit("bytes in an idempotency key", name.len(), IDEMPOTENCY_KEY_BYTES_MAX)?;
+                call.identity = Identity::Once(name, digest(&call, written));
+            }
+            (None, Some(origin), Identity::Call(_)) => {
+                return Box::pin(send_inner(&caller, &origin, call, within)).await;
+            }
+            _ => {}
         }
-        caller.run(caller.group_of(&call.address), Task::Call(call), within).await
+        Ok((caller.run(group, Task::Call(call), within).await?, None))
     })
+}
+
+async fn send_inner(
+    caller: &Arc<Caller>,
+    origin: &Origin,
+    mut call: Call,
+    within: Duration,
+) -> Result<Sent, EntityError> {
+    let clock = &caller.node.clock;
+    let (deadline, digest) = (clock.moment() + within, digest(&call, None));
+    let begun = tokio::time::timeout(within, origin.begin(&mut call, digest, clock.wall_ms())).await;
+    let place = match begun.map_err(|_| EntityError::Unknown)?? {
+        Begun::Replied(reply) => return Ok((reply, None)),
+        Begun::Send(place) => place,
+    };
+
+    let (group, within) = (caller.group_of(&call.address), deadline.saturating_sub(clock.moment()));
+    let reply = caller.run(group, Task::Call(call), within).await;
+    Ok((reply.inspect_err(|error| origin.note_outcome(place, Err(error)))?, Some(place)))
+}
+
+fn unreadable(error: WireError, writes: bool) -> EntityError {
+    tracing::error!(%error, "the reply of an entity cannot be read; has its type changed?");
+    // After a write, every other error would promise that nothing has changed.
+    if writes {
+        EntityError::Unknown
+    } else {
+        EntityError::Failed(format!("the reply cannot be read: {error}"))
+    }
 }
 
 impl<R: Value> IntoFuture for Request<R> {
@@ -196,12 +209,16 @@ impl<R: Value> IntoFuture for Request<R> {
 
     fn into_future(self) -> Self::IntoFuture {
         Box::pin(async move {
-            let reply = send(self.caller, self.call?, self.once, self.within).await?;
-            decode(&reply).map_err(|error| {
-                // Every other error would promise that nothing has changed.
-                tracing::error!(%error, "the reply of an entity cannot be read; has its type changed?");
-                EntityError::Unknown
-            })
+            let call = self.call?;
+            let writes = !matches!(call.identity, Identity::Read);
+            let (encoded, place) =
+                send(self.caller, self.origin.clone(), call, self.once, self.within).await?;
+            let reply = decode(&encoded).map_err(|error| unreadable(error, writes))?;
+
+            if let Some((origin, place)) = self.origin.zip(place) {
+                origin.note_outcome(place, Ok((&encoded, (self.is_declined)(&reply))));
+            }
+            Ok(reply)
         })
     }
 }

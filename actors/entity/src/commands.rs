@@ -6,10 +6,11 @@ use crate::operate::status::RecoveredGroup;
 use ringwork_node::command::client::{
     CliError, NodeArguments, json_line, printable, query_string, write_line,
 };
+use ringwork_node::command::source;
 use ringwork_node::command::table::{Align, Table};
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
-use std::io::Write;
+use std::io::{IsTerminal, Write, stderr, stdin};
 
 const RECOVER_HELP: &str = "\
 A group is lost if a majority of its replicas cannot come back: their disks were emptied, or their
@@ -37,6 +38,15 @@ enum Command {
         #[command(flatten)]
         node: NodeArguments,
     },
+    /// Replaces the state of a key, also one that the program cannot read
+    Set {
+        #[command(flatten)]
+        repair: RepairArguments,
+        /// The new state as JSON, or @FILE, or @- for standard input.
+        state: String,
+    },
+    /// Deletes the state and the timers of a key, also of an entity that the program does not have
+    Delete(RepairArguments),
     /// Restarts the groups that have lost their majority for good
     #[command(after_help = RECOVER_HELP)]
     Recover {
@@ -62,6 +72,19 @@ struct KeysArguments {
     node: NodeArguments,
 }
 
+#[derive(clap::Args)]
+struct RepairArguments {
+    /// The name of the entity.
+    entity: String,
+    /// The key.
+    key: String,
+    /// Do not ask.
+    #[arg(long)]
+    yes: bool,
+    #[command(flatten)]
+    node: NodeArguments,
+}
+
 fn understood<T: DeserializeOwned>(answer: Value) -> Result<T, CliError> {
     serde_json::from_value(answer)
         .map_err(|error| CliError::Failed(format!("the answer cannot be read: {error}")))
@@ -72,6 +95,10 @@ pub(crate) async fn run(arguments: Arguments) -> Result<(), CliError> {
     match arguments.command {
         Command::Status(node) => status(node, output).await,
         Command::Keys(arguments) => keys(arguments, output).await,
+        Command::Set { repair: arguments, state } => {
+            repair(arguments, Some(given_state(&state)?), output).await
+        }
+        Command::Delete(arguments) => repair(arguments, None, output).await,
         Command::Recover { yes, node } => recover(yes, node, output).await,
         Command::Show { entity, key, node } => {
             let path = admin::KEY.to_owned() + &query_string(&[("entity", entity), ("key", key)]);
@@ -131,6 +158,55 @@ async fn keys(arguments: KeysArguments, output: &mut dyn Write) -> Result<(), Cl
         after = page.next;
     }
     Ok(())
+}
+
+fn given_state(argument: &str) -> Result<Value, CliError> {
+    let json = match argument.strip_prefix('@') {
+        Some(file) => source::read_text(file.as_ref(), admin::STATE_JSON_BYTES_MAX as u64)?,
+        None => argument.to_owned(),
+    };
+    serde_json::from_str(&json).map_err(|error| CliError::Usage(format!("the state is no JSON: {error}")))
+}
+
+/// Sets the state of a key, or deletes it.
+async fn repair(
+    arguments: RepairArguments,
+    state: Option<Value>,
+    output: &mut dyn Write,
+) -> Result<(), CliError> {
+    let RepairArguments { entity, key, yes, node } = arguments;
+    let (route, verb, done) = match state {
+        Some(_) => (admin::SET_KEY, "Replace", "replaced"),
+        None => (admin::DELETE_KEY, "Delete", "deleted"),
+    };
+    let named = format!("{} {key:?}", printable(&entity));
+    let query = query_string(&[("entity", entity), ("key", key)]);
+    let client = node.client()?.for_large_items();
+
+    // The output is the only copy of the old state.
+    let before = client.get(&(admin::KEY.to_owned() + &query)).await?["state"].take();
+    let shown = format!("{named} has the state {}", json_line(&before));
+    if !yes {
+        confirm(&shown, &format!("{verb} it?"))?;
+    } else if !node.json {
+        write_line(output, &shown)?;
+    }
+
+    client.post(&(route.to_owned() + &query), state.map(|state| json!({ "state": state })).as_ref()).await?;
+    write_line(output, &if node.json { json_line(&json!({ "before": before })) } else { done.to_owned() })
+}
+
+fn confirm(facts: &str, question: &str) -> Result<(), CliError> {
+    if !stdin().is_terminal() {
+        return Err(CliError::Usage(format!("{facts}\nnothing was changed; add --yes to do it")));
+    }
+
+    let mut answer = String::new();
+    write!(stderr(), "{facts}\n{question} [y/N] ").map_err(CliError::writing)?;
+    match stdin().read_line(&mut answer).map(|_| answer.trim().to_lowercase()).as_deref() {
+        Ok("y" | "yes") => Ok(()),
+        _ => Err(CliError::Failed("nothing was changed".to_owned())),
+    }
 }
 
 async fn recover(yes: bool, node: NodeArguments, output: &mut dyn Write) -> Result<(), CliError> {

@@ -1,10 +1,11 @@
 //! What a method can do besides changing its state. All of it is collected, and stored together with the state.
 
 use crate::caller::Caller;
-use crate::client::{Entities, Origin};
+use crate::client::Entities;
 use crate::encoding::check_nesting;
 use crate::entity::{Entity, TimerCall};
 use crate::error::EntityError;
+use crate::inner_calls::Origin;
 use crate::protocol::Call;
 use crate::rows::KEY_BYTES_MAX;
 use ringwork_core::module::call_id::CallId;
@@ -49,10 +50,14 @@ pub struct Context {
 }
 
 impl Context {
-    pub(crate) fn new(call: &Call, is_async: bool, caller: &Arc<Caller>, shared: SharedValues) -> Self {
+    pub(crate) fn new(
+        call: &Call,
+        origin: Option<Arc<Origin>>,
+        caller: &Arc<Caller>,
+        shared: SharedValues,
+    ) -> Self {
         let context =
             Self::without_node(call.address.key(), caller.new_id(), caller.node.clock.wall_ms(), shared);
-        let origin = is_async.then(|| Origin::of(call)).flatten();
         Self { user: call.user.clone(), origin, caller: Some(caller.clone()), ..context }
     }
 
@@ -97,7 +102,7 @@ impl Context {
     }
 
     /// For an `async` method that waits for the reply of another key. That call stays done even if this one fails,
-    /// and is not repeated if this one runs again. It panics in a test without a node.
+    /// and takes effect once however often this one runs. It panics in a test without a node.
     pub fn entities<E: Entity>(&self) -> Entities<E> {
         let Some(caller) = &self.caller else {
             panic!("calls to other keys need a node: use the simulation")

@@ -1,6 +1,7 @@
 //! The traits that `#[entity]` implements.
 
 use ringwork_core::module::outbox::Outgoing;
+use ringwork_core::wire::WireError;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -27,8 +28,16 @@ impl<T: Default + Value> State for T {}
     message = "`{Self}` is no entity: put `#[ringwork::entity(\"name\")]` on its `impl`"
 )]
 pub trait Entity: Sized + 'static {
-    /// The name under which it is stored, and with which its routes begin.
+    /// The name under which it is stored. Its routes begin with it, unless it was renamed.
     const NAME: &'static str;
+
+    /// The name that it has now.
+    #[doc(hidden)]
+    const PRESENT_NAME: &'static str = Self::NAME;
+
+    /// The version of its state.
+    #[doc(hidden)]
+    const VERSION: u32 = 1;
 
     /// The same type. A bound on it gives one error for a missing derive, where a bound on `Self` gives many.
     #[doc(hidden)]
@@ -39,6 +48,13 @@ pub trait Entity: Sized + 'static {
 
     #[doc(hidden)]
     fn client<T: Target>(target: T) -> Self::Client<T>;
+
+    /// Reads the state of an earlier version; `None` if the author has no function for that one.
+    #[doc(hidden)]
+    fn convert(version: u32, encoded: &[u8]) -> Option<Result<Self::State, WireError>> {
+        let _ = (version, encoded);
+        None
+    }
 
     /// Makes a message to a key, as in `context.send(Account::to("bob").deposit(500))`.
     fn to(key: impl AsRef<str>) -> Self::Client<Recipient> {
@@ -61,6 +77,13 @@ pub trait Message: Value {
     const NAME: &'static str;
     /// Whether it takes `&mut self`.
     const WRITES: bool;
+
+    /// Whether the reply is an `Err`.
+    #[doc(hidden)]
+    fn is_declined(reply: &Self::Reply) -> bool {
+        let _ = reply;
+        false
+    }
 }
 
 /// What a client does with its messages.

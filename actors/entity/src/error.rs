@@ -1,16 +1,20 @@
 //! Why a call has no reply.
 
+use ringwork_core::module::quarantine::QUARANTINED;
 use ringwork_core::module::store::StoreError;
 use ringwork_core::routing::quorum::Refusal;
 use ringwork_core::wire::WireError;
 use ringwork_node::modules::Problem;
 use serde::{Deserialize, Serialize};
 
+/// Earlier releases cannot read a new variant, so the text tells.
+const DIFFERING_RUN: &str = "the method has run again, and differently: ";
+
 /// Why a call has no reply. Only after [`Self::Unknown`] may it have changed anything.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, thiserror::Error)]
 #[non_exhaustive]
 pub enum EntityError {
-    /// The key has no majority, or is overloaded. Call again later.
+    /// The key has no majority, or is overloaded: call again later. Or the call is in quarantine.
     #[error("{0}")]
     Refused(String),
     /// The call may have taken effect, or may still do so.
@@ -36,6 +40,20 @@ pub enum EntityError {
 impl EntityError {
     pub(crate) fn overloaded() -> Self {
         Self::Refused("too many calls wait for this key or its group".to_owned())
+    }
+
+    /// A method has run again, and has not made the same calls to other keys.
+    pub(crate) fn differing_run(how: &str) -> Self {
+        Self::Failed(format!("{DIFFERING_RUN}{how}"))
+    }
+
+    /// Whether no attempt of the call can succeed any more.
+    pub(crate) fn is_final(&self) -> bool {
+        matches!(self, Self::Failed(why) if why.starts_with(DIFFERING_RUN))
+    }
+
+    pub(crate) fn is_quarantined(&self) -> bool {
+        matches!(self, Self::Refused(why) if why.starts_with(QUARANTINED))
     }
 
     /// Checks a size or a count.

@@ -7,6 +7,8 @@ pub use crate::context::Context;
 pub use crate::entity::{Entity, Message, State, Target, Value};
 pub use crate::method::{Handle, Method};
 pub use crate::routes::{Hosted, MethodRoute, Routed, describe};
+pub use ringwork_core::module::entries::decode;
+pub use ringwork_core::wire::WireError;
 pub use ringwork_node::declare;
 pub use ringwork_node::front::openapi::Described;
 use ringwork_node::modules::DashboardView;

@@ -17,6 +17,7 @@ use crate::raft::message::{Config, Fitness, Message, Position, ReplicaId};
 use crate::raft::{Replica, Situation};
 use actix::{Actor, AsyncContext, Context, Handler, SpawnHandle};
 use ringwork_core::cluster::membership::TargetKey;
+use ringwork_core::cluster::metadata::Metadata;
 use ringwork_core::cluster::metadata::features::DISK_HEALTH;
 use ringwork_core::ids::{Generation, NodeId};
 use ringwork_core::knobs;
@@ -25,10 +26,11 @@ use ringwork_core::wire::blob::Blob;
 use ringwork_runtime::context::groups;
 use ringwork_runtime::platform::post::{Permit, Permits, Postbox, Posted};
 use ringwork_runtime::platform::time::Moment;
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::rc::Rc;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 const IN_FLIGHT_MAX: usize = 16_384;
@@ -176,6 +178,8 @@ pub(crate) struct Host {
     is_round_posted: bool,
     is_tick_due: bool,
     timer: Option<(Moment, SpawnHandle)>,
+    /// See [`placement::versions`], with the metadata that they are from.
+    versions: (BTreeMap<NodeId, u64>, Weak<Metadata>),
     copies: Arc<tokio::sync::Semaphore>,
 }
 
@@ -203,6 +207,7 @@ impl Host {
             is_round_posted: false,
             is_tick_due: false,
             timer: None,
+            versions: Default::default(),
             copies,
         });
         postbox
@@ -359,9 +364,19 @@ impl Host {
         let before = std::mem::replace(&mut self.surroundings, now);
         let now = &self.surroundings;
 
-        if before.target != now.target {
+        let mut has_other_versions = false;
+        if let Some(metadata) = self.is_tick_due.then(|| node.metadata.current())
+            && !std::ptr::eq(self.versions.1.as_ptr(), &*metadata)
+        {
+            let versions = placement::versions(&metadata);
+            has_other_versions = versions != self.versions.0;
+            self.versions = (versions, Arc::downgrade(&metadata));
+        }
+        if before.target != now.target || has_other_versions {
             for group in groups.skip(self.number).step_by(node.spawner.shard_count()) {
-                self.groups.entry(group).or_default().intended = placement::intended(state, group, copies);
+                let mut intended = placement::intended(state, group, copies);
+                intended.sort_by_key(|node| Reverse(self.versions.0.get(node)));
+                self.groups.entry(group).or_default().intended = intended;
             }
         }
         for member in now.reachable.iter().filter(|member| !before.reachable.contains(member)) {

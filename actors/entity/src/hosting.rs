@@ -3,6 +3,7 @@
 use crate::client::Entities;
 use crate::consensus::{Consensus, Registry};
 use crate::entity::Entity;
+use crate::method::{Kind, Method};
 use crate::routes::{self, Hosted};
 use crate::{admin, commands};
 use actix_web::web::ServiceConfig;
@@ -23,7 +24,9 @@ pub trait HostEntities: Sized {
 
 impl HostEntities for NodeBuilder {
     fn entity<E: Hosted>(self) -> Self {
-        self.groups(|registry: &mut Registry| registry.entities.push((E::NAME, E::METHODS)))
+        let (name, present_name, version) = (E::NAME, E::PRESENT_NAME, E::VERSION);
+        let kind = Kind { name, present_name, version, methods: E::METHODS, set: Method::set::<E>() };
+        self.groups(|registry: &mut Registry| registry.entities.push(kind))
     }
 
     fn shared<T: Any>(self, make: impl Fn() -> T + Send + Sync + 'static) -> Self {
@@ -40,7 +43,7 @@ impl HostEntities for Modules {
         }
         modules.routes(admin::routes).named_command(
             "entities",
-            "Shows entities and their groups",
+            "Shows entities and their groups, and repairs keys",
             commands::run,
         )
     }

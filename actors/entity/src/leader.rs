@@ -8,10 +8,12 @@ mod expiring;
 mod jobs;
 mod pending;
 mod receipts;
+mod survey;
 
 use crate::context::SharedValues;
 use crate::disk::{GroupId, Table};
 use crate::error::EntityError;
+use crate::inner_calls::Rows;
 use crate::local::Local;
 use crate::method::Outcome;
 use crate::mutant::{Mutant, planted};
@@ -31,13 +33,16 @@ use ringwork_runtime::context::groups;
 use ringwork_runtime::platform::time::Moment;
 use std::collections::BTreeMap;
 use std::ops::Bound;
-use std::rc::Rc;
 use std::sync::Arc;
 
 /// The end of work that ran beside the leader.
 pub(crate) enum Completion {
     Method(Address, Result<Outcome, EntityError>),
-    Job(Address, Box<Job>, Result<(), String>),
+    /// A method wants to write to another key, and has to record that first.
+    InnerCall(Address, Rows, ReplyTo),
+    /// The pause of a key after a slow method.
+    Pause(Address),
+    Job(Address, Box<Job>, jobs::Attempted),
 }
 
 /// Aborts its task when it is dropped.
@@ -65,12 +70,13 @@ pub(crate) struct Leader {
     group: GroupId,
     pub(crate) term: u64,
     /// Brings a completion back to [`Self::complete`], unless the leadership has ended.
-    notify: Rc<dyn Fn(Completion)>,
+    notify: Arc<dyn Fn(Completion) + Send + Sync>,
     pending: Pending,
     locks: calls::Locks,
     receipts: receipts::Receipts,
     jobs: jobs::Jobs,
     followers: events::Followers,
+    survey: survey::Survey,
     /// The snapshots for which messages are held back, and until when.
     holds: BTreeMap<u64, Moment>,
     restore: Option<backup::Restore>,
@@ -86,7 +92,7 @@ impl Leader {
         group: GroupId,
         term: u64,
         rows: Table,
-        notify: Rc<dyn Fn(Completion)>,
+        notify: Arc<dyn Fn(Completion) + Send + Sync>,
     ) -> Result<Self, EntityError> {
         let mut pending = Pending::new(rows);
         Ok(Self {
@@ -94,7 +100,8 @@ impl Leader {
             restore: pending.stored.read(&[rows::RESTORE])?,
             pending,
             locks: Default::default(),
-            jobs: Default::default(),
+            jobs: jobs::Jobs::new(),
+            survey: Default::default(),
             followers: Default::default(),
             holds: BTreeMap::new(),
             full_followers: Vec::new(),
@@ -176,6 +183,8 @@ impl Leader {
     pub(crate) fn complete(&mut self, completion: Completion) {
         match completion {
             Completion::Method(address, outcome) => self.unlock(&address, outcome.map_err(Fault::Error)),
+            Completion::InnerCall(address, rows, reply) => self.record_inner_call(&address, rows, reply),
+            Completion::Pause(address) => self.end_pause(&address),
             Completion::Job(address, job, result) => self.end_job(address, *job, result),
         }
     }
@@ -191,6 +200,7 @@ impl Leader {
             for error in [self.start_jobs(), self.sweep(now)].into_iter().filter_map(Result::err) {
                 tracing::error!(group = self.group, %error, "cannot read the jobs or receipts of entities");
             }
+            self.survey(now);
         }
 
         // A job that has just met the damage must not count as a failed attempt.
@@ -199,7 +209,7 @@ impl Leader {
 
     /// The round has been stored. Returns whether there is work for another one.
     pub(crate) fn stored(&mut self, replica: &Replica) -> bool {
-        let mut has_new_jobs = false;
+        let mut has_new_jobs = self.jobs.take_has_more();
         while let Some(batch) = self.pending.take_stored() {
             for (row, _) in batch.changes.iter().filter(|(_, value)| value.is_some()) {
                 match row.first() {

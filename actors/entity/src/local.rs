@@ -2,7 +2,7 @@
 
 use crate::caller::{Caller, locked};
 use crate::disk::{GroupId, OWN_ROUNDS, Table, progress_key};
-use crate::method::Method;
+use crate::method::Kind;
 use crate::protocol::{Creation, Progress};
 use ringwork_core::cluster::membership::TargetKey;
 use ringwork_core::ids::NodeId;
@@ -85,7 +85,9 @@ pub(crate) struct Snapshot {
 pub(crate) struct Local {
     pub(crate) node: Arc<NodeCore>,
     pub(crate) caller: Arc<Caller>,
-    pub(crate) entities: BTreeMap<&'static str, &'static [Method]>,
+    pub(crate) entities: BTreeMap<&'static str, Kind>,
+    /// For groups that this node has led: the entities with stored keys that it lacks, and when they were seen.
+    pub(crate) strangers: Mutex<BTreeMap<GroupId, (BTreeSet<String>, Moment)>>,
     pub(crate) shared: Vec<MakeShared>,
     /// With the keyspace of the logs.
     pub(crate) creation: OnceLock<(Creation, Table)>,

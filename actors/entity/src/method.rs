@@ -1,7 +1,7 @@
 //! Runs a method on bytes. Each call decodes the state anew, so an error or a panic leaves nothing to undo.
 
 use crate::context::{Context, Effects};
-use crate::encoding::{encode, named};
+use crate::encoding::encode;
 use crate::entity::{Entity, Message};
 use crate::error::EntityError;
 use crate::state;
@@ -50,7 +50,44 @@ pub struct Method {
     begin: fn(Option<Bytes>, Blob, Context) -> Running,
 }
 
+/// An entity without its types.
+#[derive(Clone, Copy)]
+pub(crate) struct Kind {
+    pub(crate) name: &'static str,
+    pub(crate) present_name: &'static str,
+    pub(crate) version: u32,
+    pub(crate) methods: &'static [Method],
+    pub(crate) set: Method,
+}
+
+/// The names of the calls of operators. No method can have them.
+pub(crate) const SET: &str = "\0set";
+pub(crate) const DELETE: &str = "\0delete";
+
 impl Method {
+    /// Deletes a key of any entity, without reading its state.
+    pub(crate) const DELETE: Self = {
+        let begin = |_, _, _| -> Running {
+            let effects = Effects { deletes: true, ..Effects::default() };
+            Box::pin(async { Ok(Outcome { effects, ..Outcome::default() }) })
+        };
+        Self { name: DELETE, writes: true, is_async: false, begin }
+    };
+
+    /// Replaces the state of a key by the JSON that it gets, without reading the old one.
+    pub(crate) const fn set<E: Entity>() -> Self {
+        let begin = |_, json: Blob, _| -> Running {
+            Box::pin(async move {
+                let state = state::after_call(&state::given::<E::State>(&json)?, &[], None)?;
+                Ok(Outcome {
+                    state: state.map(|it| state::with_version(E::VERSION, it)),
+                    ..Outcome::default()
+                })
+            })
+        };
+        Self { name: SET, writes: true, is_async: false, begin }
+    }
+
     /// The method of a message.
     pub const fn of<M: Handle>() -> Self {
         let begin =
@@ -85,14 +122,9 @@ async fn run<M: Handle>(
     let message: M = decode(&arguments).map_err(|error| {
         EntityError::Wrong(format!("the arguments of {} cannot be read: {error}", M::NAME))
     })?;
-    let read = stored.as_deref().map(decode).transpose().map_err(|error| {
-        let (name, key) = (M::Entity::NAME, context.key());
-        EntityError::Failed(format!(
-            "this version cannot read the state of {name} {key:?}, which is kept: {error}"
-        ))
-    });
-    let mut entity: <M::Entity as Entity>::State = read?.unwrap_or_default();
-    let before = if M::WRITES && stored.is_some() { named(&entity)? } else { Vec::new() };
+    let (mut entity, stored) = state::read::<M::Entity>(stored.as_deref(), context.key())?;
+    let before =
+        stored.filter(|_| M::WRITES).map(|stored| state::before_call(&entity, stored)).transpose()?;
 
     let reply = message.handle(&mut entity, &mut context).await;
     let mut outcome =
@@ -101,7 +133,8 @@ async fn run<M: Handle>(
 
     if M::WRITES && !outcome.is_error {
         outcome.effects = context.finish()?;
-        outcome.state = state::after_call(&entity, &before, stored.as_deref())?;
+        let after = state::after_call(&entity, &before.unwrap_or_default(), stored)?;
+        outcome.state = after.map(|after| state::with_version(M::Entity::VERSION, after));
     }
     Ok(outcome)
 }

@@ -34,6 +34,8 @@ pub enum Mutant {
     SendDuringBackup,
     /// A follower looks for a new leader only when a caller asks.
     NeverCampaignWhenIdle,
+    /// A method that runs again recognizes its calls to other keys only by their arguments.
+    NameInnerCallsByArguments,
 }
 
 #[cfg(feature = "mutants")]

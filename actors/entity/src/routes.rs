@@ -1,5 +1,7 @@
 //! The HTTP routes of methods: `POST /NAME/{key}/METHOD` with a JSON object, or `GET` with a query for `&self`.
 
+mod query;
+
 use crate::admin;
 use crate::client::{Entities, Key, WITHIN_MAX};
 use crate::entity::{Entity, Target};
@@ -9,6 +11,7 @@ use actix_web::http::StatusCode;
 use actix_web::http::header::{CACHE_CONTROL, ContentType};
 use actix_web::web::{self, Bytes, Data, Payload};
 use actix_web::{FromRequest, HttpRequest, HttpResponse};
+use query::Form;
 use ringwork_node::front::input::{self, Query};
 use ringwork_node::front::openapi::{Api, number, text};
 use ringwork_node::front::problem::quoted;
@@ -17,7 +20,7 @@ use ringwork_node::modules::{LoggedIn, Needed, Route};
 use schemars::SchemaGenerator;
 use serde::de::{DeserializeOwned, IgnoredAny};
 use serde_json::{Value, json};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::future::{Ready, ready};
 use std::time::Duration;
 
@@ -41,6 +44,9 @@ pub trait Hosted: Entity {
 pub trait Routed: Handle {
     /// Such as `accounts.write`.
     const PERMISSION: &'static str;
+    /// The name that the method has now.
+    #[doc(hidden)]
+    const PRESENT_NAME: &'static str = Self::NAME;
     /// The method's documentation.
     const SUMMARY: &'static str;
     /// The names of its arguments, and of those that must be given.
@@ -58,6 +64,8 @@ pub trait Routed: Handle {
 /// A route without its types.
 pub struct MethodRoute {
     name: &'static str,
+    /// The same, unless the method was renamed.
+    former_name: &'static str,
     writes: bool,
     permission: &'static str,
     summary: &'static str,
@@ -71,7 +79,8 @@ impl MethodRoute {
     /// The route of a message.
     pub const fn of<M: Routed>() -> Self {
         Self {
-            name: M::NAME,
+            name: M::PRESENT_NAME,
+            former_name: M::NAME,
             writes: M::WRITES,
             permission: M::PERMISSION,
             summary: M::SUMMARY,
@@ -99,28 +108,39 @@ fn path(entity: &str, last: &str) -> String {
     format!("/{entity}/{{key}}/{last}")
 }
 
+/// The routes of former names stay, for the clients that still use them.
 pub(crate) fn configure<E: Hosted>(config: &mut web::ServiceConfig) {
-    for route in E::ROUTES {
-        let path = path(E::NAME, route.name);
-        config.service(if route.writes {
-            only_post(&path, (route.handler)(web::post()))
-        } else {
-            only_get(&path, (route.handler)(web::get()))
-        });
-    }
-    if E::HAS_EVENTS_ROUTE {
-        let follow = async |entities: Entities<E>, state, request: HttpRequest, payload| {
-            crate::push::follow(key_in(&request, &entities)?, state, request, payload).await
-        };
-        let route = only_get(&path(E::NAME, "events"), web::get().to(follow));
-        config.service(route.name(ringwork_node::front::event_stream::ROUTE_NAME));
+    for entity in BTreeSet::from([E::PRESENT_NAME, E::NAME]) {
+        for route in E::ROUTES {
+            for path in BTreeSet::from([route.name, route.former_name].map(|name| path(entity, name))) {
+                config.service(if route.writes {
+                    only_post(&path, (route.handler)(web::post()))
+                } else {
+                    only_get(&path, (route.handler)(web::get()))
+                });
+            }
+        }
+        if E::HAS_EVENTS_ROUTE {
+            let follow = async |entities: Entities<E>, state, request: HttpRequest, payload| {
+                crate::push::follow(key_in(&request, &entities)?, state, request, payload).await
+            };
+            let route = only_get(&path(entity, "events"), web::get().to(follow));
+            config.service(route.name(ringwork_node::front::event_stream::ROUTE_NAME));
+        }
     }
 }
 
+/// Grants keep the name under which the entity is stored.
 pub(crate) fn permission<E: Hosted>(route: &Route) -> Option<Needed> {
-    let [entity, key, method] = route.parts else { return None };
-    let found = E::ROUTES.iter().find(|known| *entity == E::NAME && known.name == *method)?;
-    Some(Needed::new(found.permission, &[key]))
+    let [entity, key, rest @ ..] = route.parts else { return None };
+    let routes = if [E::NAME, E::PRESENT_NAME].contains(entity) { E::ROUTES } else { return None };
+    if let Some(found) = routes.iter().find(|known| rest == [known.name] || rest == [known.former_name]) {
+        return Some(Needed::new(found.permission, &[key]));
+    }
+
+    let verb = if route.method.is_safe() { "read" } else { "write" };
+    (*entity != E::NAME)
+        .then(|| Needed { permission: format!("{}.{verb}", E::NAME).into(), on: vec![(*key).to_owned()] })
 }
 
 fn key_in<E: Entity>(request: &HttpRequest, entities: &Entities<E>) -> Result<Key, Problem> {
@@ -146,7 +166,7 @@ fn query(
     request: &HttpRequest,
     names: &[&'static str],
 ) -> Result<(Query, Duration), Problem> {
-    let query = Query::parse_only(request, &[names, &[TIMEOUT]].concat())?;
+    let query = Query::parse_with_lists(request, &[TIMEOUT], names)?;
     let ms = if names.contains(&TIMEOUT) { None } else { query.number(TIMEOUT, 1, TIMEOUT_MS_MAX)? };
     Ok((query, ms.map_or(state.request_timeout.min(WITHIN_MAX), Duration::from_millis)))
 }
@@ -172,28 +192,26 @@ fn from_body<M: DeserializeOwned>(request: &HttpRequest, body: &[u8], names: &[&
     }
 }
 
-fn from_query<M: DeserializeOwned>(
-    request: &HttpRequest,
-    query: &Query,
-    names: &[&str],
-) -> Result<M, Problem> {
-    // A query has no form for lists and structs.
-    let as_json = || {
-        let value = |text: &str| serde_json::from_str(text).unwrap_or_else(|_| json!(text));
-        let given = names.iter().filter_map(|name| Some((*name, value(query.get(name)?))));
-        serde_path_to_error::deserialize(Value::from_iter(given))
-    };
-
-    let plain = web::Query::from_query(request.query_string()).map(web::Query::into_inner);
-    plain.or_else(|_| as_json()).map_err(|error| {
-        let why = format!("{}; the parameters are: {}", quoted(&error.to_string()), names.join(", "));
-        Problem::bad_request("bad-parameter", why)
+fn from_query<M: Routed>(request: &HttpRequest, query: &Query) -> Result<M, Problem> {
+    // This is faster, and enough for plain values.
+    web::Query::from_query(request.query_string()).map(web::Query::into_inner).or_else(|_| {
+        let mut generator = SchemaGenerator::default();
+        let (schemas, _) = M::schemas(&mut generator);
+        let describe = |(name, schema)| (name, Form::of(&schema, &generator), M::REQUIRED.contains(&name));
+        query::arguments(query, &Vec::from_iter(M::ARGUMENTS.iter().copied().zip(schemas).map(describe)))
     })
 }
 
-fn response(json: serde_json::Result<Vec<u8>>, is_error: bool) -> Result<HttpResponse, Problem> {
-    let json = json
-        .map_err(|error| Problem::unknown(format!("the call has run, but its reply is no JSON: {error}")))?;
+fn response(
+    json: serde_json::Result<Vec<u8>>,
+    writes: bool,
+    is_error: bool,
+) -> Result<HttpResponse, Problem> {
+    let json = json.map_err(|error| match writes && !is_error {
+        // A status of 500 would promise that nothing has changed.
+        true => Problem::unknown(format!("the call has taken effect, but its reply is no JSON: {error}")),
+        false => Problem::failed(format!("the reply cannot be written as JSON: {error}")),
+    })?;
     if !is_error {
         return Ok(HttpResponse::Ok()
             .insert_header(ContentType::json())
@@ -215,11 +233,8 @@ async fn call<M: Routed>(
 ) -> Result<HttpResponse, Problem> {
     let (query, within) = query(&state, &request, if M::WRITES { &[] } else { M::ARGUMENTS })?;
     let body = if M::WRITES { body(&state, &request, payload).await? } else { Bytes::new() };
-    let message: M = if M::WRITES {
-        from_body(&request, &body, M::ARGUMENTS)
-    } else {
-        from_query(&request, &query, M::ARGUMENTS)
-    }?;
+    let message: M =
+        if M::WRITES { from_body(&request, &body, M::ARGUMENTS) } else { from_query(&request, &query) }?;
 
     let mut call = key_in(&request, &entities)?.take(message).by(user.name()).within(within);
     if let Some(idempotency_key) = input::idempotency_key(&request)? {
@@ -230,16 +245,16 @@ async fn call<M: Routed>(
         .await
         .map_err(Problem::from)
         .map_err(|problem| if M::WRITES { problem } else { problem.of_a_read() })?;
-    response(M::json(&reply), M::is_error(&reply))
+    response(M::json(&reply), M::WRITES, M::is_error(&reply))
 }
 
 /// Adds the routes of an entity to `/openapi.json`.
 pub fn describe<E: Hosted>(api: &mut Api) {
     admin::describe(api);
-    E::ROUTES.iter().for_each(|route| route.describe(E::NAME, api));
+    E::ROUTES.iter().for_each(|route| route.describe(E::PRESENT_NAME, api));
     if E::HAS_EVENTS_ROUTE {
         api.route(
-            &format!("GET {}", path(E::NAME, "events")),
+            &format!("GET {}", path(E::PRESENT_NAME, "events")),
             "Follows the events of a key, also as a WebSocket",
         )
         .query("after", number(0, u64::MAX), "The id of the last event that the client has")
@@ -284,6 +299,7 @@ impl MethodRoute {
                 operation["requestBody"] = json!({ "required": !self.required.is_empty(), "content": content });
             } else if let Some(parameters) = operation["parameters"].as_array_mut() {
                 parameters.extend(arguments.map(|(name, schema)| {
+                    let schema = Form::of(&schema, generator).described(schema);
                     json!({ "name": name, "in": "query", "required": self.required.contains(name), "schema": schema })
                 }));
             }

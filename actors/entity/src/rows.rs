@@ -71,7 +71,7 @@ impl Address {
         Some(Self(address.into()))
     }
 
-    fn parts(&self) -> (&str, &str) {
+    pub(crate) fn parts(&self) -> (&str, &str) {
         std::str::from_utf8(&self.0).ok().and_then(|text| text.split_once('\0')).unwrap_or_default()
     }
 
@@ -126,6 +126,15 @@ impl Address {
         row.starts_with(&self.row(NAMED_RECEIPT, [b"m", &[]]))
     }
 
+    /// The first row of the record of a call's writes to other keys.
+    pub(crate) fn inner_calls(&self, digest: &[u8]) -> Bytes {
+        self.row(NAMED_RECEIPT, [b"i", digest])
+    }
+
+    pub(crate) fn is_of_inner_calls(&self, row: &[u8]) -> bool {
+        row.starts_with(&self.inner_calls(&[]))
+    }
+
     pub(crate) fn message_receipt(&self, id: CallId) -> Bytes {
         join(&[&[MESSAGE_RECEIPT], &id.ordered(), &self.0])
     }
@@ -147,6 +156,11 @@ pub(crate) fn id_of(receipt: &[u8]) -> Option<CallId> {
 /// How the states of an entity begin whose keys have this prefix.
 pub(crate) fn states(entity: &str, prefix: &str) -> Bytes {
     join(&[&[STATE], entity.as_bytes(), &[0], prefix.as_bytes()])
+}
+
+/// The states of the entities whose names follow this one.
+pub(crate) fn states_after(entity: &str) -> KeyRange {
+    between(join(&[&[STATE], entity.as_bytes(), &[1]]), join(&[&[STATE + 1]]))
 }
 
 pub(crate) fn at_time(kind: u8, time_ms: u64, row: &[u8]) -> Bytes {

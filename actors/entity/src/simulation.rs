@@ -128,8 +128,23 @@ impl<E: Entity> Client<E> {
     /// The names of the leader of a key and of its other voters.
     #[doc(hidden)]
     pub async fn voters(&self, key: &str) -> Option<Vec<String>> {
+        self.voters_of::<E>(key).await
+    }
+
+    /// The number of rows that a key has stored.
+    #[doc(hidden)]
+    pub async fn rows_of<O: Entity>(&self, key: &str) -> Result<usize, EntityError> {
+        let (caller, address) = (&self.entities.caller, Address::new(O::NAME, key.as_bytes())?);
+        let read = Read::Keys { prefix: Blob::default(), from: Blob::default(), most: usize::MAX };
+        let rows: Vec<Blob> = caller.read(caller.group_of(&address), read).await?;
+        Ok(rows.iter().filter(|row| Address::of_row(row).as_ref() == Some(&address)).count())
+    }
+
+    /// As [`Self::voters`], for any entity.
+    #[doc(hidden)]
+    pub async fn voters_of<O: Entity>(&self, key: &str) -> Option<Vec<String>> {
         let local = Consensus::of(&self.entities.caller.node)?.local.clone();
-        let group = local.caller.group_of(&Address::new(E::NAME, key.as_bytes()).ok()?);
+        let group = local.caller.group_of(&Address::new(O::NAME, key.as_bytes()).ok()?);
         let mut group = status::groups(&local).await.swap_remove(group.into());
         let leader = group.leader?;
         group.voters.sort_by_key(|name| *name != leader);

@@ -1,21 +1,62 @@
-//! Encodes the state of a key after a call. During a rolling upgrade an older version may lead, so the fields that it
-//! does not know are carried over from the stored state.
+//! Reads the state of a key, and encodes it after a call. A state of an earlier version is converted. Within a version,
+//! an older program may lead during a rolling upgrade, so the fields that it does not know are carried over.
 
-use crate::encoding::{NAMED_PREFIX, encode};
+mod tree;
+mod unknown;
+
+use crate::encoding::{NAMED_PREFIX, encode, named};
+use crate::entity::{Entity, Value};
 use crate::error::EntityError;
 use ringwork_core::module::entries::decode;
 use ringwork_core::wire::codec;
-use rmpv::Value;
+use ringwork_node::front::problem::quoted;
 use serde::Serialize;
-use serde::de::DeserializeOwned;
-use std::collections::{BTreeMap, VecDeque};
+use tree::{Format, JSON_PREFIX};
 
-const STATE_BYTES_MAX: usize = 1024 * 1024;
-/// Precedes JSON, which [`encode`] uses for the few types that need a readable format.
-const JSON_PREFIX: &[u8] = b"\xff\0json\0";
+pub(crate) const STATE_BYTES_MAX: usize = 1024 * 1024;
+/// Precedes the number of any version but the first, and the encoded state.
+const VERSION_PREFIX: &[u8] = b"\xff\0vers\0";
 
-/// The new stored form; `None` if nothing has changed. `before` is the encoding of the state that the call began with.
-pub(crate) fn after_call<T: Serialize + DeserializeOwned + 'static>(
+/// The version of a stored state, and its encoding.
+pub(crate) fn split(stored: &[u8]) -> (u32, &[u8]) {
+    let later = stored.strip_prefix(VERSION_PREFIX).and_then(<[u8]>::split_first_chunk);
+    later.map_or((1, stored), |(version, encoded)| (u32::from_be_bytes(*version), encoded))
+}
+
+/// The reverse of [`split`].
+pub(crate) fn with_version(version: u32, encoded: Vec<u8>) -> Vec<u8> {
+    if version == 1 { encoded } else { [VERSION_PREFIX, &version.to_be_bytes(), &encoded].concat() }
+}
+
+/// The state that a call begins with, and its encoding unless that is of an earlier version.
+pub(crate) fn read<'a, E: Entity>(
+    stored: Option<&'a [u8]>,
+    key: &str,
+) -> Result<(E::State, Option<&'a [u8]>), EntityError> {
+    let Some((version, encoded)) = stored.map(split) else { return Ok(Default::default()) };
+    if version > E::VERSION {
+        let (name, own) = (E::NAME, E::VERSION);
+        return Err(EntityError::Refused(format!(
+            "the state of {name} {key:?} has version {version}, and its leader runs version {own}; finish the upgrade"
+        )));
+    }
+
+    let state = E::convert(version, encoded).unwrap_or_else(|| decode(encoded)).map_err(|error| {
+        let name = E::NAME;
+        EntityError::Failed(format!(
+            "this version cannot read the state of {name} {key:?}, which is kept: {error}"
+        ))
+    })?;
+    Ok((state, (version == E::VERSION).then_some(encoded)))
+}
+
+/// What this program knows of a stored state, in the same format.
+pub(crate) fn before_call(state: &impl Serialize, stored: &[u8]) -> Result<Vec<u8>, EntityError> {
+    if Format::of(stored) == Some(Format::Json) { Format::Json.encode(state) } else { named(state) }
+}
+
+/// The new encoding; `None` if nothing has changed. `before` is from [`before_call`].
+pub(crate) fn after_call<T: Value>(
     state: &T,
     before: &[u8],
     stored: Option<&[u8]>,
@@ -36,97 +77,55 @@ pub(crate) fn after_call<T: Serialize + DeserializeOwned + 'static>(
         return Ok(None);
     }
 
-    // A field under its former name, for example, must not come back. Hash maps have no order.
-    let reads_alike = |whole: &Vec<u8>| {
-        decode::<T>(whole).is_ok_and(|read| encode(&read).is_ok_and(|read| census(&read) == census(&after)))
+    let whole = match stored.filter(|stored| *stored != before && census(stored) != census(before)) {
+        Some(stored) => {
+            let reads_alike = |whole: &[u8]| {
+                decode::<T>(whole)
+                    .is_ok_and(|read| encode(&read).is_ok_and(|read| census(&read) == census(&after)))
+            };
+            unknown::keep(stored, before, &after, &|| Format::Json.encode(state), &reads_alike)?
+        }
+        None => None,
     };
-    let whole =
-        stored.filter(|stored| *stored != before && census(stored) != census(before)).and_then(|stored| {
-            let whole = carry_over(parse(stored)?, &parse(before)?, parse(&after)?);
-            Some([NAMED_PREFIX, &packed(&whole)].concat()).filter(reads_alike)
-        });
 
     let after = whole.unwrap_or(after);
     EntityError::limit("bytes of state", after.len(), STATE_BYTES_MAX)?;
     Ok(Some(after))
 }
 
-/// How often each byte occurs.
+/// How often each byte occurs. Hash maps have no order, so only that can be compared.
 fn census(bytes: &[u8]) -> [u32; 256] {
     let mut counts = [0; 256];
     bytes.iter().for_each(|byte| counts[usize::from(*byte)] += 1);
     counts
 }
 
-fn parse(bytes: &[u8]) -> Option<Value> {
-    rmpv::decode::read_value(&mut bytes.strip_prefix(NAMED_PREFIX)?).ok()
-}
+/// Reads the JSON that an operator gives as a state. It may be written as by serde, or as by [`shown`].
+pub(crate) fn given<T: Value>(json: &[u8]) -> Result<T, EntityError> {
+    let wrong = |why: String| EntityError::Wrong(format!("this is no state of the entity: {}", quoted(&why)));
+    let given: serde_json::Value = serde_json::from_slice(json).map_err(|error| wrong(error.to_string()))?;
+    let packed = named(&given)?;
+    let state = serde_path_to_error::deserialize(&given);
+    let state = state.or_else(|error| decode(&packed).map_err(|_| wrong(error.to_string())))?;
 
-fn packed(value: &Value) -> Vec<u8> {
-    let mut bytes = Vec::new();
-    let _ = rmpv::encode::write_value(&mut bytes, value); // a vector takes all bytes
-    bytes
-}
-
-/// Whether `whole` is `part` with further fields.
-fn extends(whole: &Value, part: &Value) -> bool {
-    match (whole, part) {
-        (Value::Map(whole), Value::Map(part)) => {
-            let whole: BTreeMap<_, _> = whole.iter().map(|(name, value)| (packed(name), value)).collect();
-            part.iter().all(|(name, part)| whole.get(&packed(name)).is_none_or(|whole| extends(whole, part)))
-        }
-        (Value::Array(whole), Value::Array(part)) => {
-            whole.len() == part.len() && whole.iter().zip(part).all(|(whole, part)| extends(whole, part))
-        }
-        _ => whole == part,
-    }
-}
-
-/// Adds to `after` what `stored` has and `before` lacks. An element of a list is recognized only if it is unchanged.
-fn carry_over(stored: Value, before: &Value, after: Value) -> Value {
-    match (stored, before, after) {
-        (Value::Map(stored), Value::Map(before), Value::Map(mut after)) => {
-            let before: BTreeMap<_, _> = before.iter().map(|(name, value)| (packed(name), value)).collect();
-            let places: BTreeMap<_, _> =
-                after.iter().enumerate().map(|(at, (name, _))| (packed(name), at)).collect();
-            for (name, value) in stored {
-                match (before.get(&packed(&name)), places.get(&packed(&name))) {
-                    (None, None) => after.push((name, value)),
-                    (Some(before), Some(&at)) => {
-                        after[at].1 =
-                            carry_over(value, before, std::mem::replace(&mut after[at].1, Value::Nil));
-                    }
-                    _ => {}
-                }
-            }
-            Value::Map(after)
-        }
-        (Value::Array(stored), Value::Array(before), Value::Array(after)) => {
-            let mut wholes: BTreeMap<_, VecDeque<_>> = BTreeMap::new();
-            for (whole, part) in stored.into_iter().zip(before).filter(|(whole, part)| extends(whole, part)) {
-                wholes.entry(packed(part)).or_default().push_back(whole);
-            }
-            let whole = |part| wholes.get_mut(&packed(&part)).and_then(VecDeque::pop_front).unwrap_or(part);
-            Value::Array(after.into_iter().map(whole).collect())
-        }
-        (_, _, after) => after,
+    match unknown::first_with_a_value(&packed, &named(&state)?) {
+        Some(name) => Err(wrong(format!("it has no field {name}"))),
+        None => Ok(state),
     }
 }
 
 /// For operators: all stored fields as JSON, also those that no version reads. Other encodings are shown as a text.
 pub(crate) fn shown(stored: &[u8]) -> serde_json::Value {
-    parse(stored).map_or_else(|| stored.escape_ascii().to_string().into(), json_of)
+    let (_, encoded) = split(stored);
+    tree::parse(encoded).map_or_else(|| encoded.escape_ascii().to_string().into(), tree::json_of)
 }
 
-fn json_of(value: Value) -> serde_json::Value {
-    let text = |value: &Value| value.as_str().map_or_else(|| value.to_string(), str::to_owned);
-    match value {
-        Value::Map(fields) => fields.into_iter().map(|(name, value)| (text(&name), json_of(value))).collect(),
-        Value::Array(elements) => elements.into_iter().map(json_of).collect(),
-        Value::Nil => serde_json::Value::Null,
-        Value::String(_) => text(&value).into(),
-        // Numbers, truth values and bytes are displayed as in JSON.
-        other => serde_json::from_str(&text(&other)).unwrap_or_else(|_| text(&other).into()),
+/// Arguments as their digests have had them since the first release with entities.
+pub(crate) fn for_digest(arguments: &[u8]) -> serde_json::Value {
+    if arguments.starts_with(NAMED_PREFIX) {
+        shown(arguments)
+    } else {
+        arguments.escape_ascii().to_string().into()
     }
 }
 
@@ -135,24 +134,52 @@ mod tests {
     use super::*;
     use serde::Deserialize;
     use serde_json::json;
+    use std::collections::BTreeMap;
+    use std::net::IpAddr;
 
     #[derive(Default, Serialize, Deserialize)]
     #[serde(default)]
     struct Older {
+        #[serde(skip_serializing_if = "String::is_empty")]
+        about: String,
         #[serde(alias = "total")]
         count: u64,
         #[serde(skip_serializing_if = "Vec::is_empty")]
         list: Vec<Self>,
         #[serde(skip_serializing_if = "BTreeMap::is_empty")]
         map: BTreeMap<String, Self>,
+        #[serde(skip_serializing_if = "Option::is_none")]
+        peer: Option<Peer>,
+    }
+
+    /// It can only be stored as JSON.
+    #[derive(Serialize, Deserialize)]
+    #[serde(tag = "kind")]
+    enum Peer {
+        Host { address: IpAddr },
+    }
+
+    fn host() -> Option<Peer> {
+        Some(Peer::Host { address: [10, 0, 0, 1].into() })
+    }
+
+    #[derive(Serialize, Deserialize)]
+    struct Newer<T> {
+        count: u64,
+        peer: Option<Peer>,
+        new: T,
+    }
+
+    fn after(stored: &impl Value, change: fn(&mut Older)) -> Result<Vec<u8>, EntityError> {
+        let stored = encode(stored).unwrap();
+        let mut state: Older = decode(&stored).unwrap();
+        let before = before_call(&state, &stored).unwrap();
+        change(&mut state);
+        after_call(&state, &before, Some(&stored)).map(Option::unwrap)
     }
 
     fn changed(stored: serde_json::Value, change: fn(&mut Older)) -> serde_json::Value {
-        let stored = encode(&stored).unwrap();
-        let mut state: Older = decode(&stored).unwrap();
-        let before = encode(&state).unwrap();
-        change(&mut state);
-        shown(&after_call(&state, &before, Some(&stored)).unwrap().unwrap())
+        shown(&after(&stored, change).unwrap())
     }
 
     #[test]
@@ -173,6 +200,38 @@ mod tests {
     }
 
     #[test]
+    fn they_stay_in_a_changed_element() {
+        let one = |about, count| json!({ "about": about, "count": count, "new": about });
+        let after = changed(json!({ "list": [one("a", 1), one("b", 1)] }), |state| {
+            state.list[0].count = 2;
+            state.list[1].about = "c".to_owned();
+        });
+        assert_eq!(after["list"], json!([one("a", 2), { "about": "c", "count": 1 }]));
+    }
+
+    #[test]
+    fn they_stay_in_json() {
+        let address = IpAddr::from([10, 0, 0, 2]);
+        let changes: [fn(&mut Older); 2] = [|state| state.count += 1, |state| state.peer = None];
+        for change in changes {
+            let stored = after(&Newer { count: 1, peer: host(), new: address }, change).unwrap();
+            assert_eq!(decode::<Newer<IpAddr>>(&stored).unwrap().new, address);
+        }
+
+        let stored = after(&Newer { count: 1, peer: None, new: host() }, |state| state.count += 1).unwrap();
+        assert!(decode::<Newer<Option<Peer>>>(&stored).unwrap().new.is_some());
+    }
+
+    #[test]
+    fn they_change_the_format_or_refuse() {
+        let stored = after(&Newer { count: 1, peer: None, new: "kept".to_owned() }, |it| it.peer = host());
+        assert_eq!(decode::<Newer<String>>(&stored.unwrap()).unwrap().new, "kept");
+
+        let stored = after(&Newer { count: 1, peer: None, new: IpAddr::from([0; 4]) }, |it| it.peer = host());
+        assert!(matches!(stored, Err(EntityError::Refused(why)) if why.contains("\"new\"")));
+    }
+
+    #[test]
     fn nothing_is_lost_silently() {
         assert!(after_call(&(Some(Some(1)), json!([1])), &[], None).is_ok());
         assert!(after_call(&(Some(None::<u8>), json!([1])), &[], None).is_err());
@@ -181,6 +240,20 @@ mod tests {
 
     #[test]
     fn a_former_name_goes() {
-        assert_eq!(changed(json!({ "total": 1 }), |state| state.count += 1), json!({ "count": 2 }));
+        let after = changed(json!({ "total": 1, "new": true }), |state| state.count += 1);
+        assert_eq!(after, json!({ "count": 2, "new": true }));
+    }
+
+    #[test]
+    fn a_given_state_is_checked() {
+        let read = |json: &str| given::<Newer<IpAddr>>(json.as_bytes()).map(|it| it.new.to_string());
+        for json in [r#"{"count": 1, "new": "1.2.3.4"}"#, r#"{"count": 1, "new": {"V4": [1, 2, 3, 4]}}"#] {
+            assert_eq!(read(json).unwrap(), "1.2.3.4");
+        }
+        for (json, why) in
+            [(r#"{"count": -1}"#, "count: "), (r#"{"count": 1, "new": "::1", "x": 1}"#, "no field")]
+        {
+            assert!(read(json).unwrap_err().to_string().contains(why));
+        }
     }
 }

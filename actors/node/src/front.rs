@@ -24,6 +24,7 @@ mod origins;
 pub mod overlap;
 pub mod problem;
 pub mod session;
+pub(crate) mod spare;
 pub(crate) mod traffic;
 mod unread;
 

@@ -13,7 +13,7 @@ use actix_web::web;
 use clap::ArgMatches;
 use ringwork_core::module::call_id::CallId;
 use ringwork_core::module::item_module::{ItemModule, OfItems};
-use ringwork_core::module::outbox::Effect;
+use ringwork_core::module::outbox::{Effect, Outgoing};
 use ringwork_core::module::recovery::{self, Goal, Recovery, Saved};
 use ringwork_core::module::vnode::Vnode;
 use ringwork_runtime::actor::{ActorModule, OfActor, VnodeHandle};
@@ -327,6 +327,15 @@ impl Modules {
         run: impl AsyncFn(E, CallId) -> Result<(), String> + Send + Sync + 'static,
     ) -> Self {
         self.add(Module::hosting(|builder| builder.effect(run)))
+    }
+
+    /// As [`Self::effect`], for an effect whose key gets its result: see [`NodeBuilder::effect_with_answer`].
+    pub fn effect_with_answer<E: Effect, T: 'static>(
+        self,
+        run: impl AsyncFn(E, CallId) -> Result<T, String> + Send + Sync + 'static,
+        answer: impl Fn(&str, E, Result<T, String>) -> Outgoing + Send + Sync + 'static,
+    ) -> Self {
+        self.add(Module::hosting(|builder| builder.effect_with_answer(run, answer)))
     }
 
     /// Adds a module.

@@ -15,6 +15,7 @@ pub(crate) mod history;
 pub(crate) mod metrics;
 pub(crate) mod outbox;
 pub(crate) mod overview;
+pub(crate) mod quarantine;
 pub mod repair;
 #[doc(hidden)]
 pub mod replication;
@@ -41,6 +42,7 @@ pub fn routes(config: &mut web::ServiceConfig) {
         .configure(compact::routes)
         .configure(dashboard::routes)
         .configure(outbox::routes)
+        .configure(quarantine::routes)
         .configure(replication::routes::routes)
         .configure(admin::routes);
 }

@@ -10,6 +10,7 @@ use crate::operate::cluster::{self, ClusterArguments};
 use crate::operate::compact::{self, CompactArguments};
 use crate::operate::doctor::{self, DoctorArguments};
 use crate::operate::handoff::{self, HandoffArguments};
+use crate::operate::quarantine::{self, QuarantineArguments};
 use crate::operate::repair::{self, RepairArguments};
 use crate::operate::replication::command::{self as replication, ReplicationArguments};
 use crate::operate::ring::{self, RingArguments};
@@ -25,7 +26,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 /// The commands that only show something, and so can be repeated with `--watch`.
-const WATCHED: [&[&str]; 8] = [
+const WATCHED: [&[&str]; 9] = [
     &["status"],
     &["doctor"],
     &["cluster", "status"],
@@ -34,6 +35,7 @@ const WATCHED: [&[&str]; 8] = [
     &["repair", "status"],
     &["replication", "status"],
     &["outbox", "list"],
+    &["quarantine", "list"],
 ];
 /// The id of that flag, for the commands that do not have their own.
 const WATCH: &str = "repeat";
@@ -83,6 +85,8 @@ enum Command {
     Repair(RepairArguments),
     /// Shows, retries and drops timers, messages and effects that fail.
     Outbox(crate::operate::outbox::OutboxArguments),
+    /// Shows and releases the calls that have crashed or blocked a node.
+    Quarantine(QuarantineArguments),
     /// Manages users, roles and grants.
     User(UserArguments),
     /// Creates and shows the certificates that secure a cluster.
@@ -286,6 +290,7 @@ async fn perform(command: Command, modules: Modules, out: &mut dyn Write) -> Res
         Command::Unset(arguments) => setting::unset(arguments, out).await,
         Command::Repair(arguments) => repair::run(arguments, out).await,
         Command::Outbox(arguments) => crate::operate::outbox::run(arguments, out).await,
+        Command::Quarantine(arguments) => quarantine::run(arguments, out).await,
         Command::User(arguments) => user::run(arguments, &mut std::io::stdin(), out).await,
         Command::Cert(arguments) => certificate::run(arguments, out).await,
         Command::Status(arguments) => status::status(arguments, out).await,

@@ -4,11 +4,12 @@
 
 use crate::front::listener::{self, Bounds, Listeners};
 use crate::front::problem;
-use crate::front::{AnswerBudget, AppState, InFlightLimit, ModuleStates, access, admit, not_found};
+use crate::front::{AnswerBudget, AppState, InFlightLimit, ModuleStates, access, admit, not_found, spare};
 use crate::modules::{Module, Modules, Stopping};
 use crate::operate;
 use crate::security::proxies::Proxies;
 use crate::security::{SECURITY_REQUIRED, Security, TRUSTED_PROXIES};
+use crate::settings::methods::MethodSettings;
 use crate::settings::resources::{MemoryShares, free_bytes_min};
 use crate::settings::scrub::ScrubSettings;
 use crate::settings::{self, ClusterSettings, Engine, QuorumSetting, Settings};
@@ -106,17 +107,27 @@ pub struct Served {
 
 /// Starts the node that `settings` describe, with `modules`, and serves HTTP. Must run in an actix system.
 pub async fn serve(settings: &Settings, modules: Modules) -> Result<Served, ServeError> {
-    serve_recovering(settings, Recovery::None, Vec::new(), modules).await
+    serve_over(settings, keep_of(settings), Start::default(), modules).await
 }
 
 /// What an operator has allowed a start to do about lost data.
-#[derive(Clone, Copy, PartialEq, Eq)]
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) enum Recovery {
+    #[default]
     None,
     /// Replace a lost store with an empty one, and fetch the data from other replicas.
     Rebuild,
     /// Go on without the data that a damaged store has lost, although there is no other copy.
     AcceptLoss,
+}
+
+/// What a start needs beside the settings.
+#[derive(Default)]
+struct Start {
+    recovery: Recovery,
+    run_time: Vec<RunTimeSetting>,
+    /// The node may handle the signals of crashes, and end the process.
+    owns_process: bool,
 }
 
 fn keep_of(settings: &Settings) -> DataLocation {
@@ -139,16 +150,17 @@ pub async fn serve_program(
     modules: Modules,
 ) -> Result<Served, ServeError> {
     let recovery = if rebuild { Recovery::Rebuild } else { Recovery::None };
-    serve_recovering(settings, recovery, run_time, modules).await
+    serve_over(settings, keep_of(settings), Start { recovery, run_time, owns_process: false }, modules).await
 }
 
-pub(crate) async fn serve_recovering(
+/// Starts the node of a process that does nothing else.
+pub(crate) async fn serve_as_process(
     settings: &Settings,
     recovery: Recovery,
     run_time: Vec<RunTimeSetting>,
     modules: Modules,
 ) -> Result<Served, ServeError> {
-    serve_over(settings, keep_of(settings), recovery, run_time, modules).await
+    serve_over(settings, keep_of(settings), Start { recovery, run_time, owns_process: true }, modules).await
 }
 
 /// Like [`serve`], with a store supplied by the caller.
@@ -159,27 +171,26 @@ pub async fn serve_given(
     modules: Modules,
 ) -> Result<Served, ServeError> {
     let keep = DataLocation::Given { store, directory: None, machine_boot: None };
-    serve_over(settings, keep, Recovery::None, Vec::new(), modules).await
+    serve_over(settings, keep, Start::default(), modules).await
 }
 
 /// The future is boxed, or each crate that awaits it would compile the node and its HTTP server again.
 fn serve_over(
     settings: &Settings,
     keep: DataLocation,
-    recovery: Recovery,
-    run_time: Vec<RunTimeSetting>,
+    start: Start,
     modules: Modules,
 ) -> LocalBoxFuture<'_, Result<Served, ServeError>> {
-    Box::pin(start_serving(settings, keep, recovery, run_time, modules))
+    Box::pin(start_serving(settings, keep, start, modules))
 }
 
 async fn start_serving(
     settings: &Settings,
     keep: DataLocation,
-    recovery: Recovery,
-    run_time: Vec<RunTimeSetting>,
+    start: Start,
     modules: Modules,
 ) -> Result<Served, ServeError> {
+    let Start { recovery, run_time, owns_process } = start;
     let wanted = settings.http.address;
     let refused = |source| ServeError::Listen { address: wanted, source };
     // Before anything else: a second node on this address must not touch the first one's data.
@@ -216,6 +227,10 @@ async fn start_serving(
     let run_time =
         run_time.into_iter().chain([security_setting(settings, &security), proxies_setting(&security)]);
     let node = run_time.fold(builder, |builder, setting| builder.setting(setting)).start().await?;
+    if owns_process {
+        let timeout = settings.section::<MethodSettings>().blocking_timeout.duration();
+        node.watch_methods(timeout).map_err(StartError::Thread)?;
+    }
 
     let (closing, closes) = watch::channel(false);
     let mut states = hosted.states(&node);
@@ -244,21 +259,35 @@ async fn start_serving(
     let of_modules = ports.into_iter().filter_map(|(listener, make)| Some((listener, make(&node, &state)?)));
     let listeners =
         Listeners { clients: listener, operators: for_operators, of_modules: of_modules.collect() };
-    let server = listener::serve(listeners, &state, &bounds, move || {
-        // This closure runs once per address on each thread, but the node must adopt a thread only once.
-        if !ADOPTED.replace(true) {
-            spawner.adopt_current_thread();
+    let of_spare = owns_process.then(|| listeners.try_clone()).transpose().map_err(ServeError::Server)?;
+    let application = move |is_shard: bool| {
+        let (spawner, shared, all_routes) = (spawner.clone(), shared.clone(), all_routes.clone());
+        move || {
+            // This closure runs once per address on each thread, but the node must adopt a thread only once.
+            if is_shard && !ADOPTED.replace(true) {
+                spawner.adopt_current_thread();
+            }
+            App::new()
+                .app_data(shared.clone())
+                .configure(problem::of_extractors)
+                .wrap(actix_web::middleware::from_fn(admit))
+                .configure(|app| all_routes.iter().for_each(|routes| routes(app)))
+                .default_service(web::to(not_found))
         }
-        App::new()
-            .app_data(shared.clone())
-            .configure(problem::of_extractors)
-            .wrap(actix_web::middleware::from_fn(admit))
-            .configure(|app| all_routes.iter().for_each(|routes| routes(app)))
-            .default_service(web::to(not_found))
-    })
-    .map_err(ServeError::Server)?;
+    };
+    let server =
+        listener::serve(listeners, &state, &bounds, application(true)).map_err(ServeError::Server)?;
     let handle = server.handle();
     actix_rt::spawn(server);
+    if let Some(listeners) = of_spare {
+        let (state, bounds) = (state.clone(), Bounds { workers: 1, ..bounds });
+        let start_spare = move || listener::serve(listeners, &state, &bounds, application(false));
+        actix_rt::spawn(spare::take_over_when_stuck(
+            node.core().watch_workers(),
+            handle.clone(),
+            start_spare,
+        ));
+    }
 
     wait_for_workers(&node).await?;
     wait_for_members(&node).await;

@@ -13,6 +13,7 @@ mod file;
 mod keys;
 mod kind;
 mod layer;
+pub(crate) mod methods;
 mod problem;
 mod reference;
 #[doc(hidden)]

@@ -186,7 +186,7 @@ async fn serve(
         (_, true) => Recovery::AcceptLoss,
         _ => Recovery::None,
     };
-    let served = server::serve_recovering(settings, recovery, vec![log_level], modules).await;
+    let served = server::serve_as_process(settings, recovery, vec![log_level], modules).await;
     let served = served.map_err(|e| failed(e.to_string()))?;
     let core = served.node().core();
     tracing::info!(

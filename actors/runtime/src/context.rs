@@ -5,6 +5,8 @@
 //! The monitors and the metadata live here because `NodeCore` holds them, and this layer may not import the higher
 //! ones that update them (`cluster`, `repair`, `handoff`).
 
+#[doc(hidden)]
+pub mod backlog;
 pub(crate) mod completeness;
 #[doc(hidden)]
 pub mod disk;
@@ -18,6 +20,8 @@ pub mod metadata;
 pub(crate) mod modules;
 pub mod node_calls;
 pub mod node_core;
+#[doc(hidden)]
+pub mod quarantine;
 pub(crate) mod refusal;
 pub mod repair_monitor;
 pub mod resting;

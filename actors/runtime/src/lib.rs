@@ -21,9 +21,10 @@
 //! | [`node`] | start, stop, wiring |
 //!
 //! **Invariant:** there is no actor registry and no global state, except for the reader of the engine's log
-//! ([`storage::engine::engine_log`]). Addresses are passed in. [`platform::post::Postbox`] is the only way to an
-//! actor's mailbox. [`platform::spawner::Spawner`] decides on which thread an actor starts. [`platform::time`] and
-//! [`platform::randomness`] are the only sources of time and random bytes.
+//! ([`storage::engine::engine_log`]) and the list of threads that run methods (`platform::marks`). Addresses are passed
+//! in. [`platform::post::Postbox`] is the only way to an actor's mailbox. [`platform::spawner::Spawner`] decides on
+//! which thread an actor starts. [`platform::time`] and [`platform::randomness`] are the only sources of time and
+//! random bytes.
 
 pub mod actor;
 #[doc(hidden)]

@@ -5,6 +5,7 @@ mod certificate_care;
 mod copied;
 mod damage;
 mod directory;
+mod effects;
 mod groups;
 mod healing;
 mod identity;
@@ -13,6 +14,7 @@ mod old_data;
 mod options;
 mod rebuild;
 mod starting;
+mod watchdog;
 mod wiring;
 
 use crate::cluster::administration::Administration;
@@ -20,7 +22,7 @@ use crate::cluster::gossip_agent::{AgentMessage, GossipAgent, HealthCheck};
 use crate::cluster::ring_manager::RingManager;
 use crate::context::groups::GroupsBuilder;
 use crate::context::handoff_monitor::TransferPriority;
-use crate::context::modules::{Reachable, RunEffect};
+use crate::context::modules::{HostedEffect, Reachable};
 pub use crate::context::node_core::{Ending, NodeCore, NodeLimits};
 use crate::context::run_time_settings::RunTimeSetting;
 use crate::operator::cluster_administration::ClusterAdministration;
@@ -39,9 +41,6 @@ use identity::Identity;
 pub use options::Keep;
 pub use options::{ClusterOptions, DataLocation, NodeOptions};
 use ringwork_core::gossip::detector::Availability;
-use ringwork_core::module::call_id::CallId;
-use ringwork_core::module::entries;
-use ringwork_core::module::outbox::Effect;
 use ringwork_core::module::store::integrity::{SCRUB_BYTES_PER_SECOND, SCRUB_INTERVAL};
 use ringwork_core::module::vnode::{Vnode, service_name};
 use std::any::{Any, TypeId};
@@ -83,7 +82,7 @@ struct StartedService {
 pub struct NodeBuilder {
     options: NodeOptions,
     services: Vec<ServiceStart>,
-    effects: Vec<(&'static str, RunEffect)>,
+    effects: Vec<(&'static str, HostedEffect)>,
     checks: Vec<HealthCheck>,
     groups: Option<Box<dyn GroupsBuilder>>,
     settings: Vec<RunTimeSetting>,
@@ -145,24 +144,6 @@ impl NodeBuilder {
     ) -> Self {
         self.checks.push(HealthCheck { service: V::SERVICE, check: Box::new(check) });
         self.service::<V>(config)
-    }
-
-    /// Says how the effect `E` is carried out. `run` gets an id that is the same in every attempt. After an error, or
-    /// ten seconds, it is tried again.
-    pub fn effect<E: Effect>(
-        mut self,
-        run: impl AsyncFn(E, CallId) -> Result<(), String> + Send + Sync + 'static,
-    ) -> Self {
-        let run = Arc::new(run);
-        let run: RunEffect = Box::new(move |delivery| {
-            let run = run.clone();
-            Box::pin(async move {
-                let effect = entries::decode(&delivery.action.body).map_err(|error| error.to_string())?;
-                run(effect, delivery.id).await
-            })
-        });
-        self.effects.push((E::NAME, run));
-        self
     }
 
     /// Changes the builder of the groups, which is created at the first call.

@@ -4,6 +4,8 @@
 pub(crate) mod delayed_warning;
 pub mod files;
 #[doc(hidden)]
+pub mod marks;
+#[doc(hidden)]
 pub mod metrics;
 pub mod open_files;
 pub(crate) mod pause_detector;

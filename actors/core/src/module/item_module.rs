@@ -364,6 +364,7 @@ impl<M: ItemModule> Vnode for OfItems<M> {
             ItemsCommand::Run { key, name, body, asked_at, is_again } => {
                 match Runs::<M>::command_named(&name) {
                     Some(run) => {
+                        turn.begin_command(&key, &name, &body).map_err(ItemsError::Quarantined)?;
                         let stamps = if is_again {
                             Stamps::Repeated(asked_at)
                         } else {

@@ -27,7 +27,7 @@ const JOB: u8 = b'j';
 const DUE: u8 = b'w';
 const FAILING: u8 = b'x';
 
-/// The time limit of one attempt.
+/// The time limit of one attempt, unless an effect has its own.
 pub const ATTEMPT_WITHIN: Duration = Duration::from_secs(10);
 /// How long a claim lasts. After that, the attempt counts as lost.
 const CLAIM_LASTS_MS: u64 = 15_000;
@@ -48,6 +48,10 @@ const BODY_BYTES_MAX: usize = 1024 * 1024;
 pub trait Effect: Serialize + DeserializeOwned + Send + 'static {
     /// Names the effect in stored data, for good.
     const NAME: &'static str;
+    /// The time limit of one attempt: ten seconds by default, and up to an hour.
+    const TIMEOUT: Duration = ATTEMPT_WITHIN;
+    /// After so many failed attempts it is given up: 1 to 32.
+    const ATTEMPTS: u32 = ATTEMPTS_MAX;
 }
 
 /// A message with the module and the key that it is for. `ItemModule::to` and `ActorModule::to` create one.
@@ -78,6 +82,12 @@ impl Outgoing {
             Ok(Action { service: service.to_owned(), key: key.into(), name, body: body.into() })
         };
         Self(action())
+    }
+
+    /// What a job with it does, or why it cannot be sent.
+    #[doc(hidden)]
+    pub fn into_action(self) -> Result<Action, String> {
+        self.0
     }
 
     /// The start of an effect.
@@ -118,6 +128,10 @@ impl JobName {
     /// The name of the timer; `None` for other jobs.
     pub fn timer(&self) -> Option<String> {
         self.name.strip_prefix(b"t").map(|name| String::from_utf8_lossy(name).into_owned())
+    }
+
+    pub(crate) fn is_timer(&self) -> bool {
+        self.name.starts_with(b"t")
     }
 
     /// The key of the job's row.
@@ -203,7 +217,7 @@ impl Job {
 
     /// Whether it is a timer, which later calls can replace.
     pub fn is_timer(&self) -> bool {
-        self.name.name.starts_with(b"t")
+        self.name.is_timer()
     }
 
     /// The same timer, so that it replaces `other`.
@@ -239,7 +253,27 @@ impl Job {
 
     /// Whether it has had all its attempts.
     pub fn is_given_up(&self) -> bool {
-        self.attempts >= ATTEMPTS_MAX && self.due_ms == u64::MAX
+        (self.attempts >= ATTEMPTS_MAX || self.error.is_some()) && self.due_ms == u64::MAX
+    }
+
+    /// The job without further attempts.
+    #[doc(hidden)]
+    pub fn given_up(self) -> Self {
+        debug_assert!(self.error.is_some(), "only a job that has failed is given up");
+        Self { due_ms: u64::MAX, ..self }
+    }
+
+    /// The job while a long attempt goes on.
+    #[doc(hidden)]
+    pub fn renewed(self, now_ms: u64) -> Self {
+        Self { step: self.step.saturating_add(1), due_ms: now_ms.saturating_add(CLAIM_LASTS_MS), ..self }
+    }
+
+    /// An effect that has ended becomes the message with its answer. The id stays, so the receiver recognizes the
+    /// answer of a second run.
+    #[doc(hidden)]
+    pub fn answered(self, now_ms: u64, answer: Action) -> Self {
+        Self { error: None, action: Some(answer), ..self.retried(now_ms) }
     }
 
     /// The job after an attempt that has succeeded, or when it is dropped.

@@ -336,6 +336,12 @@ pub trait Host {
     fn renew_actor(&mut self) -> bool {
         false
     }
+    /// The rest of the turn runs a command of the module's author. The error says why it may not.
+    #[doc(hidden)]
+    fn begin_command(&mut self, key: &[u8], name: &str, arguments: &[u8]) -> Result<(), String> {
+        let _ = (key, name, arguments);
+        Ok(())
+    }
 }
 
 /// One uninterrupted run of a command at a vnode. It gives access to the host and collects the effects of the command.
@@ -415,6 +421,10 @@ impl<'a, V: Vnode> Turn<'a, V> {
     /// See [`Host::stamp_above`].
     pub fn stamp_above(&mut self, above: HybridTime) -> Stamp {
         self.host.stamp_above(above)
+    }
+
+    pub(crate) fn begin_command(&mut self, key: &[u8], name: &str, arguments: &[u8]) -> Result<(), String> {
+        self.host.begin_command(key, name, arguments)
     }
 
     /// See [`Host::dot`].

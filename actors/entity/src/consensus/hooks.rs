@@ -24,6 +24,7 @@ use ringwork_runtime::backup::Page;
 use ringwork_runtime::context::groups::{self, Eventually, Groups};
 use ringwork_runtime::net::{Responder, families};
 use ringwork_runtime::platform::metrics::Metrics;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
@@ -32,6 +33,8 @@ use tokio::sync::oneshot;
 /// How often a stopping node looks whether it has passed its leaderships on, and how many times.
 const STOP_POLL: Duration = Duration::from_millis(20);
 const STOP_POLLS_MAX: usize = 100;
+/// A leader renews what it has found, so older findings are of groups that have moved.
+const STRANGERS_COUNT_FOR: Duration = Duration::from_secs(10);
 
 fn eventually<T>(work: impl Future<Output = Result<T, EntityError>> + 'static) -> Eventually<T> {
     Box::pin(work.map_err(|error| error.to_string()))
@@ -187,7 +190,10 @@ impl Groups for Consensus {
         });
         let obstacles =
             self.obstacle(self.local.node.ring.load().state()).into_iter().chain(self.unconfirmed_copy());
-        found.chain(obstacles.map(|why| (true, why))).collect()
+        found
+            .chain(obstacles.map(|why| (true, why)))
+            .chain(self.strangers().map(|why| (false, why)))
+            .collect()
     }
 
     fn add_metrics(&self, metrics: &mut Metrics) {
@@ -265,6 +271,22 @@ impl Consensus {
         self.local.submit(logs, writes, true, || {})?;
         node.storage.barrier(true).await?;
         Ok(true)
+    }
+
+    /// Names the entities that have stored keys, and are not in this program.
+    fn strangers(&self) -> Option<String> {
+        let now = self.local.node.clock.moment();
+        let mut strangers = locked(&self.local.strangers);
+        strangers.retain(|_, (_, seen_at)| now < *seen_at + STRANGERS_COUNT_FOR);
+
+        let names =
+            Vec::from_iter(BTreeSet::from_iter(strangers.values().flat_map(|(names, _)| names.clone())));
+        let first = names.first()?;
+        Some(format!(
+            "keys of {} are stored, and the program has no such entity. If it was renamed, add \
+             `formerly = \"{first}\"` to it; otherwise see 'entities keys {first}' and 'entities delete'",
+            names.join(" and ")
+        ))
     }
 
     /// Whether this is a single node without groups. An operator's question should not create them.

@@ -8,8 +8,9 @@ use crate::disk::{
 };
 use crate::host::Stored;
 use crate::local::{Local, MakeShared, Summary};
-use crate::method::Method;
+use crate::method::Kind;
 use crate::mutant::{Mutant, planted};
+use crate::placement;
 use crate::protocol::Creation;
 use crate::raft::Replica;
 use crate::raft::message::{Position, Record};
@@ -36,18 +37,21 @@ pub(super) type Failure = Box<dyn Error + Send + Sync>;
 /// The entities and shared values of a program.
 #[derive(Default)]
 pub(crate) struct Registry {
-    pub(crate) entities: Vec<(&'static str, &'static [Method])>,
+    pub(crate) entities: Vec<Kind>,
     pub(crate) shared: Vec<MakeShared>,
 }
 
 impl GroupsBuilder for Registry {
+    fn features(&self) -> Vec<String> {
+        Vec::from_iter(placement::feature_of_versions(self.entities.iter().map(|kind| kind.version)))
+    }
+
     fn open(self: Box<Self>, start: GroupsStart) -> Result<Arc<dyn Groups>, String> {
         let GroupsStart { node, is_torn, is_copy, scrub_interval, scrub_bytes_per_second, .. } = start;
         let mut names = BTreeSet::from_iter(backup::services(&node));
         // A module named `entities` would have the same files in a backup.
-        if let Some(name) =
-            self.entities.iter().map(|(name, _)| *name).chain(["entities"]).find(|name| !names.insert(name))
-        {
+        let own = self.entities.iter().flat_map(|kind| BTreeSet::from([kind.name, kind.present_name]));
+        if let Some(name) = own.chain(["entities"]).find(|name| !names.insert(name)) {
             return Err(format!("the name {name} is taken; give each entity and module a name of its own"));
         }
         let seed = u64::from_be_bytes(node.randomness.bytes().map_err(|error| error.to_string())?);
@@ -60,7 +64,8 @@ impl GroupsBuilder for Registry {
             });
             let local = Local {
                 caller: Arc::new(Caller::new(node.clone(), serve_here)),
-                entities: BTreeMap::from_iter(self.entities),
+                entities: BTreeMap::from_iter(self.entities.iter().map(|kind| (kind.name, *kind))),
+                strangers: Default::default(),
                 shared: self.shared,
                 summaries: Mutex::new(vec![Summary::default(); node.spawner.shard_count()]),
                 draw: Mutex::new(Draw::from_seed(seed)),

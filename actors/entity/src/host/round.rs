@@ -14,7 +14,7 @@ use ringwork_core::module::store::Write;
 use ringwork_core::wire::{WireError, codec};
 use ringwork_runtime::net::{Channel, families};
 use std::collections::{BTreeMap, BTreeSet};
-use std::rc::Rc;
+use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
@@ -175,7 +175,10 @@ impl Host {
             replica.doubt(situation.now);
         }
         if self.surroundings.may_vote {
-            replica.tick(situation, group.leader.as_ref().is_some_and(Leader::is_busy));
+            // A leader of an earlier version makes way even if that interrupts something.
+            let version = |node| self.versions.0.get(node);
+            let is_current = version(&self.local.node.id) >= group.intended.first().and_then(version);
+            replica.tick(situation, is_current && group.leader.as_ref().is_some_and(Leader::is_busy));
         }
 
         let mut next_tick = if replica.is_active() { ACTIVE_TICK } else { IDLE_TICK };
@@ -251,7 +254,7 @@ impl Host {
         let term = replica.term();
         let postbox = self.postbox.clone();
         let notify =
-            Rc::new(move |completion| postbox.post_control(Event::Completion { group, term, completion }));
+            Arc::new(move |completion| postbox.post_control(Event::Completion { group, term, completion }));
 
         match Leader::new(self.local.clone(), self.shared.clone(), group, term, rows.clone(), notify) {
             Ok(mut new) => {

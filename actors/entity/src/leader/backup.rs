@@ -93,6 +93,7 @@ impl Leader {
             (RestoreStep::Finish, Some(false)) => {
                 self.restore = Some(Restore { backup, is_finished: true });
                 self.receipts.begin_grace(self.now());
+                self.survey.look_again(self.now());
             }
             (RestoreStep::Write(rows), Some(false)) => {
                 if let Some(refusal) = groups::without_space(&self.local.node) {

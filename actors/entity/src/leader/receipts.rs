@@ -9,7 +9,7 @@ use crate::rows::{self, Address, CALL_RECEIPT, EXPIRY, HORIZON, MESSAGE_RECEIPT,
 use bytes::Bytes;
 use ringwork_core::clock::hybrid::HybridTime;
 use ringwork_core::knobs;
-use ringwork_core::module::store::StoreError;
+use ringwork_core::module::store::{KeyRange, StoreError};
 use ringwork_core::wire::blob::Blob;
 use ringwork_runtime::platform::time::Moment;
 use std::collections::BTreeMap;
@@ -160,6 +160,9 @@ impl Leader {
         } else if address.is_foreign_receipt(row) && self.now() < self.receipts.since + MESSAGE_GRACE {
             let later_ms = self.now_ms() + MESSAGE_GRACE.as_millis() as u64;
             changes.insert(rows::at_time(EXPIRY, later_ms, row), Some(Bytes::new()));
+        } else if address.is_of_inner_calls(row) {
+            let record = self.pending.candidates(&KeyRange::prefix(row), usize::MAX)?;
+            changes.extend(record.into_iter().map(|row| (row, None)));
         } else {
             changes.insert(Bytes::copy_from_slice(row), None);
         }

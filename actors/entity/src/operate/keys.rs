@@ -1,9 +1,9 @@
-//! Lists the keys of an entity, and shows one.
+//! Lists the keys of an entity, and shows or repairs one.
 
-use crate::caller::Caller;
+use crate::caller::{Caller, WITHIN};
 use crate::disk::{GroupId, parse};
 use crate::error::EntityError;
-use crate::protocol::Read;
+use crate::protocol::{Call, Identity, Read, Task};
 use crate::rows::{self, Address};
 use futures_util::{StreamExt, TryStreamExt, stream};
 use ringwork_core::wire::blob::Blob;
@@ -29,6 +29,8 @@ pub(crate) struct EntityKey {
     leader: Option<String>,
     /// All stored fields; null if the key has no state.
     state: serde_json::Value,
+    /// The version of the entity that has stored the state.
+    version: Option<u32>,
     bytes: usize,
     newest_event: u64,
     /// The names of the first thousand.
@@ -80,8 +82,21 @@ pub(crate) async fn show(caller: &Arc<Caller>, address: &Address) -> Result<Enti
         group,
         leader: caller.known_leader(group).map(|node| caller.names(&[node])),
         state: state.as_deref().map(crate::state::shown).unwrap_or_default(),
+        version: state.as_deref().map(|state| crate::state::split(state).0),
         bytes: state.map_or(0, |state| state.len()),
         newest_event: newest.as_deref().map_or(Ok(0), parse)?,
         timers: timers.iter().map(|row| String::from_utf8_lossy(&row[name_at..]).into_owned()).collect(),
     })
+}
+
+/// Runs one of the methods of operators. It waits for its turn like any other call.
+pub(crate) async fn repair(
+    caller: &Arc<Caller>,
+    address: Address,
+    method: &str,
+    arguments: Blob,
+) -> Result<(), EntityError> {
+    let (group, identity) = (caller.group_of(&address), Identity::Call(caller.new_id()));
+    let call = Call { address, method: method.to_owned(), arguments, user: None, identity };
+    caller.run(group, Task::Call(call), WITHIN).await.map(drop)
 }

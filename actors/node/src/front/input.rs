@@ -63,15 +63,35 @@ impl Query {
     /// Parses the request's query. Parameters other than `own` and the quorum's are refused, and so are
     /// doubled ones.
     pub fn parse(request: &HttpRequest, own: &[&'static str]) -> Result<Self, Problem> {
-        Self::parse_known(request, &[own, &QUORUM_PARAMETERS])
+        Self::parse_known(request, &[own, &QUORUM_PARAMETERS], &[])
     }
 
     /// Like `parse`, for routes without quorum parameters.
     pub fn parse_only(request: &HttpRequest, own: &[&'static str]) -> Result<Self, Problem> {
-        Self::parse_known(request, &[own])
+        Self::parse_known(request, &[own], &[])
     }
 
-    fn parse_known(request: &HttpRequest, known: &[&[&'static str]]) -> Result<Self, Problem> {
+    /// Like `parse_only`, with further parameters that may be given several times.
+    #[doc(hidden)]
+    pub fn parse_with_lists(
+        request: &HttpRequest,
+        own: &[&'static str],
+        lists: &[&'static str],
+    ) -> Result<Self, Problem> {
+        Self::parse_known(request, &[own, lists], lists)
+    }
+
+    /// All values of a parameter.
+    #[doc(hidden)]
+    pub fn all(&self, name: &str) -> Vec<&str> {
+        self.0.iter().filter(|(known, _)| *known == name).map(|(_, value)| value.as_str()).collect()
+    }
+
+    fn parse_known(
+        request: &HttpRequest,
+        known: &[&[&'static str]],
+        lists: &[&str],
+    ) -> Result<Self, Problem> {
         let all = || known.iter().copied().flatten();
         let raw = request.query_string();
         let mut found: Vec<(&'static str, String)> = Vec::new();
@@ -90,7 +110,7 @@ impl Query {
                 let detail = format!("unknown query parameter {shown:?}; known here: {list}");
                 return Err(Problem::bad_request("unknown-parameter", detail));
             };
-            if found.iter().any(|(name, _)| name == known) {
+            if !lists.contains(known) && found.iter().any(|(name, _)| name == known) {
                 let detail = format!("the query parameter {known} is given twice");
                 return Err(Problem::bad_request("doubled-parameter", detail));
             }

@@ -74,6 +74,18 @@ pub(crate) struct Listeners {
     pub(crate) of_modules: Vec<(TcpListener, Serve)>,
 }
 
+impl Listeners {
+    /// The same sockets, for a second server.
+    pub(crate) fn try_clone(&self) -> io::Result<Self> {
+        let of_module = |(listener, serve): &(TcpListener, Serve)| Ok((listener.try_clone()?, serve.clone()));
+        Ok(Self {
+            clients: self.clients.try_clone()?,
+            operators: self.operators.as_ref().map(TcpListener::try_clone).transpose()?,
+            of_modules: self.of_modules.iter().map(of_module).collect::<io::Result<_>>()?,
+        })
+    }
+}
+
 /// Serves a connection from this address until it ends. The client learns of a failure by that end.
 type ServeHttp<Io> = Rc<dyn Fn(Connection<Io>, Option<SocketAddr>) -> LocalBoxFuture<'static, ()>>;
 

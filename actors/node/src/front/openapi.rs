@@ -156,6 +156,34 @@ impl Operation<'_> {
     }
 }
 
+/// Writes `{}` for each schema `true`. Both allow any value, but generators of clients refuse the second.
+fn spell_out_schemas(value: &mut Value, is_schema: bool) {
+    match value {
+        Value::Bool(true) if is_schema => *value = json!({}),
+        Value::Array(elements) => {
+            elements.iter_mut().for_each(|element| spell_out_schemas(element, is_schema))
+        }
+        Value::Object(fields) => {
+            for (name, value) in fields {
+                match (name.as_str(), value) {
+                    ("default" | "const" | "enum" | "examples", _) if is_schema => {}
+                    ("schemas" | "properties", Value::Object(schemas)) => {
+                        schemas.values_mut().for_each(|schema| spell_out_schemas(schema, true));
+                    }
+                    (
+                        "schema" | "contentSchema" | "items" | "prefixItems" | "anyOf" | "oneOf" | "allOf",
+                        value,
+                    ) => {
+                        spell_out_schemas(value, true);
+                    }
+                    (_, value) => spell_out_schemas(value, false),
+                }
+            }
+        }
+        _ => {}
+    }
+}
+
 fn document() -> Value {
     let settings =
         || SchemaSettings::draft2020_12().with(|it| it.definitions_path = "/components/schemas".into());
@@ -180,7 +208,7 @@ fn document() -> Value {
         "required": ["type", "title", "status", "detail", "code"],
         "properties": { "type": word, "title": word, "status": number(400, 599), "detail": word, "code": word },
     });
-    json!({
+    let mut document = json!({
         "openapi": "3.1.0",
         "info": {
             "title": "ringwork",
@@ -200,7 +228,9 @@ fn document() -> Value {
                 "token": { "type": "http", "scheme": "bearer" },
             },
         },
-    })
+    });
+    spell_out_schemas(&mut document, false);
+    document
 }
 
 pub(crate) async fn answer() -> HttpResponse {

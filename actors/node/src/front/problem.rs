@@ -7,6 +7,7 @@ use actix_web::http::StatusCode;
 use actix_web::http::header::{ALLOW, CONTENT_TYPE, HeaderName, RETRY_AFTER, UPGRADE, WWW_AUTHENTICATE};
 use actix_web::{HttpResponse, ResponseError, web};
 use ringwork_core::listing::state::CoverageFailure;
+use ringwork_core::module::quarantine::QUARANTINED;
 use ringwork_core::routing::quorum::{ImpossibleQuorum, Refusal, Verdict};
 use ringwork_runtime::cluster::administration::AdministrationRefusal;
 use ringwork_runtime::request::{CallError, ReadFailure, WriteResult};
@@ -233,6 +234,11 @@ impl Problem {
     /// 503: nothing was written, nothing will be.
     pub fn refused(refusal: &Refusal) -> Self {
         let code = match refusal {
+            // It stays until an operator acts, so there is no Retry-After.
+            Refusal::Unavailable(why) if why.starts_with(QUARANTINED) => {
+                let detail = format!("{why}{NOTHING_WRITTEN}");
+                return Self::new(StatusCode::SERVICE_UNAVAILABLE, "quarantined", "Refused", detail);
+            }
             Refusal::Overloaded => "overloaded",
             Refusal::Stopping => "stopping",
             Refusal::Unavailable(_) => "unavailable",

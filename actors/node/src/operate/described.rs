@@ -3,7 +3,7 @@
 use super::admin::{self, handoff, revocation, setting, user};
 use super::backup::last::LastBackup;
 use super::backup::routes as backup;
-use super::{compact, health, history, outbox, overview};
+use super::{compact, health, history, outbox, overview, quarantine};
 use crate::front::openapi::{Api, Described, number, text};
 use ringwork_core::limits::{N_VAL_MAX, ROUTING_KEY_BYTES_MAX, SERVICE_NAME_BYTES_MAX};
 use ringwork_runtime::backup::PAGE_BYTES_MAX;
@@ -105,6 +105,11 @@ fn transfers(api: &mut Api) {
     let retry = api.route("POST /admin/outbox/retry", "Tries one of them again, or all");
     retry.may_take::<outbox::RetryBody>().answers::<FailingJobs>(200);
     api.route("POST /admin/outbox/drop", "Drops one").takes::<outbox::DropBody>().answers::<FailingJobs>(200);
+
+    use quarantine::{QuarantinedCalls, ReleaseBody};
+    api.route("GET /admin/quarantine", "The calls that have ended a node").answers::<QuarantinedCalls>(200);
+    let release = api.route("POST /admin/quarantine/release", "Lets one of them run again, or all");
+    release.may_take::<ReleaseBody>().answers::<QuarantinedCalls>(200);
 }
 
 fn data(api: &mut Api) {

@@ -17,7 +17,8 @@ use std::net::SocketAddr;
 const HELP: &str = "\
 A problem needs action now, and makes the exit code 1. A warning can wait. One node is asked, and it
 asks the others.";
-const CHECKS: [&str; 7] = ["members", "placement", "limits", "clocks", "disks", "certificates", "security"];
+const CHECKS: [&str; 8] =
+    ["members", "placement", "limits", "clocks", "disks", "certificates", "security", "methods"];
 /// With fewer open files a node takes few connections.
 const OPEN_FILES_MIN: u64 = 8192;
 /// Beyond the first offset, writes through two nodes can seem out of order. Beyond the second, a node corrects its
@@ -25,6 +26,8 @@ const OPEN_FILES_MIN: u64 = 8192;
 const CLOCK_OFFSETS_MS: [u64; 2] = [200, 1000];
 /// The days before a certificate expires that give a warning, and a problem.
 const EXPIRY_DAYS: [u64; 2] = [30, 7];
+/// The ages of the oldest due job that give a warning, and a problem.
+const BACKLOG_AGES_MS: [u64; 2] = [3000, 600_000];
 
 /// Arguments of `ringwork doctor`.
 #[derive(clap::Args)]
@@ -217,6 +220,36 @@ impl Findings {
         }
     }
 
+    fn check_methods(&mut self, overview: &Overview) {
+        for found in &overview.blocking {
+            let advice = "after runtime.blocking_timeout the node ends, and the call is put into quarantine";
+            self.add("methods", true, found.clone(), advice);
+        }
+        for found in &overview.quarantined {
+            let advice = "correct the program, and run 'ringwork quarantine release'";
+            self.add("methods", true, format!("in quarantine: {found}"), advice);
+        }
+    }
+
+    fn check_backlogs(&mut self, name: &str, report: &Report) {
+        for backlog in report.backlogs.iter().filter(|it| it.oldest_age_ms >= BACKLOG_AGES_MS[0]) {
+            let found = format!(
+                "at {name}, {} for a place; the oldest is of {} {:?}, and has been due for {} s",
+                counted(
+                    backlog.jobs as usize,
+                    "timer, message or effect waits",
+                    "timers, messages or effects wait"
+                ),
+                backlog.module,
+                backlog.key,
+                backlog.oldest_age_ms / 1000
+            );
+            let advice =
+                "a receiver or an effect is slow; 'ringwork outbox list' shows the attempts that fail";
+            self.add("methods", backlog.oldest_age_ms >= BACKLOG_AGES_MS[1], found, advice);
+        }
+    }
+
     fn check_security(&mut self, name: &str, report: &Report, now_ms: u64) {
         let days_left = report.certificate_expires_s.map(|at_s| at_s.saturating_sub(now_ms / 1000) / 86_400);
         if let Some(days) = days_left.filter(|days| *days < EXPIRY_DAYS[0]) {
@@ -236,7 +269,9 @@ fn examine(overview: &Overview, ring: &RingStatus) -> Vec<Finding> {
     let mut findings = Findings::default();
     findings.check_members(overview);
     findings.check_placement(overview, ring);
+    findings.check_methods(overview);
     for (name, report) in &overview.reports {
+        findings.check_backlogs(name, report);
         findings.check_limits(name, report);
         findings.check_machine(name, report);
         findings.check_disk(name, &report.disk_state);

@@ -28,6 +28,7 @@ pub(crate) fn of(state: &AppState) -> Metrics {
     core.repair.add_metrics(&mut metrics);
     state.module::<Arc<Replication>>().iter().for_each(|links| links.add_metrics(&mut metrics));
     failing::add_metrics(core, &mut metrics);
+    super::quarantine::add_metrics(core, &mut metrics);
     metrics
         .gauge("actor_entries_unreadable", "Stored entries that the actors cannot read.")
         .set(core.entries_unreadable());

@@ -13,6 +13,7 @@ use futures_util::future::{OptionFuture, join, join_all};
 use ringwork_core::gossip::detector::Availability;
 use ringwork_core::wire::codec;
 use ringwork_runtime::cluster::administration::{ClusterStatus, TransferStatus};
+use ringwork_runtime::context::backlog::Backlog;
 use ringwork_runtime::platform::{open_files, process};
 use ringwork_runtime::replication::Replication;
 use ringwork_runtime::replication::status::ReplicationStatus;
@@ -44,6 +45,12 @@ pub(crate) struct Overview {
     pub(crate) reports: BTreeMap<String, Report>,
     /// Null if the cluster never had to do with a link.
     pub(crate) replication: Option<ReplicationStatus>,
+    /// The calls in quarantine, in words.
+    #[serde(default)]
+    pub(crate) quarantined: Vec<String>,
+    /// The calls that block a thread of a member now, in words.
+    #[serde(default)]
+    pub(crate) blocking: Vec<String>,
 }
 
 /// What a node says about itself. Nodes send it as JSON, so that it can gain fields.
@@ -73,6 +80,8 @@ pub(crate) struct Report {
     pub(crate) entries_unreadable: u64,
     /// What is wrong with the groups of entities, each with whether it needs action now. Null without entities.
     pub(crate) entities: Option<Vec<(bool, String)>>,
+    /// The timers, messages and effects that are due, and wait for a place.
+    pub(crate) backlogs: Vec<Backlog>,
     /// The requests that this node has received, by module.
     pub(crate) modules: BTreeMap<String, ModuleTraffic>,
     /// The transfers out of this node that run, and the number of those that wait.
@@ -122,6 +131,7 @@ fn report(state: &AppState) -> Report {
         vnodes_resting: core.resting.all().len(),
         entries_unreadable: core.entries_unreadable(),
         entities: core.groups().map(|groups| groups.findings()),
+        backlogs: core.backlogs(),
         modules: state.modules.traffic.by_module(),
         transfers: handoff.running,
         transfers_waiting: handoff.waiting.len(),
@@ -165,5 +175,7 @@ pub(super) async fn answer(state: web::Data<AppState>, request: HttpRequest) -> 
         latency_bounds_seconds: BOUNDS_SECONDS.to_vec(),
         reports,
         replication,
+        quarantined: core.quarantined().iter().map(ToString::to_string).collect(),
+        blocking: core.blocking_calls(),
     }))
 }

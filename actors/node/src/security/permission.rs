@@ -209,7 +209,9 @@ pub(super) fn of(classify: &[Classify], method: &Method, path: &str) -> Needed {
         ["admin", "users" | "revocations", ..] => Needed::new("admin.users", &[]),
         ["admin", "backup", ..] => Needed::new("admin.backup", &[]),
         ["admin", "replication", "receive"] => Needed::new("admin.replicate", &[]),
-        ["admin", "restore", "items" | "entities"] => Needed::new("admin.restore", &[]),
+        ["admin", "restore", "items"] | ["admin", "restore", "entities", ..] => {
+            Needed::new("admin.restore", &[])
+        }
         // The metadata has the users.
         ["admin", "restore", ..] => Needed::new("admin.users", &[]),
         ["openapi.json"] if reads => Needed::login(),

@@ -12,6 +12,7 @@ use super::supervision::{Inbox, Work};
 use super::{ActorModule, Call, Hosted, OfActor, name_of};
 use crate::context::node_core::NodeCore;
 use crate::partition::vnode::{Notice, PendingCall};
+use crate::platform::marks::{Mark, Patience};
 use actix::{ActorContext, ActorFuture, AsyncContext, Context};
 use awaiting::{Hold, SuspendedHandler};
 use ringwork_core::module::call_id::CallId;
@@ -21,6 +22,7 @@ use ringwork_core::module::entries::{
 use ringwork_core::module::item::order::Ordered;
 use ringwork_core::module::item::type_name;
 use ringwork_core::module::outbox::{JobName, Starter};
+use ringwork_core::module::quarantine::MethodCall;
 use ringwork_core::routing::quorum::Refusal;
 use ringwork_core::wire::blob::Blob;
 use std::cell::{Cell, RefCell};
@@ -75,6 +77,23 @@ struct Open<A: ActorModule> {
     mode: Mode,
     answer: Answer<Hosted<A>>,
     awaited: PendingCall<OfActor<A>>,
+}
+
+/// The message of a handler, as the quarantine knows it.
+#[derive(Clone, Copy)]
+struct Called {
+    name: &'static str,
+    digest: u64,
+}
+
+impl Called {
+    fn at<A: ActorModule>(self, key: &[u8]) -> MethodCall<'_> {
+        MethodCall::new(A::SERVICE, key, self.name, self.digest)
+    }
+
+    fn mark<A: ActorModule>(self, key: &[u8]) -> Mark {
+        Mark::set(self.at::<A>(key), if A::BLOCKS { Patience::OwnThread } else { Patience::Replicated })
+    }
 }
 
 /// Timers with their versions.
@@ -275,6 +294,11 @@ impl<A: ActorModule> Dispatcher<A> {
             let why = format!("its release of {} has no message {:?}", A::SERVICE, head.name);
             return open.awaited.refuse(Refusal::Unavailable(why));
         };
+        let called = Called { name: handles.name, digest: MethodCall::digest(&head.body) };
+        if let Err(barred) = self.node().admit(called.at::<A>(&head.key)) {
+            return open.awaited.refuse(Refusal::Unavailable(barred.why));
+        }
+
         let number = self.last_number.get() + 1;
         let shared = open.shared.clone();
         self.last_number.set(number);
@@ -282,10 +306,14 @@ impl<A: ActorModule> Dispatcher<A> {
 
         let key = String::from_utf8_lossy(&head.key).into_owned();
         let call = Call { message: &*head.body, key, id: head.id, now_ms: head.now_ms, shared };
-        match self.watched(&head.key, head.mode, actor, |actor| (handles.start)(call, actor, ctx)) {
+        let start = |actor: &mut A| {
+            let _mark = called.mark::<A>(&head.key);
+            (handles.start)(call, actor, ctx)
+        };
+        match self.watched(&head.key, head.mode, actor, start) {
             Ok(Ok(Started::Replied(handled))) | Err(handled) => self.end(number, handled, actor),
-            Ok(Ok(Started::Waiting(reply))) => self.suspend(number, reply, false, actor, ctx),
-            Ok(Ok(Started::Spawned(reply))) => self.suspend(number, reply, true, actor, ctx),
+            Ok(Ok(Started::Waiting(reply))) => self.suspend(number, called, reply, false, actor, ctx),
+            Ok(Ok(Started::Spawned(reply))) => self.suspend(number, called, reply, true, actor, ctx),
             Ok(Err(why)) => {
                 _ = self
                     .open

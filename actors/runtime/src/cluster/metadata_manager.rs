@@ -291,6 +291,7 @@ impl MetadataManager {
         if let Some(certificates) = &self.certificates {
             certificates.set_revocations(Revocations::of(&published));
         }
+        self.node.modules.quarantine.follow(&published);
         self.node.metadata.publish(published.clone(), active);
         if let Some(settings) = self.node.metadata.settings() {
             settings.apply(&published, self.node.id);

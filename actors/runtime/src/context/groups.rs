@@ -73,6 +73,11 @@ pub trait Groups: Any + Send + Sync {
 
 /// Collects entities while a node is built.
 pub trait GroupsBuilder: Any {
+    /// What the node tells the other members about its entities, beside its features.
+    fn features(&self) -> Vec<String> {
+        Vec::new()
+    }
+
     /// Reads the groups from the store.
     fn open(self: Box<Self>, start: GroupsStart) -> Result<Arc<dyn Groups>, String>;
 }

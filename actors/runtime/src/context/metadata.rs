@@ -182,7 +182,8 @@ pub async fn change(
     changed
 }
 
-async fn change_here(
+/// Changes the metadata of this node, without waiting for others. They get the change by gossip.
+pub(crate) async fn change_here(
     node: &NodeCore,
     change: impl FnOnce(&mut Metadata, At) -> Result<(), AdministrationRefusal> + Send + 'static,
 ) -> Result<Arc<Metadata>, AdministrationRefusal> {

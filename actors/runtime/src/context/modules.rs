@@ -1,15 +1,17 @@
 //! The modules and effects of a node, so that one module can reach another. The node keeps them alive; these references
 //! do not.
 
+use crate::context::backlog::Backlogs;
 use crate::context::groups::Groups;
 use crate::context::links::Links;
+use crate::context::quarantine::Quarantine;
 use crate::context::tells::Tells;
 use crate::platform::post::Later;
 use arc_swap::ArcSwapOption;
 use bytes::Bytes;
 use ringwork_core::cluster::membership::Ownership;
 use ringwork_core::ids::Partition;
-use ringwork_core::module::outbox::{Delivery, Job};
+use ringwork_core::module::outbox::{Action, Delivery, Job};
 use ringwork_core::ring::RingSize;
 use ringwork_core::wire::blob::Blob;
 use serde::{Deserialize, Serialize};
@@ -17,9 +19,23 @@ use std::any::Any;
 use std::collections::BTreeMap;
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, OnceLock, Weak};
+use std::time::Duration;
 
-/// Carries out an effect. The error says why it has failed.
-pub(crate) type RunEffect = Box<dyn Fn(Delivery) -> Later<Result<(), String>> + Send + Sync>;
+/// The message with the result of an effect, if it has one. The error says why the attempt has failed.
+pub(crate) type Attempted = Result<Option<Action>, String>;
+
+/// Carries out an effect that a key has started.
+pub(crate) type RunEffect = Box<dyn Fn(&[u8], Delivery) -> Later<Attempted> + Send + Sync>;
+/// Makes the message that tells a key why its effect was given up.
+pub(crate) type AnswerFailure = Box<dyn Fn(&[u8], &Action, String) -> Result<Action, String> + Send + Sync>;
+
+/// An effect without its type.
+pub(crate) struct HostedEffect {
+    pub(crate) run: RunEffect,
+    pub(crate) answer_failure: Option<AnswerFailure>,
+    pub(crate) timeout: Duration,
+    pub(crate) attempts: u32,
+}
 
 /// Items of one replica, in the order of their keys.
 #[derive(Default, Serialize, Deserialize)]
@@ -59,11 +75,13 @@ pub(crate) trait Reachable: Any + Send + Sync {
 #[derive(Default)]
 pub(crate) struct Modules {
     pub(crate) services: OnceLock<BTreeMap<&'static str, Weak<dyn Reachable>>>,
-    pub(crate) effects: OnceLock<BTreeMap<&'static str, RunEffect>>,
+    pub(crate) effects: OnceLock<BTreeMap<&'static str, HostedEffect>>,
     /// The attempts of jobs that this node has made, those that failed, and the jobs that it has given up.
     pub(crate) attempts: AtomicU64,
     pub(crate) failures: AtomicU64,
     pub(crate) given_up: AtomicU64,
+    pub(crate) backlogs: Backlogs,
+    pub(crate) quarantine: Quarantine,
     /// The stored entries that the running actors cannot read.
     pub(crate) entries_unreadable: AtomicU64,
     /// The messages to actors that this node still has to deliver.
@@ -76,6 +94,10 @@ pub(crate) struct Modules {
 impl Modules {
     pub(crate) fn named(&self, service: &str) -> Option<Arc<dyn Reachable>> {
         self.services.get()?.get(service)?.upgrade()
+    }
+
+    pub(crate) fn effect(&self, action: &Action) -> Option<&HostedEffect> {
+        self.effects.get()?.get(action.name.as_str()).filter(|_| action.service.is_empty())
     }
 
     pub(crate) fn all(&self) -> Vec<(&'static str, Arc<dyn Reachable>)> {

@@ -100,7 +100,10 @@ impl NodeCore {
             let sent: Sent = (service.to_owned(), body.into());
             let encode = |out: &mut Vec<u8>| codec::encode_into(&sent, out);
             let (family, version) = (families::MODULE, families::VERSION);
-            let call = network.call(node, Channel::Request, family, version, within, encode).await;
+            // The request connection may be on the thread that hangs. The questions of operators must not wait for it.
+            let is_stuck = service.starts_with('\0') && [self.id, node].iter().any(|it| self.is_blocked(*it));
+            let channel = if is_stuck { Channel::Control } else { Channel::Request };
+            let call = network.call(node, channel, family, version, within, encode).await;
             call.map(|incoming| incoming.body).map_err(|error| error.to_string())
         });
         let answer = answer.await.map_err(|_| failed("the time is over".to_owned()))?.map_err(failed)?;

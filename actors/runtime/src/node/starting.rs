@@ -7,7 +7,9 @@ use super::identity::{Identity, NOWHERE};
 use super::keyspaces::{create_keyspaces, mark_hinted};
 use super::old_data::OldDataCheck;
 use super::wiring::{Parts, Wiring};
-use super::{Node, NodeBuilder, NodeOptions, ServiceStart, StartedService, certificate_care, healing};
+use super::{
+    Node, NodeBuilder, NodeOptions, ServiceStart, StartedService, certificate_care, healing, watchdog,
+};
 use crate::cluster::founding::{self, Seeds, find_cluster};
 use crate::cluster::gossip_agent::{GossipAgent, HealthCheck};
 use crate::cluster::joining::announce_address;
@@ -19,9 +21,10 @@ use crate::context::completeness::CompletenessState;
 use crate::context::groups::GroupsStart;
 use crate::context::handoff_monitor::HandoffMonitor;
 use crate::context::metadata::PublishedMetadata;
-use crate::context::modules::RunEffect;
+use crate::context::modules::HostedEffect;
 use crate::context::node_calls::NodeCalls;
 use crate::context::node_core::{NodeCore, Started};
+use crate::context::quarantine;
 use crate::context::repair_monitor::{RepairMonitor, RepairSettings};
 use crate::context::run_time_settings::{self, RunTimeSettings};
 use crate::handoff::manager::{HandoffContext, HandoffManager};
@@ -61,6 +64,7 @@ impl NodeBuilder {
         check_service_names(&self.services)?;
         let effects = effects_by_name(self.effects)?;
         let mut options = self.options;
+        options.features.extend(self.groups.iter().flat_map(|groups| groups.features()));
         let cluster_clock = ClusterClock::over(options.clock.clone());
         options.clock = Clock::of(cluster_clock.clone());
 
@@ -90,6 +94,7 @@ impl NodeBuilder {
         let core = build_core(&options, &directory.identity, new_run, &state, parts);
         let _ = core.checked_services.set(self.checks.iter().map(|check| check.service).collect());
         let _ = core.modules.effects.set(effects);
+        quarantine::answer(&core);
         let old_data = OldDataCheck::open(&core, directory.file("uptime"), forgets_after, last_run)?;
         let mut run_time_settings = self.settings;
         let services = start_services(&core, self.services, &mut run_time_settings).await?;
@@ -116,6 +121,7 @@ impl NodeBuilder {
         )
         .await?;
         wait_for_ring(&core).await?;
+        watchdog::take_up_last_report(&core, directory.file(watchdog::FILE)).await;
 
         let mut agent = None;
         if let Some(network) = network {
@@ -162,8 +168,8 @@ fn check_service_names(services: &[ServiceStart]) -> Result<(), StartError> {
 }
 
 fn effects_by_name(
-    effects: Vec<(&'static str, RunEffect)>,
-) -> Result<BTreeMap<&'static str, RunEffect>, StartError> {
+    effects: Vec<(&'static str, HostedEffect)>,
+) -> Result<BTreeMap<&'static str, HostedEffect>, StartError> {
     let mut by_name = BTreeMap::new();
     for (name, run) in effects {
         if by_name.insert(name, run).is_some() {

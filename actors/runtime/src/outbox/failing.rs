@@ -5,6 +5,7 @@ use crate::context::node_core::NodeCore;
 use futures_util::future::join_all;
 use ringwork_core::module::call_id::CallId;
 use ringwork_core::module::outbox::Job;
+use ringwork_core::module::quarantine::QUARANTINED;
 use ringwork_core::wire::{Wire, codec};
 use serde::{Deserialize, Serialize};
 use std::cmp::Reverse;
@@ -160,14 +161,30 @@ async fn carry_out(node: &NodeCore, Question { order, only }: Question) -> Faili
 
 /// Carries out an order in the whole cluster.
 pub async fn order(node: &NodeCore, order: Order) -> FailingJobs {
+    let only = match order {
+        Order::List | Order::Retry(None) => None,
+        Order::Retry(Some(id)) | Order::Drop(id) => Some(BTreeSet::from([id])),
+    };
+    order_for(node, order, only).await
+}
+
+/// Tries the jobs again that the quarantine has refused.
+#[doc(hidden)]
+pub async fn retry_quarantined(node: &NodeCore) -> FailingJobs {
+    let mut listed = order(node, Order::List).await;
+    listed.jobs.retain(|job| job.error.contains(QUARANTINED));
+    if listed.jobs.is_empty() {
+        return listed;
+    }
+    let ids = listed.jobs.iter().map(|job| job.id).collect();
+    FailingJobs { more: listed.more, ..order_for(node, Order::Retry(None), Some(ids)).await }
+}
+
+async fn order_for(node: &NodeCore, order: Order, only: Option<BTreeSet<CallId>>) -> FailingJobs {
     let ask = async |member, question: Question| {
         let answer = node.ask_node::<_, FailingJobs>(member, NAME, &question, ANSWER_WITHIN).await;
         let problem = |why: String| FailingJobs { problems: vec![why], ..Default::default() };
         (member, answer.unwrap_or_else(|error| problem(error.to_string())))
-    };
-    let only = match order {
-        Order::List | Order::Retry(None) => None,
-        Order::Retry(Some(id)) | Order::Drop(id) => Some(BTreeSet::from([id])),
     };
     let members: Vec<_> = node.ring.load().state().members().map(|(member, _)| member).collect();
     let list = |member| ask(member, Question { order: Order::List, only: only.clone() });
@@ -215,4 +232,11 @@ pub fn add_metrics(node: &NodeCore, metrics: &mut crate::platform::metrics::Metr
     for (name, help, value) in counters {
         metrics.counter(&format!("outbox_{name}"), help).set(value.load(Ordering::Relaxed));
     }
+
+    let backlogs = node.backlogs();
+    let help = "Timers, messages and effects that are due, and wait for a place on this node.";
+    metrics.gauge("outbox_due", help).set(backlogs.iter().map(|backlog| backlog.jobs).sum::<u64>());
+    let oldest_ms = backlogs.iter().map(|backlog| backlog.oldest_age_ms).max().unwrap_or(0);
+    let help = "For how long the oldest of them has been due.";
+    metrics.gauge("outbox_oldest_due_seconds", help).set(oldest_ms as f64 / 1000.0);
 }

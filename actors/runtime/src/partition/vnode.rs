@@ -17,6 +17,7 @@ use crate::context::node_core::NodeCore;
 use crate::partition::messages::{Asked, ReplyTo, Request, Task, VnodeAnswer};
 use crate::partition::service_core::ServiceCore;
 use crate::partition::vnode_master::{MasterMessage, VnodeMaster};
+use crate::platform::marks::{Mark, Patience};
 use crate::platform::post::{Postbox, Posted};
 use crate::platform::telemetry::Telemetry;
 use crate::platform::trace;
@@ -26,6 +27,7 @@ use ringwork_core::ids::{Dot, Partition};
 use ringwork_core::limits::LATER_COMMANDS_MAX;
 use ringwork_core::module::keyspace::{KeyspaceHost, Sealed, Sequence};
 use ringwork_core::module::outbox;
+use ringwork_core::module::quarantine::MethodCall;
 use ringwork_core::module::store::{StoreError, Write};
 use ringwork_core::module::vnode::{
     After, Host, Item, Merged, Outcome, Turn, TurnEffects, TurnPlace, Vnode, Work,
@@ -129,9 +131,18 @@ struct TurnHost<'a> {
     node: &'a NodeCore,
     incarnation: &'a mut Incarnation,
     minted: bool,
+    service: &'static str,
+    mark: Option<Mark>,
 }
 
 impl Host for TurnHost<'_> {
+    fn begin_command(&mut self, key: &[u8], name: &str, arguments: &[u8]) -> Result<(), String> {
+        let call = MethodCall::new(self.service, key, name, MethodCall::digest(arguments));
+        self.node.admit(call).map_err(|barred| barred.why)?;
+        self.mark = Some(Mark::set(call, Patience::Replicated));
+        Ok(())
+    }
+
     fn stamp_above(&mut self, above: HybridTime) -> Stamp {
         self.node.stamp_above(above)
     }
@@ -257,14 +268,16 @@ impl<V: Vnode> RunningVnode<V> {
         }
 
         let Incarnation { actor, counter, kept, .. } = state.incarnation;
-        let mut host = TurnHost { node, incarnation: &mut state.incarnation, minted: false };
+        let incarnation = &mut state.incarnation;
+        let mut host = TurnHost { node, incarnation, minted: false, service: V::SERVICE, mark: None };
         let vnode = &mut state.vnode;
         let result = catch_unwind(AssertUnwindSafe(|| {
             let mut turn = Turn::new(&mut host, place).with_waiting(self.later_commands);
             let value = body(vnode, &mut turn);
             (value, turn.finish())
         }));
-        let minted = host.minted;
+        let TurnHost { minted, mark, .. } = host;
+        drop(mark);
 
         match result {
             Ok((Ok(value), effects)) => {

@@ -296,6 +296,10 @@ impl<M: ItemModule> OfItems<M> {
             return reply(&Applied::Done(Blob::default()));
         }
 
+        if let Action::Command { name, body } = &action {
+            turn.begin_command(key, name, body).map_err(ItemsError::Quarantined)?;
+        }
+
         let is_stale = !is_again && fresh.is_over(turn.now_ms(), body.len());
         let stamps = if name == SINGLE { Stamps::Above(asked_at.time) } else { Stamps::Repeated(asked_at) };
         let mut items = SavedItems::of(self, turn, key, stamps)?;

@@ -74,6 +74,10 @@ pub enum ItemsError {
     /// A timer, message or effect cannot be stored, or an item has a key reserved for them. Nothing was changed.
     #[error("{0}")]
     Outbox(String),
+    /// The command has ended or blocked a node before, and was not run.
+    #[doc(hidden)]
+    #[error("{0}")]
+    Quarantined(String),
 }
 
 /// A keyspace in which every row is an item.

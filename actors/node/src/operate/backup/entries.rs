@@ -9,6 +9,7 @@ use crate::security::account::Account;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use ringwork_core::replication::directory;
+use ringwork_runtime::context::quarantine;
 use std::collections::{BTreeMap, BTreeSet};
 
 pub(crate) const ACCOUNTS: &str = "accounts";
@@ -16,8 +17,8 @@ const REVOCATIONS: &str = "revocations";
 /// The namespaces that belong to the cluster, not to a module. A new cluster often has entries of its own there.
 pub(crate) const OF_THE_CLUSTER: [&str; 4] = [ACCOUNTS, REVOCATIONS, "services", "settings"];
 /// The namespaces that no backup needs. A restored link would send old data to its target.
-pub(super) const NOT_BACKED_UP: [&str; 3] =
-    [origins::NAMESPACE, super::last::NAMESPACE, directory::NAMESPACE];
+pub(super) const NOT_BACKED_UP: [&str; 4] =
+    [origins::NAMESPACE, super::last::NAMESPACE, directory::NAMESPACE, quarantine::NAMESPACE];
 
 /// Whether an entry means the same in a cluster of other nodes. Requiring logins would lock out nodes that have no
 /// certificates.

@@ -7,22 +7,24 @@
  * @typedef {{requests: number, errors: number, within: number[]}} Traffic
  * @typedef {{kind: string, partition: number, peer: string, share: number, items_done: number,
  *   bytes_per_second: number, eta_s: number | null}} Transfer
+ * @typedef {{module: string, key: string, jobs: number, oldest_age_ms: number}} Backlog
  * @typedef {{version: string, http_address: string, open_files: number | null, open_files_max: number,
  *   clock_offset_ms: number | null, uptime_ms: number, cpu_seconds: number, memory_bytes: number | null,
  *   disk: {store_bytes: number, free_bytes: number, full: boolean} | null, modules: Record<string, Traffic>,
  *   disk_state: {state: string, kept_for_inspection: number, kept_bytes: number}, entities: [boolean, string][] | null,
- *   transfers: Transfer[], transfers_waiting: number, transfers_paused: boolean}} NodeReport
+ *   backlogs: Backlog[], transfers: Transfer[], transfers_waiting: number, transfers_paused: boolean}} NodeReport
  * @typedef {{state: string, lag_ms: number, keys_waiting: number, bytes_sent: number,
  *   last_error: {at_ms: number, node: string, message: string} | null}} LinkedModule
  * @typedef {{links: Record<string, {modules: Record<string, LinkedModule>}>, sources: Record<string, string[]>,
  *   jobs: Record<string, {run_here: boolean}>}} Replication
  * @typedef {{cluster: {node: string, settled: boolean, epoch: number, members: Member[], staged: Change[]},
  *   now_ms: number, last_backup: {finished_ms: number} | null, replication: Replication | null,
- *   latency_bounds_seconds: number[], reports: Record<string, NodeReport>}} Overview
+ *   quarantined: string[], blocking: string[], latency_bounds_seconds: number[], reports: Record<string, NodeReport>}} Overview
  */
 
 const OVERVIEWS_KEPT = 61;
 const RATE_OVER = 10;
+const BACKLOG_AGE_MS_MIN = 3000;
 /** The worst comes first. */
 const BAD_DISK_STATES = ["hung", "damaged", "full"];
 
@@ -184,6 +186,24 @@ function showTransfers({ reports }) {
   show("#transfers", ...running, make("p", "faint", summary));
 }
 
+/** @param {Overview} overview @returns {string[]} */
+function backlogsOf({ reports }) {
+  return Object.entries(reports).flatMap(([name, report]) =>
+    report.backlogs.filter((backlog) => backlog.oldest_age_ms >= BACKLOG_AGE_MS_MIN).map(({ module, key, jobs, oldest_age_ms: age }) =>
+      `Waiting at ${name}: ${counted(jobs, "job")}. The oldest is of ${module} ${JSON.stringify(key)}, and has been due for ${duration(age)}.`));
+}
+
+/** @param {Overview} overview */
+function showMethods(overview) {
+  const lines = [
+    ...overview.blocking.map((call) => make("p", "bad", `${call}.`)),
+    ...overview.quarantined.map((call) => make("p", "bad", `In quarantine: ${call}.`)),
+    ...backlogsOf(overview).map((backlog) => make("p", "warn", backlog)),
+  ];
+  find("#methods-card").hidden = !lines.length;
+  show("#methods", ...lines);
+}
+
 /** @param {LinkedModule} module @returns {boolean} */
 function isBroken({ state }) {
   return state === "failing" || state === "expired";
@@ -217,15 +237,19 @@ function showLinks({ replication, now_ms: now }) {
 }
 
 /** @param {Overview} overview @returns {[string, string]} The class of the badge, and its text. */
-function healthOf({ cluster, reports, replication }) {
+function healthOf(overview) {
+  const { cluster, reports, replication, blocking, quarantined } = overview;
   const down = cluster.members.filter((member) => member.available === "down").length;
   const disks = (/** @type {string} */ state) => Object.values(reports).filter((report) => diskStateOf(report) === state).length;
   const [bad, troubled] = [BAD_DISK_STATES, ["healing", "slow"]].map((states) => states.find(disks));
   if (Object.values(reports).some((report) => report.entities?.some(([isProblem]) => isProblem))) return ["bad", "entities unavailable"];
   if (down) return ["bad", `${counted(down, "node")} down`];
   if (bad) return ["bad", `${counted(disks(bad), "disk")} ${bad}`];
+  if (blocking.length) return ["bad", "a method hangs"];
+  if (quarantined.length) return ["bad", `${counted(quarantined.length, "call")} in quarantine`];
   if (Object.values(replication?.links ?? {}).some((link) => Object.values(link.modules).some(isBroken))) return ["bad", "a link fails"];
   if (troubled) return ["warn", `${counted(disks(troubled), "disk")} ${troubled}`];
+  if (backlogsOf(overview).length) return ["warn", "jobs wait"];
   if (cluster.staged.length) return ["warn", "changes staged"];
   return cluster.settled ? ["good", "settled"] : ["warn", "settling"];
 }

@@ -2,7 +2,7 @@
 //! changed an entry holds its key until it replies. Otherwise another call would show or store that change without
 //! the rest of the call.
 
-use super::{Dispatcher, REPLY_WITHIN, Timers, timers_of};
+use super::{Called, Dispatcher, REPLY_WITHIN, Timers, timers_of};
 use crate::actor::ActorModule;
 use crate::actor::supervision::{Inbox, Work};
 use actix::{ActorFutureExt, AsyncContext, Context, ResponseActFuture};
@@ -17,6 +17,7 @@ use std::task::{Poll, Wake, Waker};
 
 /// The rest of a handler.
 pub(super) struct SuspendedHandler<A: ActorModule> {
+    called: Called,
     reply: ResponseActFuture<A, Handled>,
     /// See [`crate::actor::starting::Started::Spawned`].
     is_spawned: bool,
@@ -56,6 +57,7 @@ impl<A: ActorModule> Dispatcher<A> {
     pub(super) fn suspend(
         &self,
         number: u64,
+        called: Called,
         reply: ResponseActFuture<A, Handled>,
         is_spawned: bool,
         actor: &mut A,
@@ -67,7 +69,7 @@ impl<A: ActorModule> Dispatcher<A> {
         let reply =
             Box::pin(reply.timeout(REPLY_WITHIN).map(|reply, _, _| reply.unwrap_or(Handled::Unknown)));
         let alarm = Arc::new(Alarm { inbox: Arc::downgrade(&self.inbox), number, is_queued: false.into() });
-        self.step(number, SuspendedHandler { reply, is_spawned, alarm, timers }, actor, ctx);
+        self.step(number, SuspendedHandler { called, reply, is_spawned, alarm, timers }, actor, ctx);
     }
 
     /// Lets a handler go on, unless another one holds its key.
@@ -96,6 +98,7 @@ impl<A: ActorModule> Dispatcher<A> {
                 waker.wake_by_ref();
                 return Poll::Pending;
             }
+            let _mark = suspended.called.mark::<A>(&key);
             suspended.reply.as_mut().poll(actor, ctx, &mut std::task::Context::from_waker(&waker))
         };
 
