@@ -265,21 +265,25 @@ fn rows_of_key(cluster: &Cluster, node: u8) -> (KeyspaceId, Vec<Bytes>) {
 
 #[test]
 fn two_damaged_replicas_heal_from_the_third() {
-    passes(3, async |cluster| {
-        let [leader, second, third] = voters(&cluster).await;
-        change(&cluster, leader, 7).await;
-        pause(1000).await;
-        for node in [leader, second] {
-            let (keyspace, rows) = rows_of_key(&cluster, node);
-            cluster.world().machine(node).disk.damage_rows(&keyspace, rows);
-        }
+    // The good one may be the last choice for a leader.
+    for good in 1..=2 {
+        passes(3, async move |cluster| {
+            let voters = voters(&cluster).await;
+            let leader = voters[0];
+            change(&cluster, leader, 7).await;
+            pause(1000).await;
+            for node in [leader, voters[3 - good]] {
+                let (keyspace, rows) = rows_of_key(&cluster, node);
+                cluster.world().machine(node).disk.damage_rows(&keyspace, rows);
+            }
 
-        assert_eq!(tokens(&cluster, leader).await, Ok(vec![7]));
-        heal(&cluster).await;
-        kill(&cluster, third).await;
-        assert_eq!(tokens(&cluster, leader).await, Ok(vec![7]));
-        heal(&cluster).await;
-    });
+            assert_eq!(tokens(&cluster, leader).await, Ok(vec![7]));
+            heal(&cluster).await;
+            kill(&cluster, voters[good]).await;
+            assert_eq!(tokens(&cluster, leader).await, Ok(vec![7]));
+            heal(&cluster).await;
+        });
+    }
 }
 
 #[test]
