@@ -1,5 +1,6 @@
 //! An entity, an actor and a module of items that make the same mistakes on request. Each has the route
-//! `POST /NAME/{key}/step`. With `LEDGER_CORRECTED`, the mistakes that end a node do nothing.
+//! `POST /NAME/{key}/step`; other ways to call them have further names. With `LEDGER_CORRECTED`, the mistakes that end
+//! a node do nothing.
 
 use actix::{Actor, Handler, Message};
 use ringwork::entities::{Context, Entity, HostEntities};
@@ -165,9 +166,40 @@ impl Handler<Call<Step>> for Stepping {
     }
 }
 
+/// Goes to all replicas.
+#[derive(Serialize, Deserialize, Message)]
+#[rtype(result = "()")]
+struct Everywhere(Step);
+
+impl Handler<Call<Everywhere>> for Stepping {
+    type Result = ();
+
+    fn handle(&mut self, call: Call<Everywhere>, _: &mut Self::Context) {
+        call.message.0.make_mistake();
+    }
+}
+
+/// actix polls its future.
+#[derive(Serialize, Deserialize, Message)]
+#[rtype(result = "()")]
+struct Atomic(Step);
+
+impl Handler<Call<Atomic>> for Stepping {
+    type Result = actix::AtomicResponse<Self, ()>;
+
+    fn handle(&mut self, call: Call<Atomic>, _: &mut Self::Context) -> Self::Result {
+        let step = call.message.0.clone();
+        actix::AtomicResponse::new(Box::pin(actix::fut::wrap_future(async move { step.make_mistake() })))
+    }
+}
+
 impl ActorModule for Stepping {
     const SERVICE: &str = "actor";
-    const MESSAGES: &[Handles<Self>] = &[Handles::at_first::<Step>("step")];
+    const MESSAGES: &[Handles<Self>] = &[
+        Handles::at_first::<Step>("step"),
+        Handles::at_all::<Everywhere>("everywhere"),
+        Handles::at_first::<Atomic>("atomic"),
+    ];
     const DURABLE: bool = true;
     type Id = ();
     type Entry = Seen;
@@ -217,6 +249,45 @@ impl Command<Counts> for Step {
     }
 }
 
+/// Its items have ids, so several replicas try a command out.
+#[derive(Clone, PartialEq, Debug, Item)]
+struct Line {
+    #[item(key)]
+    key: String,
+    #[item(id)]
+    number: u64,
+    note: Max<u64>,
+}
+
+struct Lines;
+
+impl ItemModule for Lines {
+    const SERVICE: &str = "lines";
+    type Item = Line;
+    const COMMANDS: &[Runs<Self>] = &[Runs::command::<Step>(), Runs::ranking::<Step>()];
+}
+
+impl Command<Lines> for Step {
+    const NAME: &str = "step";
+    type Reply = ();
+
+    fn run(self, items: &mut SavedItems<Lines>) -> Result<(), ItemsError> {
+        self.make_mistake();
+        let mut line = items.load(1)?;
+        line.note.raise(1);
+        items.save(line).map(drop)
+    }
+}
+
+impl Ranking<Lines> for Step {
+    const NAME: &str = "ranking";
+
+    fn score(&self, _: &Line) -> Option<f64> {
+        self.make_mistake();
+        None
+    }
+}
+
 #[derive(Deserialize)]
 struct Body {
     step: Step,
@@ -234,6 +305,9 @@ async fn quote(Quote(ms): Quote, _: CallId) -> Result<u64, String> {
 
 /// The key begins with the name of its module. A failure is noted with the length of its text.
 fn answer(key: &str, _: Quote, result: Result<u64, String>) -> Outgoing {
+    if key == "unanswerable" {
+        Step::Overflow.make_mistake();
+    }
     let step = Step::Note(result.unwrap_or_else(|why| why.len() as u64));
     match key.split('-').next() {
         Some("actor") => Stepping::to(key, step),
@@ -250,13 +324,33 @@ pub(crate) fn add(modules: Modules) -> Modules {
     let of_items = async |calls: Calls<Counts>, key: Key, body: web::Json<Body>| {
         Ok::<_, Problem>(web::Json(calls.at(key.into_inner()).run(body.0.step).await?))
     };
+    let everywhere = async |actors: Actors<Stepping>, key: Key, body: web::Json<Body>| {
+        Ok::<_, Problem>(web::Json(actors.at(&*key).send(Everywhere(body.0.step)).await?))
+    };
+    let atomic = async |actors: Actors<Stepping>, key: Key, body: web::Json<Body>| {
+        Ok::<_, Problem>(web::Json(actors.at(&*key).send(Atomic(body.0.step)).await?))
+    };
+    let of_lines = async |calls: Calls<Lines>, key: Key, body: web::Json<Body>| {
+        Ok::<_, Problem>(web::Json(calls.at(key.into_inner()).run(body.0.step).await?))
+    };
+    let ranking = async |calls: Calls<Lines>, body: web::Json<Body>| {
+        Ok::<_, Problem>(web::Json(calls.top(body.0.step, 1).await?.len()))
+    };
 
     modules
         .entity::<OfEntity>()
         .actor(
             |_| Stepping::default(),
-            move |app| _ = app.route("/actor/{key}/step", web::post().to(of_actor)),
+            move |app| {
+                app.route("/actor/{key}/step", web::post().to(of_actor));
+                app.route("/everywhere/{key}/step", web::post().to(everywhere));
+                app.route("/atomic/{key}/step", web::post().to(atomic));
+            },
         )
+        .items::<Lines>(move |app| {
+            app.route("/lines/{key}/step", web::post().to(of_lines));
+            app.route("/ranking/{key}/step", web::post().to(ranking));
+        })
         .items::<Counts>(move |app| _ = app.route("/items/{key}/step", web::post().to(of_items)))
         .effect(hook)
         .effect_with_answer(quote, answer)

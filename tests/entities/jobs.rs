@@ -16,10 +16,13 @@ thread_local! {
 
 /// For each run the keys that it calls, with a token and an amount. The token 0 stands for the time.
 type Runs = Vec<Vec<(String, u64, i64)>>;
+type Payment = (&'static str, u64, i64);
+type Order = (u64, i64);
 
 #[derive(Default, Serialize, Deserialize)]
 struct Payer {
     paid: u32,
+    orders: Vec<Order>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -45,6 +48,30 @@ impl Payer {
 
     fn pay_later(&mut self, context: &mut Context, runs: Runs) {
         context.set_timer("pay", Duration::ZERO, Self::later().pay(runs));
+    }
+
+    fn have_paid_later(&mut self, context: &mut Context, runs: Runs) {
+        context.set_timer("pay", Duration::ZERO, Self::later().have_paid(runs));
+    }
+
+    async fn have_paid(&mut self, context: &Context, runs: Runs) -> Result<u32, String> {
+        context.entities::<Self>().at("agent").pay(runs).await.map_err(|error| error.to_string())?
+    }
+
+    fn order(&mut self, context: &mut Context, orders: Vec<Order>) {
+        if std::mem::replace(&mut self.orders, orders).is_empty() {
+            context.set_timer("pay", Duration::ZERO, Self::later().pay_orders());
+        }
+    }
+
+    async fn pay_orders(&mut self, context: &Context) -> Result<(), String> {
+        for (token, cents) in self.orders.clone() {
+            let token = if token == 0 { context.now_ms() } else { token };
+            let call = context.entities::<Probe>().at("wallet").receive(token, cents);
+            call.await.map_err(|error| error.to_string())??;
+        }
+        self.paid += 1;
+        Ok(())
     }
 
     async fn pay_often(&mut self, context: &Context, count: u64) -> Result<(), String> {
@@ -76,7 +103,7 @@ fn violations(nodes: u8, script: impl AsyncFn(Cluster) + Copy + 'static) -> Vec<
     run_script(host, nodes, script)
 }
 
-fn runs(runs: &[&[(&str, u64, i64)]]) -> Runs {
+fn runs(runs: &[&[Payment]]) -> Runs {
     runs.iter()
         .map(|run| run.iter().map(|(key, token, cents)| (key.to_string(), *token, *cents)).collect())
         .collect()
@@ -130,7 +157,7 @@ fn keys_may_come_in_another_order() {
 
 #[test]
 fn a_run_that_differs_fails() {
-    const CASES: [(&[(&str, u64, i64)], &str); 3] = [
+    const CASES: [(&[Payment], &str); 3] = [
         (&[("eve", 1, 5)], "has called receive of probes \"bob\", and this one has not"),
         (&[], "and this one has not"),
         (&[("bob", 2, 7), ("bob", 1, 5)], "in another order"),
@@ -168,6 +195,38 @@ fn a_new_attempt_asks_again() {
         assert_eq!(rows, Some(Ok(1)), "only the state is left");
     };
     assert_eq!(violations(1, script), [""; 0]);
+}
+
+#[test]
+fn nested_calls_happen_once() {
+    let script = async |cluster: Cluster| {
+        let runs = runs(&[&[("stock", 1, -1), ("wallet", 1, -500)]]);
+        cluster.at(1, async |client| client.entities::<Payer>().at("ann").have_paid_later(runs).await).await;
+        pause(10_000).await;
+        cluster.at(1, async |client| client.at("wallet").receive(2, 500).await).await;
+        pause(30_000).await;
+        assert_eq!([probe(&cluster, "stock").await.cents, probe(&cluster, "wallet").await.cents], [-1, 0]);
+    };
+    assert_eq!(violations(1, script), [""; 0]);
+}
+
+#[test]
+fn a_reply_goes_to_no_other_call() {
+    // The second order is declined, and then the orders change. With the money in the wallet, and whether all is paid.
+    const CASES: [(u64, &[Order], i64, u32); 3] =
+        [(1, &[(2, -500)], 1, 0), (1, &[(3, -400)], 501, 0), (0, &[(0, 1), (3, -400)], 101, 1)];
+    for (first, orders, cents, is_paid) in CASES {
+        let script = async move |cluster: Cluster| {
+            for orders in [vec![(first, 1), (2, -500)], orders.to_vec()] {
+                cluster.at(1, async |client| client.entities::<Payer>().at("ann").order(orders).await).await;
+                pause(5000).await;
+            }
+            cluster.at(1, async |client| client.at("wallet").receive(9, 500).await).await;
+            pause(40_000).await;
+            assert_eq!((probe(&cluster, "wallet").await.cents, paid(&cluster).await), (cents, is_paid));
+        };
+        assert_eq!(violations(1, script), [""; 0]);
+    }
 }
 
 #[test]

@@ -48,7 +48,7 @@ struct Managed {
 impl Managed {
     fn start() -> Self {
         let directory = tempfile::tempdir().unwrap();
-        let launches = launches(directory.path(), 3, &["cluster.ring_size=6"]);
+        let launches = launches(directory.path(), 3, &["cluster.ring_size=9"]);
         let cluster =
             Cluster::of(launches.into_iter().map(|it| faulty(it.by(LEDGER.as_ref()))).collect(), directory);
         cluster.form();
@@ -128,7 +128,10 @@ fn a_timer_that_hangs_is_set_aside() {
 fn a_request_ends_one_node() {
     let mut managed = Managed::start();
     let page = "/entity/ann/page?limit=99999999999999";
-    for (number, kind) in ["page"].into_iter().chain(KINDS).enumerate() {
+    (0..40).for_each(|key| drop(step(managed.cluster.node(0), "lines", &key.to_string(), json!("count"))));
+    for (number, kind) in
+        ["page", "everywhere", "atomic", "lines", "ranking"].into_iter().chain(KINDS).enumerate()
+    {
         for node in 0..3 {
             wait_until("the request is refused with its reason", || {
                 managed.restart_ended();
@@ -164,6 +167,20 @@ fn a_single_node_remembers() {
     assert!(run(&node, "quarantine release 0123").unwrap_err().contains("no call with the id"));
     run(&node, &format!("quarantine release {}", calls[0]["id"].as_str().unwrap())).unwrap();
     assert_eq!(listed(&node, "quarantine", "calls"), calls[1..]);
+}
+
+#[test]
+fn an_answer_ends_a_node_once() {
+    let directory = tempfile::tempdir().unwrap();
+    let launch = faulty(launch(directory.path()));
+    let mut node = launch.attempt().unwrap();
+    step(&node, "entity", "unanswerable", json!({ "quote": 0 }));
+    assert!(node.wait().is_some());
+
+    let node = launch.attempt().unwrap();
+    wait_until("the effect is refused", || {
+        listed(&node, "outbox", "jobs").iter().any(|job| job["attempts"].as_u64() > Some(2))
+    });
 }
 
 #[test]
@@ -205,7 +222,7 @@ fn shown_timers(node: &RunningNode, key: &str) -> Value {
 #[test]
 fn backlogs_hold_no_other_key_up() {
     let directory = tempfile::tempdir().unwrap();
-    let launch = faulty(launch(directory.path())).set(&["cluster.ring_size=4"]);
+    let launch = faulty(launch(directory.path())).set(&["cluster.ring_size=8"]);
     let node = launch.attempt().unwrap();
     for kind in KINDS {
         (0..4).for_each(|_| drop(step(&node, kind, "ann", json!({ "hook": [800, "look"] }))));

@@ -4,9 +4,10 @@ use crate::caller::{Caller, WITHIN};
 use crate::encoding::encode;
 use crate::entity::{Entity, Message, Target, Value};
 use crate::error::EntityError;
-use crate::inner_calls::{Begun, Origin};
+use crate::inner_calls::{Begun, Digests, Origin};
 use crate::protocol::{Call, Events, Identity, Read, Task};
 use crate::rows::Address;
+use crate::state::for_digest;
 use futures_util::future::BoxFuture;
 use ringwork_core::module::entries::decode;
 use ringwork_core::wire::WireError;
@@ -17,6 +18,7 @@ use serde::de::DeserializeOwned;
 use sha1::{Digest, Sha1};
 use std::collections::VecDeque;
 use std::marker::PhantomData;
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -134,13 +136,41 @@ impl<R> Request<R> {
 }
 
 /// Equal calls have equal digests, also with hash maps, and after the method has gained an optional argument.
-fn digest(call: &Call, written: Option<serde_json::Value>) -> [u8; 20] {
-    let mut arguments = written.unwrap_or_else(|| crate::state::for_digest(&call.arguments));
+fn digest(method: &str, user: Option<&str>, mut arguments: serde_json::Value) -> [u8; 20] {
     arguments.sort_all_objects();
     if let Some(fields) = arguments.as_object_mut() {
         fields.retain(|_, value| !value.is_null());
     }
-    Sha1::digest(serde_json::json!([call.method, call.user, arguments]).to_string()).into()
+    Sha1::digest(serde_json::json!([method, user, arguments]).to_string()).into()
+}
+
+/// `run_ms` is the time since the calling method has begun.
+fn digests(call: &Call, run_ms: RangeInclusive<u64>) -> Digests {
+    let (method, user, mut arguments) = (&call.method, call.user.as_deref(), for_digest(&call.arguments));
+    let whole = digest(method, user, arguments.clone());
+    let without_user = if user.is_some() { digest(method, None, arguments.clone()) } else { whole };
+
+    let has_time = hide_times(&mut arguments, &run_ms);
+    Digests {
+        whole,
+        without_user,
+        without_time: if has_time { digest(method, user, arguments) } else { whole },
+    }
+}
+
+/// Replaces the numbers that are such a time in milliseconds or seconds. Returns whether there was one.
+fn hide_times(value: &mut serde_json::Value, run_ms: &RangeInclusive<u64>) -> bool {
+    let seconds = run_ms.start() / 1000..=run_ms.end() / 1000;
+    let hide = |found, value| hide_times(value, run_ms) || found;
+    match value {
+        serde_json::Value::Array(elements) => elements.iter_mut().fold(false, hide),
+        serde_json::Value::Object(fields) => fields.values_mut().fold(false, hide),
+        _ if value.as_u64().is_some_and(|time| run_ms.contains(&time) || seconds.contains(&time)) => {
+            *value = "\0now".into();
+            true
+        }
+        _ => false,
+    }
 }
 
 /// A reply, and the place of its call among those of its method.
@@ -163,7 +193,8 @@ fn send(
         match (once, origin, &call.identity) {
             (Some((name, written)), _, Identity::Call(_)) => {
                 EntityError::limit("bytes in an idempotency key", name.len(), IDEMPOTENCY_KEY_BYTES_MAX)?;
-                call.identity = Identity::Once(name, digest(&call, written));
+                let arguments = written.unwrap_or_else(|| for_digest(&call.arguments));
+                call.identity = Identity::Once(name, digest(&call.method, call.user.as_deref(), arguments));
             }
             (None, Some(origin), Identity::Call(_)) => {
                 return Box::pin(send_inner(&caller, &origin, call, within)).await;
@@ -181,8 +212,9 @@ async fn send_inner(
     within: Duration,
 ) -> Result<Sent, EntityError> {
     let clock = &caller.node.clock;
-    let (deadline, digest) = (clock.moment() + within, digest(&call, None));
-    let begun = tokio::time::timeout(within, origin.begin(&mut call, digest, clock.wall_ms())).await;
+    let (deadline, now_ms) = (clock.moment() + within, clock.wall_ms());
+    let digests = digests(&call, origin.begun_ms..=now_ms);
+    let begun = tokio::time::timeout(within, origin.begin(&mut call, digests, now_ms)).await;
     let place = match begun.map_err(|_| EntityError::Unknown)?? {
         Begun::Replied(reply) => return Ok((reply, None)),
         Begun::Send(place) => place,
@@ -190,7 +222,7 @@ async fn send_inner(
 
     let (group, within) = (caller.group_of(&call.address), deadline.saturating_sub(clock.moment()));
     let reply = caller.run(group, Task::Call(call), within).await;
-    Ok((reply.inspect_err(|error| origin.note_outcome(place, Err(error)))?, Some(place)))
+    Ok((reply.map_err(|error| origin.note_error(place, error))?, Some(place)))
 }
 
 fn unreadable(error: WireError, writes: bool) -> EntityError {
@@ -215,8 +247,10 @@ impl<R: Value> IntoFuture for Request<R> {
                 send(self.caller, self.origin.clone(), call, self.once, self.within).await?;
             let reply = decode(&encoded).map_err(|error| unreadable(error, writes))?;
 
-            if let Some((origin, place)) = self.origin.zip(place) {
-                origin.note_outcome(place, Ok((&encoded, (self.is_declined)(&reply))));
+            match (self.origin, place) {
+                (Some(origin), Some(place)) => origin.note_reply(place, &encoded, (self.is_declined)(&reply)),
+                (Some(origin), None) if !writes => origin.note_read(&encoded),
+                _ => {}
             }
             Ok(reply)
         })

@@ -356,7 +356,10 @@ impl Host {
             may_vote,
             may_lead: !node.is_stopping(),
             fitness,
-            may_tell_fitness: fitness != Fitness::Fit && node.metadata.is_active(DISK_HEALTH),
+            may_tell_fitness: match self.is_tick_due || fitness != Fitness::Fit {
+                true => node.metadata.is_active(DISK_HEALTH),
+                false => self.surroundings.may_tell_fitness,
+            },
             disk,
             log_bytes_max: knobs::bound("KiB of a log", LOG_KIB_MAX / groups.len()) * 1024,
             target: Some(state.target().key()),
@@ -382,8 +385,8 @@ impl Host {
         for member in now.reachable.iter().filter(|member| !before.reachable.contains(member)) {
             self.changes.push((Change::Reconnected(*member), None));
         }
-        let has_other_fitness =
-            (before.fitness, before.may_tell_fitness) != (now.fitness, now.may_tell_fitness);
+        let has_other_fitness = before.fitness != now.fitness
+            || now.fitness != Fitness::Fit && before.may_tell_fitness != now.may_tell_fitness;
         if has_other_fitness {
             // A leader learns of it with the next acknowledgement.
             self.groups.values_mut().for_each(|group| group.is_doubted = true);

@@ -193,13 +193,20 @@ fn from_body<M: DeserializeOwned>(request: &HttpRequest, body: &[u8], names: &[&
 }
 
 fn from_query<M: Routed>(request: &HttpRequest, query: &Query) -> Result<M, Problem> {
-    // This is faster, and enough for plain values.
-    web::Query::from_query(request.query_string()).map(web::Query::into_inner).or_else(|_| {
+    let plain = || web::Query::from_query(request.query_string()).map(web::Query::into_inner);
+    let described = || {
         let mut generator = SchemaGenerator::default();
         let (schemas, _) = M::schemas(&mut generator);
         let describe = |(name, schema)| (name, Form::of(&schema, &generator), M::REQUIRED.contains(&name));
         query::arguments(query, &Vec::from_iter(M::ARGUMENTS.iter().copied().zip(schemas).map(describe)))
-    })
+    };
+
+    // The first way is faster, but gives JSON as a text to an argument that takes any value.
+    if query.has_value(|text| text.starts_with(['{', '['])) {
+        described().or_else(|problem| plain().map_err(|_| problem))
+    } else {
+        plain().or_else(|_| described())
+    }
 }
 
 fn response(

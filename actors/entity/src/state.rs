@@ -105,10 +105,12 @@ pub(crate) fn given<T: Value>(json: &[u8]) -> Result<T, EntityError> {
     let wrong = |why: String| EntityError::Wrong(format!("this is no state of the entity: {}", quoted(&why)));
     let given: serde_json::Value = serde_json::from_slice(json).map_err(|error| wrong(error.to_string()))?;
     let packed = named(&given)?;
-    let state = serde_path_to_error::deserialize(&given);
+    let state: Result<T, _> = serde_path_to_error::deserialize(&given);
+    // Some keys of maps, such as addresses, have another form in JSON.
+    let as_json = state.as_ref().ok().and_then(|state| Format::Json.encode(state).ok());
     let state = state.or_else(|error| decode(&packed).map_err(|_| wrong(error.to_string())))?;
 
-    match unknown::first_with_a_value(&packed, &named(&state)?) {
+    match unknown::first_with_a_value(&packed, &as_json.map_or_else(|| named(&state), Ok)?) {
         Some(name) => Err(wrong(format!("it has no field {name}"))),
         None => Ok(state),
     }

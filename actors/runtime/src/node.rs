@@ -137,6 +137,7 @@ impl NodeBuilder {
     /// As [`Self::service`], and calls `check` every few seconds to ask whether the module is healthy. While it returns
     /// false, the node is left out of the service's preference lists. The check runs on the control thread, so it must
     /// return within microseconds.
+    #[doc(hidden)]
     pub fn service_with_health<V: Vnode>(
         mut self,
         config: V::Config,
@@ -194,6 +195,7 @@ impl Node {
     }
 
     /// The state that all parts of the node share.
+    #[doc(hidden)]
     pub fn core(&self) -> &Arc<NodeCore> {
         &self.core
     }

@@ -143,6 +143,8 @@ pub struct KeyRequest<'a, V: Vnode> {
     within: Duration,
     on_decline: OnDecline,
     runner: Runner,
+    /// It goes to one replica first, so that it crashes no others.
+    is_cautious: bool,
 }
 
 #[doc(hidden)]
@@ -155,6 +157,7 @@ impl<V: Vnode> Service<V> {
     }
 
     /// The state that all parts of the service share.
+    #[doc(hidden)]
     pub fn core(&self) -> &Arc<ServiceCore<V>> {
         &self.0
     }
@@ -170,6 +173,7 @@ impl<V: Vnode> Service<V> {
             within: Duration::from_secs(10),
             on_decline: OnDecline::Ends,
             runner: Runner::First,
+            is_cautious: false,
         }
     }
 
@@ -341,7 +345,7 @@ impl<V: Vnode> KeyRequest<'_, V> {
                 Err(refusal) => return Ok(Err(ReadFailure::Refused(refusal))),
             };
             let gather = ReadGather::new(self.service, quorum, &preflist, command, deadline, local.take());
-            let refusal = match gather.clone().carry_out().await {
+            let refusal = match gather.clone().carry_out(self.is_cautious).await {
                 Err(ReadFailure::Refused(refusal)) => refusal,
                 answered => return Ok(answered),
             };

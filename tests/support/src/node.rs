@@ -54,7 +54,7 @@ pub struct Launch {
     namespace: Option<String>,
     open_files: Option<u32>,
     flag: Option<&'static str>,
-    variable: Option<(&'static str, &'static str)>,
+    variables: Vec<(&'static str, &'static str)>,
 }
 
 impl Launch {
@@ -73,7 +73,7 @@ impl Launch {
             namespace: None,
             open_files: None,
             flag: None,
-            variable: None,
+            variables: Vec::new(),
         }
     }
 
@@ -111,8 +111,9 @@ impl Launch {
     }
 
     /// Sets an environment variable.
-    pub fn variable(self, name: &'static str, value: &'static str) -> Self {
-        Self { variable: Some((name, value)), ..self }
+    pub fn variable(mut self, name: &'static str, value: &'static str) -> Self {
+        self.variables.push((name, value));
+        self
     }
 
     /// Uses another data directory.
@@ -147,7 +148,7 @@ impl Launch {
             command = Command::new("sh");
             command.args(["-c", &format!(r#"ulimit -n {count} && exec "$0" "$@""#)]).arg(program);
         }
-        command.envs(self.variable);
+        command.envs(self.variables.iter().copied());
         command.arg("start");
         if let Some(name) = &self.name {
             command.args(["--name", name]);

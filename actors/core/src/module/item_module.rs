@@ -355,7 +355,7 @@ impl<M: ItemModule> Vnode for OfItems<M> {
         let reply = match command {
             ItemsCommand::Run { name, body, .. } if name == jobs::CLAIM => self.claim(&body, turn)?,
             ItemsCommand::Run { name, body, .. } if name == ranked::TOP => {
-                return ranked::top(&body, turn.place());
+                return ranked::top(&body, turn);
             }
             ItemsCommand::Run { key, name, body, .. } if name == listed::LAST => {
                 let (before, most) = codec::decode(&body).map_err(ItemsError::Command)?;

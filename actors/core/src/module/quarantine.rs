@@ -62,6 +62,11 @@ impl NamedCall {
         format!("{:016x}", xxh3_64(&parts.join(&0)))
     }
 
+    /// The call, borrowed.
+    pub fn borrowed(&self) -> MethodCall<'_> {
+        MethodCall::new(&self.module, &self.key, &self.method, self.digest)
+    }
+
     /// Whether it is this call.
     pub fn is(&self, call: MethodCall) -> bool {
         self.digest == call.digest && self.key == call.key && self.has_method_of(call)

@@ -128,7 +128,9 @@ impl Shares {
         debug_assert!(self.running > 0, "a place is given back once");
         self.running -= 1;
         if let Some((usage, took)) = self.usage.get_mut(&job.target).zip(took) {
-            usage.fastest = usage.fastest.min(took);
+            // A single message has waited for none of ours. The fastest one may have had another method.
+            usage.fastest =
+                if usage.window == 1 && usage.running == 1 { took } else { usage.fastest.min(took) };
             let has_queued = took > usage.fastest * 3 / 2 + QUEUED_AFTER;
             // A window that is not used up says nothing about a larger one.
             let larger = usage.window + usize::from(usage.running >= usage.window);
@@ -193,6 +195,18 @@ mod tests {
         };
         assert_eq!(most_at_a_time(|running| 200 * running), Some(2));
         assert_eq!(most_at_a_time(|_| 200), Some(29));
+    }
+
+    #[test]
+    fn a_fast_message_is_forgotten() {
+        let (mut shares, job) = (Shares::new(256), job("ann", "rooms", "lobby"));
+        let mut running = 0;
+        for took_ms in [1].into_iter().chain([200; 50]) {
+            running += fill(&mut shares, &job);
+            shares.give_back(&job, Some(Duration::from_millis(took_ms)));
+            running -= 1;
+        }
+        assert!(running > 20);
     }
 
     #[test]

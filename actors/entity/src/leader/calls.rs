@@ -159,7 +159,7 @@ impl Leader {
 
     pub(super) fn end_pause(&mut self, address: &Address) {
         if let Some(lock) = self.locks.by_key.remove(address) {
-            self.take_up_queue(address, lock);
+            self.take_up_queue(address, lock, true);
         }
     }
 
@@ -199,7 +199,8 @@ impl Leader {
     fn origin(&self, call: &Call) -> Result<Option<Arc<Origin>>, Fault> {
         let (notify, address) = (self.notify.clone(), call.address.clone());
         let commit = Box::new(move |rows, reply| notify(Completion::InnerCall(address.clone(), rows, reply)));
-        let Some(origin) = Origin::of(call, self.now_ms(), commit) else { return Ok(None) };
+        let state = self.pending.get(&call.address.state())?;
+        let Some(origin) = Origin::of(call, state.as_deref(), self.now_ms(), commit) else { return Ok(None) };
 
         if self.pending.get(&origin.row)?.is_some() {
             for row in self.pending.candidates(&KeyRange::prefix(&origin.row), usize::MAX)? {
@@ -251,10 +252,11 @@ impl Leader {
             self.locks.bytes -= invocation.bytes();
             self.finish(invocation, outcome, origin.as_deref());
         }
-        self.take_up_queue(address, lock);
+        self.take_up_queue(address, lock, false);
     }
 
-    fn take_up_queue(&mut self, address: &Address, mut ended: Lock) {
+    /// Plain reads wait for a pause, but not for a method that awaits.
+    fn take_up_queue(&mut self, address: &Address, mut ended: Lock, has_reads: bool) {
         while let Some(next) = ended.queue.pop_front() {
             self.locks.bytes -= next.bytes();
             ended.queued_bytes -= next.bytes();
@@ -263,7 +265,9 @@ impl Leader {
             } else {
                 self.call(next);
             }
-            if let Some(lock) = self.locks.by_key.get_mut(address) {
+            if let Some(lock) =
+                self.locks.by_key.get_mut(address).filter(|it| !has_reads || it.holder.is_none())
+            {
                 return (lock.queue, lock.queued_bytes) = (ended.queue, ended.queued_bytes);
             }
         }

@@ -177,7 +177,11 @@ impl Leader {
 
     /// Whether a job has neither ended nor been replaced.
     pub(super) fn has_job(&self, address: &Address, job: &Job) -> Result<bool, EntityError> {
-        Ok(job_in(self.pending.get(&address.job(job))?)?.is_some_and(|found| found.id() == job.id()))
+        self.has_job_in(&address.job(job), job.id())
+    }
+
+    pub(super) fn has_job_in(&self, row: &[u8], id: CallId) -> Result<bool, EntityError> {
+        Ok(job_in(self.pending.get(row)?)?.is_some_and(|found| found.id() == id))
     }
 
     pub(super) fn remove_job(&self, row: Bytes, changes: &mut Changes) -> Result<(), EntityError> {
@@ -291,29 +295,37 @@ impl Leader {
             if self.now() > until {
                 return (self.jobs.may_resume, self.jobs.has_more) = (true, true);
             }
-            if let Err(error) = self.resume(account, kind) {
+            if let Err(error) = self.resume(account, kind, until) {
                 self.rescan_later(&error);
             }
         }
     }
 
-    fn resume(&mut self, account: Account, kind: u8) -> Result<(), EntityError> {
+    fn resume(&mut self, account: Account, kind: u8, until: Moment) -> Result<(), EntityError> {
         let Some(Skipped { mut first, last, accounts }) = self.jobs.skipped.remove(&(account, kind)) else {
             return Ok(());
         };
 
         let end = join(&[&last, &[0]]);
-        for _ in 0..ROUND_ROWS_MAX / PAGE_ROWS {
-            let page = self.pending.stored.keys(&rows::between(first, end.clone()), PAGE_ROWS)?;
+        'round: for _ in 0..ROUND_ROWS_MAX / PAGE_ROWS {
+            let page = self.pending.stored.keys(&rows::between(first.clone(), end.clone()), PAGE_ROWS)?;
             for index in &page {
                 self.offer(index, Some(account));
                 if let Some(again) = self.jobs.skipped.get_mut(&(account, kind)) {
                     again.last = last;
                     return Ok(());
                 }
+                if *index == last {
+                    return Ok(());
+                }
+                first = join(&[index, &[0]]);
+                if self.now() > until {
+                    break 'round;
+                }
             }
-            let Some(passed) = page.get(PAGE_ROWS - 1) else { return Ok(()) };
-            first = join(&[passed, &[0]]);
+            if page.len() < PAGE_ROWS {
+                return Ok(());
+            }
         }
 
         self.jobs.skipped.insert((account, kind), Skipped { first, last, accounts });

@@ -3,6 +3,7 @@
 use super::Leader;
 use super::pending::{Changes, Pending};
 use crate::error::EntityError;
+use crate::inner_calls::Head;
 use crate::mutant::{Mutant, planted};
 use crate::protocol::{Call, Fault, Identity};
 use crate::rows::{self, Address, CALL_RECEIPT, EXPIRY, HORIZON, MESSAGE_RECEIPT, join};
@@ -150,6 +151,18 @@ impl Leader {
         Ok(())
     }
 
+    /// Whether a job may still come that needs this row.
+    fn is_still_needed(&self, address: &Address, row: &[u8]) -> Result<bool, EntityError> {
+        let is_in_grace = self.now() < self.receipts.since + MESSAGE_GRACE;
+        if !address.is_of_inner_calls(row) {
+            return Ok(is_in_grace && address.is_foreign_receipt(row));
+        }
+
+        let head: Option<Head> = self.pending.get(row)?.as_deref().map(crate::disk::parse).transpose()?;
+        let timer = head.and_then(|head| head.timer);
+        Ok(is_in_grace || timer.map_or(Ok(false), |(row, id)| self.has_job_in(&row, id))?)
+    }
+
     fn expire(&self, expiry: &[u8], changes: &mut Changes) -> Result<(), EntityError> {
         let (Some((_, row)), Some(address)) = (rows::timed(expiry), Address::of_row(expiry)) else {
             return Ok(());
@@ -157,7 +170,7 @@ impl Leader {
         if row.first() == Some(&rows::NEWEST_EVENT) {
             let through = self.pending.stored.read(expiry)?;
             changes.extend(super::events::kept(through.unwrap_or(0)).map(|id| (address.event(id), None)));
-        } else if address.is_foreign_receipt(row) && self.now() < self.receipts.since + MESSAGE_GRACE {
+        } else if self.is_still_needed(&address, row)? {
             let later_ms = self.now_ms() + MESSAGE_GRACE.as_millis() as u64;
             changes.insert(rows::at_time(EXPIRY, later_ms, row), Some(Bytes::new()));
         } else if address.is_of_inner_calls(row) {

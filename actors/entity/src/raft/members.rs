@@ -131,6 +131,7 @@ impl Replica {
             let follower = self.follower(id).filter(|follower| follower.may_lead || takes_any)?;
             let is_better = (follower.fitness, place) < (situation.fitness, rank);
             ((must_go || is_better) && self.has_caught_up(id, *node, situation)).then_some((
+                !follower.may_lead,
                 follower.fitness,
                 place,
                 id,
@@ -138,7 +139,7 @@ impl Replica {
         });
         let best = candidates.min();
         let successor = best.map(|(.., id)| id);
-        let is_less_fit = best.is_some_and(|(fitness, ..)| fitness < situation.fitness);
+        let is_less_fit = best.is_some_and(|(_, fitness, ..)| fitness < situation.fitness);
         let is_urgent = must_go || is_less_fit || !situation.intended.contains(&own);
 
         let Some(leading) = &mut self.leading else { return };

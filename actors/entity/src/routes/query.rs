@@ -73,6 +73,7 @@ impl Form {
                 first.into_iter().chain(as_lists).chain(last).collect()
             }
             ([text], Self::Json) => [parsed(text), json!(text)].into(),
+            ([text], Self::Open) if text.starts_with(['{', '[']) => [parsed(text), json!(text)].into(),
             ([text], _) => [json!(text), parsed(text)].into(),
             _ => as_lists.into(),
         }

@@ -87,6 +87,12 @@ impl Query {
         self.0.iter().filter(|(known, _)| *known == name).map(|(_, value)| value.as_str()).collect()
     }
 
+    /// Whether the value of any parameter is such a one.
+    #[doc(hidden)]
+    pub fn has_value(&self, is_wanted: impl Fn(&str) -> bool) -> bool {
+        self.0.iter().any(|(_, value)| is_wanted(value))
+    }
+
     fn parse_known(
         request: &HttpRequest,
         known: &[&[&'static str]],

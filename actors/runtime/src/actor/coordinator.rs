@@ -262,7 +262,8 @@ impl<A: ActorModule> ActorAt<'_, A> {
 
     async fn at_all(&self, head: CallHead, deadline: Moment) -> Result<Blob, CallError> {
         // An entry that only some of the replicas have written has no quorum yet, so it is written again.
-        let (replies, mut items) = self.request(deadline).run_everywhere(command(head)).await?;
+        let (replies, mut items) =
+            self.request(deadline).running_method(true).run_everywhere(command(head)).await?;
         let mut answers = replies.into_iter().map(answer_of).collect::<Result<Vec<_>, _>>()?;
         answers.iter_mut().for_each(|answer| items.append(&mut answer.overtaken));
 
@@ -367,7 +368,7 @@ impl<A: ActorModule> ActorAt<'_, A> {
     ) -> Result<EntriesReply<Hosted<A>>, CallError> {
         let request = self.request(deadline);
         if call.mode != Mode::First {
-            return Ok(request.read_unless(self.degraded, read).await??);
+            return Ok(request.running_method(true).read_unless(self.degraded, read).await??);
         }
 
         // A timer often decides something for good, so it must see all that was written before.

@@ -28,6 +28,7 @@ use ringwork_core::wire::blob::Blob;
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Bound;
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::pin::Pin;
 use std::rc::Rc;
 use std::sync::atomic::Ordering;
@@ -51,6 +52,9 @@ pub(super) struct Dispatcher<A: ActorModule> {
     last_number: Cell<u64>,
     /// The handlers of open calls that are suspended at an await.
     suspended: RefCell<BTreeMap<u64, SuspendedHandler<A>>>,
+    /// Those of them whose futures actix polls, and the mark of the latest one while it does so.
+    spawned: RefCell<BTreeMap<u64, (Called, Blob)>>,
+    spawned_mark: Cell<Option<Mark>>,
     /// The keys that such a handler has changed.
     holds: RefCell<BTreeMap<Blob, Hold<A>>>,
     /// The entries that cannot be decoded, by key and id, with the reason.
@@ -125,22 +129,10 @@ impl<A: ActorModule> ActorFuture<A> for DispatchLoop<A> {
         ctx: &mut Context<A>,
         task: &mut std::task::Context<'_>,
     ) -> Poll<()> {
-        // As with its mailbox, an actor that waits for a future gets no messages.
-        for _ in 0..WORK_AT_A_TIME {
-            if ctx.waiting() {
-                break;
-            }
-            let put_off =
-                (self.0.restoring.get() == 0).then(|| self.0.put_off.borrow_mut().pop_front()).flatten();
-            let work = match put_off {
-                Some(work) => Some(work),
-                None => std::task::ready!(self.0.queue.borrow_mut().poll_recv(task)),
-            };
-            let Some(work) = work else { return Poll::Ready(()) };
-            self.0.work(work, actor, ctx);
-        }
-        task.waker().wake_by_ref();
-        Poll::Pending
+        self.0.spawned_mark.take();
+        let polled = self.0.poll_work(actor, ctx, task);
+        self.0.mark_spawned();
+        polled
     }
 }
 
@@ -168,6 +160,8 @@ impl<A: ActorModule> Dispatcher<A> {
             open,
             last_number,
             suspended,
+            spawned: RefCell::default(),
+            spawned_mark: Cell::default(),
             holds,
             unreadable,
             undone,
@@ -183,6 +177,38 @@ impl<A: ActorModule> Dispatcher<A> {
 
     pub(super) fn dispatch_loop(self: Rc<Self>) -> impl ActorFuture<A, Output = ()> {
         DispatchLoop(self)
+    }
+
+    /// Polls the actor's context. A crash in the futures that actix polls there is that of the latest such call.
+    pub(super) fn poll_marked<T>(&self, poll: impl FnOnce() -> T) -> T {
+        self.mark_spawned();
+        let polled = catch_unwind(AssertUnwindSafe(poll));
+        self.spawned_mark.take();
+        polled.unwrap_or_else(|panic| resume_unwind(panic))
+    }
+
+    fn mark_spawned(&self) {
+        let mark = self.spawned.borrow().last_key_value().map(|(_, (called, key))| called.mark::<A>(key));
+        self.spawned_mark.set(mark);
+    }
+
+    fn poll_work(&self, actor: &mut A, ctx: &mut Context<A>, task: &mut std::task::Context<'_>) -> Poll<()> {
+        // As with its mailbox, an actor that waits for a future gets no messages.
+        for _ in 0..WORK_AT_A_TIME {
+            if ctx.waiting() {
+                break;
+            }
+            let put_off =
+                (self.restoring.get() == 0).then(|| self.put_off.borrow_mut().pop_front()).flatten();
+            let work = match put_off {
+                Some(work) => Some(work),
+                None => std::task::ready!(self.queue.borrow_mut().poll_recv(task)),
+            };
+            let Some(work) = work else { return Poll::Ready(()) };
+            self.work(work, actor, ctx);
+        }
+        task.waker().wake_by_ref();
+        Poll::Pending
     }
 
     pub(super) fn node(&self) -> &NodeCore {
@@ -313,7 +339,10 @@ impl<A: ActorModule> Dispatcher<A> {
         match self.watched(&head.key, head.mode, actor, start) {
             Ok(Ok(Started::Replied(handled))) | Err(handled) => self.end(number, handled, actor),
             Ok(Ok(Started::Waiting(reply))) => self.suspend(number, called, reply, false, actor, ctx),
-            Ok(Ok(Started::Spawned(reply))) => self.suspend(number, called, reply, true, actor, ctx),
+            Ok(Ok(Started::Spawned(reply))) => {
+                self.spawned.borrow_mut().insert(number, (called, head.key.clone()));
+                self.suspend(number, called, reply, true, actor, ctx);
+            }
             Ok(Err(why)) => {
                 _ = self
                     .open
@@ -325,6 +354,7 @@ impl<A: ActorModule> Dispatcher<A> {
     }
 
     fn end(&self, number: u64, handled: Handled, actor: &mut A) {
+        self.spawned.borrow_mut().remove(&number);
         let Some(open) = self.open.borrow_mut().remove(&number) else { return };
         self.commit(open, handled, actor);
     }

@@ -247,7 +247,8 @@ async fn live<A: ActorModule>(
 
         let mut context = Context::new();
         context.spawn(dispatcher.clone().dispatch_loop());
-        running.insert(context.into_future(actor)).await;
+        let running = running.insert(context.into_future(actor));
+        std::future::poll_fn(|task| dispatcher.poll_marked(|| running.poll_unpin(task))).await;
         Ok::<_, String>(())
     };
     let overdue = async {

@@ -35,6 +35,8 @@ const GROWING_COUNTS_FOR: Duration = Duration::from_secs(60);
 const UNSTORED_COUNTS_FOR: Duration = Duration::from_secs(600);
 /// A thread is also held up when the machine is busy, but seldom for so long.
 const BLOCKED_AFTER: Duration = Duration::from_secs(2);
+/// A call that crashes its node at once has been reported after this time. Until then it goes to no other replica.
+pub(crate) const CRASH_KNOWN_AFTER: Duration = Duration::from_millis(50);
 pub(crate) const NOTICE_WITHIN: Duration = Duration::from_secs(1);
 
 /// A call that keeps its thread.
@@ -76,6 +78,8 @@ struct Known {
 pub(crate) struct Quarantine {
     /// Whether `known` has anything. Each call reads it.
     is_in_use: AtomicBool,
+    /// Whether this node reports the call that ends it.
+    pub(crate) is_watched: AtomicBool,
     known: Mutex<Known>,
     /// Whether a call keeps one of this node's workers.
     pub(crate) has_stuck_worker: watch::Sender<bool>,

@@ -30,6 +30,7 @@ impl NodeBuilder {
 
     /// As [`Self::effect`], for an effect with a result. `answer` makes the message that brings it to the key that has
     /// started the effect. After the last attempt it gets the last error.
+    #[doc(hidden)]
     pub fn effect_with_answer<E: Effect, T: 'static>(
         self,
         run: impl AsyncFn(E, CallId) -> Result<T, String> + Send + Sync + 'static,

@@ -2,13 +2,13 @@
 //! call that does not return ends the node, too.
 //!
 //! A kill from outside blames no call, with one exception. While a slow call takes much memory, a file names it. If the
-//! next start finds that file, the kernel has probably killed the node for it, and the report counts for an hour.
+//! next start finds that file, the kernel has probably killed the node for it, and the report counts for a day.
 
 use super::Node;
 use crate::context::node_core::{Ending, NodeCore};
 use crate::context::quarantine::{self, NOTICE_WITHIN, Notice, SlowCall};
 use crate::platform::marks::{self, Patience, Slot};
-use crate::platform::process::resident_bytes;
+use crate::platform::process::{memory_limit_bytes, resident_bytes};
 use crate::platform::spawner::start_thread;
 use ringwork_core::module::quarantine::{NamedCall, Report};
 use ringwork_signals::Crashes;
@@ -36,8 +36,11 @@ const STUCK_AFTER: Duration = Duration::from_millis(300);
 /// An actor with its own thread may keep it so many times as long.
 const OWN_THREAD_FACTOR: u32 = 40;
 
+/// The growth that makes a call a suspect, or that part of the memory limit.
 const GROWTH_BYTES_MIN: u64 = 256 * 1024 * 1024;
-const SUSPICION_LASTS_MS: u64 = 3_600_000;
+const GROWTHS_IN_A_LIMIT: u64 = 8;
+/// It outlasts the attempts of a job.
+const SUSPICION_LASTS_MS: u64 = 24 * 3_600_000;
 /// A start gets a shared report from the other members within this time, unless it was released.
 const SHARED_COUNTS_FOR: Duration = Duration::from_secs(10);
 /// For the last lines of the log, and for the rest of the program to end by itself.
@@ -64,7 +67,11 @@ impl Node {
         })?;
 
         let (seen, told, suspect) = Default::default();
-        start_thread("watchdog", move || Watchdog { reporter, timeout, seen, told, suspect, ticks: 0 }.run())
+        let growth_bytes =
+            GROWTH_BYTES_MIN.min(memory_limit_bytes().unwrap_or(u64::MAX) / GROWTHS_IN_A_LIMIT);
+        let watchdog = Watchdog { reporter, timeout, growth_bytes, seen, told, suspect, ticks: 0 };
+        self.core.modules.quarantine.is_watched.store(true, Ordering::Relaxed);
+        start_thread("watchdog", move || watchdog.run())
     }
 }
 
@@ -155,6 +162,7 @@ struct Seen {
 struct Watchdog {
     reporter: Arc<Reporter>,
     timeout: Duration,
+    growth_bytes: u64,
     seen: Vec<Seen>,
     /// The calls in the last notice, each with whether it was growing.
     told: Vec<(NamedCall, bool)>,
@@ -196,7 +204,7 @@ impl Watchdog {
             }
 
             let resident = resident_bytes().unwrap_or(0);
-            let is_growing = resident >= *seen.resident_bytes.get_or_insert(resident) + GROWTH_BYTES_MIN;
+            let is_growing = resident >= *seen.resident_bytes.get_or_insert(resident) + self.growth_bytes;
             has_stuck_worker |= patience != Patience::OwnThread && seen.running_for >= STUCK_AFTER;
             if seen.running_for >= tell_after || is_growing && patience != Patience::OwnThread {
                 slow_calls.push(SlowCall { call, running_for: seen.running_for, is_growing });

@@ -72,14 +72,20 @@ pub(super) fn after_failure(node: &NodeCore, service: &str, job: Job) -> Job {
     let (id, attempts, why) = (job.id(), job.attempts(), job.error().unwrap_or_default());
     let effect = job.action().and_then(|action| Some((action, node.modules.effect(action)?)));
     node.modules.failures.fetch_add(1, Ordering::Relaxed);
-    if !job.is_given_up() && effect.is_none_or(|(_, effect)| attempts < effect.attempts) {
+    let call = effect.map(|(action, _)| call_of(service, job.name().key(), action));
+
+    // An effect in quarantine waits for its release. Its answer may be what has ended a node.
+    let is_barred = call.is_some_and(|call| node.admit(call).is_err());
+    if !job.is_given_up() && (is_barred || effect.is_none_or(|(_, effect)| attempts < effect.attempts)) {
         tracing::warn!(service, %id, attempts, why, "a timer, message or effect has failed; it will be tried again");
         return job;
     }
 
     if let Some((action, effect)) = effect
         && let Some(answer) = &effect.answer_failure
+        && let Some(call) = call.filter(|_| !is_barred)
     {
+        let _mark = Mark::set(call, Patience::TakenOver);
         let key = job.name().key();
         let answer = catch_unwind(AssertUnwindSafe(|| answer(key, action, why.to_owned())));
         match answer.unwrap_or_else(|_| Err("it has panicked".to_owned())) {

@@ -27,7 +27,7 @@ use ringwork_core::ids::{Dot, Partition};
 use ringwork_core::limits::LATER_COMMANDS_MAX;
 use ringwork_core::module::keyspace::{KeyspaceHost, Sealed, Sequence};
 use ringwork_core::module::outbox;
-use ringwork_core::module::quarantine::MethodCall;
+use ringwork_core::module::quarantine::{MethodCall, NamedCall};
 use ringwork_core::module::store::{StoreError, Write};
 use ringwork_core::module::vnode::{
     After, Host, Item, Merged, Outcome, Turn, TurnEffects, TurnPlace, Vnode, Work,
@@ -121,6 +121,7 @@ struct Complete(bool);
 /// A turn whose reply is computed on the pool.
 struct OffloadedTurn<V: Vnode> {
     work: Work<V>,
+    call: Option<Box<NamedCall>>,
     changed: Vec<V::Item>,
     reply: ReplyTo<V>,
     sync: bool,
@@ -133,13 +134,15 @@ struct TurnHost<'a> {
     minted: bool,
     service: &'static str,
     mark: Option<Mark>,
+    /// The command is about all keys, so it goes on in the pool.
+    has_no_key: bool,
 }
 
 impl Host for TurnHost<'_> {
     fn begin_command(&mut self, key: &[u8], name: &str, arguments: &[u8]) -> Result<(), String> {
         let call = MethodCall::new(self.service, key, name, MethodCall::digest(arguments));
         self.node.admit(call).map_err(|barred| barred.why)?;
-        self.mark = Some(Mark::set(call, Patience::Replicated));
+        (self.mark, self.has_no_key) = (Some(Mark::set(call, Patience::Replicated)), key.is_empty());
         Ok(())
     }
 
@@ -175,6 +178,8 @@ struct TurnOutput<T, V: Vnode> {
     value: T,
     effects: TurnEffects<V>,
     sealed: TurnWrites,
+    /// The author's command that work on the pool belongs to.
+    call: Option<Box<NamedCall>>,
 }
 
 /// A [`Sealed`] without its changes, which are large to pass around.
@@ -269,7 +274,8 @@ impl<V: Vnode> RunningVnode<V> {
 
         let Incarnation { actor, counter, kept, .. } = state.incarnation;
         let incarnation = &mut state.incarnation;
-        let mut host = TurnHost { node, incarnation, minted: false, service: V::SERVICE, mark: None };
+        let mut host =
+            TurnHost { node, incarnation, minted: false, service: V::SERVICE, mark: None, has_no_key: false };
         let vnode = &mut state.vnode;
         let result = catch_unwind(AssertUnwindSafe(|| {
             let mut turn = Turn::new(&mut host, place).with_waiting(self.later_commands);
@@ -277,7 +283,7 @@ impl<V: Vnode> RunningVnode<V> {
             (value, turn.finish())
         }));
         let TurnHost { minted, mark, .. } = host;
-        drop(mark);
+        let call = mark.filter(|_| host.has_no_key).and_then(Mark::into_call).map(Box::new);
 
         match result {
             Ok((Ok(value), effects)) => {
@@ -289,7 +295,7 @@ impl<V: Vnode> RunningVnode<V> {
                     actor_link.after_turn(&mut state.vnode);
                 }
                 self.take_changes(changes);
-                Ok(TurnOutput { value, effects, sealed: TurnWrites { writes, sequence, wait_for } })
+                Ok(TurnOutput { value, effects, call, sealed: TurnWrites { writes, sequence, wait_for } })
             }
             Ok((Err(error), _)) => {
                 state.host.discard();
@@ -485,7 +491,7 @@ impl<V: Vnode> RunningVnode<V> {
         sync: bool,
         reads: Option<Complete>,
     ) {
-        let TurnOutput { value, effects, mut sealed } = ended;
+        let TurnOutput { value, effects, mut sealed, call } = ended;
         if let Err(why) = self.schedule(effects.later) {
             // The writes stay, because the module's state in memory has changed with them.
             tracing::error!(service = V::SERVICE, partition = self.partition.0, "{why}");
@@ -528,7 +534,7 @@ impl<V: Vnode> RunningVnode<V> {
                 });
             }
             Outcome::Offload(work) => {
-                self.offload(OffloadedTurn { work, changed, reply, sync, reads }, sealed)
+                self.offload(OffloadedTurn { work, call, changed, reply, sync, reads }, sealed)
             }
         }
     }
@@ -565,7 +571,7 @@ impl<V: Vnode> RunningVnode<V> {
     }
 
     fn offload(&mut self, offloaded: OffloadedTurn<V>, sealed: TurnWrites) {
-        let OffloadedTurn { work, changed, reply, sync, reads } = offloaded;
+        let OffloadedTurn { work, call, changed, reply, sync, reads } = offloaded;
         let (Some(state), Some(me)) = (&self.state, self.me.clone()) else { return };
         let service = self.service.clone();
         let snapshot = state.host.snapshot();
@@ -582,7 +588,9 @@ impl<V: Vnode> RunningVnode<V> {
             let inner = holder.clone();
             let queued = spawner.on_pool(move || {
                 let Some(reply) = take(&inner) else { return };
+                let mark = call.map(|call| Mark::set(call.borrowed(), Patience::OwnThread));
                 let result = catch_unwind(AssertUnwindSafe(|| work(&snapshot)));
+                drop(mark);
                 Self::finish_offloaded(result, reply, sync, reads, &me, &telemetry);
             });
             if queued.is_err()

@@ -8,19 +8,19 @@ use std::marker::PhantomData;
 use std::pin::pin;
 use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 use std::sync::atomic::{AtomicBool, AtomicU64};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::thread::Thread;
 use std::time::Duration;
 
 /// The watchdog also looks so often while no call runs.
 const SLEEP_MAX: Duration = Duration::from_secs(5);
 
-static SLOTS: Mutex<Vec<Weak<Slot>>> = Mutex::new(Vec::new());
+static SLOTS: Mutex<Vec<Arc<Slot>>> = Mutex::new(Vec::new());
 static WATCHDOG: OnceLock<Thread> = OnceLock::new();
 static IS_ASLEEP: AtomicBool = AtomicBool::new(false);
 
 thread_local! {
-    static SLOT: Arc<Slot> = Slot::register();
+    static SLOT: OwnSlot = Slot::register();
 }
 
 /// What it means if a call keeps its thread.
@@ -32,7 +32,7 @@ pub enum Patience {
     TakenOver,
     /// Other replicas may run the call at the same time.
     Replicated,
-    /// The thread belongs to one actor, which may block it.
+    /// The thread belongs to one actor or to the pool, and may be blocked.
     OwnThread,
 }
 
@@ -46,8 +46,20 @@ pub(crate) struct Slot {
     call: Mutex<(NamedCall, Patience)>,
 }
 
+/// Removes the slot from the list when its thread ends.
+struct OwnSlot(Arc<Slot>);
+
+impl Drop for OwnSlot {
+    fn drop(&mut self) {
+        // `exit` drops it within a call, before that is reported.
+        if self.0.steps().is_multiple_of(2) {
+            SLOTS.lock().unwrap_or_else(PoisonError::into_inner).retain(|slot| !Arc::ptr_eq(slot, &self.0));
+        }
+    }
+}
+
 impl Slot {
-    fn register() -> Arc<Self> {
+    fn register() -> OwnSlot {
         #[cfg(target_os = "linux")]
         let status = Some(format!("/proc/self/task/{}/status", rustix::thread::gettid().as_raw_nonzero()));
         #[cfg(not(target_os = "linux"))]
@@ -55,14 +67,12 @@ impl Slot {
         let (steps, call) = Default::default();
         let slot = Arc::new(Self { thread: ThreadHandle::current(), status, steps, call });
 
-        let mut slots = SLOTS.lock().unwrap_or_else(PoisonError::into_inner);
-        slots.retain(|slot| slot.strong_count() > 0);
-        slots.push(Arc::downgrade(&slot));
-        slot
+        SLOTS.lock().unwrap_or_else(PoisonError::into_inner).push(slot.clone());
+        OwnSlot(slot)
     }
 
     pub(crate) fn all() -> Vec<Arc<Self>> {
-        SLOTS.lock().unwrap_or_else(PoisonError::into_inner).iter().filter_map(Weak::upgrade).collect()
+        SLOTS.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     /// It stays the same only while the thread neither begins nor ends a call.
@@ -93,7 +103,7 @@ pub struct Mark {
 impl Mark {
     /// Sets the mark, unless the thread has one.
     pub fn set(call: MethodCall, patience: Patience) -> Self {
-        let set = |slot: &Arc<Slot>| {
+        let set = |OwnSlot(slot): &OwnSlot| {
             let steps = slot.steps.load(Relaxed);
             if steps % 2 == 1 {
                 return false;
@@ -112,6 +122,11 @@ impl Mark {
         Self { is_outermost, stays_on_thread: PhantomData }
     }
 
+    /// Ends the mark, and returns its call, which another thread goes on with.
+    pub(crate) fn into_call(self) -> Option<NamedCall> {
+        SLOT.try_with(|OwnSlot(slot)| Some(slot.call.lock().ok()?.0.clone())).ok()?
+    }
+
     /// Runs a future, with the mark set while it is polled.
     pub async fn around<F: Future>(call: MethodCall<'_>, patience: Patience, future: F) -> F::Output {
         let mut future = pin!(future);
@@ -126,7 +141,7 @@ impl Mark {
 impl Drop for Mark {
     fn drop(&mut self) {
         if self.is_outermost {
-            let _ = SLOT.try_with(|slot| slot.steps.store(slot.steps.load(Relaxed) + 1, Relaxed));
+            let _ = SLOT.try_with(|OwnSlot(slot)| slot.steps.store(slot.steps.load(Relaxed) + 1, Relaxed));
         }
     }
 }

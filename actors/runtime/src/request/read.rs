@@ -8,6 +8,7 @@
 
 use super::local_read::LocalRead;
 use super::{MOVES_FOLLOWED_MAX, ReadFailure, ReadResult, Service};
+use crate::context::quarantine::CRASH_KNOWN_AFTER;
 use crate::net::awaited::LOOK_INTERVAL;
 use crate::partition::messages::{Lost, ReplyTo, Sink, VnodeAnswer};
 use crate::partition::remote::Ask;
@@ -188,13 +189,23 @@ impl<V: Vnode> ReadGather<V> {
     }
 
     /// Sends requests and waits until core reports that the replies are sufficient, or cannot be.
-    pub(super) async fn carry_out(self: Arc<Self>) -> Result<ReadResult<V::Reply>, ReadFailure> {
+    /// A cautious read gives its first replica the time to report a crash, before another one runs the command.
+    pub(super) async fn carry_out(
+        self: Arc<Self>,
+        is_cautious: bool,
+    ) -> Result<ReadResult<V::Reply>, ReadFailure> {
         let clock = &self.service.0.node.clock;
         let mut degraded_until = None;
+        let mut waits_for_first = is_cautious && self.digest.is_none();
         loop {
             let step = self.state().quorum.step();
             match step {
-                ReadStep::Ask(replica) => self.ask_next(replica, false),
+                ReadStep::Ask(replica) => {
+                    self.ask_next(replica, false);
+                    if std::mem::take(&mut waits_for_first) {
+                        self.news_within(clock.moment(), CRASH_KNOWN_AFTER).await;
+                    }
+                }
                 ReadStep::AskHinted => {
                     degraded_until = Some(clock.moment() + DEGRADED_WAIT);
                     self.ask_hinted();
@@ -220,6 +231,7 @@ impl<V: Vnode> ReadGather<V> {
                     let patience = match degraded_until {
                         Some(until) if until > now => until - now,
                         Some(_) => Duration::MAX,
+                        None if is_cautious => self.hedge_delay().max(CRASH_KNOWN_AFTER),
                         None => self.hedge_delay(),
                     };
                     let patience = self.deadline.saturating_sub(now).min(patience);

@@ -6,7 +6,7 @@ use super::{CallError, KeyRequest, REPLICATE_WITHIN, Service};
 use crate::partition::messages::ReplyTo;
 use crate::partition::remote::Ask;
 use crate::partition::vnode::ACTOR_ENDED;
-use futures_util::{Stream, StreamExt};
+use futures_util::{Stream, StreamExt, stream};
 use ringwork_core::ids::Partition;
 use ringwork_core::module::vnode::Vnode;
 use ringwork_core::ring::KeyHash;
@@ -14,6 +14,7 @@ use ringwork_core::routing::preflist::Preflist;
 use ringwork_core::routing::quorum::{Count, QuorumOptions, Refusal, Verdict};
 use std::any::Any;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 /// The partitions that are asked at a time.
 const GROUPS_IN_FLIGHT_MAX: usize = 16;
@@ -62,7 +63,7 @@ impl<V: Vnode> Service<V> {
                 let one = QuorumOptions { r: Some(Count::One), ..QuorumOptions::default() };
                 let request =
                     KeyRequest { hash: KeyHash::in_partition(size, group), ..self.key(&[]) }.quorum(one);
-                let answered = request.read(command?).await??;
+                let answered = request.running_method(true).read(command?).await??;
                 if answered.degraded {
                     Err(CallError::Refused(Refusal::Incomplete))
                 } else {
@@ -70,11 +71,20 @@ impl<V: Vnode> Service<V> {
                 }
             }
         };
-        futures_util::stream::iter(size.partitions()).map(ask).buffered(GROUPS_IN_FLIGHT_MAX)
+
+        // A command that crashes its node should do so at the first one.
+        let mut asked = size.partitions().map(ask);
+        stream::iter(asked.next()).buffered(1).chain(stream::iter(asked).buffered(GROUPS_IN_FLIGHT_MAX))
     }
 }
 
 impl<V: Vnode> KeyRequest<'_, V> {
+    /// Says whether the replicas run code of the module's author for it.
+    pub(crate) fn running_method(self, runs_method: bool) -> Self {
+        let is_watched = self.service.0.node.modules.quarantine.is_watched.load(Ordering::Relaxed);
+        Self { is_cautious: runs_method && is_watched, ..self }
+    }
+
     /// Runs a command at all replicas, and returns the first w replies. Also returns what these replicas have
     /// changed, unless all have changed the same. A replica may get the command twice. Those that do not confirm it get
     /// the changed items later.
@@ -109,7 +119,11 @@ impl<V: Vnode> KeyRequest<'_, V> {
 
         let sending = self.sending(&rules, OnDecline::CountAsAck, deadline);
         let gather = WriteGather::with_command(self.service, quorum, &preflist, items, command, sending);
-        (0..gather.replicas()).for_each(|replica| gather.send(replica));
+        if self.is_cautious {
+            gather.send_to_one_first().await;
+        } else {
+            (0..gather.replicas()).for_each(|replica| gather.send(replica));
+        }
         let verdict = self.wait_for(&gather, deadline).await;
         let failure = gather.objections().failure.take();
         done_or_aborted(verdict, failure).map(|()| gather)

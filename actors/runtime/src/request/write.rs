@@ -7,6 +7,7 @@
 //! queued as a late copy.
 
 use super::{MOVES_FOLLOWED_MAX, Objections, Service, WriteResult};
+use crate::context::quarantine::CRASH_KNOWN_AFTER;
 use crate::partition::late_copies::FallbackCopy;
 use crate::partition::messages::{Lost, ReplyTo, Sink, VnodeAnswer};
 use crate::partition::remote::Ask;
@@ -70,6 +71,8 @@ struct WriteState {
     places: Vec<ReplicaWrite>,
     verdict: Option<Verdict>,
     declined: Option<Merged>,
+    /// The replica that has got a command before the others, until it has answered.
+    awaited: Option<usize>,
     waker: Option<Waker>,
 }
 
@@ -149,7 +152,12 @@ impl WriteState {
                 answer = Answer::Failed;
             }
         }
-        self.verdict = Some(self.quorum.answer(replica, answer)?);
+        let was_awaited = self.awaited.take_if(|awaited| *awaited == replica).is_some();
+        match self.quorum.answer(replica, answer) {
+            None if !was_awaited => return None,
+            None => {}
+            verdict => self.verdict = verdict,
+        }
         self.waker.take()
     }
 }
@@ -187,7 +195,7 @@ impl<V: Vnode> WriteGather<V> {
         let replicas = preflist.len();
         let parts = items.len() + usize::from(command.is_some());
         let places = preflist.iter().map(|entry| ReplicaWrite::new(*entry, parts)).collect();
-        let state = WriteState { quorum, places, verdict: None, declined: None, waker: None };
+        let state = WriteState { quorum, places, verdict: None, declined: None, awaited: None, waker: None };
         Arc::new_cyclic(|me| Self {
             me: me.clone(),
             service: service.clone(),
@@ -233,6 +241,36 @@ impl<V: Vnode> WriteGather<V> {
 
         for number in 0..self.parts().min(self.window()) {
             self.send_item(replica, number, &entry, attempt);
+        }
+    }
+
+    /// Sends the command to one replica, and to the others when that has answered, or has had the time to report a
+    /// crash. They also get it if the caller goes away.
+    pub(super) async fn send_to_one_first(self: &Arc<Self>) {
+        struct OnDrop<F: FnMut()>(F);
+
+        impl<F: FnMut()> Drop for OnDrop<F> {
+            fn drop(&mut self) {
+                self.0();
+            }
+        }
+
+        let (own, latencies) = (self.service.0.node.id, &self.service.0.node.peers.latencies);
+        let nodes = SmallVec::<[_; 5]>::from_iter(self.state().places.iter().map(|place| place.entry.node));
+        let local = nodes.iter().position(|node| *node == own);
+        let first = local.or_else(|| nodes.iter().position(|node| !latencies.is_late(*node))).unwrap_or(0);
+        let _others = OnDrop(|| (0..self.replicas).filter(|it| *it != first).for_each(|it| self.send(it)));
+
+        self.state().awaited = Some(first);
+        self.send(first);
+        let answered = poll_fn(|cx| {
+            let mut state = self.state();
+            state.waker = Some(cx.waker().clone());
+            if state.awaited.is_none() { Poll::Ready(()) } else { Poll::Pending }
+        });
+        let is_late = tokio::time::timeout(CRASH_KNOWN_AFTER, answered).await.is_err();
+        if let Some(late) = nodes.get(first).filter(|node| is_late && **node != own) {
+            latencies.note_late(*late);
         }
     }
 

@@ -7,7 +7,7 @@ use crate::module::item::record::Record;
 use crate::module::item::{ItemFields, value};
 use crate::module::keyspace::items::{Items, ItemsError};
 use crate::module::store::{Flow, KeyRange};
-use crate::module::vnode::{After, Item, Outcome, TurnPlace};
+use crate::module::vnode::{After, Item, Outcome, Turn};
 use crate::ring::KeyHash;
 use crate::wire::blob::Blob;
 use crate::wire::{WireError, codec};
@@ -62,12 +62,16 @@ pub fn keep_best<I: ItemFields>(scored: &mut Vec<(f64, I)>, most: usize) {
 }
 
 /// Scans the vnode, on the worker pool.
-pub(super) fn top<M: ItemModule>(body: &[u8], place: TurnPlace) -> Result<Outcome<OfItems<M>>, ItemsError> {
+pub(super) fn top<M: ItemModule>(
+    body: &[u8],
+    turn: &mut Turn<'_, OfItems<M>>,
+) -> Result<Outcome<OfItems<M>>, ItemsError> {
     let TopRequest { name, body, group, most } = codec::decode(body).map_err(ItemsError::Command)?;
     let Some(decode) = Runs::<M>::ranking_named(&name) else {
         return Ok(Outcome::Reply(ItemsReply::NoSuchCommand));
     };
-    let score = decode(&body)?;
+    turn.begin_command(&[], &name, &body).map_err(ItemsError::Quarantined)?;
+    let (score, place) = (decode(&body)?, turn.place());
     let most = TOP_MAX.min(most as usize);
 
     Ok(Outcome::Offload(Box::new(move |snapshot| {

@@ -66,7 +66,9 @@ impl<'a, M: ItemModule> ItemWrite<'a, M> {
         for _ in 0..READS_MAX {
             let stamp = self.stamp(prepared);
             let read = if was_refused { prepared.trial(key, stamp) } else { prepared.read(key, stamp) };
-            match self.request().before_write()?.read_unless(self.degraded, read.map_err(wrong)?).await? {
+            let read = read.map_err(wrong)?;
+            let request = self.request().running_method(matches!(read, ItemsCommand::Run { .. }));
+            match request.before_write()?.read_unless(self.degraded, read).await? {
                 Ok(reply) => match prepared.learn(reply) {
                     Knowledge::Growing => {}
                     knowledge => return Ok(knowledge == Knowledge::Complete && !was_refused),
