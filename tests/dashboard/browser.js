@@ -240,6 +240,19 @@ test("entities are shown", async (context) => {
   await page.locator("#entities-groups").getByText("no majority").first().waitFor();
 });
 
+test("a call in quarantine is named", async (context) => {
+  process.env.LEDGER_VERSION = "faulty";
+  const ended = await startProgram(process.env.LEDGER, "q1");
+  const step = { method: "POST", headers: { "content-type": "application/json" }, body: '{"step": "overflow"}' };
+  const exited = once(ended.child, "exit");
+  await assert.rejects(fetch(`${ended.url}/entity/${encodeURIComponent(HOSTILE)}/step`, step));
+  await exited;
+
+  const page = await open(await startProgram(process.env.LEDGER, "q1"), context);
+  await page.locator("#methods").getByText(`In quarantine: step of entity ${JSON.stringify(HOSTILE)}`).waitFor();
+  assert.equal(await page.evaluate("window.ran"), undefined);
+});
+
 test("a link shows its state and its last error", async (context) => {
   const [east, west] = [await start("east"), await start("west")];
   east.run("replication", "add", "west", west.url, "--module", "kv");

@@ -329,7 +329,8 @@ impl Modules {
         self.add(Module::hosting(|builder| builder.effect(run)))
     }
 
-    /// As [`Self::effect`], for an effect whose key gets its result: see [`NodeBuilder::effect_with_answer`].
+    /// As [`Self::effect`], for an effect with a result. `answer` makes the message that brings it to the key that has
+    /// started the effect. After the last attempt it gets the last error.
     pub fn effect_with_answer<E: Effect, T: 'static>(
         self,
         run: impl AsyncFn(E, CallId) -> Result<T, String> + Send + Sync + 'static,

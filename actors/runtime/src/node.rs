@@ -157,6 +157,7 @@ impl NodeBuilder {
     }
 
     /// Registers a setting that operators can change while the node runs.
+    #[doc(hidden)]
     pub fn setting(mut self, setting: RunTimeSetting) -> Self {
         self.settings.push(setting);
         self
@@ -195,7 +196,6 @@ impl Node {
     }
 
     /// The state that all parts of the node share.
-    #[doc(hidden)]
     pub fn core(&self) -> &Arc<NodeCore> {
         &self.core
     }
@@ -207,6 +207,7 @@ impl Node {
     }
 
     /// The interface for operators.
+    #[doc(hidden)]
     pub fn administration(&self) -> Arc<dyn Administration> {
         Arc::new(ClusterAdministration::new(self.core.clone(), self.ring_manager.clone()))
     }

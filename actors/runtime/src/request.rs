@@ -157,7 +157,6 @@ impl<V: Vnode> Service<V> {
     }
 
     /// The state that all parts of the service share.
-    #[doc(hidden)]
     pub fn core(&self) -> &Arc<ServiceCore<V>> {
         &self.0
     }
