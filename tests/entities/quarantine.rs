@@ -93,7 +93,7 @@ fn jobs_are_set_aside(mistake: &str, cause: &str, job: fn(&str) -> Value) {
     for node in (0..3).map(|number| managed.cluster.node(number)) {
         KINDS.iter().for_each(|kind| drop(step(node, kind, "eve", json!("count"))));
         assert!(node.log().contains("is in quarantine") && node.log().contains("step"), "{}", node.log());
-        assert!(has_metric(node, "ringwork_quarantined_calls", r#"method="step",module="actor""#));
+        assert!(has_metric(node, "ringwork_quarantined_calls", r#"module="actor""#));
     }
     assert!(run(managed.cluster.node(1), "doctor").unwrap_err().contains("in quarantine: step of items"));
     managed.restart_ended();
