@@ -188,6 +188,18 @@ fn a_version_drops_and_converts() {
 }
 
 #[test]
+fn a_reply_of_another_type_is_explained() {
+    let directory = tempfile::tempdir().unwrap();
+    let deposit = |version| {
+        let node = launch(directory.path()).variable("LEDGER_VERSION", version).attempt().unwrap();
+        let headers = [("idempotency-key", "first")];
+        ask(node.address, "POST", "/accounts/ann/deposit", &headers, r#"{"cents": 1}"#).unwrap()
+    };
+    assert_eq!(deposit("first").status, 200);
+    assert!(deposit("smaller").body.contains("has its type changed?"));
+}
+
+#[test]
 fn an_operator_repairs_a_key() {
     let directory = tempfile::tempdir().unwrap();
     let start = |version| launch(directory.path()).variable("LEDGER_VERSION", version).attempt().unwrap();
@@ -196,6 +208,8 @@ fn an_operator_repairs_a_key() {
 
     let node = start("renamed");
     assert_eq!(deposit(&node), 500);
+    let is_noticed = || run(&node, "doctor").unwrap().contains("cannot read the state of accounts \"ann\"");
+    assert!(is_noticed());
     for (state, why) in [(r#"{"balance":7}"#, "add --yes"), (r#"{"cents":7} --yes"#, "missing field")] {
         assert!(run(&node, &format!("entities set accounts ann {state}")).unwrap_err().contains(why));
     }
@@ -203,6 +217,12 @@ fn an_operator_repairs_a_key() {
         run(&node, r#"entities set accounts ann {"balance":7} --yes"#).unwrap().contains(r#"{"cents":1}"#)
     );
     assert_eq!((deposit(&node), &shown(&node, "accounts", "ann")["state"]), (200, &json!({ "balance": 8 })));
+    assert!(!is_noticed());
+
+    (0..11)
+        .for_each(|token| assert_eq!(change(&node, "busy", token, json!([{ "Timers": 990 }])).status, 200));
+    run(&node, "entities delete probes busy --yes").unwrap();
+    assert_eq!(shown(&node, "probes", "busy")["timers"], json!([]));
     node.kill();
 
     let node = start("echo");

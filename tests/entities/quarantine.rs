@@ -164,6 +164,8 @@ fn a_single_node_remembers() {
     assert_eq!(Vec::from_iter(calls.iter().map(|call| &call["method"])), ["step", "hook"]);
     assert!(try_step(&node, "entity", "a", &json!("exit")).unwrap().body.contains("a call of exit"));
 
+    assert_eq!(calls[0]["refused"], "this call");
+
     assert!(run(&node, "quarantine release 0123").unwrap_err().contains("no call with the id"));
     run(&node, &format!("quarantine release {}", calls[0]["id"].as_str().unwrap())).unwrap();
     assert_eq!(listed(&node, "quarantine", "calls"), calls[1..]);
@@ -239,6 +241,22 @@ fn backlogs_hold_no_other_key_up() {
         });
     }
     assert!(has_metric(&node, "ringwork_outbox_oldest_due_seconds", ""));
+}
+
+#[test]
+fn one_replica_works_off_a_backlog() {
+    let managed = Managed::start();
+    step(managed.cluster.node(0), "items", "ann", json!({ "send": ["slow", 8, { "block": 1500 }] }));
+    wait_until("they have run", || {
+        try_step(managed.cluster.node(0), "items", "slow", &json!("look"))
+            .is_some_and(|it| it.status == 200 && it.json()[0].as_u64() >= Some(8))
+    });
+    let has_tried = |node: &usize| {
+        let metrics = managed.cluster.ask(*node, "GET", "/metrics", "").body;
+        let attempts = metrics.lines().find_map(|line| line.strip_prefix("ringwork_outbox_attempts_total "));
+        attempts.unwrap().parse::<u32>().unwrap() >= 6
+    };
+    assert!((0..3).any(|node| has_tried(&node)), "the others have only filled its gaps");
 }
 
 #[test]

@@ -10,7 +10,6 @@ use crate::rows::Address;
 use crate::state::for_digest;
 use futures_util::future::BoxFuture;
 use ringwork_core::module::entries::decode;
-use ringwork_core::wire::WireError;
 use ringwork_core::wire::blob::Blob;
 use ringwork_runtime::platform::post::Permit;
 use serde::Serialize;
@@ -225,13 +224,28 @@ async fn send_inner(
     Ok((reply.map_err(|error| origin.note_error(place, error))?, Some(place)))
 }
 
-fn unreadable(error: WireError, writes: bool) -> EntityError {
-    tracing::error!(%error, "the reply of an entity cannot be read; has its type changed?");
-    // After a write, every other error would promise that nothing has changed.
-    if writes {
-        EntityError::Unknown
-    } else {
-        EntityError::Failed(format!("the reply cannot be read: {error}"))
+impl<R: Value> Request<R> {
+    /// The inner error says that the call has run, and why its reply cannot be read.
+    pub(crate) async fn reply(self) -> Result<Result<R, String>, EntityError> {
+        let call = self.call?;
+        let is_read = matches!(call.identity, Identity::Read);
+        let (encoded, place) = send(self.caller, self.origin.clone(), call, self.once, self.within).await?;
+        let reply = decode(&encoded).map_err(|error| {
+            tracing::error!(%error, "the reply of an entity cannot be read; has its type changed?");
+            format!("the reply cannot be read; has its type changed? {error}")
+        });
+
+        match (self.origin, place, reply) {
+            (_, _, Err(why)) if is_read => Err(EntityError::Failed(why)),
+            (Some(origin), Some(place), Ok(reply)) => {
+                origin.note_reply(place, &encoded, (self.is_declined)(&reply));
+                Ok(Ok(reply))
+            }
+            (origin, _, reply) => {
+                origin.filter(|_| is_read).inspect(|origin| origin.note_read(&encoded));
+                Ok(reply)
+            }
+        }
     }
 }
 
@@ -240,20 +254,8 @@ impl<R: Value> IntoFuture for Request<R> {
     type IntoFuture = BoxFuture<'static, Self::Output>;
 
     fn into_future(self) -> Self::IntoFuture {
-        Box::pin(async move {
-            let call = self.call?;
-            let writes = !matches!(call.identity, Identity::Read);
-            let (encoded, place) =
-                send(self.caller, self.origin.clone(), call, self.once, self.within).await?;
-            let reply = decode(&encoded).map_err(|error| unreadable(error, writes))?;
-
-            match (self.origin, place) {
-                (Some(origin), Some(place)) => origin.note_reply(place, &encoded, (self.is_declined)(&reply)),
-                (Some(origin), None) if !writes => origin.note_read(&encoded),
-                _ => {}
-            }
-            Ok(reply)
-        })
+        // After a write, every other error would promise that nothing has changed.
+        Box::pin(async { self.reply().await?.map_err(|_| EntityError::Unknown) })
     }
 }
 

@@ -185,7 +185,10 @@ async fn repair(
 
     // The output is the only copy of the old state.
     let before = client.get(&(admin::KEY.to_owned() + &query)).await?["state"].take();
-    let shown = format!("{named} has the state {}", json_line(&before));
+    let shown = match &before {
+        Value::Null => format!("{named} has no state"),
+        state => format!("{named} has the state {}", json_line(state)),
+    };
     if !yes {
         confirm(&shown, &format!("{verb} it?"))?;
     } else if !node.json {

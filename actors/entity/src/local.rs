@@ -4,6 +4,7 @@ use crate::caller::{Caller, locked};
 use crate::disk::{GroupId, OWN_ROUNDS, Table, progress_key};
 use crate::method::Kind;
 use crate::protocol::{Creation, Progress};
+use crate::rows::Address;
 use ringwork_core::cluster::membership::TargetKey;
 use ringwork_core::ids::NodeId;
 use ringwork_core::module::store::Write;
@@ -88,6 +89,8 @@ pub(crate) struct Local {
     pub(crate) entities: BTreeMap<&'static str, Kind>,
     /// For groups that this node has led: the entities with stored keys that it lacks, and when they were seen.
     pub(crate) strangers: Mutex<BTreeMap<GroupId, (BTreeSet<String>, Moment)>>,
+    /// The last call that has failed because of the state of its key: the key, why, and when.
+    pub(crate) unusable: Mutex<Option<(Address, String, Moment)>>,
     pub(crate) shared: Vec<MakeShared>,
     /// With the keyspace of the logs.
     pub(crate) creation: OnceLock<(Creation, Table)>,

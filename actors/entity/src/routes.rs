@@ -249,9 +249,11 @@ async fn call<M: Routed>(
         call = call.once_as_written(idempotency_key, written);
     }
     let reply = call
+        .reply()
         .await
         .map_err(Problem::from)
-        .map_err(|problem| if M::WRITES { problem } else { problem.of_a_read() })?;
+        .map_err(|problem| if M::WRITES { problem } else { problem.of_a_read() })?
+        .map_err(|why| Problem::unknown(format!("the call has run, but {why}")))?;
     response(M::json(&reply), M::WRITES, M::is_error(&reply))
 }
 

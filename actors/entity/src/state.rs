@@ -28,6 +28,18 @@ pub(crate) fn with_version(version: u32, encoded: Vec<u8>) -> Vec<u8> {
     if version == 1 { encoded } else { [VERSION_PREFIX, &version.to_be_bytes(), &encoded].concat() }
 }
 
+const UPGRADE: &str = "finish the upgrade";
+const UNREADABLE: &str = "this version cannot read the state";
+
+/// Whether an error says that this program cannot work with the state of a key.
+pub(crate) fn is_unusable(error: &EntityError) -> bool {
+    match error {
+        EntityError::Refused(why) => why.ends_with(UPGRADE),
+        EntityError::Failed(why) => why.starts_with(UNREADABLE),
+        _ => false,
+    }
+}
+
 /// The state that a call begins with, and its encoding unless that is of an earlier version.
 pub(crate) fn read<'a, E: Entity>(
     stored: Option<&'a [u8]>,
@@ -37,15 +49,13 @@ pub(crate) fn read<'a, E: Entity>(
     if version > E::VERSION {
         let (name, own) = (E::NAME, E::VERSION);
         return Err(EntityError::Refused(format!(
-            "the state of {name} {key:?} has version {version}, and its leader runs version {own}; finish the upgrade"
+            "the state of {name} {key:?} has version {version}, and its leader runs version {own}; {UPGRADE}"
         )));
     }
 
     let state = E::convert(version, encoded).unwrap_or_else(|| decode(encoded)).map_err(|error| {
         let name = E::NAME;
-        EntityError::Failed(format!(
-            "this version cannot read the state of {name} {key:?}, which is kept: {error}"
-        ))
+        EntityError::Failed(format!("{UNREADABLE} of {name} {key:?}, which is kept: {error}"))
     })?;
     Ok((state, (version == E::VERSION).then_some(encoded)))
 }

@@ -50,6 +50,8 @@ const WORKERS_APPEAR_WITHIN: Duration = Duration::from_secs(30);
 /// How long a starting node waits to hear from the other members. Running members respond sooner.
 const LOOK_AROUND_WITHIN: Duration = Duration::from_secs(3);
 
+/// The time for each further step of a stop when requests have used up its timeout.
+const LAST_STEPS_WITHIN: Duration = Duration::from_secs(2);
 /// Time for the workers to flush pending refusals at shutdown.
 const FLUSH_GRACE: Duration = Duration::from_millis(100);
 
@@ -511,7 +513,9 @@ impl Served {
 
     /// Shuts down gracefully: refuses new requests, finishes those in flight, stops the vnodes and syncs the store.
     pub async fn stop(self) -> Result<(), StartError> {
-        let timeout = self.shutdown_timeout;
+        let (timeout, clock) = (self.shutdown_timeout, self.node.core().clock.clone());
+        let deadline = clock.moment() + timeout;
+        let left = || deadline.saturating_sub(clock.moment()).max(timeout.min(LAST_STEPS_WITHIN));
         self.node.refuse_new_work();
         self.closing.send_replace(true);
         let empty = async {
@@ -524,7 +528,7 @@ impl Served {
             tracing::warn!(target: LOG_TARGET, inside, "requests were still under way after {timeout:?}");
         }
         for stopping in self.stopping {
-            if tokio::time::timeout(self.shutdown_timeout, stopping()).await.is_err() {
+            if tokio::time::timeout(left(), stopping()).await.is_err() {
                 tracing::warn!(target: LOG_TARGET, "a module was not ready to stop after {timeout:?}");
             }
         }
@@ -534,7 +538,7 @@ impl Served {
                 tokio::time::sleep(Duration::from_millis(5)).await;
             }
         };
-        if tokio::time::timeout(self.shutdown_timeout, sent).await.is_err() {
+        if tokio::time::timeout(left(), sent).await.is_err() {
             let answers = self.state.door.sending();
             tracing::warn!(target: LOG_TARGET, answers, "clients had not taken their answers after {timeout:?}");
         }

@@ -154,7 +154,8 @@ async fn run_command<V: Vnode>(
     for round in 0..READ_ROUNDS_MAX {
         delivering.begin_reads(freshness(node, round));
         for _ in 0..READS_MAX {
-            let read = request().read_unless(degraded, delivering.read(stamp(delivering.earliest()))?).await;
+            let read = delivering.read(stamp(delivering.earliest()))?;
+            let read = request().running_method(true).read_unless(degraded, read).await;
             let reply = read.map_err(|error| error.to_string())?.map_err(|failure| text(failure.into()))?;
             if !delivering.learn(reply) {
                 break;

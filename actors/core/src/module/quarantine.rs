@@ -133,6 +133,18 @@ impl fmt::Display for Report {
     }
 }
 
+/// What is refused because of a report and the others of its method, in words.
+pub fn scope(reports: &[Report], report: &Report) -> &'static str {
+    let call = report.call.borrowed();
+    let refuses = |key, digest| refusal(reports.iter(), MethodCall { key, digest, ..call }).is_some();
+    match () {
+        // No call has such a key.
+        () if refuses(&[0xff; 5000], call.digest) => "the method for all keys",
+        () if refuses(call.key, !call.digest) => "the method for this key",
+        () => "this call",
+    }
+}
+
 /// Why a call may not run, if these reports say so.
 pub fn refusal<'a>(reports: impl Iterator<Item = &'a Report>, call: MethodCall) -> Option<String> {
     let of_method = Vec::from_iter(reports.filter(|report| report.call.has_method_of(call)));

@@ -13,6 +13,9 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 const FREE_PLACES_FOR_A_PAIR: usize = 8;
 /// A message has waited in a queue if it took half as long again as the fastest one, and this time.
 const QUEUED_AFTER: Duration = Duration::from_millis(50);
+/// A receiver that was too slow for two messages gets so many single ones before that is tried again.
+const SINGLE_MESSAGES: u8 = 8;
+const REST_MAX: Duration = Duration::from_millis(250);
 
 /// A sender, a target, or a pair of them.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -54,6 +57,15 @@ impl Accounts {
         Self { kind, pair: Account::of(sender.0, &[&target.0.to_be_bytes()]), sender, target }
     }
 
+    /// How long a job keeps its place after an attempt. A slow receiver may block its thread, which others need, too.
+    pub fn rest_after(&self, took: Duration) -> Duration {
+        if self.kind != Kind::Effect && took >= QUEUED_AFTER {
+            (took / 4).min(REST_MAX)
+        } else {
+            Duration::ZERO
+        }
+    }
+
     /// Whether the job counts for this account.
     pub fn has(&self, account: Account) -> bool {
         self.all().contains(&account)
@@ -69,6 +81,7 @@ struct Usage {
     /// For a receiver: the messages that it may have at a time, and the time that the fastest one took.
     window: usize,
     fastest: Duration,
+    singles_left: u8,
     /// It has turned a job away, so it is kept when no job runs.
     is_awaited: bool,
 }
@@ -117,7 +130,8 @@ impl Shares {
 
         self.running += 1;
         for account in job.all() {
-            let new = Usage { running: 0, window: 1, fastest: Duration::MAX, is_awaited: false };
+            let new =
+                Usage { running: 0, window: 1, fastest: Duration::MAX, singles_left: 0, is_awaited: false };
             self.usage.entry(account).or_insert(new).running += 1;
         }
         Ok(())
@@ -133,8 +147,12 @@ impl Shares {
                 if usage.window == 1 && usage.running == 1 { took } else { usage.fastest.min(took) };
             let has_queued = took > usage.fastest * 3 / 2 + QUEUED_AFTER;
             // A window that is not used up says nothing about a larger one.
-            let larger = usage.window + usize::from(usage.running >= usage.window);
+            let larger = usage.window + usize::from(usage.running >= usage.window && usage.singles_left == 0);
             usage.window = if has_queued { usage.running.min(usage.window).div_ceil(2) } else { larger };
+            usage.singles_left = match has_queued && usage.window == 1 {
+                true => SINGLE_MESSAGES,
+                false => usage.singles_left.saturating_sub(1),
+            };
         }
 
         for account in job.all() {

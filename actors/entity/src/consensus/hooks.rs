@@ -35,6 +35,7 @@ const STOP_POLL: Duration = Duration::from_millis(20);
 const STOP_POLLS_MAX: usize = 100;
 /// A leader renews what it has found, so older findings are of groups that have moved.
 const STRANGERS_COUNT_FOR: Duration = Duration::from_secs(10);
+const UNUSABLE_COUNTS_FOR: Duration = Duration::from_secs(600);
 
 fn eventually<T>(work: impl Future<Output = Result<T, EntityError>> + 'static) -> Eventually<T> {
     Box::pin(work.map_err(|error| error.to_string()))
@@ -192,7 +193,7 @@ impl Groups for Consensus {
             self.obstacle(self.local.node.ring.load().state()).into_iter().chain(self.unconfirmed_copy());
         found
             .chain(obstacles.map(|why| (true, why)))
-            .chain(self.strangers().map(|why| (false, why)))
+            .chain(self.strangers().into_iter().chain(self.unusable_state()).map(|why| (false, why)))
             .collect()
     }
 
@@ -271,6 +272,12 @@ impl Consensus {
         self.local.submit(logs, writes, true, || {})?;
         node.storage.barrier(true).await?;
         Ok(true)
+    }
+
+    fn unusable_state(&self) -> Option<String> {
+        let (_, why, seen_at) = locked(&self.local.unusable).clone()?;
+        let ago = self.local.node.clock.moment().saturating_sub(seen_at);
+        (ago < UNUSABLE_COUNTS_FOR).then(|| format!("a call has failed {} s ago: {why}", ago.as_secs()))
     }
 
     /// Names the entities that have stored keys, and are not in this program.

@@ -66,6 +66,7 @@ impl GroupsBuilder for Registry {
                 caller: Arc::new(Caller::new(node.clone(), serve_here)),
                 entities: BTreeMap::from_iter(self.entities.iter().map(|kind| (kind.name, *kind))),
                 strangers: Default::default(),
+                unusable: Default::default(),
                 shared: self.shared,
                 summaries: Mutex::new(vec![Summary::default(); node.spawner.shard_count()]),
                 draw: Mutex::new(Draw::from_seed(seed)),

@@ -2,6 +2,7 @@
 
 use super::pending::{Changes, Deferred};
 use super::{Background, Completion, Leader, backup};
+use crate::caller::locked;
 use crate::context::Context;
 use crate::error::EntityError;
 use crate::inner_calls::{Origin, Rows};
@@ -124,6 +125,11 @@ impl Leader {
 
         if let Some(answer) = self.answer_without_running(call, *deadline).transpose() {
             return self.answer(invocation, answer);
+        }
+        if method.name == DELETE
+            && let Err(fault) = self.remove_excess_timers(&call.address)
+        {
+            return self.answer(invocation, Err(fault));
         }
         let digest = MethodCall::digest(&call.arguments);
         if let Err(barred) = self.local.node.admit(method_call(&call.address, method, digest)) {
@@ -283,9 +289,18 @@ impl Leader {
             self.pending.write(rows);
         }
 
+        let Call { address, method, .. } = &invocation.call;
+        match &answer {
+            Err(Fault::Error(error)) if crate::state::is_unusable(error) => {
+                *locked(&self.local.unusable) = Some((address.clone(), error.to_string(), self.now()));
+            }
+            Ok(_) if [SET, DELETE].contains(&method.as_str()) => {
+                locked(&self.local.unusable).take_if(|(unusable, ..)| unusable == address);
+            }
+            _ => {}
+        }
         if let Err(Fault::Error(EntityError::Failed(why))) = &answer {
             self.local.counters.failures.fetch_add(1, Relaxed);
-            let address = &invocation.call.address;
             tracing::warn!(entity = address.entity(), key = address.key(), why, "a call has failed");
         }
         self.answer(invocation, answer);

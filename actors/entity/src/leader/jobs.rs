@@ -9,7 +9,7 @@ use super::pending::Changes;
 use super::{Background, Completion, Leader};
 use crate::caller::Caller;
 use crate::error::EntityError;
-use crate::protocol::{Call, Identity, ReplyTo, Task};
+use crate::protocol::{Call, Fault, Identity, ReplyTo, Task};
 use crate::rows::{self, Address, DUE, join};
 use bytes::Bytes;
 use ringwork_core::knobs;
@@ -213,6 +213,20 @@ impl Leader {
             self.pending.candidates(&KeyRange::prefix(&address.timer("")), DELETED_TIMERS_MAX + 1)?;
         EntityError::limit("or more timers of a key that is deleted", timers.len(), DELETED_TIMERS_MAX)?;
         timers.into_iter().try_for_each(|row| self.remove_job(row, changes))
+    }
+
+    /// An operator can delete a key with any number of timers. The call is repeated until one entry holds the rest.
+    pub(super) fn remove_excess_timers(&mut self, address: &Address) -> Result<(), Fault> {
+        let timers =
+            self.pending.candidates(&KeyRange::prefix(&address.timer("")), DELETED_TIMERS_MAX + 1)?;
+        if timers.len() <= DELETED_TIMERS_MAX {
+            return Ok(());
+        }
+
+        let mut changes = Changes::new();
+        timers.into_iter().try_for_each(|row| self.remove_job(row, &mut changes))?;
+        self.pending.write(changes);
+        Err(Fault::Later)
     }
 
     pub(super) fn replace_job(&mut self, address: &Address, job: Job) -> Result<(), EntityError> {

@@ -175,7 +175,7 @@ pub(super) async fn answer(state: web::Data<AppState>, request: HttpRequest) -> 
         latency_bounds_seconds: BOUNDS_SECONDS.to_vec(),
         reports,
         replication,
-        quarantined: core.quarantined().iter().map(ToString::to_string).collect(),
+        quarantined: super::quarantine::described(core),
         blocking: core.blocking_calls(),
     }))
 }

@@ -10,7 +10,7 @@ use crate::operate::cluster::understood;
 use actix_web::web::Payload;
 use actix_web::{HttpRequest, HttpResponse, web};
 use clap::{Args, Subcommand};
-use ringwork_core::module::quarantine::{Report, shown_key};
+use ringwork_core::module::quarantine::{Report, scope, shown_key};
 use ringwork_runtime::context::quarantine;
 use ringwork_runtime::node::NodeCore;
 use ringwork_runtime::outbox::failing;
@@ -76,6 +76,8 @@ pub(crate) struct QuarantinedCall {
     /// The node that it has ended, and how.
     node: String,
     cause: String,
+    /// "this call", "the method for this key" or "the method for all keys".
+    refused: String,
     /// In milliseconds since 1970.
     at_ms: u64,
     /// When it is released by itself; null if only an operator does that.
@@ -92,21 +94,28 @@ pub(crate) struct QuarantinedCalls {
 
 impl QuarantinedCalls {
     fn of(reports: Vec<Report>, problems: Vec<String>) -> Self {
-        let shown = |Report { call, node, cause, at_ms, until_ms, .. }| {
-            let (id, key) = (call.id(), String::from_utf8_lossy(&call.key).into_owned());
+        let shown = |report: &Report| {
+            let Report { call, node, cause, at_ms, until_ms, .. } = report.clone();
             QuarantinedCall {
-                id,
+                id: call.id(),
+                key: String::from_utf8_lossy(&call.key).into_owned(),
                 module: call.module,
-                key,
                 method: call.method,
                 node,
                 cause,
+                refused: scope(&reports, report).to_owned(),
                 at_ms,
                 until_ms,
             }
         };
-        Self { calls: reports.into_iter().map(shown).collect(), problems }
+        Self { calls: reports.iter().map(shown).collect(), problems }
     }
+}
+
+/// The calls in quarantine, in words.
+pub(super) fn described(node: &NodeCore) -> Vec<String> {
+    let reports = node.quarantined();
+    reports.iter().map(|report| format!("{report}, so {} is refused", scope(&reports, report))).collect()
 }
 
 pub(super) fn routes(config: &mut web::ServiceConfig) {
@@ -176,12 +185,12 @@ pub(crate) async fn run(arguments: QuarantineArguments, output: &mut dyn Write) 
 }
 
 fn table(calls: Vec<QuarantinedCall>) -> Table {
-    let columns = ["id", "module", "key", "method", "ended", "at", "until", "by"];
+    let columns = ["id", "module", "key", "method", "refused", "until", "ended", "at", "by"];
     let mut table = Table::new(&columns.map(|title| (title, Align::Left)));
     let time = |ms| humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_millis(ms)).to_string();
-    for QuarantinedCall { id, module, key, method, node, cause, at_ms, until_ms } in calls {
-        let until = until_ms.map_or("released".to_owned(), time);
-        table.row([id, module, key, method, node, time(at_ms), until, cause]);
+    for QuarantinedCall { id, module, key, method, node, cause, refused, at_ms, until_ms } in calls {
+        let until = until_ms.map_or("a release".to_owned(), time);
+        table.row([id, module, key, method, refused, until, node, time(at_ms), cause]);
     }
     table
 }

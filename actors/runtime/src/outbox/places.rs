@@ -39,6 +39,14 @@ impl Place {
         self.took = Some(clock.moment().saturating_sub(begun));
         result
     }
+
+    /// Frees the place, after a pause if the attempt was slow.
+    pub(super) async fn leave(self) {
+        let rest = self.job.rest_after(self.took.unwrap_or_default());
+        if !rest.is_zero() {
+            tokio::time::sleep(rest).await;
+        }
+    }
 }
 
 impl Drop for Place {

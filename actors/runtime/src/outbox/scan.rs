@@ -16,7 +16,7 @@ use futures_util::{FutureExt, StreamExt, stream};
 use ringwork_core::gossip::detector::Availability;
 use ringwork_core::ids::Partition;
 use ringwork_core::module::keyspace::Snapshot;
-use ringwork_core::module::outbox::{self, ATTEMPT_WITHIN, Job, JobCommand, JobName};
+use ringwork_core::module::outbox::{self, ATTEMPT_WITHIN, CLAIM_LASTS_MS, Job, JobCommand, JobName};
 use ringwork_core::module::shares::{Account, Accounts};
 use ringwork_core::module::store::{Direction, Flow, KeyRange};
 use ringwork_core::module::vnode::Vnode;
@@ -146,6 +146,7 @@ impl<V: Vnode> JobScan<V> {
                 for due in page.iter().filter(|due| self.works_off(&due.name)) {
                     backlog.add(V::SERVICE, due.name.key(), now_ms - due.due_ms);
                 }
+                self.leave_to_first(&mut page, now_ms).await?;
             } else {
                 page.retain(|due| self.first_partition(&due.name) == self.partition);
             }
@@ -161,6 +162,18 @@ impl<V: Vnode> JobScan<V> {
         }
         let pause_ms = (rows / RESCANNED_ROWS_PER_MS).clamp(RESCAN_AFTER_MS, RESCAN_AFTER_MS_MAX);
         Ok(overdue_ms.map_or((next_ms, 0), |overdue_ms| (overdue_ms, pause_ms)))
+    }
+
+    /// Drops the messages and effects that only wait their turn at the first replica. It has claimed another one with
+    /// the same sender and target.
+    async fn leave_to_first(&self, page: &mut Vec<Due>, now_ms: u64) -> Result<(), String> {
+        let may_wait = |due: &Due| due.name.timer().is_none() && !self.works_off(&due.name);
+        if page.iter().any(may_wait) {
+            let (claimed, _) =
+                self.read(&mut outbox::due_from(now_ms), now_ms + CLAIM_LASTS_MS + 1000).await?;
+            page.retain(|due| !(may_wait(due) && claimed.iter().any(|it| it.accounts == due.accounts)));
+        }
+        Ok(())
     }
 
     /// Begins the jobs that get a place. It waits only for the places of `awaited`.
@@ -316,4 +329,5 @@ async fn carry_out(
         }
     };
     owner.write(attempt::concluded(&node, service, job, attempted)).await;
+    place.leave().await;
 }
