@@ -21,7 +21,8 @@ cargo package --quiet --no-verify --allow-dirty --exclude-lockfile "${packages[@
 # They are laid out as in a checkout, where `ringwork new` looks for them.
 {
   printf '[workspace]\nresolver = "3"\nmembers = ["ringwork", "shop"]\n\n'
-  sed -n '/^\[profile\./,/^$/p' Cargo.toml
+  # The dependencies keep their settings, so they are not compiled again. Our own crates need no optimization here.
+  sed -n '/^\[profile\./,/^$/p' Cargo.toml | grep -v '^ringwork'
   echo '[patch.crates-io]'
 } >"$unpacked/Cargo.toml"
 for archive in "$target"/package/*.crate; do

@@ -7,7 +7,7 @@
 //! |---|---|
 //! | `raft` | one replica of a group, without I/O |
 //! | `rows`, `disk`, `placement`, `protocol`, `encoding` | what is stored and sent, and where |
-//! | `caller`, `entity`, `state`, `inner_calls`, `client`, `context`, `method` | a call, from its sender to its method |
+//! | `caller`, `entity`, `state`, `inner_calls`, `client`, `context`, `method` | a call, from sender to method |
 //! | `local`, `leader`, `host` | the groups of a node, and the actor that runs them |
 //! | `operate`, `consensus` | all groups together: creation, status, backups |
 //! | `admin`, `commands`, `push`, `routes`, `hosting` | HTTP, the command line, registration |
