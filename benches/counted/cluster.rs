@@ -5,7 +5,7 @@ use ringwork::chat::{Chat, ChatConfig};
 use ringwork::kv::{Kv, KvConfig};
 use ringwork::runtime::cluster::administration::{Administration, Availability};
 use ringwork::runtime::net::{Accepted, Dialling, GivenListener, GivenStream, GivenTransport, Transport};
-use ringwork::runtime::node::{ClusterOptions, Node, NodeOptions};
+use ringwork::runtime::node::{ClusterOptions, Node, NodeBuilder, NodeOptions};
 use ringwork::runtime::platform::randomness::Randomness;
 use ringwork::runtime::platform::spawner::Placement;
 use ringwork::runtime::platform::time::{Clock, Moment, TimeSource};
@@ -109,6 +109,14 @@ fn address_of(number: u8) -> SocketAddr {
 
 /// Starts `nodes` nodes, joins them and waits until the cluster has settled. Must run in [`system`].
 pub async fn cluster_of(nodes: u8) -> Result<Vec<Node>, Box<dyn Error>> {
+    cluster_with(nodes, |builder| builder).await
+}
+
+/// The same, with further modules.
+pub async fn cluster_with(
+    nodes: u8,
+    host: fn(NodeBuilder) -> NodeBuilder,
+) -> Result<Vec<Node>, Box<dyn Error>> {
     let network = Network::default();
     let mut started = Vec::new();
     for number in 1..=nodes {
@@ -129,7 +137,7 @@ pub async fn cluster_of(nodes: u8) -> Result<Vec<Node>, Box<dyn Error>> {
             transport: Transport::given(Arc::new(Endpoint { network: network.clone(), address: listen })),
             ..trial_options(Placement::Here)
         };
-        let builder = Node::builder(options).service::<Chat>(ChatConfig::default());
+        let builder = host(Node::builder(options)).service::<Chat>(ChatConfig::default());
         started.push(builder.service::<Kv>(KvConfig::default()).start().await?);
     }
     let first = started.first().ok_or("a cluster has nodes")?.administration();

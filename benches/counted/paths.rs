@@ -1,6 +1,6 @@
 //! The measured paths. Each sets up and warms up first; its counted section contains only operations of one kind.
 
-use crate::cluster::{cluster_of, system};
+use crate::cluster::{cluster_of, cluster_with, system};
 use crate::hosted::{Hosted, message, text};
 use crate::{Outcome, counted_section, ring};
 use actix_web::dev::Service as _;
@@ -21,12 +21,15 @@ use ringwork::core::wire::codec;
 use ringwork::core::wire::frame::{FrameDecoder, FrameHeader, FrameKind, encode_into};
 use ringwork::front::admit;
 use ringwork::kv::{Conflicts, Content as Value, Kv, KvStore, Object, ObjectName, PutRequest, Request};
-use ringwork::runtime::node::Node;
+use ringwork::runtime::node::{Node, NodeBuilder};
 use ringwork::runtime::request::ReadResult;
 use ringwork::runtime::storage::engine::disk::{DiskOptions, DiskStore};
 use ringwork::server::app_state;
 use ringwork::settings::Settings;
+use ringwork_entity::entities::{Entities, HostEntities};
+use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
+use std::convert::identity;
 use std::hint::black_box;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -43,7 +46,7 @@ pub struct Path {
 }
 
 /// All paths.
-pub const ALL: [Path; 12] = [
+pub const ALL: [Path; 13] = [
     Path { name: "look-up", operations: 5000, run: look_up },
     Path { name: "codec-send", operations: 5000, run: codec_send },
     Path { name: "join-chat", operations: 5000, run: join_chat },
@@ -56,6 +59,7 @@ pub const ALL: [Path; 12] = [
     Path { name: "get", operations: 512, run: get },
     Path { name: "kv-put", operations: 1024, run: kv_put },
     Path { name: "kv-get", operations: 1024, run: kv_get },
+    Path { name: "entity-call", operations: 512, run: entity_call },
 ];
 
 /// The number of concurrent requests, and of turns per commit.
@@ -231,11 +235,12 @@ fn user(number: u64) -> String {
 /// which is counted. Both receive the node and a unique number.
 fn over_three(
     operations: u64,
+    host: fn(NodeBuilder) -> NodeBuilder,
     fill: (u64, impl AsyncFn(&Node, u64) -> Outcome),
     work: impl AsyncFn(&Node, u64) -> Outcome,
 ) -> Outcome {
     let system = system();
-    let nodes = system.block_on(cluster_of(3))?;
+    let nodes = system.block_on(cluster_with(3, host))?;
     let node = |number: u64| &nodes[(number % nodes.len() as u64) as usize];
     let (filled, warm_up) = (fill.0, 4 * KEYS);
     for begin in (0..filled).step_by(AT_ONCE as usize) {
@@ -267,7 +272,7 @@ async fn send_one(node: &Node, number: u64) -> Outcome {
 /// A send at one of three nodes, w = 2 of 3: its coordinator, three vnodes of three nodes, two requests between nodes
 /// with their answers, three commits' share.
 fn send(operations: u64) -> Outcome {
-    over_three(operations, (0, send_one), send_one)
+    over_three(operations, identity, (0, send_one), send_one)
 }
 
 /// A page of 20 messages at one of three nodes, r = 2 of 3.
@@ -283,7 +288,7 @@ fn get(operations: u64) -> Outcome {
             other => Err(format!("no full page: {other:?}").into()),
         }
     };
-    over_three(operations, (2 * u64::from(PAGE) * KEYS, send_one), ask)
+    over_three(operations, identity, (2 * u64::from(PAGE) * KEYS, send_one), ask)
 }
 
 async fn put_one(node: &Node, number: u64) -> Outcome {
@@ -296,7 +301,7 @@ async fn put_one(node: &Node, number: u64) -> Outcome {
 
 /// A put of an object at one of three nodes, by the bucket's defaults.
 fn kv_put(operations: u64) -> Outcome {
-    over_three(operations, (0, put_one), put_one)
+    over_three(operations, identity, (0, put_one), put_one)
 }
 
 /// A get of an object at one of three nodes, by the bucket's defaults.
@@ -308,5 +313,27 @@ fn kv_get(operations: u64) -> Outcome {
         let got = store.get(&Request::new(&name, &props)).await?;
         if got.object.len() == 1 { Ok(()) } else { Err("an object was not found".into()) }
     };
-    over_three(operations, (KEYS, put_one), ask)
+    over_three(operations, identity, (KEYS, put_one), ask)
+}
+
+#[derive(Default, Serialize, Deserialize)]
+struct Account {
+    cents: u64,
+}
+
+#[ringwork_entity::entity("accounts")]
+impl Account {
+    fn deposit(&mut self, cents: u64) -> u64 {
+        self.cents += cents;
+        self.cents
+    }
+}
+
+/// A call that writes, at one of three nodes.
+fn entity_call(operations: u64) -> Outcome {
+    let call = async |node: &Node, number: u64| -> Outcome {
+        let accounts = Entities::<Account>::of(node).ok_or("accounts are not hosted")?;
+        Ok(accounts.at(user(number)).deposit(1).await.map(drop)?)
+    };
+    over_three(operations, |builder| builder.entity::<Account>(), (0, call), call)
 }

@@ -43,15 +43,16 @@ fn elsewhere(launch: &Launch) -> Launch {
 fn a_copy_exits_while_the_original_runs_and_replaces_it_once_it_has_stopped() {
     let mut cluster = Cluster::start(2, &[]);
     cluster.stop(1);
-    let (data, copied) =
-        (cluster.launches[1].data().to_owned(), cluster.launches[1].data().with_extension("copy"));
+    // With another extension, both would write to one log.
+    let data = cluster.launches[1].data().to_owned();
+    let copied = data.with_file_name("copy");
     copy(&data, &copied);
     cluster.start_again(1);
     let clone = elsewhere(&cluster.launches[1]).over(&copied);
     let (code, log) = clone.attempt().err().expect("the copy serves beside the original");
     assert_eq!(code, Some(1), "{log}");
     let last = log.trim_end().lines().last().unwrap_or_default();
-    assert!(last.contains("identity") && last.contains("empty data directory"), "{last}");
+    assert!(last.contains("identity") && last.contains("empty data directory"), "{log}");
     cluster.wait_whole();
 
     cluster.stop(1);

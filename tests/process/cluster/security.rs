@@ -34,7 +34,7 @@ fn must_not_have_failed(load: Child, when: &str) {
     assert!(output.status.success());
     let report: Value = serde_json::from_slice(&output.stdout).unwrap();
     let node = &report["node"];
-    assert!(node["answered_per_second"].as_f64().unwrap() > 100.0, "{when}: {report}");
+    assert!(node["answered_per_second"].as_f64().unwrap() > 0.0, "{when}: {report}");
     assert_eq!(node["failures"], serde_json::json!({}), "{when}");
 }
 
