@@ -167,9 +167,12 @@ impl Handler<Call<Step>> for Stepping {
 }
 
 /// Goes to all replicas.
-#[derive(Serialize, Deserialize, Message)]
-#[rtype(result = "()")]
+#[derive(Serialize, Deserialize)]
 struct Everywhere(Step);
+
+impl Message for Everywhere {
+    type Result = ();
+}
 
 impl Handler<Call<Everywhere>> for Stepping {
     type Result = ();
@@ -180,9 +183,12 @@ impl Handler<Call<Everywhere>> for Stepping {
 }
 
 /// actix polls its future.
-#[derive(Serialize, Deserialize, Message)]
-#[rtype(result = "()")]
+#[derive(Serialize, Deserialize)]
 struct Atomic(Step);
+
+impl Message for Atomic {
+    type Result = ();
+}
 
 impl Handler<Call<Atomic>> for Stepping {
     type Result = actix::AtomicResponse<Self, ()>;
