@@ -148,7 +148,7 @@ pub(crate) struct Origin {
 
 /// How an inner call goes on.
 pub(crate) enum Begun {
-    /// It is to be sent. The number is for [`Origin::note_outcome`].
+    /// It is to be sent. The number is for [`Origin::note_reply`] and [`Origin::note_error`].
     Send(usize),
     /// An earlier attempt has got this reply.
     Replied(Blob),
