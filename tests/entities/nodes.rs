@@ -220,7 +220,7 @@ fn an_operator_repairs_a_key() {
     assert!(!is_noticed());
 
     (0..11)
-        .for_each(|token| assert_eq!(change(&node, "busy", token, json!([{ "Timers": 990 }])).status, 200));
+        .for_each(|token| assert_eq!(change(&node, "busy", token, json!([{ "timers": 990 }])).status, 200));
     run(&node, "entities delete probes busy --yes").unwrap();
     assert_eq!(shown(&node, "probes", "busy")["timers"], json!([]));
     node.kill();
