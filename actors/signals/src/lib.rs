@@ -15,6 +15,7 @@ const SIGNALS: [c_int; 5] = [libc::SIGSEGV, libc::SIGBUS, libc::SIGILL, libc::SI
 const EXIT: c_int = 0;
 /// The process also ends if the other thread is stuck, for example behind a lock of the one that has crashed.
 const HOLD_MS_MAX: c_int = 3000;
+const BACKTRACE: &str = "RUST_BACKTRACE";
 
 struct Installed {
     socket: UnixStream,
@@ -39,7 +40,7 @@ impl ThreadHandle {
 pub struct Crashes(UnixStream);
 
 impl Crashes {
-    /// Installs the handlers. It fails if this process has done so before.
+    /// Installs the handlers, and switches `RUST_BACKTRACE` off. It fails if this process has done so before.
     pub fn intercept() -> io::Result<Self> {
         let (ours, socket) = UnixStream::pair()?;
         // SAFETY: zeroes are a valid `sigaction`.
@@ -60,6 +61,13 @@ impl Crashes {
         }
         // SAFETY: the function does not unwind, and uses only a static that is never dropped.
         check(unsafe { libc::atexit(on_exit) })?;
+
+        // A failed allocation would print a backtrace before it aborts. That takes so long that the call gets repeated.
+        if std::env::var_os(BACKTRACE).is_some() {
+            // SAFETY: the variable exists, so only its pointer is replaced. The C library frees nothing that it has
+            // given to other threads, and Rust's own readers take a lock.
+            unsafe { std::env::set_var(BACKTRACE, "0") };
+        }
         Ok(Self(ours))
     }
 
