@@ -158,7 +158,15 @@ groups:
           severity: critical
         annotations:
           summary: "The link {{ $labels.link }} has used up half of the time for which it may be down."
-          description: "Repair it now. After it has expired, the target has to be filled anew. See docs/replication.md."
+          description: "Repair it now. After it has expired, the side without clients has to be filled anew. See docs/replication.md."
+      - alert: RingworkStandbyLags
+        expr: ringwork_replication_source_lag_seconds > 300
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} lacks writes of the cluster {{ $labels.source }}, or its first copy has not ended."
+          description: "Run 'ringwork replication status' there, and at the source."
       - alert: RingworkCallInQuarantine
         expr: max without (instance) (ringwork_quarantined_calls) > 0
         for: 1m

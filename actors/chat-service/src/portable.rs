@@ -1,5 +1,6 @@
 //! Chat in backups and exports: the items of one user, and a message as a line of JSON.
 
+use crate::settings::ChatSettings;
 use actix_web::web::Bytes;
 use awc::http::Method;
 use ringwork_chat::recovery::Logs;
@@ -9,6 +10,8 @@ use ringwork_core::module::recovery;
 use ringwork_node::command::client::percent_encode;
 use ringwork_node::declare;
 use ringwork_node::operate::backup::{Exporter, ImportRequest, Portable, Restorable, joined};
+use ringwork_node::operate::replication::Linkable;
+use ringwork_runtime::replication::Limit;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
@@ -20,6 +23,16 @@ declare!(
     .recovered_by(|part| recovery::begin(Logs::new(part.goal), part.saved))
 );
 declare!(Portable::new("chat", exporter, request).with_deletions(deletion));
+declare!(Linkable::new("chat").with_limits(|settings| {
+    let ChatSettings { text_bytes_max, retention, .. } = settings.section();
+    let age_s = retention.age.limit().map_or(u64::MAX, |age| age.duration().as_secs());
+    let count = if retention.count == 0 { u64::MAX } else { retention.count };
+    vec![
+        Limit::new("chat.retention.age", age_s, retention.age).deleting(),
+        Limit::new("chat.retention.count", count, retention.count).deleting(),
+        Limit::new("chat.text_bytes_max", text_bytes_max.bytes_usize() as u64, text_bytes_max),
+    ]
+}));
 
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]

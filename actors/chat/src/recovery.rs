@@ -5,6 +5,7 @@
 use crate::id::MessageId;
 use crate::item::ChatItem;
 use ringwork_core::module::recovery::{Finding, Goal, Rules, Verdict};
+use std::collections::BTreeMap;
 
 /// The rules, with what they know of the log that is being compared.
 pub struct Logs {
@@ -30,6 +31,36 @@ struct Log {
     /// Whether the log has messages that the backup has deleted, as that of another cluster may.
     is_behind: bool,
     is_rewritten: bool,
+    undeleted: Undeleted,
+}
+
+/// The undeleted messages of one millisecond. They are numbered within their backup, so another backup can give the same
+/// message another id. The hash in the id and the text show that.
+#[derive(Default)]
+struct Undeleted {
+    sent_ms: u64,
+    /// Whether the cluster has each already.
+    messages: BTreeMap<(u8, String), bool>,
+}
+
+impl Undeleted {
+    /// Takes a message that only the cluster has, or only the backup. Fails if it is one that the other has, too.
+    fn note(&mut self, item: &ChatItem, is_in_cluster: bool) -> Result<(), String> {
+        let ChatItem::Message { id, content, .. } = item else { return Ok(()) };
+        if !id.is_recovered() {
+            return Ok(());
+        }
+        if std::mem::replace(&mut self.sent_ms, id.sent_ms()) != id.sent_ms() {
+            self.messages.clear();
+        }
+
+        if self.messages.insert((id.0[18], content.text.clone()), is_in_cluster) == Some(!is_in_cluster) {
+            return Err("another backup has brought it back already, and this one would repeat it. Use the same backup \
+                        for this user, or --rollback"
+                .to_owned());
+        }
+        Ok(())
+    }
 }
 
 impl Logs {
@@ -94,6 +125,13 @@ impl Rules for Logs {
         if let (None, Some(other)) = (saved, current.filter(|_| content.is_some())) {
             log.is_pinned |= Some(other.id()) <= log.mark.map(after_recovered);
             log.is_behind |= Some(other.id()) <= log.saved_mark && !self.goal.is_rollback;
+        }
+
+        match (saved, current) {
+            _ if self.goal.is_rollback => {}
+            (Some(saved), _) if finding == Finding::Added => log.undeleted.note(saved, false)?,
+            (None, Some(current)) if content.is_some() => log.undeleted.note(current, true)?,
+            _ => {}
         }
 
         let mut write =
@@ -223,6 +261,21 @@ mod tests {
             recover(&mut chat, &saved, Goal::undelete(0), 0);
             assert_eq!(log(&chat, "ann").len(), 3);
         }
+    }
+
+    #[test]
+    fn another_backup_repeats_no_message() {
+        // The starts of these ids descend, so they are numbered.
+        let ids = ["69G0ZZZ", "69G2009", "69G4001"].map(|end| format!("01ARZ3NDEKTSV4RRFFQ{end}"));
+        let saved = ids.map(|id| message("ann", MessageId::from_ulid_text(&id).unwrap(), &id));
+        let mut chat = Harness::new();
+        chat.merge(mark("ann", saved[2].id()));
+        recover(&mut chat, &saved[1..], Goal::undelete(0), 0);
+
+        let refusal = run_over(Logs::new(Goal::undelete(0)), &saved, &chat.fold()).err().unwrap();
+        assert!(refusal.contains("would repeat it"), "{refusal}");
+        recover(&mut chat, &saved, Goal::rollback(0), 0);
+        assert_eq!(log(&chat, "ann").len(), 3);
     }
 
     #[test]

@@ -1,5 +1,6 @@
 //! kv in backups and exports: the items of one bucket, and a value as a line of JSON.
 
+use crate::settings::KvSettings;
 use actix_web::web::Bytes;
 use awc::http::Method;
 use base64::Engine;
@@ -8,12 +9,14 @@ use ringwork_core::cluster::metadata::Metadata;
 use ringwork_core::module::recovery;
 use ringwork_core::routing::quorum::{Count, QuorumDefaults};
 use ringwork_kv::content::{IndexEntry, IndexTerm, Link};
+use ringwork_kv::props::Datatype;
 use ringwork_kv::recovery::Objects;
 use ringwork_kv::{Conflicts, Content, KvItem, ObjectName, OperationKey, datatype, directory};
 use ringwork_node::declare;
 use ringwork_node::operate::backup::{Exporter, ImportRequest, Portable, Restorable, joined};
 use ringwork_node::operate::replication::Linkable;
 use ringwork_node::percent::encode;
+use ringwork_runtime::replication::{Limit, Replacement};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -48,11 +51,28 @@ declare!(
         part.saved
     ))
 );
-declare!(Portable::new("kv", exporter, request).with_deletions(deletion));
-declare!(Linkable::new("kv").unless(|metadata| {
-    let name = directory::kept_from_links(metadata)?;
-    Some(format!("{name} has repl=false, but a link sends all buckets of kv; change the property"))
-}));
+declare!(
+    Portable::new("kv", |metadata| exporter(metadata, false), request)
+        .streamed_by(|metadata| exporter(metadata, true))
+        .with_deletions(deletion)
+);
+declare!(
+    Linkable::new("kv")
+        .unless(|metadata| {
+            let name = directory::kept_from_links(metadata)?;
+            Some(format!("{name} has repl=false, but a link sends all buckets of kv; change the property"))
+        })
+        .compared_by(directory::meaning)
+        .replaced_by(|_, old, new| directory::replacement(old, new).map(Replacement::new))
+        .with_renderings(directory::rules_for_siblings)
+        .with_limits(|settings| {
+            let KvSettings { object_bytes_max, siblings_max, .. } = settings.section();
+            vec![
+                Limit::new("kv.object_bytes_max", object_bytes_max.bytes_usize() as u64, object_bytes_max),
+                Limit::new("kv.siblings_max", siblings_max as u64, siblings_max),
+            ]
+        })
+);
 
 /// Bytes, as a text where they are one.
 #[derive(Clone, Serialize, Deserialize)]
@@ -144,8 +164,18 @@ pub(super) fn add_description(
     content.check().map_err(|why| why.to_string())
 }
 
-/// The lines of a set or map: one, or several if it is too large for one update.
-fn update_lines(name: &ObjectName, value: datatype::Value) -> Result<Vec<Value>, String> {
+/// Adds the value of a data type as a read returns it.
+fn with_data(mut line: Value, datatype: Datatype, value: &datatype::Value) -> Value {
+    line["data"] = json!({ "type": datatype.word(), "value": value.to_json() });
+    line
+}
+
+/// The lines of a set or map: one, or several if it is too large for one update. With `shown_as` each has its data.
+fn update_lines(
+    name: &ObjectName,
+    value: datatype::Value,
+    shown_as: Option<Datatype>,
+) -> Result<Vec<Value>, String> {
     let line = |part: datatype::Value| {
         let plain = part.to_update_json(|bytes| String::from_utf8(bytes.to_vec()).ok());
         let percent_encoded = plain.is_none();
@@ -153,13 +183,9 @@ fn update_lines(name: &ObjectName, value: datatype::Value) -> Result<Vec<Value>,
         let update =
             update.ok_or_else(|| format!("{name:?} has a counter beyond 64 bits; use a backup for it"))?;
         let (bucket, key) = (Data::of(&name.bucket()), Data::of(name.key()));
-        Ok(json!(UpdateLine {
-            bucket_type: name.bucket_type().to_owned(),
-            bucket,
-            key,
-            update,
-            percent_encoded
-        }))
+        let bucket_type = name.bucket_type().to_owned();
+        let line = json!(UpdateLine { bucket_type, bucket, key, update, percent_encoded });
+        Ok(shown_as.into_iter().fold(line, |line, datatype| with_data(line, datatype, &part)))
     };
     split(value, 0).into_iter().map(line).collect()
 }
@@ -237,7 +263,8 @@ pub(super) fn line_of(name: &ObjectName, content: &Content) -> Line {
     }
 }
 
-fn exporter(metadata: Metadata) -> Exporter {
+/// For a stream, data types also have their readable value.
+fn exporter(metadata: Metadata, is_stream: bool) -> Exporter {
     // Only the rule for conflicts is read from the properties.
     let quorum = QuorumDefaults { n_val: 3, r: Count::Quorum, w: Count::Quorum };
     Box::new(move |copies| {
@@ -250,7 +277,21 @@ fn exporter(metadata: Metadata) -> Exporter {
         let props = directory::bucket_props(&metadata, name.bucket_type(), &name.bucket(), quorum);
         let props = props.map_err(|error| error.to_string())?;
         if let Some(Ok(value)) = props.datatype.filter(|of| of.has_entries()).map(|of| of.value_of(&object)) {
-            return value.map_or(Ok(Vec::new()), |value| update_lines(&name, value));
+            return value.map_or(Ok(Vec::new()), |value| {
+                update_lines(&name, value, props.datatype.filter(|_| is_stream))
+            });
+        }
+        // The counters of Riak 1.4 are in buckets without a data type.
+        let is_of =
+            |of: &Datatype| object.siblings().any(|its| its.content.content_type == of.content_type());
+        if is_stream
+            && let Some(datatype) = [Datatype::Counter, Datatype::HyperLogLog].into_iter().find(is_of)
+            && let Ok(value) = datatype.value_of(&object)
+            && let Some(joined) = datatype::joined_content(&object)
+        {
+            let only = object.siblings().next().filter(|_| object.len() == 1).map(|its| its.content.clone());
+            let line = |(content, value)| with_data(json!(line_of(&name, &content)), datatype, &value);
+            return Ok(only.or(joined).zip(value).map(line).into_iter().collect());
         }
         if object.len() > 1
             && props.conflicts() == Conflicts::Siblings

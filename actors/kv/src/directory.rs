@@ -7,14 +7,14 @@
 //! entry has the properties of its type.
 
 use crate::limits::{KvInputError, TYPE_BYTES_MAX, check_type};
-use crate::name::DEFAULT_TYPE;
+use crate::name::{DEFAULT_TYPE, bucket_prefix, type_prefix};
 use crate::props::BucketProps;
 use crate::props::change::{Overrides, PropProblems, Target};
 use percent_encoding::percent_decode_str;
 use ringwork_core::cluster::metadata::lifecycle::ActivationRefusal;
 use ringwork_core::cluster::metadata::{At, EntryRefusal, Metadata, Namespace, NamespaceName, Stage};
 use ringwork_core::ids::NodeId;
-use ringwork_core::limits::METADATA_KEY_BYTES_MAX;
+use ringwork_core::limits::{METADATA_KEY_BYTES_MAX, N_VAL_MAX};
 use ringwork_core::replication::directory::Directory;
 use ringwork_core::routing::quorum::QuorumDefaults;
 use serde_json::{Map, Value};
@@ -248,6 +248,61 @@ pub fn kept_from_links(metadata: &Metadata) -> Option<String> {
     })
 }
 
+/// What a type, or a bucket beside its type, means for clients. `name` is the namespace and key of its entry. `None` if
+/// a bucket is like its type.
+#[doc(hidden)]
+pub fn meaning(metadata: &Metadata, name: &str, value: &[u8]) -> Option<Vec<u8>> {
+    let (none, own) = (Overrides::default(), Overrides::from_bytes(value));
+    let shown = |typed, of_type: &Overrides, of_bucket: &Overrides| {
+        // Both clusters must use the same defaults here. Nearly all have three replicas.
+        let mut props = BucketProps::in_force(typed, QuorumDefaults::of(3), of_type, of_bucket).to_json();
+        props.extend(
+            of_bucket.get("n_val").or(of_type.get("n_val")).map(|given| ("n_val".into(), given.clone())),
+        );
+        props
+    };
+    let Some((BUCKETS, key)) = name.split_once('/') else {
+        return Some(Value::from(shown(true, &own, &none)).to_string().into());
+    };
+
+    let (bucket_type, _) = bucket_of(key).unwrap_or_default();
+    let (typed, of_type) = (bucket_type != DEFAULT_TYPE, of_type(metadata, &bucket_type).unwrap_or_default());
+    let (usual, mut props) = (shown(typed, &of_type, &none), shown(typed, &of_type, &own));
+    props.retain(|name, value| usual.get(name) != Some(value));
+    (!props.is_empty()).then(|| Value::from(props).to_string().into())
+}
+
+/// The value with which the properties of another cluster take the place of `old`.
+#[doc(hidden)]
+pub fn replacement(old: &[u8], new: &[u8]) -> Result<Vec<u8>, String> {
+    let [old, new] = [old, new].map(Overrides::from_bytes);
+    let in_force = |of| BucketProps::in_force(true, QuorumDefaults::of(N_VAL_MAX), of, &Overrides::default());
+    let (before, after) = (in_force(&old), in_force(&new));
+    if (before.datatype, before.write_once) != (after.datatype, after.write_once) {
+        return Err("it has another datatype or write_once, and those never change".to_owned());
+    }
+
+    // Objects with fewer replicas must still be listed.
+    let least = old.least_n_val().into_iter().chain(new.least_n_val()).min();
+    Ok(new.remembering(least).to_bytes())
+}
+
+/// The rule for siblings of each type, and of each bucket that has another one, by the prefix of their objects' names.
+#[doc(hidden)]
+pub fn rules_for_siblings(metadata: &Metadata) -> BTreeMap<Vec<u8>, String> {
+    let quorum = QuorumDefaults::of(N_VAL_MAX);
+    let of_type = |name: &str| Some(type_props(metadata, name, quorum).ok()?.conflicts());
+    let of_types =
+        types(metadata).into_iter().filter_map(|(name, _)| Some((type_prefix(&name), of_type(&name)?)));
+
+    let keys = find_namespace(metadata, BUCKETS).into_iter().flat_map(|all| all.keys());
+    let of_buckets = keys.filter_map(bucket_of).filter_map(|(bucket_type, bucket)| {
+        let own = bucket_props(metadata, &bucket_type, &bucket, quorum).ok()?.conflicts();
+        (Some(own) != of_type(&bucket_type)).then(|| (bucket_prefix(&bucket_type, &bucket), own))
+    });
+    of_types.chain(of_buckets).map(|(prefix, rule)| (prefix, format!("{rule:?}"))).collect()
+}
+
 fn check_repl(metadata: &Metadata, asked: &Map<String, Value>) -> Result<(), PropProblems> {
     if !forbids_links(asked.get("repl")) || !Directory::of(metadata).replicates("kv") {
         return Ok(());
@@ -374,6 +429,21 @@ mod tests {
             StatementBody { having: metadata.having(), seen: metadata.stamp(), ..StatementBody::default() };
         metadata.state(node, Boot(1), &said).unwrap();
         assert!(metadata.note_ready(&[node]));
+    }
+
+    #[test]
+    fn definitions_are_compared_by_meaning() {
+        let of = |name, value: Value| meaning(&empty(), name, value.to_string().as_bytes());
+        assert_eq!(
+            of("kv-types/t", json!({})),
+            of("kv-types/t", json!({"r": "quorum", "n_val": 3, "least_n_val": 1}))
+        );
+        assert_ne!(of("kv-types/t", json!({})), of("kv-types/t", json!({"n_val": 5})));
+        assert_eq!(of("kv-buckets/default/b", json!({"allow_mult": false})), None);
+        assert!(of("kv-buckets/default/b", json!({"allow_mult": true})).is_some());
+
+        assert_eq!(replacement(br#"{"n_val":1}"#, b"{}").unwrap(), br#"{"least_n_val":1}"#);
+        assert!(replacement(br#"{"datatype":"set"}"#, b"{}").is_err());
     }
 
     #[test]

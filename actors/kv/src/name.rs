@@ -46,7 +46,7 @@ fn encode(bucket_type: &str, bucket: &[u8], key: &[u8]) -> Vec<u8> {
     bytes
 }
 
-fn type_prefix(bucket_type: &str) -> Vec<u8> {
+pub(crate) fn type_prefix(bucket_type: &str) -> Vec<u8> {
     let mut bytes = bucket_type.as_bytes().to_vec();
     bytes.push(END);
     bytes

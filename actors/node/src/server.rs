@@ -213,9 +213,9 @@ async fn start_serving(
 
     // A path is looked up in this order: most requests are for the modules that come with ringwork, and no other
     // module can take a path of the operators.
-    let operators = Module::without_vnodes()
-        .routes(operate::routes)
-        .state(|node| Some(node.start_replication(Box::new(operate::replication::Http))));
+    let links = Box::new(operate::replication::Http::new(settings));
+    let operators =
+        Module::without_vnodes().routes(operate::routes).state(|node| Some(node.start_replication(links)));
     let (builder, mut hosted) = Modules::default()
         .add(operators)
         .extend(modules)

@@ -126,6 +126,7 @@ pub async fn restore(node: &NodeCore, service_name: &str, items: Vec<Bytes>) -> 
     }
 
     let service = service(node, service_name).map_err(BackupError::Wrong)?;
+    node.modules.links.note_restore(service_name);
     let size = node.ring.load().size();
     let replicas = node.quorum.n_val;
     let sorted = node.spawner.on_pool_in_turn(move || {

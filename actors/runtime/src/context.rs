@@ -22,6 +22,7 @@ pub mod node_calls;
 pub mod node_core;
 #[doc(hidden)]
 pub mod quarantine;
+pub(crate) mod receipts;
 pub(crate) mod refusal;
 pub mod repair_monitor;
 pub mod resting;

@@ -310,6 +310,7 @@ impl<V: Vnode> KeyRequest<'_, V> {
 
         let (preflist, sending) = (self.preflist(&rules), self.sending(&rules, self.on_decline, deadline));
         let quorum = self.write_quorum(rules, &preflist)?;
+        self.service.0.note_write();
         let gather = WriteGather::new(self.service, quorum, &preflist, vec![item], sending);
         (0..gather.replicas()).for_each(|replica| gather.send(replica));
         Ok(gather)

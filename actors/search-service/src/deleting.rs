@@ -8,7 +8,7 @@ use ringwork_runtime::context::metadata::change;
 use ringwork_search::directory;
 use ringwork_search::document::block::{ROOT, is_block};
 use ringwork_search::document::{Fields, id_of};
-use ringwork_search::items::{Outcome, StoredDocument, Write};
+use ringwork_search::items::{Outcome, StoredDocument, Write, key};
 use ringwork_search::order::SortBy;
 use ringwork_search::request::{SERVICE, Search, SearchFailure};
 use ringwork_search::value::text_of;
@@ -128,6 +128,12 @@ async fn delete_all(calls: &Calls, prefix: &str) -> Result<usize, Problem> {
     let (mut after, mut deleted) = (StoredDocument::with_key(prefix.to_owned(), ()), 0);
     loop {
         let mut page = calls.list(Some(&after), DELETED_TOGETHER).await?;
+        // A link may have brought the index back, and clients may write to it again.
+        let indexes = directory::indexes(&calls.core().node.metadata.current());
+        if indexes.iter().any(|(name, entry)| key(name, entry.incarnation, "") == prefix) {
+            return Ok(deleted);
+        }
+
         page.retain(|document| document.key.starts_with(prefix));
         let Some(last) = page.last() else { return Ok(deleted) };
 

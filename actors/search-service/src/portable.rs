@@ -10,10 +10,11 @@ use ringwork_node::command::client::percent_encode;
 use ringwork_node::declare;
 use ringwork_node::operate::backup::{Exporter, ImportRequest, Portable, Restorable, joined};
 use ringwork_node::operate::replication::Linkable;
-use ringwork_search::directory;
+use ringwork_runtime::replication::Replacement;
+use ringwork_search::directory::{self, IndexEntry};
 use ringwork_search::document::block::{self, LABEL, PARENT, ROOT};
 use ringwork_search::document::{Fields, VERSION, id_of};
-use ringwork_search::items::{StoredDocument, parts};
+use ringwork_search::items::{StoredDocument, key, parts};
 use ringwork_search::recovery::{OfIndex, renewed};
 use ringwork_search::schema::Schema;
 use serde::{Deserialize, Serialize};
@@ -29,7 +30,36 @@ declare!(
     .renewed_by(renewed)
 );
 declare!(Portable::new("search", exporter, request).with_deletions(deletion));
-declare!(Linkable::new("search").without(directory::DELETED));
+declare!(
+    Linkable::new("search").without(directory::DELETED).replaced_by(replacement).with_renderings(unique_keys)
+);
+
+/// An index that was created anew has other documents.
+fn replacement(name: &str, old: &[u8], new: &[u8]) -> Result<Replacement, String> {
+    let replacement = Replacement::new(new.to_vec());
+    let Some(index) = name.strip_prefix("search-indexes/") else { return Ok(replacement) };
+
+    let parse = |value| serde_json::from_slice::<IndexEntry>(value).map_err(|error| error.to_string());
+    let (old, new) = (parse(old)?, parse(new)?);
+    if old.incarnation == new.incarnation {
+        return Ok(replacement);
+    }
+    let is_renewal = old.schema == new.schema && old.incarnation < new.incarnation;
+    Ok(replacement.hiding(key(index, old.incarnation, "").into(), is_renewal))
+}
+
+/// A document has a line only while its index exists, and finds its children by the unique key.
+fn unique_keys(metadata: &Metadata) -> BTreeMap<Vec<u8>, String> {
+    let rendering = |(name, entry): (String, IndexEntry)| {
+        let unique_key = schema(metadata, &entry.schema).map(|schema| schema.unique_key);
+        (key(&name, entry.incarnation, "").into(), format!("{unique_key:?}"))
+    };
+    directory::indexes(metadata).into_iter().map(rendering).collect()
+}
+
+fn schema(metadata: &Metadata, name: &str) -> Option<Schema> {
+    Schema::from_xml(&directory::schema_text(metadata, name).ok()?).ok()
+}
 
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -69,10 +99,9 @@ fn nested(schema: &Schema, text: &str) -> Result<Vec<Fields>, String> {
 }
 
 fn exporter(metadata: Metadata) -> Exporter {
-    let schema_of = |name: &str| Schema::from_xml(&directory::schema_text(&metadata, name).ok()?).ok();
     let indexes = directory::indexes(&metadata).into_iter();
     let indexes: BTreeMap<_, _> =
-        indexes.map(|(name, entry)| ((name, entry.incarnation), schema_of(&entry.schema))).collect();
+        indexes.map(|(name, entry)| ((name, entry.incarnation), schema(&metadata, &entry.schema))).collect();
 
     Box::new(move |copies| {
         // Documents do not expire, so the time does not matter.

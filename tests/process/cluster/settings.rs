@@ -40,6 +40,7 @@ fn a_setting_is_changed_while_nodes_run_and_kept() {
                     "disk-health",
                     "key-lookups",
                     "kv-indexes-and-types",
+                    "link-checks",
                     "long-object-names",
                     "member-lookups",
                     "ordered-writes",

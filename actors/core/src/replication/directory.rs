@@ -37,13 +37,22 @@ impl Endpoint {
 #[non_exhaustive]
 pub struct LinkedModule {
     pub feed: FeedId,
-    /// When the target was last found empty, or accepted as it is.
+    /// The target has all deletions before this time, or was found empty or accepted as it is.
     pub since_ms: u64,
+    /// Orders the feeds of a link and module. Earlier releases have left it at 0.
+    #[serde(default)]
+    pub begun_ms: u64,
 }
 
 impl LinkedModule {
     pub fn new(feed: FeedId, since_ms: u64) -> Self {
-        Self { feed, since_ms }
+        Self { feed, since_ms, begun_ms: since_ms }
+    }
+
+    /// The module with a new feed that follows this one, whatever the clock says.
+    #[doc(hidden)]
+    pub fn renewed(self, feed: FeedId, since_ms: u64, now_ms: u64) -> Self {
+        Self { feed, since_ms, begun_ms: now_ms.max(self.begun_ms.max(self.since_ms).saturating_add(1)) }
     }
 }
 

@@ -5,6 +5,7 @@
 //! module. Because everything is sorted, a backup can continue after its last key, and an incremental one is the
 //! difference between two streams (`taking`). `restoring` sends the items back, and `routes` is the node's side.
 //! `entries` and `origins` decide what becomes of the metadata. `recovering` is undelete and rollback.
+//! `history` keeps one from undoing another, and `links` keeps linked clusters in step with them.
 //!
 //! `export` and `import` have the same data as JSON Lines, for the modules that declare how ([`Portable`]).
 
@@ -12,8 +13,10 @@ mod entities;
 mod entries;
 mod export;
 mod files;
+pub(super) mod history;
 mod import;
 pub(super) mod last;
+pub(super) mod links;
 mod origins;
 mod recovering;
 mod recovery_report;
@@ -125,6 +128,9 @@ pub(crate) struct RestoreArguments {
     /// Roll back although the backup has not read all replicas. What it has missed is removed.
     #[arg(long, requires = "rollback", conflicts_with = "undelete")]
     allow_partial: bool,
+    /// Do not wait for linked clusters. What they write meanwhile can be lost, or counted twice.
+    #[arg(long, requires = "recovery")]
+    ignore_links: bool,
     /// A node's settings file, if a module of your own cannot be built without it.
     #[arg(long, value_name = "FILE", requires = "recovery")]
     config: Option<PathBuf>,

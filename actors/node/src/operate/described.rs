@@ -131,6 +131,13 @@ fn data(api: &mut Api) {
         .needs("service", service(), "The module")
         .takes_bytes()
         .answers::<backup::Merged>(200);
+    let history = api.route("POST /admin/restore/history", "Notes an undelete or a rollback");
+    history.takes::<super::backup::history::Run>().answers::<backup::Merged>(200);
+    let links =
+        api.route("POST /admin/restore/links", "Says how far linked clusters are from having the same");
+    links
+        .takes::<super::backup::links::Wanted>()
+        .answers::<ringwork_runtime::replication::status::Awaited>(200);
     let metadata = api.route("POST /admin/restore/metadata", "Adds metadata of a backup");
     metadata.takes::<backup::Entries>().answers::<backup::Merged>(200);
 }

@@ -5,9 +5,11 @@ use crate::front::AppState;
 use actix_web::{HttpResponse, web};
 use ringwork_runtime::cluster::administration::MemberStatus;
 use ringwork_runtime::node::ServiceCensus;
+use ringwork_runtime::replication::Replication;
 use schemars::JsonSchema;
 use serde::Serialize;
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 #[derive(Serialize, JsonSchema)]
 pub(super) struct Live {
@@ -56,6 +58,10 @@ pub(super) struct NodeStatus {
     storage_queue_writes: usize,
     storage_queue_bytes: usize,
     counters: BTreeMap<&'static str, u64>,
+    /// What needs attention about links. Absent if nothing does.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    #[schemars(default)]
+    links: Vec<String>,
 }
 
 #[derive(Serialize, JsonSchema)]
@@ -112,6 +118,12 @@ fn security(state: &AppState) -> &'static str {
 }
 
 pub(super) async fn status(state: web::Data<AppState>) -> HttpResponse {
+    let links =
+        match state.module::<Arc<Replication>>().ok().filter(|links| links.is_used() && state.is_ready()) {
+            Some(links) => super::replication::screen::findings(&links.status().await),
+            None => Vec::new(),
+        };
+
     let core = &state.core;
     let view = core.ring.load();
     let cluster = state.administration.cluster_status();
@@ -154,5 +166,6 @@ pub(super) async fn status(state: web::Data<AppState>) -> HttpResponse {
         storage_queue_writes: writes,
         storage_queue_bytes: bytes,
         counters: core.telemetry.read().into_iter().map(|(name, _, value)| (name, value)).collect(),
+        links: links.into_iter().map(|(_, found)| found).collect(),
     })
 }

@@ -45,6 +45,9 @@ pub(crate) struct Overview {
     pub(crate) reports: BTreeMap<String, Report>,
     /// Null if the cluster never had to do with a link.
     pub(crate) replication: Option<ReplicationStatus>,
+    /// What needs attention about links, in words, each with whether it needs action now.
+    #[serde(default)]
+    pub(crate) replication_findings: Vec<(bool, String)>,
     /// The calls in quarantine, in words.
     #[serde(default)]
     pub(crate) quarantined: Vec<String>,
@@ -174,6 +177,7 @@ pub(super) async fn answer(state: web::Data<AppState>, request: HttpRequest) -> 
         last_backup: LastBackup::of(&core.metadata.current()),
         latency_bounds_seconds: BOUNDS_SECONDS.to_vec(),
         reports,
+        replication_findings: replication.iter().flat_map(super::replication::screen::findings).collect(),
         replication,
         quarantined: super::quarantine::described(core),
         blocking: core.blocking_calls(),

@@ -29,7 +29,7 @@ const FIRST: [&str; 10] = [
     "vnodes_running",
 ];
 /// Fields that the cluster summary covers, and that the generic list omits.
-const CLUSTER_FIELDS: [&str; 5] = ["members", "claimant", "ring_ready", "waiting_for", "handoff"];
+const CLUSTER_FIELDS: [&str; 6] = ["members", "claimant", "ring_ready", "waiting_for", "handoff", "links"];
 /// Maximum number of fields printed, whatever the node sends.
 const LINES_MAX: usize = 200;
 /// Maximum depth to which nested objects are flattened.
@@ -108,6 +108,8 @@ struct ClusterPart {
     settled: bool,
     /// Absent in earlier releases.
     handoff: Option<HandoffPart>,
+    #[serde(default)]
+    links: Vec<String>,
 }
 
 /// Prints a node's view of the cluster and its own status.
@@ -151,6 +153,10 @@ fn write_cluster(cluster: &ClusterPart, output: &mut dyn Write) -> Result<(), Cl
         let line = format!("{running_in} in, {running_out} out, {waiting} waiting{rest}");
         write_line(output, &format!("transfers  {line}"))?;
     }
+    cluster
+        .links
+        .iter()
+        .try_for_each(|found| write_line(output, &format!("links      {}", explanation(found))))?;
     write_line(output, "")
 }
 

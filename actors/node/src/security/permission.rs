@@ -209,7 +209,7 @@ pub(super) fn of(classify: &[Classify], method: &Method, path: &str) -> Needed {
         ["admin", "users" | "revocations", ..] => Needed::new("admin.users", &[]),
         ["admin", "backup", ..] => Needed::new("admin.backup", &[]),
         ["admin", "replication", "receive"] => Needed::new("admin.replicate", &[]),
-        ["admin", "restore", "items"] | ["admin", "restore", "entities", ..] => {
+        ["admin", "restore", "items" | "history" | "links"] | ["admin", "restore", "entities", ..] => {
             Needed::new("admin.restore", &[])
         }
         // The metadata has the users.

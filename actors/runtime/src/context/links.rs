@@ -7,7 +7,7 @@ use ringwork_core::cluster::metadata::Metadata;
 use ringwork_core::ids::Partition;
 use ringwork_core::mutant::{Mutant, planted};
 use ringwork_core::replication::directory::{Directory, FeedId};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
@@ -40,8 +40,19 @@ impl ModuleLinks {
     }
 }
 
+/// Why a node may have started without writes that it had sent over links.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum OldData {
+    Copy,
+    Damage,
+}
+
 #[derive(Default)]
 struct State {
+    /// Set until it is known whether other members have those writes.
+    old_data: Option<OldData>,
+    /// The modules into which a backup was merged.
+    restored: BTreeSet<String>,
     directory: Arc<Directory>,
     directory_of: Weak<Metadata>,
     modules: BTreeMap<&'static str, ModuleLinks>,
@@ -58,6 +69,23 @@ impl Links {
 
     pub(crate) fn of<T>(&self, module: &'static str, with: impl FnOnce(&mut ModuleLinks) -> T) -> T {
         with(self.state().modules.entry(module).or_default())
+    }
+
+    pub(crate) fn old_data(&self) -> Option<OldData> {
+        self.state().old_data
+    }
+
+    pub(crate) fn set_old_data(&self, old_data: Option<OldData>) {
+        self.state().old_data = old_data;
+    }
+
+    pub(crate) fn note_restore(&self, module: &str) {
+        self.state().restored.insert(module.to_owned());
+    }
+
+    /// Whether a backup was merged into the module through this node since the last call.
+    pub(crate) fn take_was_restored(&self, module: &str) -> bool {
+        self.state().restored.remove(module)
     }
 
     pub(crate) fn show_marks(&self, feed: FeedId, group: Partition, count: MarkCount) {

@@ -5,6 +5,7 @@ use crate::context::backlog::Backlogs;
 use crate::context::groups::Groups;
 use crate::context::links::Links;
 use crate::context::quarantine::Quarantine;
+use crate::context::receipts::Receipts;
 use crate::context::tells::Tells;
 use crate::platform::post::Later;
 use arc_swap::ArcSwapOption;
@@ -87,6 +88,7 @@ pub(crate) struct Modules {
     /// The messages to actors that this node still has to deliver.
     pub(crate) tells: Tells,
     pub(crate) links: Links,
+    pub(crate) receipts: Receipts,
     /// They hold the node, so the stop removes them.
     pub(crate) groups: ArcSwapOption<Arc<dyn Groups>>,
 }

@@ -2,6 +2,7 @@
 //! rebuilt from the other replicas. What can still be read is merged in first, because it may be the last copy.
 
 use super::damage;
+use crate::context::links::OldData;
 use crate::context::node_core::{Ending, NodeCore};
 use crate::partition::hosted::Services;
 use crate::partition::switch;
@@ -107,6 +108,9 @@ impl Healer {
         }
 
         tracing::error!(%keyspace, cause, "a keyspace is damaged; it is set aside, and its data is fetched again");
+        if !is_of_groups(keyspace) {
+            node.note_old_data(Some(OldData::Damage));
+        }
         self.known.insert(keyspace.clone(), false);
         Ok(())
     }

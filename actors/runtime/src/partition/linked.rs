@@ -16,6 +16,7 @@ use ringwork_core::module::store::{Flow, KeyRange};
 use ringwork_core::module::vnode::{Item, Vnode};
 use ringwork_core::wire::{Wire, codec};
 use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::atomic::Ordering;
 
 /// What does not change about a module.
 #[derive(Clone, Copy)]
@@ -81,6 +82,8 @@ pub(crate) trait LinkedService: Send + Sync {
     fn facts(&self) -> ModuleFacts;
     /// Whether this node holds the partition, and has all its data.
     fn is_complete(&self, partition: Partition) -> bool;
+    /// Whether a client has written through this node since the last call.
+    fn take_was_written(&self) -> bool;
     /// Where the items of a routing key are, apart from its jobs. `None` if the module has no jobs.
     fn data_range(&self, routing_key: &[u8]) -> Option<KeyRange>;
     /// Returns whether the vnode runs.
@@ -109,6 +112,10 @@ impl<V: Vnode> LinkedService for Hosting<V> {
 
     fn is_complete(&self, partition: Partition) -> bool {
         standing::<V>(&self.0.node, partition).is_ok()
+    }
+
+    fn take_was_written(&self) -> bool {
+        self.0.was_written.swap(false, Ordering::Relaxed)
     }
 
     fn data_range(&self, routing_key: &[u8]) -> Option<KeyRange> {

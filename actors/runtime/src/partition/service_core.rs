@@ -32,6 +32,7 @@ use ringwork_core::routing::preflist::{Judgement, PreflistEntry};
 use ringwork_core::routing::quorum::{Count, QuorumDefaults, Refusal};
 use ringwork_core::wire::WireError;
 use ringwork_core::wire::handshake::{FEATURE_PARTS, FEATURE_REQUEST_IDS};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -76,6 +77,8 @@ pub struct ServiceCore<V: Vnode> {
     /// Set by a module whose coordinators in earlier releases need help.
     pub(crate) amend_answer: OnceLock<AmendAnswer<V>>,
     pub(crate) master: OnceLock<Postbox<VnodeMaster<V>>>,
+    /// Set by the writes of clients, and cleared by whoever looks at it. Repairs and links do not set it.
+    pub(crate) was_written: AtomicBool,
     senders: Senders<V>,
 }
 
@@ -123,6 +126,14 @@ fn too_large_for_one_frame(encode: impl FnOnce(&mut Vec<u8>) -> Result<(), WireE
 }
 
 impl<V: Vnode> ServiceCore<V> {
+    #[inline]
+    pub(crate) fn note_write(&self) {
+        // Reading first keeps the threads from contending for the flag.
+        if !self.was_written.load(Ordering::Relaxed) {
+            self.was_written.store(true, Ordering::Relaxed);
+        }
+    }
+
     /// A service without running vnodes.
     pub(crate) fn new(node: Arc<NodeCore>, config: V::Config) -> Self {
         Self {
@@ -139,6 +150,7 @@ impl<V: Vnode> ServiceCore<V> {
             late_copies: LateCopies::default(),
             amend_answer: OnceLock::new(),
             master: OnceLock::new(),
+            was_written: AtomicBool::new(false),
             senders: Senders {
                 request: Self::post_to_vnode,
                 master_message: Postbox::post_control,

@@ -1,8 +1,10 @@
 //! What operators change: links, and which cluster runs jobs. A new link is checked with its target before either side
 //! stores anything.
 
+use super::limits::Limit;
+use super::notes::{self, OwnWrites, Pair};
 use super::peer::Peer;
-use super::protocol::Operation;
+use super::protocol::{Operation, from_json};
 use super::{Outcome, Replication, expiry_of, refused, unknown_link};
 use crate::context::metadata::catch_up;
 use crate::context::refusal::AdministrationRefusal;
@@ -11,7 +13,7 @@ use futures_util::future::join_all;
 use ringwork_core::cluster::metadata::features::REPLICATION;
 use ringwork_core::replication::directory::{Link, LinkedModule};
 use ringwork_core::replication::duty::Duty;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -34,6 +36,21 @@ impl LinkKind {
     }
 }
 
+/// What the operator allows for a new link.
+#[derive(Clone, Copy)]
+struct Consent {
+    accepts_old_data: bool,
+    replaces_definitions: bool,
+}
+
+/// What a target has said about a module of a new link.
+#[derive(Default)]
+struct Prepared {
+    /// Set if the target has items, and may lack the deletions since this time.
+    behind_since_ms: Option<u64>,
+    limits: Vec<Limit>,
+}
+
 fn check_name(name: &str) -> Outcome<()> {
     let is_valid = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_');
     if (1..=NAME_BYTES_MAX).contains(&name.len()) && name.bytes().all(is_valid) {
@@ -50,11 +67,28 @@ impl Replication {
     pub async fn add(
         self: &Arc<Self>,
         name: &str,
-        mut link: Link,
+        link: Link,
         kind: LinkKind,
         modules: &[String],
         accepts_old_data: bool,
     ) -> Outcome<()> {
+        self.add_and_replace(name, link, kind, modules, accepts_old_data, false).await
+    }
+
+    /// The same. With `replaces_definitions`, the target gets the definitions that differ there.
+    #[doc(hidden)]
+    pub async fn add_and_replace(
+        self: &Arc<Self>,
+        name: &str,
+        mut link: Link,
+        kind: LinkKind,
+        modules: &[String],
+        accepts_old_data: bool,
+        replaces_definitions: bool,
+    ) -> Outcome<()> {
+        if replaces_definitions && kind == LinkKind::Stream {
+            return Err(refused("a stream has no definitions"));
+        }
         check_name(name)?;
         catch_up(&self.node).await;
         let directory = self.directory().map_err(refused)?;
@@ -82,13 +116,27 @@ impl Replication {
         self.try_urls(&mut link, kind, &chosen).await.map_err(refused)?;
 
         chosen.retain(|facts| !link.modules.contains_key(facts.name));
+        let mut prepared = BTreeMap::new();
         if kind == LinkKind::Cluster {
-            self.prepare_target(name, &link, &chosen, accepts_old_data).await.map_err(refused)?;
+            let consent = Consent { accepts_old_data, replaces_definitions };
+            prepared = self.prepare_target(name, &link, &chosen, consent).await.map_err(refused)?;
         }
         for facts in chosen {
-            link.modules.insert(facts.name.to_owned(), self.new_feed()?);
+            let earlier = before.as_ref().and_then(|before| before.modules.get(facts.name)).copied();
+            let since_ms = prepared.get(facts.name).and_then(|its| its.behind_since_ms);
+            link.modules.insert(facts.name.to_owned(), self.new_feed(earlier, since_ms)?);
         }
-        self.replace(name, before, link).await
+        let existed = before.is_some();
+        self.replace(name, before, link.clone(), accepts_old_data).await?;
+
+        for (module, prepared) in prepared {
+            let limits = self.differing_limits(module, &prepared.limits);
+            self.progress.of(link.modules[module].feed, |its| its.limits = limits);
+        }
+        if existed && replaces_definitions {
+            self.copy_or_replace_definitions(name, BTreeMap::new(), true).await?;
+        }
+        Ok(())
     }
 
     fn choose_modules(
@@ -175,48 +223,87 @@ impl Replication {
         name: &str,
         link: &Link,
         modules: &[ModuleFacts],
-        accepts_old_data: bool,
-    ) -> Result<(), String> {
+        consent: Consent,
+    ) -> Result<BTreeMap<&'static str, Prepared>, String> {
         let peer = Peer::new(self, link.clone());
         let directory = self.directory()?;
         let target = link.target.ok_or("the link has no URL")?;
-        let mut missing = Vec::new();
+        let mut all = BTreeMap::new();
+        let mut differences = Vec::new();
         for &facts in modules {
             if let Some((other, _)) =
                 directory.link_to(target, facts.name).filter(|(other, _)| *other != name)
             {
                 return Err(format!("the link {other} sends {} to that cluster already", facts.name));
             }
-            if !accepts_old_data {
-                let expiry_ms = directory.removed_expiry_ms.get(&(target, facts.name.to_owned()));
-                if expiry_ms.is_some_and(|ms| *ms <= self.node.clock.wall_ms()) {
-                    return Err(format!(
-                        "that cluster has had no {} from here for so long that it may have deleted data; use an empty \
-                         cluster, or --accept-old-data",
-                        facts.name
-                    ));
-                }
-                peer.ask(facts, Operation::CheckEmpty, &[]).await?;
-            }
+
+            let pair = Pair(target, facts.name);
+            let greeting = peer.ask(facts, Operation::Identify, &[]).await?;
+            let limits = if peer.has_checks.get() { from_json(&greeting)? } else { Vec::new() };
+            self.check_limits_of_new_link(pair, &limits, consent.accepts_old_data)?;
+            let behind_since_ms = if consent.accepts_old_data {
+                None
+            } else {
+                self.behind_since_ms(&peer, pair, facts).await?
+            };
+            all.insert(facts.name, Prepared { behind_since_ms, limits });
 
             self.check_jobs_can_run(&peer, facts).await?;
 
             let found = peer.compare_definitions(facts).await?;
-            if let Some(name) = found.different.first() {
-                return Err(format!(
-                    "the definition {name} differs in the other cluster; make them equal, or delete it there to have \
-                     it copied"
-                ));
+            if !consent.replaces_definitions {
+                let renewed = peer.replace(facts, &found.different, false).await?;
+                if let Some(name) = found.different.keys().find(|name| !renewed.contains(name)) {
+                    return Err(format!(
+                        "the definition {name} differs in the other cluster. If this cluster's is right, add \
+                         --replace-definitions, which loses no data; otherwise change it here"
+                    ));
+                }
             }
-            missing.push(found.missing);
+            differences.push(found);
         }
 
-        for (&facts, missing) in modules.iter().zip(missing) {
-            peer.copy(facts, Operation::Define, &missing).await?;
+        for (&facts, found) in modules.iter().zip(&differences) {
+            peer.copy(facts, Operation::Define, &found.missing).await?;
+            if consent.replaces_definitions {
+                peer.replace(facts, &found.different, true).await?;
+            }
+        }
+        for &facts in modules {
             peer.ask(facts, Operation::Admit, &[]).await?;
             self.check_all_obey(facts.name, self.duty(facts.name)).await?;
         }
-        Ok(())
+        Ok(all)
+    }
+
+    /// Since when a target may lack this cluster's deletions. Fails if some of those may be forgotten.
+    async fn behind_since_ms(
+        &self,
+        peer: &Peer,
+        target: Pair,
+        facts: ModuleFacts,
+    ) -> Result<Option<u64>, String> {
+        let directory = self.directory()?;
+        let now_ms = self.node.clock.wall_ms();
+        let span_ms = directory.expires_ms(LinkedModule::new(0, 0), facts.deletions_kept_ms);
+        let check = |since_ms: Option<u64>| match since_ms.zip(span_ms) {
+            Some((since_ms, span_ms)) if since_ms.saturating_add(span_ms) <= now_ms => Err(format!(
+                "that cluster has had no {} from here for so long that it may have deleted data; start a new, empty \
+                 cluster in its place, or use --accept-old-data",
+                facts.name
+            )),
+            _ => Ok(since_ms),
+        };
+
+        let removed_expiry_ms = directory.removed_expiry_ms.get(&(target.0, facts.name.to_owned()));
+        let removed_ms =
+            removed_expiry_ms.zip(span_ms).map(|(expiry_ms, span_ms)| expiry_ms.saturating_sub(span_ms));
+        let written_ms = notes::own_writes(&self.node.metadata.current(), target).map(|own| own.since_ms);
+        let here_ms = check(removed_ms.into_iter().chain(written_ms).min())?;
+
+        let answer = peer.ask(facts, Operation::CheckEmpty, &[]).await?;
+        let went_back_to_ms: Option<u64> = if answer.is_empty() { None } else { from_json(&answer)? };
+        check(here_ms.into_iter().chain(went_back_to_ms).min())
     }
 
     /// A link must not pass this cluster's jobs to a third one, which they might never reach.
@@ -237,8 +324,10 @@ impl Replication {
         ))
     }
 
-    fn new_feed(&self) -> Outcome<LinkedModule> {
-        Ok(LinkedModule::new(self.random_id()?, self.node.clock.wall_ms()))
+    fn new_feed(&self, earlier: Option<LinkedModule>, since_ms: Option<u64>) -> Outcome<LinkedModule> {
+        let now_ms = self.node.clock.wall_ms();
+        let since_ms = since_ms.map_or(now_ms, |ms| ms.min(now_ms));
+        Ok(earlier.unwrap_or(LinkedModule::new(0, 0)).renewed(self.random_id()?, since_ms, now_ms))
     }
 
     /// Small enough for any reader of JSON.
@@ -248,13 +337,34 @@ impl Replication {
         Ok(u64::from_be_bytes(random) >> 11)
     }
 
-    async fn replace(&self, name: &str, before: Option<Link>, after: Link) -> Outcome<()> {
+    async fn replace(
+        &self,
+        name: &str,
+        before: Option<Link>,
+        after: Link,
+        accepts_old_data: bool,
+    ) -> Outcome<()> {
         let name = name.to_owned();
-        let replaced = self.change(move |directory| match directory.links.insert(name, after) == before {
-            true => Ok(()),
-            false => Err(refused("somebody else has changed the link meanwhile; try again")),
+        let pairs = self.pairs_of(&after);
+        let replaced = self.change_with_notes(move |directory, notes| {
+            if accepts_old_data {
+                notes.forget_going_back(&name);
+                pairs.iter().try_for_each(|pair| notes.set_stricter_limits(*pair, &[]))?;
+            }
+            pairs.into_iter().for_each(|pair| notes.forget_own_writes(pair));
+
+            match directory.links.insert(name, after) == before {
+                true => Ok(()),
+                false => Err(refused("the link has changed meanwhile; try again")),
+            }
         });
         replaced.await
+    }
+
+    /// The target of a link with each of its modules.
+    pub(super) fn pairs_of(&self, link: &Link) -> Vec<Pair> {
+        let pair = |module: &String| Some(Pair(link.target?, self.service(module).ok()?.facts().name));
+        link.modules.keys().filter_map(pair).collect()
     }
 
     fn expired_modules(&self, link: &Link) -> Vec<&'static str> {
@@ -274,8 +384,10 @@ impl Replication {
         let source =
             self.node.link_directory().sources.iter().map(|(id, _)| *id).find(|id| id.to_string() == name);
         if let Some(source) = source.filter(|_| self.link(name).is_err()) {
-            let forgotten = self.change(move |directory| {
+            let modules = Vec::from_iter(self.services.keys().copied());
+            let forgotten = self.change_with_notes(move |directory, notes| {
                 directory.sources.retain(|(id, _)| *id != source);
+                modules.into_iter().for_each(|module| notes.forget_source(Pair(source, module)));
                 Ok(())
             });
             return forgotten.await;
@@ -298,9 +410,12 @@ impl Replication {
         let modules = Vec::from_iter(self.services.values().map(|service| service.facts()));
 
         let name = name.to_owned();
-        let removed = self.change(move |directory| {
+        let removed = self.change_with_notes(move |directory, notes| {
             let link = directory.links.remove(&name).ok_or_else(|| unknown_link(&name))?;
+            notes.forget_going_back(&name);
             for facts in modules {
+                link.target
+                    .map_or(Ok(()), |target| notes.set_writes_at_target(Pair(target, facts.name), None))?;
                 let linked = link.modules.get(facts.name);
                 let expiry_ms =
                     linked.and_then(|linked| directory.expires_ms(*linked, facts.deletions_kept_ms));
@@ -337,22 +452,26 @@ impl Replication {
             if !accepts_old_data {
                 return Err(refused(expiry_of(name, module)));
             }
-            link.modules.insert(module.to_owned(), self.new_feed()?);
+            link.modules.insert(module.to_owned(), self.new_feed(before.modules.get(module).copied(), None)?);
         }
 
         let peer = Peer::new(self, link.clone());
         for module in link.modules.keys().filter(|_| accepts_old_data && link.target.is_some()) {
             let facts = self.service(module).map_err(refused)?.facts();
+            peer.ask_any(facts, Operation::Identify, &[]).await.map_err(refused)?;
             peer.ask_any(facts, Operation::Admit, &[]).await.map_err(refused)?;
         }
-        self.replace(name, Some(before), link).await
+        self.replace(name, Some(before), link, accepts_old_data).await
     }
 
     /// Asks for the jobs of all linked modules. They come when the other cluster has sent its last results, or with
     /// `is_forced` at once.
     pub async fn take_jobs(&self, is_forced: bool) -> Outcome<()> {
         let cluster = self.cluster();
-        let taken = self.change(move |directory| {
+        let writes = OwnWrites { since_ms: self.node.clock.wall_ms(), is_taken_over: true };
+        let sources = self.sources_without_link_back(&self.node.link_directory());
+        let taken = self.change_with_notes(move |directory, notes| {
+            sources.into_iter().try_for_each(|source| notes.note_own_writes(source, writes))?;
             for (module, duty) in &mut directory.duties {
                 let holder = duty.holder();
                 let can_hand_over = holder == cluster || directory.sources.contains(&(holder, module.clone()));

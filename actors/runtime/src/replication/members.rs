@@ -4,6 +4,7 @@ use super::Replication;
 use super::job_data::DataPage;
 use super::progress::Goal;
 use super::replicas::ReplicaRequest;
+use crate::context::receipts::Receipt;
 use crate::partition::items::read_partition;
 use crate::platform::spawner::spawn;
 use futures_util::future::join_all;
@@ -57,6 +58,22 @@ pub(super) enum Question {
         partition: Partition,
         page: DataPage,
     },
+    /// As [`Question::Replicas`], with a receipt. This and the following ones need the feature `link-checks`.
+    ReplicasWithReceipt(ReplicaRequest),
+    /// Whether the node knows its receipts, and a new one.
+    Receipts {
+        receipts: Vec<Receipt>,
+        is_in_memory: bool,
+    },
+    /// What the node has heard of the sources, in JSON.
+    Heard,
+    /// Whether the node has started with old or damaged data.
+    HasOldData,
+    /// Whether the node has an item with this prefix that is no deletion.
+    HasLiveItems {
+        module: String,
+        prefix: Blob,
+    },
 }
 
 #[derive(Serialize, Deserialize)]
@@ -83,11 +100,22 @@ impl Replication {
             Question::Reached { goal, id, module, feed } => {
                 codec::encode(&self.reached(goal, id, &module, feed)?)
             }
-            Question::HasItems { module } => codec::encode(&self.has_items(&module).await?),
+            Question::HasItems { module } => codec::encode(&self.has_items(&module, None).await?),
+            Question::HasLiveItems { module, prefix } => {
+                codec::encode(&self.has_items(&module, Some(prefix)).await?)
+            }
             Question::Obeys { module, duty } => {
                 return self.check_obeys(&module, duty).map(|()| Blob::default());
             }
-            Question::Replicas(request) => codec::encode(&self.serve_replicas(request).await?),
+            Question::Replicas(request) => codec::encode(&self.serve_replicas(request, false).await?.0),
+            Question::ReplicasWithReceipt(request) => {
+                codec::encode(&self.serve_replicas(request, true).await?)
+            }
+            Question::Receipts { receipts, is_in_memory } => {
+                codec::encode(&self.node.verify_receipts(&receipts, is_in_memory).await?)
+            }
+            Question::Heard => codec::encode(&self.heard.to_json()),
+            Question::HasOldData => codec::encode(&self.node.modules.links.old_data().is_some()),
             Question::MissingItems { module, partition, page } => {
                 codec::encode(&self.missing_items(&module, partition, page).await?)
             }
@@ -95,16 +123,18 @@ impl Replication {
         encoded.map(Blob::from).map_err(|error| error.to_string())
     }
 
-    async fn has_items(&self, module: &str) -> Result<bool, String> {
+    /// With a prefix, only items that have it and are no deletions count.
+    async fn has_items(&self, module: &str, prefix: Option<Blob>) -> Result<bool, String> {
         let service = self.service(module)?.clone();
         let node = self.node.clone();
         let search = move || {
+            let range = prefix.as_ref().map_or(KeyRange::all(), |prefix| KeyRange::prefix(prefix));
             let mut is_found = false;
             for partition in node.ring.load_full().state().held_by(node.id) {
                 read_partition(&node, service.facts().name, partition, |items| {
-                    service.fold(items, &KeyRange::all(), &mut |_| {
-                        is_found = true;
-                        Ok(Flow::Break(()))
+                    service.fold(items, &range, &mut |item| {
+                        is_found |= prefix.is_none() || !item.is_deletion();
+                        Ok(if is_found { Flow::Break(()) } else { Flow::Continue(()) })
                     })
                 })?;
             }
@@ -131,7 +161,7 @@ impl Replication {
 
     async fn ask_encoded(&self, member: NodeId, question: &Question) -> Result<Blob, String> {
         let within = match question {
-            Question::Report { .. } => REPORT_WITHIN,
+            Question::Report { .. } | Question::Heard | Question::Receipts { .. } => REPORT_WITHIN,
             Question::MissingItems { .. } => ITEMS_WITHIN,
             _ => ANSWER_WITHIN,
         };
@@ -152,6 +182,13 @@ impl Replication {
         let view = self.node.ring.load();
         let members = view.state().members().map(|(member, _)| member);
         members.filter(|member| view.availability(*member) != Availability::Down).collect()
+    }
+
+    /// Whether more than half of the members are up. Then this node can learn all changes of the metadata.
+    pub(super) fn sees_majority(&self) -> bool {
+        let view = self.node.ring.load();
+        let waited_for = view.state().members().filter(|(_, member)| member.status().is_waited_for());
+        2 * self.members_up().len() > waited_for.count()
     }
 
     /// The answers of the members that give one.

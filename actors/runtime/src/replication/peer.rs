@@ -1,12 +1,14 @@
 //! Requests of one link to its target. This module chooses the URL, limits time and bandwidth, and checks who has
 //! replied, and that its clock is right.
 
-use super::protocol::{self, Head, Operation, Reply, RequestError};
+use super::batch_limit::BatchLimit;
+use super::protocol::{self, Head, Operation, Reply, ReplyWithReceipts, RequestError};
 use super::{LinkKind, Post, Replication};
+use crate::context::receipts::Receipt;
 use crate::partition::linked::ModuleFacts;
 use crate::platform::time::Moment;
 use bytes::Bytes;
-use ringwork_core::cluster::metadata::features::OF_ITEMS;
+use ringwork_core::cluster::metadata::features::{LINK_CHECKS, OF_ITEMS};
 use ringwork_core::limits::CLOCK_AHEAD_MS_MAX;
 use ringwork_core::replication::directory::Link;
 use ringwork_core::wire::from_stored;
@@ -28,6 +30,48 @@ pub fn shown_url(url: &str) -> &str {
     url.split('?').next().unwrap_or_default()
 }
 
+/// What a failed request says about its body.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub enum Obstacle {
+    /// It is too large.
+    TooLarge,
+    /// The receiver needs too long for it.
+    TooSlow,
+    /// The receiver refuses something in it.
+    Refused,
+    /// The receiver has failed or hung up, perhaps because of the body.
+    Broken,
+    /// Nothing: any other request would have failed, too.
+    Other,
+}
+
+/// Why a request has failed, as the source sees it.
+pub(super) struct RequestFailure {
+    pub(super) why: String,
+    /// See [`RequestError::rows`].
+    pub(super) rows: Vec<usize>,
+    pub(super) obstacle: Obstacle,
+}
+
+impl From<RequestError> for RequestFailure {
+    fn from(error: RequestError) -> Self {
+        Self { why: error.why, rows: error.rows, obstacle: Obstacle::Other }
+    }
+}
+
+impl From<String> for RequestFailure {
+    fn from(why: String) -> Self {
+        RequestError::from(why).into()
+    }
+}
+
+impl From<RequestFailure> for String {
+    fn from(failure: RequestFailure) -> Self {
+        failure.why
+    }
+}
+
 pub(super) struct Peer {
     pub(super) replication: Arc<Replication>,
     pub(super) link: Link,
@@ -38,6 +82,9 @@ pub(super) struct Peer {
     free_at: Cell<Moment>,
     /// At least how far the target's clock is ahead.
     pub(super) clock_offset_ms: Cell<i64>,
+    /// Whether the target is known to have the feature `link-checks`.
+    pub(super) has_checks: Cell<bool>,
+    pub(super) limit: Cell<BatchLimit>,
 }
 
 impl Peer {
@@ -52,6 +99,8 @@ impl Peer {
             connection: RefCell::default(),
             free_at: Cell::default(),
             clock_offset_ms: Cell::new(0),
+            has_checks: Cell::new(false),
+            limit: Cell::default(),
         }
     }
 
@@ -69,6 +118,16 @@ impl Peer {
             .map_or(BATCH_BYTES, |rate| (rate as usize / 4).clamp(BATCH_BYTES_MIN, BATCH_BYTES))
     }
 
+    /// The size of a request that cannot be divided afterwards.
+    pub(super) fn page_bytes(&self) -> usize {
+        self.batch_bytes().min(self.limit.get().bytes()).max(BATCH_BYTES_MIN)
+    }
+
+    /// The time limit of a request.
+    pub(super) fn within(&self, bytes: usize) -> Duration {
+        REPLY_WITHIN * self.limit.get().patience() + Duration::from_secs(bytes as u64 / BYTES_PER_SECOND_MIN)
+    }
+
     /// Waits until so many bytes may be sent.
     pub(super) async fn pace(&self, bytes: usize) {
         let Some(rate) = self.bytes_per_second() else { return };
@@ -78,22 +137,26 @@ impl Peer {
         tokio::time::sleep(due - now).await;
     }
 
-    async fn post(&self, url: &str, kind: LinkKind, body: Bytes) -> Result<Bytes, String> {
+    async fn post(&self, url: &str, kind: LinkKind, body: Bytes) -> Result<Bytes, RequestFailure> {
         let known = self.connection.borrow().clone();
         let connect = || self.replication.host.connect(&self.link.endpoint, url, kind).map(Rc::new);
         let post = known.map_or_else(connect, Ok)?;
         self.connection.replace(Some(post.clone()));
 
-        let within = REPLY_WITHIN + Duration::from_secs(body.len() as u64 / BYTES_PER_SECOND_MIN);
-        let answer = tokio::time::timeout(within, post(body)).await;
-        answer.map_err(|_| format!("no answer within {} s", within.as_secs()))?
+        let within = self.within(body.len());
+        let (why, obstacle) = match tokio::time::timeout(within, post(body)).await {
+            Ok(Ok(answer)) => return Ok(answer),
+            Ok(Err(why)) => (why.clone(), self.replication.host.obstacle_in(&why)),
+            Err(_) => (format!("no answer within {} s", within.as_secs()), Obstacle::TooSlow),
+        };
+        Err(RequestFailure { why, rows: Vec::new(), obstacle })
     }
 
     /// Makes a request to the present URL. If it fails, the next one gets another URL.
     async fn at_url<T>(
         &self,
-        request: impl AsyncFnOnce(&str) -> Result<T, RequestError>,
-    ) -> Result<T, RequestError> {
+        request: impl AsyncFnOnce(&str) -> Result<T, RequestFailure>,
+    ) -> Result<T, RequestFailure> {
         let turn = self.turn.get();
         let urls = &self.link.endpoint.urls;
         let url = &urls[turn.checked_rem(urls.len()).ok_or_else(|| "the link has no URL".to_owned())?];
@@ -103,12 +166,11 @@ impl Peer {
             self.turn.set(turn + 1);
             self.connection.take();
         }
-        outcome.map_err(|error| RequestError { why: format!("{}: {}", shown_url(url), error.why), ..error })
+        outcome.map_err(|error| RequestFailure { why: format!("{}: {}", shown_url(url), error.why), ..error })
     }
 
-    pub(super) async fn post_lines(&self, lines: Bytes) -> Result<(), String> {
-        self.at_url(async |url| Ok(self.post(url, LinkKind::Stream, lines).await?)).await?;
-        Ok(())
+    pub(super) async fn post_lines(&self, lines: Bytes) -> Result<(), RequestFailure> {
+        self.at_url(async |url| self.post(url, LinkKind::Stream, lines).await).await.map(drop)
     }
 
     /// Asks the other cluster, and returns a reply that is no refusal.
@@ -117,7 +179,20 @@ impl Peer {
         facts: ModuleFacts,
         operation: Operation,
         rows: &[u8],
-    ) -> Result<Reply, RequestError> {
+    ) -> Result<Reply, RequestFailure> {
+        self.exchange_for_receipts(facts, operation, rows, &mut Vec::new()).await
+    }
+
+    /// The same, and returns the receipts of the replicas. A request that has failed in part has some, too.
+    pub(super) async fn exchange_for_receipts(
+        &self,
+        facts: ModuleFacts,
+        operation: Operation,
+        rows: &[u8],
+        receipts: &mut Vec<Receipt>,
+    ) -> Result<Reply, RequestFailure> {
+        // Every release understands these requests, and its reply shows what else it does.
+        let is_greeting = rows.is_empty() && matches!(operation, Operation::Identify | Operation::Merge);
         let replication = &self.replication;
         let node = &replication.node;
         let source = replication.cluster();
@@ -133,6 +208,7 @@ impl Peer {
             features: OF_ITEMS
                 .into_iter()
                 .filter(|name| node.metadata.own().contains(*name))
+                .chain((self.has_checks.get() && !is_greeting).then_some(LINK_CHECKS))
                 .map(Into::into)
                 .collect(),
             duty: replication.duty(facts.name),
@@ -142,19 +218,27 @@ impl Peer {
         let request = self.at_url(async |url| {
             let sent_ms = node.clock.wall_ms();
             let answer = self.post(url, LinkKind::Cluster, body).await?;
-            let reply: Reply =
-                from_stored(&answer).map_err(|_| "the answer is not that of a ringwork node".to_owned())?;
+            let reply = from_stored(&answer)
+                .or_else(|_| from_stored(&answer).map(|reply| ReplyWithReceipts(reply, Vec::new())));
+            let ReplyWithReceipts(reply, given) =
+                reply.map_err(|_| "the answer is not that of a ringwork node".to_owned())?;
+            *receipts = given;
             let clock = self.check_clock(sent_ms, reply.now_ms);
 
             // Also after a refusal: a cluster that was away must learn that its jobs were taken.
             if self.link.target == Some(reply.cluster)
-                && matches!(operation, Operation::Admit | Operation::Merge)
+                && matches!(operation, Operation::Admit | Operation::Merge | Operation::Check)
             {
                 replication.adopt(facts.name, reply.duty).await?;
                 node.modules.links.of(facts.name, |links| links.jobs_wait_until = Some(Moment::ZERO));
             }
             clock?;
-            reply.result.clone().map(|_| reply)
+
+            let result = reply.result.clone()?;
+            if is_greeting {
+                self.has_checks.set(!result.is_empty());
+            }
+            Ok(reply)
         });
         Box::pin(request).await
     }

@@ -56,6 +56,15 @@ pub(super) struct FeedProgress {
     pub(super) through_ms: u64,
     pub(super) activity: Activity,
     pub(super) comparison_wanted: Ticket,
+    /// The partitions whose first comparison has ended, as far as this node has collected that.
+    pub(super) partitions_complete: usize,
+    /// No more progress than this is stored, so that a target that went back can be recognized.
+    pub(super) stored_at_target_ms: u64,
+    /// Whether the target has confirmed that this cluster has not gone back.
+    pub(super) is_verified: bool,
+    /// How the target's definitions and limits differ, as last heard.
+    pub(super) definitions: Option<Vec<String>>,
+    pub(super) limits: Vec<String>,
     waits: VecDeque<((Goal, u64), Ticket)>,
 }
 

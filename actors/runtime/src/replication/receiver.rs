@@ -1,12 +1,15 @@
 //! The target's side of a link. Any node takes a request. This module decides whether its source may send items.
 
 use super::members::Question;
-use super::protocol::{self, Head, Operation, Reply, RequestError, Row};
+use super::notes::{self, Pair, Received};
+use super::protocol::{self, Head, Operation, Reply, ReplyWithReceipts, RequestError, Row, to_json};
 use super::{Replication, expiry_of};
 use crate::context::metadata::catch_up;
+use crate::context::receipts::Receipt;
 use crate::partition::linked::ModuleFacts;
 use crate::platform::post::Later;
 use bytes::Bytes;
+use ringwork_core::cluster::metadata::features::LINK_CHECKS;
 use ringwork_core::limits::CLOCK_AHEAD_MS_MAX;
 use ringwork_core::replication::duty::Duty;
 use ringwork_core::wire::stored;
@@ -37,6 +40,7 @@ impl Incoming {
             Operation::Admit => Some(format!("accept {module} from the cluster {source}")),
             Operation::Forget => Some(format!("no longer accept {module} from the cluster {source}")),
             Operation::Define | Operation::DefineUsers => Some(format!("add if missing: {}", names())),
+            Operation::Replace => Some(format!("replace: {}", names())),
             _ => None,
         }
     }
@@ -47,37 +51,62 @@ impl Replication {
     pub fn receive(self: Arc<Self>, incoming: Incoming) -> Later<Result<Bytes, String>> {
         Box::pin(async move {
             let Incoming { head, rows } = incoming;
-            let result = self.serve(&head, rows).await.map(Into::into);
+            let mut receipts = Vec::new();
+            let result = self.serve(&head, rows, &mut receipts).await.map(Into::into);
 
             let duty = self.duty(&head.module);
             let reply = Reply { cluster: self.cluster(), now_ms: self.node.clock.wall_ms(), duty, result };
-            stored(&reply).map(Bytes::from).map_err(|error| error.to_string())
+            let reply =
+                if head.has_checks() { stored(&ReplyWithReceipts(reply, receipts)) } else { stored(&reply) };
+            reply.map(Bytes::from).map_err(|error| error.to_string())
         })
     }
 
-    async fn serve(&self, head: &Head, rows: Vec<Row>) -> Result<Vec<u8>, RequestError> {
+    async fn serve(
+        &self,
+        head: &Head,
+        rows: Vec<Row>,
+        receipts: &mut Vec<Receipt>,
+    ) -> Result<Vec<u8>, RequestError> {
         let facts = self.check_fit(head)?;
+        let has_checks = self.node.metadata.is_active(LINK_CHECKS);
         let answer = match head.operation {
+            Operation::Identify if has_checks => to_json(&self.host.limits(facts.name)),
             Operation::Identify => Ok(Vec::new()),
-            Operation::CheckEmpty => self.check_empty(head, facts).await.map(|()| Vec::new()),
+            Operation::CheckEmpty => self.check_empty(head, facts).await,
             Operation::Admit => self.admit(head, facts).await.map(|()| Vec::new()),
-            Operation::Forget => self.accept(head, false).await.map(|()| Vec::new()),
-            Operation::ListDefinitions => Ok(self.list_definitions(facts.name)),
-            Operation::Define | Operation::DefineUsers => self.define(head, rows).await,
+            Operation::Forget => self.forget(head).await.map(|()| Vec::new()),
+            Operation::ListDefinitions => Ok(self.list_definitions(facts.name, head.has_checks())),
+            Operation::Define | Operation::DefineUsers | Operation::Replace => self.define(head, rows).await,
+            Operation::AwaitBack => self.await_back(head, &rows).await,
+            Operation::Check => {
+                self.hear(head, facts).await?;
+                self.serve_check(head, facts, &rows).await
+            }
             Operation::Merge | Operation::Compare => {
-                if !self.directory()?.sources.contains(&(head.source, head.module.clone())) {
-                    return Err(format!(
-                        "it does not accept {} from this cluster, whose data may be outdated; to go on all the same, \
-                         resume the link with --accept-old-data",
-                        facts.name
-                    ).into());
+                self.hear(head, facts).await?;
+                if head.operation == Operation::Merge && rows.is_empty() {
+                    return Ok(Vec::from_iter(has_checks.then_some(1)));
                 }
-                self.adopt(facts.name, head.duty).await?;
-                self.has_link_back(head, facts)?;
-                return self.pass_to_replicas(head, rows).await;
+                return self.pass_to_replicas(head, rows, receipts).await;
             }
         };
         Ok(answer?)
+    }
+
+    /// Fails unless the source may send items.
+    async fn hear(&self, head: &Head, facts: ModuleFacts) -> Result<(), String> {
+        if !self.directory()?.sources.contains(&(head.source, head.module.clone())) {
+            return Err(format!(
+                "it does not accept {} from this cluster, whose data may be outdated; to go on all the same, resume \
+                 the link with --accept-old-data",
+                facts.name
+            ));
+        }
+        self.adopt(facts.name, head.duty).await?;
+        self.has_link_back(head, facts)?;
+        self.heard.note(Pair(head.source, facts.name), self.node.clock.wall_ms(), None);
+        Ok(())
     }
 
     /// Whether the two clusters can exchange items of the module. The source's operator reads the error.
@@ -138,25 +167,52 @@ impl Replication {
         }
     }
 
-    async fn check_empty(&self, head: &Head, facts: ModuleFacts) -> Result<(), String> {
+    /// Returns the time to which this cluster went back, if it did. It lacks the source's deletions since then.
+    async fn check_empty(&self, head: &Head, facts: ModuleFacts) -> Result<Vec<u8>, String> {
         catch_up(&self.node).await;
         let question = Question::HasItems { module: head.module.clone() };
         if self.has_link_back(head, facts)? || !self.ask_all(&question).await?.contains(&true) {
-            return Ok(());
+            let link_back =
+                self.directory()?.link_to(head.source, facts.name).map(|(name, _)| name.to_owned());
+            return to_json(
+                &link_back.and_then(|name| notes::went_back_to_ms(&self.node.metadata.current(), &name)),
+            );
         }
         Err(format!(
             "it has items of {} already. What one cluster has deleted long ago could stay in the other, or come back; \
-             use an empty cluster, or --accept-old-data",
+             start a new, empty cluster, or use --accept-old-data",
             facts.name
         ))
     }
 
-    /// Stores whether the source may send items of the module.
-    async fn accept(&self, head: &Head, is_accepted: bool) -> Result<(), String> {
-        let source = (head.source, head.module.clone());
-        let stored = self.change(move |directory| {
-            directory.sources.remove(&source);
-            directory.sources.extend(is_accepted.then_some(source));
+    /// Stores that the source may send items of the module.
+    async fn accept(&self, head: &Head, facts: ModuleFacts) -> Result<(), String> {
+        let (pair, has_checks, now_ms) =
+            (Pair(head.source, facts.name), head.has_checks(), self.node.clock.wall_ms());
+        let stored = self.change_with_notes(move |directory, notes| {
+            directory.sources.insert((pair.0, pair.1.to_owned()));
+            notes.admit(
+                pair,
+                now_ms,
+                has_checks.then(|| Received { heard_ms: now_ms, ..Received::default() }),
+            )?;
+
+            notes.set_writes_at_target(pair, None)?;
+
+            // The source brings what this cluster has lost, and says how far it has got.
+            if let Some((name, _)) = directory.link_to(pair.0, pair.1) {
+                notes.forget_going_back(name);
+            }
+            Ok(())
+        });
+        stored.await.map_err(|refusal| refusal.detail)
+    }
+
+    async fn forget(&self, head: &Head) -> Result<(), String> {
+        let pair = Pair(head.source, self.service(&head.module)?.facts().name);
+        let stored = self.change_with_notes(move |directory, notes| {
+            directory.sources.remove(&(pair.0, pair.1.to_owned()));
+            notes.forget_source(pair);
             Ok(())
         });
         stored.await.map_err(|refusal| refusal.detail)
@@ -171,7 +227,7 @@ impl Replication {
         self.adopt(facts.name, duty).await?;
         self.check_all_obey(facts.name, self.duty(facts.name)).await?;
 
-        self.accept(head, true).await?;
+        self.accept(head, facts).await?;
         let partitions = head.ring_size.count();
         tracing::info!(service = facts.name, cluster = %head.source, partitions, "accepted a link");
         Ok(())

@@ -6,6 +6,7 @@ use super::members::Question;
 use super::protocol::{Head, Operation, ROWS_MAX, RequestError, Row, split};
 use crate::backup::rows;
 use crate::context::node_core::NodeCore;
+use crate::context::receipts::Receipt;
 use crate::partition::items::read_partition;
 use crate::partition::linked::LinkedService;
 use crate::partition::messages::Asked;
@@ -51,6 +52,8 @@ struct Replica {
 /// The result of one replica. After a comparison it has a byte for each row, which is 1 if the item is the same.
 type ReplicaResult = Result<Blob, String>;
 
+type Served = (Vec<ReplicaResult>, Option<Receipt>);
+
 /// The rows that have the same replicas.
 #[derive(Default)]
 struct Group {
@@ -70,6 +73,7 @@ impl Replication {
         &self,
         head: &Head,
         rows: Vec<Row>,
+        receipts: &mut Vec<Receipt>,
     ) -> Result<Vec<u8>, RequestError> {
         let begun = self.node.clock.moment();
         let mut groups = Groups::new();
@@ -79,7 +83,7 @@ impl Replication {
 
         let majority = self.node.quorum.n_val / 2 + 1;
         let requests = self.requests(head, &rows, &mut groups);
-        self.gather(requests, &mut groups, majority).await;
+        *receipts = self.gather(requests, &mut groups, majority, head.has_checks()).await;
 
         let failed = Vec::from_iter(groups.extract_if(.., |_, group| group.results.len() < majority));
         let outcome = failed.first().map_or(Ok(()), |(first, group)| {
@@ -155,13 +159,24 @@ impl Replication {
         requests
     }
 
-    async fn gather(&self, requests: BTreeMap<NodeId, ReplicaRequest>, groups: &mut Groups, majority: usize) {
+    /// Returns the receipts, if they are wanted.
+    async fn gather(
+        &self,
+        requests: BTreeMap<NodeId, ReplicaRequest>,
+        groups: &mut Groups,
+        majority: usize,
+        wants_receipts: bool,
+    ) -> Vec<Receipt> {
         let ask = async |node, request: ReplicaRequest| {
             let replicas = request.replicas.clone();
-            let results = self.ask::<Vec<ReplicaResult>>(node, &Question::Replicas(request)).await;
-            let results = results.unwrap_or_else(|why| vec![Err(why); replicas.len()]);
-            replicas.into_iter().zip(results)
+            let answer = match wants_receipts {
+                true => self.ask::<Served>(node, &Question::ReplicasWithReceipt(request)).await,
+                false => self.ask(node, &Question::Replicas(request)).await.map(|results| (results, None)),
+            };
+            let (results, receipt) = answer.unwrap_or_else(|why| (vec![Err(why); replicas.len()], None));
+            (replicas.into_iter().zip(results), receipt)
         };
+        let mut receipts = Vec::new();
         let mut pending =
             FuturesUnordered::from_iter(requests.into_iter().map(|(node, request)| ask(node, request)));
 
@@ -170,7 +185,8 @@ impl Replication {
                 true => tokio::time::timeout(LAST_REPLICA_WITHIN, pending.next()).await.ok().flatten(),
                 false => pending.next().await,
             };
-            let Some(results) = next else { return };
+            let Some((results, receipt)) = next else { return receipts };
+            receipts.extend(receipt);
 
             for (replica, result) in results {
                 let group = groups.entry(replica.group).or_default();
@@ -186,9 +202,13 @@ impl Replication {
     }
 
     /// The part of one node.
-    pub(super) async fn serve_replicas(&self, request: ReplicaRequest) -> Result<Vec<ReplicaResult>, String> {
+    pub(super) async fn serve_replicas(
+        &self,
+        request: ReplicaRequest,
+        wants_receipt: bool,
+    ) -> Result<Served, String> {
         let service = self.service(&request.module)?.clone();
-        let results = if request.operation == Operation::Merge {
+        let results: Vec<ReplicaResult> = if request.operation == Operation::Merge {
             join_all(request.replicas.iter().map(|replica| request.merge(&*service, replica))).await
         } else {
             let node = self.node.clone();
@@ -200,10 +220,11 @@ impl Replication {
 
         // An item that is found equal will not be sent, so it has to be synced, too.
         let is_relied_on = results.iter().flatten().any(|same| same.is_empty() || same.contains(&1));
+        let receipt = (is_relied_on && wants_receipt).then(|| self.node.next_receipt()).transpose()?;
         if is_relied_on && !planted(Mutant::ConfirmBeforeSync) {
             self.node.storage.barrier(true).await.map_err(|error| error.to_string())?;
         }
-        Ok(results)
+        Ok((results, receipt))
     }
 }
 

@@ -3,17 +3,20 @@
 
 use super::batch::{Batch, Failure, Key, Source};
 use super::job_data::JobData;
+use super::peer::Obstacle;
 use super::protocol::{Operation, ROWS_MAX};
 use super::sender::{Group, Milestone, Sender};
+use super::stream::Resend;
 use crate::backup::rows;
 use crate::partition::vnode::link_feed::{Confirmation, LinkChanges, LinkTask};
 use ringwork_core::knobs;
 use ringwork_core::module::fingerprint::Fingerprints;
 use ringwork_core::module::keyspace::Snapshot;
-use ringwork_core::module::store::Flow;
+use ringwork_core::module::store::{Flow, KeyRange};
 use ringwork_core::mutant::{Mutant, planted};
 use ringwork_core::replication::comparison::{Comparison, Skipping, is_job};
 use ringwork_core::ring::KeyHash;
+use ringwork_core::wire::blob::Blob;
 use std::cell::RefCell;
 use std::rc::Rc;
 use std::time::Duration;
@@ -33,6 +36,17 @@ struct Remainder {
     /// The comparison after the page, if there was one.
     comparison: Option<Comparison>,
     differences: u64,
+    /// What remains to be sent again, if a page of that was.
+    resend: Option<Resend>,
+}
+
+/// Some keys of a group.
+pub(super) struct Page {
+    pub(super) keys: Vec<Key>,
+    /// Their rows for [`Operation::Compare`]. A stream has none.
+    fingerprints: Vec<u8>,
+    /// Where the page ends, unless that is the end of its range.
+    pub(super) last: Option<Blob>,
 }
 
 impl Sender {
@@ -49,9 +63,12 @@ impl Sender {
 
         let mut job_data = JobData::new(self);
         let mut ready = Vec::new();
-        for (group, remainder) in open {
-            let is_ready = match &remainder.jobs {
-                Some((source, jobs)) => job_data.add_missing(group, &source.items, jobs, &mut batch).await,
+        for (group, mut remainder) in open {
+            let is_ready = match &mut remainder.jobs {
+                Some((source, jobs)) => match self.hold_jobs(source, jobs) {
+                    Ok(()) => job_data.add_missing(group, &source.items, jobs, &mut batch).await,
+                    Err(why) => Err(Failure::Group(why)),
+                },
                 None => Ok(true),
             };
             ready.extend((self.unless_local(group, is_ready)? == Some(true)).then_some((group, remainder)));
@@ -71,6 +88,28 @@ impl Sender {
         for (group, remainder) in done {
             if self.unless_local(group, batch.check(group.name.group))?.is_some() {
                 self.finish(group, remainder);
+            }
+        }
+        Ok(())
+    }
+
+    /// Leaves out the jobs that would overtake a refused item of their key.
+    fn hold_jobs(&self, source: &Source, jobs: &mut Vec<Key>) -> Result<(), String> {
+        if !self.refused.borrow().has_any(source.group) {
+            return Ok(());
+        }
+
+        for job in std::mem::take(jobs) {
+            let mut data = None;
+            self.service.fold(&source.items, &KeyRange::only(&job.0), &mut |item| {
+                data = self.service.data_range(item.routing_key());
+                Ok(Flow::Break(()))
+            })?;
+
+            let mut refused = self.refused.borrow_mut();
+            match data.and_then(|data| refused.first_in(source.group, &data)) {
+                Some(why) => refused.note(source.group, job, why, self.node().clock.moment())?,
+                None => jobs.push(job),
             }
         }
         Ok(())
@@ -115,6 +154,7 @@ impl Sender {
             group.comparison = changes.comparison.clone();
             group.skipping = Skipping::default();
             group.compares_for = 0;
+            self.refused.borrow_mut().keep_groups(|its| its != group.name.group);
             self.reach(group, None);
         }
         Ok(self.is_current(group).then_some(changes))
@@ -139,10 +179,11 @@ impl Sender {
             partition,
             run,
             items: Rc::new(items),
-            version: self.version(group),
+            version: self.version(group).map_err(Failure::Link)?,
         };
         let mut keys = Vec::from_iter(keys.into_iter().map(|(key, change)| (key, Some(change))));
-        let mut remainder = Remainder { jobs: None, milestone, comparison: None, differences: 0 };
+        let mut remainder =
+            Remainder { jobs: None, milestone, comparison: None, differences: 0, resend: None };
 
         if has_page && group.comparison.runs() {
             let (mut differing, next) = self.compare_page(group, &source.items).await?;
@@ -155,6 +196,18 @@ impl Sender {
                 batch.add(&Source { items, ..source.clone() }, std::mem::take(&mut differing)).await?;
             }
             keys.extend(differing);
+        }
+
+        let mut further = self.refused.borrow().keys_to_retry(source.group);
+        if let Some((page, next)) = self.page_to_resend(group, &source.items).map_err(Failure::Group)? {
+            further.extend(page);
+            remainder.resend = Some(next);
+        }
+        if !further.is_empty() {
+            // The sort is stable, so of equal keys the marked one stays.
+            keys.extend(further);
+            keys.sort_by(|one, other| one.0.cmp(&other.0));
+            keys.dedup_by(|later, earlier| later.0 == earlier.0);
         }
 
         let mut jobs = Vec::from_iter(keys.extract_if(.., |(key, _)| self.facts.has_jobs && is_job(key)));
@@ -178,31 +231,16 @@ impl Sender {
         Ok(milestone.map(|_| Remainder { jobs: Some((source, jobs)), ..remainder }))
     }
 
-    /// For streams: a text that sorts after those of all earlier snapshots of the group, on any node. Only a new feed
-    /// id relies on a clock.
-    fn version(&self, group: &Group) -> String {
-        if !self.is_stream() {
-            return String::new();
-        }
-        let node = self.node();
-        let ownership = group.name.ownership;
-        let since_ms = self.linked.since_ms;
-        format!(
-            "{since_ms:012x}{:08x}{:08x}{:08x}{:014x}",
-            ownership.fence,
-            ownership.hop,
-            node.boot.0,
-            node.ticket()
-        )
-    }
-
     /// Returns the keys of the next page that have to be sent, and the comparison after it.
     async fn compare_page(
         &self,
         group: &mut Group,
         items: &Snapshot,
     ) -> Result<(Vec<Key>, Comparison), Failure> {
-        let (mut keys, fingerprints, next) = self.read_page(group, items).map_err(Failure::Group)?;
+        let comparison = &group.comparison;
+        let page = self.read_page(group, items, &comparison.range(), &|key| comparison.includes(key));
+        let Page { mut keys, fingerprints, last } = page.map_err(Failure::Group)?;
+        let next = comparison.advanced(last, self.node().clock.wall_ms());
         if self.is_stream() || keys.is_empty() {
             return Ok((keys, next));
         }
@@ -212,8 +250,10 @@ impl Sender {
         }
 
         self.peer.pace(fingerprints.len()).await;
-        let reply = self.peer.exchange(self.facts, Operation::Compare, &fingerprints).await;
-        let differs = reply.and_then(|reply| reply.result).map_err(|error| {
+        let differs = self.exchange(Operation::Compare, &fingerprints).await.map_err(|error| {
+            if error.obstacle != Obstacle::Other {
+                self.peer.limit.update(|limit| limit.after_failure(fingerprints.len(), error.obstacle));
+            }
             if error.rows.is_empty() { Failure::Link(error.why) } else { Failure::Refused(error.why) }
         })?;
         self.progress(|feed| feed.activity.bytes += fingerprints.len() as u64);
@@ -224,12 +264,18 @@ impl Sender {
         Ok((keys, next))
     }
 
-    /// Returns the keys of the next page, their rows for [`Operation::Compare`], and the comparison after it.
-    fn read_page(&self, group: &Group, items: &Snapshot) -> Result<(Vec<Key>, Vec<u8>, Comparison), String> {
+    /// The first keys of a group in a range.
+    pub(super) fn read_page(
+        &self,
+        group: &Group,
+        items: &Snapshot,
+        range: &KeyRange,
+        is_wanted: &dyn Fn(&[u8]) -> bool,
+    ) -> Result<Page, String> {
         let view = self.node().ring.load();
         let prints = Fingerprints::new(view.state().cluster(), self.facts.name);
         let keys_max = knobs::bound("keys in a page of a link", ROWS_MAX);
-        let bytes_max = self.peer.batch_bytes();
+        let bytes_max = self.peer.page_bytes();
 
         let mut keys = Vec::new();
         let mut fingerprints = Vec::new();
@@ -237,12 +283,14 @@ impl Sender {
         let mut scanned_items = 0;
         let mut scanned_bytes = 0;
         let mut last = None;
-        self.service.fold(items, &group.comparison.range(), &mut |item| {
+        self.service.fold(items, range, &mut |item| {
             let its_group = view.size().partition_of(&KeyHash::of(self.facts.name, item.routing_key()));
             let key = (its_group == group.name.group).then(|| item.key());
-            if let Some(key) = key.filter(|key| group.comparison.includes(key)) {
-                let print = item.fingerprint(&prints, &mut scratch)?;
-                rows::put(&mut fingerprints, &key, &[&print, item.routing_key()].concat());
+            if let Some(key) = key.filter(|key| is_wanted(key)) {
+                if !self.is_stream() {
+                    let print = item.fingerprint(&prints, &mut scratch)?;
+                    rows::put(&mut fingerprints, &key, &[&print, item.routing_key()].concat());
+                }
                 keys.push((key, None));
             }
 
@@ -255,18 +303,27 @@ impl Sender {
             }
             Ok(Flow::Continue(()))
         })?;
-        Ok((keys, fingerprints, group.comparison.advanced(last, self.node().clock.wall_ms())))
+        Ok(Page { keys, fingerprints, last })
     }
 
     fn finish(&self, group: &mut Group, remainder: Remainder) {
         group.retry = None;
+        if let Some(resend) = remainder.resend {
+            self.hurries.set(true);
+            group.resend = resend;
+        }
         if let Some(comparison) = remainder.comparison {
             self.hurries.set(self.hurries.get() || group.comparison.is_copying() || group.compares_for > 0);
             group.comparison = comparison.clone();
             group.differences += remainder.differences;
 
-            let confirmation =
-                Confirmation { run: group.run.clone(), keys: Vec::new(), comparison: Some(comparison) };
+            let refused = self.refused.borrow_mut().take_unmarked(group.name.group);
+            let confirmation = Confirmation {
+                run: group.run.clone(),
+                keys: Vec::new(),
+                comparison: Some(comparison),
+                refused,
+            };
             self.service.tell(group.assignment.partition, LinkTask::Confirm(confirmation));
 
             self.progress(|feed| {

@@ -2,10 +2,13 @@
 //! changes of many partitions share a request. This module decides which groups take part in a round, and when it
 //! begins.
 
+use super::contact::{Contact, SenderRecord};
 use super::peer::Peer;
 use super::progress::FeedProgress;
-use super::protocol::{Operation, ROWS_MAX};
+use super::protocol::ROWS_MAX;
+use super::refused::Refused;
 use super::status::LinkError;
+use super::stream::{Outdated, Resend};
 use super::{Render, Replication, expiry_of};
 use crate::context::links::{MarkCount, Ticket};
 use crate::context::node_core::NodeCore;
@@ -20,7 +23,6 @@ use ringwork_core::knobs;
 use ringwork_core::module::keyspace::Snapshot;
 use ringwork_core::replication::comparison::{Comparison, Skipping};
 use ringwork_core::replication::directory::LinkedModule;
-use ringwork_core::replication::duty::Duty;
 use ringwork_core::routing::preflist::RingView;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -32,8 +34,6 @@ use std::time::Duration;
 const ROUND_EVERY: Duration = Duration::from_millis(250);
 /// The pause doubles each time that all URLs have failed.
 const PAUSE_MAX: Duration = Duration::from_secs(5);
-/// How often a link without changes checks its target.
-const CONTACT_EVERY: Duration = Duration::from_secs(5);
 /// How long a first replica may be down before the next one compares and sends its keys.
 const TAKE_OVER_AFTER_SECONDS: usize = 60;
 const REQUESTS_IN_FLIGHT_MAX: usize = 4;
@@ -96,6 +96,7 @@ pub(super) struct Group {
     /// Set while jobs wait for the answer of another replica.
     pub(super) jobs_wait_since: Option<Moment>,
     pub(super) retry: Option<Retry>,
+    pub(super) resend: Resend,
     /// Groups take turns with their pages.
     paged_at: Ticket,
     /// Only for a planted fault.
@@ -119,7 +120,7 @@ pub(super) struct Milestone {
 }
 
 pub(super) struct Sender {
-    link_name: String,
+    pub(super) link_name: String,
     pub(super) peer: Rc<Peer>,
     pub(super) service: Arc<dyn LinkedService>,
     pub(super) facts: ModuleFacts,
@@ -128,8 +129,11 @@ pub(super) struct Sender {
     pub(super) render: RefCell<Option<Render>>,
     /// The metadata that was last checked, and that `render` uses.
     metadata: RefCell<Weak<Metadata>>,
-    /// The last check of the target, with the duty that it was told.
-    contact: Cell<Option<(Moment, Option<Duty>)>>,
+    pub(super) contact: RefCell<Contact>,
+    /// `None` until it is read from the store.
+    pub(super) record: RefCell<Option<SenderRecord>>,
+    pub(super) refused: RefCell<Refused>,
+    pub(super) outdated: RefCell<Outdated>,
     /// A failure in this round that concerns only one group.
     pub(super) problem: Cell<Option<String>>,
     /// Whether this round has advanced a comparison that somebody waits for.
@@ -144,7 +148,7 @@ impl Sender {
         linked: LinkedModule,
     ) -> Self {
         let facts = service.facts();
-        let (render, metadata, contact, problem, hurries) = Default::default();
+        let (render, metadata, contact, record, refused, outdated, problem, hurries) = Default::default();
         Self {
             link_name: link_name.to_owned(),
             peer,
@@ -154,6 +158,9 @@ impl Sender {
             render,
             metadata,
             contact,
+            record,
+            refused,
+            outdated,
             problem,
             hurries,
         }
@@ -186,13 +193,12 @@ impl Sender {
             let outcome = self.round(&mut groups).await;
 
             failures = if outcome.is_ok() { 0 } else { failures + 1 };
-            self.note(
-                outcome.err().or(self.problem.take()).or_else(|| self.replication().check_repair().err()),
-            );
+            let problem = outcome.err().or(self.problem.take()).or_else(|| self.refused.borrow().describe());
+            self.note(problem.or_else(|| self.replication().check_repair().err()));
 
             let hurries = self.hurries.take();
             if failures > 0 {
-                self.contact.set(None);
+                self.contact.borrow_mut().break_off();
                 let doublings = (failures / self.peer.link.endpoint.urls.len().max(1)).min(8);
                 tokio::time::sleep(PAUSE_MAX.min(ROUND_EVERY * (1 << doublings))).await;
             } else if !hurries {
@@ -232,6 +238,7 @@ impl Sender {
 
         let place = |assignment: &Assignment| (assignment.partition, assignment.ownership);
         groups.retain(|group, known| assigned.get(group).map(place) == Some(place(&known.assignment)));
+        self.refused.borrow_mut().keep_groups(|group| groups.contains_key(&group));
         for (group, assignment) in assigned {
             let known = groups.entry(group).or_insert_with(|| Group {
                 service: self.service.clone(),
@@ -251,6 +258,7 @@ impl Sender {
                 differences: 0,
                 jobs_wait_since: None,
                 retry: None,
+                resend: Resend::default(),
                 paged_at: 0,
                 old_items: None,
             });
@@ -259,8 +267,13 @@ impl Sender {
     }
 
     async fn round(&self, groups: &mut BTreeMap<Partition, Group>) -> Result<(), String> {
+        self.load_record().await?;
         let contact = self.check_target().await;
         self.check_allowed().and(contact)?;
+
+        self.plan_resending(groups)?;
+        let wanted = self.node().modules.links.of(self.facts.name, |links| links.repair_wanted);
+        self.refused.borrow_mut().begin_round(self.node().clock.moment(), wanted);
 
         let mut active = Vec::from_iter(groups.values_mut().filter(|group| self.is_active(group)));
         active.sort_by_key(|group| group.paged_at);
@@ -286,7 +299,7 @@ impl Sender {
                 pages += 1;
                 group.paged_at = self.node().ticket();
             }
-            if has_page || marks != Some(0) {
+            if has_page || marks != Some(0) || self.has_leftovers(group) {
                 keys += marks.unwrap_or(0);
                 due.push((group, has_page));
             }
@@ -304,16 +317,9 @@ impl Sender {
         group.retry = Some(Retry { at: self.node().clock.moment() + pause, pause, why });
     }
 
-    /// Makes an empty request now and then. It finds errors before there is anything to send, and exchanges the duty.
-    async fn check_target(&self) -> Result<(), String> {
-        let now = self.node().clock.moment();
-        let duty = self.replication().duty(self.facts.name);
-        let is_fresh = self.contact.get().is_some_and(|(at, told)| now < at + CONTACT_EVERY && told == duty);
-        if !is_fresh && !self.is_stream() {
-            self.peer.ask(self.facts, Operation::Merge, &[]).await?;
-            self.contact.set(Some((now, duty)));
-        }
-        Ok(())
+    /// Whether the target lacks items of a group that need not be marked.
+    fn has_leftovers(&self, group: &Group) -> bool {
+        self.refused.borrow().has_any(group.name.group) || !self.outdated.borrow().is_sent(&group.resend)
     }
 
     /// To be called before items are sent.
@@ -337,6 +343,7 @@ impl Sender {
             self.render.replace(Some(
                 host.renderer(self.facts.name, &metadata).ok_or("the module cannot be exported")?,
             ));
+            self.follow_renderings(&metadata)?;
         } else if let Some(why) = host.obstacle(self.facts.name, &metadata) {
             return Err(why);
         }
@@ -385,7 +392,8 @@ impl Sender {
         let has_all = group.assignment.sees_half
             && self.service.is_complete(partition)
             && node.repair.settings().compares();
-        has_all.then_some(Milestone { through_ms, repaired_for: repaired.unwrap_or(0) })
+        let repaired_for = repaired.unwrap_or(0).min(self.contact.borrow().checked_for);
+        has_all.then_some(Milestone { through_ms, repaired_for })
     }
 
     /// Whether the feed of a group is of the data that the node serves.
@@ -398,7 +406,8 @@ impl Sender {
     /// Records that the target has all keys that were marked.
     pub(super) fn reach(&self, group: &Group, milestone: Option<Milestone>) {
         let is_copying = group.comparison.is_copying();
-        let milestone = milestone.filter(|_| !is_copying && self.is_current(group));
+        let milestone =
+            milestone.filter(|_| !is_copying && self.is_current(group) && !self.has_leftovers(group));
         self.progress(|feed| {
             let known = feed.groups.entry(group.name.group).or_default();
             known.is_copying = is_copying;

@@ -1,10 +1,11 @@
 //! What operators see of links: the status of the whole cluster, and the metrics of one node.
 
+use super::notes;
 use super::peer::{Peer, shown_url};
 use super::progress::{FeedReport, Report};
 use super::{LinkKind, Replication};
 use crate::platform::metrics::Metrics;
-use futures_util::future::join_all;
+use futures_util::future::{join, join_all};
 use prometheus::proto::MetricType::{COUNTER, GAUGE};
 use ringwork_core::replication::directory::{Directory, Link, LinkedModule};
 use schemars::JsonSchema;
@@ -28,6 +29,9 @@ pub struct ReplicationStatus {
     pub links: BTreeMap<String, LinkStatus>,
     /// The clusters from which this one accepts items, each with the modules.
     pub sources: BTreeMap<String, Vec<String>>,
+    /// What this cluster has of each of them, by module.
+    #[serde(default)]
+    pub received: BTreeMap<String, BTreeMap<String, SourceStatus>>,
     /// Who runs timers, messages and effects, by module. Those of other modules run here.
     pub jobs: BTreeMap<String, JobsStatus>,
     /// The members of this cluster that are down. Their keys are sent late, and are missing in the counts.
@@ -36,6 +40,27 @@ pub struct ReplicationStatus {
     pub has_entities: bool,
     /// What keeps all links from working.
     pub problem: Option<String>,
+}
+
+/// What a target has of one module of a source. After a restart of all nodes, the times can be a minute too long.
+#[derive(Serialize, Deserialize, JsonSchema)]
+#[non_exhaustive]
+pub struct SourceStatus {
+    /// `incomplete`, `silent`, `lagging` or `running`; `unknown` if the source runs a release that does not report.
+    pub state: String,
+    /// The time since its last request. Null if none is known.
+    pub silent_ms: Option<u64>,
+    /// This cluster may lack the changes of this last span of time. Null while it is incomplete.
+    pub lag_ms: Option<u64>,
+    /// Those of the source, and how many of them it has copied. Both are 0 before its first report.
+    pub partitions: usize,
+    pub partitions_complete: usize,
+    /// For how long this cluster has had writes that no link takes to the source.
+    pub own_writes_for_ms: Option<u64>,
+    /// Whether it has taken the jobs without such a link.
+    pub is_taken_over: bool,
+    /// How definitions and settings differ.
+    pub warnings: Vec<String>,
 }
 
 /// Who runs the jobs of a module.
@@ -60,8 +85,11 @@ pub struct LinkStatus {
     pub modules: BTreeMap<String, LinkedModuleStatus>,
     /// At least how far the target's clock is ahead.
     pub clock_offset_ms: i64,
-    /// How the target's definitions differ. Null if it was not asked, or has not answered.
+    /// How the target's definitions differ. Null if it has not answered.
     pub definitions: Option<Vec<String>>,
+    /// Why else the two sides may have different data.
+    #[serde(default)]
+    pub warnings: Vec<String>,
 }
 
 /// One module of a link. Each node counts from its start.
@@ -103,6 +131,9 @@ pub struct Awaited {
     pub differences: u64,
     /// When no partition is left: how the target's definitions differ. It cannot serve items without theirs.
     pub definitions: Option<Vec<String>>,
+    /// Then also: why else the two sides may have different data.
+    #[serde(default)]
+    pub warnings: Vec<String>,
 }
 
 impl Replication {
@@ -113,7 +144,7 @@ impl Replication {
 
     /// The status as the members report it.
     pub async fn status(&self) -> ReplicationStatus {
-        let reports = self.collect().await;
+        let (reports, received) = join(self.collect(), self.status_of_sources()).await;
         let directory = self.node.link_directory();
 
         let mut sources = BTreeMap::<_, Vec<_>>::new();
@@ -138,9 +169,10 @@ impl Replication {
             links: directory
                 .links
                 .iter()
-                .map(|(name, link)| (name.clone(), self.link_status(link, &reports)))
+                .map(|(name, link)| (name.clone(), self.link_status(name, link, &reports)))
                 .collect(),
             sources,
+            received,
             jobs: jobs.collect(),
             members_down: down.map(|(member, _)| view.name(member).to_string()).collect(),
             has_entities: self.node.groups().is_some(),
@@ -152,7 +184,7 @@ impl Replication {
     pub async fn status_with_definitions(self: &Arc<Self>) -> ReplicationStatus {
         let mut status = self.status().await;
         let asked = status.links.iter_mut().map(async |(name, link)| {
-            link.definitions = self.differing_definitions(name).await;
+            link.definitions = self.differing_definitions(name).await.or(link.definitions.take());
         });
         join_all(asked).await;
         status
@@ -167,15 +199,48 @@ impl Replication {
         let peer = Peer::new(self, self.link(name).ok().filter(|link| link.target.is_some())?);
         let mut lines = Vec::new();
         for module in peer.link.modules.keys() {
-            let found = peer.compare_definitions(self.service(module).ok()?.facts()).await.ok()?;
-            lines.extend(found.missing.keys().map(|name| format!("{name} is missing there")));
-            lines.extend(found.different.iter().map(|name| format!("{name} differs there")));
-            lines.extend(found.only_there.iter().map(|name| format!("{name} exists only there")));
+            lines.extend(peer.compare_definitions(self.service(module).ok()?.facts()).await.ok()?.lines());
         }
         Some(lines)
     }
 
-    fn link_status(&self, link: &Link, reports: &[Report]) -> LinkStatus {
+    /// Why the two sides of a link may have different data although all is sent.
+    pub(super) fn warnings(&self, name: &str, link: &Link) -> Vec<String> {
+        let metadata = self.node.metadata.current();
+        let mut all = Vec::new();
+        if notes::went_back_to_ms(&metadata, name).is_some() {
+            let (what, remedy) = match link.target {
+                Some(_) => (
+                    "the target has writes that it lacks",
+                    "Add a link from there to here, which brings them",
+                ),
+                None => (
+                    "the receiver may have items that it lacks",
+                    "Empty the receiver's copy, and add the stream anew",
+                ),
+            };
+            all.push(format!(
+                "this cluster has started on older data, and {what}. {remedy}; or leave it so with 'ringwork \
+                 replication resume {name} --accept-old-data'"
+            ));
+        }
+
+        let mut written = self.pairs_of(link);
+        written.retain(|target| notes::writes_at_target(&metadata, *target).is_some());
+        if !written.is_empty() {
+            let modules = Vec::from_iter(written.iter().map(|target| target.1)).join(", ");
+            all.push(format!(
+                "the target serves {modules} itself, and this cluster lacks its writes. Add a link from there to here"
+            ));
+        }
+
+        all.extend(
+            link.modules.values().flat_map(|linked| self.progress.of(linked.feed, |its| its.limits.clone())),
+        );
+        all
+    }
+
+    fn link_status(&self, name: &str, link: &Link, reports: &[Report]) -> LinkStatus {
         let of = |linked: &LinkedModule| {
             Vec::from_iter(reports.iter().filter_map(|report| report.get(&linked.feed)))
         };
@@ -185,6 +250,9 @@ impl Replication {
             .map(|(name, linked)| (name.clone(), self.module_status(link, name, &of(linked))));
         let offsets_ms = link.modules.values().flat_map(of).map(|report| report.activity.clock_offset_ms);
 
+        let definitions =
+            link.modules.values().map(|linked| self.progress.of(linked.feed, |its| its.definitions.clone()));
+
         LinkStatus {
             kind: LinkKind::of(link),
             target: link.target.map(|target| target.to_string()),
@@ -192,7 +260,8 @@ impl Replication {
             bytes_per_second: link.bytes_per_second,
             modules: modules.collect(),
             clock_offset_ms: offsets_ms.max_by_key(|ms| ms.unsigned_abs()).unwrap_or(0),
-            definitions: None,
+            definitions: definitions.flatten().reduce(|one, other| [one, other].concat()),
+            warnings: self.warnings(name, link),
         }
     }
 
@@ -273,6 +342,20 @@ impl Replication {
         for (column, (name, kind, help)) in columns.into_iter().enumerate() {
             let mut series = metrics.add(format!("ringwork_replication_{name}"), help, kind);
             rows.iter().for_each(|(labels, values)| series.with(labels, values[column]));
+        }
+
+        let help =
+            "The time since this cluster last had everything of a `source`; infinite while it is incomplete.";
+        let mut series = metrics.add("ringwork_replication_source_lag_seconds".to_owned(), help, GAUGE);
+        for (source, status) in self.own_status_of_sources() {
+            let Some(lag_s) = status
+                .lag_ms
+                .map(|ms| ms as f64 / 1000.0)
+                .or((status.state == "incomplete").then_some(f64::INFINITY))
+            else {
+                continue;
+            };
+            series.with(&[("source", &source.0.to_string()), ("service", source.1)], lag_s);
         }
     }
 }

@@ -47,10 +47,14 @@ impl Replication {
         let mut running: BTreeMap<String, (Link, Vec<Task>)> = BTreeMap::new();
         let mut swept = None;
         let _collector = Task(spawn(self.clone().run_collector()));
+        let _own_writes = Task(spawn(self.clone().note_own_writes()));
 
         while !node.is_stopping() {
             // A node that was away must first learn whether its links still exist, and whether its data is too old.
             let is_ready = node.spawner.complete() && node.metadata.is_confirmed();
+            if is_ready && let Err(error) = self.settle_old_data().await {
+                tracing::debug!(error, "cannot tell yet whether the cluster has lost writes");
+            }
             if let Some(directory) = self.directory().ok().filter(|_| is_ready) {
                 running.retain(|name, (link, senders)| {
                     directory.links.get(name) == Some(link)
@@ -99,6 +103,6 @@ impl Replication {
                 }
             }
         }
-        Ok(())
+        super::contact::remove_records(node, &own, &feeds)
     }
 }

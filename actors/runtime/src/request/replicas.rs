@@ -94,6 +94,9 @@ impl<V: Vnode> KeyRequest<'_, V> {
     ) -> Result<(Vec<V::Reply>, Vec<V::Item>), CallError> {
         let gather = self.gather(Vec::new(), Some(command)).await?;
         let ran = gather.ran();
+        if ran.iter().any(|(_, changed)| !changed.is_empty()) {
+            self.service.0.note_write();
+        }
 
         let are_equal = ran.windows(2).all(|two| two[0].1 == two[1].1);
         let differing = ran.iter().filter(|_| !are_equal).flat_map(|(_, changed)| changed.iter().cloned());

@@ -332,6 +332,7 @@ impl<V: Vnode> KeyRequest<'_, V> {
         if changed_nothing {
             return Ok(gather.written(Verdict::Done, Some(reply), rules.w));
         }
+        self.service.0.note_write();
         for other in (0..gather.replicas()).filter(|other| *other != replica) {
             gather.send(other);
         }

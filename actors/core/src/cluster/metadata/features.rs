@@ -45,6 +45,10 @@ pub const REPLICATION: &str = "replication";
 #[doc(hidden)]
 pub const DISK_HEALTH: &str = "disk-health";
 
+/// The target of a link gives receipts, and learns how complete it is.
+#[doc(hidden)]
+pub const LINK_CHECKS: &str = "link-checks";
+
 /// The features that the target of a link needs if its source has them.
 #[doc(hidden)]
 pub const OF_ITEMS: [&str; 4] = [LONG_OBJECT_NAMES, KV_INDEXES_AND_TYPES, KEY_LOOKUPS, REPLICATION];
@@ -60,7 +64,7 @@ const _: () = {
     assert!(
         KV_INDEXES_AND_TYPES.len() <= FEATURE_NAME_BYTES_MAX && KEY_LOOKUPS.len() <= FEATURE_NAME_BYTES_MAX
     );
-    assert!(FEATURES.len() + 8 <= FEATURES_MAX && ORDERED_WRITES.len() <= FEATURE_NAME_BYTES_MAX);
+    assert!(FEATURES.len() + 9 <= FEATURES_MAX && ORDERED_WRITES.len() <= FEATURE_NAME_BYTES_MAX);
     assert!(SHARED_SETTINGS.len() <= FEATURE_NAME_BYTES_MAX && CHAT_DIGESTS.len() <= FEATURE_NAME_BYTES_MAX);
     assert!(
         LONG_OBJECT_NAMES.len() <= FEATURE_NAME_BYTES_MAX && SEARCH_DETAILS.len() <= FEATURE_NAME_BYTES_MAX
@@ -72,7 +76,7 @@ pub fn own() -> BTreeSet<String> {
     FEATURES
         .iter()
         .chain(&[ORDERED_WRITES, SEARCH_DETAILS, KV_INDEXES_AND_TYPES, KEY_LOOKUPS])
-        .chain(&[COMPARED_PAGES, MEMBER_LOOKUPS, REPLICATION, DISK_HEALTH])
+        .chain(&[COMPARED_PAGES, MEMBER_LOOKUPS, REPLICATION, DISK_HEALTH, LINK_CHECKS])
         .map(|name| (*name).to_owned())
         .collect()
 }

@@ -201,3 +201,45 @@ fn several_backups_count_each_update_once() {
         }
     }
 }
+
+/// The command refuses an undelete from a backup that is older than the last rollback, unless that went to it.
+#[test]
+fn allowed_recoveries_count_each_update_once() {
+    let mut draw = ringwork_core::module::testing::Draw::from_seed(1);
+    for _ in 0..3000 {
+        let (mut steps, mut model) = (vec!["+0".to_owned()], BTreeSet::from([0]));
+        let mut backups = Vec::<(BTreeSet<usize>, bool)>::new();
+        for number in 1..14 {
+            let backup = draw.below(backups.len().max(1) as u64) as usize;
+            steps.push(match (draw.below(5), backups.get(backup).cloned()) {
+                (0, _) => {
+                    backups.push((model.clone(), true));
+                    "b".to_owned()
+                }
+                (1, _) => {
+                    model.clear();
+                    "d".to_owned()
+                }
+                (2, Some((saved, _))) => {
+                    model = saved;
+                    backups
+                        .iter_mut()
+                        .enumerate()
+                        .for_each(|(other, (_, is_allowed))| *is_allowed = other == backup);
+                    format!("r{backup}")
+                }
+                (3, Some((saved, true))) => {
+                    model.extend(saved);
+                    format!("u{backup}")
+                }
+                _ => {
+                    model.insert(number);
+                    format!("+{number}")
+                }
+            });
+        }
+
+        let (steps, sum) = (steps.join(" "), model.iter().map(|number| 1 << number).sum::<u64>());
+        assert_eq!(value_after(Datatype::Counter, &steps).as_u64().unwrap_or(0), sum, "{steps}");
+    }
+}

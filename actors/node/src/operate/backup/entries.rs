@@ -10,6 +10,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use ringwork_core::replication::directory;
 use ringwork_runtime::context::quarantine;
+use ringwork_runtime::replication::{NOTES, RECOVERIES};
 use std::collections::{BTreeMap, BTreeSet};
 
 pub(crate) const ACCOUNTS: &str = "accounts";
@@ -17,8 +18,8 @@ const REVOCATIONS: &str = "revocations";
 /// The namespaces that belong to the cluster, not to a module. A new cluster often has entries of its own there.
 pub(crate) const OF_THE_CLUSTER: [&str; 4] = [ACCOUNTS, REVOCATIONS, "services", "settings"];
 /// The namespaces that no backup needs. A restored link would send old data to its target.
-pub(super) const NOT_BACKED_UP: [&str; 4] =
-    [origins::NAMESPACE, super::last::NAMESPACE, directory::NAMESPACE, quarantine::NAMESPACE];
+pub(super) const NOT_BACKED_UP: [&str; 5] =
+    [origins::NAMESPACE, super::last::NAMESPACE, directory::NAMESPACE, NOTES, quarantine::NAMESPACE];
 
 /// Whether an entry means the same in a cluster of other nodes. Requiring logins would lock out nodes that have no
 /// certificates.
@@ -26,6 +27,8 @@ pub(super) fn is_portable(entry: &Entry) -> bool {
     match entry.namespace.as_str() {
         "settings" => !entry.key.contains('@') && entry.key != SECURITY_REQUIRED,
         REVOCATIONS => !entry.key.starts_with("node "),
+        // A backup has them only to show which recoveries it follows.
+        RECOVERIES => false,
         other => !NOT_BACKED_UP.contains(&other),
     }
 }
@@ -48,11 +51,8 @@ pub(super) struct Changes<'a> {
 impl<'a> Changes<'a> {
     pub(super) fn new(backup: &'a Manifest, cluster: &'a Contents, keeps_existing: bool) -> Self {
         // A cluster's own entries are never older than its backup.
-        let origin = (backup.cluster != cluster.cluster && cluster.restored.is_some()).then(|| Origin {
-            cluster: backup.cluster.clone(),
-            begun: backup.begun.clone(),
-            number: backup.number,
-        });
+        let origin = (backup.cluster != cluster.cluster && cluster.restored.is_some())
+            .then(|| Origin::of_backup(backup));
         let origins = cluster.restored.iter().flatten().map(|one| (&one.entry, &one.origin)).collect();
         let (written, removed, left_out, warnings) = Default::default();
         Self { backup, cluster, keeps_existing, origins, origin, written, removed, left_out, warnings }

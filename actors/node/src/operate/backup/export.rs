@@ -59,6 +59,7 @@ type Deletion = fn(&[Bytes]) -> Result<Option<Value>, String>;
 pub struct Portable {
     pub(crate) service: &'static str,
     pub(crate) exporter: fn(Metadata) -> Exporter,
+    pub(crate) streamer: fn(Metadata) -> Exporter,
     pub(crate) deletion: Deletion,
     pub(super) request: fn(Value) -> Result<ImportRequest, String>,
 }
@@ -72,7 +73,13 @@ impl Portable {
         exporter: fn(Metadata) -> Exporter,
         request: fn(Value) -> Result<ImportRequest, String>,
     ) -> Self {
-        Self { service, exporter, request, deletion: |_| Ok(Some(serde_json::json!({}))) }
+        Self { service, exporter, streamer: exporter, request, deletion: |_| Ok(Some(serde_json::json!({}))) }
+    }
+
+    /// For change streams, if their lines have more than those of an export.
+    #[doc(hidden)]
+    pub const fn streamed_by(self, streamer: fn(Metadata) -> Exporter) -> Self {
+        Self { streamer, ..self }
     }
 
     /// For change streams: `deletion` gets an item that has no lines. It returns the fields that name what was deleted,

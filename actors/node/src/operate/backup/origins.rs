@@ -4,6 +4,7 @@
 //! An origin is stored under the time at which the restore wrote its entries. Any other write gives an entry another
 //! time, so nothing else has to know of origins.
 
+use super::files::Manifest;
 use ringwork_core::cluster::metadata::{At, EntryRefusal, Metadata, NamespaceName};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -21,6 +22,10 @@ pub(crate) struct Origin {
 }
 
 impl Origin {
+    pub(super) fn of_backup(backup: &Manifest) -> Self {
+        Self { cluster: backup.cluster.clone(), begun: backup.begun.clone(), number: backup.number }
+    }
+
     /// Whether this is a later backup of the same cluster.
     pub(super) fn follows(&self, other: &Self) -> bool {
         self.cluster == other.cluster && (&self.begun, self.number) > (&other.begun, other.number)

@@ -4,6 +4,8 @@
 use super::entries::{is_definition, prefixes};
 use super::export::metadata_of;
 use super::files::{Directory, Manifest, Missing};
+use super::history::{self, Earlier};
+use super::links;
 use super::recovery_report::Report;
 use super::replicas::{Needed, Replicas};
 use super::restoring::{Batches, Wanted, send, wanted, warn_of_empty_parts};
@@ -19,7 +21,7 @@ use base64::engine::general_purpose::STANDARD;
 use ringwork_core::cluster::metadata::Metadata;
 use ringwork_core::module::recovery::{Found, Goal, Recovery, Saved};
 use serde_json::json;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::{IsTerminal, Write, stderr, stdin};
 
 /// Writes are sent after so many steps at the latest, so that they follow soon after their reads.
@@ -40,6 +42,7 @@ pub struct RecoveredPart {
 }
 
 /// The items of a module whose keys begin alike.
+#[derive(Clone)]
 struct Part<'a> {
     module: &'a str,
     saved_prefix: Vec<u8>,
@@ -131,15 +134,32 @@ impl<'a> Recovering<'a> {
         let is_old =
             || CliError::Failed(format!("{} runs an earlier release; upgrade it first", self.client.url()));
         let now_ms = cluster.now_ms.ok_or_else(is_old)?;
-        let goal = if self.arguments.rollback { Goal::rollback(now_ms) } else { Goal::undelete(now_ms) };
+        let mut goal = if self.arguments.rollback { Goal::rollback(now_ms) } else { Goal::undelete(now_ms) };
         if manifest.cluster != cluster.cluster {
             warn("the backup is of another cluster");
         }
 
         // All that can be refused is refused before the first write.
-        let deleted = self.deleted_definitions(&cluster, goal);
+        let mut deleted = self.deleted_definitions(&cluster, goal);
         cluster.metadata.extend_from_slice(&deleted);
-        self.parts(&cluster)?.iter().try_for_each(|part| self.begin(part, &cluster, goal).map(drop))?;
+        let parts = self.parts(&cluster)?;
+        parts.iter().try_for_each(|part| self.begin(part, &cluster, goal).map(drop))?;
+
+        let modules = BTreeSet::from_iter(parts.iter().map(|part| part.module));
+        let waits = cluster.is_linked && !self.arguments.ignore_links;
+        if waits {
+            links::before(self.client, &modules, is_dry).await?;
+
+            // The other cluster may have sent its history, and clients' writes until now come before this run.
+            cluster = contents(self.client).await?;
+            goal.now_ms = cluster.now_ms.ok_or_else(is_old)?;
+            deleted = self.deleted_definitions(&cluster, goal);
+            cluster.metadata.extend_from_slice(&deleted);
+        }
+        self.warn_of_changed_definitions(&cluster, goal);
+        if !goal.is_rollback {
+            self.check_history(manifest, &cluster, goal).await?;
+        }
 
         if !is_dry && !deleted.is_empty() {
             for some in deleted.chunks(ENTRIES_MAX) {
@@ -151,12 +171,31 @@ impl<'a> Recovering<'a> {
         }
 
         let mut report = Report::new(manifest, &deleted, is_dry);
-        for part in self.parts(&cluster)? {
-            let compared = self.compare(&part, &cluster, goal, is_dry, report.of_module(part.module)).await;
+        let parts = self.parts(&cluster)?;
+        let prefixes = Vec::from_iter(parts.iter().map(|part| (part.module, part.prefix.as_slice())));
+        let note = async || match cluster.notes_recoveries && !is_dry {
+            true => history::send(self.client, manifest, goal.is_rollback, &prefixes).await,
+            false => Ok(()),
+        };
+
+        note().await?;
+        for part in &parts {
+            let compared = self.compare(part, &cluster, goal, is_dry, report.of_module(part.module)).await;
             compared.map_err(|error| {
                 CliError::Failed(format!("{error}. It is not finished, and can be run again"))
             })?;
         }
+        // A backup that was taken meanwhile has the first note, and may lack what was written.
+        note().await?;
+        if waits && !is_dry {
+            links::after(self.client, &modules).await?;
+        }
+        if cluster.is_linked && !is_dry && !deleted.is_empty() {
+            warn(
+                "definitions have returned; for each link, run 'ringwork replication copy-definitions NAME'",
+            );
+        }
+
         if report.is_empty() && !self.arguments.only.is_empty() {
             let only = self.arguments.only.join(", ");
             return Err(CliError::Failed(format!("backup {} has no items of {only}", manifest.number)));
@@ -164,22 +203,68 @@ impl<'a> Recovering<'a> {
         Ok(report)
     }
 
-    /// The definitions that have to come back. Warns of those that differ, because other data may depend on them.
-    fn deleted_definitions(&self, cluster: &Contents, goal: Goal) -> Vec<Entry> {
-        let all_here: BTreeMap<_, _> = cluster.metadata.iter().map(|entry| (entry.name(), entry)).collect();
-        let definitions = self.wanted.entries.iter().filter(|entry| is_definition(entry));
+    /// Refuses an undelete that would undo a rollback, or repeat what another backup has brought.
+    async fn check_history(
+        &self,
+        manifest: &Manifest,
+        cluster: &Contents,
+        goal: Goal,
+    ) -> Result<(), CliError> {
+        let parts = self.parts(cluster)?;
+        for earlier in Earlier::unknown_to(manifest, self.metadata, cluster) {
+            for part in parts.iter().filter(|part| part.module == earlier.module) {
+                let covers = |prefix: &[u8]| prefix.starts_with(&earlier.prefix);
+                let shared = match () {
+                    () if covers(&part.prefix) || covers(&part.saved_prefix) => part.clone(),
+                    () if earlier.prefix.starts_with(&part.prefix) && part.prefix == part.saved_prefix => {
+                        Part {
+                            module: part.module,
+                            saved_prefix: earlier.prefix.clone(),
+                            prefix: earlier.prefix.clone(),
+                        }
+                    }
+                    () => continue,
+                };
 
-        let mut deleted = Vec::new();
-        for entry in definitions.filter_map(|entry| renewed(entry, goal)) {
-            match all_here.get(&entry.name()) {
-                None => deleted.push(entry),
-                Some(here) if renewed(here, goal).is_some_and(|here| here.value == entry.value) => {}
-                Some(Entry { namespace, key, .. }) => {
-                    warn(&format!("{key:?} in {namespace} has changed since the backup; it stays as it is"));
+                let mut found = Found::default();
+                let compared = self.compare(&shared, cluster, goal, true, &mut found).await;
+                compared.map_err(|error| CliError::Failed(format!("{error}. Nothing was changed")))?;
+                let written = found.counts.iter().find(|(finding, _)| finding.needs_write());
+                if let Some((_, count)) = written.filter(|_| earlier.is_rollback) {
+                    return Err(earlier.refusal(manifest, &count.examples));
                 }
             }
         }
-        deleted
+        Ok(())
+    }
+
+    /// The definitions of the backup, as they would be created now.
+    fn definitions(&self, goal: Goal) -> impl Iterator<Item = Entry> {
+        self.wanted
+            .entries
+            .iter()
+            .filter(|entry| is_definition(entry))
+            .filter_map(move |entry| renewed(entry, goal))
+    }
+
+    /// The definitions that have to come back.
+    fn deleted_definitions(&self, cluster: &Contents, goal: Goal) -> Vec<Entry> {
+        let all_here = BTreeSet::from_iter(cluster.metadata.iter().map(Entry::name));
+        self.definitions(goal).filter(|entry| !all_here.contains(&entry.name())).collect()
+    }
+
+    /// They stay, because other data may depend on them.
+    fn warn_of_changed_definitions(&self, cluster: &Contents, goal: Goal) {
+        let all_here: BTreeMap<_, _> = cluster.metadata.iter().map(|entry| (entry.name(), entry)).collect();
+        for entry in self.definitions(goal) {
+            let Some(here) = all_here.get(&entry.name()) else { continue };
+            if renewed(here, goal).is_none_or(|here| here.value != entry.value) {
+                warn(&format!(
+                    "{:?} in {} has changed since the backup; it stays as it is",
+                    here.key, here.namespace
+                ));
+            }
+        }
     }
 
     fn parts(&self, cluster: &Contents) -> Result<Vec<Part<'a>>, CliError> {

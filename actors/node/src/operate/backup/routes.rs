@@ -1,8 +1,8 @@
 //! The routes that `ringwork backup` and `ringwork restore` use. Items travel as [`rows`].
 
 use super::entries::{ACCOUNTS, NOT_BACKED_UP};
-use super::last;
 use super::origins::{self, Origin};
+use super::{history, last, links};
 use crate::front::changes::answer;
 use crate::front::input::{self, Query};
 use crate::front::{AppState, Problem, audit, only_get, only_post};
@@ -16,6 +16,7 @@ use base64::engine::general_purpose::STANDARD;
 use ringwork_core::cluster::metadata::{At, EntryRefusal, Metadata, NamespaceName, Stage};
 use ringwork_core::ids::Partition;
 use ringwork_core::limits::{MESSAGE_BYTES_MAX, METADATA_JOINED_BYTES_MAX, STORE_KEY_BYTES_MAX};
+use ringwork_core::replication::directory::Directory;
 use ringwork_core::routing::quorum::Refusal;
 use ringwork_runtime::backup::{self, BackupError, PAGE_BYTES_MAX, PageSize, rows};
 use ringwork_runtime::cluster::administration::AdministrationRefusal;
@@ -54,6 +55,12 @@ pub(crate) struct Contents {
     pub(super) own_accounts: BTreeSet<String>,
     /// The node's clock. Earlier releases do not send this.
     pub(super) now_ms: Option<u64>,
+    /// Whether the node has the routes for the history and the links of a recovery.
+    #[serde(default)]
+    pub(super) notes_recoveries: bool,
+    /// Whether the cluster has ever had to do with a link.
+    #[serde(default)]
+    pub(super) is_linked: bool,
 }
 
 /// An entry that has not changed since it was restored.
@@ -109,7 +116,7 @@ pub(crate) struct Entries {
 /// How many items or entries a request had.
 #[derive(Serialize, JsonSchema)]
 pub(crate) struct Merged {
-    merged: usize,
+    pub(super) merged: usize,
 }
 
 pub(crate) fn routes(config: &mut web::ServiceConfig) {
@@ -122,6 +129,11 @@ pub(crate) fn routes(config: &mut web::ServiceConfig) {
         ))
         .service(only_post(READ, web::post().to(read)))
         .service(only_post(last::PATH, web::post().to(async |a, b, c| answer(last::note(a, b, c).await))))
+        .service(only_post(
+            history::PATH,
+            web::post().to(async |a, b, c| answer(history::note(a, b, c).await)),
+        ))
+        .service(only_post(links::PATH, web::post().to(async |a, b, c| answer(links::poll(a, b, c).await))))
         .service(only_post(
             RESTORE_ITEMS,
             web::post().to(async |a, b, c| answer(restore_items(a, b, c).await)),
@@ -182,6 +194,8 @@ async fn contents(state: web::Data<AppState>, request: HttpRequest) -> Result<Co
         authority: certificate.map(|own| own.details.holder.cluster.clone()),
         own_accounts: own_accounts(&request, &current),
         now_ms: Some(core.clock.wall_ms()),
+        notes_recoveries: true,
+        is_linked: Directory::exists(&current),
     })
 }
 

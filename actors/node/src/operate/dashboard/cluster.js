@@ -19,7 +19,7 @@
  *   jobs: Record<string, {run_here: boolean}>}} Replication
  * @typedef {{cluster: {node: string, settled: boolean, epoch: number, members: Member[], staged: Change[]},
  *   now_ms: number, last_backup: {finished_ms: number} | null, replication: Replication | null,
- *   quarantined: string[], blocking: string[], latency_bounds_seconds: number[], reports: Record<string, NodeReport>}} Overview
+ *   replication_findings: [boolean, string][], quarantined: string[], blocking: string[], latency_bounds_seconds: number[], reports: Record<string, NodeReport>}} Overview
  */
 
 const OVERVIEWS_KEPT = 61;
@@ -210,7 +210,7 @@ function isBroken({ state }) {
 }
 
 /** @param {Overview} overview */
-function showLinks({ replication, now_ms: now }) {
+function showLinks({ replication, replication_findings: findings, now_ms: now }) {
   find("#links-card").hidden = !replication;
   if (!replication) return;
 
@@ -233,12 +233,13 @@ function showLinks({ replication, now_ms: now }) {
   if (elsewhere.length) notes.push(`Timers, messages and effects of ${elsewhere.join(", ")} do not run here.`);
 
   const links = rows.length ? [table(["Link", "Module", "State", "#Lag", "#Keys waiting", "#Sent"], rows)] : [];
-  show("#links", ...links, ...notes.map((note) => make("p", "faint", note)));
+  const found = findings.map(([isProblem, text]) => make("p", isProblem ? "bad" : "warn", text));
+  show("#links", ...links, ...found, ...notes.map((note) => make("p", "faint", note)));
 }
 
 /** @param {Overview} overview @returns {[string, string]} The class of the badge, and its text. */
 function healthOf(overview) {
-  const { cluster, reports, replication, blocking, quarantined } = overview;
+  const { cluster, reports, replication, replication_findings: findings, blocking, quarantined } = overview;
   const down = cluster.members.filter((member) => member.available === "down").length;
   const disks = (/** @type {string} */ state) => Object.values(reports).filter((report) => diskStateOf(report) === state).length;
   const [bad, troubled] = [BAD_DISK_STATES, ["healing", "slow"]].map((states) => states.find(disks));
@@ -247,9 +248,14 @@ function healthOf(overview) {
   if (bad) return ["bad", `${counted(disks(bad), "disk")} ${bad}`];
   if (blocking.length) return ["bad", "a method hangs"];
   if (quarantined.length) return ["bad", `${counted(quarantined.length, "call")} in quarantine`];
-  if (Object.values(replication?.links ?? {}).some((link) => Object.values(link.modules).some(isBroken))) return ["bad", "a link fails"];
+  const linked = Object.values(replication?.links ?? {}).flatMap((link) => Object.values(link.modules));
+  if (linked.some(isBroken)) return ["bad", "a link fails"];
+  if (linked.some(({ state }) => state === "paused")) return [findings.some(([isProblem]) => isProblem) ? "bad" : "warn", "a link is paused"];
+  if (findings.some(([isProblem]) => isProblem)) return ["bad", "a link is behind"];
   if (troubled) return ["warn", `${counted(disks(troubled), "disk")} ${troubled}`];
   if (backlogsOf(overview).length) return ["warn", "jobs wait"];
+  if (findings.some(([, text]) => text.includes("the definition"))) return ["warn", "definitions differ"];
+  if (findings.length) return ["warn", "a link needs attention"];
   if (cluster.staged.length) return ["warn", "changes staged"];
   return cluster.settled ? ["good", "settled"] : ["warn", "settling"];
 }

@@ -14,6 +14,8 @@ use clap::{Args, Subcommand};
 use ringwork_runtime::replication::Copied;
 use ringwork_runtime::replication::status::{Awaited, ReplicationStatus};
 use serde_json::{Value, json};
+use std::collections::BTreeMap;
+use std::fmt::Display;
 use std::io::Write;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -57,7 +59,7 @@ enum ReplicationCommand {
     Resume {
         #[command(flatten)]
         link: LinkArguments,
-        /// Also if the link has expired. Deleted data may then stay, or come back.
+        /// Also if the link has expired, or the two sides have gone apart. Deleted data may then stay, or come back.
         #[arg(long)]
         accept_old_data: bool,
     },
@@ -70,6 +72,9 @@ enum ReplicationCommand {
         /// Also users and roles. The link's user needs admin.users at the target for this.
         #[arg(long)]
         users: bool,
+        /// Also give the target the definitions that differ there. This loses no data, and changes no user.
+        #[arg(long)]
+        replace: bool,
     },
     /// Makes this cluster the one that runs timers, messages and effects.
     TakeJobs {
@@ -130,6 +135,9 @@ struct AddArguments {
     /// Allow a target that has data, or an expired link. Deleted data may then stay, or come back.
     #[arg(long)]
     accept_old_data: bool,
+    /// Give the target the definitions that differ there. This loses no data.
+    #[arg(long, conflicts_with = "stream")]
+    replace_definitions: bool,
 }
 
 fn rate(text: &str) -> Result<Rate, &'static str> {
@@ -177,7 +185,9 @@ pub(crate) async fn run(arguments: ReplicationArguments, output: &mut dyn Write)
             write_notes(&link.node, &status, output)
         }
 
-        ReplicationCommand::CopyDefinitions { link, users } => copy_definitions(&link, users, output).await,
+        ReplicationCommand::CopyDefinitions { link, users, replace } => {
+            copy_definitions(&link, users, replace, output).await
+        }
         ReplicationCommand::TakeJobs { force, timeout, node } => {
             take_jobs(&node, force, timeout, output).await
         }
@@ -186,6 +196,14 @@ pub(crate) async fn run(arguments: ReplicationArguments, output: &mut dyn Write)
 
 fn write_notes(node: &NodeArguments, status: &Value, output: &mut dyn Write) -> Result<(), CliError> {
     if node.json { Ok(()) } else { screen::write_notes(&understood(status, &node.node)?, output) }
+}
+
+impl NodeArguments {
+    /// The JSON has the same facts.
+    fn warn(&self, lines: impl IntoIterator<Item: Display>, output: &mut dyn Write) -> Result<(), CliError> {
+        let mut lines = lines.into_iter().filter(|_| !self.json);
+        lines.try_for_each(|line| write_line(output, &printable(&format!("warning: {line}"))))
+    }
 }
 
 impl LinkArguments {
@@ -211,7 +229,7 @@ async fn add(arguments: &AddArguments, output: &mut dyn Write) -> Result<(), Cli
     let authority =
         arguments.authority.as_ref().map(|file| host::read_text(file, AUTHORITY_BYTES_MAX)).transpose();
     let token_file = arguments.token_file.as_ref().map(std::path::absolute).transpose();
-    let body = json!({
+    let mut body = json!({
         "urls": arguments.urls,
         "modules": Vec::from_iter(arguments.module.iter().map(|module| module.trim())),
         "stream": arguments.stream,
@@ -221,6 +239,10 @@ async fn add(arguments: &AddArguments, output: &mut dyn Write) -> Result<(), Cli
         "allow_http": arguments.allow_http,
         "accept_old_data": arguments.accept_old_data,
     });
+    // Earlier releases refuse a field that they do not know.
+    if arguments.replace_definitions {
+        body["replace_definitions"] = true.into();
+    }
 
     let link = &arguments.link;
     let status = link.ask(Method::PUT, "", body).await?;
@@ -230,16 +252,16 @@ async fn add(arguments: &AddArguments, output: &mut dyn Write) -> Result<(), Cli
     let next =
         if is_paused { " once it is resumed" } else { "; 'ringwork replication status' shows the progress" };
     link.report(&status, &format!("sends {modules}{next}"), output)?;
+    let warnings = status["links"][&link.name]["warnings"].as_array().into_iter().flatten();
+    link.node.warn(warnings.filter_map(Value::as_str), output)?;
     write_notes(&link.node, &status, output)
 }
 
 impl PollArguments {
     fn report(&self, awaited: &Awaited, text: &str, output: &mut dyn Write) -> Result<(), CliError> {
         self.link.report(&json!(awaited), text, output)?;
-        for line in awaited.definitions.iter().flatten().filter(|_| !self.link.node.json) {
-            write_line(output, &printable(&format!("warning: the definition {line}")))?;
-        }
-        Ok(())
+        let definitions = awaited.definitions.iter().flatten().map(|line| format!("the definition {line}"));
+        self.link.node.warn(definitions.chain(awaited.warnings.clone()), output)
     }
 
     async fn poll(&self, action: &str) -> Result<Awaited, CliError> {
@@ -293,15 +315,24 @@ async fn obstacle(client: &NodeClient, name: &str) -> Option<String> {
     Some(printable(&error.or_else(|| screen::delay_by_members(&status))?).into_owned())
 }
 
-async fn copy_definitions(link: &LinkArguments, users: bool, output: &mut dyn Write) -> Result<(), CliError> {
-    let answer = link.ask(Method::POST, "/copy-definitions", json!({ "users": users })).await?;
-    let Copied { copied, different, kept, .. } = understood(&answer, &link.node.node)?;
+async fn copy_definitions(
+    link: &LinkArguments,
+    users: bool,
+    replace: bool,
+    output: &mut dyn Write,
+) -> Result<(), CliError> {
+    let body = if replace { json!({ "users": users, "replace": true }) } else { json!({ "users": users }) };
+    let answer = link.ask(Method::POST, "/copy-definitions", body).await?;
+    let Copied { copied, replaced, different, kept, .. } = understood(&answer, &link.node.node)?;
 
     let mut text = if copied.is_empty() {
         "nothing was missing".to_owned()
     } else {
         format!("copied {}", copied.join(", "))
     };
+    if !replaced.is_empty() {
+        text += &format!("; replaced {}", replaced.join(", "));
+    }
     if !kept.is_empty() {
         text += &format!("; the target keeps its own {}", kept.join(", "));
     }
@@ -311,7 +342,7 @@ async fn copy_definitions(link: &LinkArguments, users: bool, output: &mut dyn Wr
         return Ok(());
     }
     Err(CliError::Failed(format!(
-        "these differ at the target; change them there: {}",
+        "these differ at the target: {}. If this cluster's are right, add --replace, which loses no data",
         printable(&different.join(", "))
     )))
 }
@@ -347,6 +378,10 @@ async fn take_jobs(
     }
 
     drop(progress);
+    let status: ReplicationStatus = understood(&answer, client.url())?;
+    let sources = screen::sources(&status).into_iter().filter(|_| force);
+    node.warn(sources.map(|source| source.completeness), output)?;
+    node.warn(status.received.values().flat_map(BTreeMap::values).flat_map(|its| &its.warnings), output)?;
     write_line(
         output,
         &if node.json { json_line(&answer) } else { "timers, messages and effects run here".to_owned() },

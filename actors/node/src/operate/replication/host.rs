@@ -3,6 +3,7 @@
 use crate::command::access::expecting_from;
 use crate::command::client::{NodeUrl, explanation, is_not_tls};
 use crate::operate::backup::{OF_THE_CLUSTER, Portable};
+use crate::settings::Settings;
 use awc::error::{ConnectError, SendRequestError};
 use awc::http::Uri;
 use base64::Engine;
@@ -11,10 +12,13 @@ use bytes::Bytes;
 use ringwork_core::cluster::metadata::Metadata;
 use ringwork_core::replication::directory::Endpoint;
 use ringwork_runtime::net::certificates::for_client_that_trusts;
-use ringwork_runtime::replication::{LinkHost, LinkKind, Post, Render, shown_url};
+use ringwork_runtime::replication::{
+    Limit, LinkHost, LinkKind, Obstacle, Post, Render, Replacement, shown_url,
+};
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 use serde_json::{Value, json};
+use std::collections::BTreeMap;
 use std::io::{ErrorKind, Read};
 use std::net::{Ipv6Addr, SocketAddr};
 use std::path::Path;
@@ -28,6 +32,14 @@ const TOKEN_BYTES_MAX: u64 = 4096;
 /// Enough for a list of all definitions.
 const ANSWER_BYTES_MAX: usize = 16 << 20;
 const CONNECT_WITHIN: Duration = Duration::from_secs(5);
+/// How errors begin. [`obstacle_in`] reads them.
+const ANSWERS: &str = "it answers ";
+const HANGS_UP: &str = "no answer in HTTP";
+const WRONG_TOKEN: &str =
+    "the token in --token-file is wrong, withdrawn or expired; put a new one into that file";
+
+type Meaning = fn(&Metadata, &str, &[u8]) -> Option<Vec<u8>>;
+type Replace = fn(&str, &[u8], &[u8]) -> Result<Replacement, String>;
 
 /// What links have to know of a module's metadata, for [`declare!`](crate::declare). Without this, all its namespaces
 /// have definitions.
@@ -35,13 +47,49 @@ pub struct Linkable {
     service: &'static str,
     local_namespace: &'static str,
     obstacle: fn(&Metadata) -> Option<String>,
+    meaning: Meaning,
+    replace: Replace,
+    limits: fn(&Settings) -> Vec<Limit>,
+    renderings: fn(&Metadata) -> BTreeMap<Vec<u8>, String>,
 }
 
 inventory::collect!(Linkable);
 
 impl Linkable {
     pub const fn new(service: &'static str) -> Self {
-        Self { service, local_namespace: "", obstacle: |_| None }
+        Self {
+            service,
+            local_namespace: "",
+            obstacle: |_| None,
+            meaning: |_, _, value| Some(value.to_vec()),
+            replace: |_, _, new| Ok(Replacement::new(new.to_vec())),
+            limits: |_| Vec::new(),
+            renderings: |_| BTreeMap::new(),
+        }
+    }
+
+    /// See [`LinkHost::meaning`].
+    #[doc(hidden)]
+    pub const fn compared_by(self, meaning: Meaning) -> Self {
+        Self { meaning, ..self }
+    }
+
+    /// See [`LinkHost::replacement`].
+    #[doc(hidden)]
+    pub const fn replaced_by(self, replace: Replace) -> Self {
+        Self { replace, ..self }
+    }
+
+    /// See [`LinkHost::limits`].
+    #[doc(hidden)]
+    pub const fn with_limits(self, limits: fn(&Settings) -> Vec<Limit>) -> Self {
+        Self { limits, ..self }
+    }
+
+    /// See [`LinkHost::renderings`].
+    #[doc(hidden)]
+    pub const fn with_renderings(self, renderings: fn(&Metadata) -> BTreeMap<Vec<u8>, String>) -> Self {
+        Self { renderings, ..self }
     }
 
     /// A namespace that is never copied to another cluster.
@@ -55,14 +103,23 @@ impl Linkable {
     }
 }
 
+fn rules_of(module: &str) -> &'static Linkable {
+    const PLAIN: &Linkable = &Linkable::new("");
+    inventory::iter::<Linkable>().find(|rules| rules.service == module).unwrap_or(PLAIN)
+}
+
+fn portable(module: &str) -> Option<&'static Portable> {
+    inventory::iter::<Portable>().find(|portable| portable.service == module)
+}
+
 fn is_of(module: &str, namespace: &str) -> bool {
     namespace.split('-').next() == Some(module) && !OF_THE_CLUSTER.contains(&namespace)
 }
 
 /// Writes the items of a module as the lines of a stream; `None` if the module is not [`Portable`].
 pub fn renderer(module: &str, metadata: &Metadata) -> Option<Render> {
-    let portable = inventory::iter::<Portable>().find(|portable| portable.service == module)?;
-    let mut exporter = (portable.exporter)(metadata.only(|namespace| is_of(module, namespace)));
+    let portable = portable(module)?;
+    let mut exporter = (portable.streamer)(metadata.only(|namespace| is_of(module, namespace)));
 
     Some(Box::new(move |key, item, version, body| {
         let copies = [Bytes::copy_from_slice(item)];
@@ -185,7 +242,16 @@ fn read_token(file: &str) -> Result<String, String> {
 }
 
 /// Links over HTTP.
-pub(crate) struct Http;
+pub(crate) struct Http {
+    limits: BTreeMap<&'static str, Vec<Limit>>,
+}
+
+impl Http {
+    pub(crate) fn new(settings: &Settings) -> Self {
+        let limits = inventory::iter::<Linkable>().map(|rules| (rules.service, rules_of(rules.service)));
+        Self { limits: limits.map(|(module, rules)| (module, (rules.limits)(settings))).collect() }
+    }
+}
 
 impl LinkHost for Http {
     fn connect(&self, endpoint: &Endpoint, url: &str, kind: LinkKind) -> Result<Post, String> {
@@ -220,6 +286,7 @@ impl LinkHost for Http {
                 server.authority()
             )),
         };
+        let has_token = token.is_some();
         if let Some(token) = token {
             request = request.bearer_auth(token);
         }
@@ -233,7 +300,7 @@ impl LinkHost for Http {
             .freeze()
             .map_err(|error| error.to_string())?;
 
-        Ok(Box::new(move |body| Box::pin(answer_to(request.send_body(body), kind))))
+        Ok(Box::new(move |body| Box::pin(answer_to(request.send_body(body), kind, has_token))))
     }
 
     fn renderer(&self, module: &str, metadata: &Metadata) -> Option<Render> {
@@ -250,9 +317,61 @@ impl LinkHost for Http {
         is_of(module, namespace)
             && inventory::iter::<Linkable>().all(|rules| rules.local_namespace != namespace)
     }
+
+    fn meaning(&self, module: &str, metadata: &Metadata, name: &str, value: &[u8]) -> Option<Vec<u8>> {
+        (rules_of(module).meaning)(metadata, name, value)
+    }
+
+    fn replacement(&self, module: &str, name: &str, old: &[u8], new: &[u8]) -> Result<Replacement, String> {
+        (rules_of(module).replace)(name, old, new)
+    }
+
+    fn limits(&self, module: &str) -> Vec<Limit> {
+        self.limits.get(module).cloned().unwrap_or_default()
+    }
+
+    fn renderings(&self, module: &str, metadata: &Metadata) -> BTreeMap<Vec<u8>, String> {
+        (rules_of(module).renderings)(metadata)
+    }
+
+    /// The fields that would name its deletion.
+    fn item_name(&self, module: &str, item: &[u8]) -> Option<String> {
+        let fields = (portable(module)?.deletion)(&[Bytes::copy_from_slice(item)]).ok()??;
+        (fields != json!({})).then(|| fields.to_string())
+    }
+
+    fn obstacle_in(&self, error: &str) -> Obstacle {
+        obstacle_in(error)
+    }
 }
 
-async fn answer_to(request: awc::SendClientRequest, kind: LinkKind) -> Result<Bytes, String> {
+fn obstacle_in(error: &str) -> Obstacle {
+    // A proxy may hang up on a body that is too large, before its answer can be read.
+    if error.starts_with(HANGS_UP) {
+        return Obstacle::Broken;
+    }
+    match error.strip_prefix(ANSWERS).and_then(|rest| rest.get(..3)?.parse::<u16>().ok()) {
+        Some(413) => Obstacle::TooLarge,
+        Some(408 | 504) => Obstacle::TooSlow,
+        Some(400 | 406 | 409 | 412 | 415 | 417 | 422 | 424 | 451) => Obstacle::Refused,
+        Some(500) => Obstacle::Broken,
+        _ => Obstacle::Other,
+    }
+}
+
+/// What a receiver says about its refusal. A page for browsers only repeats the status.
+fn reason_in(body: &[u8]) -> Option<String> {
+    let problem: Value = serde_json::from_slice(body).unwrap_or_default();
+    let text = String::from_utf8_lossy(&body[..body.len().min(4096)]);
+    let text = Vec::from_iter(problem["detail"].as_str().unwrap_or(&text).split_whitespace()).join(" ");
+    (!text.is_empty() && !text.starts_with('<')).then(|| explanation(&text))
+}
+
+async fn answer_to(
+    request: awc::SendClientRequest,
+    kind: LinkKind,
+    has_token: bool,
+) -> Result<Bytes, String> {
     let mut response = request.await.map_err(|error| no_answer(&error))?;
     let status = response.status();
     let body = response.body().limit(ANSWER_BYTES_MAX).await;
@@ -262,27 +381,33 @@ async fn answer_to(request: awc::SendClientRequest, kind: LinkKind) -> Result<By
         return body.map_err(|error| format!("the answer broke off: {error}"));
     }
 
-    let problem: Value = serde_json::from_slice(&body.unwrap_or_default()).unwrap_or_default();
     let detail =
-        problem["detail"].as_str().map(|detail| format!(" ({})", explanation(detail))).unwrap_or_default();
+        reason_in(&body.unwrap_or_default()).map(|reason| format!(" ({reason})")).unwrap_or_default();
     if kind == LinkKind::Cluster && status == 403 && detail.contains("admin.change") {
         // Earlier releases ask for that permission at routes that they do not know.
         return Err("it runs a release without replication; upgrade it".to_owned());
     }
 
     let advice = match status.as_u16() {
-        401 => "; check the token in --token-file",
+        // A node always accepts a valid token, also after many failed logins.
+        429 if has_token && detail.contains("failed logins") => return Err(WRONG_TOKEN.to_owned()),
+        401 if has_token && kind == LinkKind::Cluster && detail.contains("is wrong") => {
+            return Err(WRONG_TOKEN.to_owned());
+        }
+        401 if has_token => "; check the token in --token-file",
+        401 => "; it needs a token in --token-file",
+        413 => "; raise the limit for bodies there, or at the proxy before it",
         404 | 405 | 501 if kind == LinkKind::Cluster && !detail.contains("operators_address") => {
             "; is it a ringwork node of a release with replication?"
         }
         _ => "",
     };
-    Err(format!("it answers {status}{detail}{advice}"))
+    Err(format!("{ANSWERS}{status}{detail}{advice}"))
 }
 
 fn no_answer(error: &SendRequestError) -> String {
     let SendRequestError::Connect(error) = error else {
-        return format!("no answer in HTTP ({error}); check the network, and that this is the HTTP port");
+        return format!("{HANGS_UP} ({error}); check the network, and that this is the HTTP port");
     };
     match error {
         ConnectError::Io(error) if error.kind() == ErrorKind::ConnectionRefused => {
@@ -292,7 +417,10 @@ fn no_answer(error: &SendRequestError) -> String {
             "it does not speak https://; has it certificates?".to_owned()
         }
         ConnectError::Io(error) if error.get_ref().is_some_and(|inner| inner.is::<rustls::Error>()) => {
-            format!("{error}; its certificate must name this host, and be signed by the one in --authority")
+            format!(
+                "{error}; its certificate must name this host, and be signed by the one in --authority. If that was \
+                 renewed, add the link again with the new file"
+            )
         }
         ConnectError::Timeout => format!("no connection within {} s", CONNECT_WITHIN.as_secs()),
         ConnectError::Resolver(_) | ConnectError::NoRecords | ConnectError::Unresolved => {
@@ -323,6 +451,15 @@ mod tests {
             let error = check(&endpoint, LinkKind::Cluster, false).unwrap_err();
             assert!(error.contains(words) && !error.contains("secret"), "{error}");
         }
+    }
+
+    #[test]
+    fn a_refusal_has_its_reason() {
+        let reasons = [&br#"{"detail": "no"}"#[..], b"bad\r\n line", b"<html>413</html>", b""].map(reason_in);
+        assert_eq!(reasons, [Some("no".into()), Some("bad line".into()), None, None]);
+
+        let obstacles = [413, 422, 503].map(|status| obstacle_in(&format!("{ANSWERS}{status} Words")));
+        assert_eq!(obstacles, [Obstacle::TooLarge, Obstacle::Refused, Obstacle::Other]);
     }
 
     #[test]

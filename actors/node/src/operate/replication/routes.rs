@@ -51,6 +51,8 @@ struct LinkBody {
     allow_http: bool,
     #[serde(default)]
     accept_old_data: bool,
+    #[serde(default)]
+    replace_definitions: bool,
 }
 
 #[derive(Default, Deserialize, JsonSchema)]
@@ -70,6 +72,8 @@ struct PollBody {
 #[serde(default, deny_unknown_fields)]
 struct CopyBody {
     users: bool,
+    /// Whether definitions that differ are replaced.
+    replace: bool,
 }
 
 #[derive(Default, Deserialize, JsonSchema)]
@@ -176,16 +180,30 @@ async fn serve(
             return Ok(answer(poll(links, state, name, goal, id).await));
         }
         Action::CopyDefinitions => {
-            let CopyBody { users } = optional(state, request, payload, r#"{"users": true}"#).await?;
+            let CopyBody { users, replace } = optional(state, request, payload, r#"{"users": true}"#).await?;
             let users = if users { accounts(state, request).await? } else { BTreeMap::new() };
-            return Ok(answer(links.copy_definitions(name, users).await.map_err(Problem::administration)));
+            return Ok(answer(
+                links
+                    .copy_or_replace_definitions(name, users, replace)
+                    .await
+                    .map_err(Problem::administration),
+            ));
         }
 
         Action::Add => {
             let body: LinkBody =
                 needed(state, request, payload, r#"{"urls": ["https://10.0.0.1:8098"]}"#).await?;
             let (link, kind) = body.link().map_err(|why| Problem::bad_request("bad-body", why))?;
-            links.add(name, link, kind, &body.modules, body.accept_old_data).await
+            links
+                .add_and_replace(
+                    name,
+                    link,
+                    kind,
+                    &body.modules,
+                    body.accept_old_data,
+                    body.replace_definitions,
+                )
+                .await
         }
         Action::Remove => {
             nothing(state, request, payload).await?;

@@ -3,8 +3,8 @@
 use crate::command::client::{CliError, printable, write_line};
 use crate::command::table::{Align, Table, bytes};
 use ringwork_core::limits::CLOCK_DIFFERENCE_MS_MAX;
-use ringwork_runtime::replication::status::{LinkStatus, ReplicationStatus};
-use std::collections::BTreeMap;
+use ringwork_runtime::replication::status::{LinkStatus, ReplicationStatus, SourceStatus};
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write;
 
 /// As in the alert rules.
@@ -27,6 +27,78 @@ fn warnings(link: &LinkStatus) -> Vec<String> {
             "the clocks of the two clusters differ by {}",
             span(link.clock_offset_ms.unsigned_abs())
         ));
+    }
+    all.extend(link.warnings.iter().cloned());
+    all
+}
+
+/// What this cluster has of a source, for those of its modules that are in the same state.
+pub(super) struct Source {
+    /// `None` if all is well, otherwise whether it needs action now.
+    is_problem: Option<bool>,
+    pub(super) completeness: String,
+}
+
+pub(super) fn sources(status: &ReplicationStatus) -> Vec<Source> {
+    let mut all = Vec::new();
+    for (cluster, modules) in &status.received {
+        let mut by_state = BTreeMap::<_, Vec<_>>::new();
+        modules
+            .iter()
+            .for_each(|(module, its)| by_state.entry(its.state.as_str()).or_default().push((module, its)));
+
+        for (state, modules) in by_state {
+            let names = Vec::from_iter(modules.iter().map(|(module, _)| module.as_str())).join(", ");
+            let worst =
+                |of: fn(&SourceStatus) -> Option<u64>| modules.iter().filter_map(|(_, its)| of(its)).max();
+            let (lag_ms, silent_ms) = (worst(|its| its.lag_ms), worst(|its| its.silent_ms));
+            let has = match (
+                lag_ms,
+                modules.iter().map(|(_, its)| (its.partitions_complete, its.partitions)).min(),
+            ) {
+                (Some(lag_ms), _) => format!("may lack the writes of the last {}", span(lag_ms)),
+                (None, _) if state != "incomplete" => {
+                    "may lack writes; the source's release does not report".into()
+                }
+                (None, Some((done, all @ 1..))) => {
+                    format!("is incomplete: {done} of {all} partitions are copied")
+                }
+                (None, _) => "is incomplete: the first copy has not begun".to_owned(),
+            };
+            let heard = silent_ms
+                .map_or("not heard since the start".to_owned(), |ms| format!("last heard {} ago", span(ms)));
+
+            // After a failover, the silence is no news.
+            let is_late =
+                silent_ms.max(lag_ms) > Some(LAG_MS_MAX) && !modules.iter().any(|(_, its)| its.is_taken_over);
+            all.push(Source {
+                is_problem: (!matches!(state, "running" | "unknown")).then_some(is_late),
+                completeness: format!("the copy of {names} from the cluster {cluster} {has}; {heard}"),
+            });
+        }
+    }
+    all
+}
+
+/// Why a target may have other data than its sources, although it has got everything.
+fn warnings_of_sources(status: &ReplicationStatus) -> Vec<String> {
+    let mut all = Vec::new();
+    for (cluster, modules) in &status.received {
+        let written = modules.iter().filter(|(_, its)| its.own_writes_for_ms.is_some());
+        let written = Vec::from_iter(written.map(|(module, _)| module.as_str())).join(", ");
+        if let Some(ms) = modules.values().filter_map(|its| its.own_writes_for_ms).max() {
+            all.push(format!(
+                "this cluster has served {written} itself for {}, and the cluster {cluster} does not get its writes. Add \
+                 a link to that one; or if it is lost, run 'ringwork replication remove {cluster}'",
+                span(ms)
+            ));
+        }
+
+        // A link back reports the same.
+        let has_link_back = status.links.values().any(|link| link.target.as_ref() == Some(cluster));
+        let reported =
+            BTreeSet::from_iter(modules.values().filter(|_| !has_link_back).flat_map(|its| &its.warnings));
+        all.extend(reported.into_iter().map(|warning| format!("from the cluster {cluster}: {warning}")));
     }
     all
 }
@@ -59,6 +131,11 @@ pub(crate) fn findings(status: &ReplicationStatus) -> Vec<(bool, String)> {
         found.extend(warnings(link).into_iter().map(|warning| (false, format!("{name}: {warning}"))));
     }
 
+    found.extend(
+        sources(status).into_iter().filter_map(|source| Some((source.is_problem?, source.completeness))),
+    );
+    found.extend(warnings_of_sources(status).into_iter().map(|warning| (false, warning)));
+
     let moving = status.jobs.iter().filter(|(_, jobs)| jobs.moving_to.is_some());
     found.extend(
         moving.map(|(module, _)| (false, format!("the jobs of {module} wait for their move to end"))),
@@ -79,6 +156,9 @@ pub(super) fn write(status: &ReplicationStatus, output: &mut dyn Write) -> Resul
     for (source, modules) in &status.sources {
         write_line(output, &printable(&format!("accepts {} from the cluster {source}", modules.join(", "))))?;
     }
+    let warnings = warnings_of_sources(status).into_iter().map(|warning| format!("warning: {warning}"));
+    let mut lines = sources(status).into_iter().map(|source| source.completeness).chain(warnings);
+    lines.try_for_each(|line| write_line(output, &printable(&line)))?;
     write_notes(status, output)
 }
 
@@ -112,6 +192,11 @@ fn write_link(name: &str, link: &LinkStatus, now_ms: u64, output: &mut dyn Write
     table.write(output)?;
 
     lines.extend(warnings(link).iter().map(|warning| format!("warning: {warning}")));
+    if link.definitions.iter().flatten().any(|line| !line.ends_with("only there")) {
+        lines.push(format!(
+            "'ringwork replication copy-definitions {name} --replace' gives the target this cluster's"
+        ));
+    }
     lines.iter().try_for_each(|line| write_line(output, &printable(line)))
 }
 

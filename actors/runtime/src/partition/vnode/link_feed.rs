@@ -58,6 +58,8 @@ pub(crate) struct Confirmation {
     pub(crate) run: MarkCount,
     pub(crate) keys: Vec<(Vec<u8>, Change)>,
     pub(crate) comparison: Option<Comparison>,
+    /// The keys that the target has not taken. They are marked before the comparison moves past them.
+    pub(crate) refused: Vec<Vec<u8>>,
 }
 
 /// Tasks from a sender.
@@ -276,10 +278,11 @@ impl LinkFeeds {
     }
 
     pub(super) fn confirm(&mut self, node: &NodeCore, confirmation: Confirmation) {
-        let Confirmation { run, mut keys, comparison } = confirmation;
-        let Some(feed) = self.feeds.iter_mut().find(|feed| Arc::as_ptr(&feed.count) == run.as_ptr()) else {
+        let Confirmation { run, mut keys, comparison, refused } = confirmation;
+        let Some(index) = self.feeds.iter().position(|feed| Arc::as_ptr(&feed.count) == run.as_ptr()) else {
             return;
         };
+        let feed = &mut self.feeds[index];
         if planted(Mutant::UnmarkChangedKey) {
             let mut later = feed.dirty.fetch(usize::MAX);
             later.retain(|(changed, _)| keys.iter().any(|(key, _)| key == changed));
@@ -294,7 +297,9 @@ impl LinkFeeds {
         }
         feed.count.store(feed.dirty.len(), Ordering::Release);
 
-        if let Some(comparison) = comparison {
+        if !refused.iter().all(|key| feed.mark(key, &mut writes)) {
+            self.feeds.remove(index);
+        } else if let Some(comparison) = comparison {
             feed.record.comparison = comparison;
             writes.extend(feed.rows.iter().map(|rows| rows.record(Some(&feed.record))));
         }
