@@ -40,7 +40,7 @@ def apply(database: sqlite3.Connection, line: dict[str, Any]) -> None:
         database.execute("replace into versions values (?, ?)", [change["item"], change["version"]])
         database.execute("delete from objects where key = ?", [key])
     if not line.get("deleted"):
-        value = data(line["value"]) if "value" in line else json.dumps(line["update"])
+        value = json.dumps(line["data"]["value"]) if "data" in line else data(line["value"])
         row = [key, change["part"], value, line.get("content_type")]
         database.execute("insert into objects values (?, ?, ?, ?)", row)
 

@@ -259,7 +259,13 @@ test("a link shows its state and its last error", async (context) => {
   const page = await open(east, context);
   await page.locator("#links tr", { hasText: "west" }).getByText("running").waitFor();
 
+  east.run("bucket-type", "create", "carts", "--activate");
+  await page.locator("#health").getByText("definitions differ").waitFor();
+  east.run("replication", "pause", "west");
+  await page.locator("#health").getByText("a link is paused").waitFor();
+  east.run("replication", "resume", "west");
+
   west.child.kill("SIGKILL");
-  await page.locator("#links").getByText("connection refused").waitFor();
+  await page.locator("#links").getByText("connection refused").first().waitFor();
   await page.locator("#health").getByText("a link fails").waitFor();
 });

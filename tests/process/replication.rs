@@ -1,5 +1,10 @@
 //! `ringwork replication` between single nodes. The simulator and scripts/replication-drill.py have the faults.
 
+mod obstacles;
+mod receiver;
+mod recipe;
+mod recoveries;
+
 use crate::modules::example;
 use ringwork_test_support::address::own_address;
 use ringwork_test_support::node::{Launch, RunningNode};
@@ -168,6 +173,122 @@ fn a_standby_leaves_documents_to_its_source() {
     run(&east, "replication remove west");
     run(&east, &format!("replication remove {}", status(&west)["cluster"].as_str().unwrap()));
     assert_eq!([&east, &west].map(|node| status(node)["sources"].take()), [json!({}), json!({})]);
+}
+
+#[test]
+fn retention_does_not_delete_at_the_other_site() {
+    let directory = tempfile::tempdir().unwrap();
+    let launches = ["east", "west"].map(|name| launch(&directory, name, &[]));
+    let strict = launches[1].clone().set(&["chat.retention.count=2", "kv.siblings_max=50"]);
+    let (east, west) = (launches[0].attempt().unwrap(), strict.attempt().unwrap());
+    let add_west = format!("replication add west {}", west.url());
+    refused(&east, &add_west, "chat.retention.count is 0 at the source and 2 at the target");
+    assert!(run(&east, &format!("{add_west} --module kv")).contains("warning: kv.siblings_max is 100"));
+
+    west.stop();
+    let west = launches[1].attempt().unwrap();
+    run(&east, &format!("{add_west} --module kv,chat"));
+    run(&west, &format!("replication add east {} --module kv,chat", east.url()));
+
+    run(&west, "replication wait east");
+
+    // Its deletions stay when the limit is raised again.
+    let mut west = west;
+    for (launch, words) in [(&strict, "count is 2 here"), (&launches[1], "count was 2 here")] {
+        west.stop();
+        west = launch.attempt().unwrap();
+        wait_until("the link stops", || run(&west, "replication status").contains(words));
+        refused(&west, "replication wait east --timeout 1s", words);
+    }
+    assert!(
+        run(&east, "replication wait west").contains("the target has deleted by chat.retention.count = 2")
+    );
+    run(&west, "replication resume east --accept-old-data");
+    run(&west, "replication wait east");
+
+    // The same if the other site hears nothing of it.
+    east.stop();
+    west.stop();
+    let west = strict.attempt().unwrap();
+    wait_until("the link has started", || run(&west, "replication status").contains("connection refused"));
+    west.stop();
+    let [_east, west] = launches.each_ref().map(|launch| launch.attempt().unwrap());
+    wait_until("the link stops", || run(&west, "replication status").contains("count was 2 here"));
+}
+
+#[test]
+fn a_standby_knows_how_complete_it_is() {
+    let (_directory, [east, west]) = two_nodes(&[]);
+    let value = "x".repeat(10_000);
+    (0..100).for_each(|key| drop(east.ask("PUT", &format!("/buckets/b/keys/{key}"), &value)));
+    run(&east, &format!("replication add west {} --module kv --bytes-per-second 16KiB", west.url()));
+    east.kill();
+
+    for command in ["doctor", "status", "replication status", "replication take-jobs --force"] {
+        let said = run(&west, command);
+        assert!(said.contains("is incomplete") && said.contains("last heard"), "{command}: {said}");
+    }
+    let metrics = west.ask("GET", "/metrics", "").body;
+    let lag = metrics.lines().find(|line| line.starts_with("ringwork_replication_source_lag_seconds{"));
+    assert!(lag.unwrap().to_lowercase().ends_with("inf"), "{lag:?}");
+}
+
+#[test]
+fn the_way_back_counts_from_the_first_write() {
+    let (_directory, [east, west]) = two_nodes(&["kv.tombstone_keep=1h"]);
+    run(&east, "kv put b k old");
+    run(&east, "search index create books");
+    run(&east, &format!("replication add west {}", west.url()));
+    run(&east, "replication wait west");
+    let of_east = |field: &str| {
+        let status = west.ask("GET", "/admin/replication", "").json();
+        let modules = status["received"].as_object().unwrap().values().next().unwrap();
+        ["chat", "kv", "search"].map(|module| modules[module][field].as_u64())
+    };
+
+    run(&west, "kv get b k");
+    run(&west, "chat send ann hello");
+    west.ask("POST", "/solr/books/update", r#"[{"id": "1"}]"#);
+    wait_until("the writes are noted", || matches!(of_east("own_writes_for_ms"), [Some(_), None, Some(_)]));
+    run(&west, "kv delete b k");
+    wait_until("the deletion is old", || of_east("own_writes_for_ms")[1] > Some(3000));
+    assert!(run(&east, "replication wait west").contains("this cluster lacks its writes"));
+
+    let added: Value = run(&west, &format!("replication add east {} --json", east.url())).parse().unwrap();
+    assert!(added["links"]["east"]["modules"]["kv"]["expires_in_ms"].as_u64().unwrap() <= 3_240_000 - 3000);
+}
+
+#[test]
+fn definitions_are_replaced_without_loss() {
+    let (_directory, [east, west]) = two_nodes(&[]);
+    let documents = |node: &RunningNode| run(node, "export --only module:search").lines().count();
+    run(&east, "bucket-type create carts --activate");
+    run(&east, "search index create books");
+    east.ask("POST", "/solr/books/update", r#"[{"id": "1"}]"#);
+    run(&east, &format!("replication add west {}", west.url()));
+
+    run(&west, "bucket-type update carts r=1");
+    assert!(run(&east, "replication wait west").contains("kv-types/carts differs"));
+    assert!(run(&east, "status").contains("kv-types/carts differs there"));
+    assert!(run(&west, "doctor").contains("kv-types/carts differs here"));
+    run(&west, "bucket-type update carts r=quorum");
+    assert!(!run(&east, "replication wait west").contains("warning"));
+
+    // Each has created an index of its own.
+    [&west, &east].iter().for_each(|node| drop(run(node, "search index create films")));
+    west.ask("POST", "/solr/films/update", r#"[{"id": "1"}]"#);
+    refused(&east, "replication copy-definitions west", "add --replace");
+    refused(&east, "replication copy-definitions west --replace", "has data there that would be lost");
+
+    // After a failover, the old cluster's indexes are its own affair.
+    run(&west, "replication take-jobs --force");
+    run(&east, "replication wait west");
+    refused(&east, "replication copy-definitions west --replace", "it has taken over");
+    run(&east, "search index delete books");
+    run(&east, "replication wait west");
+    run(&west, &format!("replication add east {} --replace-definitions", east.url()));
+    run(&west, "replication wait east");
+    assert_eq!([&east, &west].map(documents), [2, 2]);
 }
 
 #[test]

@@ -63,7 +63,9 @@ declare!(
             Some(format!("{name} has repl=false, but a link sends all buckets of kv; change the property"))
         })
         .compared_by(directory::meaning)
-        .replaced_by(|_, old, new| directory::replacement(old, new).map(Replacement::new))
+        .replaced_by(
+            |metadata, name, old, new| directory::replacement(metadata, name, old, new).map(Replacement::new)
+        )
         .with_renderings(directory::rules_for_siblings)
         .with_limits(|settings| {
             let KvSettings { object_bytes_max, siblings_max, .. } = settings.section();
@@ -289,9 +291,8 @@ fn exporter(metadata: Metadata, is_stream: bool) -> Exporter {
             && let Ok(value) = datatype.value_of(&object)
             && let Some(joined) = datatype::joined_content(&object)
         {
-            let only = object.siblings().next().filter(|_| object.len() == 1).map(|its| its.content.clone());
             let line = |(content, value)| with_data(json!(line_of(&name, &content)), datatype, &value);
-            return Ok(only.or(joined).zip(value).map(line).into_iter().collect());
+            return Ok(joined.zip(value).map(line).into_iter().collect());
         }
         if object.len() > 1
             && props.conflicts() == Conflicts::Siblings

@@ -8,6 +8,7 @@
 
 use crate::limits::{KvInputError, TYPE_BYTES_MAX, check_type};
 use crate::name::{DEFAULT_TYPE, bucket_prefix, type_prefix};
+use crate::object::Conflicts;
 use crate::props::BucketProps;
 use crate::props::change::{Overrides, PropProblems, Target};
 use percent_encoding::percent_decode_str;
@@ -274,10 +275,18 @@ pub fn meaning(metadata: &Metadata, name: &str, value: &[u8]) -> Option<Vec<u8>>
 
 /// The value with which the properties of another cluster take the place of `old`.
 #[doc(hidden)]
-pub fn replacement(old: &[u8], new: &[u8]) -> Result<Vec<u8>, String> {
+pub fn replacement(metadata: &Metadata, name: &str, old: &[u8], new: &[u8]) -> Result<Vec<u8>, String> {
+    let bucket_type =
+        name.strip_prefix(BUCKETS).and_then(|key| bucket_of(key.get(1..)?)).map(|(name, _)| name);
+    let typed = bucket_type.as_deref() != Some(DEFAULT_TYPE);
+    let of_type = bucket_type.and_then(|name| of_type(metadata, &name).ok()).unwrap_or_default();
+
     let [old, new] = [old, new].map(Overrides::from_bytes);
-    let in_force = |of| BucketProps::in_force(true, QuorumDefaults::of(N_VAL_MAX), of, &Overrides::default());
+    let in_force = |own| BucketProps::in_force(typed, QuorumDefaults::of(N_VAL_MAX), &of_type, own);
     let (before, after) = (in_force(&old), in_force(&new));
+    if before.conflicts() == Conflicts::Siblings && after.conflicts() != Conflicts::Siblings {
+        return Err("it keeps siblings, which would be lost; if that is right, change it there".to_owned());
+    }
     if (before.datatype, before.write_once) != (after.datatype, after.write_once) {
         return Err("it has another datatype or write_once, and those never change".to_owned());
     }
@@ -442,8 +451,10 @@ mod tests {
         assert_eq!(of("kv-buckets/default/b", json!({"allow_mult": false})), None);
         assert!(of("kv-buckets/default/b", json!({"allow_mult": true})).is_some());
 
-        assert_eq!(replacement(br#"{"n_val":1}"#, b"{}").unwrap(), br#"{"least_n_val":1}"#);
-        assert!(replacement(br#"{"datatype":"set"}"#, b"{}").is_err());
+        let replaced = |name, old: &str| replacement(&empty(), name, old.as_bytes(), b"{}");
+        assert_eq!(replaced("kv-types/t", r#"{"n_val":1}"#).unwrap(), br#"{"least_n_val":1}"#);
+        assert!(replaced("kv-types/t", r#"{"datatype":"set"}"#).is_err());
+        assert!(replaced("kv-buckets/default/b", r#"{"allow_mult":true}"#).is_err());
     }
 
     #[test]

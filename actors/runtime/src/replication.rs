@@ -93,6 +93,7 @@ pub trait LinkHost: Send + Sync {
     fn replacement(
         &self,
         _module: &str,
+        _metadata: &Metadata,
         _name: &str,
         _old: &[u8],
         new: &[u8],

@@ -35,7 +35,7 @@ declare!(
 );
 
 /// An index that was created anew has other documents.
-fn replacement(name: &str, old: &[u8], new: &[u8]) -> Result<Replacement, String> {
+fn replacement(_: &Metadata, name: &str, old: &[u8], new: &[u8]) -> Result<Replacement, String> {
     let replacement = Replacement::new(new.to_vec());
     let Some(index) = name.strip_prefix("search-indexes/") else { return Ok(replacement) };
 

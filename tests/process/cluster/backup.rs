@@ -181,6 +181,31 @@ fn undelete_and_rollback_say_what_they_do() {
 }
 
 #[test]
+fn an_undelete_does_not_undo_a_rollback() {
+    let directory = tempfile::tempdir().unwrap();
+    let node = &RunningNode::start(&directory.path().join("data"), &["cluster.ring_size=8"]);
+    let backups = directory.path().join("backups");
+    let backups = backups.to_str().unwrap();
+    let undelete = |number| ["restore", backups, "--undelete", "--number", number];
+    for line in ["kv put fruit apple red", "kv put fruit fig wrong"] {
+        run_all(node, &[line, "kv put nuts hazel brown"]);
+        run(node, &["backup", backups]);
+    }
+    run(node, &["restore", backups, "--rollback", "--yes", "--number=1", "--only=bucket:fruit"]);
+    run(node, &["backup", backups]);
+
+    run_all(node, &["kv delete nuts hazel"]);
+    let refusal = refusal(node, &undelete("2"));
+    assert!(refusal.contains("older than a rollback") && refusal.contains("fruit/fig"), "{refusal}");
+    assert!(run(node, &[&undelete("2")[..], &["--only=bucket:nuts"]].concat()).contains("1 added"));
+
+    for number in ["1", "3"] {
+        run_all(node, &["kv delete fruit apple"]);
+        assert!(run(node, &undelete(number)).contains("1 added: fruit/apple"));
+    }
+}
+
+#[test]
 fn many_idempotency_keys_outlast_a_restore() {
     let directory = tempfile::tempdir().unwrap();
     let (backups, counter) = (directory.path().join("backups"), "/types/counters/buckets/b/datatypes/n");

@@ -1,14 +1,17 @@
 //! Two linked clusters with different rings and clocks, and a stream from the first one. `sites` has the clusters and
-//! the network between them, `load` the clients and the checks, and `alarms` a module with jobs.
+//! the network between them, `load` the clients and the checks, `recoveries` what operators do after an accident, and
+//! `alarms` a module with jobs.
 
 mod alarms;
 mod load;
+mod recoveries;
 mod sites;
 
 use super::lagging_replicas::calls_at;
 use alarms::{Alarm, Alarms, Step};
 use futures_util::future::{join, join_all, join4, try_join_all};
 use load::Load;
+use recoveries::{RECOVERIES, recover};
 use ringwork_core::knobs;
 use ringwork_core::module::item_module::{ItemsCommand, OfItems};
 use ringwork_runtime::replication::Goal;
@@ -20,8 +23,9 @@ use sites::{Checked, LINK, STREAM, Sites, TO_STREAM, Weather, pass, require};
 use std::time::Duration;
 
 /// The names for `--history`.
-pub const ALL: [&str; 11] = [
+pub const ALL: [&str; 12] = [
     "links",
+    "link-recoveries",
     "link-jobs",
     "link-job-data",
     "link-failover",
@@ -61,6 +65,7 @@ pub fn run(name: &str, seed: u64, readable: bool) -> Report {
 
     let name = name.to_owned();
     let report = sites::run(plans, tombstone_keep, readable, async move |sites| match name.as_str() {
+        "link-recoveries" => all_recoveries(sites, seed as usize % 2).await,
         "link-jobs" => jobs_run_once(sites).await,
         "link-job-data" => job_data(sites).await,
         "link-failover" => failover(sites).await,
@@ -113,8 +118,8 @@ async fn all_faults(sites: &Sites) -> Checked {
 
     let weather = async {
         for _ in 0..8 {
-            let weather =
-                [Weather::Calm, Weather::Lossy, Weather::Lossy, Weather::Cut][sites.below(4) as usize];
+            let weather = [Weather::Calm, Weather::Lossy, Weather::Lossy, Weather::Narrow, Weather::Cut];
+            let weather = weather[sites.below(5) as usize];
             sites.weather[sites.below(3) as usize].set(weather);
             pass(sites.below(5000)).await;
         }
@@ -122,6 +127,20 @@ async fn all_faults(sites: &Sites) -> Checked {
     join4(load.run(20_000), disturb(sites, 0, 18_000), disturb(sites, 1, 18_000), weather).await;
     sites.weather.iter().for_each(|weather| weather.set(Weather::Calm));
 
+    let recovery = RECOVERIES[sites.below(RECOVERIES.len() as u64) as usize];
+    recover(sites, &load, recovery, sites.below(2) as usize).await?;
+    load.check_all().await?;
+    load.check_stream().await
+}
+
+async fn all_recoveries(sites: &Sites, site: usize) -> Checked {
+    let load = Load::new(sites);
+    sites.link_both().await?;
+    sites.add_stream().await?;
+    load.run(1000).await;
+    for recovery in RECOVERIES {
+        recover(sites, &load, recovery, site).await?;
+    }
     load.check_all().await?;
     load.check_stream().await
 }

@@ -7,6 +7,8 @@ use ringwork_core::cluster::metadata::Metadata;
 use ringwork_core::ids::Partition;
 use ringwork_core::mutant::{Mutant, planted};
 use ringwork_core::replication::directory::{Directory, FeedId};
+use ringwork_core::wire::Wire;
+use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
@@ -40,12 +42,15 @@ impl ModuleLinks {
     }
 }
 
-/// Why a node may have started without writes that it had sent over links.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum OldData {
-    Copy,
-    Damage,
+/// A node may lack writes that it has sent over links.
+#[derive(Clone, Copy, Serialize, Deserialize)]
+pub(crate) struct OldData {
+    /// Whether it has started on a copy or on an empty disk, and not found damage.
+    pub(crate) is_copy: bool,
+    pub(crate) found_ms: u64,
 }
+
+impl Wire for OldData {}
 
 #[derive(Default)]
 struct State {

@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 use std::sync::{Mutex, PoisonError};
 
 const KEY: &str = "link-receipts";
+const OLD_DATA_KEY: &str = "link-old-data";
 /// A source that has missed more starts of a node compares all items.
 const RUNS_MAX: usize = 64;
 
@@ -129,12 +130,36 @@ impl NodeCore {
         }
     }
 
+    /// Tells the links what a start has found, or what an earlier run has not dealt with.
+    pub(crate) fn note_start(&self, is_copy: bool, is_damaged: bool) -> Result<(), StoreError> {
+        if is_copy || is_damaged {
+            self.note_old_data(!is_damaged);
+        } else {
+            self.modules.links.set_old_data(self.read_link_row(OLD_DATA_KEY)?);
+        }
+        Ok(())
+    }
+
     /// Tells the links that this node may lack items. A copy has its own counts, but damage can spare them.
-    pub(crate) fn note_old_data(&self, old_data: Option<OldData>) {
-        self.modules.links.set_old_data(old_data);
-        if old_data == Some(OldData::Damage) && Directory::exists(&self.metadata.current()) {
+    pub(crate) fn note_old_data(&self, is_copy: bool) {
+        let old_data = OldData { is_copy, found_ms: self.clock.wall_ms() };
+        self.modules.links.set_old_data(Some(old_data));
+        if !Directory::exists(&self.metadata.current()) {
+            return;
+        }
+
+        if let Err(error) = self.write_link_row(OLD_DATA_KEY, Some(&old_data)) {
+            tracing::warn!(%error, "cannot record that links may have sent more than this node has");
+        }
+        if !is_copy {
             self.forget_receipts();
         }
+    }
+
+    pub(crate) fn forget_old_data(&self) {
+        self.modules.links.set_old_data(None);
+        // Otherwise the next start deals with it again.
+        let _ = self.write_link_row::<OldData>(OLD_DATA_KEY, None);
     }
 }
 

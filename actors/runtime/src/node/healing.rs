@@ -2,7 +2,6 @@
 //! rebuilt from the other replicas. What can still be read is merged in first, because it may be the last copy.
 
 use super::damage;
-use crate::context::links::OldData;
 use crate::context::node_core::{Ending, NodeCore};
 use crate::partition::hosted::Services;
 use crate::partition::switch;
@@ -109,7 +108,7 @@ impl Healer {
 
         tracing::error!(%keyspace, cause, "a keyspace is damaged; it is set aside, and its data is fetched again");
         if !is_of_groups(keyspace) {
-            node.note_old_data(Some(OldData::Damage));
+            node.note_old_data(false);
         }
         self.known.insert(keyspace.clone(), false);
         Ok(())

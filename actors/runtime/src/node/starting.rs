@@ -81,7 +81,7 @@ impl NodeBuilder {
         let new_run = directory.begin_life(&options, opened, &mut cluster)?;
         let KeptCluster { ring_file, metadata_file, mut state, mut metadata, outside, .. } = cluster;
         metadata_manager::file::join_copy(&mut metadata, &*new_run.store)?;
-        let NewRun { last_run, is_torn, is_copy, old_data: found_old, .. } = new_run;
+        let NewRun { last_run, is_torn, is_copy, may_be_old, is_damaged, .. } = new_run;
 
         let parts = CoreParts {
             metadata,
@@ -92,7 +92,7 @@ impl NodeBuilder {
             refills: Refills::of(&in_memory),
         };
         let core = build_core(&options, &directory.identity, new_run, &state, parts);
-        core.note_old_data(found_old);
+        core.note_start(may_be_old, is_damaged)?;
         let _ = core.checked_services.set(self.checks.iter().map(|check| check.service).collect());
         let _ = core.modules.effects.set(effects);
         quarantine::answer(&core);

@@ -349,7 +349,7 @@ impl Replication {
         let replaced = self.change_with_notes(move |directory, notes| {
             if accepts_old_data {
                 notes.forget_going_back(&name);
-                pairs.iter().try_for_each(|pair| notes.set_stricter_limits(*pair, &[]))?;
+                pairs.iter().try_for_each(|pair| notes.forget_stricter_limits(*pair))?;
             }
             pairs.into_iter().for_each(|pair| notes.forget_own_writes(pair));
 

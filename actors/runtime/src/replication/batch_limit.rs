@@ -5,6 +5,8 @@ use super::peer::Obstacle;
 
 /// The most requests that have to pass before a larger one is tried.
 const NEEDED_MAX: u32 = 64;
+/// A slow request may be slow whatever its size, so a larger one is tried, too. But that can cost a timeout.
+const SLOW_FACTOR: u32 = 16;
 const PATIENCE_MAX: u32 = 8;
 
 #[derive(Clone, Copy)]
@@ -55,10 +57,10 @@ impl BatchLimit {
     /// A quick request has taken less than a quarter of its time, so twice the size is safe.
     pub(super) fn after_success(self, bytes: usize, is_quick: bool) -> Self {
         let patience = if is_quick { 1.max(self.patience / 2) } else { self.patience };
-        if !is_quick || bytes < self.bytes / 2 {
+        if bytes < self.bytes / 2 {
             return Self { patience, ..self };
         }
-        if self.passed + 1 < self.needed {
+        if self.passed + 1 < self.needed * if is_quick { 1 } else { SLOW_FACTOR } {
             return Self { passed: self.passed + 1, is_untried: false, patience, ..self };
         }
         Self {
@@ -100,9 +102,10 @@ mod tests {
     }
 
     #[test]
-    fn a_slow_receiver_gets_no_more() {
+    fn a_slow_receiver_gets_more_slowly() {
         let limit = BatchLimit::default().after_failure(8000, Obstacle::TooSlow);
         assert_eq!(limit.after_success(1000, false).bytes(), 1000);
+        assert_eq!((0..SLOW_FACTOR).fold(limit, |limit, _| limit.after_success(1000, false)).bytes(), 2000);
         assert_eq!((0..9).fold(limit, |limit, _| limit.with_more_patience()).patience(), PATIENCE_MAX);
     }
 }

@@ -2,6 +2,7 @@
 //! It also shows whether either side has lost what was confirmed, and tells the target how complete it is.
 
 use super::Replication;
+use super::limits::Limit;
 use super::notes::{self, Pair, Received};
 use super::peer::{Peer, RequestFailure};
 use super::protocol::{Check, Checked, Operation, from_json, json_row};
@@ -43,6 +44,8 @@ pub(super) const WARNINGS_MAX: usize = 8;
 pub(super) struct SenderRecord {
     /// The count for each node and run of the target.
     receipts: BTreeMap<(NodeId, u64), u64>,
+    /// See [`Checked::fences`].
+    fences: Option<u64>,
     /// What the receiver of a stream has got. An empty text says that its lines are mixed.
     pub(super) renderings: Option<Renderings>,
 }
@@ -92,6 +95,7 @@ struct News {
     wanted: Ticket,
     is_complete: bool,
     definitions: Option<Vec<String>>,
+    limits: Vec<String>,
     shared: Arc<Shared>,
 }
 
@@ -194,18 +198,20 @@ impl Sender {
             contact.shared = Arc::new(Shared {
                 definitions: replication.digest_of_definitions(module),
                 mark: notes::mark(&metadata, target),
-                has_stricter_limits: !notes::stricter_limits(&metadata, Pair(target, module)).is_empty(),
+                has_stricter_limits: !notes::limits(&metadata, Pair(target, module)).stricter.is_empty(),
                 went_back: notes::went_back_to_ms(&metadata, &self.link_name).is_some(),
                 recoveries: notes::recoveries(&metadata, module),
             });
         }
 
-        let (through_ms, definitions) = self.progress(|feed| (feed.through_ms, feed.definitions.clone()));
+        let (through_ms, definitions, limits) =
+            self.progress(|feed| (feed.through_ms, feed.definitions.clone(), feed.limits.clone()));
         News {
             duty: replication.duty(module),
             wanted: self.node().modules.links.of(module, |links| links.repair_wanted),
             is_complete: through_ms > self.linked.since_ms,
             definitions,
+            limits,
             shared: contact.shared.clone(),
         }
     }
@@ -214,11 +220,12 @@ impl Sender {
     async fn check(&self, target: ClusterId, shared: &Shared, has_recoveries: bool) -> Result<bool, String> {
         let replication = self.replication();
         let pair = Pair(target, self.facts.name);
-        let stored = self.record.borrow().clone().unwrap_or_default().receipts;
+        let SenderRecord { receipts, fences, .. } = self.record.borrow().clone().unwrap_or_default();
         // A member of an earlier release stores progress without asking the target.
         let is_asked = self.node().metadata.is_active(LINK_CHECKS);
         let check = Check {
-            receipts: stored.into_iter().map(|((node, run), count)| Receipt { node, run, count }).collect(),
+            fences,
+            receipts: receipts.into_iter().map(|((node, run), count)| Receipt { node, run, count }).collect(),
             confirmed_ms: replication
                 .directory()?
                 .confirmed_ms
@@ -231,23 +238,29 @@ impl Sender {
         let checked: Checked =
             from_json(&self.peer.ask(self.facts, Operation::Check, &json_row(&check)?).await?)?;
 
-        let received = checked.received.unwrap_or_default();
+        let stored = checked.received;
+        let received = stored.clone().unwrap_or_default();
         self.verify_own_state(target, received.mark).await?;
         let is_outdated = received.begun_ms > self.linked.begun_ms;
         if let Some(why) =
             checked.loss.or(is_outdated.then(|| "it knows a later state of the link".to_owned()))
         {
-            replication.copy_again(&self.link_name, self.facts.name, self.linked, &received, &why).await?;
+            replication
+                .copy_again(&self.link_name, self.facts.name, self.linked, stored.as_ref(), &why)
+                .await?;
             return Err(format!("all items are compared again, because the target may lack some: {why}"));
         }
 
         self.change_record(|record| {
+            record.fences = record.fences.max(Some(checked.fences));
+            record.receipts.retain(|(node, _), _| !checked.departed.contains(node));
             for new in &checked.receipts {
                 record.receipts.retain(|(node, run), _| *node != new.node || *run == new.run);
                 record.add(new);
             }
         })?;
-        let limits = replication.differing_limits(pair.1, &checked.limits);
+        let mut limits = replication.differing_limits(pair.1, &checked.limits);
+        limits.extend(checked.stricter_limits.iter().map(Limit::loss_at_target));
         self.progress(|feed| (feed.stored_at_target_ms, feed.limits) = (received.through_ms, limits));
 
         if checked.own_writes != notes::writes_at_target(&self.node().metadata.current(), pair) {

@@ -3,6 +3,7 @@
 //! replacement may hide items.
 
 use super::members::Question;
+use super::notes::{self, Pair};
 use super::peer::Peer;
 use super::protocol::{Head, Operation, Row, split};
 use super::{Outcome, Replication, refused};
@@ -284,14 +285,22 @@ impl Replication {
         }
         let module = &head.module;
         let has_consent = head.operation == Operation::Replace;
-        let replacement = match self.host.replacement(module, name, old, new) {
+        let metadata = self.node.metadata.current();
+        let source = Pair(head.source, self.service(module)?.facts().name);
+        if has_consent && notes::own_writes(&metadata, source).is_some_and(|own| own.is_taken_over) {
+            return Err(
+                "it has taken over, so its definitions are the later ones; add a link from there".to_owned()
+            );
+        }
+
+        let replacement = match self.host.replacement(module, &metadata, name, old, new) {
             Err(why) if has_consent => return Err(format!("{name} cannot be replaced there: {why}")),
             Err(_) => return Ok(None),
             Ok(replacement) => replacement,
         };
 
         // The source has not been told of a definition without effect.
-        let has_effect = self.host.meaning(module, &self.node.metadata.current(), name, old).is_some();
+        let has_effect = self.host.meaning(module, &metadata, name, old).is_some();
         if !has_consent && !replacement.is_renewal && has_effect {
             return Ok(None);
         }

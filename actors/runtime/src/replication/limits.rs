@@ -25,6 +25,15 @@ impl Limit {
         Self { deletes: true, ..self }
     }
 
+    /// For a limit that a target has had.
+    pub(super) fn loss_at_target(&self) -> String {
+        format!(
+            "the target has deleted by {} = {}, and may lack data that the source has. Replace the side without clients \
+             by an empty one, or run 'resume --accept-old-data' for each link",
+            self.name, self.shown
+        )
+    }
+
     fn among<'a>(&self, theirs: &'a [Self]) -> Option<&'a Self> {
         theirs.iter().find(|their| their.name == self.name)
     }
@@ -36,6 +45,37 @@ impl Limit {
     fn described(&self, theirs: &[Self]) -> String {
         let there = self.among(theirs).map_or("", |their| &their.shown);
         format!("{} is {} at the source and {there} at the target", self.name, self.shown)
+    }
+}
+
+/// What a cluster remembers of the limits that delete.
+#[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct KnownLimits {
+    /// Those of the other cluster, as last heard.
+    pub(super) theirs: Vec<Limit>,
+    /// The last values that both have had. To keep one of them while the other side is raised first is no harm.
+    pub(super) agreed: Vec<Limit>,
+    /// With these this cluster has deleted more. Its deletions stay when they are raised again.
+    pub(super) stricter: Vec<Limit>,
+}
+
+impl KnownLimits {
+    fn after(mut self, ours: &[Limit], theirs: &[Limit]) -> Self {
+        let ours = || ours.iter().filter(|own| own.deletes);
+        for own in ours().filter(|own| own.among(theirs).is_some_and(|their| their.value == own.value)) {
+            self.agreed.retain(|agreed| agreed.name != own.name);
+            self.agreed.push(own.clone());
+        }
+        self.agreed.sort_by_key(|agreed| agreed.name.clone());
+
+        let is_lowered = |own: &&Limit| own.among(&self.agreed).is_none_or(|agreed| own.value < agreed.value);
+        self.stricter.extend(ours().filter(is_lowered).cloned());
+        self.stricter.retain(|own| own.deletes_more_than(theirs));
+        self.stricter.sort_by_key(|own| (own.name.clone(), own.value));
+        self.stricter.dedup_by_key(|own| own.name.clone());
+
+        Self { theirs: ours().filter_map(|own| own.among(theirs)).cloned().collect(), ..self }
     }
 }
 
@@ -68,33 +108,58 @@ impl Replication {
 
     /// Fails if this cluster deletes, or has deleted, what the target keeps.
     pub(super) fn check_limits(&self, target: Pair, theirs: &[Limit]) -> Result<(), String> {
-        let Some(stricter) = self.stricter_limits(target, theirs).into_iter().next() else { return Ok(()) };
-        let (name, shown) = (&stricter.name, &stricter.shown);
-        let verb = if self.host.limits(target.1).contains(&stricter) { "is" } else { "was" };
+        let ours = self.host.limits(target.1);
+        let earlier = notes::limits(&self.node.metadata.current(), target).stricter;
+        let Some(stricter) = ours.iter().chain(&earlier).find(|own| own.deletes_more_than(theirs)) else {
+            return Ok(());
+        };
+
+        let verb = if ours.contains(stricter) { "is" } else { "was" };
         Err(format!(
-            "{name} {verb} {shown} here, and the target keeps more. The link would delete there what that has deleted \
-             here. If that is right, set the same there; or raise it here, and use --accept-old-data. Otherwise \
-             replace this cluster by an empty one"
+            "{} {verb} {} here, and the target keeps more, so the link would delete there. Give both the same value. If \
+             that is the higher one, 'resume --accept-old-data' here passes on what was deleted so far",
+            stricter.name, stricter.shown
         ))
     }
 
-    /// The strictest value of each limit, now or earlier, with which this cluster deletes more than the other one.
-    fn stricter_limits(&self, other: Pair, theirs: &[Limit]) -> Vec<Limit> {
-        let mut all = notes::stricter_limits(&self.node.metadata.current(), other);
-        all.extend(self.host.limits(other.1));
-        all.retain(|own| own.deletes_more_than(theirs));
-        all.sort_by_key(|own| (own.name.clone(), own.value));
-        all.dedup_by_key(|own| own.name.clone());
-        all
-    }
-
-    /// Stores those limits, because their deletions stay when they are raised again.
     pub(super) async fn remember_limits(&self, other: Pair, theirs: &[Limit]) -> Result<(), String> {
-        let stricter = self.stricter_limits(other, theirs);
-        if stricter == notes::stricter_limits(&self.node.metadata.current(), other) {
+        let before = notes::limits(&self.node.metadata.current(), other);
+        let after = before.clone().after(&self.host.limits(other.1), theirs);
+        if after == before {
             return Ok(());
         }
-        let stored = self.change_with_notes(move |_, notes| notes.set_stricter_limits(other, &stricter));
+        let stored = self.change_with_notes(move |_, notes| notes.set_limits(other, &after));
         stored.await.map_err(|refusal| refusal.detail)
+    }
+
+    /// For a start: this node deletes by its limits also while no other cluster hears of that.
+    pub(super) async fn remember_own_limits(&self) -> Result<(), String> {
+        let directory = self.directory()?;
+        let targets = directory.links.values().flat_map(|link| self.pairs_of(link));
+        for other in Vec::from_iter(targets.chain(self.sources(&directory))) {
+            self.remember_limits(other, &notes::limits(&self.node.metadata.current(), other).theirs).await?;
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Whether deletions are remembered after these values of this cluster and the other one.
+    fn is_stricter(steps: &[(u64, u64)]) -> bool {
+        let limit = |value| [Limit::new("count", value, value).deleting()];
+        let known = steps.iter().fold(KnownLimits::default(), |known, (ours, theirs)| {
+            known.after(&limit(*ours), &limit(*theirs))
+        });
+        !known.stricter.is_empty()
+    }
+
+    #[test]
+    fn only_a_lowered_limit_is_remembered() {
+        assert!(is_stricter(&[(9, 9), (2, 9), (9, 9)]));
+        assert!(!is_stricter(&[(9, 9), (2, 9), (2, 2)]));
+        assert!(!is_stricter(&[(2, 2), (2, 9), (9, 9)]));
     }
 }

@@ -1,7 +1,7 @@
 //! What a cluster remembers of the clusters that it is linked with, beside the directory. These are entries of the
 //! metadata, in JSON. They have a namespace of their own, because earlier releases stop at an unknown entry in that one.
 
-use super::limits::Limit;
+use super::limits::KnownLimits;
 use super::{Outcome, refused};
 use ringwork_core::cluster::metadata::{At, Metadata, Namespace, NamespaceName};
 use ringwork_core::ids::ClusterId;
@@ -121,9 +121,10 @@ pub fn is_taken_over(metadata: &Metadata, module: &'static str) -> bool {
         .any(|target| writes_at_target(metadata, Pair(target, module)).is_some_and(|its| its.is_taken_over))
 }
 
-/// The limits with which this cluster has deleted more than the other one would have.
-pub(super) fn stricter_limits(metadata: &Metadata, other: Pair) -> Vec<Limit> {
-    versions::<Vec<Limit>>(metadata, &format!("limits/{other}")).flatten().collect()
+pub(super) fn limits(metadata: &Metadata, other: Pair) -> KnownLimits {
+    versions::<KnownLimits>(metadata, &format!("limits/{other}"))
+        .max_by_key(|its| its.stricter.len())
+        .unwrap_or_default()
 }
 
 pub(super) fn mark(metadata: &Metadata, target: ClusterId) -> u64 {
@@ -223,10 +224,18 @@ impl<'a> Notes<'a> {
         writes.map_or(Ok(()), |writes| self.put(&key, &writes))
     }
 
-    pub(super) fn set_stricter_limits(&mut self, other: Pair, limits: &[Limit]) -> Outcome<()> {
-        let key = format!("limits/{other}");
-        self.remove(&key);
-        if limits.is_empty() { Ok(()) } else { self.put(&key, &limits) }
+    pub(super) fn set_limits(&mut self, other: Pair, limits: &KnownLimits) -> Outcome<()> {
+        self.put(&format!("limits/{other}"), limits)
+    }
+
+    /// The operator accepts what this cluster has deleted.
+    pub(super) fn forget_stricter_limits(&mut self, other: Pair) -> Outcome<()> {
+        let known = limits(self.metadata, other);
+        if known.stricter.is_empty() {
+            Ok(())
+        } else {
+            self.set_limits(other, &KnownLimits { stricter: Vec::new(), ..known })
+        }
     }
 
     /// Raises a number that the target stores, too. If the target ever has a greater one, this cluster has gone back.

@@ -7,7 +7,7 @@ use crate::backup::rows;
 use crate::context::receipts::Receipt;
 use bytes::Bytes;
 use ringwork_core::cluster::metadata::features::LINK_CHECKS;
-use ringwork_core::ids::ClusterId;
+use ringwork_core::ids::{ClusterId, NodeId};
 use ringwork_core::replication::duty::Duty;
 use ringwork_core::ring::RingSize;
 use ringwork_core::wire::blob::Blob;
@@ -59,6 +59,8 @@ pub(super) enum Operation {
 pub(super) struct Check {
     /// The target has to know all of them.
     pub(super) receipts: Vec<Receipt>,
+    /// See [`Checked::fences`].
+    pub(super) fences: Option<u64>,
     /// The target has stored that it has everything before this time.
     pub(super) confirmed_ms: Option<u64>,
     pub(super) received: Received,
@@ -74,6 +76,12 @@ pub(super) struct Checked {
     pub(super) loss: Option<String>,
     /// One of each member that has answered. It takes the place of those for earlier runs.
     pub(super) receipts: Vec<Receipt>,
+    /// The nodes that have handed their data over and left. Their receipts have ended.
+    pub(super) departed: Vec<NodeId>,
+    /// Rises whenever a partition gets a holder by force.
+    pub(super) fences: u64,
+    /// The limits with which it has deleted more than the source.
+    pub(super) stricter_limits: Vec<Limit>,
     /// Whether all members that are up have answered.
     pub(super) is_certain: bool,
     /// What the target has stored of the reports.

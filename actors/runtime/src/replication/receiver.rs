@@ -198,9 +198,15 @@ impl Replication {
             )?;
 
             notes.set_writes_at_target(pair, None)?;
+            if directory.link_to(pair.0, pair.1).is_none() {
+                notes.forget_stricter_limits(pair)?;
+            }
 
             // The source brings what this cluster has lost, and says how far it has got.
-            if let Some((name, _)) = directory.link_to(pair.0, pair.1) {
+            let comes_back = |module: &String| directory.sources.contains(&(pair.0, module.clone()));
+            if let Some((name, _)) = directory.link_to(pair.0, pair.1)
+                && directory.links[name].modules.keys().all(comes_back)
+            {
                 notes.forget_going_back(name);
             }
             Ok(())

@@ -8,10 +8,9 @@ use super::progress::Goal;
 use super::protocol::{Head, Operation, Row, from_json, from_json_row, json_row, to_json};
 use super::status::Awaited;
 use super::{Outcome, Replication, refused};
-use crate::context::links::OldData;
 use ringwork_core::cluster::metadata::features::LINK_CHECKS;
 use ringwork_core::ids::ClusterId;
-use ringwork_core::replication::directory::{Directory, LinkedModule};
+use ringwork_core::replication::directory::{Directory, Link, LinkedModule};
 use std::sync::Arc;
 
 /// Notes that this cluster lacks writes that the target of a link has. Returns whether a link back can bring some.
@@ -40,7 +39,7 @@ impl Replication {
         name: &str,
         module: &'static str,
         linked: LinkedModule,
-        received: &Received,
+        received: Option<&Received>,
         why: &str,
     ) -> Result<(), String> {
         // A minority might bring back a link that the others have removed.
@@ -51,8 +50,14 @@ impl Replication {
         }
 
         let feed = self.random_id().map_err(|refusal| refusal.detail)?;
-        let now_ms = self.node.clock.wall_ms().max(received.begun_ms.saturating_add(1));
-        let there_ms = if received.through_ms == 0 { u64::MAX } else { received.through_ms };
+        let now_ms = self.node.clock.wall_ms().max(received.map_or(0, |its| its.begun_ms.saturating_add(1)));
+        let there_ms = match received {
+            // It has no report yet, and was empty when it accepted this cluster.
+            Some(received) if received.through_ms == 0 => received.heard_ms,
+            Some(received) => received.through_ms,
+            // It is a copy from before its upgrade, of any age.
+            None => linked.since_ms,
+        };
         let (name, why) = (name.to_owned(), why.to_owned());
         let renewed = self.change(move |directory| {
             let since_ms = directory.through_ms(linked).min(there_ms);
@@ -89,26 +94,32 @@ impl Replication {
     }
 
     /// If all members have started with old data, the cluster has lost writes. The receiver of a stream cannot tell
-    /// that, and neither can the target of a link after damage.
+    /// that, and neither can the target of a link after damage. If only this node has, its versions may have gone back.
     pub(super) async fn settle_old_data(&self) -> Result<(), String> {
-        let links = &self.node.modules.links;
-        let Some(old_data) = links.old_data().filter(|_| self.node.metadata.is_active(LINK_CHECKS)) else {
+        let old_data = self.node.modules.links.old_data();
+        let Some(old_data) = old_data.filter(|_| self.node.metadata.is_active(LINK_CHECKS)) else {
             return Ok(());
         };
 
-        if !self.ask_all::<bool>(&Question::HasOldData).await?.contains(&false) {
-            let (started_ms, now_ms) = (self.started_ms(), self.node.clock.wall_ms());
-            let first_feed = self.random_id().map_err(|refusal| refusal.detail)?;
+        let have_all = !self.ask_all::<bool>(&Question::HasOldData).await?.contains(&false);
+        let is_concerned = move |link: &Link| {
+            let is_unnoticed = if link.target.is_none() {
+                have_all || old_data.is_copy
+            } else {
+                have_all && !old_data.is_copy
+            };
+            is_unnoticed && link.modules.values().any(|linked| linked.begun_ms < old_data.found_ms)
+        };
+        if self.directory()?.links.values().any(is_concerned) {
+            let now_ms = self.node.clock.wall_ms();
+            let mut feeds = self.random_id().map_err(|refusal| refusal.detail)?..;
             let noted = self.change_with_notes(move |directory, notes| {
-                let mut feeds = first_feed..;
-                for (name, mut link) in directory.links.clone() {
-                    let is_concerned = link.target.is_none() || old_data == OldData::Damage;
-                    if !is_concerned || link.modules.values().all(|linked| linked.begun_ms >= started_ms) {
-                        continue;
+                for (name, mut link) in
+                    directory.links.clone().into_iter().filter(|(_, link)| is_concerned(link))
+                {
+                    if have_all {
+                        note_going_back(directory, notes, &name)?;
                     }
-                    note_going_back(directory, notes, &name)?;
-
-                    // The ring may have gone back, too, and the versions of a stream with it.
                     for (linked, feed) in link.modules.values_mut().zip(&mut feeds) {
                         *linked = linked.renewed(feed, directory.through_ms(*linked), now_ms);
                     }
@@ -118,7 +129,7 @@ impl Replication {
             });
             noted.await.map_err(|refusal| refusal.detail)?;
         }
-        links.set_old_data(None);
+        self.node.forget_old_data();
         Ok(())
     }
 
@@ -176,7 +187,9 @@ impl Replication {
         let metadata = self.node.metadata.current();
         let is_wanted = |module: &str| modules.iter().any(|wanted| wanted == module);
         for source in self.sources_without_link_back(directory) {
-            if is_wanted(source.1) && notes::own_writes(&metadata, source).is_none() {
+            if is_wanted(source.1)
+                && notes::own_writes(&metadata, source).is_none_or(|own| !own.is_taken_over)
+            {
                 return Err(format!(
                     "{} comes from the cluster {}, and no link leads back. Run the command there. If this cluster has \
                      taken over, run 'ringwork replication take-jobs --force' here first",

@@ -4,6 +4,7 @@
 use super::Replication;
 use super::collector::stored_every_ms;
 use super::contact::{RECEIPTS_MAX, WARNINGS_MAX};
+use super::limits::Limit;
 use super::members::Question;
 use super::notes::{self, OwnWrites, Pair, Received};
 use super::protocol::{Check, Checked, Head, Row, from_json_row, to_json};
@@ -12,6 +13,7 @@ use crate::context::metadata::catch_up;
 use crate::context::receipts::Receipt;
 use crate::partition::linked::ModuleFacts;
 use futures_util::future::join_all;
+use ringwork_core::cluster::membership::Status;
 use ringwork_core::cluster::metadata::features::LINK_CHECKS;
 use ringwork_core::replication::directory::Directory;
 use std::collections::BTreeMap;
@@ -60,7 +62,7 @@ impl Replication {
         facts: ModuleFacts,
         rows: &[Row],
     ) -> Result<Vec<u8>, String> {
-        let Check { receipts, confirmed_ms, received, limits, recoveries } = from_json_row(rows)?;
+        let Check { receipts, fences, confirmed_ms, received, limits, recoveries } = from_json_row(rows)?;
         if receipts.len() > RECEIPTS_MAX || !head.has_checks() {
             return Err(format!(
                 "a check names the feature {LINK_CHECKS}, and has up to {RECEIPTS_MAX} receipts"
@@ -68,7 +70,7 @@ impl Replication {
         }
 
         let source = Pair(head.source, facts.name);
-        let mut checked = self.verify(&receipts, facts).await;
+        let mut checked = self.verify(&receipts, fences, facts).await;
         if checked.loss.is_none() && self.is_behind(source, facts, confirmed_ms).await {
             checked.loss = Some("it has gone back to an older state".to_owned());
         }
@@ -88,13 +90,14 @@ impl Replication {
             received: notes::received(&metadata, source),
             limits: self.host.limits(facts.name),
             definitions: self.digest_of_definitions(facts.name),
+            stricter_limits: notes::limits(&metadata, source).stricter,
             own_writes: notes::own_writes(&metadata, source),
             ..checked
         })
     }
 
     /// Asks each member whether it knows its receipts. One that is down is asked when it is back.
-    async fn verify(&self, receipts: &[Receipt], facts: ModuleFacts) -> Checked {
+    async fn verify(&self, receipts: &[Receipt], known_fences: Option<u64>, facts: ModuleFacts) -> Checked {
         let view = self.node.ring.load_full();
         let ask = async |member| {
             let receipts = receipts.iter().filter(|receipt| receipt.node == member).copied().collect();
@@ -103,17 +106,27 @@ impl Replication {
         };
         let answers = join_all(self.members_up().into_iter().map(ask)).await;
 
-        let is_member = |receipt: &Receipt| view.state().members().any(|(member, _)| member == receipt.node);
-        let lacking = answers.iter().flatten().find(|(has_all, _)| !has_all);
-        let loss = match lacking {
+        let state = view.state();
+        let ownerships = || view.size().partitions().filter_map(|partition| view.ownership(partition));
+        let fences = ownerships().map(|ownership| u64::from(ownership.fence)).sum();
+        let is_removed = |node| state.status(node) == Some(Status::Removed);
+        let was_forced = known_fences.is_some_and(|known| known < fences)
+            || ownerships().any(|its| {
+                is_removed(its.holder) && receipts.iter().any(|receipt| receipt.node == its.holder)
+            });
+
+        let loss = match answers.iter().flatten().find(|(has_all, _)| !has_all) {
             Some((_, receipt)) => Some(format!("its node {} has lost data", view.name(receipt.node))),
-            None => {
-                (!receipts.iter().all(is_member)).then(|| "one of its nodes is no member any more".to_owned())
+            None if was_forced => Some("one of its nodes was removed by force".to_owned()),
+            None if receipts.iter().any(|receipt| state.status(receipt.node).is_none()) => {
+                Some("it does not know one of its nodes any more".to_owned())
             }
+            None => None,
         };
+        let departed = receipts.iter().map(|receipt| receipt.node).filter(|node| is_removed(*node)).collect();
         let is_certain = answers.iter().all(Option::is_some);
         let receipts = answers.into_iter().flatten().map(|(_, receipt)| receipt).collect();
-        Checked { loss, receipts, is_certain, ..Checked::default() }
+        Checked { loss, receipts, departed, fences, is_certain, ..Checked::default() }
     }
 
     /// Whether this cluster has once stored more progress than it has now. A report must not hide how old it is.
@@ -271,8 +284,12 @@ impl Replication {
             None => "unknown",
         };
 
-        let Received { partitions, partitions_complete, is_complete, warnings, .. } =
+        let Received { partitions, partitions_complete, is_complete, mut warnings, .. } =
             received.unwrap_or_default();
+        warnings.extend(notes::limits(&metadata, source).stricter.iter().map(Limit::loss_at_target));
+        warnings.sort();
+        warnings.dedup();
+
         let own_writes = notes::own_writes(&metadata, source);
         SourceStatus {
             state: state.to_owned(),

@@ -46,6 +46,7 @@ impl Replication {
         let mut changes = node.metadata.subscribe();
         let mut running: BTreeMap<String, (Link, Vec<Task>)> = BTreeMap::new();
         let mut swept = None;
+        let mut knows_limits = false;
         let _collector = Task(spawn(self.clone().run_collector()));
         let _own_writes = Task(spawn(self.clone().note_own_writes()));
 
@@ -55,6 +56,7 @@ impl Replication {
             if is_ready && let Err(error) = self.settle_old_data().await {
                 tracing::debug!(error, "cannot tell yet whether the cluster has lost writes");
             }
+            knows_limits = knows_limits || is_ready && self.remember_own_limits().await.is_ok();
             if let Some(directory) = self.directory().ok().filter(|_| is_ready) {
                 running.retain(|name, (link, senders)| {
                     directory.links.get(name) == Some(link)

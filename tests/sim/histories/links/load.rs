@@ -9,8 +9,6 @@ use futures_util::future::{join, join_all};
 use ringwork::kv::{Content, Datatype, PutRequest, Request};
 use ringwork_chat::{ChatItem, MessageId};
 use ringwork_core::clock::hybrid::HybridTime;
-use ringwork_core::cluster::metadata::Metadata;
-use ringwork_core::ids::ClusterId;
 use ringwork_core::module::item_module::OfItems;
 use ringwork_runtime::backup::{self, PAGE_BYTES_MAX, PageSize, rows};
 use ringwork_runtime::replication::Goal;
@@ -45,7 +43,7 @@ impl<'a> Load<'a> {
         Self { sites, serial: Cell::new(0), record: RefCell::default() }
     }
 
-    fn unique(&self) -> String {
+    pub fn unique(&self) -> String {
         format!("u{}", self.serial.replace(self.serial.get() + 1))
     }
 
@@ -241,7 +239,7 @@ impl<'a> Load<'a> {
     }
 
     /// The items of a module, if all their replicas agree.
-    async fn items(&self, site: usize, module: &'static str) -> Checked<BTreeMap<Bytes, Bytes>> {
+    pub async fn items(&self, site: usize, module: &'static str) -> Checked<BTreeMap<Bytes, Bytes>> {
         let read = self.sites.call(site, async move |calls, _| {
             let node = &calls.core().node;
             let mut copies = BTreeMap::<_, Vec<_>>::new();
@@ -281,8 +279,8 @@ impl<'a> Load<'a> {
         let items = self.sites.until("the replicas agree", async || self.items(0, "kv").await).await?;
         self.sites.wait(0, STREAM, Goal::Sent).await?;
 
-        let mut render =
-            ringwork_node::operate::replication::renderer("kv", &Metadata::new(ClusterId([0; 16]))).unwrap();
+        let metadata = self.sites.call(0, async |calls, _| calls.core().node.metadata.current()).await?;
+        let mut render = ringwork_node::operate::replication::renderer("kv", &metadata).unwrap();
         let mut body = Vec::new();
         items.iter().try_for_each(|(key, item)| render(key, item, "1", &mut body))?;
         let mut expected = Table::default();

@@ -10,7 +10,9 @@ use ringwork_core::module::testing::Draw;
 use ringwork_core::replication::directory::{Endpoint, Link};
 use ringwork_runtime::cluster::administration::AdministrationRefusal;
 use ringwork_runtime::node::{Node, NodeBuilder};
-use ringwork_runtime::replication::{Goal, Incoming, LinkHost, LinkKind, Post, Render, Replication};
+use ringwork_runtime::replication::{
+    Goal, Incoming, LinkHost, LinkKind, Obstacle, Post, Render, Replication,
+};
 use ringwork_sim::plan::Plan;
 use ringwork_sim::service::{Clients, Later};
 use ringwork_sim::workload::service_with;
@@ -28,6 +30,9 @@ pub const LINK: &str = "other";
 pub const STREAM: &str = "stream";
 /// The index of the stream's weather. Those before it are for the requests of each cluster.
 pub const TO_STREAM: usize = 2;
+const NARROW_BYTES_MAX: usize = 2000;
+const TOO_LARGE: &str = "the body is too large";
+const BROKEN: &str = "the connection broke";
 const EVENTUALLY: Duration = Duration::from_secs(180);
 
 pub type Checked<T = ()> = Result<T, String>;
@@ -46,6 +51,8 @@ pub enum Weather {
     #[default]
     Calm,
     Lossy,
+    /// A proxy refuses large bodies.
+    Narrow,
     Cut,
 }
 
@@ -71,7 +78,7 @@ impl LinkHost for Host {
         Ok(Box::new(move |body| {
             let (reply, answer) = oneshot::channel();
             let _ = network.send(Request { way, node, body, reply });
-            Box::pin(async { answer.await.map_err(|_| "the connection broke")? })
+            Box::pin(async { answer.await.map_err(|_| BROKEN)? })
         }))
     }
 
@@ -83,8 +90,20 @@ impl LinkHost for Host {
         None
     }
 
-    fn has_definitions(&self, _: &str, _: &str) -> bool {
-        false
+    fn has_definitions(&self, module: &str, namespace: &str) -> bool {
+        (module, namespace) == ("kv", "kv-buckets")
+    }
+
+    fn renderings(&self, _: &str, metadata: &Metadata) -> BTreeMap<Vec<u8>, String> {
+        ringwork_kv::directory::rules_for_siblings(metadata)
+    }
+
+    fn obstacle_in(&self, error: &str) -> Obstacle {
+        match error {
+            TOO_LARGE => Obstacle::TooLarge,
+            BROKEN => Obstacle::Broken,
+            _ => Obstacle::Other,
+        }
     }
 }
 
@@ -212,12 +231,15 @@ impl Sites {
     async fn carry(self: Rc<Self>, request: Request) {
         let Request { way, node, body, reply } = request;
         let goes_wrong = || match self.weather[way].get() {
-            Weather::Calm => false,
+            Weather::Calm | Weather::Narrow => false,
             Weather::Lossy => self.below(6) == 0,
             Weather::Cut => true,
         };
 
         pass(40 + self.below(40)).await;
+        if self.weather[way].get() == Weather::Narrow && body.len() > NARROW_BYTES_MAX {
+            return drop(reply.send(Err(TOO_LARGE.into())));
+        }
         let answer = if goes_wrong() { None } else { Some(self.deliver(way, node, body.clone()).await) };
         pass(40 + self.below(40)).await;
         match answer.filter(|_| !goes_wrong()) {

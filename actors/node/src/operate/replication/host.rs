@@ -39,7 +39,7 @@ const WRONG_TOKEN: &str =
     "the token in --token-file is wrong, withdrawn or expired; put a new one into that file";
 
 type Meaning = fn(&Metadata, &str, &[u8]) -> Option<Vec<u8>>;
-type Replace = fn(&str, &[u8], &[u8]) -> Result<Replacement, String>;
+type Replace = fn(&Metadata, &str, &[u8], &[u8]) -> Result<Replacement, String>;
 
 /// What links have to know of a module's metadata, for [`declare!`](crate::declare). Without this, all its namespaces
 /// have definitions.
@@ -62,7 +62,7 @@ impl Linkable {
             local_namespace: "",
             obstacle: |_| None,
             meaning: |_, _, value| Some(value.to_vec()),
-            replace: |_, _, new| Ok(Replacement::new(new.to_vec())),
+            replace: |_, _, _, new| Ok(Replacement::new(new.to_vec())),
             limits: |_| Vec::new(),
             renderings: |_| BTreeMap::new(),
         }
@@ -322,8 +322,15 @@ impl LinkHost for Http {
         (rules_of(module).meaning)(metadata, name, value)
     }
 
-    fn replacement(&self, module: &str, name: &str, old: &[u8], new: &[u8]) -> Result<Replacement, String> {
-        (rules_of(module).replace)(name, old, new)
+    fn replacement(
+        &self,
+        module: &str,
+        metadata: &Metadata,
+        name: &str,
+        old: &[u8],
+        new: &[u8],
+    ) -> Result<Replacement, String> {
+        (rules_of(module).replace)(metadata, name, old, new)
     }
 
     fn limits(&self, module: &str) -> Vec<Limit> {

@@ -192,7 +192,8 @@ fn write_link(name: &str, link: &LinkStatus, now_ms: u64, output: &mut dyn Write
     table.write(output)?;
 
     lines.extend(warnings(link).iter().map(|warning| format!("warning: {warning}")));
-    if link.definitions.iter().flatten().any(|line| !line.ends_with("only there")) {
+    if link.warnings.is_empty() && link.definitions.iter().flatten().any(|line| !line.ends_with("only there"))
+    {
         lines.push(format!(
             "'ringwork replication copy-definitions {name} --replace' gives the target this cluster's"
         ));

@@ -2,7 +2,6 @@
 
 use crate::cluster::metadata_manager;
 use crate::cluster::ring_manager::file::{RingFile, load_or_create};
-use crate::context::links::OldData;
 use crate::context::metadata::Origin;
 use crate::node::copied::DirectoryIdentity;
 use crate::node::damage::{self, DamagedFile};
@@ -294,7 +293,9 @@ pub(super) struct NewRun {
     pub(super) has_failed: bool,
     pub(super) is_torn: bool,
     pub(super) is_copy: bool,
-    pub(super) old_data: Option<OldData>,
+    /// The store may be older than what other clusters have seen of it, or it has had damage.
+    pub(super) may_be_old: bool,
+    pub(super) is_damaged: bool,
     pub(super) stamp_life: Boot,
     /// Where the last run ended, unless it is known that the store may lack writes.
     pub(super) last_run: Option<Position>,
@@ -425,10 +426,8 @@ impl DataDirectory {
             has_failed,
             is_torn,
             is_copy: copied && is_shared,
-            old_data: match () {
-                () if is_damaged => Some(OldData::Damage),
-                () => (self.born && mixed).then_some(OldData::Copy),
-            },
+            may_be_old: self.born && mixed,
+            is_damaged,
             stamp_life,
             last_run,
             origin,

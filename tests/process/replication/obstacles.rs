@@ -1,0 +1,129 @@
+//! What stands between a link and its target, and what a stream says about data types and definitions.
+
+use super::receiver::{Receiver, export, serve};
+use super::{refused, run, two_nodes};
+use ringwork_test_support::node::RunningNode;
+use ringwork_test_support::wait::wait_until;
+use serde_json::json;
+use std::io::{Read, Write};
+use std::net::{SocketAddr, TcpStream};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+fn put(node: &RunningNode, key: impl std::fmt::Display, value: &str) {
+    assert_eq!(node.ask("PUT", &format!("/buckets/b/keys/{key}"), value).status, 204);
+}
+
+fn forward(to: SocketAddr, body: &[u8]) -> Vec<u8> {
+    let mut connection = TcpStream::connect(to).unwrap();
+    let head = format!(
+        "POST /admin/replication/receive HTTP/1.1\r\nhost: {to}\r\nconnection: close\r\ncontent-length: {}\r\n\r\n",
+        body.len()
+    );
+    connection.write_all(&[head.as_bytes(), body].concat()).unwrap();
+    let mut answer = Vec::new();
+    connection.read_to_end(&mut answer).unwrap();
+    answer.split_off(answer.windows(4).position(|four| four == b"\r\n\r\n").unwrap() + 4)
+}
+
+#[test]
+fn a_link_passes_a_limit_for_bodies() {
+    let (_directory, [east, west]) = two_nodes(&[]);
+    let to = west.address;
+    let proxy =
+        serve(move |body| if body.len() > 20_000 { (413, Vec::new()) } else { (200, forward(to, body)) });
+    (0..200).for_each(|key| put(&east, key, &"x".repeat(3000)));
+    put(&east, "huge", &"x".repeat(30_000));
+
+    run(&east, &format!("replication add west {proxy}"));
+    wait_until("the small items arrive", || export(&west).len() == 200);
+    refused(&east, "replication wait west --timeout 2s", r#""key":"huge"}"#);
+
+    put(&east, "huge", "small");
+    run(&east, "replication wait west");
+    assert_eq!(export(&east), export(&west));
+}
+
+#[test]
+fn a_refused_line_waits_alone() {
+    let directory = tempfile::tempdir().unwrap();
+    let launch = super::launch(&directory, "east", &[]);
+    let node = launch.attempt().unwrap();
+    (0..100).for_each(|key| put(&node, key, "good"));
+    (0..20).for_each(|key| put(&node, format!("poison{key}"), "bad"));
+    put(&node, "crash", "bad");
+
+    let is_mended = Arc::new(AtomicBool::new(false));
+    let mended = is_mended.clone();
+    let receiver = Receiver::of(&node, move |body| match () {
+        () if mended.load(Ordering::Relaxed) => None,
+        () if body.contains("poison") => Some((422, b"not\r\nJSON".to_vec())),
+        () => body.contains("crash").then(|| (500, Vec::new())),
+    });
+    wait_until("the others arrive", || receiver.lines().len() == 100);
+    wait_until("the status names it", || {
+        let status = run(&node, "replication status");
+        status.contains("21 items wait") && (status.contains("(not JSON)") || status.contains("crash"))
+    });
+
+    // They were found by the first comparison, and a restart must not forget them.
+    let first_copy = |node: &RunningNode| {
+        node.ask("GET", "/admin/replication", "").json()["links"]["copy"]["modules"]["kv"].take()
+    };
+    wait_until("they are marked", || {
+        first_copy(&node)["keys_waiting"] == 21 && first_copy(&node)["partitions_copying"] == 0
+    });
+    node.stop();
+    is_mended.store(true, Ordering::Relaxed);
+    let node = launch.attempt().unwrap();
+    run(&node, "replication wait copy");
+    assert_eq!(receiver.exported(), export(&node));
+}
+
+#[test]
+fn data_types_are_streamed_with_their_values() {
+    let (_directory, [node, _]) = two_nodes(&[]);
+    let types = [
+        ("counter", json!({"increment": 700}), json!(700)),
+        ("gset", json!({"add": "a"}), json!(["a"])),
+        ("hll", json!({"add_all": ["a", "b"]}), json!(2)),
+        ("map", json!({"update": {"n_counter": 3}}), json!({"n_counter": 3})),
+        ("set", json!({"add": "b"}), json!(["b"])),
+    ];
+    for (name, update, _) in &types {
+        run(&node, &format!("bucket-type create {name} datatype={name} --activate"));
+        assert_eq!(
+            node.ask("POST", &format!("/types/{name}/buckets/b/datatypes/k"), &update.to_string()).status,
+            204
+        );
+    }
+
+    let receiver = Receiver::of(&node, |_| None);
+    run(&node, "replication wait copy");
+    let lines = receiver.lines();
+    for (name, _, value) in types {
+        let line = lines.iter().find(|line| line["type"] == name).unwrap();
+        assert_eq!(line["data"], json!({"type": name, "value": value}));
+    }
+    assert_eq!(receiver.exported(), export(&node));
+}
+
+#[test]
+fn a_stream_follows_definitions() {
+    let (_directory, [east, west]) = two_nodes(&[]);
+    run(&east, &format!("replication add west {}", west.url()));
+    let receiver = Receiver::of(&west, |_| None);
+    let lines_after = |node: &RunningNode, command| {
+        run(node, command);
+        run(&west, "replication wait copy");
+        assert_eq!(receiver.exported(), export(&west), "after {command}");
+        receiver.lines().len()
+    };
+
+    run(&east, "search index create books");
+    east.ask("POST", "/solr/books/update", r#"[{"id": "1"}, {"id": "2"}]"#);
+    assert_eq!(lines_after(&east, "replication wait west"), 0);
+    assert_eq!(lines_after(&east, "replication copy-definitions west"), 2);
+    assert_eq!(lines_after(&west, "search index delete books"), 0);
+    assert_eq!(lines_after(&east, "replication copy-definitions west"), 2);
+}
