@@ -34,8 +34,8 @@ struct Log {
     undeleted: Undeleted,
 }
 
-/// The undeleted messages of one millisecond. They are numbered within their backup, so another backup can give the same
-/// message another id. The hash in the id and the text show that.
+/// The undeleted messages of one millisecond. They are numbered within their backup, so another backup can give the
+/// same message another id. The hash in the id and the text show that.
 #[derive(Default)]
 struct Undeleted {
     sent_ms: u64,

@@ -48,6 +48,21 @@ fn opposite(entry: Dot) -> Dot {
     Dot { actor: ReplicaId(!entry.actor.0), counter: entry.counter | OPPOSITE }
 }
 
+/// The entry that brings back a part of another one, from these sums on.
+fn part(entry: Dot, start: (u64, u64)) -> Dot {
+    let name = [entry.actor.0, entry.counter, start.0, start.1].map(u64::to_be_bytes);
+    Dot { actor: ReplicaId(SipHasher13::new().hash(name.as_flattened())), counter: 1 }
+}
+
+/// Combines the sums added, and the sums subtracted.
+fn each(combine: fn(u64, u64) -> u64, one: (u64, u64), other: (u64, u64)) -> (u64, u64) {
+    (combine(one.0, other.0), combine(one.1, other.1))
+}
+
+fn is_within(sums: (u64, u64), limit: (u64, u64)) -> bool {
+    sums.0 <= limit.0 && sums.1 <= limit.1
+}
+
 impl Counter {
     /// Joins the siblings of an object. Returns `None` if it has no values, or if a delete has covered them all.
     /// Returns an error if one of them is not a counter.
@@ -94,25 +109,34 @@ impl Counter {
         self.0.get(&opposite(entry)).map_or((0, 0), |(taken, added)| (*added, *taken))
     }
 
-    /// Adds what counted in the earlier state `saved` and was deleted since. Each such part gets an entry that is named
-    /// after it, so doing this twice adds it once.
+    /// Adds what counted in the earlier state `saved` and was deleted since. Each such part of an entry gets an entry
+    /// that is named after where it begins, so doing this twice adds it once.
     pub(crate) fn undeleted(mut self, saved: &Self) -> Self {
         self.join(saved);
-        for (&(mut entry), &(mut sums)) in saved.0.iter().filter(|(dot, _)| dot.counter & OPPOSITE == 0) {
-            let mut before = saved.deleted(entry);
+        let entries = saved.0.iter().filter(|(dot, _)| dot.counter & OPPOSITE == 0);
+        let mut spans = Vec::from_iter(entries.map(|(entry, sums)| (*entry, saved.deleted(*entry), *sums)));
 
-            // The entry of an earlier undelete may have been deleted, too.
-            loop {
-                let now = self.deleted(entry);
-                sums =
-                    (sums.0.min(now.0).saturating_sub(before.0), sums.1.min(now.1).saturating_sub(before.1));
-                if sums == (0, 0) {
-                    break;
+        while let Some((entry, mut from, through)) = spans.pop() {
+            let through = each(u64::min, through, self.deleted(entry));
+
+            // Other backups may have brought back parts that begin elsewhere. They follow each other.
+            let mut start = (0, 0);
+            while !is_within(through, from) {
+                let size = self.0.get(&part(entry, start)).copied().unwrap_or_default();
+                let end = each(u64::saturating_add, start, size);
+                if start != from && is_within(end, from) {
+                    start = if end == start { from } else { end };
+                    continue;
                 }
-                let part = [entry.actor.0, entry.counter, before.0, before.1].map(u64::to_be_bytes);
-                entry = Dot { actor: ReplicaId(SipHasher13::new().hash(part.as_flattened())), counter: 1 };
-                before = (0, 0);
-                self.join(&Self([(entry, sums)].into()));
+
+                let is_followed = end != start && self.has(part(entry, end));
+                let until = if is_followed { each(u64::min, end, through) } else { through };
+                let [first, last] = [from, until].map(|sums| each(u64::saturating_sub, sums, start));
+                self.join(&Self([(part(entry, start), last)].into()));
+
+                // That entry may have been deleted, too.
+                spans.push((part(entry, start), first, last));
+                (from, start) = (each(u64::max, from, until), end);
             }
         }
         self

@@ -94,7 +94,7 @@ pub enum Denied {
         needed: Needed,
     },
     /// Too many wrong passwords came for this user or from this address.
-    #[error("too many failed logins with a wrong name, password or token; passwords are checked again in {} s", .0.as_secs())]
+    #[error("too many failed logins by password or token; passwords are checked again in {} s", .0.as_secs())]
     TooManyAttempts(Duration),
     /// Too many passwords wait to be checked.
     #[error("too many logins are being checked; try again")]

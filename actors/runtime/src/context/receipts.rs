@@ -1,6 +1,6 @@
 //! Receipts for the items that links have brought. A node counts the requests that it has synced, in each run, and
-//! stores the counts with its data. A source keeps the last receipt. If the node does not know that one any more, it has
-//! lost items, in whatever way.
+//! stores the counts with its data. A source keeps the last receipt. If the node does not know that one any more, it
+//! has lost items, in whatever way.
 
 use crate::context::links::OldData;
 use crate::context::node_core::NodeCore;

@@ -57,8 +57,8 @@ impl Replacement {
         Self { value, hidden: None, is_renewal: false }
     }
 
-    /// The items with this prefix belong to the old definition, so there must be none. A renewal is the same definition,
-    /// created anew at a later time. It needs no consent.
+    /// The items with this prefix belong to the old definition, so there must be none. A renewal is the same
+    /// definition, created anew at a later time. It needs no consent.
     pub fn hiding(self, prefix: Vec<u8>, is_renewal: bool) -> Self {
         Self { hidden: Some(prefix), is_renewal, ..self }
     }

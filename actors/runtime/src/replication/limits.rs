@@ -28,8 +28,8 @@ impl Limit {
     /// For a limit that a target has had.
     pub(super) fn loss_at_target(&self) -> String {
         format!(
-            "the target has deleted by {} = {}, and may lack data that the source has. Replace the side without clients \
-             by an empty one, or run 'resume --accept-old-data' for each link",
+            "the target has deleted by {} = {}, and may lack data that the source has. Replace the side without \
+             clients by an empty one, or run 'resume --accept-old-data' for each link",
             self.name, self.shown
         )
     }
@@ -116,8 +116,8 @@ impl Replication {
 
         let verb = if ours.contains(stricter) { "is" } else { "was" };
         Err(format!(
-            "{} {verb} {} here, and the target keeps more, so the link would delete there. Give both the same value. If \
-             that is the higher one, 'resume --accept-old-data' here passes on what was deleted so far",
+            "{} {verb} {} here, and the target keeps more, so the link would delete there. Give both the same value. \
+             If that is the higher one, 'resume --accept-old-data' here passes on what was deleted so far",
             stricter.name, stricter.shown
         ))
     }

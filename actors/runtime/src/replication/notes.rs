@@ -1,5 +1,6 @@
 //! What a cluster remembers of the clusters that it is linked with, beside the directory. These are entries of the
-//! metadata, in JSON. They have a namespace of their own, because earlier releases stop at an unknown entry in that one.
+//! metadata, in JSON. They have a namespace of their own, because earlier releases stop at an unknown entry in that
+//! one.
 
 use super::limits::KnownLimits;
 use super::{Outcome, refused};

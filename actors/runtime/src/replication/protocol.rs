@@ -27,7 +27,8 @@ pub(super) type Row = (Bytes, Bytes);
 pub(super) enum Operation {
     /// Only checks that the clusters fit together. A target with the feature `link-checks` replies with its limits.
     Identify,
-    /// Checks that a new link cannot bring deleted data back. The reply may have the time to which the target went back.
+    /// Checks that a new link cannot bring deleted data back. The reply may have the time to which the target went
+    /// back.
     CheckEmpty,
     /// Accept items of the source from now on.
     Admit,

@@ -1,5 +1,5 @@
-//! What a target knows of its sources: when it has last heard of them, how complete it is, and whether it has writes that
-//! they never get. After the loss of a source, nobody else can say that.
+//! What a target knows of its sources: when it has last heard of them, how complete it is, and whether it has writes
+//! that they never get. After the loss of a source, nobody else can say that.
 
 use super::Replication;
 use super::collector::stored_every_ms;

@@ -19,8 +19,8 @@ const SECONDS_KEY: &str = "link-version";
 /// By the prefix of their keys, what the lines of items depend on.
 pub(super) type Renderings = BTreeMap<Blob, String>;
 
-/// The latest time in a version of this node, in seconds. It is stored, in case the clock is set back. The clock in turn
-/// covers a lost or old disk.
+/// The latest time in a version of this node, in seconds. It is stored, in case the clock is set back. The clock in
+/// turn covers a lost or old disk.
 #[derive(Default)]
 pub(super) struct Versions(Mutex<Option<u64>>);
 

@@ -1,4 +1,5 @@
-//! The ways to recover, each at one of two linked clusters. The other one has everything before, so nothing may be lost.
+//! The ways to recover, each at one of two linked clusters. The other one has everything before, so nothing may be
+//! lost.
 
 use super::super::of_kv::{object, update};
 use super::super::{Calls, Kv};

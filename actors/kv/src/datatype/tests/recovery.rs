@@ -1,10 +1,11 @@
 //! Undelete and rollback of each data type, against a model that lists the updates which count.
 
 use super::*;
+use crate::counter::Counter;
 use crate::harness::name;
 use crate::recovery::Objects;
 use ringwork_core::cluster::metadata::Metadata;
-use ringwork_core::ids::ClusterId;
+use ringwork_core::ids::{ClusterId, Dot, ReplicaId};
 use ringwork_core::module::recovery::{Goal, Rules};
 
 impl Replicas {
@@ -202,44 +203,31 @@ fn several_backups_count_each_update_once() {
     }
 }
 
-/// The command refuses an undelete from a backup that is older than the last rollback, unless that went to it.
 #[test]
-fn allowed_recoveries_count_each_update_once() {
-    let mut draw = ringwork_core::module::testing::Draw::from_seed(1);
-    for _ in 0..3000 {
-        let (mut steps, mut model) = (vec!["+0".to_owned()], BTreeSet::from([0]));
-        let mut backups = Vec::<(BTreeSet<usize>, bool)>::new();
-        for number in 1..14 {
-            let backup = draw.below(backups.len().max(1) as u64) as usize;
-            steps.push(match (draw.below(5), backups.get(backup).cloned()) {
-                (0, _) => {
-                    backups.push((model.clone(), true));
-                    "b".to_owned()
-                }
-                (1, _) => {
-                    model.clear();
-                    "d".to_owned()
-                }
-                (2, Some((saved, _))) => {
-                    model = saved;
-                    backups
-                        .iter_mut()
-                        .enumerate()
-                        .for_each(|(other, (_, is_allowed))| *is_allowed = other == backup);
-                    format!("r{backup}")
-                }
-                (3, Some((saved, true))) => {
-                    model.extend(saved);
-                    format!("u{backup}")
-                }
-                _ => {
-                    model.insert(number);
-                    format!("+{number}")
-                }
-            });
-        }
+fn a_part_that_came_back_twice_counts_once() {
+    for steps in ["+1 b +2 b d u0 d u1 b d u2 u1", "+1 b +2 b r0 r1 b d u1 u2", "+1 b +2 b r0 r1 b d u2 u1"] {
+        assert_eq!(value_after(Datatype::Counter, steps), 6, "{steps}");
+    }
+}
 
-        let (steps, sum) = (steps.join(" "), model.iter().map(|number| 1 << number).sum::<u64>());
-        assert_eq!(value_after(Datatype::Counter, &steps).as_u64().unwrap_or(0), sum, "{steps}");
+#[test]
+fn any_recoveries_count_each_addition_once() {
+    let mut draw = ringwork_core::module::testing::Draw::from_seed(1);
+    for _ in 0..20_000 {
+        let (mut counter, mut model, mut backups) = (Counter::default(), BTreeSet::new(), Vec::new());
+        for step in 0..30 {
+            match (draw.below(8), draw.pick(&backups).cloned()) {
+                (0 | 1, _) => backups.push((counter.clone(), model.clone())),
+                (2, _) => (counter, model) = (counter.cleared(), BTreeSet::new()),
+                (3 | 4, Some((saved, its))) => (counter, model) = (counter.cleared().undeleted(&saved), its),
+                (5 | 6, Some((saved, its))) => (counter, model) = (counter.undeleted(&saved), &model | &its),
+                _ => {
+                    let amount = if draw.one_in(3) { -1 << step } else { 1i64 << step };
+                    counter.add(amount, Dot { actor: ReplicaId(1 + draw.below(2)), counter: 1 }).unwrap();
+                    model.insert(amount);
+                }
+            }
+            assert_eq!(counter.value(), model.iter().sum::<i64>().into());
+        }
     }
 }

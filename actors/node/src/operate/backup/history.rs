@@ -71,9 +71,9 @@ impl Earlier {
     pub(super) fn refusal(&self, backup: &Manifest, examples: &[String]) -> CliError {
         let Origin { number, begun, .. } = &self.backup;
         CliError::Failed(printable(&format!(
-            "backup {} is older than a rollback of {} to backup {number} of {begun}, and could bring back what that has \
-             removed: {}. Nothing was changed. Undelete from that backup or from one after the rollback, choose other \
-             parts with --only, or take the rollback back with --rollback",
+            "backup {} is older than a rollback of {} to backup {number} of {begun}, and could bring back what that \
+             has removed: {}. Nothing was changed. Undelete from that backup or from one after the rollback, choose \
+             other parts with --only, or take the rollback back with --rollback",
             backup.number,
             self.module,
             examples.join(", ")

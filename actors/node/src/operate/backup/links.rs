@@ -1,6 +1,6 @@
-//! The links' part in an undelete or a rollback. Before it, both clusters must have the same: an update that has not seen
-//! a deletion can keep what the backup brings, too. And it ends only when the other cluster has its writes, because they
-//! would win over what that acknowledges until then.
+//! The links' part in an undelete or a rollback. Before it, both clusters must have the same: an update that has not
+//! seen a deletion can keep what the backup brings, too. And it ends only when the other cluster has its writes,
+//! because they would win over what that acknowledges until then.
 
 use super::routes::must_serve;
 use super::warn;

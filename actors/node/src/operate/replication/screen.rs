@@ -88,8 +88,8 @@ fn warnings_of_sources(status: &ReplicationStatus) -> Vec<String> {
         let written = Vec::from_iter(written.map(|(module, _)| module.as_str())).join(", ");
         if let Some(ms) = modules.values().filter_map(|its| its.own_writes_for_ms).max() {
             all.push(format!(
-                "this cluster has served {written} itself for {}, and the cluster {cluster} does not get its writes. Add \
-                 a link to that one; or if it is lost, run 'ringwork replication remove {cluster}'",
+                "this cluster has served {written} itself for {}, and the cluster {cluster} does not get its writes. \
+                 Add a link to that one; or if it is lost, run 'ringwork replication remove {cluster}'",
                 span(ms)
             ));
         }
