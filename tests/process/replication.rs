@@ -203,6 +203,9 @@ fn retention_does_not_delete_at_the_other_site() {
     assert!(
         run(&east, "replication wait west").contains("the target has deleted by chat.retention.count = 2")
     );
+    run(&east, "replication resume west --accept-old-data");
+    assert!(!run(&east, "replication wait west").contains("has deleted"));
+    refused(&west, "replication wait east --timeout 1s", "would be deleted at the target");
     run(&west, "replication resume east --accept-old-data");
     run(&west, "replication wait east");
 
@@ -235,7 +238,7 @@ fn a_standby_knows_how_complete_it_is() {
 
 #[test]
 fn the_way_back_counts_from_the_first_write() {
-    let (_directory, [east, west]) = two_nodes(&["kv.tombstone_keep=1h"]);
+    let (directory, [east, west]) = two_nodes(&["kv.tombstone_keep=1h"]);
     run(&east, "kv put b k old");
     run(&east, "search index create books");
     run(&east, &format!("replication add west {}", west.url()));
@@ -246,8 +249,16 @@ fn the_way_back_counts_from_the_first_write() {
         ["chat", "kv", "search"].map(|module| modules[module][field].as_u64())
     };
 
+    let backups = directory.path().join("backups").display().to_string();
+    run(&east, &format!("backup {backups}"));
     run(&west, "kv get b k");
     run(&west, "chat send ann hello");
+    run(&east, &format!("restore {backups} --undelete --only module:kv"));
+    refused(
+        &east,
+        &format!("restore {backups} --rollback --yes --only module:chat"),
+        "clients write at the target",
+    );
     west.ask("POST", "/solr/books/update", r#"[{"id": "1"}]"#);
     wait_until("the writes are noted", || matches!(of_east("own_writes_for_ms"), [Some(_), None, Some(_)]));
     run(&west, "kv delete b k");
@@ -281,10 +292,12 @@ fn definitions_are_replaced_without_loss() {
     refused(&east, "replication copy-definitions west --replace", "has data there that would be lost");
 
     // After a failover, the old cluster's indexes are its own affair.
+    run(&east, "replication pause west");
     run(&west, "replication take-jobs --force");
-    run(&east, "replication wait west");
     refused(&east, "replication copy-definitions west --replace", "it has taken over");
     run(&east, "search index delete books");
+    run(&east, "replication resume west");
+    wait_until("the index is dealt with", || east.log().contains("the documents of an index are deleted"));
     run(&east, "replication wait west");
     run(&west, &format!("replication add east {} --replace-definitions", east.url()));
     run(&west, "replication wait east");

@@ -46,11 +46,13 @@ pub use administration::LinkKind;
 pub use definitions::{Copied, Replacement};
 pub use limits::Limit;
 #[doc(hidden)]
-pub use notes::{NAMESPACE as NOTES, RECOVERIES, is_taken_over};
+pub use notes::{NAMESPACE as NOTES, RECOVERIES};
 pub use peer::Obstacle;
 pub use peer::shown_url;
 pub use progress::Goal;
 pub use receiver::Incoming;
+#[doc(hidden)]
+pub use recovery::may_delete_all;
 
 use crate::context::metadata;
 use crate::context::node_core::NodeCore;

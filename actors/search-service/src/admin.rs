@@ -19,7 +19,6 @@ use ringwork_node::modules::Needed;
 use ringwork_node::percent;
 use ringwork_runtime::cluster::administration::AdministrationRefusal;
 use ringwork_runtime::context::metadata::{catch_up, change};
-use ringwork_runtime::replication::is_taken_over;
 use ringwork_search::directory::{self, DirectoryError, IndexEntry};
 use ringwork_search::items::key;
 use ringwork_search::schema::{DEFAULT_NAME, Kind, Schema, SchemaError};
@@ -175,12 +174,8 @@ impl SearchNode {
 
             let of = name.to_owned();
             changed(self, move |metadata, at| match directory::delete_index(metadata, &of)? {
-                // The other cluster serves the documents, and a link to it would carry their deletion there.
-                Some(_)
-                    if Directory::of(metadata).is_standby("search") || is_taken_over(metadata, "search") =>
-                {
-                    Ok(())
-                }
+                // The source may still use the documents, and a later link to it would carry their deletion there.
+                Some(_) if Directory::of(metadata).is_standby("search") => Ok(()),
                 Some(entry) => directory::note_deleted(metadata, &key(&of, entry.incarnation, ""), at),
                 None => Ok(()),
             })

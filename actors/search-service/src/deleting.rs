@@ -5,6 +5,7 @@ use super::{Calls, SearchNode, searching};
 use ringwork_core::module::item::ItemFields;
 use ringwork_node::front::Problem;
 use ringwork_runtime::context::metadata::change;
+use ringwork_runtime::replication::may_delete_all;
 use ringwork_search::directory;
 use ringwork_search::document::block::{ROOT, is_block};
 use ringwork_search::document::{Fields, id_of};
@@ -24,6 +25,8 @@ const DELETED_TOGETHER: usize = 1000;
 const DELETE_PASSES_MAX: usize = 3;
 /// How often a node looks for documents of deleted indexes, beside when the metadata changes.
 const SWEEP_EVERY: Duration = Duration::from_secs(10);
+/// The same while it is not known whether a standby has taken over, and needs them.
+const STANDBY_ASKED_EVERY: Duration = Duration::from_millis(500);
 
 impl SearchNode {
     /// Deletes the documents that match now. Refreshes the indexes first, so that recent writes are found too.
@@ -101,8 +104,13 @@ pub(super) async fn sweep(calls: Calls) {
     let mut metadata = core.metadata.subscribe();
     while !core.is_stopping() {
         let deleted = directory::deleted(&core.metadata.current());
+        let mut pause = SWEEP_EVERY;
         for prefix in deleted.into_iter().filter(|_| searching::nodes(&core).first() == Some(&core.id)) {
-            match delete_all(&calls, &prefix).await {
+            let Some(may_delete) = may_delete_all(&core, SERVICE) else {
+                pause = STANDBY_ASKED_EVERY;
+                break;
+            };
+            match if may_delete { delete_all(&calls, &prefix).await } else { Ok(0) } {
                 Ok(deleted) => {
                     tracing::info!(target: LOG_TARGET, deleted, "the documents of an index are deleted");
                     // If this fails, the next look finds no documents, and tries again.
@@ -120,7 +128,7 @@ pub(super) async fn sweep(calls: Calls) {
                 }
             }
         }
-        let _ = tokio::time::timeout(SWEEP_EVERY, metadata.changed()).await;
+        let _ = tokio::time::timeout(pause, metadata.changed()).await;
     }
 }
 

@@ -39,6 +39,7 @@ fn a_link_passes_a_limit_for_bodies() {
     wait_until("the small items arrive", || export(&west).len() == 200);
     refused(&east, "replication wait west --timeout 2s", r#""key":"huge"}"#);
 
+    refused(&east, "replication compare west --timeout 3s", "huge");
     put(&east, "huge", "small");
     run(&east, "replication wait west");
     assert_eq!(export(&east), export(&west));

@@ -4,7 +4,7 @@
 use crate::context::node_core::NodeCore;
 use crate::platform::time::Moment;
 use ringwork_core::cluster::metadata::Metadata;
-use ringwork_core::ids::Partition;
+use ringwork_core::ids::{ClusterId, Partition};
 use ringwork_core::mutant::{Mutant, planted};
 use ringwork_core::replication::directory::{Directory, FeedId};
 use ringwork_core::wire::Wire;
@@ -32,6 +32,8 @@ pub(crate) struct ModuleLinks {
     pub(crate) repaired: BTreeMap<Partition, Ticket>,
     /// Jobs wait until this time. The first reply of another cluster ends that.
     pub(crate) jobs_wait_until: Option<Moment>,
+    /// When each target has last said whether it has taken the module over.
+    pub(crate) contacts: BTreeMap<ClusterId, Moment>,
     /// Each attempt of a job holds a reference, from its claim until its result is written.
     attempts: Arc<()>,
 }

@@ -3,7 +3,7 @@
 
 use super::Replication;
 use super::limits::Limit;
-use super::notes::{self, Pair, Received};
+use super::notes::{self, OwnWrites, Pair, Received};
 use super::peer::{Peer, RequestFailure};
 use super::protocol::{Check, Checked, Operation, from_json, json_row};
 use super::sender::Sender;
@@ -177,6 +177,8 @@ impl Sender {
                 true
             };
 
+            self.node().modules.links.of(self.facts.name, |links| links.contacts.insert(target, now));
+
             // Without certainty, the next round asks again for the operator who waits.
             let mut contact = self.contact.borrow_mut();
             contact.checked_for = if is_certain { news.wanted } else { contact.checked_for };
@@ -242,8 +244,9 @@ impl Sender {
         let received = stored.clone().unwrap_or_default();
         self.verify_own_state(target, received.mark).await?;
         let is_outdated = received.begun_ms > self.linked.begun_ms;
-        if let Some(why) =
-            checked.loss.or(is_outdated.then(|| "it knows a later state of the link".to_owned()))
+        if let Some(why) = checked
+            .loss
+            .or(is_outdated.then(|| "it was upgraded, or knows a later state of the link".to_owned()))
         {
             replication
                 .copy_again(&self.link_name, self.facts.name, self.linked, stored.as_ref(), &why)
@@ -263,11 +266,7 @@ impl Sender {
         limits.extend(checked.stricter_limits.iter().map(Limit::loss_at_target));
         self.progress(|feed| (feed.stored_at_target_ms, feed.limits) = (received.through_ms, limits));
 
-        if checked.own_writes != notes::writes_at_target(&self.node().metadata.current(), pair) {
-            let noted = replication
-                .change_with_notes(move |_, notes| notes.set_writes_at_target(pair, checked.own_writes));
-            noted.await.map_err(|refusal| refusal.detail)?;
-        }
+        replication.note_writes_at_target(pair, checked.own_writes).await?;
         replication.remember_limits(pair, &checked.limits).await?;
         replication.check_limits(pair, &checked.limits)?;
         self.compare_definitions((shared.definitions, checked.definitions)).await?;
@@ -304,6 +303,14 @@ impl Sender {
 }
 
 impl Replication {
+    async fn note_writes_at_target(&self, target: Pair, writes: Option<OwnWrites>) -> Result<(), String> {
+        if writes == notes::writes_at_target(&self.node.metadata.current(), target) {
+            return Ok(());
+        }
+        let noted = self.change_with_notes(move |_, notes| notes.set_writes_at_target(target, writes));
+        noted.await.map_err(|refusal| refusal.detail)
+    }
+
     /// A check that only tells the target what this node knows.
     fn check_for(&self, link: &str, target: Pair, linked: LinkedModule) -> Check {
         let metadata = self.node.metadata.current();
@@ -345,7 +352,9 @@ impl Replication {
             peer.ask_any(facts, Operation::Merge, &[]).await?;
             if peer.has_checks.get() {
                 let check = self.check_for(name, Pair(target, facts.name), linked);
-                peer.ask(facts, Operation::Check, &json_row(&check)?).await?;
+                let checked: Checked =
+                    from_json(&peer.ask(facts, Operation::Check, &json_row(&check)?).await?)?;
+                self.note_writes_at_target(Pair(target, facts.name), checked.own_writes).await?;
             }
             Ok::<_, String>(())
         };

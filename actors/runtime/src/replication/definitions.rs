@@ -311,8 +311,9 @@ impl Replication {
             (false, _) => Ok(Some(replacement.value)),
             (true, false) => Ok(None),
             (true, true) => Err(format!(
-                "{name} was created apart from this cluster's, and has data there that would be lost. Export that \
-                 there and import it here. Once it is here, remove the definition there, and copy again"
+                "{name} was created apart from this cluster's, and has data there that would be lost. If that data is \
+                 outdated, remove the definition there, which leaves this cluster's data alone, and try again. \
+                 Otherwise export it first; an import here replaces what has the same ids"
             )),
         }
     }

@@ -28,8 +28,8 @@ impl Limit {
     /// For a limit that a target has had.
     pub(super) fn loss_at_target(&self) -> String {
         format!(
-            "the target has deleted by {} = {}, and may lack data that the source has. Replace the side without \
-             clients by an empty one, or run 'resume --accept-old-data' for each link",
+            "the target has deleted by {} = {}, and may lack data that the source has. Keep the source, and replace \
+             the target by an empty cluster. 'resume --accept-old-data' at the source only ends this warning",
             self.name, self.shown
         )
     }
@@ -58,9 +58,17 @@ pub(super) struct KnownLimits {
     pub(super) agreed: Vec<Limit>,
     /// With these this cluster has deleted more. Its deletions stay when they are raised again.
     pub(super) stricter: Vec<Limit>,
+    /// Those of them that the operator of the source has accepted. They still must not reach the source.
+    pub(super) accepted: Vec<Limit>,
 }
 
 impl KnownLimits {
+    /// The limits by which a target has lost data, unless that is accepted.
+    pub(super) fn losses(mut self) -> Vec<Limit> {
+        self.stricter.retain(|limit| !self.accepted.contains(limit));
+        self.stricter
+    }
+
     fn after(mut self, ours: &[Limit], theirs: &[Limit]) -> Self {
         let ours = || ours.iter().filter(|own| own.deletes);
         for own in ours().filter(|own| own.among(theirs).is_some_and(|their| their.value == own.value)) {
@@ -75,6 +83,7 @@ impl KnownLimits {
         self.stricter.sort_by_key(|own| (own.name.clone(), own.value));
         self.stricter.dedup_by_key(|own| own.name.clone());
 
+        self.accepted.retain(|limit| self.stricter.contains(limit));
         Self { theirs: ours().filter_map(|own| own.among(theirs)).cloned().collect(), ..self }
     }
 }
@@ -114,12 +123,17 @@ impl Replication {
             return Ok(());
         };
 
-        let verb = if ours.contains(stricter) { "is" } else { "was" };
-        Err(format!(
-            "{} {verb} {} here, and the target keeps more, so the link would delete there. Give both the same value. \
-             If that is the higher one, 'resume --accept-old-data' here passes on what was deleted so far",
-            stricter.name, stricter.shown
-        ))
+        let Limit { name, shown, .. } = stricter;
+        Err(match ours.contains(stricter) {
+            true => format!(
+                "{name} is {shown} here, and the target keeps more, so the link would delete there; make them equal"
+            ),
+            false => format!(
+                "{name} was {shown} here, and what that has deleted would be deleted at the target, too. To keep it, \
+                 move the clients there, and replace this cluster by an empty one. To delete it there for good, use \
+                 --accept-old-data here"
+            ),
+        })
     }
 
     pub(super) async fn remember_limits(&self, other: Pair, theirs: &[Limit]) -> Result<(), String> {

@@ -6,7 +6,6 @@ use super::limits::KnownLimits;
 use super::{Outcome, refused};
 use ringwork_core::cluster::metadata::{At, Metadata, Namespace, NamespaceName};
 use ringwork_core::ids::ClusterId;
-use ringwork_core::replication::directory::Directory;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -114,14 +113,6 @@ pub(super) fn writes_at_target(metadata: &Metadata, target: Pair) -> Option<OwnW
     versions(metadata, &format!("target-writes/{target}")).reduce(OwnWrites::join)
 }
 
-/// Whether the target of a link has taken the module over. This cluster then must not delete more than it is asked to.
-pub fn is_taken_over(metadata: &Metadata, module: &'static str) -> bool {
-    let directory = Directory::of(metadata);
-    let mut targets = directory.links.values().filter_map(|link| link.target);
-    targets
-        .any(|target| writes_at_target(metadata, Pair(target, module)).is_some_and(|its| its.is_taken_over))
-}
-
 pub(super) fn limits(metadata: &Metadata, other: Pair) -> KnownLimits {
     versions::<KnownLimits>(metadata, &format!("limits/{other}"))
         .max_by_key(|its| its.stricter.len())
@@ -190,6 +181,10 @@ impl<'a> Notes<'a> {
     pub(super) fn admit(&mut self, source: Pair, now_ms: u64, first: Option<Received>) -> Outcome<()> {
         if own_writes(self.metadata, source).is_some_and(|own| !own.is_taken_over) {
             self.forget_own_writes(source);
+        }
+        let known = limits(self.metadata, source);
+        if !known.stricter.is_empty() {
+            self.set_limits(source, &KnownLimits { accepted: known.stricter.clone(), ..known })?;
         }
         match first {
             Some(first) if received(self.metadata, source).is_none() => self.note_received(source, first)?,

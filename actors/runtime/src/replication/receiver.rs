@@ -198,9 +198,6 @@ impl Replication {
             )?;
 
             notes.set_writes_at_target(pair, None)?;
-            if directory.link_to(pair.0, pair.1).is_none() {
-                notes.forget_stricter_limits(pair)?;
-            }
 
             // The source brings what this cluster has lost, and says how far it has got.
             let comes_back = |module: &String| directory.sources.contains(&(pair.0, module.clone()));

@@ -6,12 +6,40 @@ use super::notes::{self, Notes, Pair, Received};
 use super::peer::Peer;
 use super::progress::Goal;
 use super::protocol::{Head, Operation, Row, from_json, from_json_row, json_row, to_json};
+use super::sources::OWN_WRITES_EVERY;
 use super::status::Awaited;
 use super::{Outcome, Replication, refused};
+use crate::context::node_core::NodeCore;
+use futures_util::future::join_all;
 use ringwork_core::cluster::metadata::features::LINK_CHECKS;
 use ringwork_core::ids::ClusterId;
 use ringwork_core::replication::directory::{Directory, Link, LinkedModule};
 use std::sync::Arc;
+use std::time::Duration;
+
+/// A sender makes contact every five seconds.
+const CONTACT_LASTS: Duration = Duration::from_secs(7);
+
+/// Whether all items of a removed definition may be deleted. Not if a standby has taken the module over, because the
+/// link would delete them there. `None` until all standbys have been heard.
+pub fn may_delete_all(node: &NodeCore, module: &'static str) -> Option<bool> {
+    let directory = node.link_directory();
+    let mut are_heard = true;
+    for link in directory.links.values().filter(|link| link.modules.contains_key(module)) {
+        let is_standby = |target: &ClusterId| !directory.sources.contains(&(*target, module.to_owned()));
+        let Some(target) = link.target.filter(is_standby) else { continue };
+
+        // The note is stored before the contact counts.
+        let heard_at = node.modules.links.of(module, |links| links.contacts.get(&target).copied());
+        are_heard &= !link.is_paused && heard_at.is_some_and(|at| node.clock.moment() < at + CONTACT_LASTS);
+        if notes::writes_at_target(&node.metadata.current(), Pair(target, module))
+            .is_some_and(|its| its.is_taken_over)
+        {
+            return Some(false);
+        }
+    }
+    are_heard.then_some(true)
+}
 
 /// Notes that this cluster lacks writes that the target of a link has. Returns whether a link back can bring some.
 fn note_going_back(directory: &Directory, notes: &mut Notes<'_>, name: &str) -> Outcome<bool> {
@@ -145,6 +173,9 @@ impl Replication {
     ) -> Outcome<Awaited> {
         let directory = self.directory().map_err(refused)?;
         if is_both_ways {
+            if id.is_none() {
+                self.ask_standbys(&directory).await;
+            }
             self.check_may_recover(&directory, modules).map_err(refused)?;
         }
 
@@ -179,6 +210,19 @@ impl Replication {
             }
         }
         Ok(awaited)
+    }
+
+    /// Learns whether the standbys that answer have writes of their own.
+    async fn ask_standbys(&self, directory: &Directory) {
+        let is_standby = |pair: &Pair| !directory.sources.contains(&(pair.0, pair.1.to_owned()));
+        let links = Vec::from_iter(
+            directory.links.iter().filter(|(_, link)| self.pairs_of(link).iter().any(is_standby)),
+        );
+        if !links.is_empty() {
+            // They need this long to note a first write.
+            tokio::time::sleep(OWN_WRITES_EVERY * 3 / 2).await;
+            join_all(links.into_iter().map(|(name, link)| self.tell_target(name, link))).await;
+        }
     }
 
     /// A recovery must not be made in a cluster whose writes do not reach the clients of the other one, or in one that

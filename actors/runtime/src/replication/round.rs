@@ -326,14 +326,7 @@ impl Sender {
             };
             self.service.tell(group.assignment.partition, LinkTask::Confirm(confirmation));
 
-            self.progress(|feed| {
-                feed.activity.differences += remainder.differences;
-                if !group.comparison.runs() && group.compares_for > 0 {
-                    let known = feed.groups.entry(group.name.group).or_default();
-                    known.compared_for = std::mem::take(&mut group.compares_for);
-                    known.differences = group.differences;
-                }
-            });
+            self.progress(|feed| feed.activity.differences += remainder.differences);
         }
         self.reach(group, remainder.milestone);
     }

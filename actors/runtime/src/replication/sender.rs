@@ -404,12 +404,17 @@ impl Sender {
     }
 
     /// Records that the target has all keys that were marked.
-    pub(super) fn reach(&self, group: &Group, milestone: Option<Milestone>) {
+    pub(super) fn reach(&self, group: &mut Group, milestone: Option<Milestone>) {
         let is_copying = group.comparison.is_copying();
         let milestone =
             milestone.filter(|_| !is_copying && self.is_current(group) && !self.has_leftovers(group));
+        let is_compared = group.compares_for > 0 && !group.comparison.runs() && !self.has_leftovers(group);
         self.progress(|feed| {
             let known = feed.groups.entry(group.name.group).or_default();
+            if is_compared {
+                known.compared_for = std::mem::take(&mut group.compares_for);
+                known.differences = group.differences;
+            }
             known.is_copying = is_copying;
             if let Some(milestone) = milestone {
                 known.through_ms = milestone.through_ms;

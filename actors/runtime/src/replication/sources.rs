@@ -23,7 +23,7 @@ use std::time::Duration;
 /// A source makes contact every five seconds.
 const SILENT_AFTER_MS: u64 = 15_000;
 const USUAL_LAG_MS_MAX: u64 = 30_000;
-const OWN_WRITES_EVERY: Duration = Duration::from_secs(1);
+pub(super) const OWN_WRITES_EVERY: Duration = Duration::from_secs(1);
 const WARNING_CHARS_MAX: usize = 300;
 
 /// What one node has heard of a source since its start: when, and the reports.
@@ -90,7 +90,7 @@ impl Replication {
             received: notes::received(&metadata, source),
             limits: self.host.limits(facts.name),
             definitions: self.digest_of_definitions(facts.name),
-            stricter_limits: notes::limits(&metadata, source).stricter,
+            stricter_limits: notes::limits(&metadata, source).losses(),
             own_writes: notes::own_writes(&metadata, source),
             ..checked
         })
@@ -152,6 +152,15 @@ impl Replication {
         facts: ModuleFacts,
         mut report: Received,
     ) -> Result<(), String> {
+        // A link of an earlier release has no receipts for what it has sent. So it has to compare all items once.
+        if notes::received(&self.node.metadata.current(), source).is_none() {
+            catch_up(&self.node).await;
+        }
+        if notes::received(&self.node.metadata.current(), source).is_none() {
+            let begun_ms = report.begun_ms.saturating_add(1);
+            report = Received { begun_ms, is_complete: false, partitions_complete: 0, ..report };
+        }
+
         report.heard_ms = self.node.clock.wall_ms();
         report.warnings.truncate(WARNINGS_MAX);
         report.warnings.iter_mut().for_each(|line| *line = line.chars().take(WARNING_CHARS_MAX).collect());
@@ -286,7 +295,7 @@ impl Replication {
 
         let Received { partitions, partitions_complete, is_complete, mut warnings, .. } =
             received.unwrap_or_default();
-        warnings.extend(notes::limits(&metadata, source).stricter.iter().map(Limit::loss_at_target));
+        warnings.extend(notes::limits(&metadata, source).losses().iter().map(Limit::loss_at_target));
         warnings.sort();
         warnings.dedup();
 

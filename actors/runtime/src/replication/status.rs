@@ -216,7 +216,7 @@ impl Replication {
                 ),
                 None => (
                     "the receiver may have items that it lacks",
-                    "Empty the receiver's copy, and add the stream anew",
+                    "Remove the stream, empty the receiver's copy, and add it again",
                 ),
             };
             all.push(format!(
@@ -230,7 +230,7 @@ impl Replication {
         if !written.is_empty() {
             let modules = Vec::from_iter(written.iter().map(|target| target.1)).join(", ");
             all.push(format!(
-                "the target serves {modules} itself, and this cluster lacks its writes. Add a link from there to here"
+                "the target is in use for {modules}, and this cluster lacks its writes. Add a link from there to here"
             ));
         }
 

@@ -367,8 +367,8 @@ async fn take_jobs(
         }
         if progress.elapsed() >= timeout {
             return Err(CliError::Failed(format!(
-                "the cluster {holder} has not handed the jobs over yet; it does when all its nodes are up and its link \
-                 has sent everything. If it is off, use --force"
+                "the cluster {holder} has not handed the jobs over yet; it does when all its nodes are up and its \
+                 link, which must not be paused, has sent everything. If it is off, use --force"
             )));
         }
 
@@ -379,7 +379,7 @@ async fn take_jobs(
 
     drop(progress);
     let status: ReplicationStatus = understood(&answer, client.url())?;
-    let sources = screen::sources(&status).into_iter().filter(|_| force);
+    let sources = screen::sources(&status).into_iter().filter(|source| force || source.is_problem.is_some());
     node.warn(sources.map(|source| source.completeness), output)?;
     node.warn(status.received.values().flat_map(BTreeMap::values).flat_map(|its| &its.warnings), output)?;
     write_line(

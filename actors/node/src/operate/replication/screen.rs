@@ -35,7 +35,7 @@ fn warnings(link: &LinkStatus) -> Vec<String> {
 /// What this cluster has of a source, for those of its modules that are in the same state.
 pub(super) struct Source {
     /// `None` if all is well, otherwise whether it needs action now.
-    is_problem: Option<bool>,
+    pub(super) is_problem: Option<bool>,
     pub(super) completeness: String,
 }
 
@@ -88,7 +88,7 @@ fn warnings_of_sources(status: &ReplicationStatus) -> Vec<String> {
         let written = Vec::from_iter(written.map(|(module, _)| module.as_str())).join(", ");
         if let Some(ms) = modules.values().filter_map(|its| its.own_writes_for_ms).max() {
             all.push(format!(
-                "this cluster has served {written} itself for {}, and the cluster {cluster} does not get its writes. \
+                "this cluster has been in use for {written} for {}, and the cluster {cluster} does not get its writes. \
                  Add a link to that one; or if it is lost, run 'ringwork replication remove {cluster}'",
                 span(ms)
             ));
