@@ -102,11 +102,17 @@ impl SearchNode {
 pub(super) async fn sweep(calls: Calls) {
     let core = calls.core().node.clone();
     let mut metadata = core.metadata.subscribe();
+    let mut waits_until = core.clock.moment();
     while !core.is_stopping() {
         let deleted = directory::deleted(&core.metadata.current());
         let mut pause = SWEEP_EVERY;
         for prefix in deleted.into_iter().filter(|_| searching::nodes(&core).first() == Some(&core.id)) {
-            let Some(may_delete) = may_delete_all(&core, SERVICE) else {
+            // A contact from just before a pause must not count after it, so a link has to work for a while.
+            let (verdict, now) = (may_delete_all(&core, SERVICE), core.clock.moment());
+            if verdict.is_none() {
+                waits_until = now + SWEEP_EVERY;
+            }
+            let Some(may_delete) = verdict.filter(|may_delete| !may_delete || now >= waits_until) else {
                 pause = STANDBY_ASKED_EVERY;
                 break;
             };
