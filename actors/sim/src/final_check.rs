@@ -110,12 +110,14 @@ impl World {
         if !planted(Mutant::NoReadRepair) {
             violations.extend(self.convergence().await);
         }
-        let until = self.now() + WITHIN;
         self.last_look_at_own().await;
         self.clone().ask_everybody(2).await;
         if let Some(workload) = self.around.service.clients() {
             workload.check(self).await;
         }
+
+        // A workload's check can take long, and links change the metadata all the time.
+        let until = self.now() + WITHIN;
         violations.extend(self.look(invariants));
         loop {
             let mut end = End::default();
