@@ -416,7 +416,7 @@ def move(drill: Drill) -> None:
 
     add = ["replication", "add", "new", new.url(1), "--authority"]
     old.refuses("certificate", *add, old.authority, "--token-file", str(new.token_file))
-    old.refuses("check the token", *add, new.authority, "--token-file", str(old.token_file))
+    old.refuses("the token in --token-file is wrong", *add, new.authority, "--token-file", str(old.token_file))
 
     with load(clients, may_retry=False):
         drill.pause()

@@ -164,6 +164,15 @@ tests:
 
   - interval: 1m
     input_series:
+      - {series: 'ringwork_replication_source_lag_seconds{job="well"}', values: 65x600}
+      - {series: 'ringwork_replication_source_lag_seconds{job="ill"}', values: 0+60x600}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 7h
+        exp_samples: [{labels: '{alertname="RingworkStandbyLags", job="ill"}', value: 1}]
+
+  - interval: 1m
+    input_series:
       - {series: 'ringwork_quarantined_calls{job="ill", module="rooms", key="a", method="say"}', values: 1x600}
     promql_expr_test:
       - expr: *firing
