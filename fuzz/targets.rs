@@ -26,7 +26,8 @@ pub(crate) type Target = fn(&[u8]);
 
 /// All targets.
 #[allow(dead_code)] // each program of the fuzzer uses one of them
-pub(crate) const ALL: [(&str, Target); 6] = [
+pub(crate) const ALL: [(&str, Target); 7] = [
+    ("documents", documents),
     ("erlang", erlang),
     ("node_messages", node_messages),
     ("protobuf", protobuf),
@@ -166,4 +167,10 @@ pub(crate) fn protobuf(data: &[u8]) {
 /// What Riak's Erlang client sends as a MapReduce job, after the byte with the version.
 pub(crate) fn erlang(data: &[u8]) {
     fuzzing::read_erlang(&[b"\x83", data].concat());
+}
+
+/// Files with documents for search: CSV in several dialects, JSON, XML and javabin.
+pub(crate) fn documents(data: &[u8]) {
+    let Some((kind, bytes)) = data.split_first() else { return };
+    fuzzing::read_documents(*kind, bytes);
 }

@@ -1,13 +1,16 @@
 """Uses the commands that need a terminal in a pseudo-terminal, and looks at the screen that an emulator shows."""
 
+import json
 import os
 import random
 import select
+import signal
 import socket
 import subprocess
 import sys
 import tempfile
 import termios
+import threading
 import time
 from contextlib import ExitStack, suppress
 
@@ -104,6 +107,24 @@ def chat_outlasts_its_node(own, other):
     assert texts == ["earlier", "meanwhile", "hello", "again"], texts
 
 
+def chat_takes_what_is_typed(node):
+    terminal = Terminal(node, "chat", "open", "bea", rows=24, columns=200)
+    terminal.wait_for(">")
+    long = "word " * 1000
+    left, up, delete = "\x1b[D", "\x1b[A", "\x7f"
+    typed = [f"grün{delete * 2}ün\t!", f"ac{left}b", f"{up}d", long + "1", long + "2", "\x1b[200~two\rlines\x1b[201~", "END"]
+    typist = threading.Thread(target=terminal.type, args=["\r".join(typed) + "\r"], daemon=True)
+    typist.start()
+    terminal.wait_for("  END")
+    terminal.type("\x03")
+    assert terminal.process.wait(60) == -signal.SIGINT
+    assert termios.tcgetattr(terminal.outside)[3] & termios.ECHO, "the terminal is as it was"
+
+    lines = node.run("chat", "get", "bea", "--json").splitlines()
+    texts = [message["text"] for line in lines for message in json.loads(line).get("messages", [json.loads(line)])]
+    assert texts == ["grün\t!", "abc", "abcd", long + "1", long + "2", "two\nlines", "END"], [text[-20:] for text in texts]
+
+
 def chat_reports_an_unsent_line(nodes):
     terminal = Terminal(nodes[0], "chat", "open", "ann", rows=40, columns=200)
     terminal.wait_for("again")
@@ -125,6 +146,7 @@ with tempfile.TemporaryDirectory() as directory, cleanup:
 
     status_fits(first)
     rollback_asks(first, f"{directory}/backups")
+    chat_takes_what_is_typed(first)
     chat_outlasts_its_node(*others)
     chat_reports_an_unsent_line([first, *others])
     print("the commands work in a terminal")

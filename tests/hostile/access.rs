@@ -320,6 +320,12 @@ fn key_named_stream_is_refused_like_others() {
             status == 503
         })
         .await;
+
+        // A browser follows any route of a module again only after 200.
+        let browser = [("accept", "text/event-stream"), ("cache-control", "no-cache")];
+        crate::stream::assert_retry_later(
+            &ask(server.address, &browser, "GET /auctions/lamp", Value::Null).await,
+        );
     });
 }
 

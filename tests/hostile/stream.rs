@@ -3,6 +3,7 @@
 use crate::client::{Answer, Connection, request};
 use crate::server::{TestServer, eventually, run, settings, within};
 use ringwork::runtime::node::NodeLimits;
+use ringwork::settings::{Override, Settings, Sources};
 use serde_json::Value;
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -35,6 +36,7 @@ impl Events {
         connection.write(&request("GET", &format!("/chat/users/{user}/stream"), &headers, b"")).await;
         let head = within("a stream's head", connection.head()).await.expect("a head");
         assert_eq!((head.status, head.header("content-type")), (200, Some("text/event-stream")));
+        assert_eq!(head.header("x-accel-buffering"), Some("no"));
         Self { connection, text: String::new(), begins: None }
     }
 
@@ -47,8 +49,9 @@ impl Events {
         loop {
             while let Some(end) = self.text.find("\n\n") {
                 let block: String = self.text.drain(..end + 2).collect();
-                if let Some(begins) = greeting(block.trim_end_matches('\n')) {
-                    assert_eq!(self.begins.replace(begins), None, "a stream begins once");
+                // A later one follows a late message.
+                if let Some(position) = greeting(block.trim_end_matches('\n')) {
+                    self.begins.get_or_insert(position);
                     continue;
                 }
                 if let Some(event) = parse(block.trim_end_matches('\n')) {
@@ -283,5 +286,48 @@ fn streams_beyond_the_limit_are_refused_and_open_ones_continue() {
             assert_eq!(stream.next().await.expect("an event").text(), "hello");
         }
         server.assert_unharmed().await;
+    });
+}
+
+#[test]
+fn a_closed_stream_frees_its_place() {
+    run(async {
+        let limit = Override::from_assignment("http.streams_max=2").unwrap();
+        let mut limited =
+            Settings::load(&Sources { overrides: vec![limit], ..Sources::default() }).unwrap().settings;
+        (limited.http, limited.cluster, limited.store) =
+            (settings().http, settings().cluster, settings().store);
+        let server = TestServer::start(limited);
+
+        let _open = Events::open(server.address, "stays", None).await;
+        for _ in 0..50 {
+            let mut visitor = Events::open(server.address, "visited", None).await;
+            assert!(visitor.connection.chunk().await.unwrap().unwrap().starts_with(b"id: "));
+            let one_more = request("GET", "/chat/users/visited/stream", &[], b"");
+            assert_retry_later(
+                &Connection::open(server.address).await.exchange(&one_more, false).await.unwrap(),
+            );
+
+            // The node ends the stream without another word.
+            visitor.connection.end().await;
+            assert!(within("the end", visitor.connection.chunk()).await.unwrap().is_none());
+        }
+    });
+}
+
+#[test]
+fn a_message_from_just_before_comes_first() {
+    run(async {
+        let server = TestServer::start(settings());
+        let mut client = Connection::open(server.address).await;
+        assert_eq!(client.send("prompt", "before").await.status, 201);
+        let mut stream = Events::open(server.address, "prompt", None).await;
+        assert_eq!(client.send("prompt", "live").await.status, 201);
+
+        // On a slow machine the stream may begin after the first message.
+        let events = stream.through("live").await;
+        let before = client.get("/chat/users/prompt/messages").await.json()["messages"][0]["id"].clone();
+        let is_due = before.as_str() > stream.begins.as_deref();
+        assert_eq!(texts(&events), &["before", "live"][usize::from(!is_due)..]);
     });
 }

@@ -235,6 +235,7 @@ fn when_a_node_dies_the_others_keep_serving_and_the_printed_command_restarts_it(
 
     let mut lines = BufReader::new(&mut dev.errors).lines().map(Result::unwrap);
     let command = lines.find(|line| line.contains("ringwork start --name n3 ")).unwrap();
+    assert!(command.contains("kv.pb_address=") && command.contains("http.workers="), "{command}");
     let sent = ask(dev.node, "POST", "/chat/users/ann/messages", &[], r#"{"text": "without n3"}"#).unwrap();
     assert_eq!(sent.status, 201, "{}", sent.body);
 

@@ -9,7 +9,10 @@ use rand::{RngExt, SeedableRng};
 const INPUTS: u64 = 20_000;
 
 /// The seed inputs.
-const SAMPLES: [&[u8]; 17] = [
+const SAMPLES: [&[u8]; 20] = [
+    b"\x00id, a_dt,b_i\r\n1, \"2026-12-31 23:59:59 +0100\",7\n\"a\"\"\nb\",NOW/DAY-1MONTH,\n",
+    b"\x02id,a\n1,\"x\\u00e9,\\\"y\"\n2,a\\,b\\N\n",
+    b"\x04{\"add\":{\"doc\":{\"id\":1.10,\"n_l\":{\"inc\":89014103211118510720}}},\"delete\":[1e400]}",
     b"l\0\0\0\x02h\x02w\x06inputsm\0\0\0\x01bh\x02w\x05queryl\0\0\0\x01h\x04w\x04linkw\x01_k\0\x01tw\x04truejj",
     b"\x0b\x0a\x01b\x12\x01k\x22\x11\x0a\x01v\x52\x0a\x0a\x05n_int\x12\x015\x32\x00",
     b"\x52\x0a\x01b\x2a\x0f\x1a\x0d\x12\x0b\x0a\x05\x0a\x01m\x10\x05\x32\x02\x0a\x00",

@@ -23,7 +23,7 @@ function addMessage({ id, text, from, sent_at: sentAt }) {
 }
 
 /**
- * Follows a log until the connection ends. `EventSource` cannot send a login.
+ * Follows a log until the connection ends. `EventSource` cannot send a password.
  * @param {string} path @param {AbortSignal} signal
  */
 async function followChat(path, signal) {

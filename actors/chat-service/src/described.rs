@@ -74,7 +74,7 @@ ringwork_node::declare!(Described(|api| {
     api.route("GET /chat/users/{user}/stream", "Follows the messages, as server-sent events")
         .query("after", id(), "The id after which the stream starts")
         .header("Last-Event-ID", id(), "The same")
-        .answers_with(200, Some("text/event-stream"));
+        .answers_with_events();
     api.route("GET /chat/users", "Lists the users that have messages")
         .query("prefix", text(0, USER_BYTES_MAX), "Only names that begin with it")
         .query("after", text(0, USER_BYTES_MAX), "A user, or next of an earlier page")

@@ -74,6 +74,7 @@ fn deletion(copies: &[Bytes]) -> Result<Option<Value>, String> {
 
 fn request(line: Value) -> Result<ImportRequest, String> {
     let Line { user, id, text, from } = serde_json::from_value(line).map_err(|error| error.to_string())?;
+    ringwork_chat::limits::validate_user(&user).map_err(|error| error.to_string())?;
     let id = id.map(|id| id.parse::<MessageId>()).transpose().map_err(|error| format!("id: {error}"))?;
 
     let key = id.map(IdempotencyKey::text_for);

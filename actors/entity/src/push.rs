@@ -11,13 +11,14 @@ use actix_web::{HttpRequest, HttpResponse};
 use futures_util::{Stream, StreamExt, stream};
 use ringwork_node::front::input::{self, Query};
 use ringwork_node::front::{AppState, Problem, event_stream};
-use std::convert::Infallible;
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio_util::codec::{Decoder, Encoder};
 
 /// It also shows that a client has gone.
-const KEEP_ALIVE: Duration = Duration::from_secs(5);
+const PING_EVERY: Duration = Duration::from_secs(5);
+/// How soon a browser connects again.
+const RETRY_DELAY: Duration = Duration::from_millis(500);
 /// Clients only send pings and the end.
 const RECEIVED_BYTES_MAX: usize = 4096;
 
@@ -27,41 +28,30 @@ enum Pushed {
     Event(Event),
     /// The events up to this id are skipped.
     Behind(u64),
-    KeepAlive,
     End(String),
 }
 
-fn pushed(follower: Follower, closing: watch::Receiver<bool>) -> impl Stream<Item = Pushed> {
+fn pushed(follower: Follower) -> impl Stream<Item = Pushed> {
     let start = stream::iter([Pushed::Start(follower.last_id())]);
-    start.chain(stream::unfold(Some((follower, closing)), async |state| {
-        let (mut follower, mut closing) = state?;
-        let next = tokio::select! {
-            biased;
-            _ = closing.wait_for(|is_closing| *is_closing) => Pushed::End("the node stops".to_owned()),
-            next = tokio::time::timeout(KEEP_ALIVE, follower.next()) => match next {
-                Ok(Ok(event)) => Pushed::Event(event),
-                Ok(Err(EntityError::Behind { newest })) => Pushed::Behind(newest),
-                // Another node may reach the majority.
-                Ok(Err(error)) => Pushed::End(error.to_string()),
-                Err(_) => Pushed::KeepAlive,
-            },
-        };
-        let goes_on = !matches!(next, Pushed::End(_));
-        Some((next, goes_on.then_some((follower, closing))))
+    start.chain(stream::unfold(Some(follower), async |follower| {
+        let mut follower = follower?;
+        Some(match follower.next().await {
+            Ok(event) => (Pushed::Event(event), Some(follower)),
+            Err(EntityError::Behind { newest }) => (Pushed::Behind(newest), Some(follower)),
+            // Another node may reach the majority.
+            Err(error) => (Pushed::End(error.to_string()), None),
+        })
     }))
 }
 
-fn server_sent(pushed: Pushed) -> Result<Bytes, Infallible> {
-    Ok(Bytes::from(match pushed {
-        Pushed::Start(id) => format!("retry: 500\nevent: start\nid: {id}\ndata: {id}\n\n"),
-        // Raw JSON can have line ends between its tokens.
-        Pushed::Event(Event { id, json }) => {
-            format!("id: {id}\ndata: {}\n\n", json.replace(['\n', '\r'], " "))
-        }
-        Pushed::Behind(id) => format!("event: behind\nid: {id}\ndata: {id}\n\n"),
-        Pushed::KeepAlive => ":\n\n".to_owned(),
-        Pushed::End(why) => format!(": {why:?}\n\n"),
-    }))
+fn server_sent(pushed: Pushed) -> event_stream::Event {
+    let block = event_stream::Event::default();
+    match pushed {
+        Pushed::Start(id) => block.retry(RETRY_DELAY).kind("start").id(id).json(id.to_string().as_bytes()),
+        Pushed::Event(Event { id, json }) => block.id(id).json(json.as_bytes()),
+        Pushed::Behind(id) => block.kind("behind").id(id).json(id.to_string().as_bytes()),
+        Pushed::End(why) => block.comment(&why),
+    }
 }
 
 fn close(code: CloseCode, why: &str) -> Message {
@@ -75,7 +65,6 @@ fn socket_message(pushed: Pushed) -> Message {
             format!(r#"{{"event":"message","id":{id},"data":{json}}}"#).into()
         }
         Pushed::Behind(id) => format!(r#"{{"event":"behind","id":{id}}}"#).into(),
-        Pushed::KeepAlive => return Message::Ping(Bytes::new()),
         Pushed::End(why) => return close(CloseCode::Again, &why),
     })
 }
@@ -99,19 +88,22 @@ async fn answer(payload: &mut Payload, received: &mut BytesMut) -> Message {
 fn frames(
     pushed: impl Stream<Item = Pushed>,
     payload: Payload,
+    closing: watch::Receiver<bool>,
 ) -> impl Stream<Item = Result<Bytes, ws::ProtocolError>> {
-    stream::unfold(Some((Box::pin(pushed), payload, BytesMut::new())), async |state| {
-        let (mut pushed, mut payload, mut received) = state?;
+    stream::unfold(Some((Box::pin(pushed), payload, BytesMut::new(), closing)), async |state| {
+        let (mut pushed, mut payload, mut received, mut closing) = state?;
         let message = tokio::select! {
             biased;
             answer = answer(&mut payload, &mut received) => answer,
+            _ = closing.wait_for(|is_closing| *is_closing) => close(CloseCode::Again, "the node stops"),
             next = pushed.next() => socket_message(next?),
+            () = tokio::time::sleep(PING_EVERY) => Message::Ping(Bytes::new()),
         };
 
         let goes_on = !matches!(message, Message::Close(_));
         let mut frame = BytesMut::new();
         let encoded = Codec::new().encode(message, &mut frame).map(|()| frame.freeze());
-        Some((encoded, goes_on.then_some((pushed, payload, received))))
+        Some((encoded, goes_on.then_some((pushed, payload, received, closing))))
     })
 }
 
@@ -133,19 +125,14 @@ pub(crate) async fn follow(
         input::same_origin(&request)?;
         let mut response = ws::handshake(request.head())
             .map_err(|error| Problem::bad_request("bad-header", error.to_string()))?;
-        let frames = frames(pushed(follower.await?, state.closing.clone()), payload);
+        let frames = frames(pushed(follower.await?), payload, state.closing.clone());
         return Ok(HttpResponse::from(response.body(BodyStream::new(frames))).map_into_boxed_body());
     }
 
-    let pushed = match follower.await {
-        // A browser would not try again after 503.
-        Err(error @ EntityError::Refused(_)) => {
-            return Ok(event_stream::put_off(&Problem::from(error).of_a_read()));
-        }
-        follower => pushed(follower?, state.closing.clone()),
-    };
-    Ok(HttpResponse::Ok()
-        .content_type("text/event-stream")
-        .insert_header(("cache-control", "no-store"))
-        .streaming(pushed.map(server_sent)))
+    match follower.await.map_err(|error| Problem::from(error).of_a_read()) {
+        Ok(follower) => Ok(event_stream::respond(&request, pushed(follower).map(server_sent))),
+        // A browser would not try again after such a status.
+        Err(problem) if matches!(problem.status().as_u16(), 503 | 504) => Ok(event_stream::put_off(&problem)),
+        Err(problem) => Err(problem),
+    }
 }

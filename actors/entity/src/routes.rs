@@ -268,7 +268,7 @@ pub fn describe<E: Hosted>(api: &mut Api) {
         )
         .query("after", number(0, u64::MAX), "The id of the last event that the client has")
         .header("Last-Event-ID", number(0, u64::MAX), "The same, and it takes precedence")
-        .answers_with(200, Some("text/event-stream"));
+        .answers_with_events();
     }
 }
 

@@ -101,10 +101,16 @@ impl Data {
             Self::Binary { base64 } => STANDARD.decode(base64).map_err(|error| format!("base64: {error}")),
         }
     }
+}
 
-    fn in_path(self) -> Result<String, String> {
-        self.bytes().map(|bytes| encode(&bytes))
-    }
+/// The path of an object, with `route` before its key. A wrong name is refused here: without a key, the path would be
+/// that of another route.
+fn path_of(bucket_type: Option<&str>, bucket: Data, route: &str, key: Data) -> Result<String, String> {
+    let (bucket, key) = (bucket.bytes()?, key.bytes()?);
+    ObjectName::new(bucket_type.unwrap_or(DEFAULT_TYPE), &bucket, &key).map_err(|error| error.to_string())?;
+
+    let typed = bucket_type.map(|named| format!("/types/{}", encode(named.as_bytes()))).unwrap_or_default();
+    Ok(format!("{typed}/buckets/{}/{route}/{}", encode(&bucket), encode(&key)))
 }
 
 /// One value. An object with siblings has a line for each.
@@ -228,8 +234,8 @@ fn split(value: datatype::Value, path_bytes: usize) -> Vec<datatype::Value> {
 
 fn update_request(line: Value) -> Result<ImportRequest, String> {
     let line: UpdateLine = serde_json::from_value(line).map_err(|error| error.to_string())?;
-    let (of, body) = (encode(line.bucket_type.as_bytes()), line.update.to_string());
-    let path = format!("/types/{of}/buckets/{}/datatypes/{}", line.bucket.in_path()?, line.key.in_path()?);
+    let path = path_of(Some(&line.bucket_type), line.bucket, "datatypes", line.key)?;
+    let body = line.update.to_string();
 
     // A second import must not add to the counters of a map again.
     let once = format!("import-{:x}", OperationKey::of(&body).bits());
@@ -328,10 +334,7 @@ fn request(line: Value) -> Result<ImportRequest, String> {
     let mut operation = line.clone();
     let line: Line = serde_json::from_value(line).map_err(|error| error.to_string())?;
     operation["op"] = "put".into();
-    let typed =
-        line.bucket_type.map(|named| format!("/types/{}", encode(named.as_bytes()))).unwrap_or_default();
-    let route =
-        (Method::PUT, format!("{typed}/buckets/{}/keys/{}", line.bucket.in_path()?, line.key.in_path()?));
+    let route = (Method::PUT, path_of(line.bucket_type.as_deref(), line.bucket, "keys", line.key)?);
     let content_type = line.content_type.as_deref().unwrap_or("application/octet-stream");
     let value = line.value.bytes()?;
 
@@ -355,6 +358,16 @@ fn request(line: Value) -> Result<ImportRequest, String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_empty_key_is_named() {
+        for line in [
+            json!({"bucket": "b", "key": "", "value": "v"}),
+            json!({"type": "t", "bucket": "b", "key": "", "update": 1}),
+        ] {
+            assert!(request(line).err().unwrap().contains("key"));
+        }
+    }
 
     #[test]
     fn a_long_value_of_zeros_is_base64() {

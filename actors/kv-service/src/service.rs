@@ -160,10 +160,10 @@ impl Riak {
     }
 }
 
-/// The siblings in the order in which clients get them.
-pub(crate) fn oldest_first(object: &Object) -> impl Iterator<Item = Sibling<'_>> {
+/// The siblings in the order in which clients get them: by the bytes of their values, as in Riak, and then by age.
+pub(crate) fn sorted_siblings(object: &Object) -> impl Iterator<Item = Sibling<'_>> {
     let mut siblings: Vec<_> = object.siblings().collect();
-    siblings.sort_by_key(|sibling| (sibling.content.modified, sibling.dot.counter));
+    siblings.sort_by_key(|sibling| (&*sibling.content.value, sibling.content.modified, sibling.dot.counter));
     siblings.into_iter()
 }
 

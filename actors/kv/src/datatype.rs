@@ -177,10 +177,9 @@ fn extensible<'a>(
     let bytes = only.parts_bytes() + only.value.len() + change.added_bytes(lookup)?;
     let first_bytes = only.part_lengths().next()?;
 
-    // Removals take room until the parts are merged, and each read pays for that.
-    let has_room = bytes <= bytes_max
-        && only.parts().count() < knobs::bound("parts of a set", PARTS_MAX)
-        && (!change.has_removals() || bytes <= 2 * first_bytes);
+    // Removals and repeated additions take room until the parts are merged, and each read pays for that.
+    let has_room = bytes <= bytes_max.min(2 * first_bytes)
+        && only.parts().count() < knobs::bound("parts of a set", PARTS_MAX);
     let is_suited = has_room || lookup == Some(Lookup::Test);
     (is_suited && Datatype::with_entries(only) == Some(change.datatype)).then_some(only)
 }

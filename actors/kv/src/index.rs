@@ -27,6 +27,7 @@ use ringwork_core::module::question::Seen;
 use ringwork_core::module::store::{Direction, Flow, KeyRange};
 use ringwork_core::wire::codec;
 use serde::{Deserialize, Serialize};
+use std::num::IntErrorKind;
 use std::ops::Bound;
 
 /// The index whose terms are the keys.
@@ -107,10 +108,28 @@ fn term_of(index: &str, text: &[u8]) -> Result<IndexTerm, KvInputError> {
         ))),
         Some(number) => Ok(IndexTerm::Integer(number)),
         None => Err(wrong(format!(
-            "{{field_parsing_failed,{{<<{name}>>,<<{}>>}}}}; the terms are whole numbers of 64 bits",
+            "{{field_parsing_failed,{{<<{name}>>,<<{}>>}}}}; the terms are whole numbers",
             quoted(text)
         ))),
     }
+}
+
+/// Riak's integers have any size, so clients use huge ones for an open end. No stored term is that far out.
+fn range_of(index: &str, first: &[u8], last: &[u8]) -> Result<(IndexTerm, IndexTerm), KvInputError> {
+    let nearest = |text: &[u8]| {
+        let text = std::str::from_utf8(text).ok().filter(|_| index.ends_with("_int"))?.trim();
+        let is_number = text.bytes().skip(1).all(|byte| byte.is_ascii_digit());
+        match text.parse::<i64>().err().filter(|_| is_number)?.kind() {
+            IntErrorKind::PosOverflow => Some(i64::MAX),
+            IntErrorKind::NegOverflow => Some(i64::MIN),
+            _ => None,
+        }
+    };
+    let end = |text| nearest(text).map_or_else(|| term_of(index, text), |end| Ok(IndexTerm::Integer(end)));
+
+    let ends = (end(first)?, end(last)?);
+    let is_outside = nearest(first) == Some(i64::MAX) || nearest(last) == Some(i64::MIN);
+    Ok(if is_outside { (IndexTerm::Integer(1), IndexTerm::Integer(0)) } else { ends })
 }
 
 impl IndexQuery {
@@ -131,8 +150,7 @@ impl IndexQuery {
         limits::check_text("the name of an index", index, ENTRY_NAME_BYTES_MAX)?;
 
         let index = index.to_lowercase();
-        let range =
-            if index == BUCKET { None } else { Some((term_of(&index, first)?, term_of(&index, last)?)) };
+        let range = if index == BUCKET { None } else { Some(range_of(&index, first, last)?) };
         let (bucket_type, bucket) = (bucket_type.to_owned(), bucket.into());
         Ok(Self { bucket_type, bucket, index, range, pattern: None, conflicts: Conflicts::Siblings })
     }

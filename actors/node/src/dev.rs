@@ -291,30 +291,10 @@ async fn watch(
             return Err(error);
         }
         let _ = writeln!(errors, "{error}\nthe other nodes keep running; to start {name} again:");
-        if let Some(command) = start_command(arguments, nodes, &name) {
-            let _ = writeln!(errors, "  {command}");
+        if let Some(node) = nodes.iter().find(|node| node.name == name) {
+            let _ = writeln!(errors, "  {}", children::start_command(node, nodes, &arguments.set));
         }
     }
-}
-
-/// The command line that starts one of the nodes manually.
-fn start_command(arguments: &DevArguments, nodes: &[DevNode], name: &str) -> Option<String> {
-    let node = nodes.iter().find(|node| node.name == name)?;
-    // Name this executable, because it may have its own modules.
-    let program = std::env::args().next().unwrap_or_else(|| "ringwork".to_owned());
-    let mut command = format!(
-        "{program} start --name {name} --data-dir {} --http {} --cluster {}",
-        node.directory.display(),
-        node.http,
-        node.cluster
-    );
-    if let Some(other) = nodes.iter().find(|other| other.name != name && other.site == node.site) {
-        command.push_str(&format!(" --join {}", other.cluster));
-    }
-    for setting in &arguments.set {
-        command.push_str(&format!(" --set '{setting}'"));
-    }
-    Some(command)
 }
 
 /// Joins the nodes of each site into one cluster, and prints their URLs.

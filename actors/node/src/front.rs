@@ -18,6 +18,8 @@ pub(crate) mod for_modules;
 pub mod input;
 pub(crate) mod listener;
 mod metric;
+#[doc(hidden)]
+pub mod numbers;
 pub mod openapi;
 mod origins;
 #[doc(hidden)]

@@ -12,6 +12,7 @@ use crate::security::{SECURITY_REQUIRED, Security, TRUSTED_PROXIES};
 use crate::settings::methods::MethodSettings;
 use crate::settings::resources::{MemoryShares, free_bytes_min};
 use crate::settings::scrub::ScrubSettings;
+use crate::settings::streams::StreamSettings;
 use crate::settings::{self, ClusterSettings, Engine, QuorumSetting, Settings};
 use actix_web::dev::ServerHandle;
 use actix_web::{App, web};
@@ -594,6 +595,7 @@ fn node_options(
             vnode_in_flight_max: settings.runtime.vnode_in_flight_max,
             pool_threads: settings.runtime.pool_threads,
             pool_queue_max: settings.runtime.pool_queue_max,
+            watchers_max: settings.section::<StreamSettings>().streams_max,
             ..NodeLimits::default()
         },
         placement,

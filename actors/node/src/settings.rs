@@ -21,6 +21,7 @@ pub mod resources;
 mod schema;
 pub(crate) mod scrub;
 mod sources;
+pub(crate) mod streams;
 mod table;
 mod values;
 

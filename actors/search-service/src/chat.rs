@@ -1,5 +1,7 @@
 //! `GET /chat/search`: searches the messages of one user or of all users, newest first.
 
+mod typed;
+
 use super::SearchNode;
 use super::solr::{directory_problem, problem};
 use super::sources::MESSAGES_INDEX;
@@ -17,6 +19,8 @@ use serde_json::Value;
 
 const LIMIT_DEFAULT: u64 = 50;
 const LIMIT_MAX: u64 = 1000;
+/// The fields of a message. The default schema takes any name for a field.
+const FIELDS: [&str; 5] = ["message", "user_s", "from_s", "sent_at_dt", "id"];
 
 #[derive(serde::Serialize, schemars::JsonSchema)]
 struct FoundMessages {
@@ -63,7 +67,8 @@ async fn found(search: &SearchNode, request: &HttpRequest) -> Result<FoundMessag
     let bad = |why: String| Problem::bad_request("bad-search", why);
     let text = query.get("q").ok_or_else(|| bad("the parameter q has the words to search for".to_owned()))?;
     let limit = query.number("limit", 1, LIMIT_MAX)?.unwrap_or(LIMIT_DEFAULT) as usize;
-    search.cluster.index(MESSAGES_INDEX).map_err(|error| directory_problem(&error))?;
+    let (_, schema) = search.cluster.index(MESSAGES_INDEX).map_err(|error| directory_problem(&error))?;
+    let is_field = |name: &str| FIELDS.contains(&name) || schema.fields().any(|(known, _)| known == name);
     let newest_first = |field: &str| SortBy { field: Some(field.to_owned()), descending: true };
     let sort = vec![newest_first("sent_at_dt"), newest_first("id")];
     let after = match query.get("after").filter(|after| *after != CURSOR_START) {
@@ -78,7 +83,7 @@ async fn found(search: &SearchNode, request: &HttpRequest) -> Result<FoundMessag
         // Objects and documents can be in this index, too, but they are not messages.
         source: Chat::SERVICE.to_owned(),
         index: MESSAGES_INDEX.to_owned(),
-        query: text.to_owned(),
+        query: typed::as_query(text, is_field),
         filters: user.map(|user| format!("user_s:\"{}\"", quoted(user))).into_iter().collect(),
         default_field: Some("message".to_owned()),
         sort: sort.clone(),

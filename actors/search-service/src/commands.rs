@@ -2,7 +2,7 @@
 //! the clients of Solr and Riak speak.
 
 mod add;
-mod files;
+pub(crate) mod files;
 
 use super::schema_text::{UPLOAD_BYTES_MAX, with_files};
 use awc::http::Method;
@@ -196,6 +196,10 @@ fn checked(client: &NodeClient, answer: Answer) -> Result<Value, CliError> {
     }
 }
 
+fn warning_in(answer: &Value) -> Option<String> {
+    answer["responseHeader"]["warning"].as_str().map(str::to_owned)
+}
+
 /// Runs a verb.
 pub async fn run(arguments: SearchArguments, output: &mut dyn Write) -> Result<(), CliError> {
     match arguments.command {
@@ -204,7 +208,7 @@ pub async fn run(arguments: SearchArguments, output: &mut dyn Write) -> Result<(
         SearchCommand::Delete(DeleteArguments { index, ids, query, node }) => {
             let command = query
                 .map_or_else(|| json!({ "delete": ids }), |query| json!({ "delete": { "query": query } }));
-            change(&node, &index, command.to_string(), "application/json", output).await
+            change(&node, &index, command.to_string(), None, output).await
         }
         SearchCommand::Index(command) => indexes(command, output).await,
         SearchCommand::Schema(command) => schemas(command, output).await,
@@ -235,15 +239,16 @@ async fn change(
     node: &NodeArguments,
     index: &str,
     body: String,
-    kind: &str,
+    earlier_warning: Option<String>,
     output: &mut dyn Write,
 ) -> Result<(), CliError> {
     let client = node.client()?;
     let path = format!("/solr/{}/update?commit=true", percent_encode(index));
-    let headers = [("content-type", kind)];
+    let headers = [("content-type", "application/json")];
     let answer =
         checked(&client, client.request_with(Method::POST, &path, &headers, Some(body.into())).await?)?;
-    match (answer["responseHeader"]["warning"].as_str(), node.json) {
+    let warnings = earlier_warning.into_iter().chain(warning_in(&answer));
+    match (warnings.reduce(|first, second| format!("{first}; {second}")).as_deref(), node.json) {
         (Some(warning), true) => write_line(output, &json_line(&json!({ "done": true, "warning": warning }))),
         (Some(warning), false) => write_line(output, &format!("warning: {}", printable(warning))),
         (None, true) => write_line(output, &json_line(&json!({ "done": true }))),

@@ -148,6 +148,11 @@ async fn delete_all(calls: &Calls, prefix: &str) -> Result<usize, Problem> {
             return Ok(deleted);
         }
 
+        // A standby may have taken over meanwhile. The link would delete its documents, too.
+        if may_delete_all(&calls.core().node, SERVICE) != Some(true) {
+            return Err(Problem::unknown("a standby is not heard, or has taken over"));
+        }
+
         page.retain(|document| document.key.starts_with(prefix));
         let Some(last) = page.last() else { return Ok(deleted) };
 

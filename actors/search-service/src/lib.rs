@@ -23,6 +23,8 @@ mod writing;
 pub use searching::Searcher;
 #[doc(hidden)]
 pub use solr::flat::FlatPage;
+#[doc(hidden)]
+pub use {commands::files::read_file, solr::read_update};
 
 use actix_web::http::Method;
 use actix_web::web;

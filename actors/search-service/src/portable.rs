@@ -29,7 +29,7 @@ declare!(
     .recovered_by(|part| recovery::begin(OfIndex::new(part.goal, &part.prefix), part.saved))
     .renewed_by(renewed)
 );
-declare!(Portable::new("search", exporter, request).with_deletions(deletion));
+declare!(Portable::new("search", exporter, request).with_deletions(deletion).with_long_numbers_as_text());
 declare!(
     Linkable::new("search").without(directory::DELETED).replaced_by(replacement).with_renderings(unique_keys)
 );
@@ -124,6 +124,10 @@ fn deletion(copies: &[Bytes]) -> Result<Option<Value>, String> {
 
 fn request(line: Value) -> Result<ImportRequest, String> {
     let Line { index, document } = serde_json::from_value(line).map_err(|error| error.to_string())?;
+    if index.is_empty() {
+        return Err("the name of the index is empty".to_owned());
+    }
+
     let path = format!("/solr/{}/update", percent_encode(&index));
     // If the unique key has another name, all documents are sent in order.
     let id = document.get("id").map(Value::to_string).unwrap_or_default();

@@ -23,7 +23,8 @@ mod table;
 mod terms;
 mod update;
 
-pub(super) use update::csv::separator_of;
+pub use update::read_update;
+pub(super) use update::rows::{Dialect, Rows, separator_of};
 pub(super) use update::xml::declared_encoding;
 
 use super::SearchNode;

@@ -162,13 +162,23 @@ fn to_ms(at: OffsetDateTime) -> i64 {
 
 /// A date as people write it. Without a zone it is in UTC.
 fn written(text: &str) -> Option<OffsetDateTime> {
-    let text = text.replacen(' ', "T", 1);
-    let (day, time) = text.split_once('T').unwrap_or((&text, "00:00:00Z"));
-    let zoned = time.ends_with('Z') || time.contains(['+', '-']);
-    let seconds = if time.matches(':').count() == 1 && !zoned { ":00" } else { "" };
-    let zone = if zoned { "" } else { "Z" };
-    let at = OffsetDateTime::parse(&format!("{day}T{time}{seconds}{zone}"), &Rfc3339).ok()?;
-    Some(at.to_offset(UtcOffset::UTC))
+    let (day, time) = text.split_once(['T', 't', ' ']).unwrap_or((text, "00:00"));
+    let (time, zone) =
+        time.split_at(time.find(|next: char| !"0123456789:.,".contains(next)).unwrap_or(time.len()));
+    let seconds = if time.matches(':').count() == 1 { ":00" } else { "" };
+
+    // Programs write `+01:00`, `+0100` or `+01`, some after a space or the zone's name.
+    let zone = zone.trim_start();
+    let zone = ["UTC", "GMT"].into_iter().find_map(|name| zone.strip_prefix(name)).unwrap_or(zone);
+    let zone = match zone.split_at_checked(3) {
+        Some((hours, "")) => format!("{hours}:00"),
+        Some((hours, minutes)) => format!("{hours}:{}", minutes.strip_prefix(':').unwrap_or(minutes)),
+        None if zone.is_empty() => "Z".to_owned(),
+        None => zone.to_owned(),
+    };
+
+    let at = OffsetDateTime::parse(&format!("{day}T{}{seconds}{zone}", time.replace(',', ".")), &Rfc3339);
+    at.ok()?.checked_to_offset(UtcOffset::UTC)
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -245,11 +255,19 @@ mod tests {
             "2026-12-31T23:59:59",
             "2026-12-31 23:59:59",
             "2027-01-01T00:59:59+01:00",
+            "2026-12-31T23:59:59+0000",
+            "2027-01-01 00:59:59 +0100",
+            "2026-12-31 21:59:59,000-02",
+            "2026-12-31 23:59:59 UTC",
         ];
         for text in same {
             assert_eq!(date(text, NOW), Ok(1_798_761_599_000), "{text}");
         }
         assert_eq!(date("2026-12-31T23:59", NOW), Ok(1_798_761_540_000));
+        assert_eq!(date("2026-12-31T23:59Z", NOW), Ok(1_798_761_540_000));
+        assert!(
+            date("9999-12-31T23:59:59-01:00", NOW).is_err() && date("2026-12-31 23:59 CET", NOW).is_err()
+        );
         assert_eq!(date("1969-12-31T23:59:59.5Z", NOW), Ok(-500));
         assert_eq!(date("2026-12-31", NOW).map(date_text), Ok("2026-12-31T00:00:00Z".to_owned()));
         for wrong in

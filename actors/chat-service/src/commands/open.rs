@@ -1,25 +1,25 @@
 //! `ringwork chat open`: follows a log and sends each line of the input to it, at whichever node answers.
 
-use super::screen::Screen;
+use super::screen::{Lines, Screen};
 use super::tail::{back_off, is_final, run_at};
 use super::{TailArguments, user_path};
 use awc::http::Method;
 use ringwork_chat::MessageId;
 use ringwork_chat::limits::TEXT_BYTES_MAX;
 use ringwork_node::command::client::{CliError, NodeArguments, NodeClient, NodeUrl, explanation};
+use ringwork_node::command::source::standard_input;
 use serde_json::{Value, json};
 use std::hash::{BuildHasher, RandomState};
-use std::io::{self, BufRead, Read, Write, stderr, stdin, stdout};
+use std::io::{self, BufRead, BufReader, Read, Write, stderr, stdout};
 use std::net::SocketAddr;
-use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
 
 const EARLIER_MESSAGES: usize = 20;
 const ATTEMPTS_MAX: u32 = 8;
 const HELP: &str = "\
-Shows the last 20 messages, and new ones as they come. Ctrl-D or Ctrl-C ends. If the node fails, it
-goes on at another member, and no line is stored twice. Finding the members needs admin.read;
-without that, name them with --also.
+Shows the last 20 messages, and new ones as they come. Lines are edited as in a shell; Ctrl-D or
+Ctrl-C ends. If the node fails, it goes on at another member, and no line is stored twice. Finding
+the members needs admin.read; without that, name them with --also.
 
 Example:
   ringwork chat open ann --from bob";
@@ -54,14 +54,17 @@ pub(super) async fn run(arguments: OpenArguments) -> Result<(), CliError> {
     let before_them = page["messages"].get(EARLIER_MESSAGES).and(page["messages"][0]["id"].as_str());
     let after = before_them.map_or_else(|| MessageId::SMALLEST.to_string(), str::to_owned);
 
-    let screen = if node.json { None } else { Screen::open() };
+    let (screen, lines) = match !node.json && Screen::is_there() {
+        true => Screen::open().map(|(screen, lines)| (Some(screen), lines)),
+        false => read_lines().map(|lines| (None, lines)),
+    }
+    .map_err(unreadable)?;
     let screen = screen.as_ref();
     let (mut output, mut errors) = (on(screen, stdout()), on(screen, stderr()));
     let following = TailArguments { user, after: Some(after), retries: None, node };
     tokio::select! {
         ended = run_at(&nodes, following, &mut output, &mut errors) => ended,
-        ended = send_lines(&nodes, &path, from.as_deref(), screen) => ended,
-        Err(error) = follow_size(screen) => Err(CliError::writing(error)),
+        ended = send_lines(lines, &nodes, &path, from.as_deref(), screen) => ended,
     }
 }
 
@@ -72,13 +75,8 @@ fn on<'a>(screen: Option<&'a Screen>, otherwise: impl Write + 'a) -> Box<dyn Wri
     }
 }
 
-async fn follow_size(screen: Option<&Screen>) -> io::Result<()> {
-    let Some(screen) = screen else { return Ok(()) };
-    let mut changes = signal(SignalKind::window_change())?;
-    while changes.recv().await.is_some() {
-        screen.resize()?;
-    }
-    Ok(())
+fn unreadable(error: io::Error) -> CliError {
+    CliError::Failed(format!("cannot read the input: {error}"))
 }
 
 /// The URLs of the other members that answer now.
@@ -123,16 +121,14 @@ async fn at_any(
 }
 
 async fn send_lines(
+    mut lines: Lines,
     nodes: &[NodeClient],
     path: &str,
     from: Option<&str>,
     screen: Option<&Screen>,
 ) -> Result<(), CliError> {
-    let unreadable = |error| CliError::Failed(format!("cannot read the input: {error}"));
-    let mut lines = read_lines().map_err(unreadable)?;
     let (mut place, mut failed) = (0, 0);
     while let Some(text) = lines.recv().await.transpose().map_err(unreadable)? {
-        screen.map_or(Ok(()), Screen::prompt).map_err(CliError::writing)?;
         if text.is_empty() {
             continue;
         }
@@ -150,7 +146,6 @@ async fn send_lines(
         }
     }
 
-    screen.map_or(Ok(()), |_| writeln!(stdout())).map_err(CliError::writing)?;
     if failed == 0 {
         Ok(())
     } else {
@@ -159,17 +154,19 @@ async fn send_lines(
 }
 
 /// Reads on a thread of its own, because the runtime would wait for a blocking task when it ends.
-fn read_lines() -> io::Result<mpsc::Receiver<io::Result<String>>> {
+fn read_lines() -> io::Result<Lines> {
     let (sender, lines) = mpsc::channel(1);
     let read = move || {
-        std::iter::from_fn(|| read_line().transpose()).try_for_each(|line| sender.blocking_send(line))
+        let mut input = BufReader::new(standard_input());
+        std::iter::from_fn(|| read_line(&mut input).transpose())
+            .try_for_each(|line| sender.blocking_send(line))
     };
     std::thread::Builder::new().spawn(read).map(|_| lines)
 }
 
-fn read_line() -> io::Result<Option<String>> {
+fn read_line(input: &mut impl BufRead) -> io::Result<Option<String>> {
     let mut line = Vec::new();
-    stdin().lock().take((TEXT_BYTES_MAX + "\r\n".len()) as u64).read_until(b'\n', &mut line)?;
+    input.take((TEXT_BYTES_MAX + "\r\n".len()) as u64).read_until(b'\n', &mut line)?;
     if line.len() > TEXT_BYTES_MAX && !line.ends_with(b"\n") {
         return Err(io::Error::other(format!("a line has more than {TEXT_BYTES_MAX} bytes")));
     }

@@ -1,55 +1,145 @@
-//! The screen of `ringwork chat open`. The terminal itself edits the input in the last row, and lines are added above.
+//! The screen of `ringwork chat open`: a line editor in the last row, with the messages above it.
 
-use std::cell::Cell;
+use rustix::process::{Signal, getpid, kill_process};
+use rustix::termios::{LocalModes, OptionalActions, Termios, tcgetattr, tcgetwinsize, tcsetattr};
+use rustyline::error::ReadlineError;
+use rustyline::{Cmd, ConditionalEventHandler, DefaultEditor, Event, EventContext, EventHandler};
+use rustyline::{ExternalPrinter, KeyCode, KeyEvent, Modifiers, RepeatCount};
+use std::cell::RefCell;
 use std::io::{self, IsTerminal, Write, stdin, stdout};
-use std::process::{Command, Stdio};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
+use tokio::sync::mpsc;
 
-const PROMPT: &str = "\r\x1b[K> ";
-/// Goes to the first row, and one further up.
-const SCROLL_BACK: &str = "\x1b[H\x1bM";
-const SAVE_CURSOR: &str = "\x1b7";
-const SCROLL_ALL_ROWS: &str = "\x1b[r";
-const RESTORE_CURSOR: &str = "\x1b8";
+const PROMPT: &str = "> ";
+const ERASE_ROW: &str = "\r\x1b[K";
+const END_BRACKETED_PASTE: &str = "\x1b[?2004l";
+/// The entered lines that may wait to be sent. The editor must never wait, because it also prints the messages.
+const LINES_MAX: usize = 10_000;
 
-pub(super) struct Screen {
-    rows: Cell<usize>,
+/// The lines that were entered.
+pub(super) type Lines = mpsc::Receiver<io::Result<String>>;
+
+/// While an entered line is erased, the messages that have to wait for that.
+#[derive(Clone, Default)]
+struct Held {
+    messages: Arc<Mutex<Option<String>>>,
+    /// Whether they do. The editor can ask this without the lock.
+    is_holding: Arc<AtomicBool>,
 }
 
-fn rows() -> Option<usize> {
-    let size = Command::new("stty").arg("size").stdin(Stdio::inherit()).output().ok()?.stdout;
-    str::from_utf8(&size).ok()?.split_whitespace().next()?.parse().ok().filter(|rows| *rows > 2)
+/// Runs when a line is entered.
+impl ConditionalEventHandler for Held {
+    fn handle(&self, _: &Event, _: RepeatCount, _: bool, _: &EventContext<'_>) -> Option<Cmd> {
+        // Whoever has the lock may be waiting for the editor. The line then stays on the screen.
+        if let Ok(mut messages) = self.messages.try_lock() {
+            messages.get_or_insert_default();
+            self.is_holding.store(true, Ordering::Relaxed);
+        }
+        None
+    }
+}
+
+pub(super) struct Screen {
+    printer: RefCell<Box<dyn ExternalPrinter>>,
+    held: Held,
+    before: Termios,
 }
 
 fn print(text: &str) -> io::Result<()> {
     stdout().write_all(text.as_bytes()).and_then(|()| stdout().flush())
 }
 
+fn restore(before: &Termios) {
+    // Nothing can be done about a terminal that has gone.
+    let _ = tcsetattr(stdin(), OptionalActions::Now, before);
+    let _ = print(&[ERASE_ROW, END_BRACKETED_PASTE].concat());
+}
+
 impl Screen {
-    /// `None` unless input and output are a terminal that can move its cursor.
-    pub(super) fn open() -> Option<Self> {
-        let is_dumb = std::env::var_os("TERM").is_none_or(|name| name == "dumb");
-        let rows = (stdin().is_terminal() && stdout().is_terminal() && !is_dumb).then(rows)??;
-        print(&("\n".repeat(rows) + PROMPT)).ok().map(|()| Self { rows: rows.into() })
+    /// Whether input and output are a terminal that can move its cursor.
+    pub(super) fn is_there() -> bool {
+        let is_plain = |name: String| ["dumb", "cons25", "emacs"].contains(&&*name.to_lowercase());
+        stdin().is_terminal() && stdout().is_terminal() && !std::env::var("TERM").map_or(true, is_plain)
     }
 
-    pub(super) fn resize(&self) -> io::Result<()> {
-        let rows = rows().unwrap_or(self.rows.get());
-        // The cursor keeps its column.
-        if self.rows.replace(rows) == rows { Ok(()) } else { print(&format!("\x1b[{rows}d")) }
-    }
+    pub(super) fn open() -> io::Result<(Self, Lines)> {
+        let (mut editor, held) = (DefaultEditor::new().map_err(io::Error::other)?, Held::default());
+        editor.bind_sequence(KeyEvent(KeyCode::Tab, Modifiers::NONE), Cmd::SelfInsert(1, '\t'));
+        for key in [KeyEvent(KeyCode::Enter, Modifiers::NONE), KeyEvent::ctrl('J')] {
+            editor.bind_sequence(key, EventHandler::Conditional(Box::new(held.clone())));
+        }
+        let printer = Box::new(editor.create_external_printer().map_err(io::Error::other)?);
+        let screen = Self { printer: RefCell::new(printer), held: held.clone(), before: tcgetattr(stdin())? };
 
-    /// Erases the line that was entered. It returns as a message.
-    pub(super) fn prompt(&self) -> io::Result<()> {
-        print(&[SAVE_CURSOR, SCROLL_BACK, RESTORE_CURSOR, PROMPT].concat())
+        // Between two lines the editor returns to this mode. In the usual one, the terminal would cut pasted lines.
+        let mut between = screen.before.clone();
+        between.local_modes -= LocalModes::ICANON | LocalModes::ECHO | LocalModes::ISIG;
+        tcsetattr(stdin(), OptionalActions::Now, &between)?;
+        print(&"\n".repeat(tcgetwinsize(stdout())?.ws_row.into()))?;
+
+        let ((sender, lines), before) = (mpsc::channel(LINES_MAX), screen.before.clone());
+        std::thread::Builder::new().spawn(move || match edit_lines(editor, &held, &sender) {
+            ReadlineError::Eof => {}
+            ReadlineError::Interrupted => {
+                restore(&before);
+                let _ = kill_process(getpid(), Signal::INT);
+            }
+            error => drop(sender.blocking_send(Err(io::Error::other(error)))),
+        })?;
+        Ok((screen, lines))
     }
 }
 
-/// Takes whole lines. The last row is kept from scrolling only meanwhile, so Ctrl-C leaves nothing to reset.
+impl Drop for Screen {
+    fn drop(&mut self) {
+        restore(&self.before);
+    }
+}
+
+/// Returns why the input has ended.
+fn edit_lines(
+    mut editor: DefaultEditor,
+    held: &Held,
+    lines: &mpsc::Sender<io::Result<String>>,
+) -> ReadlineError {
+    loop {
+        let line = match editor.readline(PROMPT) {
+            Ok(line) => line,
+            Err(error) => return error,
+        };
+        let _ = editor.add_history_entry(&line);
+
+        // The line returns as a message, so it is erased.
+        let rows = editor.dimensions().and_then(|(columns, _)| rows_of(&line, columns.into()));
+        let is_queued = lines.try_send(Ok(line)).is_ok();
+        if held.is_holding.swap(false, Ordering::Relaxed) {
+            let mut messages = held.messages.lock().unwrap_or_else(PoisonError::into_inner);
+            let erase = rows.filter(|_| is_queued).map(|rows| format!("\x1b[{rows}A\x1b[J"));
+            let _ = print(&(erase.unwrap_or_default() + &messages.take().unwrap_or_default()));
+        }
+        if !is_queued {
+            let _ = print(&format!("not sent: {LINES_MAX} lines are waiting already\n"));
+        }
+    }
+}
+
+/// The rows that an entered line takes, if that is easy to tell.
+fn rows_of(line: &str, columns: usize) -> Option<usize> {
+    // No printable character is wider than it has bytes.
+    let rows = (PROMPT.len() + line.len()).checked_div(columns)? + 1;
+    (!line.contains(char::is_control) && (rows == 1 || line.is_ascii())).then_some(rows)
+}
+
+/// Takes whole lines.
 impl Write for &Screen {
     fn write(&mut self, lines: &[u8]) -> io::Result<usize> {
-        let (row, text) = (self.rows.get() - 1, String::from_utf8_lossy(lines));
-        let text = text.trim_end_matches('\n');
-        print(&format!("{SAVE_CURSOR}\x1b[1;{row}r\x1b[{row}H\n{text}{SCROLL_ALL_ROWS}{RESTORE_CURSOR}"))?;
+        let text = String::from_utf8_lossy(lines);
+        match &mut *self.held.messages.lock().unwrap_or_else(PoisonError::into_inner) {
+            Some(held) => held.push_str(&text),
+            // The printer fails if the editor has just ended.
+            None => self.printer.borrow_mut().print(text.to_string()).or_else(|_| print(&text))?,
+        }
         Ok(lines.len())
     }
 

@@ -1,6 +1,6 @@
 //! Reads and updates data types, and the counters of Riak 1.4.
 
-use super::options::{Target, count, given, number};
+use super::options::{Target, count, number, write_counts};
 use super::{Failure, Frame, messages};
 use crate::permissions::Action;
 use crate::service::Riak;
@@ -153,8 +153,8 @@ pub(super) async fn update(
     caller: &Caller,
     mut sent: messages::Update,
 ) -> Result<Frame, Failure> {
-    let new_key = given(&sent.key).is_none().then(|| Bytes::from(riak.store.new_key(None)));
-    let key = new_key.as_deref().or(given(&sent.key)).unwrap_or_default();
+    let new_key = sent.key.is_none().then(|| Bytes::from(riak.store.new_key(None)));
+    let key = new_key.as_deref().or(sent.key.as_deref()).unwrap_or_default();
     let target = Target::of(riak, caller, Action::Put, &sent.bucket_type, &sent.bucket, key)
         .and_then(with_old_counters)?;
 
@@ -168,13 +168,11 @@ pub(super) async fn update(
     update.adds_first = true;
 
     let quorums = Quorums {
-        w: count(sent.w),
-        dw: count(sent.dw),
         pw: count(sent.pw),
         n_val: number(sent.n_val),
         node_confirms: number(sent.node_confirms),
         sloppy: sent.sloppy_quorum,
-        ..Quorums::default()
+        ..write_counts(sent.w, sent.dw)
     };
     let done = riak
         .store
@@ -227,11 +225,9 @@ pub(super) async fn add_to_counter(
 ) -> Result<messages::Amount, Failure> {
     let target = Target::of(riak, caller, Action::Put, &None, &add.bucket, &add.key)?;
     let quorums = Quorums {
-        w: count(add.w),
-        dw: count(add.dw),
         pw: count(add.pw),
         node_confirms: number(add.node_confirms),
-        ..Quorums::default()
+        ..write_counts(add.w, add.dw)
     };
     let (request, begun) = (target.request(quorums, None), riak.store.now());
     let done = riak.store.count(&request, add.amount).await.map_err(|of| target.failure(of))?;

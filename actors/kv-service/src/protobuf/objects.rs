@@ -1,9 +1,9 @@
 //! Gets, puts and deletes objects.
 
-use super::options::{Target, count, given, number, text};
+use super::options::{Target, count, given, number, text, write_counts};
 use super::{Failure, Frame, messages};
 use crate::permissions::Action;
-use crate::service::{Riak, oldest_first};
+use crate::service::{Riak, sorted_siblings};
 use crate::store::{KvFailure, PutRequest};
 use bytes::Bytes;
 use ringwork_kv::{
@@ -70,7 +70,7 @@ fn shown(sibling: Sibling<'_>, has_value: bool) -> messages::Content {
 }
 
 fn contents(object: &Object, has_values: bool) -> Vec<messages::Content> {
-    oldest_first(object).map(|sibling| shown(sibling, has_values)).collect()
+    sorted_siblings(object).map(|sibling| shown(sibling, has_values)).collect()
 }
 
 pub(super) async fn get(
@@ -114,20 +114,18 @@ fn quorums_of(put: &messages::Put) -> Result<Quorums, Failure> {
         Some(_) => return Err(Failure::invalid("sync_on_write is backend, one or all")),
     };
     Ok(Quorums {
-        w: count(put.w),
-        dw: count(put.dw),
         pw: count(put.pw),
         n_val: number(put.n_val),
         node_confirms: number(put.node_confirms),
         sloppy: put.sloppy_quorum,
         sync_on_write,
-        ..Quorums::default()
+        ..write_counts(put.w, put.dw)
     })
 }
 
 pub(super) async fn put(riak: &Riak, caller: &Caller, mut put: messages::Put) -> Result<Frame, Failure> {
-    let new_key = given(&put.key).is_none().then(|| Bytes::from(riak.store.new_key(None)));
-    let key = new_key.as_deref().or(given(&put.key)).unwrap_or_default();
+    let new_key = put.key.is_none().then(|| Bytes::from(riak.store.new_key(None)));
+    let key = new_key.as_deref().or(put.key.as_deref()).unwrap_or_default();
     let target = Target::of(riak, caller, Action::Put, &put.bucket_type, &put.bucket, key)?;
     if put.asis() {
         return Err(Failure::invalid("asis is not supported: a put always makes a new version"));
@@ -170,13 +168,11 @@ pub(super) async fn delete(riak: &Riak, caller: &Caller, delete: messages::Delet
     let quorums = Quorums {
         rw: count(delete.rw),
         r: count(delete.r),
-        w: count(delete.w),
         pr: count(delete.pr),
         pw: count(delete.pw),
-        dw: count(delete.dw),
         n_val: number(delete.n_val),
         sloppy: delete.sloppy_quorum,
-        ..Quorums::default()
+        ..write_counts(delete.w, delete.dw)
     };
     let (request, seen) = (target.request(quorums, delete.timeout), target.seen(&delete.vclock)?);
     riak.store

@@ -28,6 +28,15 @@ pub(super) fn count(given: Option<u32>) -> Option<Count> {
     }
 }
 
+/// The quorums `w` and `dw`. A write waits for some replica in any case. Riak's Go client sends 0 for those that were
+/// not set, so the bucket's count then.
+pub(super) fn write_counts(w: Option<u32>, dw: Option<u32>) -> Quorums {
+    match (w, dw) {
+        (Some(0), None | Some(0)) => Quorums::default(),
+        _ => Quorums { w: count(w), dw: count(dw), ..Quorums::default() },
+    }
+}
+
 pub(super) fn number(given: Option<u32>) -> Option<usize> {
     given.filter(|number| *number != DEFAULT).map(|number| number as usize)
 }

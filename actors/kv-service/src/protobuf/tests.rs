@@ -235,11 +235,11 @@ async fn a_removal_without_a_context_comes_last() {
 }
 
 #[actix_rt::test]
-async fn siblings_come_oldest_first() {
+async fn siblings_come_by_value() {
     let (served, mut client, http) = served().await;
-    let values = ["first", "second", "third"];
+    let values = ["apple", "fig", "pear"];
     client.keep_siblings().await;
-    for value in values {
+    for value in ["pear", "apple", "fig"] {
         client.ask::<()>(11, &put(value)).await.unwrap();
     }
 

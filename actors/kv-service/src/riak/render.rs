@@ -5,7 +5,7 @@ use super::fault::Fault;
 use super::link;
 use super::path::Bucket;
 use super::value::{INDEX, META, VCLOCK};
-use crate::service::oldest_first;
+use crate::service::sorted_siblings;
 use actix_web::http::StatusCode;
 use actix_web::http::header::{HeaderName, HttpDate};
 use actix_web::web::Bytes;
@@ -100,7 +100,7 @@ impl View<'_> {
         let body = if form == SIBLINGS_TEXT {
             headers.push(("content-type".to_owned(), SIBLINGS_TEXT.to_owned()));
             let mut text = "Siblings:\n".to_owned();
-            oldest_first(self.object).for_each(|sibling| text.push_str(&(sibling.vtag() + "\n")));
+            sorted_siblings(self.object).for_each(|sibling| text.push_str(&(sibling.vtag() + "\n")));
             text.into()
         } else {
             let boundary = self.boundary();
@@ -121,8 +121,9 @@ impl View<'_> {
 
     /// Builds the body with one allocation and one copy of the values, which together can be as large as a row.
     fn multipart(&self, boundary: &str) -> Bytes {
-        let heads: Vec<Vec<u8>> = oldest_first(self.object).map(|sibling| self.head_of(&sibling)).collect();
-        let values = || oldest_first(self.object).map(|sibling| &*sibling.content.value);
+        let heads: Vec<Vec<u8>> =
+            sorted_siblings(self.object).map(|sibling| self.head_of(&sibling)).collect();
+        let values = || sorted_siblings(self.object).map(|sibling| &*sibling.content.value);
         let between = boundary.len() + "\r\n--\r\n--".len();
         let bytes: usize =
             heads.iter().map(Vec::len).sum::<usize>() + values().map(<[u8]>::len).sum::<usize>();
@@ -157,7 +158,7 @@ impl View<'_> {
         let (_, vclock) = self.vclock();
         let place = self.bucket.object_path(self.name.key());
         let head = format!("X-Riak-Vclock: {vclock}\r\nLocation: {place}\r\n");
-        oldest_first(self.object).map(|sibling| [head.as_bytes(), &self.part(&sibling)].concat()).collect()
+        sorted_siblings(self.object).map(|sibling| [head.as_bytes(), &self.part(&sibling)].concat()).collect()
     }
 }
 
@@ -207,18 +208,20 @@ fn description(content: &Content, bucket: &Bucket) -> Vec<(String, String)> {
     headers.extend(
         content.content_encoding.iter().map(|encoding| ("content-encoding".to_owned(), encoding.clone())),
     );
-    headers.extend(content.metadata.iter().map(|(name, value)| (header_name(META, name), one_line(value))));
-    let mut terms: BTreeMap<&str, Vec<String>> = BTreeMap::new();
+
+    // Different names can become the same header, for example `Owner` and `owner`. It then has all their values.
+    let mut values: BTreeMap<String, Vec<String>> = BTreeMap::new();
+    for (name, value) in &content.metadata {
+        values.entry(header_name(META, name)).or_default().push(value.clone());
+    }
     for entry in &content.indexes {
         let term = match &entry.term {
             IndexTerm::Integer(number) => number.to_string(),
             IndexTerm::Binary(term) => String::from_utf8_lossy(term).into_owned(),
         };
-        terms.entry(&entry.field).or_default().push(term);
+        values.entry(header_name(INDEX, &entry.field)).or_default().push(term);
     }
-    headers.extend(
-        terms.into_iter().map(|(field, terms)| (header_name(INDEX, field), one_line(&terms.join(", ")))),
-    );
+    headers.extend(values.into_iter().map(|(name, values)| (name, one_line(&values.join(", ")))));
     headers
 }
 
@@ -227,8 +230,8 @@ fn header_name(prefix: &str, name: &str) -> String {
     // Riak stores the names of metadata with the prefix, so copies from there have it.
     let name = name.strip_prefix("X-Riak-Meta-").unwrap_or(name);
     match HeaderName::from_bytes(name.as_bytes()) {
-        Ok(_) => format!("{prefix}{name}"),
-        Err(_) => format!("{prefix}{}", percent::encode(name.as_bytes())),
+        Ok(name) => format!("{prefix}{name}"),
+        Err(_) => format!("{prefix}{}", percent::encode(name.to_ascii_lowercase().as_bytes())),
     }
 }
 
@@ -301,6 +304,7 @@ mod tests {
         content.charset = Some("utf-8".into());
         content.content_encoding = Some("gzip".into());
         content.metadata.insert("color".into(), "red".into());
+        content.metadata.insert("Color".into(), "blue".into());
         content.metadata.insert("ü b:%".into(), "odd".into());
         content.links.push(Link { bucket: "b2".into(), key: "k2".into(), tag: "t".into() });
         for (field, term) in [("age_int", "5"), ("age_int", "-1"), ("a_bin", "x")] {
@@ -314,7 +318,7 @@ mod tests {
             ("content-encoding", "gzip"),
             ("last-modified", "Sun, 09 Sep 2001 01:47:45 GMT"),
             ("link", "</buckets/b>; rel=\"up\", </buckets/b2/keys/k2>; riaktag=\"t\""),
-            ("x-riak-meta-color", "red"),
+            ("x-riak-meta-color", "blue, red"),
             ("x-riak-meta-%C3%BC%20b%3A%25", "odd"),
             ("x-riak-index-age_int", "-1, 5"),
             ("x-riak-index-a_bin", "x"),
@@ -332,7 +336,7 @@ mod tests {
     #[test]
     fn siblings_are_shown_as_parts_or_named() {
         let object = object(vec![text("a", 1), Content::tombstone(), text("b", 3000)]);
-        let tags: Vec<String> = oldest_first(&object).map(|sibling| sibling.vtag()).collect();
+        let tags: Vec<String> = sorted_siblings(&object).map(|sibling| sibling.vtag()).collect();
         let named = show(&object, "*/*", None).unwrap();
         assert_eq!(named.status.as_u16(), 300);
         let listed: String = tags.iter().map(|tag| format!("{tag}\n")).collect();

@@ -246,18 +246,17 @@ impl<'a> Entries<'a> {
         }
     }
 
-    /// An addition cannot replace the member's entries in older parts. This drops them, if the same vnode wrote them,
-    /// and the later request is too old to be done twice.
+    /// An addition cannot replace the member's entries in older parts. This drops them, if the same vnode wrote them.
+    /// As in [`Self::replace`], one stays beside the last as long as that request could have been done twice.
     pub(super) fn without_repeats(mut self) -> Self {
-        self.entries.dedup_by(|later, earlier| {
-            let is_member = later.data.is_empty() && later.path == earlier.path;
-            let replaces =
-                is_member && later.dot.actor == earlier.dot.actor && !self.writes.contains(&later.write);
-            if replaces {
-                std::mem::swap(later, earlier);
-            }
-            replaces
+        let is_repeat = |earlier: &Entry<'_>, later: &Entry<'_>| {
+            later.data.is_empty() && later.path == earlier.path && later.dot.actor == earlier.dot.actor
+        };
+        let needed = self.entries.chunk_by(is_repeat).flat_map(|same| {
+            let is_recent = same.last().is_some_and(|last| self.writes.contains(&last.write));
+            &same[same.len().saturating_sub(1 + usize::from(is_recent))..]
         });
+        self.entries = needed.cloned().collect();
         self
     }
 

@@ -270,6 +270,20 @@ fn repeated_updates_do_not_grow_the_state() {
 }
 
 #[test]
+fn the_size_of_a_set_follows_its_members() {
+    let mut replicas = Replicas::new(Datatype::Set);
+    let halves = [0..1000, 1000..2000].map(|half| Vec::from_iter(half.map(|number: u32| number.to_string())));
+    let mut sizes = (0..50).map(|round| {
+        replicas.update(0, json!({ "add_all": halves[round % 2] }));
+        replicas.vnodes[0].get("k").bytes()
+    });
+
+    let whole_bytes = sizes.nth(1).unwrap();
+    assert!(sizes.max().unwrap() < 5 * whole_bytes);
+    assert_eq!(replicas.value(0).as_array().unwrap().len(), 2000);
+}
+
+#[test]
 fn the_size_of_a_map_follows_its_counters() {
     let mut replicas = Replicas::new(Datatype::Map);
     let fields: serde_json::Map<_, _> =

@@ -99,6 +99,21 @@ fn keys_and_patterns_can_be_queried() {
 }
 
 #[test]
+fn a_range_may_end_beyond_64_bits() {
+    let mut vnode = Harness::new();
+    for (key, term) in [("least", i64::MIN), ("most", i64::MAX)] {
+        vnode.stored(indexed(key, &[("n_int", term.to_string().as_bytes())]));
+    }
+
+    let found =
+        |first: &str, last: &str| keys(&vnode, &range("n_int", first.as_bytes(), last.as_bytes())).unwrap();
+    let (low, high) = ("-99999999999999999999", "18446744073709551615");
+    assert_eq!(found(low, high), ["least", "most"]);
+    assert!(found(high, high).is_empty() && found(low, low).is_empty());
+    assert!(IndexQuery::range("default", b"b", "n_int", b"0", b"99999999999999999999x").is_err());
+}
+
+#[test]
 fn long_entries_are_found() {
     let mut vnode = Harness::new();
     let lengths = [1, INDEXED_BYTES_MAX - 1, INDEXED_BYTES_MAX, INDEXED_BYTES_MAX + 1, 200_000];

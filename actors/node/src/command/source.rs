@@ -2,11 +2,43 @@
 
 use super::client::{CliError, printable};
 use bytes::Bytes;
-use std::io::Read;
+use std::io::{self, IsTerminal, Read};
 use std::path::Path;
 
 /// The name of the standard input.
 pub const STANDARD_INPUT: &str = "-";
+
+/// A terminal passes on this many bytes of a line, and drops the rest.
+const TERMINAL_LINE_BYTES_MAX: usize = if cfg!(target_os = "linux") { 4095 } else { 1023 };
+
+/// The standard input. If that is a terminal, a line that it may have cut is an error.
+#[doc(hidden)]
+pub fn standard_input() -> Box<dyn Read> {
+    match io::stdin() {
+        terminal if terminal.is_terminal() => Box::new(Typed { terminal, line_bytes: 0 }),
+        other => Box::new(other),
+    }
+}
+
+struct Typed<R> {
+    terminal: R,
+    line_bytes: usize,
+}
+
+impl<R: Read> Read for Typed<R> {
+    fn read(&mut self, to: &mut [u8]) -> io::Result<usize> {
+        let count = self.terminal.read(to)?;
+        for byte in &to[..count] {
+            self.line_bytes = if *byte == b'\n' { 0 } else { self.line_bytes + 1 };
+            if self.line_bytes >= TERMINAL_LINE_BYTES_MAX {
+                return Err(io::Error::other(format!(
+                    "a line is too long: the terminal cuts it at {TERMINAL_LINE_BYTES_MAX} bytes; use a file or a pipe"
+                )));
+            }
+        }
+        Ok(count)
+    }
+}
 
 /// Reads a whole file. Fails if it is larger than `bytes_max`.
 pub fn read(file: &Path, bytes_max: u64) -> Result<Bytes, CliError> {
@@ -15,10 +47,10 @@ pub fn read(file: &Path, bytes_max: u64) -> Result<Bytes, CliError> {
         true => "the standard input".to_owned(),
         false => printable(&file.display().to_string()).into_owned(),
     };
-    let cannot = |error: std::io::Error| CliError::Failed(format!("cannot read {shown}: {error}"));
+    let cannot = |error: io::Error| CliError::Failed(format!("cannot read {shown}: {error}"));
     let mut bytes = Vec::new();
     let source: Box<dyn Read> = match is_input {
-        true => Box::new(std::io::stdin()),
+        true => standard_input(),
         false => Box::new(std::fs::File::open(file).map_err(cannot)?),
     };
     source.take(bytes_max + 1).read_to_end(&mut bytes).map_err(cannot)?;
@@ -42,6 +74,16 @@ pub fn read_text(file: &Path, bytes_max: u64) -> Result<String, CliError> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_line_that_a_terminal_has_cut_is_refused() {
+        let read = |bytes: usize| {
+            let lines = ("x".repeat(bytes) + "\n").repeat(3);
+            io::read_to_string(Typed { terminal: lines.as_bytes(), line_bytes: 0 })
+        };
+        assert!(read(TERMINAL_LINE_BYTES_MAX - 1).is_ok());
+        assert!(read(TERMINAL_LINE_BYTES_MAX).unwrap_err().to_string().contains("too long"));
+    }
 
     #[test]
     fn a_text_is_read_without_its_last_line_end_and_bounded() {

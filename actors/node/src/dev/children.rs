@@ -3,6 +3,7 @@
 
 use super::{DevNode, LIFELINE_FLAG};
 use crate::command::client::{CliError, explanation};
+use std::ffi::OsString;
 use std::fmt;
 use std::fs::{File, OpenOptions};
 use std::io::{Read, Seek, SeekFrom};
@@ -16,6 +17,51 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// How much of a log is read, and how many lines are shown, to explain why a node exited.
 const LOG_TAIL_BYTES: u64 = 8 * 1024;
 const LOG_TAIL_LINES: usize = 12;
+
+/// These settings are specific to one node, so the nodes must not all inherit them.
+const UNSHARED_VARIABLES: [&str; 4] = [
+    "RINGWORK__CLUSTER__ADVERTISE",
+    "RINGWORK__CLUSTER__SEEDS",
+    "RINGWORK__NODE__LOCATION",
+    "RINGWORK__LOG__FILE",
+];
+
+fn start_arguments(node: &DevNode, nodes: &[DevNode], settings: &[String]) -> Vec<OsString> {
+    let mut arguments = vec![OsString::from("start")];
+    let mut add = |flag: &str, value: OsString| arguments.extend([flag.into(), value]);
+    add("--name", node.name.clone().into());
+    add("--data-dir", node.directory.clone().into());
+    add("--http", node.http.to_string().into());
+    add("--cluster", node.cluster.to_string().into());
+
+    // Existing members also need the seed to find each other after all ports have changed.
+    if let Some(seed) = nodes.iter().find(|first| first.site == node.site).filter(|first| *first != node) {
+        add("--join", seed.cluster.to_string().into());
+    }
+
+    let usual = ["log.format=pretty".to_owned(), format!("http.workers={}", workers(nodes.len()))];
+    let ports = node.ports.iter().map(|(port, address)| format!("{}={address}", port.setting));
+    for setting in usual.into_iter().chain(ports).chain(settings.iter().cloned()) {
+        add("--set", setting.into());
+    }
+    arguments
+}
+
+/// The line for a shell that starts the same node again.
+pub(super) fn start_command(node: &DevNode, nodes: &[DevNode], settings: &[String]) -> String {
+    let inherited = UNSHARED_VARIABLES.into_iter().filter(|variable| std::env::var_os(variable).is_some());
+    let without = inherited.flat_map(|variable| ["env", "-u", variable]).map(OsString::from);
+
+    // Name this executable, because it may have its own modules.
+    let program = std::env::args_os().next().unwrap_or_else(|| "ringwork".into());
+    let words = without.chain([program]).chain(start_arguments(node, nodes, settings));
+    Vec::from_iter(words.map(|word| for_shell(&word.to_string_lossy()))).join(" ")
+}
+
+fn for_shell(word: &str) -> String {
+    let is_plain = word.chars().all(|letter| letter.is_ascii_alphanumeric() || "_-./:=,".contains(letter));
+    if is_plain && !word.is_empty() { word.to_owned() } else { format!("'{}'", word.replace('\'', "'\\''")) }
+}
 
 /// Processes that are killed when this is dropped.
 pub(super) struct Children(Vec<Running>);
@@ -65,34 +111,8 @@ impl Children {
             let log = OpenOptions::new().create(true).append(true).open(&node.log).map_err(cannot)?;
             let log_start = log.metadata().map_err(cannot)?.len();
             let mut command = Command::new(program);
-            command.args(["start", "--name", &node.name, "--data-dir"]).arg(&node.directory);
-            command.args(["--http", &node.http.to_string(), "--cluster", &node.cluster.to_string()]);
-            command.arg(format!("--{LIFELINE_FLAG}"));
-            // Existing members also need the seed to find each other after all ports have changed.
-            if let Some(seed) =
-                nodes.iter().find(|first| first.site == node.site).filter(|first| *first != node)
-            {
-                command.args(["--join", &seed.cluster.to_string()]);
-            }
-            command.args([
-                "--set",
-                "log.format=pretty",
-                "--set",
-                &format!("http.workers={}", workers(nodes.len())),
-            ]);
-            for (port, address) in &node.ports {
-                command.args(["--set", &format!("{}={address}", port.setting)]);
-            }
-            for setting in settings {
-                command.args(["--set", setting]);
-            }
-            // These settings are specific to one node, so the nodes must not all inherit them.
-            for variable in [
-                "RINGWORK__CLUSTER__ADVERTISE",
-                "RINGWORK__CLUSTER__SEEDS",
-                "RINGWORK__NODE__LOCATION",
-                "RINGWORK__LOG__FILE",
-            ] {
+            command.args(start_arguments(node, nodes, settings)).arg(format!("--{LIFELINE_FLAG}"));
+            for variable in UNSHARED_VARIABLES {
                 command.env_remove(variable);
             }
             command

@@ -19,7 +19,6 @@ use futures_util::StreamExt;
 use ringwork_core::ids::RequestId;
 use ringwork_core::routing::quorum::Refusal;
 use ringwork_runtime::platform::trace;
-use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -130,8 +129,8 @@ pub async fn admit(
     next: Next<impl MessageBody + 'static>,
 ) -> Result<ServiceResponse<BoxBody>, Error> {
     let (id, begun) = (state.core.next_request(), state.core.clock.moment());
-    let exchange =
-        request.conn_data::<Rc<Exchange>>().cloned().or_else(|| request.extensions().get().cloned());
+    let exchange = Exchange::of(request.request());
+    event_stream::take_token(&mut request);
     let open = always_open(request.request());
     let permit = state.door.enter();
     let unreadable = exchange.as_ref().and_then(|exchange| exchange.unreadable());

@@ -22,6 +22,7 @@ use super::problem::Problem;
 use actix_http::Protocol;
 use actix_web::body::{BodySize, BoxBody, MessageBody};
 use actix_web::web::Bytes;
+use actix_web::{HttpMessage, HttpRequest};
 use bytes::{Buf, BytesMut};
 pub(crate) use client_stream::{Client, ClientStream};
 pub(super) use direct::Next;
@@ -85,9 +86,26 @@ pub(crate) struct Exchange {
     writer: Cell<Option<Waker>>,
     /// One of these answers has broken off, so no later one can be written.
     is_broken: Cell<bool>,
+    /// The client has closed its side of the connection.
+    is_ended: Cell<bool>,
+    /// The task to wake then.
+    follower: Cell<Option<Waker>>,
 }
 
 impl Exchange {
+    pub(super) fn of(request: &HttpRequest) -> Option<Rc<Self>> {
+        request.conn_data::<Rc<Self>>().cloned().or_else(|| request.extensions().get().cloned())
+    }
+
+    /// Completes when the client has closed its side of the connection.
+    pub(super) async fn until_ended(&self) {
+        std::future::poll_fn(|context| {
+            self.follower.set(Some(context.waker().clone()));
+            if self.is_ended.get() { Poll::Ready(()) } else { Poll::Pending }
+        })
+        .await;
+    }
+
     /// What is known of the client.
     pub(super) fn client(&self) -> &Client {
         &self.client
@@ -176,6 +194,15 @@ impl<Io> Connection<Io> {
     /// The connection data that requests can access.
     pub(super) fn exchange(&self) -> Rc<Exchange> {
         self.exchange.clone()
+    }
+
+    /// A read of no bytes is the end.
+    fn note_read(&mut self, bytes: &[u8]) {
+        self.ended = bytes.is_empty();
+        if self.ended {
+            self.exchange.is_ended.set(true);
+            self.exchange.follower.take().into_iter().for_each(Waker::wake);
+        }
     }
 
     /// Moves the buffered bytes that may be passed on to `ready`.
@@ -268,7 +295,7 @@ impl<Io: AsyncRead + Unpin> AsyncRead for Connection<Io> {
                 }
             }
             let new = &into.filled()[before..];
-            this.ended = new.is_empty();
+            this.note_read(new);
             // Fast path: a single complete request or a part of a body needs no copy.
             let passed = if this.buffered.is_empty() { this.requests.pass_single(new) } else { 0 };
             this.buffered.extend_from_slice(&new[passed..]);

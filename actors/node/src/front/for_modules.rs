@@ -1,10 +1,11 @@
 //! What the routes of modules can use beside their calls: the user who has logged in, and a stream of changes.
 
-use super::event_stream::put_off;
-use super::{AppState, Problem};
+use super::Problem;
+use super::event_stream::{Event, put_off, respond};
 use crate::security::Login;
 use actix_web::dev::Payload;
-use actix_web::{FromRequest, HttpMessage, HttpRequest, HttpResponse, web};
+use actix_web::{FromRequest, HttpMessage, HttpRequest, HttpResponse};
+use futures_util::{StreamExt, stream};
 use ringwork_core::module::item::ItemFields;
 use ringwork_core::module::item_module::ItemModule;
 use ringwork_core::routing::quorum::Refusal;
@@ -12,10 +13,6 @@ use ringwork_runtime::request::{CallError, FollowingAll};
 use serde::Serialize;
 use std::convert::Infallible;
 use std::future::{Ready, ready};
-use std::time::Duration;
-
-/// The idle time after which a comment is sent, to keep proxies from timing out and to detect dead peers.
-const KEEP_ALIVE: Duration = Duration::from_secs(15);
 
 /// An argument of a handler: who has sent the request.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -47,40 +44,19 @@ pub fn events<M: ItemModule, T: Serialize>(
     let Some(following) = following else {
         return put_off(&Problem::refused(&Refusal::Overloaded).of_a_read());
     };
-    let closing = request.app_data::<web::Data<AppState>>().map(|state| state.closing.clone());
 
-    let changes = futures_util::stream::unfold(Some((following, show, closing)), async |state| {
-        let (mut following, show, mut closing) = state?;
-        let closed = async {
-            match &mut closing {
-                Some(closing) => drop(closing.wait_for(|is_closing| *is_closing).await),
-                None => std::future::pending().await,
-            }
-        };
-        let next = tokio::select! {
-            biased;
-            () = closed => return None,
-            next = tokio::time::timeout(KEEP_ALIVE, following.next()) => next,
-        };
-
-        // JSON has no line breaks, and neither has the debug form of a text.
-        let event = match next.map(|next| data(next.map(|(id, item)| show(id, item)))) {
-            Ok(Ok(event)) => event,
-            Ok(Err(why)) => return Some((format!(": {why:?}\n\n"), None)),
-            Err(_) => ": still here\n\n".to_owned(),
-        };
-        Some((event, Some((following, show, closing))))
+    let changes = stream::unfold(Some((following, show)), async |state| {
+        let (mut following, show) = state?;
+        Some(match json(following.next().await.map(|(id, item)| show(id, item))) {
+            Ok(json) => (Event::default().json(&json), Some((following, show))),
+            Err(why) => (Event::default().comment(&why), None),
+        })
     });
 
-    // The first comment sends the head of the response, also if there are no items.
-    let events = futures_util::StreamExt::chain(futures_util::stream::iter([":\n\n".to_owned()]), changes);
-    HttpResponse::Ok()
-        .content_type("text/event-stream")
-        .insert_header(("cache-control", "no-store"))
-        .streaming(futures_util::StreamExt::map(events, |event| Ok::<_, Infallible>(web::Bytes::from(event))))
+    // The comment opens the stream, also if there are no items.
+    respond(request, stream::iter([Event::default().comment("open")]).chain(changes))
 }
 
-fn data(shown: Result<impl Serialize, CallError>) -> Result<String, String> {
-    let json = serde_json::to_string(&shown.map_err(|error| error.to_string())?);
-    json.map(|json| format!("data: {json}\n\n")).map_err(|error| error.to_string())
+fn json(shown: Result<impl Serialize, CallError>) -> Result<Vec<u8>, String> {
+    serde_json::to_vec(&shown.map_err(|error| error.to_string())?).map_err(|error| error.to_string())
 }

@@ -381,6 +381,8 @@ pub fn same_origin(request: &HttpRequest) -> Result<(), Problem> {
     // The scheme's default port may be explicit or omitted.
     let port = if scheme.eq_ignore_ascii_case("https") { "443" } else { "80" };
     let is_own = without_port(authority, port).eq_ignore_ascii_case(without_port(host, port));
+    // Behind a proxy that changes `Host`, only the browser knows. A page cannot set this header.
+    let is_own = is_own || header(request, "sec-fetch-site")? == Some("same-origin");
     if is_own || super::origins::is_allowed(request) {
         return Ok(());
     }

@@ -142,6 +142,14 @@ impl Operation<'_> {
         self
     }
 
+    /// The answer is a stream of server-sent events.
+    #[doc(hidden)]
+    pub fn answers_with_events(self) -> Self {
+        let about = "A token, for a browser, which cannot send the header Authorization";
+        self.query(super::event_stream::TOKEN_PARAMETER, json!({ "type": "string" }), about)
+            .answers_with(200, Some("text/event-stream"))
+    }
+
     /// Lets `change` write the operation's JSON, with a generator of schemas.
     #[doc(hidden)]
     pub fn edit(self, change: impl FnOnce(&mut Value, &mut SchemaGenerator)) -> Self {

@@ -16,6 +16,10 @@ static PAGE: LazyLock<String> = LazyLock::new(|| {
         .replace("<!-- views of modules -->", &of_views(|view| view.html.to_owned()))
 });
 
+/// The page names its files relative to itself, so that it works below a path of a proxy.
+static PAGE_WITHOUT_SLASH: LazyLock<String> =
+    LazyLock::new(|| PAGE.replace("=\"dashboard.", "=\"ui/dashboard."));
+
 /// The node's scripts share one scope. That of each view is a block in it.
 static SCRIPT: LazyLock<String> = LazyLock::new(|| {
     [
@@ -40,7 +44,7 @@ fn of_views(part: fn(&DashboardView) -> String) -> String {
 
 pub(super) fn routes(config: &mut web::ServiceConfig) {
     let files: [(&str, &str, &str); 4] = [
-        ("/admin/ui", "text/html; charset=utf-8", &PAGE),
+        ("/admin/ui", "text/html; charset=utf-8", &PAGE_WITHOUT_SLASH),
         ("/admin/ui/", "text/html; charset=utf-8", &PAGE),
         ("/admin/ui/dashboard.js", "text/javascript; charset=utf-8", &SCRIPT),
         ("/admin/ui/dashboard.css", "text/css; charset=utf-8", include_str!("dashboard/dashboard.css")),

@@ -327,7 +327,10 @@ impl Replication {
         }
         let from_there = |line: &String| format!("the definition {}here", line.trim_end_matches("there"));
         warnings.extend(definitions.iter().flatten().map(from_there));
-        warnings.truncate(WARNINGS_MAX);
+        if warnings.len() > WARNINGS_MAX {
+            let more = warnings.split_off(WARNINGS_MAX - 1).len();
+            warnings.push(format!("there are {more} more warnings; see the source"));
+        }
 
         let received = Received {
             begun_ms: linked.begun_ms,

@@ -1,7 +1,7 @@
 //! `ringwork search add`: sends the documents of a file in batches, and tells at which line of the file an error is.
 
 use super::files::{Part, Syntax, open};
-use super::{AddArguments, change, checked};
+use super::{AddArguments, change, checked, warning_in};
 use awc::http::Method;
 use ringwork_node::command::client::{CliError, percent_encode};
 use std::io::{IsTerminal, Write};
@@ -54,6 +54,7 @@ pub(super) async fn run(
         _ => CliError::Failed(format!("{why}; the first {sent} documents are stored")),
     };
 
+    let mut warning = None;
     loop {
         let mut batch = Batch::new(&syntax);
         while batch.lines.len() < BATCH_DOCUMENTS && batch.body.len() < BATCH_BYTES {
@@ -67,13 +68,13 @@ pub(super) async fn run(
         let (headers, body) = ([("content-type", syntax.kind)], [&batch.body[..], syntax.tail].concat());
         match checked(&client, client.request_with(Method::POST, &path, &headers, Some(body.into())).await?) {
             Err(CliError::Failed(why)) => return Err(failed(batch.located(&why).unwrap_or(why), sent)),
-            answer => answer?,
-        };
+            answer => warning = warning.or(warning_in(&answer?)),
+        }
         sent += batch.lines.len();
         // Progress is only a courtesy.
         let _ = progress.as_mut().map(|terminal| write!(terminal, "\r{sent} documents"));
     }
 
     let _ = progress.as_mut().filter(|_| sent > 0).map(|terminal| writeln!(terminal));
-    change(&node, &index, "[]".to_owned(), "application/json", output).await
+    change(&node, &index, "[]".to_owned(), warning, output).await
 }

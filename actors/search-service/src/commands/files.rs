@@ -1,11 +1,11 @@
 //! Cuts a file of any size into its documents, each with its line. The node reads the documents themselves.
 
-use crate::solr::{declared_encoding, separator_of};
+use crate::solr::{Dialect, Rows, declared_encoding, separator_of};
 use encoding_rs::Encoding;
 use encoding_rs_io::DecodeReaderBytesBuilder;
 use quick_xml::events::Event;
 use ringwork_node::command::client::printable;
-use ringwork_node::command::source::STANDARD_INPUT;
+use ringwork_node::command::source::{STANDARD_INPUT, standard_input};
 use std::io::{self, BufRead, BufReader, Cursor, Read};
 use std::path::Path;
 
@@ -91,8 +91,7 @@ pub(super) struct Parts(Splitter);
 enum Splitter {
     /// Also whether a list is open.
     Json(Recorded, bool),
-    /// Also the number of bytes that are in earlier parts.
-    Csv(Box<csv::Reader<Recorded>>, u64),
+    Csv(Rows<Recorded>),
     /// Also the start tag of the open `<add>` or `<delete>`, and its name.
     Xml(Box<quick_xml::Reader<Recorded>>, Option<(Vec<u8>, String)>),
 }
@@ -101,7 +100,7 @@ pub(super) fn open(file: &Path) -> Result<(Syntax, Parts), String> {
     let cannot =
         |error: io::Error| format!("cannot read {}: {error}", printable(&file.display().to_string()));
     match file == Path::new(STANDARD_INPUT) {
-        true => split(Box::new(io::stdin())),
+        true => split(standard_input()),
         false => split(Box::new(std::fs::File::open(file).map_err(cannot)?)),
     }
     .map_err(cannot)?
@@ -135,19 +134,12 @@ fn split(file: Box<dyn Read>) -> io::Result<Result<(Syntax, Parts), String>> {
             (syntax("text/xml", b"<update>\n", b"</update>"), Parts(Splitter::Xml(reader, None)))
         }
         Some(_) => {
-            let first =
-                start.trim_ascii_start().split(|byte| b"\r\n".contains(byte)).next().unwrap_or_default();
-            let (separator, is_named) = separator_of(first);
+            let (separator, is_named) = separator_of(&start);
             if is_named {
-                file.read_until(b'\n', &mut Vec::new())?;
-                (file.kept, file.line) = (Vec::new(), 2);
+                file.read_exact(&mut [0; "sep=;".len()])?;
+                file.kept.clear();
             }
-            let reader = csv::ReaderBuilder::new()
-                .has_headers(false)
-                .flexible(true)
-                .delimiter(separator)
-                .from_reader(file);
-            let mut parts = Parts(Splitter::Csv(Box::new(reader), 0));
+            let mut parts = Parts(Splitter::Csv(Rows::new(file, Dialect::with_separator(separator), 1)));
             let names = match parts.next_part() {
                 Ok(names) => names.map(|names| names.text).unwrap_or_default(),
                 Err(why) => return Ok(Err(why)),
@@ -163,15 +155,13 @@ impl Parts {
         match &mut self.0 {
             Splitter::Json(file, is_in_list) => next_json(file, is_in_list),
             Splitter::Xml(reader, command) => next_xml(reader, command),
-            Splitter::Csv(reader, taken) => {
-                if !reader
-                    .read_byte_record(&mut csv::ByteRecord::new())
-                    .map_err(|error| reader.get_ref().failed(error))?
-                {
-                    return Ok(None);
-                }
-                let end = reader.position().byte();
-                reader.get_mut().take_part((end - std::mem::replace(taken, end)) as usize).map(Some)
+            Splitter::Csv(rows) => {
+                // The reader's lines also count those that end with a carriage return alone.
+                let Some((line, _)) = rows.next_row()? else { return Ok(None) };
+                let line_ends = rows.input.kept.iter().take_while(|byte| b"\r\n".contains(byte)).count();
+                rows.input.kept.drain(..line_ends);
+                rows.input.line = line;
+                rows.input.take_all().map(Some)
             }
         }
     }
@@ -246,6 +236,13 @@ fn next_xml(
     Ok(Some(part))
 }
 
+/// Cuts a file into its parts, and discards them. For fuzzing.
+pub fn read_file(bytes: &[u8]) {
+    if let Ok(Ok((_, mut parts))) = split(Box::new(Cursor::new(bytes.to_vec()))) {
+        while let Ok(Some(_)) = parts.next_part() {}
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -277,9 +274,13 @@ mod tests {
 
     #[test]
     fn an_error_names_its_line() {
-        for (bytes, line) in
-            [(&b"{}\n{\"a\n"[..], 2), (b"[{},\n\n7]", 3), (b"id\n1\n\xe9\n", 3), (b"<add>\n<doc>", 2)]
-        {
+        for (bytes, line) in [
+            (&b"{}\n{\"a\n"[..], 2),
+            (b"[{},\n\n7]", 3),
+            (b"id\n1\n\xe9\n", 3),
+            (b"<add>\n<doc>", 2),
+            (b"id\r1\r\"2\r3\r", 3),
+        ] {
             assert!(parts(bytes).unwrap_err().starts_with(&format!("line {line}: ")), "{:?}", parts(bytes));
         }
     }

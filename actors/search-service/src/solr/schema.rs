@@ -238,6 +238,10 @@ fn guess(text: &str) -> Guess {
     match text {
         _ if ["true", "false"].iter().any(|truth| text.eq_ignore_ascii_case(truth)) => Guess::Boolean,
         _ if text.parse::<i64>().is_ok() => Guess::Long,
+        // A double would round a longer whole number.
+        _ if text.len() > 18 && text.trim_start_matches('-').bytes().all(|byte| byte.is_ascii_digit()) => {
+            Guess::Text
+        }
         _ if value::double(text).is_ok() => Guess::Double,
         _ if !text.contains("NOW") && value::date(text, 0).is_ok() => Guess::Date,
         _ => Guess::Text,

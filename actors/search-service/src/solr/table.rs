@@ -173,7 +173,7 @@ const TABLE: &[(Routes, Support, &str, &str)] = &[
         "with `false`: refuses to replace a document; skips one whose `_version_` differs",
     ),
     (Updates, Obeyed, "_version_", "for the documents that have none"),
-    (Updates, Obeyed, "+separator encapsulator escape fieldnames skip skipLines", "for CSV"),
+    (Updates, Obeyed, "+separator +encapsulator +escape fieldnames skip skipLines", "for CSV"),
     (Updates, Flag, "header +trim +keepEmpty +split", "for CSV"),
     (Updates, Obeyed, "literal.*", "adds a field to the documents of CSV, and to that of a file"),
     (Updates, Obeyed, "fmap.*", "renames a field of a file's document"),
@@ -199,7 +199,7 @@ const TABLE: &[(Routes, Support, &str, &str)] = &[
         Updates,
         Refused,
         "versions rollback prepareCommit update.* processor post-processor f srcField mapUniqueKeyOnly echo \
-         json.command rowid rowidOffset +map +encapsulator +escape capture captureAttr xpath resource.password \
+         json.command rowid rowidOffset +map capture captureAttr xpath resource.password \
          passwordsFile extraction.* tikaserver.*",
         "",
     ),

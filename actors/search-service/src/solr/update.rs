@@ -1,10 +1,11 @@
 //! `update`: reads the commands of a body one after the other, and checks all of them before anything is written.
-//! `json`, `xml`, `csv` and [`javabin`] read the formats, and `tree` makes documents of what they have read.
-//! `extract` makes a document of any other file.
+//! `json`, `xml`, `csv` and [`javabin`] read the formats, `rows` splits CSV, and `tree` makes documents of what
+//! they have read. `extract` makes a document of any other file.
 
-pub(super) mod csv;
+mod csv;
 mod extract;
 mod json;
+pub(super) mod rows;
 mod tree;
 pub(super) mod xml;
 
@@ -25,6 +26,7 @@ use actix_web::web::Payload;
 use bytes::Bytes;
 use encoding_rs::{Encoding, UTF_8};
 use extract::Upload;
+use ringwork_node::front::numbers::with_all_digits;
 use ringwork_node::front::{Problem, input};
 use ringwork_runtime::platform::randomness::Randomness;
 use ringwork_search::document::VERSION;
@@ -33,7 +35,7 @@ use ringwork_search::document::edits::{Edit, Edits, NOT_NESTED};
 use ringwork_search::schema::Schema;
 use ringwork_search::value::{self, shown, text_of};
 use std::mem::take;
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
 /// Maximum body size of an update.
 const BODY_BYTES_MAX: usize = 32 * 1024 * 1024;
@@ -60,6 +62,8 @@ pub(super) enum Command {
     Commit,
     /// In milliseconds; a negative number asks for none.
     CommitWithin(i64),
+    /// The answer says that something was left out.
+    Warn(String),
 }
 
 /// When the changes of an update are to be found.
@@ -74,6 +78,13 @@ impl Commit {
     fn within(ms: i64) -> Self {
         u64::try_from(ms).map_or(Self::NotAsked, Self::WithinMs)
     }
+}
+
+/// What a body asks for.
+struct Checked {
+    changes: Vec<Change>,
+    commit: Commit,
+    warning: Option<String>,
 }
 
 /// Takes the commands of an update.
@@ -146,7 +157,9 @@ pub(super) async fn answer(
         body.schema = asking.schema.clone();
     }
     let (now_ms, version) = (asking.now_ms, parameters.number(VERSION, 0)?);
-    let (mut changes, commit) = body.elsewhere(node, move |body| body.changes(now_ms, version)).await?;
+    let Checked { mut changes, commit, warning } =
+        body.elsewhere(node, move |body| body.changes(now_ms, version)).await?;
+    warnings.extend(warning);
     let commit = commit.min(Commit::within(parameters.number("commitWithin", -1)?));
     drop(body);
 
@@ -233,6 +246,9 @@ fn recognised(
     if syntax != Syntax::Csv {
         // For JSON, this is the place of the documents. That they are at the top is all that is supported.
         parameters.0.retain(|(name, value)| name != "split" || value != "/");
+        if let Some(place) = parameters.get("split").filter(|place| place.starts_with('/')) {
+            return Err(bad(format!("split={} is not supported: send a list of documents", shown(place))));
+        }
     }
     Ok((bytes, syntax))
 }
@@ -268,7 +284,10 @@ impl Body {
             Syntax::Javabin => javabin::read(&self.bytes, key, sink),
             _ if self.bytes.trim_ascii().is_empty() => Ok(()),
             Syntax::Json | Syntax::Documents => {
-                json::read(text(), (key, self.syntax == Syntax::Documents), sink)
+                // Only quotes are added, so it stays UTF-8.
+                let exact = with_all_digits(&self.bytes, &[key, "id", "delete"]);
+                let text = std::str::from_utf8(&exact).unwrap_or_default();
+                json::read(text, (key, self.syntax == Syntax::Documents), sink)
             }
             Syntax::Xml => xml::read(text(), key, sink),
             Syntax::Csv => csv::read(text(), &self.parameters, sink),
@@ -300,9 +319,8 @@ impl Body {
         Ok(guesses)
     }
 
-    /// The checked changes, and whether the body asks for a commit.
-    fn changes(&self, now_ms: u64, usual_version: i64) -> Result<(Vec<Change>, Commit), String> {
-        let (mut changes, mut commit, mut bytes) = (Vec::new(), Commit::NotAsked, 0);
+    fn changes(&self, now_ms: u64, usual_version: i64) -> Result<Checked, String> {
+        let (mut changes, mut commit, mut bytes, mut warning) = (Vec::new(), Commit::NotAsked, 0, None);
         self.read(&mut |command| {
             let change = match command {
                 Command::Commit => {
@@ -311,6 +329,10 @@ impl Body {
                 }
                 Command::CommitWithin(ms) => {
                     commit = commit.min(Commit::within(ms));
+                    return Ok(());
+                }
+                Command::Warn(text) => {
+                    warning = Some(text);
                     return Ok(());
                 }
                 Command::Add { document, edits, overwrite } => {
@@ -335,7 +357,7 @@ impl Body {
                 .then_some(())
                 .ok_or_else(|| "the update has too many changes; send them in parts".to_owned())
         })?;
-        Ok((changes, commit))
+        Ok(Checked { changes, commit, warning })
     }
 
     fn added(
@@ -349,6 +371,17 @@ impl Body {
         let own = document.fields.remove(VERSION).filter(|version| !version.is_null());
         let own = own.map(|version| value::long(&text_of(&version).unwrap_or_default()));
         let version = own.transpose().map_err(|why| format!("{VERSION}: {why}"))?.unwrap_or(version);
+
+        // A document that would be refused for lack of an `id` may have an `ID`.
+        let key = &self.schema.unique_key;
+        if !self.schema.guesses_fields() && !document.fields.contains_key(key) {
+            let similar =
+                Vec::from_iter(document.fields.keys().filter(|name| name.eq_ignore_ascii_case(key)).cloned());
+            if let [name] = &similar[..] {
+                let id = document.fields.remove(name);
+                document.fields.extend(id.map(|id| (key.clone(), id)));
+            }
+        }
 
         if edits.is_empty() {
             // In Solr, the same chain of processors guesses fields and makes up ids.
@@ -371,6 +404,23 @@ impl Body {
         }
         let edits = Edits::checked(&self.schema, document.fields, edits, now_ms).map_err(|error| error.0)?;
         Ok(Change::Edit(Box::new(edits), version))
+    }
+}
+
+/// Reads and checks a body of CSV, JSON, XML or javabin. `kind` chooses which, and the dialect. For fuzzing.
+pub fn read_update(kind: u8, bytes: &[u8]) {
+    const QUERIES: [&str; 4] =
+        ["", "separator=%09&escape=%5C", "encapsulator=%22&escape=%5C&split=true", "trim=true&skipLines=1"];
+    static SCHEMA: LazyLock<Arc<Schema>> =
+        LazyLock::new(|| Arc::new(ringwork_search::schema::default_schema()));
+
+    let others = [Syntax::Json, Syntax::Documents, Syntax::Xml, Syntax::Javabin];
+    let syntax = if kind & 4 == 0 { Syntax::Csv } else { others[usize::from(kind % 4)] };
+    let bytes = Bytes::copy_from_slice(bytes);
+    let bytes = if syntax == Syntax::Javabin { Ok(bytes) } else { in_utf8(bytes, "") };
+    if let (Ok(bytes), Ok(parameters)) = (bytes, Parameters::of(QUERIES[usize::from(kind % 4)])) {
+        let (schema, randomness) = (SCHEMA.clone(), Randomness::seeded(0));
+        let _ = Body { bytes, syntax, parameters, schema, text_fields: Vec::new(), randomness }.changes(0, 0);
     }
 }
 
@@ -411,6 +461,35 @@ mod tests {
         ] {
             assert_eq!(commands(syntax, text).unwrap(), expected[..1], "{text}");
         }
+    }
+
+    /// The stored documents and the warning, in JSON.
+    fn stored(syntax: Syntax, query: &str, text: &str) -> String {
+        let (schema, parameters) =
+            (ringwork_search::schema::default_schema().into(), Parameters::of(query).unwrap());
+        let (text_fields, randomness) = (Vec::new(), Randomness::seeded(0));
+        let body =
+            Body { bytes: text.to_owned().into(), syntax, parameters, schema, text_fields, randomness };
+        let Checked { changes, warning, .. } = body.changes(0, 0).unwrap();
+        let text = |change| if let Change::Put { text, .. } = change { text } else { String::new() };
+        changes.into_iter().map(text).chain(warning).collect()
+    }
+
+    #[test]
+    fn no_value_is_changed_in_silence() {
+        for (query, text, expected) in [
+            ("", "ID, a\n1, \"x,y\"", r#"{"a":"x,y","id":"1"}"#),
+            ("", ",id\n7,1", r#"{"id":"1"}column 1 has no name, so its values are left out"#),
+            ("fieldnames=,id", "7,1", r#"{"id":"1"}"#),
+            ("separator=%09&escape=%5C", "id\ta\tb\n1\t\"x\t\\N", r#"{"a":"\"x","id":"1"}"#),
+            ("separator=;&f.a.split=true", "id;a\n1;\"x,y;z\"", r#"{"a":["x,y","z"],"id":"1"}"#),
+            ("split=true&f.a.encapsulator='", "id,a\n1,\"'x,y',z\n\"", r#"{"a":["x,y","z\n"],"id":"1"}"#),
+        ] {
+            assert_eq!(stored(Syntax::Csv, query, text), expected);
+        }
+
+        let json = r#"[{"id": 1.10, "a": 89014103211118510721}]"#;
+        assert_eq!(stored(Syntax::Json, "", json), r#"{"a":"89014103211118510721","id":"1.10"}"#);
     }
 
     #[test]

@@ -8,6 +8,7 @@ use ringwork_core::ids::Dot;
 use ringwork_core::routing::quorum::QuorumDefaults;
 use ringwork_kv::directory::{bucket_props, search_indexes};
 use ringwork_kv::{BucketProps, Content, Kv, KvItem, Object, ObjectName, datatype, vtag};
+use ringwork_node::front::numbers::with_all_digits;
 use ringwork_search::extract::extract;
 use serde_json::{Map, Value, json};
 use siphasher::sip::SipHasher13;
@@ -60,8 +61,9 @@ impl Source for Objects {
         let place = [name.bucket_type().to_owned(), text(&name.bucket()), text(name.key())];
         let contents = item.map(|item| contents(props, item.object)).unwrap_or_default();
         let document = |(dot, content): &(Dot, Content)| {
-            let (mut fields, is_wrong) =
-                extract(&content.content_type, &content.value).unwrap_or((Map::new(), true));
+            let is_json = content.content_type.to_ascii_lowercase().contains("json");
+            let value = if is_json { with_all_digits(&content.value, &[]) } else { (*content.value).into() };
+            let (mut fields, is_wrong) = extract(&content.content_type, &value).unwrap_or((Map::new(), true));
             let mut add =
                 |name: &str, value: String| _ = fields.insert(name.to_owned(), Value::String(value));
             tags(&content.metadata).for_each(|(name, value)| add(name, value.clone()));

@@ -87,8 +87,12 @@ impl Edit {
                 values.retain(|value| !gone.contains(&same(value)));
             }
             "inc" => {
-                let why =
-                    || DocumentError(format!("field {:?}: \"inc\" adds to a number", shown(&self.field)));
+                let why = || {
+                    DocumentError(format!(
+                        "field {:?}: \"inc\" adds to a number, within 64 bits",
+                        shown(&self.field)
+                    ))
+                };
                 let sum = sum(&values, values_of(&self.operand)).ok_or_else(why)?;
                 let sum = match sum.as_f64().filter(|_| self.values_are == Values::Floats) {
                     // The shortest text of the float is what users search for.

@@ -60,6 +60,24 @@ async fn each_message_passes_on_its_quorums() {
     served.stop().await.unwrap();
 }
 
+/// Riak's Go client sends them for a counter.
+#[actix_rt::test]
+async fn quorums_of_zero_are_those_of_the_bucket() {
+    let (served, mut client, _) = served().await;
+    client.keep_siblings().await;
+
+    for (code, mut request, [w, dw]) in [
+        (50, get().encode_to_vec(), [4, 5]),
+        (82, increment().encode_to_vec(), [6, 7]),
+        (11, put("v").encode_to_vec(), [5, 6]),
+        (13, get().encode_to_vec(), [6, 9]),
+    ] {
+        uint32::encode(w, &0, &mut request);
+        assert_eq!(client.ask_with(code, &request, dw, 0).await, Ok(()), "{code}");
+    }
+    served.stop().await.unwrap();
+}
+
 #[actix_rt::test]
 async fn an_object_keeps_its_fields() {
     let (served, mut client, http) = served().await;
@@ -84,6 +102,7 @@ async fn an_object_keeps_its_fields() {
 
     for (wrong, expected) in [
         (Put { bucket: "".into(), ..put("v") }, "must not be empty"),
+        (Put { key: Some("".into()), ..put("v") }, "must not be empty"),
         (Put { content: None, ..put("v") }, "needs a content"),
         (Put { asis: yes, ..put("v") }, "asis"),
         (Put { sync_on_write: Some("x".into()), ..put("v") }, "sync_on_write"),

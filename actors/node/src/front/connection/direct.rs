@@ -91,7 +91,7 @@ impl<Io: AsyncRead + AsyncWrite + Unpin> Connection<Io> {
             let mut read = ReadBuf::uninit(&mut space);
             ready!(Pin::new(&mut self.io).poll_read(context, &mut read))?;
 
-            self.ended = read.filled().is_empty();
+            self.note_read(read.filled());
             self.buffered.extend_from_slice(read.filled());
             Poll::Ready(Ok(()))
         })

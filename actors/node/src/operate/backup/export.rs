@@ -62,6 +62,7 @@ pub struct Portable {
     pub(crate) streamer: fn(Metadata) -> Exporter,
     pub(crate) deletion: Deletion,
     pub(super) request: fn(Value) -> Result<ImportRequest, String>,
+    pub(super) takes_numbers_as_text: bool,
 }
 
 inventory::collect!(Portable);
@@ -73,7 +74,14 @@ impl Portable {
         exporter: fn(Metadata) -> Exporter,
         request: fn(Value) -> Result<ImportRequest, String>,
     ) -> Self {
-        Self { service, exporter, streamer: exporter, request, deletion: |_| Ok(Some(serde_json::json!({}))) }
+        let deletion: Deletion = |_| Ok(Some(serde_json::json!({})));
+        Self { service, exporter, streamer: exporter, request, deletion, takes_numbers_as_text: false }
+    }
+
+    /// `request` gets a number as a text if it has more digits than a JSON value keeps.
+    #[doc(hidden)]
+    pub const fn with_long_numbers_as_text(self) -> Self {
+        Self { takes_numbers_as_text: true, ..self }
     }
 
     /// For change streams, if their lines have more than those of an export.

@@ -56,7 +56,11 @@ pub(super) struct Earlier {
 }
 
 impl Earlier {
-    pub(super) fn unknown_to(backup: &Manifest, saved: &[Entry], cluster: &Contents) -> Vec<Self> {
+    pub(super) fn unknown_to(
+        backup: &Manifest,
+        saved: &[Entry],
+        cluster: &Contents,
+    ) -> Result<Vec<Self>, CliError> {
         let parse = |entry: &Entry| {
             let Last { backup, .. } = serde_json::from_slice(&STANDARD.decode(&entry.value).ok()?).ok()?;
             let mut parts = entry.key.splitn(3, '/');
@@ -65,7 +69,17 @@ impl Earlier {
         };
         let unknown =
             cluster.metadata.iter().filter(|entry| entry.namespace == RECOVERIES && !saved.contains(entry));
-        unknown.filter_map(parse).filter(|earlier| earlier.backup != Origin::of_backup(backup)).collect()
+        let unreadable = |entry: &Entry| {
+            CliError::Failed(format!(
+                "the cluster's note of a recovery cannot be read: {}",
+                printable(&entry.key)
+            ))
+        };
+
+        let mut all: Vec<Self> =
+            unknown.map(|entry| parse(entry).ok_or_else(|| unreadable(entry))).collect::<Result<_, _>>()?;
+        all.retain(|earlier| earlier.backup != Origin::of_backup(backup));
+        Ok(all)
     }
 
     pub(super) fn refusal(&self, backup: &Manifest, examples: &[String]) -> CliError {

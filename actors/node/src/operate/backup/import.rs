@@ -6,12 +6,14 @@ use crate::command::client::{CliError, NodeArguments, NodeClient, json_line, pri
 use crate::command::progress::Progress;
 use crate::command::source::STANDARD_INPUT;
 use crate::command::table::counted;
+use crate::front::numbers::with_all_digits;
 use awc::http::Method;
 use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use ringwork_core::limits::MESSAGE_BYTES_MAX;
 use ringwork_runtime::platform::time::Clock;
 use serde_json::{Value, json};
+use std::borrow::Cow;
 use std::collections::{BTreeMap, HashMap};
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::io::{BufRead, BufReader, Read, Write};
@@ -201,18 +203,29 @@ fn at_line(number: u64, error: impl std::fmt::Display) -> CliError {
 }
 
 fn request_of(line: &[u8]) -> Result<ImportRequest, String> {
-    let mut fields: serde_json::Map<String, Value> =
-        serde_json::from_slice(line).map_err(|error| format!("it is no JSON object ({error})"))?;
+    let parse = |line: &[u8]| {
+        let fields = serde_json::from_slice::<serde_json::Map<String, Value>>(line);
+        fields.map_err(|error| format!("it is no JSON object ({error})"))
+    };
+    let mut fields = parse(line)?;
     let module = fields.remove("module").ok_or("it has no field \"module\"")?;
     let portable = inventory::iter::<Portable>().find(|portable| module == portable.service);
-    (portable.ok_or_else(|| format!("the module {module} cannot be imported"))?.request)(fields.into())
+    let portable = portable.ok_or_else(|| format!("the module {module} cannot be imported"))?;
+
+    if portable.takes_numbers_as_text
+        && let Cow::Owned(exact) = with_all_digits(line, &["id"])
+    {
+        fields = parse(&exact)?;
+        fields.remove("module");
+    }
+    (portable.request)(fields.into())
 }
 
 /// Opens a file in UTF-8, or in the encoding of its byte order mark.
 fn open(file: &Path) -> Result<impl BufRead, CliError> {
     let cannot = |error| CliError::Failed(format!("cannot read {}: {error}", file.display()));
     let bytes: Box<dyn Read> = match file.to_str() {
-        Some(STANDARD_INPUT) => Box::new(std::io::stdin()),
+        Some(STANDARD_INPUT) => crate::command::source::standard_input(),
         _ => Box::new(std::fs::File::open(file).map_err(cannot)?),
     };
     Ok(BufReader::new(

@@ -211,7 +211,7 @@ impl<'a> Recovering<'a> {
         goal: Goal,
     ) -> Result<(), CliError> {
         let parts = self.parts(cluster)?;
-        for earlier in Earlier::unknown_to(manifest, self.metadata, cluster) {
+        for earlier in Earlier::unknown_to(manifest, self.metadata, cluster)? {
             for part in parts.iter().filter(|part| part.module == earlier.module) {
                 let covers = |prefix: &[u8]| prefix.starts_with(&earlier.prefix);
                 let shared = match () {

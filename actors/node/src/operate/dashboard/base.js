@@ -5,6 +5,9 @@
 
 const REQUEST_WITHIN_MS = 30_000;
 
+/** What comes before the node's paths. A proxy may serve them below a path of its own. */
+const ROOT = new URL("../..", /** @type {HTMLScriptElement} */ (document.currentScript).src).href.slice(0, -1);
+
 /**
  * The Authorization header. It is kept nowhere else, so no other page can use it.
  * @type {string | null}
@@ -32,7 +35,7 @@ async function request(path, { method = "GET", body, accept = "application/json"
   if (body !== undefined) headers.set("content-type", "application/json");
 
   // Without `omit`, the browser would ask for the password itself, and then send it for every page of this node.
-  const response = await fetch(path, {
+  const response = await fetch(ROOT + path, {
     method, headers, body: JSON.stringify(body), credentials: "omit", cache: "no-store",
     signal: signal ?? AbortSignal.timeout(REQUEST_WITHIN_MS),
   });

@@ -1,75 +1,52 @@
-//! Reads CSV: the first line names the fields, and each further one is a document.
+//! Makes documents of CSV: the first line names the fields, and each further one is a document.
 
 use super::super::Parameters;
+use super::rows::{Cell, Dialect, Rows, after_lines, separator_of};
 use super::{Command, Sink};
-use csv::{ReaderBuilder, StringRecord};
 use ringwork_node::front::Problem;
 use ringwork_search::document::append;
 use ringwork_search::document::block::Nested;
 use ringwork_search::limits::VALUES_MAX;
-use std::borrow::Cow;
+use ringwork_search::value::shown;
 
 /// What becomes of the cells of a column.
 struct Column {
     /// Empty if they are left out.
     name: String,
+    /// Whether the request has asked for that.
+    is_skipped: bool,
     trims: bool,
     /// Whether spaces surround its name, as in `id, name`. They are then no part of its cells either.
     is_padded: bool,
     keeps_empty: bool,
-    /// What is between several values in one cell.
-    separator: Option<u8>,
+    /// How several values are written in one cell.
+    split: Option<Dialect>,
 }
 
-/// The separator that a spreadsheet has used, going by the first line. Also returns whether that line only names it.
-pub(in super::super::super) fn separator_of(line: &[u8]) -> (u8, bool) {
-    match line.strip_suffix(b"\r").unwrap_or(line) {
-        [b's', b'e', b'p', b'=', separator] => (*separator, true),
-        line => (
-            *b",;\t"
-                .iter()
-                .rev()
-                .max_by_key(|one| line.iter().filter(|byte| byte == one).count())
-                .unwrap_or(&b','),
-            false,
-        ),
-    }
+fn detail(problem: Problem) -> String {
+    problem.detail().to_owned()
 }
 
 pub(super) fn read(text: &str, parameters: &Parameters, sink: Sink<'_>) -> Result<(), String> {
-    let detail = |problem: Problem| problem.detail().to_owned();
-    let mut skipped = parameters.count("skipLines", 0).map_err(detail)?;
-    let (usual, is_named) = separator_of(text.lines().nth(skipped).unwrap_or_default().as_bytes());
-    skipped += usize::from(is_named);
-    let text = text.splitn(skipped.saturating_add(1), '\n').nth(skipped).unwrap_or_default();
+    let skipped = parameters.count("skipLines", 0).map_err(detail)?;
+    let text = after_lines(text, skipped);
+    let (usual, is_named) = separator_of(text.as_bytes());
+    let (text, line) =
+        (after_lines(text, is_named.into()), skipped.saturating_add(1 + usize::from(is_named)));
 
-    let letter = |name| parameters.letter(name).map_err(detail);
-    let mut builder = ReaderBuilder::new();
-    builder.has_headers(false).flexible(true).delimiter(letter("separator")?.unwrap_or(usual));
-    let quote = letter("encapsulator")?.unwrap_or(b'"');
-    builder.quote(quote).escape(letter("escape")?);
-    let mut rows = builder.from_reader(text.as_bytes()).into_records();
-
-    let mut names = parameters.get("fieldnames").map(|names| StringRecord::from_iter(names.split(',')));
-    if parameters.flag_or("header", names.is_none()) {
-        names = names.or(rows.next().transpose().map_err(|error| error.to_string())?);
-    }
-    let names = names.filter(|names| names.len() <= VALUES_MAX);
-    let names = names.ok_or(format!("the first line or fieldnames names 1 to {VALUES_MAX} fields"))?;
-    let columns: Vec<Column> =
-        names.iter().map(|name| column(name, quote, parameters)).collect::<Result<_, _>>().map_err(detail)?;
+    let mut rows = Rows::new(text.as_bytes(), dialect_of_rows(usual, parameters)?, line);
+    let columns = columns(&mut rows, parameters)?;
     let literals: Vec<_> = parameters
         .0
         .iter()
         .filter_map(|(name, value)| Some((name.strip_prefix("literal.")?, value)))
         .collect();
 
-    for row in rows {
-        let row = row.map_err(|error| error.to_string())?;
-        let at = |why: String| {
-            format!("line {}: {why}", skipped as u64 + row.position().map_or(0, csv::Position::line))
-        };
-        if row.iter().all(|cell| cell.trim().is_empty()) {
+    let mut has_warned = false;
+    while let Some((line, row)) = rows.next_row()? {
+        let (at, is_blank) =
+            (|why: String| format!("line {line}: {why}"), |cell: &Cell| cell.text().trim().is_empty());
+        if row.iter().all(is_blank) {
             continue;
         }
         if row.len() != columns.len() {
@@ -77,12 +54,13 @@ pub(super) fn read(text: &str, parameters: &Parameters, sink: Sink<'_>) -> Resul
         }
 
         let mut document = Nested::default();
-        for (column, cell) in columns.iter().zip(&row).filter(|(column, _)| !column.name.is_empty()) {
-            let cell = if column.is_padded { unpadded(cell, quote) } else { cell.into() };
-            let values = values(&cell, column.separator).into_iter();
-            let values = values.map(|value| if column.trims { value.trim().to_owned() } else { value });
-            let values = values.filter(|value| column.keeps_empty || !value.is_empty());
-            values.for_each(|value| append(&mut document.fields, column.name.clone(), value.into()));
+        for (number, (column, cell)) in (1..).zip(columns.iter().zip(&row)) {
+            if !column.name.is_empty() {
+                let values = column.values(cell).map_err(at)?.into_iter();
+                values.for_each(|value| append(&mut document.fields, column.name.clone(), value.into()));
+            } else if !column.is_skipped && !is_blank(cell) && !std::mem::replace(&mut has_warned, true) {
+                sink(Command::Warn(format!("column {number} has no name, so its values are left out")))?;
+            }
         }
         literals.iter().for_each(|(name, value)| {
             append(&mut document.fields, (*name).to_owned(), value.as_str().into())
@@ -92,34 +70,100 @@ pub(super) fn read(text: &str, parameters: &Parameters, sink: Sink<'_>) -> Resul
     Ok(())
 }
 
-/// Removes the spaces around a cell. The reader takes quotes after a space for text, so they are removed here.
-fn unpadded(cell: &str, quote: u8) -> Cow<'_, str> {
-    let quote = char::from(quote).to_string();
-    let quoted = cell.trim().strip_prefix(&quote).and_then(|rest| rest.strip_suffix(&quote));
-    match quoted.filter(|_| !cell.starts_with(&quote)) {
-        Some(text) => text.replace(&quote.repeat(2), &quote).into(),
-        None => cell.trim().into(),
+fn dialect_of_rows(usual_separator: u8, parameters: &Parameters) -> Result<Dialect, String> {
+    let mut dialect = dialect(usual_separator, |name| parameters.letter(name))?;
+    // As in Solr, an escape replaces the quotes unless both are named.
+    if parameters.get("escape").is_none_or(|escape| escape == "\"") {
+        dialect.quote.get_or_insert(b'"');
     }
+
+    let (skips_spaces, has_rows) = (parameters.flag_or("trim", true), true);
+    checked(Dialect { skips_spaces, has_rows, ..dialect })
 }
 
-fn column(heading: &str, quote: u8, parameters: &Parameters) -> Result<Column, Problem> {
-    let name = &*unpadded(heading, quote);
-    let own = |option: &str| format!("f.{name}.{option}");
-    let flag = |option| parameters.flag_or(&own(option), parameters.flag(option));
-    let is_skipped = parameters.all("skip").flat_map(|names| names.split(',')).any(|skipped| skipped == name);
-    Ok(Column {
-        name: if is_skipped { String::new() } else { name.to_owned() },
-        trims: flag("trim"),
-        is_padded: name != heading && parameters.flag_or(&own("trim"), parameters.flag_or("trim", true)),
-        keeps_empty: flag("keepEmpty"),
-        separator: Some(parameters.letter(&own("separator"))?.unwrap_or(b',')).filter(|_| flag("split")),
-    })
+/// A dialect for one cell, with only the characters that are named.
+fn dialect(
+    usual_separator: u8,
+    letter: impl Fn(&str) -> Result<Option<u8>, Problem>,
+) -> Result<Dialect, String> {
+    let letter = |name| letter(name).map_err(detail);
+    let (quote, escape) = (letter("encapsulator")?, letter("escape")?);
+    let separator = letter("separator")?.unwrap_or(usual_separator);
+    Ok(Dialect { separator, quote, escape, skips_spaces: false, has_rows: false })
 }
 
-/// The values of a cell. One more than a document may have is enough to refuse it.
-fn values(cell: &str, separator: Option<u8>) -> Vec<String> {
-    match separator {
-        Some(separator) => cell.splitn(VALUES_MAX + 1, char::from(separator)).map(str::to_owned).collect(),
-        None => vec![cell.to_owned()],
+fn checked(dialect: Dialect) -> Result<Dialect, String> {
+    let others = [dialect.quote, dialect.escape];
+    let is_line_end = |letter: u8| dialect.has_rows && matches!(letter, b'\r' | b'\n');
+    if others.contains(&Some(dialect.separator))
+        || others.into_iter().flatten().chain([dialect.separator]).any(is_line_end)
+    {
+        return Err(
+            "separator differs from encapsulator and escape, and none of them is a line end".to_owned()
+        );
+    }
+    Ok(dialect)
+}
+
+fn columns(rows: &mut Rows<&[u8]>, parameters: &Parameters) -> Result<Vec<Column>, String> {
+    let given = parameters.get("fieldnames");
+    let header = if parameters.flag_or("header", given.is_none()) { rows.next_row()? } else { None };
+
+    // Each name, and whether spaces surround it.
+    let padded = |name: &str| (name.trim().to_owned(), name.trim() != name);
+    let of_cell = |cell: &Cell| {
+        let (name, is_padded) = padded(&cell.text());
+        (name, cell.is_spaced || is_padded && !cell.is_quoted)
+    };
+    let names: Vec<(String, bool)> = match given {
+        Some(names) => names.split(',').map(padded).collect(),
+        None => header.iter().flat_map(|(_, cells)| cells).map(of_cell).collect(),
+    };
+    if !(1..=VALUES_MAX).contains(&names.len()) {
+        return Err(format!("the first line or fieldnames names 1 to {VALUES_MAX} fields"));
+    }
+
+    let column = |(name, is_padded): (String, bool)| {
+        let own = |option: &str| format!("f.{name}.{option}");
+        let flag = |option, usual| parameters.flag_or(&own(option), parameters.flag_or(option, usual));
+        let letter = |option: &str| Ok(parameters.letter(&own(option))?.or(parameters.letter(option)?));
+        let is_skipped = name.is_empty() && given.is_some()
+            || parameters
+                .all("skip")
+                .flat_map(|names| names.split(','))
+                .any(|skipped| skipped.trim() == name);
+        Ok(Column {
+            trims: flag("trim", false),
+            is_padded: is_padded && flag("trim", true),
+            keeps_empty: flag("keepEmpty", false),
+            split: flag("split", false).then(|| checked(dialect(b',', letter)?)).transpose()?,
+            name: if is_skipped { String::new() } else { name },
+            is_skipped,
+        })
+    };
+    names.into_iter().map(column).collect()
+}
+
+impl Column {
+    fn values(&self, cell: &Cell) -> Result<Vec<String>, String> {
+        let text = cell.text();
+        let text = if self.is_padded && !cell.is_quoted { text.trim() } else { &text };
+        let mut values = match self.split {
+            _ if cell.is_null => Vec::new(),
+            Some(dialect) if !text.is_empty() => {
+                let row = Rows::new(text.as_bytes(), dialect, 1).next_row();
+                let row = row.map_err(|wrong| {
+                    format!("field {:?} cannot be split: {}", shown(&self.name), wrong.why)
+                })?;
+                row.iter().flat_map(|(_, values)| values).map(|value| value.text().into_owned()).collect()
+            }
+            _ => vec![text.to_owned()],
+        };
+
+        if self.trims {
+            values.iter_mut().for_each(|value| *value = value.trim().to_owned());
+        }
+        values.retain(|value| self.keeps_empty || !value.is_empty());
+        Ok(values)
     }
 }
