@@ -18,8 +18,8 @@ const WAITING_MAX: usize = 100;
 const SHOWN_IDS_MAX: usize = 4096;
 /// How far back a stream rereads, to allow for clock skew.
 const LOOK_BACK_MS: u64 = 2000;
-/// The least time between two reads that look back.
-const LOOK_BACK_EVERY: Duration = Duration::from_millis(LOOK_BACK_MS);
+/// How soon a read looks back after something has happened.
+const LOOK_BACK_WITHIN: Duration = Duration::from_millis(LOOK_BACK_MS);
 
 /// The time by both clocks of the node.
 #[derive(Clone, Copy)]
@@ -124,14 +124,15 @@ impl Order {
         let wait = self.wait(now);
         let first =
             self.waiting.values().next().map(|(since, _)| (*since + wait).max(self.read_at + wait / 8));
-        let check = self.needs_check.then_some(self.checked_at + LOOK_BACK_EVERY);
+        let check = self.needs_check.then_some(self.checked_at + LOOK_BACK_WITHIN);
         first.into_iter().chain(check).fold(self.read_at + idle, Ord::min)
     }
 
-    /// Returns the id after which to read. Now and then that is further back, for messages that the feed has missed.
+    /// Returns the id after which to read. Once during the wait of each message that is further back, for late ones
+    /// that the feed has missed.
     pub(super) fn begin_read(&mut self, now: Now) -> MessageId {
         self.read_at = now.moment;
-        if now.moment < self.checked_at + LOOK_BACK_EVERY {
+        if now.moment < self.checked_at + self.wait(now) {
             return self.position;
         }
 
@@ -154,7 +155,7 @@ impl Order {
         let (wait, is_read) = (self.wait(now), |id: &MessageId| through.is_none_or(|through| *id <= through));
         while let Some(first) = self.waiting.first_entry()
             && is_read(first.key())
-            && (first.get().0 + wait <= self.read_at || first.get().0.is_zero())
+            && first.get().0 + wait <= self.read_at
         {
             let (id, (_, item)) = first.remove_entry();
             if id.time_ms() <= now.wall_ms + LOOK_BACK_MS {
@@ -273,6 +274,12 @@ mod tests {
     fn a_late_message_is_found_without_the_feed() {
         let [late, live] = [BEGIN_MS + 5000, BEGIN_MS + 5100];
         assert_eq!(ids(&[(late, live + 1500, false), (live, live, true)]), [live, late]);
+
+        let reply = live + 300;
+        assert_eq!(
+            ids(&[(late, reply - 1, false), (live, live, true), (reply, reply, true)]),
+            [live, late, reply]
+        );
     }
 
     #[test]
