@@ -64,6 +64,8 @@ def damaged(text, options, draw):
 
 def read_by_python(text, options):
     """The rows, or None if the text is no table."""
+    # Python takes a last line end that is escaped for the end of the data.
+    text += "\n" if text.endswith(("\r", "\n")) else ""
     try:
         rows = list(csv.reader(io.StringIO(text, newline=""), **options | {"doublequote": True, "strict": True}))
     except csv.Error:
@@ -73,13 +75,15 @@ def read_by_python(text, options):
 
 
 def has_other_rules(text, options):
-    """Damage can make what Python reads differently: spaces beside a quote, and escapes such as \\n."""
+    """Damage can make what Python reads differently: spaces beside a quote, a carriage return in a dump, and escapes such as \\n."""
     quote, escape = options["quotechar"], options["escapechar"]
     spaces = "[ ]" if options["delimiter"] == "\t" else "[ \t]"
     edge = f"[{options['delimiter']}\r\n]"
     if quote and re.search(f"{edge}{spaces}+{quote}|{quote}{spaces}+({edge}|$)", text):
         return True
-    return bool(escape) and any(letter in "nrtbfuN0" for letter in re.findall(f"\\{escape}(.)", text, re.DOTALL))
+    if escape == "\\" and not quote and options["lineterminator"] != "\r" and re.search("\r(?!\n)", re.sub(r"(?s)\\.", "x", text)):
+        return True
+    return bool(escape) and any(letter in "nrtbfuvN0" for letter in re.findall(f"\\{escape}(.)", text, re.DOTALL))
 
 
 def load(text, parameters, draw):

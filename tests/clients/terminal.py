@@ -4,7 +4,6 @@ import json
 import os
 import random
 import select
-import signal
 import socket
 import subprocess
 import sys
@@ -117,8 +116,13 @@ def chat_takes_what_is_typed(node):
     typist.start()
     terminal.wait_for("  END")
     terminal.type("\x03")
-    assert terminal.process.wait(60) == -signal.SIGINT
+    assert terminal.process.wait(60) == 130
     assert termios.tcgetattr(terminal.outside)[3] & termios.ECHO, "the terminal is as it was"
+
+    terminal = Terminal(node, "chat", "open", "bea", rows=24, columns=200)
+    terminal.wait_for("  END")
+    terminal.process.terminate()
+    assert terminal.process.wait(60) == 143 and termios.tcgetattr(terminal.outside)[3] & termios.ECHO
 
     lines = node.run("chat", "get", "bea", "--json").splitlines()
     texts = [message["text"] for line in lines for message in json.loads(line).get("messages", [json.loads(line)])]

@@ -122,9 +122,7 @@ impl Stream {
         };
 
         self.failures = 0;
-        if degraded {
-            self.order.check_from(after);
-        }
+        self.order.note_read(after, degraded);
         let (through, send) = (page.next_after(), |item, position| self.ready.push_back((item, position)));
         let goes_on = self.order.take_page(page.items, through, now(&self.state), send);
         self.reading = through.filter(|_| goes_on);

@@ -10,7 +10,7 @@ use actix_web::web;
 use ringwork_core::routing::preflist::Role;
 use ringwork_core::routing::quorum::Refusal;
 use ringwork_kv::limits::OBJECT_BYTES_WARN_DEFAULT;
-use ringwork_kv::{Object, ObjectName, Sibling};
+use ringwork_kv::ObjectName;
 use ringwork_node::front::access::Caller;
 use ringwork_node::front::budget::Reserved;
 use ringwork_node::front::{AppState, Problem};
@@ -158,13 +158,6 @@ impl Riak {
     pub(super) async fn closing(&self) {
         let _ = self.app.closing.clone().wait_for(|is_closing| *is_closing).await;
     }
-}
-
-/// The siblings in the order in which clients get them: by the bytes of their values, as in Riak, and then by age.
-pub(crate) fn sorted_siblings(object: &Object) -> impl Iterator<Item = Sibling<'_>> {
-    let mut siblings: Vec<_> = object.siblings().collect();
-    siblings.sort_by_key(|sibling| (&*sibling.content.value, sibling.content.modified, sibling.dot.counter));
-    siblings.into_iter()
 }
 
 /// Whether a range of this index can return terms. As in Riak, one whose terms are the keys returns only keys.

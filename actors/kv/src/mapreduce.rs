@@ -254,8 +254,15 @@ impl Inputs {
             );
         };
 
+        // An integer beyond 64 bits was read as a float.
+        let written =
+            |term: &Value| match term.as_f64().filter(|number| term.is_f64() && number.abs() > 2f64.powi(63))
+            {
+                Some(huge) => format!("{huge:.0}"),
+                None => term.to_string(),
+            };
         let term = |name: &str| {
-            all.get(name).map(|term| binary::from_value(term).unwrap_or_else(|| term.to_string().into()))
+            all.get(name).map(|term| binary::from_value(term).unwrap_or_else(|| written(term).into()))
         };
         let (first, last) = match (term("key"), term("start"), term("end")) {
             (Some(term), None, None) => (term.clone(), term),

@@ -90,6 +90,15 @@ impl Object {
         self.values.dotted().map(|(dot, content)| Sibling { dot, content })
     }
 
+    /// The same in the order in which clients get them: by the bytes of their values, as in Riak, and then by age.
+    #[doc(hidden)]
+    pub fn sorted_siblings(&self) -> impl Iterator<Item = Sibling<'_>> {
+        let mut siblings: Vec<_> = self.siblings().collect();
+        siblings
+            .sort_by_key(|sibling| (&*sibling.content.value, sibling.content.modified, sibling.dot.counter));
+        siblings.into_iter()
+    }
+
     /// The number of current values, including tombstones.
     pub fn len(&self) -> usize {
         self.values.len()

@@ -1,6 +1,5 @@
 //! The screen of `ringwork chat open`: a line editor in the last row, with the messages above it.
 
-use rustix::process::{Signal, getpid, kill_process};
 use rustix::termios::{LocalModes, OptionalActions, Termios, tcgetattr, tcgetwinsize, tcsetattr};
 use rustyline::error::ReadlineError;
 use rustyline::{Cmd, ConditionalEventHandler, DefaultEditor, Event, EventContext, EventHandler};
@@ -9,6 +8,7 @@ use std::cell::RefCell;
 use std::io::{self, IsTerminal, Write, stdin, stdout};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
+use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
 
 const PROMPT: &str = "> ";
@@ -56,6 +56,12 @@ fn restore(before: &Termios) {
     let _ = print(&[ERASE_ROW, END_BRACKETED_PASTE].concat());
 }
 
+/// Ends the program at once, with the exit code that a shell shows for this signal.
+fn end_by(signal: SignalKind, before: &Termios) -> ! {
+    restore(before);
+    std::process::exit(128 + signal.as_raw_value())
+}
+
 impl Screen {
     /// Whether input and output are a terminal that can move its cursor.
     pub(super) fn is_there() -> bool {
@@ -72,6 +78,11 @@ impl Screen {
         let printer = Box::new(editor.create_external_printer().map_err(io::Error::other)?);
         let screen = Self { printer: RefCell::new(printer), held: held.clone(), before: tcgetattr(stdin())? };
 
+        let (mut terminations, before) = (signal(SignalKind::terminate())?, screen.before.clone());
+        tokio::spawn(
+            async move { terminations.recv().await.map(|()| end_by(SignalKind::terminate(), &before)) },
+        );
+
         // Between two lines the editor returns to this mode. In the usual one, the terminal would cut pasted lines.
         let mut between = screen.before.clone();
         between.local_modes -= LocalModes::ICANON | LocalModes::ECHO | LocalModes::ISIG;
@@ -81,10 +92,7 @@ impl Screen {
         let ((sender, lines), before) = (mpsc::channel(LINES_MAX), screen.before.clone());
         std::thread::Builder::new().spawn(move || match edit_lines(editor, &held, &sender) {
             ReadlineError::Eof => {}
-            ReadlineError::Interrupted => {
-                restore(&before);
-                let _ = kill_process(getpid(), Signal::INT);
-            }
+            ReadlineError::Interrupted => end_by(SignalKind::interrupt(), &before),
             error => drop(sender.blocking_send(Err(io::Error::other(error)))),
         })?;
         Ok((screen, lines))
@@ -103,9 +111,13 @@ fn edit_lines(
     held: &Held,
     lines: &mpsc::Sender<io::Result<String>>,
 ) -> ReadlineError {
+    let mut unsent = 0;
     loop {
         let line = match editor.readline(PROMPT) {
             Ok(line) => line,
+            Err(ReadlineError::Eof) if unsent > 0 => {
+                return io::Error::other(format!("{unsent} of the lines were not sent")).into();
+            }
             Err(error) => return error,
         };
         let _ = editor.add_history_entry(&line);
@@ -119,6 +131,7 @@ fn edit_lines(
             let _ = print(&(erase.unwrap_or_default() + &messages.take().unwrap_or_default()));
         }
         if !is_queued {
+            unsent += 1;
             let _ = print(&format!("not sent: {LINES_MAX} lines are waiting already\n"));
         }
     }

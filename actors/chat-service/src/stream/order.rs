@@ -35,11 +35,12 @@ impl Now {
 }
 
 pub(super) struct Order {
-    /// Where the stream began. No read goes further back.
     start: MessageId,
+    /// No read goes further back: the start, or the largest id evicted from `shown`.
+    read_floor: MessageId,
     /// Ids up to this one are not sent. This covers messages before the start and most ids evicted from `shown`.
     floor: MessageId,
-    /// Where the client resumes: the largest id that was sent, unless that is from a clock that is far ahead.
+    /// Where the client resumes: see [`Self::advance`].
     position: MessageId,
     /// Each with the moment at which its wait began.
     waiting: BTreeMap<MessageId, (Duration, SharedItem)>,
@@ -48,6 +49,8 @@ pub(super) struct Order {
     checked_at: Duration,
     /// Whether anything has happened since then.
     needs_check: bool,
+    /// Where the first of the degraded reads began, while they last.
+    degraded_from: Option<MessageId>,
     /// When the last read began.
     read_at: Duration,
     shown: BTreeSet<MessageId>,
@@ -64,12 +67,14 @@ impl Order {
         let start = after.unwrap_or_else(|| now.id_before(LOOK_BACK_MS));
         Self {
             start,
+            read_floor: start,
             floor: after.unwrap_or_else(|| now.id_before(CLOCK_AHEAD_MS_MAX)),
             position: start,
             waiting: BTreeMap::new(),
             unchecked_from: start,
             checked_at: now.moment,
             needs_check: false,
+            degraded_from: None,
             read_at: now.moment,
             shown: BTreeSet::new(),
             shown_in_order: VecDeque::new(),
@@ -94,6 +99,17 @@ impl Order {
     /// Messages after this id may have been missed.
     pub(super) fn check_from(&mut self, id: MessageId) {
         (self.unchecked_from, self.needs_check) = (self.unchecked_from.min(id), true);
+    }
+
+    /// What degraded reads have covered is read again when they end.
+    pub(super) fn note_read(&mut self, after: MessageId, is_degraded: bool) {
+        match self.degraded_from.take() {
+            earlier if is_degraded => {
+                self.degraded_from = Some(earlier.map_or(after, |from| from.min(after)))
+            }
+            Some(from) => self.check_from(from),
+            None => {}
+        }
     }
 
     fn is_new(&self, item: &ChatItem) -> bool {
@@ -133,12 +149,12 @@ impl Order {
     pub(super) fn begin_read(&mut self, now: Now) -> MessageId {
         self.read_at = now.moment;
         if now.moment < self.checked_at + self.wait(now) {
-            return self.position;
+            return self.position.max(self.read_floor);
         }
 
         let next = MessageId::at_ms(self.position.time_ms().min(now.wall_ms).saturating_sub(LOOK_BACK_MS));
         (self.checked_at, self.needs_check) = (now.moment, false);
-        std::mem::replace(&mut self.unchecked_from, next).max(self.start).max(self.floor)
+        std::mem::replace(&mut self.unchecked_from, next).max(self.read_floor)
     }
 
     /// Takes a page of that read, which ends at `through` unless it is the last. Returns whether to read the next.
@@ -158,11 +174,9 @@ impl Order {
             && first.get().0 + wait <= self.read_at
         {
             let (id, (_, item)) = first.remove_entry();
-            if id.time_ms() <= now.wall_ms + LOOK_BACK_MS {
-                self.position = self.position.max(id);
-            }
-            self.needs_check = true;
-            if self.note_shown(&item) {
+            let is_lacking = self.note_shown(&item, now);
+            self.advance(id, now);
+            if is_lacking {
                 send(item, self.position);
             }
         }
@@ -171,8 +185,19 @@ impl Order {
         through.is_some() && !self.waiting.keys().next().is_some_and(is_read)
     }
 
+    /// The position is the largest id that was sent. One from a clock that is ahead would hide the messages of the
+    /// other clocks from a client that resumes, so it counts only until one of those comes.
+    fn advance(&mut self, id: MessageId, now: Now) {
+        let ahead = MessageId::at_ms(now.wall_ms.saturating_add(LOOK_BACK_MS));
+        self.position = match id < ahead && ahead <= self.position {
+            true => self.shown.range(..ahead).next_back().map_or(id, |largest| *largest).max(self.start),
+            false => self.position.max(id),
+        };
+        self.needs_check = true;
+    }
+
     /// Returns whether the client lacks the message.
-    fn note_shown(&mut self, item: &ChatItem) -> bool {
+    fn note_shown(&mut self, item: &ChatItem, now: Now) -> bool {
         // The client may have seen the message under an alias, which can also be its start position.
         let is_known = |alias: &MessageId| self.start == *alias || self.shown.contains(alias);
         let (key, has_alias) = match item {
@@ -194,6 +219,7 @@ impl Order {
             }
             let below = self.shown.first().map_or(oldest, |smallest| oldest.min(*smallest));
             self.floor = self.floor.max(below);
+            self.read_floor = self.read_floor.max(oldest.min(now.id_before(0))).max(self.floor);
         }
         !has_alias && !is_repeated
     }
@@ -286,8 +312,22 @@ mod tests {
     fn a_wrong_clock_hides_nothing() {
         let [ahead, live] = [BEGIN_MS + 200_000, BEGIN_MS + 900];
         let sent = stream(&[(ahead, BEGIN_MS + 10, true), (live, live, true)]);
-        assert_eq!(Vec::from_iter(sent.iter().map(|sent| sent.0)), [ahead, live]);
-        assert!(sent.iter().all(|(_, position, _)| *position <= live), "{sent:?}");
+        assert_eq!(Vec::from_iter(sent.iter().map(|sent| (sent.0, sent.1))), [(ahead, ahead), (live, live)]);
+    }
+
+    #[test]
+    fn late_messages_repeat_nothing_in_a_long_log() {
+        let stored = |number: u64| match number {
+            2500 => 10_000,
+            3000 => 14_500,
+            _ => number,
+        };
+        let log = Vec::from_iter(
+            (2..15_000).step_by(2).map(|number| (BEGIN_MS + number, BEGIN_MS + stored(number), true)),
+        );
+        let mut sent = ids(&log);
+        sent.sort_unstable();
+        assert_eq!(sent, Vec::from_iter(log.iter().map(|(id, ..)| *id)));
     }
 
     proptest! {

@@ -3,7 +3,7 @@
 use super::options::{Target, count, given, number, text, write_counts};
 use super::{Failure, Frame, messages};
 use crate::permissions::Action;
-use crate::service::{Riak, sorted_siblings};
+use crate::service::Riak;
 use crate::store::{KvFailure, PutRequest};
 use bytes::Bytes;
 use ringwork_kv::{
@@ -70,7 +70,7 @@ fn shown(sibling: Sibling<'_>, has_value: bool) -> messages::Content {
 }
 
 fn contents(object: &Object, has_values: bool) -> Vec<messages::Content> {
-    sorted_siblings(object).map(|sibling| shown(sibling, has_values)).collect()
+    object.sorted_siblings().map(|sibling| shown(sibling, has_values)).collect()
 }
 
 pub(super) async fn get(

@@ -6,7 +6,6 @@ use super::query::Parameters;
 use super::{Riak, TIMEOUT_MAX, value};
 use crate::permissions::Action;
 use crate::portable::{self, Data};
-use crate::service::sorted_siblings;
 use crate::store::{Deleted, PutRequest, Request, WITHIN_DEFAULT};
 use actix_web::web::Payload;
 use actix_web::{HttpRequest, HttpResponse, web};
@@ -274,7 +273,7 @@ impl Running<'_> {
         }
         let got = self.riak.store.get(request).await.map_err(|failure| Fault::of(failure, n))?;
 
-        let shown = sorted_siblings(&got.object).filter(|sibling| !sibling.content.deleted);
+        let shown = got.object.sorted_siblings().filter(|sibling| !sibling.content.deleted);
         let contents: Vec<&Content> = shown.map(|sibling| sibling.content).collect();
         let bytes = self.value_bytes.get() + contents.iter().map(|content| content.bytes()).sum::<usize>();
         self.value_bytes.set(bytes);

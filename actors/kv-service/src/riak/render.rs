@@ -5,7 +5,6 @@ use super::fault::Fault;
 use super::link;
 use super::path::Bucket;
 use super::value::{INDEX, META, VCLOCK};
-use crate::service::sorted_siblings;
 use actix_web::http::StatusCode;
 use actix_web::http::header::{HeaderName, HttpDate};
 use actix_web::web::Bytes;
@@ -100,7 +99,7 @@ impl View<'_> {
         let body = if form == SIBLINGS_TEXT {
             headers.push(("content-type".to_owned(), SIBLINGS_TEXT.to_owned()));
             let mut text = "Siblings:\n".to_owned();
-            sorted_siblings(self.object).for_each(|sibling| text.push_str(&(sibling.vtag() + "\n")));
+            self.object.sorted_siblings().for_each(|sibling| text.push_str(&(sibling.vtag() + "\n")));
             text.into()
         } else {
             let boundary = self.boundary();
@@ -122,8 +121,8 @@ impl View<'_> {
     /// Builds the body with one allocation and one copy of the values, which together can be as large as a row.
     fn multipart(&self, boundary: &str) -> Bytes {
         let heads: Vec<Vec<u8>> =
-            sorted_siblings(self.object).map(|sibling| self.head_of(&sibling)).collect();
-        let values = || sorted_siblings(self.object).map(|sibling| &*sibling.content.value);
+            self.object.sorted_siblings().map(|sibling| self.head_of(&sibling)).collect();
+        let values = || self.object.sorted_siblings().map(|sibling| &*sibling.content.value);
         let between = boundary.len() + "\r\n--\r\n--".len();
         let bytes: usize =
             heads.iter().map(Vec::len).sum::<usize>() + values().map(<[u8]>::len).sum::<usize>();
@@ -158,7 +157,10 @@ impl View<'_> {
         let (_, vclock) = self.vclock();
         let place = self.bucket.object_path(self.name.key());
         let head = format!("X-Riak-Vclock: {vclock}\r\nLocation: {place}\r\n");
-        sorted_siblings(self.object).map(|sibling| [head.as_bytes(), &self.part(&sibling)].concat()).collect()
+        self.object
+            .sorted_siblings()
+            .map(|sibling| [head.as_bytes(), &self.part(&sibling)].concat())
+            .collect()
     }
 }
 
@@ -336,7 +338,7 @@ mod tests {
     #[test]
     fn siblings_are_shown_as_parts_or_named() {
         let object = object(vec![text("a", 1), Content::tombstone(), text("b", 3000)]);
-        let tags: Vec<String> = sorted_siblings(&object).map(|sibling| sibling.vtag()).collect();
+        let tags: Vec<String> = object.sorted_siblings().map(|sibling| sibling.vtag()).collect();
         let named = show(&object, "*/*", None).unwrap();
         assert_eq!(named.status.as_u16(), 300);
         let listed: String = tags.iter().map(|tag| format!("{tag}\n")).collect();

@@ -36,7 +36,7 @@ struct Reached {
 /// The links that a step follows, each once, in the order of their objects.
 fn followed(step: &Step, from: &[Reached]) -> Vec<(Vec<u8>, Vec<u8>)> {
     let mut known = BTreeSet::new();
-    let siblings = from.iter().flat_map(|reached| reached.object.siblings());
+    let siblings = from.iter().flat_map(|reached| reached.object.sorted_siblings());
     let links = siblings.flat_map(|sibling| sibling.content.links.iter());
     links
         .filter(|link| step.bucket.as_ref().is_none_or(|bucket| **bucket == *link.bucket))

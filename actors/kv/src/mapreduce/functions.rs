@@ -56,7 +56,7 @@ impl MapInput {
 
     /// The values of the object: none if it is missing, several if it has siblings.
     pub fn contents(&self) -> impl Iterator<Item = &Content> {
-        self.object.siblings().map(|sibling| sibling.content).filter(|content| !content.deleted)
+        self.object.sorted_siblings().map(|sibling| sibling.content).filter(|content| !content.deleted)
     }
 
     /// The only value; `None` if the object is missing.

@@ -29,6 +29,8 @@ const LISTS: [(&str, &str, &str, &str); 4] = [
 ];
 /// The most commands of a request, and the most new fields of an update.
 const COMMANDS_MAX: usize = 1000;
+/// No double needs more digits. A number that has more would be rounded.
+const DOUBLE_DIGITS_MAX: usize = 17;
 
 pub(super) async fn answer(
     asking: &SolrRequest<'_>,
@@ -183,6 +185,8 @@ enum Guess {
     Date,
     Long,
     Double,
+    /// A whole number that a double would round.
+    WideLong,
     Text,
 }
 
@@ -209,6 +213,7 @@ impl Guesses {
                 *known = match ((*known).min(guess), (*known).max(guess)) {
                     (one, other) if one == other => one,
                     (Guess::Long, Guess::Double) => Guess::Double,
+                    (Guess::Long, Guess::WideLong) => Guess::WideLong,
                     _ => Guess::Text,
                 };
             }
@@ -223,7 +228,7 @@ impl Guesses {
     pub(super) async fn add_to(self, asking: &SolrRequest<'_>) -> Result<bool, Problem> {
         let mut commands = Vec::new();
         for (name, guess) in self.0 {
-            let kind = ["booleans", "pdates", "plongs", "pdoubles", "text_general"][guess as usize];
+            let kind = ["booleans", "pdates", "plongs", "pdoubles", "plongs", "text_general"][guess as usize];
             commands.push(("add-field".to_owned(), json!({ "name": name, "type": kind })));
             if guess == Guess::Text && !name.contains('*') {
                 let copy = json!({ "source": name, "dest": format!("{name}_str"), "maxChars": 256 });
@@ -235,13 +240,16 @@ impl Guesses {
 }
 
 fn guess(text: &str) -> Guess {
+    let before_exponent = text.split(['e', 'E']).next().unwrap_or_default();
+    let significant =
+        if text.contains('.') { before_exponent.trim_end_matches('0') } else { before_exponent };
+    let digits = significant.chars().filter(char::is_ascii_digit).skip_while(|digit| *digit == '0').count();
+
     match text {
         _ if ["true", "false"].iter().any(|truth| text.eq_ignore_ascii_case(truth)) => Guess::Boolean,
-        _ if text.parse::<i64>().is_ok() => Guess::Long,
-        // A double would round a longer whole number.
-        _ if text.len() > 18 && text.trim_start_matches('-').bytes().all(|byte| byte.is_ascii_digit()) => {
-            Guess::Text
-        }
+        _ if text.parse::<i64>().is_ok_and(|number| number.unsigned_abs() <= 1 << 53) => Guess::Long,
+        _ if text.parse::<i64>().is_ok() => Guess::WideLong,
+        _ if value::double(text).is_ok() && digits > DOUBLE_DIGITS_MAX => Guess::Text,
         _ if value::double(text).is_ok() => Guess::Double,
         _ if !text.contains("NOW") && value::date(text, 0).is_ok() => Guess::Date,
         _ => Guess::Text,
@@ -252,6 +260,27 @@ fn guess(text: &str) -> Guess {
 mod tests {
     use super::*;
     use ringwork_search::schema::{DEFAULT_XML, Kind};
+
+    const BARE: &str = r#"<schema name="s" version="1.6"><fieldType name="s" class="solr.StrField"/>
+        <field name="id" type="s"/><uniqueKey>id</uniqueKey></schema>"#;
+
+    #[test]
+    fn no_guess_rounds_a_number() {
+        let of = |values: Json| {
+            let (schema, mut guesses) = (Schema::from_xml(BARE).unwrap(), Guesses(BTreeMap::new()));
+            let mut document = Nested::default();
+            document.fields.insert("a".to_owned(), values);
+            guesses.note(&schema, &document, &[]).unwrap();
+            guesses.0["a"]
+        };
+        assert!(of(json!([1, "0.30000000000000004"])) == Guess::Double);
+        assert!(of(json!([1, "9007199254740993"])) == Guess::WideLong);
+        for values in
+            [json!([1.5, "9007199254740993"]), json!("+89014103211118510720"), json!("0.123456789012345678")]
+        {
+            assert!(of(values) == Guess::Text);
+        }
+    }
 
     #[test]
     fn fields_are_added_replaced_and_deleted() {

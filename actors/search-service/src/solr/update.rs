@@ -480,6 +480,7 @@ mod tests {
         for (query, text, expected) in [
             ("", "ID, a\n1, \"x,y\"", r#"{"a":"x,y","id":"1"}"#),
             ("", ",id\n7,1", r#"{"id":"1"}column 1 has no name, so its values are left out"#),
+            ("escape=%22", "id,a\n1,5\"t", r#"{"a":"5\"t","id":"1"}"#),
             ("fieldnames=,id", "7,1", r#"{"id":"1"}"#),
             ("separator=%09&escape=%5C", "id\ta\tb\n1\t\"x\t\\N", r#"{"a":"\"x","id":"1"}"#),
             ("separator=;&f.a.split=true", "id;a\n1;\"x,y;z\"", r#"{"a":["x,y","z"],"id":"1"}"#),

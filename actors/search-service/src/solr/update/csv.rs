@@ -34,7 +34,7 @@ pub(super) fn read(text: &str, parameters: &Parameters, sink: Sink<'_>) -> Resul
     let (text, line) =
         (after_lines(text, is_named.into()), skipped.saturating_add(1 + usize::from(is_named)));
 
-    let mut rows = Rows::new(text.as_bytes(), dialect_of_rows(usual, parameters)?, line);
+    let mut rows = Rows::new(text.as_bytes(), dialect_of_rows(usual, parameters)?.for_text(text), line);
     let columns = columns(&mut rows, parameters)?;
     let literals: Vec<_> = parameters
         .0
@@ -89,7 +89,7 @@ fn dialect(
     let letter = |name| letter(name).map_err(detail);
     let (quote, escape) = (letter("encapsulator")?, letter("escape")?);
     let separator = letter("separator")?.unwrap_or(usual_separator);
-    Ok(Dialect { separator, quote, escape, skips_spaces: false, has_rows: false })
+    Ok(Dialect { separator, quote, escape, skips_spaces: false, has_rows: false, has_bare_returns: false })
 }
 
 fn checked(dialect: Dialect) -> Result<Dialect, String> {
@@ -102,7 +102,9 @@ fn checked(dialect: Dialect) -> Result<Dialect, String> {
             "separator differs from encapsulator and escape, and none of them is a line end".to_owned()
         );
     }
-    Ok(dialect)
+
+    // Such a quote is doubled, as always.
+    Ok(Dialect { escape: dialect.escape.filter(|escape| Some(*escape) != dialect.quote), ..dialect })
 }
 
 fn columns(rows: &mut Rows<&[u8]>, parameters: &Parameters) -> Result<Vec<Column>, String> {

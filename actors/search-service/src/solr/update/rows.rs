@@ -14,11 +14,27 @@ pub(crate) struct Dialect {
     pub(super) skips_spaces: bool,
     /// Otherwise line ends are text, as between the values of one cell.
     pub(super) has_rows: bool,
+    /// Whether a carriage return is text, unless a line feed follows.
+    pub(super) has_bare_returns: bool,
 }
 
 impl Dialect {
     pub(crate) fn with_separator(separator: u8) -> Self {
-        Self { separator, quote: Some(b'"'), escape: None, skips_spaces: true, has_rows: true }
+        Self {
+            separator,
+            quote: Some(b'"'),
+            escape: None,
+            skips_spaces: true,
+            has_rows: true,
+            has_bare_returns: false,
+        }
+    }
+
+    /// MySQL does not escape carriage returns. The first line shows whether they end rows instead.
+    pub(super) fn for_text(self, text: &str) -> Self {
+        let first_end = text.find(['\r', '\n']).map_or("", |place| &text[place..]);
+        let is_lone = first_end.starts_with('\r') && !first_end[1..].starts_with(['\n', '\\']);
+        Self { has_bare_returns: self.is_dump() && !is_lone, ..self }
     }
 
     fn ends_cell(self, byte: u8) -> bool {
@@ -195,6 +211,11 @@ impl<R: BufRead> Rows<R> {
 
         loop {
             self.take_until(&mut cell.bytes, |byte| dialect.ends_cell(byte) || Some(byte) == dialect.escape)?;
+            if dialect.has_bare_returns && self.take_if(Some(b'\r'))? && self.peek()? != Some(b'\n') {
+                cell.bytes.push(b'\r');
+                cell.is_null = false;
+                continue;
+            }
             if !self.take_if(dialect.escape)? {
                 return Ok(cell);
             }
@@ -229,6 +250,7 @@ impl<R: BufRead> Rows<R> {
             b'b' => 8,
             b'f' => 12,
             b'0' if self.dialect.is_dump() => 0,
+            b'v' if self.dialect.is_dump() => 11,
             b'u' if self.dialect.escape == Some(b'\\') && !self.dialect.is_dump() => {
                 let wrong = "\\u needs the four hexadecimal digits of a character";
                 let character = self.character()?.ok_or_else(|| self.malformed(wrong))?;
@@ -265,10 +287,16 @@ impl<R: BufRead> Rows<R> {
 mod tests {
     use super::*;
 
-    const CSV: Dialect =
-        Dialect { separator: b',', quote: Some(b'"'), escape: None, skips_spaces: true, has_rows: true };
+    const CSV: Dialect = Dialect {
+        separator: b',',
+        quote: Some(b'"'),
+        escape: None,
+        skips_spaces: true,
+        has_rows: true,
+        has_bare_returns: false,
+    };
     const ESCAPED: Dialect = Dialect { escape: Some(b'\\'), ..CSV };
-    const DUMP: Dialect = Dialect { separator: b'\t', quote: None, ..ESCAPED };
+    const DUMP: Dialect = Dialect { separator: b'\t', quote: None, has_bare_returns: true, ..ESCAPED };
 
     /// Each row as its line and its cells, with `|` before each. The input comes byte by byte.
     fn read(text: &str, dialect: Dialect) -> Result<Vec<String>, String> {
@@ -289,6 +317,7 @@ mod tests {
             ("1, \"a,b\", \"Hi\" she said, c", CSV, &["1|1|a,b| \"Hi\" she said| c"]),
             (r#"a\,b,"\"\u00e9\ud83d\ude00\n""#, ESCAPED, &["1|a,b|\"é😀\n"]),
             ("C:\\\\t\t\"a\\\nb\\\tc\t\\N\t\\No\n2", DUMP, &["1|C:\\t|\"a\nb\tc|null|No", "3|2"]),
+            ("a\r\\\nb\r\tc\\v\r\n2", DUMP, &["1|a\r\nb\r|c\u{b}", "3|2"]),
         ] {
             assert_eq!(read(text, dialect).unwrap(), rows);
         }
