@@ -130,11 +130,16 @@ def chat_takes_what_is_typed(node):
 
 
 def chat_reports_an_unsent_line(nodes):
-    terminal = Terminal(nodes[0], "chat", "open", "ann", rows=40, columns=200)
+    terminal, interrupted = (Terminal(nodes[0], "chat", "open", "ann", rows=40, columns=200) for _ in range(2))
     terminal.wait_for("again")
+    interrupted.wait_for("again")
     for node in nodes:
         node.process.kill()
         node.process.wait()
+
+    interrupted.type("hasty\n")
+    interrupted.type("\x03")
+    interrupted.wait_for("not confirmed: the last 1")
 
     terminal.type("lost\n")
     terminal.wait_for("not confirmed: lost")

@@ -10,10 +10,9 @@ use futures_util::{StreamExt, stream};
 use order::{Now, Order};
 use ringwork_chat::limits::PAGE_MESSAGES_DEFAULT;
 use ringwork_chat::{Chat, MessageId, PageQuery, SharedItem};
-use ringwork_core::routing::quorum::{QuorumOptions, Refusal};
+use ringwork_core::routing::quorum::QuorumOptions;
 use ringwork_node::front::AppState;
-use ringwork_node::front::event_stream::{Event, put_off, respond};
-use ringwork_node::front::problem::Problem;
+use ringwork_node::front::event_stream::{Event, put_off_one_more, respond};
 use ringwork_runtime::partition::watch::{Watch, WatchEvent};
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -50,7 +49,7 @@ pub(super) async fn stream(state: web::Data<AppState>, request: HttpRequest) -> 
         Err(problem) => return problem.response(),
     };
     let Some(watch) = watch_user(&state, &user) else {
-        return put_off(&Problem::refused(&Refusal::Overloaded).of_a_read());
+        return put_off_one_more(&request);
     };
 
     // A client that loses the connection before the first message resumes here.

@@ -288,7 +288,10 @@ pub struct Follower {
 impl Follower {
     pub(crate) async fn begin(key: Key, after: Option<u64>) -> Result<Self, EntityError> {
         let Key { caller, address, .. } = key;
-        let too_many = || EntityError::Refused("this node has as many followers as it may".to_owned());
+        let too_many = || {
+            caller.node.telemetry.requests_overloaded.increment();
+            EntityError::Refused("this node has as many followers as http.streams_max allows".to_owned())
+        };
         let _permit = caller.followers.take().ok_or_else(too_many)?;
 
         let last_id = after.unwrap_or_default();

@@ -254,13 +254,14 @@ impl Inputs {
             );
         };
 
-        // An integer beyond 64 bits was read as a float.
-        let written =
-            |term: &Value| match term.as_f64().filter(|number| term.is_f64() && number.abs() > 2f64.powi(63))
-            {
-                Some(huge) => format!("{huge:.0}"),
-                None => term.to_string(),
-            };
+        // An integer beyond 64 bits was read as a float. One more digit keeps it beyond them after that rounding.
+        let written = |term: &Value| match term
+            .as_f64()
+            .filter(|number| term.is_f64() && number.abs() >= 2f64.powi(63))
+        {
+            Some(huge) => format!("{huge:.0}0"),
+            None => term.to_string(),
+        };
         let term = |name: &str| {
             all.get(name).map(|term| binary::from_value(term).unwrap_or_else(|| written(term).into()))
         };

@@ -328,7 +328,7 @@ fn greet(nodes: &[DevNode], output: &mut dyn Write) -> Result<(), CliError> {
     line(&format!("dashboard: {}/admin/ui", first.url()))?;
     line("try in another terminal:")?;
     if let Some(access) = &first.access {
-        line(&format!("  export RINGWORK_CERTIFICATES={}", access.display()))?;
+        line(&format!("  export RINGWORK_CERTIFICATES={}", children::for_shell(&access.to_string_lossy())))?;
     }
     for examples in inventory::iter::<crate::modules::Examples> {
         (examples.for_cluster)(&first.url(), &last.url())

@@ -39,7 +39,13 @@ pub fn id_of(schema: &Schema, fields: &Fields) -> Result<String, DocumentError> 
             id.len()
         )),
         Some(id) => Ok(id.into_owned()),
-        None => wrong(format!("a document without the field {key:?}, which identifies it")),
+        None if value.is_some_and(Json::is_array) => wrong(format!("a document has more than one {key}")),
+        None => {
+            let names = Vec::from_iter(fields.keys().take(5).map(|name| shown(name)));
+            wrong(format!(
+                "a document without the field {key:?}, which identifies it; its first fields are {names:?}"
+            ))
+        }
     }
 }
 

@@ -144,6 +144,7 @@ async fn send_lines(
             writeln!(on(screen, stderr()), "not confirmed: {} ({error})", explanation(&text))
                 .map_err(CliError::writing)?;
         }
+        screen.into_iter().for_each(Screen::note_outcome);
     }
 
     if failed == 0 {

@@ -6,13 +6,14 @@ use rustyline::{Cmd, ConditionalEventHandler, DefaultEditor, Event, EventContext
 use rustyline::{ExternalPrinter, KeyCode, KeyEvent, Modifiers, RepeatCount};
 use std::cell::RefCell;
 use std::io::{self, IsTerminal, Write, stdin, stdout};
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
 
 const PROMPT: &str = "> ";
 const ERASE_ROW: &str = "\r\x1b[K";
+const BEGIN_BRACKETED_PASTE: &str = "\x1b[?2004h";
 const END_BRACKETED_PASTE: &str = "\x1b[?2004l";
 /// The entered lines that may wait to be sent. The editor must never wait, because it also prints the messages.
 const LINES_MAX: usize = 10_000;
@@ -40,26 +41,54 @@ impl ConditionalEventHandler for Held {
     }
 }
 
+/// What is needed to leave the terminal.
+#[derive(Clone)]
+struct Session {
+    /// The mode of the terminal before.
+    before: Termios,
+    /// The lines that were entered, and have no outcome yet.
+    pending: Arc<AtomicUsize>,
+}
+
+impl Session {
+    fn restore(&self) {
+        // Nothing can be done about a terminal that has gone.
+        let _ = tcsetattr(stdin(), OptionalActions::Now, &self.before);
+        let _ = print(&[ERASE_ROW, END_BRACKETED_PASTE].concat());
+    }
+
+    /// Ends the program at once, with the exit code that a shell shows for this signal.
+    fn end_by(&self, signal: SignalKind) -> ! {
+        self.restore();
+        match self.pending.load(Ordering::Relaxed) {
+            0 => {}
+            pending => drop(print(&format!("not confirmed: the last {pending} of the lines\n"))),
+        }
+        std::process::exit(128 + signal.as_raw_value())
+    }
+}
+
+/// Ctrl-Z. The editor would signal the process, and draw its line again before that has stopped.
+impl ConditionalEventHandler for Session {
+    fn handle(&self, _: &Event, _: RepeatCount, _: bool, _: &EventContext<'_>) -> Option<Cmd> {
+        let editing = tcgetattr(stdin()).ok()?;
+        self.restore();
+        let _ = nix::sys::signal::raise(nix::sys::signal::SIGTSTP);
+
+        let _ = tcsetattr(stdin(), OptionalActions::Now, &editing);
+        let _ = print(BEGIN_BRACKETED_PASTE);
+        Some(Cmd::Repaint)
+    }
+}
+
 pub(super) struct Screen {
     printer: RefCell<Box<dyn ExternalPrinter>>,
     held: Held,
-    before: Termios,
+    session: Session,
 }
 
 fn print(text: &str) -> io::Result<()> {
     stdout().write_all(text.as_bytes()).and_then(|()| stdout().flush())
-}
-
-fn restore(before: &Termios) {
-    // Nothing can be done about a terminal that has gone.
-    let _ = tcsetattr(stdin(), OptionalActions::Now, before);
-    let _ = print(&[ERASE_ROW, END_BRACKETED_PASTE].concat());
-}
-
-/// Ends the program at once, with the exit code that a shell shows for this signal.
-fn end_by(signal: SignalKind, before: &Termios) -> ! {
-    restore(before);
-    std::process::exit(128 + signal.as_raw_value())
 }
 
 impl Screen {
@@ -75,33 +104,45 @@ impl Screen {
         for key in [KeyEvent(KeyCode::Enter, Modifiers::NONE), KeyEvent::ctrl('J')] {
             editor.bind_sequence(key, EventHandler::Conditional(Box::new(held.clone())));
         }
+        let session = Session { before: tcgetattr(stdin())?, pending: Arc::default() };
+        editor.bind_sequence(KeyEvent::ctrl('Z'), EventHandler::Conditional(Box::new(session.clone())));
         let printer = Box::new(editor.create_external_printer().map_err(io::Error::other)?);
-        let screen = Self { printer: RefCell::new(printer), held: held.clone(), before: tcgetattr(stdin())? };
+        let screen = Self { printer: RefCell::new(printer), held: held.clone(), session: session.clone() };
 
-        let (mut terminations, before) = (signal(SignalKind::terminate())?, screen.before.clone());
+        let (mut terminations, ended) = (signal(SignalKind::terminate())?, session.clone());
         tokio::spawn(
-            async move { terminations.recv().await.map(|()| end_by(SignalKind::terminate(), &before)) },
+            async move { terminations.recv().await.map(|()| ended.end_by(SignalKind::terminate())) },
         );
 
         // Between two lines the editor returns to this mode. In the usual one, the terminal would cut pasted lines.
-        let mut between = screen.before.clone();
+        let mut between = session.before.clone();
         between.local_modes -= LocalModes::ICANON | LocalModes::ECHO | LocalModes::ISIG;
         tcsetattr(stdin(), OptionalActions::Now, &between)?;
         print(&"\n".repeat(tcgetwinsize(stdout())?.ws_row.into()))?;
 
-        let ((sender, lines), before) = (mpsc::channel(LINES_MAX), screen.before.clone());
-        std::thread::Builder::new().spawn(move || match edit_lines(editor, &held, &sender) {
-            ReadlineError::Eof => {}
-            ReadlineError::Interrupted => end_by(SignalKind::interrupt(), &before),
-            error => drop(sender.blocking_send(Err(io::Error::other(error)))),
+        let (sender, lines) = mpsc::channel(LINES_MAX);
+        std::thread::Builder::new().spawn(move || {
+            match edit_lines(editor, &held, &sender, &session.pending) {
+                ReadlineError::Eof => {}
+                ReadlineError::Interrupted => session.end_by(SignalKind::interrupt()),
+                ReadlineError::Io(error) if error.kind() == io::ErrorKind::InvalidData => {
+                    drop(sender.blocking_send(Err(io::Error::other("a line is not UTF-8"))));
+                }
+                error => drop(sender.blocking_send(Err(io::Error::other(error)))),
+            }
         })?;
         Ok((screen, lines))
+    }
+
+    /// A line was stored, or the user has been told otherwise.
+    pub(super) fn note_outcome(&self) {
+        self.session.pending.fetch_sub(1, Ordering::Relaxed);
     }
 }
 
 impl Drop for Screen {
     fn drop(&mut self) {
-        restore(&self.before);
+        self.session.restore();
     }
 }
 
@@ -110,6 +151,7 @@ fn edit_lines(
     mut editor: DefaultEditor,
     held: &Held,
     lines: &mpsc::Sender<io::Result<String>>,
+    pending: &AtomicUsize,
 ) -> ReadlineError {
     let mut unsent = 0;
     loop {
@@ -124,7 +166,8 @@ fn edit_lines(
 
         // The line returns as a message, so it is erased.
         let rows = editor.dimensions().and_then(|(columns, _)| rows_of(&line, columns.into()));
-        let is_queued = lines.try_send(Ok(line)).is_ok();
+        pending.fetch_add(usize::from(!line.is_empty()), Ordering::Relaxed);
+        let is_queued = line.is_empty() || lines.try_send(Ok(line)).is_ok();
         if held.is_holding.swap(false, Ordering::Relaxed) {
             let mut messages = held.messages.lock().unwrap_or_else(PoisonError::into_inner);
             let erase = rows.filter(|_| is_queued).map(|rows| format!("\x1b[{rows}A\x1b[J"));
@@ -132,6 +175,7 @@ fn edit_lines(
         }
         if !is_queued {
             unsent += 1;
+            pending.fetch_sub(1, Ordering::Relaxed);
             let _ = print(&format!("not sent: {LINES_MAX} lines are waiting already\n"));
         }
     }

@@ -20,7 +20,7 @@ pub struct KeyFilter(Vec<Step>);
 /// A key, or what steps have made of it.
 #[derive(Clone, PartialEq, Debug)]
 enum Term {
-    Integer(i64),
+    Integer(i128),
     Float(f64),
     Text(Vec<u8>),
 }
@@ -49,7 +49,8 @@ enum Step {
 
 impl Term {
     fn of(value: &Value) -> Option<Self> {
-        let number = || value.as_i64().map(Self::Integer).or_else(|| value.as_f64().map(Self::Float));
+        let number =
+            || value.as_number()?.as_i128().map(Self::Integer).or_else(|| value.as_f64().map(Self::Float));
         value.as_str().map(|text| Self::Text(text.into())).or_else(number)
     }
 

@@ -77,6 +77,18 @@ fn key_filters_select_keys() {
 }
 
 #[test]
+fn integers_may_exceed_64_bits() {
+    let filter = KeyFilter::parse(&json!([["string_to_int"], ["greater_than", 4]])).unwrap();
+    assert!(filter.accepts(b"18446744073709551617"));
+
+    let range = |start: Value, end: Value| {
+        inputs(json!({ "bucket": "b", "index": "n_int", "start": start, "end": end }))
+    };
+    let (wide, widest) = (range(json!(-2f64.powi(63)), json!(1e20)), range(json!(i64::MIN), json!(i64::MAX)));
+    assert_eq!(format!("{wide:?}"), format!("{widest:?}"));
+}
+
+#[test]
 fn reducers_give_riaks_results() {
     let missing = json!({ "not_found": {} });
     assert_eq!(reduce("Riak.reduceSum", json!([1, 2, missing]), Value::Null), json!([3]));

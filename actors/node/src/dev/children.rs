@@ -58,7 +58,7 @@ pub(super) fn start_command(node: &DevNode, nodes: &[DevNode], settings: &[Strin
     Vec::from_iter(words.map(|word| for_shell(&word.to_string_lossy()))).join(" ")
 }
 
-fn for_shell(word: &str) -> String {
+pub(super) fn for_shell(word: &str) -> String {
     let is_plain = word.chars().all(|letter| letter.is_ascii_alphanumeric() || "_-./:=,".contains(letter));
     if is_plain && !word.is_empty() { word.to_owned() } else { format!("'{}'", word.replace('\'', "'\\''")) }
 }

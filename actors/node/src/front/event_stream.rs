@@ -133,6 +133,16 @@ pub fn put_off(why: &Problem) -> HttpResponse {
     head().body(Event::default().retry(RETRY_DELAY).comment(why.detail()).into_bytes())
 }
 
+/// The same for a stream beyond the limit of its module.
+#[doc(hidden)]
+pub fn put_off_one_more(request: &HttpRequest) -> HttpResponse {
+    if let Some(state) = request.app_data::<web::Data<AppState>>() {
+        state.core.telemetry.requests_overloaded.increment();
+    }
+    let why = "this node has as many streams as http.streams_max allows";
+    head().body(Event::default().retry(RETRY_DELAY).comment(why).into_bytes())
+}
+
 /// Moves the token of a stream from its query into the header `Authorization`. No route or log sees it then.
 pub(super) fn take_token(request: &mut ServiceRequest) {
     let (query, is_read) = (request.query_string(), request.method().is_safe());

@@ -1,14 +1,12 @@
 //! What the routes of modules can use beside their calls: the user who has logged in, and a stream of changes.
 
-use super::Problem;
-use super::event_stream::{Event, put_off, respond};
+use super::event_stream::{Event, put_off_one_more, respond};
 use crate::security::Login;
 use actix_web::dev::Payload;
 use actix_web::{FromRequest, HttpMessage, HttpRequest, HttpResponse};
 use futures_util::{StreamExt, stream};
 use ringwork_core::module::item::ItemFields;
 use ringwork_core::module::item_module::ItemModule;
-use ringwork_core::routing::quorum::Refusal;
 use ringwork_runtime::request::{CallError, FollowingAll};
 use serde::Serialize;
 use std::convert::Infallible;
@@ -42,7 +40,7 @@ pub fn events<M: ItemModule, T: Serialize>(
     show: impl Fn(<M::Item as ItemFields>::Id, Option<M::Item>) -> T + 'static,
 ) -> HttpResponse {
     let Some(following) = following else {
-        return put_off(&Problem::refused(&Refusal::Overloaded).of_a_read());
+        return put_off_one_more(request);
     };
 
     let changes = stream::unfold(Some((following, show)), async |state| {

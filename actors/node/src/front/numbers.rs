@@ -8,11 +8,16 @@ use std::borrow::Cow;
 /// A float keeps this many digits in any case.
 const SAFE_DIGITS: usize = 15;
 
-/// Puts the numbers into quotes that would be rounded. Under one of `id_names`, also those that would only be spelled
-/// differently, such as `1.10`. Invalid JSON stays invalid, and all lines keep their numbers.
-pub fn with_all_digits<'a>(json: &'a [u8], id_names: &[&str]) -> Cow<'a, [u8]> {
+/// Puts the numbers into quotes that would be rounded. Where `is_text` holds for the name before a number and for the
+/// number, also one that would only be spelled differently, such as `1.10`. Names in `operations` do not count. Invalid
+/// JSON stays invalid, and all lines keep their numbers.
+pub fn with_all_digits<'a>(
+    json: &'a [u8],
+    operations: &[&str],
+    is_text: impl Fn(&str, &[u8]) -> bool,
+) -> Cow<'a, [u8]> {
     let (mut changed, mut copied) = (Vec::new(), 0);
-    let (mut at, mut text, mut is_id) = (0, &json[..0], false);
+    let (mut at, mut text, mut name) = (0, &json[..0], &json[..0]);
     while let Some(byte) = json.get(at) {
         let rest = &json[at..];
         let length = match byte {
@@ -20,13 +25,14 @@ pub fn with_all_digits<'a>(json: &'a [u8], id_names: &[&str]) -> Cow<'a, [u8]> {
                 text = &rest[1..closing_quote(rest)];
                 text.len() + 2
             }
-            b':' => {
-                is_id = id_names.iter().any(|name| name.as_bytes().eq_ignore_ascii_case(text));
+            b':' if !operations.iter().any(|operation| operation.as_bytes() == text) => {
+                name = text;
                 1
             }
             b'-' | b'0'..=b'9' => {
                 let length = rest.iter().take_while(|byte| b"0123456789+-.eE".contains(byte)).count();
-                if would_change(&rest[..length], is_id) {
+                if would_change(&rest[..length], || is_text(&String::from_utf8_lossy(name), &rest[..length]))
+                {
                     changed.extend([&json[copied..at], b"\"", &rest[..length], b"\""].into_iter().flatten());
                     copied = at + length;
                 }
@@ -53,14 +59,14 @@ fn closing_quote(bytes: &[u8]) -> usize {
     at.min(bytes.len())
 }
 
-fn would_change(written: &[u8], is_id: bool) -> bool {
+fn would_change(written: &[u8], is_text: impl Fn() -> bool) -> bool {
     let has = |signs: &[u8]| written.iter().any(|byte| signs.contains(byte));
-    if written.len() <= SAFE_DIGITS && !has(b"eE") && !is_id {
+    if written.len() <= SAFE_DIGITS && !has(b"eE") && !(has(b"-.") && is_text()) {
         return false;
     }
 
     match serde_json::from_slice::<Number>(written).map(|number| number.to_string()) {
-        Ok(read) if is_id || !has(b".eE") => read.as_bytes() != written,
+        Ok(read) if !has(b".eE") || is_text() => read.as_bytes() != written,
         Ok(read) => digits(read.as_bytes()) != digits(written),
         // It is too large for a float, or no number.
         Err(_) => serde_json::from_slice::<IgnoredAny>(written).is_ok(),
@@ -80,7 +86,8 @@ mod tests {
     use super::*;
 
     fn changed(json: &str) -> String {
-        String::from_utf8(with_all_digits(json.as_bytes(), &["id"]).into_owned()).unwrap()
+        String::from_utf8(with_all_digits(json.as_bytes(), &["set"], |name, _| name == "id").into_owned())
+            .unwrap()
     }
 
     #[test]
@@ -91,6 +98,7 @@ mod tests {
             assert_eq!(changed(&format!("[1, {number}]")), format!("[1, \"{number}\"]"));
         }
         assert_eq!(changed(r#"{"id": 1.10, "n": 1.10}"#), r#"{"id": "1.10", "n": 1.10}"#);
+        assert_eq!(changed(r#"{"id": {"set": 1e3}}"#), r#"{"id": {"set": "1e3"}}"#);
     }
 
     #[test]

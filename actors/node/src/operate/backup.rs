@@ -9,6 +9,7 @@
 //!
 //! `export` and `import` have the same data as JSON Lines, for the modules that declare how ([`Portable`]).
 
+mod distinct;
 mod entities;
 mod entries;
 mod export;

@@ -1,5 +1,5 @@
-//! Prepares what a person has typed for the query parser. Times, links and paths have characters of Lucene's syntax, so
-//! they are put into quotes. The rest of the syntax keeps its meaning.
+//! Prepares what a person has typed for the query parser. Times, links, paths and addresses would be read as Lucene's
+//! syntax or as several words, so they are put into quotes. The rest of the syntax keeps its meaning.
 
 /// A colon is an operator only after a name for which `is_field` holds.
 pub(super) fn as_query(typed: &str, is_field: impl Fn(&str) -> bool) -> String {
@@ -24,7 +24,7 @@ pub(super) fn as_query(typed: &str, is_field: impl Fn(&str) -> bool) -> String {
         };
         rest = &word[length..];
     }
-    query
+    if query.trim().is_empty() { typed.to_owned() } else { query }
 }
 
 /// The length of the phrase, range or regular expression that a text begins with. `filter` has its own group.
@@ -68,14 +68,20 @@ fn word_bytes(text: &str, groups: usize) -> usize {
 
 fn as_text(word: &str) -> String {
     let quoted = |text: &str| format!("\"{}\"", text.replace('\\', "\\\\").replace('"', "\\\""));
-    let is_plain = |text: &&str| !text.is_empty() && text.chars().all(char::is_alphanumeric);
-    if unescaped(word).any(|(_, letter)| ":/".contains(letter)) {
-        quoted(word)
-    } else if let Some(asked) = word.strip_suffix('?').filter(is_plain) {
+    let is_plain = |text: &str| text.chars().all(char::is_alphanumeric);
+    let asked = word.trim_end_matches(['?', '!', '.']);
+    match &word[asked.len()..] {
+        _ if unescaped(word).any(|(_, letter)| ":/@=".contains(letter)) && !word.contains('*') => {
+            quoted(word)
+        }
+        _ if unescaped(word).any(|(_, letter)| letter == ':') => quoted(word),
+        end if !end.contains('?') => word.to_owned(),
+        // It follows a group or a phrase.
+        _ if asked.is_empty() => String::new(),
+        _ if !is_plain(asked) => word.to_owned(),
         // It ends a question, or is a wildcard.
-        format!("({} OR {word})", quoted(asked))
-    } else {
-        word.to_owned()
+        end if end.chars().all(|sign| sign == '?') => format!("({} OR {word})", quoted(asked)),
+        _ => quoted(asked),
     }
 }
 
@@ -91,10 +97,11 @@ mod tests {
     fn times_links_and_paths_are_text() {
         for (typed, expected) in [
             ("at 10:30", r#"at "10:30""#),
-            ("TODO: call :)", r#""TODO:" call ":)""#),
+            ("Note: call :)", r#""Note:" call ":)""#),
             ("+(http://a.b/c_(d)?e=1 OR message:9:15)", r#"+("http://a.b/c_(d)?e=1" OR message:"9:15")"#),
             (r"/usr/bin C:\temp", r#""/usr/bin" "C:\\temp""#),
             ("are you?", r#"are ("you" OR you?)"#),
+            (r#""lunch"? there?! ann@b.c"#, r#""lunch" "there" "ann@b.c""#),
         ] {
             assert_eq!(query(typed), expected);
         }

@@ -30,10 +30,11 @@ use ringwork_node::front::numbers::with_all_digits;
 use ringwork_node::front::{Problem, input};
 use ringwork_runtime::platform::randomness::Randomness;
 use ringwork_search::document::VERSION;
-use ringwork_search::document::block::Nested;
+use ringwork_search::document::block::{Nested, ROOT};
 use ringwork_search::document::edits::{Edit, Edits, NOT_NESTED};
-use ringwork_search::schema::Schema;
+use ringwork_search::schema::{Kind, Schema};
 use ringwork_search::value::{self, shown, text_of};
+use std::collections::BTreeSet;
 use std::mem::take;
 use std::sync::{Arc, LazyLock};
 
@@ -84,7 +85,7 @@ impl Commit {
 struct Checked {
     changes: Vec<Change>,
     commit: Commit,
-    warning: Option<String>,
+    warnings: BTreeSet<String>,
 }
 
 /// Takes the commands of an update.
@@ -157,9 +158,9 @@ pub(super) async fn answer(
         body.schema = asking.schema.clone();
     }
     let (now_ms, version) = (asking.now_ms, parameters.number(VERSION, 0)?);
-    let Checked { mut changes, commit, warning } =
+    let Checked { mut changes, commit, warnings: of_body } =
         body.elsewhere(node, move |body| body.changes(now_ms, version)).await?;
-    warnings.extend(warning);
+    warnings.extend(of_body);
     let commit = commit.min(Commit::within(parameters.number("commitWithin", -1)?));
     drop(body);
 
@@ -267,8 +268,11 @@ fn in_utf8(bytes: Bytes, announced: &str) -> Result<Bytes, Problem> {
         Some(std::borrow::Cow::Borrowed(_)) => Ok(bytes.slice(mark..)),
         Some(text) => Ok(text.into_owned().into()),
         None => {
+            let before = &bytes[..Encoding::utf8_valid_up_to(&bytes)];
+            let line = Some(memchr::memchr_iter(b'\n', before).count() + 1).filter(|_| encoding == UTF_8);
             let why = format!(
-                "the body is not {}; name its encoding, as in text/csv; charset=windows-1252",
+                "{}the body is not {}; name its encoding, as in text/csv; charset=windows-1252",
+                line.map(|line| format!("line {line}: ")).unwrap_or_default(),
                 encoding.name()
             );
             Err(Problem::bad_request("bad-body", why))
@@ -285,12 +289,25 @@ impl Body {
             _ if self.bytes.trim_ascii().is_empty() => Ok(()),
             Syntax::Json | Syntax::Documents => {
                 // Only quotes are added, so it stays UTF-8.
-                let exact = with_all_digits(&self.bytes, &[key, "id", "delete"]);
+                let exact = with_all_digits(&self.bytes, &tree::EDITS, |name, _| self.is_text(name));
                 let text = std::str::from_utf8(&exact).unwrap_or_default();
                 json::read(text, (key, self.syntax == Syntax::Documents), sink)
             }
             Syntax::Xml => xml::read(text(), key, sink),
             Syntax::Csv => csv::read(text(), &self.parameters, sink),
+        }
+    }
+
+    /// Whether a number under this name in JSON becomes a text.
+    fn is_text(&self, name: &str) -> bool {
+        let kind = || self.schema.definition(name).map(|definition| &definition.kind);
+        match name {
+            "id" | "delete" => true,
+            "commitWithin" | "version" | VERSION => false,
+            _ => {
+                name.eq_ignore_ascii_case(&self.schema.unique_key)
+                    || matches!(kind(), Some(Kind::Word | Kind::Text(_)))
+            }
         }
     }
 
@@ -320,7 +337,8 @@ impl Body {
     }
 
     fn changes(&self, now_ms: u64, usual_version: i64) -> Result<Checked, String> {
-        let (mut changes, mut commit, mut bytes, mut warning) = (Vec::new(), Commit::NotAsked, 0, None);
+        let (mut changes, mut commit, mut bytes, mut warnings) =
+            (Vec::new(), Commit::NotAsked, 0, BTreeSet::new());
         self.read(&mut |command| {
             let change = match command {
                 Command::Commit => {
@@ -332,10 +350,16 @@ impl Body {
                     return Ok(());
                 }
                 Command::Warn(text) => {
-                    warning = Some(text);
+                    warnings.insert(text);
                     return Ok(());
                 }
                 Command::Add { document, edits, overwrite } => {
+                    // A document that was read from an index has its own id there.
+                    let [root, id] = [ROOT, &self.schema.unique_key].map(|name| document.fields.get(name));
+                    if root.is_some() && root != id && edits.is_empty() {
+                        warnings
+                            .insert(format!("the index sets the field {ROOT}, so its values are left out"));
+                    }
                     self.added(document, edits, overwrite, usual_version, now_ms)?
                 }
                 Command::Delete { id, version, root } => {
@@ -357,7 +381,7 @@ impl Body {
                 .then_some(())
                 .ok_or_else(|| "the update has too many changes; send them in parts".to_owned())
         })?;
-        Ok(Checked { changes, commit, warning })
+        Ok(Checked { changes, commit, warnings })
     }
 
     fn added(
@@ -470,9 +494,9 @@ mod tests {
         let (text_fields, randomness) = (Vec::new(), Randomness::seeded(0));
         let body =
             Body { bytes: text.to_owned().into(), syntax, parameters, schema, text_fields, randomness };
-        let Checked { changes, warning, .. } = body.changes(0, 0).unwrap();
+        let Checked { changes, warnings, .. } = body.changes(0, 0).unwrap();
         let text = |change| if let Change::Put { text, .. } = change { text } else { String::new() };
-        changes.into_iter().map(text).chain(warning).collect()
+        changes.into_iter().map(text).chain(warnings).collect()
     }
 
     #[test]
@@ -481,6 +505,17 @@ mod tests {
             ("", "ID, a\n1, \"x,y\"", r#"{"a":"x,y","id":"1"}"#),
             ("", ",id\n7,1", r#"{"id":"1"}column 1 has no name, so its values are left out"#),
             ("escape=%22", "id,a\n1,5\"t", r#"{"a":"5\"t","id":"1"}"#),
+            ("", "id\ta, b, c\n1\tx, y", r#"{"a, b, c":"x, y","id":"1"}"#),
+            (
+                "",
+                "id\n1\n\u{feff}\"id\"",
+                r#"{"id":"1"}a row that repeats the names of the columns is left out"#,
+            ),
+            (
+                "",
+                "id,_root_\n1,2",
+                r#"{"id":"1"}the index sets the field _root_, so its values are left out"#,
+            ),
             ("fieldnames=,id", "7,1", r#"{"id":"1"}"#),
             ("separator=%09&escape=%5C", "id\ta\tb\n1\t\"x\t\\N", r#"{"a":"\"x","id":"1"}"#),
             ("separator=;&f.a.split=true", "id;a\n1;\"x,y;z\"", r#"{"a":["x,y","z"],"id":"1"}"#),
@@ -489,8 +524,11 @@ mod tests {
             assert_eq!(stored(Syntax::Csv, query, text), expected);
         }
 
-        let json = r#"[{"id": 1.10, "a": 89014103211118510721}]"#;
-        assert_eq!(stored(Syntax::Json, "", json), r#"{"a":"89014103211118510721","id":"1.10"}"#);
+        let json = r#"[{"id": 1.10, "a": 89014103211118510721, "b_s": 3.10, "c_d": 3.10}]"#;
+        assert_eq!(
+            stored(Syntax::Json, "", json),
+            r#"{"a":"89014103211118510721","b_s":"3.10","c_d":3.1,"id":"1.10"}"#
+        );
     }
 
     #[test]

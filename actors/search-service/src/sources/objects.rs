@@ -62,7 +62,11 @@ impl Source for Objects {
         let contents = item.map(|item| contents(props, item.object)).unwrap_or_default();
         let document = |(dot, content): &(Dot, Content)| {
             let is_json = content.content_type.to_ascii_lowercase().contains("json");
-            let value = if is_json { with_all_digits(&content.value, &[]) } else { (*content.value).into() };
+            let value = if is_json {
+                with_all_digits(&content.value, &[], |_, _| false)
+            } else {
+                (*content.value).into()
+            };
             let (mut fields, is_wrong) = extract(&content.content_type, &value).unwrap_or((Map::new(), true));
             let mut add =
                 |name: &str, value: String| _ = fields.insert(name.to_owned(), Value::String(value));

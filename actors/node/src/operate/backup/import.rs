@@ -1,6 +1,7 @@
 //! `ringwork import`: writes the lines of an export as any client would, so they are new writes. This module decides
 //! which requests are under way at the same time.
 
+use super::distinct::DistinctNames;
 use super::{ANSWER_TIMEOUT, Patience, Portable, warn};
 use crate::command::client::{CliError, NodeArguments, NodeClient, json_line, printable, write_line};
 use crate::command::progress::Progress;
@@ -208,12 +209,20 @@ fn request_of(line: &[u8]) -> Result<ImportRequest, String> {
         fields.map_err(|error| format!("it is no JSON object ({error})"))
     };
     let mut fields = parse(line)?;
+    serde_json::from_slice::<DistinctNames>(line)
+        .map_err(|error| error.to_string().replace(" at line 1 ", " at "))?;
     let module = fields.remove("module").ok_or("it has no field \"module\"")?;
     let portable = inventory::iter::<Portable>().find(|portable| module == portable.service);
     let portable = portable.ok_or_else(|| format!("the module {module} cannot be imported"))?;
 
+    // The types of the fields are not known here. One for integers would take 1e3 or 1.00, but not as a text.
+    let may_be_whole = |number: &[u8]| {
+        number.iter().rfind(|digit| **digit != b'0') == Some(&b'.')
+            || number.iter().any(|byte| b"eE".contains(byte))
+    };
     if portable.takes_numbers_as_text
-        && let Cow::Owned(exact) = with_all_digits(line, &["id"])
+        && let Cow::Owned(exact) =
+            with_all_digits(line, &[], |name, number| name == "id" || !may_be_whole(number))
     {
         fields = parse(&exact)?;
         fields.remove("module");

@@ -35,7 +35,9 @@ pub(super) fn read(text: &str, parameters: &Parameters, sink: Sink<'_>) -> Resul
         (after_lines(text, is_named.into()), skipped.saturating_add(1 + usize::from(is_named)));
 
     let mut rows = Rows::new(text.as_bytes(), dialect_of_rows(usual, parameters)?.for_text(text), line);
-    let columns = columns(&mut rows, parameters)?;
+    let has_header = parameters.flag_or("header", parameters.get("fieldnames").is_none());
+    let header = if has_header { rows.next_row()? } else { None }.map(|(_, cells)| cells).unwrap_or_default();
+    let columns = columns(&header, parameters)?;
     let literals: Vec<_> = parameters
         .0
         .iter()
@@ -53,6 +55,11 @@ pub(super) fn read(text: &str, parameters: &Parameters, sink: Sink<'_>) -> Resul
             return Err(at(format!("{} values, and there are {} columns", row.len(), columns.len())));
         }
 
+        if repeats(&header, &row) {
+            sink(Command::Warn("a row that repeats the names of the columns is left out".to_owned()))?;
+            continue;
+        }
+
         let mut document = Nested::default();
         for (number, (column, cell)) in (1..).zip(columns.iter().zip(&row)) {
             if !column.name.is_empty() {
@@ -68,6 +75,15 @@ pub(super) fn read(text: &str, parameters: &Parameters, sink: Sink<'_>) -> Resul
         sink(Command::Add { document, edits: Vec::new(), overwrite: None }).map_err(at)?;
     }
     Ok(())
+}
+
+/// Files that were joined have their header again, perhaps after a byte order mark.
+fn repeats(header: &[Cell], row: &[Cell]) -> bool {
+    let is_same = |(name, cell): (&Cell, &Cell)| {
+        let text = cell.text();
+        name.text() == text.strip_prefix('\u{feff}').map_or(&*text, |rest| rest.trim_matches('"'))
+    };
+    header.len() == row.len() && header.iter().zip(row).all(is_same)
 }
 
 fn dialect_of_rows(usual_separator: u8, parameters: &Parameters) -> Result<Dialect, String> {
@@ -107,9 +123,8 @@ fn checked(dialect: Dialect) -> Result<Dialect, String> {
     Ok(Dialect { escape: dialect.escape.filter(|escape| Some(*escape) != dialect.quote), ..dialect })
 }
 
-fn columns(rows: &mut Rows<&[u8]>, parameters: &Parameters) -> Result<Vec<Column>, String> {
+fn columns(header: &[Cell], parameters: &Parameters) -> Result<Vec<Column>, String> {
     let given = parameters.get("fieldnames");
-    let header = if parameters.flag_or("header", given.is_none()) { rows.next_row()? } else { None };
 
     // Each name, and whether spaces surround it.
     let padded = |name: &str| (name.trim().to_owned(), name.trim() != name);
@@ -119,7 +134,7 @@ fn columns(rows: &mut Rows<&[u8]>, parameters: &Parameters) -> Result<Vec<Column
     };
     let names: Vec<(String, bool)> = match given {
         Some(names) => names.split(',').map(padded).collect(),
-        None => header.iter().flat_map(|(_, cells)| cells).map(of_cell).collect(),
+        None => header.iter().map(of_cell).collect(),
     };
     if !(1..=VALUES_MAX).contains(&names.len()) {
         return Err(format!("the first line or fieldnames names 1 to {VALUES_MAX} fields"));

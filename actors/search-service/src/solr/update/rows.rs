@@ -62,7 +62,15 @@ pub(crate) fn separator_of(text: &[u8]) -> (u8, bool) {
 
     let outside_quotes = || line.split(|byte| *byte == b'"').step_by(2).flatten();
     let count = |separator: &u8| outside_quotes().filter(|byte| *byte == separator).count();
-    ([b'\t', b';', b','].into_iter().max_by_key(count).unwrap_or(b','), false)
+
+    // Names can have commas, too. A separator that sets a column `id` apart is the right one.
+    let has_id = |separator: &u8| {
+        let mut names = line.split(|byte| byte == separator).map(<[u8]>::trim_ascii);
+        names.any(|name| name.eq_ignore_ascii_case(b"id") || name.eq_ignore_ascii_case(b"\"id\""))
+    };
+    let separators =
+        [b'|', b'\t', b';', b','].into_iter().filter(|separator| *separator != b'|' || has_id(separator));
+    (separators.max_by_key(|separator| (has_id(separator), count(separator))).unwrap_or(b','), false)
 }
 
 /// The text after its first lines.
@@ -342,6 +350,7 @@ mod tests {
     #[test]
     fn the_separator_is_outside_of_quotes() {
         assert_eq!(separator_of(b"\r\nid;\"a,b,c\"\r1,2,3"), (b';', false));
+        assert_eq!((separator_of(b"ID|a,b,c").0, separator_of(b"a|b|c,d").0), (b'|', b','));
         assert_eq!((separator_of(b"id"), separator_of(b"sep=|\r\n")), ((b',', false), (b'|', true)));
     }
 }

@@ -10,7 +10,7 @@ use serde_json::Value as Json;
 
 /// The field with the children that have no label.
 pub(in super::super) const CHILDREN: &str = "_childDocuments_";
-const EDITS: [&str; 6] = ["set", "add", "add-distinct", "remove", "removeregex", "inc"];
+pub(super) const EDITS: [&str; 6] = ["set", "add", "add-distinct", "remove", "removeregex", "inc"];
 const DEPTH_MAX: usize = 32;
 
 #[derive(Clone, PartialEq, Debug)]
