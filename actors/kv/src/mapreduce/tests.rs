@@ -81,6 +81,7 @@ fn integers_may_exceed_64_bits() {
     let filter = KeyFilter::parse(&json!([["string_to_int"], ["greater_than", 4]])).unwrap();
     assert!(filter.accepts(b"18446744073709551617"));
 
+    let inputs = |inputs| job(inputs, json!([])).unwrap().inputs;
     let range = |start: Value, end: Value| {
         inputs(json!({ "bucket": "b", "index": "n_int", "start": start, "end": end }))
     };
