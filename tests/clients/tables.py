@@ -64,8 +64,9 @@ def damaged(text, options, draw):
 
 def read_by_python(text, options):
     """The rows, or None if the text is no table."""
-    # Python takes a last line end that is escaped for the end of the data.
-    text += "\n" if text.endswith(("\r", "\n")) else ""
+    # After an escaped line end, Python needs a real one. It must not complete an escape.
+    escapes = len(text) - len(text.rstrip(options["escapechar"] or ""))
+    text += "" if escapes % 2 else "\n"
     try:
         rows = list(csv.reader(io.StringIO(text, newline=""), **options | {"doublequote": True, "strict": True}))
     except csv.Error:

@@ -100,7 +100,7 @@ impl Screen {
 
     pub(super) fn open() -> io::Result<(Self, Lines)> {
         let (mut editor, held) = (DefaultEditor::new().map_err(io::Error::other)?, Held::default());
-        editor.bind_sequence(KeyEvent(KeyCode::Tab, Modifiers::NONE), Cmd::SelfInsert(1, '\t'));
+        editor.bind_sequence(KeyEvent(KeyCode::Tab, Modifiers::NONE), Cmd::Insert(1, "\t".into()));
         for key in [KeyEvent(KeyCode::Enter, Modifiers::NONE), KeyEvent::ctrl('J')] {
             editor.bind_sequence(key, EventHandler::Conditional(Box::new(held.clone())));
         }
