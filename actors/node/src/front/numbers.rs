@@ -7,6 +7,8 @@ use std::borrow::Cow;
 
 /// A float keeps this many digits in any case.
 const SAFE_DIGITS: usize = 15;
+/// A name is looked up for each number in its list, so a longer one counts as none. No field has such a name.
+const NAME_BYTES_MAX: usize = 1024;
 
 /// Puts the numbers into quotes that would be rounded. Where `is_text` holds for the name before a number and for the
 /// number, also one that would only be spelled differently, such as `1.10`. Names in `operations` do not count. Invalid
@@ -26,7 +28,7 @@ pub fn with_all_digits<'a>(
                 text.len() + 2
             }
             b':' if !operations.iter().any(|operation| operation.as_bytes() == text) => {
-                name = text;
+                name = if text.len() <= NAME_BYTES_MAX { text } else { &[] };
                 1
             }
             b'-' | b'0'..=b'9' => {
@@ -99,6 +101,13 @@ mod tests {
         }
         assert_eq!(changed(r#"{"id": 1.10, "n": 1.10}"#), r#"{"id": "1.10", "n": 1.10}"#);
         assert_eq!(changed(r#"{"id": {"set": 1e3}}"#), r#"{"id": {"set": "1e3"}}"#);
+    }
+
+    #[test]
+    fn a_huge_name_is_not_looked_up() {
+        let json = format!(r#"{{"{}": [1.10, 89014103211118510720]}}"#, "n".repeat(NAME_BYTES_MAX + 1));
+        let exact = with_all_digits(json.as_bytes(), &[], |name, _| !name.is_empty());
+        assert!(exact.ends_with(br#"[1.10, "89014103211118510720"]}"#));
     }
 
     #[test]

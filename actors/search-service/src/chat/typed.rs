@@ -1,6 +1,8 @@
 //! Prepares what a person has typed for the query parser. Times, links, paths and addresses would be read as Lucene's
 //! syntax or as several words, so they are put into quotes. The rest of the syntax keeps its meaning.
 
+use ringwork_search::limits::FIELD_NAME_BYTES_MAX;
+
 /// A colon is an operator only after a name for which `is_field` holds.
 pub(super) fn as_query(typed: &str, is_field: impl Fn(&str) -> bool) -> String {
     let (mut query, mut rest, mut groups) = (String::new(), typed, 0);
@@ -10,7 +12,9 @@ pub(super) fn as_query(typed: &str, is_field: impl Fn(&str) -> bool) -> String {
         groups = (groups + before.matches('(').count()).saturating_sub(before.matches(')').count());
         query.push_str(before);
 
-        let name = word.split_once(':').map(|(name, _)| name).filter(|name| *name == "*" || is_field(name));
+        // Without a bound, each word would search the whole rest for a colon.
+        let start = &word[..word.floor_char_boundary(FIELD_NAME_BYTES_MAX + 1)];
+        let name = start.split_once(':').map(|(name, _)| name).filter(|name| *name == "*" || is_field(name));
         let length = match name.map(|name| name.len() + 1).or_else(|| enclosed_bytes(word)) {
             Some(length) => {
                 query.push_str(&word[..length]);

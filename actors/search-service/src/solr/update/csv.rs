@@ -81,7 +81,8 @@ pub(super) fn read(text: &str, parameters: &Parameters, sink: Sink<'_>) -> Resul
 fn repeats(header: &[Cell], row: &[Cell]) -> bool {
     let is_same = |(name, cell): (&Cell, &Cell)| {
         let text = cell.text();
-        name.text() == text.strip_prefix('\u{feff}').map_or(&*text, |rest| rest.trim_matches('"'))
+        // Reading the name as a text would take its whole length for each row.
+        name.bytes == text.strip_prefix('\u{feff}').map_or(&*text, |rest| rest.trim_matches('"')).as_bytes()
     };
     header.len() == row.len() && header.iter().zip(row).all(is_same)
 }

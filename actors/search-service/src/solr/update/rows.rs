@@ -84,7 +84,7 @@ pub(crate) fn after_lines(mut text: &str, lines: usize) -> &str {
 
 #[derive(Default)]
 pub(crate) struct Cell {
-    bytes: Vec<u8>,
+    pub(super) bytes: Vec<u8>,
     pub(super) is_quoted: bool,
     /// Whether spaces were before its quote.
     pub(super) is_spaced: bool,
